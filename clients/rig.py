@@ -27,7 +27,7 @@ DRIVERS = Path(__file__).parents[1] / "crates/cli/tests/end_to_end/clients"
 HOST = "127.0.0.1"
 
 #: Seconds after which a scenario counts as hanging.
-PATIENCE = 90
+SCENARIO_TIMEOUT = 90
 
 #: Bytes in a line of a client.
 LINE_MAX = 1 << 26
@@ -501,7 +501,7 @@ class Site:
     async def heal(self, replicas=3):
         """Returns when each replica can complete an ordered update."""
 
-        async def has_majority(replica):
+        async def has_quorum(replica):
             with suppress(AssertionError, aiohttp.ClientError):
                 batch = {"conditions": [{"absent": "none"}], "changes": [{"delete": "none"}]}
                 return await self.send(replica, "update", {"batch": batch})
@@ -509,9 +509,9 @@ class Site:
         self.is_cut = False
         for door in itertools.chain(*self._links):
             door.state = "open"
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(SCENARIO_TIMEOUT):
             for replica in range(replicas):
-                await until(partial(has_majority, replica))
+                await until(partial(has_quorum, replica))
 
     async def _on_datagram(self, replica, data, sender):
         process = self._owners.get(sender)
@@ -542,7 +542,7 @@ async def attempt(site, scenario):
         return "skipped"
     began = time.monotonic()
     try:
-        async with AsyncExitStack() as site.stack, asyncio.timeout(PATIENCE):
+        async with AsyncExitStack() as site.stack, asyncio.timeout(SCENARIO_TIMEOUT):
             await scenario(site, f"{scenario.__name__}/")
         return f"ok {time.monotonic() - began:.0f} s"
     except Exception:

@@ -289,7 +289,7 @@ async def client_returns_to_its_first_server(site, key):
 
 
 @scenario()
-async def ordered_updates_without_a_majority_block_no_others(site, key):
+async def ordered_updates_without_a_quorum_block_no_others(site, key):
     client = await site.client(0, timeout=LONG)
     await client.put(key + "cas", "old")
     await site.send(1, "update", {"put": {"key": key + "other side", "value": "old"}})
@@ -352,11 +352,11 @@ async def errors_of_servers_and_proxies_have_their_meaning(site, key):
 
 @http_scenario
 async def refusal_of_one_replica_is_final_only_if_all_refuse(site, key):
-    for code in ("damaged", "dependency_failed", "disk_full", "no_majority"):
+    for code in ("damaged", "dependency_failed", "disk_full", "no_quorum"):
         client = await site.client(0, 1, timeout=LONG)
         client.doors[0].responses["update"] = [problem(503, code)] * 99
         client.doors[1].responses["update"] = [problem(503, code)] * 99
-        with fails("Unavailable" if code == "no_majority" else "Error"):
+        with fails("Unavailable" if code == "no_quorum" else "Error"):
             await client.add(key + code, 1)
 
         client.doors[1].responses["update"] = [problem(503, "overloaded")]
@@ -659,7 +659,7 @@ async def checked_write_without_a_response_is_applied_once(site, key):
 
 
 @http_scenario
-async def proxy_that_repeats_requests_applies_no_write_twice(site, key):
+async def proxy_that_retries_requests_applies_no_write_twice(site, key):
     """If one replica recorded a checked write and the other refused it, the client would write again."""
     client = await site.client(0)
     door, statuses = client.doors[0], []
@@ -706,7 +706,7 @@ async def waiters_get_a_lock_in_order_and_see_earlier_writes(site, key):
 
 
 @http_scenario
-async def position_of_a_renewal_is_no_fencing_number(site, key):
+async def position_of_a_renewal_is_no_fencing_token(site, key):
     holder, waiter = await site.client(0), await site.client(1)
     first = await holder.lock(key, ttl=LONG)
     waiting = asyncio.ensure_future(waiter.lock(key, ttl=LONG))
@@ -815,7 +815,7 @@ async def lease_outlasts_a_cut_of_its_first_server(site, key):
     await has(site, 1, key + "timer")
 
     assert not await lock.lost() and len(await site.values(1, key)) == 1
-    await lock.put(key + "guarded", "at the majority")
+    await lock.put(key + "guarded", "at the quorum")
     await lock.release()
 
 

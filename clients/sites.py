@@ -20,7 +20,7 @@ from time import monotonic
 import aiohttp
 
 from example.start import start_shop
-from rig import HOST, PATIENCE, Door, Site, until
+from rig import HOST, SCENARIO_TIMEOUT, Door, Site, until
 
 #: Seconds for a round trip between two sites, usually and on slow links.
 ROUND_TRIP, SLOW_ROUND_TRIP = 0.2, 2.0
@@ -201,7 +201,7 @@ class Trial:
         async with asyncio.TaskGroup() as group:
             traffic = [group.create_task(user.run()) for user in self.users]
             for step in (self.no_fault, self.cut, self.restart, self.crash, self.freeze, self.slow_links):
-                async with asyncio.timeout(2 * PATIENCE):
+                async with asyncio.timeout(2 * SCENARIO_TIMEOUT):
                     await step()
             for task in traffic:
                 task.cancel()

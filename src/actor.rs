@@ -17,7 +17,7 @@
 //!     .actors(GossipActor::<Numbers>::cluster(2, vec![script.to_vec()]))
 //!     .init_network(Network::new_unordered_nonduplicating([]))
 //!     .lossy_network(LossyNetwork::Yes)
-//!     // Timers repeat messages forever, so the search needs a bound. It hides all runs that exceed it.
+//!     // Timers resend messages forever, so the search needs a bound. Runs beyond it are not checked.
 //!     .within_boundary(|_, state| state.network.len() <= 1)
 //!     .property(Expectation::Always, "a client reads its own write", |_, state| {
 //!         state.actor_states[2].answers().iter().all(|answer| answer == &[7])
@@ -32,8 +32,8 @@
 //! writes its file without a sync. Use `chinwag serve` or `Server` for real data.
 
 use crate::{
-    ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Handlers, Hashable, Input,
-    ManagerState, Membership, Message, Replica, ReplicaId, ReplicaManager, Request, Routing,
+    ClientId, Destination, DurableState, Effects, Event, FrontEnd, FrontEndState, Handlers,
+    Hashable, Input, Membership, Message, ReplicaId, ReplicaNode, ReplicaState, Request, Routing,
     Sender, Service, Steps, Timer, Timestamp,
 };
 use derive_where::derive_where;
@@ -51,11 +51,11 @@ const FRAGMENT_RECORDS: usize = 256;
 /// A replica manager, or a client with its front end.
 #[derive(Clone)]
 pub struct GossipActor<S: Service> {
-    /// The constants of the protocol.
+    /// Whether the actor is a replica or a client, with its fixed settings.
     pub role: Role<S>,
     /// The addresses of all replicas, and then of all clients. In a model, these are 0, 1, 2 and so on.
     pub addresses: Vec<Id>,
-    /// The handlers. Wrap them to print each step, or to seed a bug.
+    /// The protocol's handlers. Wrap them to print each step, or to seed a bug.
     pub steps: Arc<dyn Steps<S> + Send + Sync>,
     /// Gossip with more than this number of records travels in several fragments.
     pub fragment_records: usize,
@@ -69,9 +69,9 @@ pub enum Role<S: Service> {
     /// A replica manager.
     Replica {
         /// The settings of the replica manager.
-        manager: ReplicaManager,
+        node: ReplicaNode,
         /// The data with which it starts, unless stateright's storage has some.
-        initial: Arc<Replica<S>>,
+        initial: Arc<DurableState<S>>,
     },
     /// A client with its front end.
     Client {
@@ -105,7 +105,7 @@ pub enum Line<S: Service> {
 #[expect(clippy::large_enum_variant, reason = "stateright keeps each one in an `Arc`")]
 pub enum ActorState<S: Service> {
     /// The state of a replica manager.
-    Replica(ManagerState<S>),
+    Replica(ReplicaState<S>),
     /// The state of a client.
     Client(ClientState<S>),
 }
@@ -125,12 +125,12 @@ pub struct ClientState<S: Service> {
 impl<S: Hashable> GossipActor<S> {
     /// Returns empty replicas with the settings of a server, and then a new client for each script.
     pub fn cluster(replicas: u16, scripts: Vec<Vec<Line<S>>>) -> Vec<Self> {
-        let members = Membership::of(replicas);
+        let members = Membership::new(replicas);
         let addresses: Vec<_> = (0..usize::from(replicas) + scripts.len()).map(Id::from).collect();
 
-        let managers = members.members().map(|id| Role::Replica {
-            manager: ReplicaManager::new(id, members),
-            initial: Arc::new(Replica::empty(replicas.into())),
+        let replica_roles = members.members().map(|id| Role::Replica {
+            node: ReplicaNode::new(id, members),
+            initial: Arc::new(DurableState::empty(replicas.into())),
         });
         let clients = (0..).zip(scripts).map(|(number, script)| Role::Client {
             front_end: FrontEnd::new(ClientId(number), 0, members, Routing::Any),
@@ -138,7 +138,7 @@ impl<S: Hashable> GossipActor<S> {
             script,
         });
 
-        let actors = managers.chain(clients).map(|role| Self {
+        let actors = replica_roles.chain(clients).map(|role| Self {
             role,
             addresses: addresses.clone(),
             steps: Arc::new(Handlers),
@@ -148,18 +148,18 @@ impl<S: Hashable> GossipActor<S> {
         actors.collect()
     }
 
-    /// Returns the replica or client with this address, unless it is that of a stranger.
+    /// Returns the replica or client with this address, or `None` if the address is unknown.
     pub fn sender(&self, address: Id) -> Option<Sender> {
         let index = self.addresses.iter().position(|known| *known == address)?;
-        Some(match index.checked_sub(self.replicas()) {
+        Some(match index.checked_sub(self.replica_count()) {
             None => Sender::Replica(ReplicaId(index as u16)),
             Some(client) => Sender::FrontEnd(ClientId(client as u64)),
         })
     }
 
-    fn replicas(&self) -> usize {
+    fn replica_count(&self) -> usize {
         match &self.role {
-            Role::Replica { manager, .. } => manager.membership.replicas.into(),
+            Role::Replica { node: manager, .. } => manager.membership.replicas.into(),
             Role::Client { front_end, .. } => front_end.membership.replicas.into(),
         }
     }
@@ -178,14 +178,17 @@ impl<S: Hashable> GossipActor<S> {
         }
     }
 
-    fn step_replica(&self, state: &mut ManagerState<S>, input: Input<S>, o: &mut Out<Self>) {
-        let Role::Replica { manager, .. } = &self.role else { unreachable!("this is a replica") };
-        let stored = self.uses_storage.then(|| state.replica.clone());
+    fn step_replica(&self, state: &mut ReplicaState<S>, input: Input<S>, o: &mut Out<Self>) {
+        let Role::Replica { node: manager, .. } = &self.role else {
+            unreachable!("this is a replica")
+        };
+        let stored = self.uses_storage.then(|| state.durable.clone());
 
         let fx = self.steps.replica(manager, state, input);
         fx.assert_no_panic();
 
-        // As on a server, only the journal of the step reaches the disk, and before any message leaves.
+        // As on a server, the disk gets only the changes that the step has journaled, and it gets them before
+        // any message is sent.
         if let Some(mut stored) = stored
             && !fx.journal.is_empty()
         {
@@ -204,7 +207,8 @@ impl<S: Hashable> GossipActor<S> {
         let state = &mut client.front_end;
         let FrontEndState { next, contact, .. } = *state;
 
-        // Any step but a retry can send the next request, so the front end turns to the replica for that one.
+        // The script can name the replica for a request. Any step except a retry may send the next queued
+        // request, so point the front end at that request's replica before the step.
         let mut front_end = front_end.clone();
         let first_choice =
             if let Input::Timer(_) = input { None } else { first_choice(script, next) };
@@ -212,14 +216,16 @@ impl<S: Hashable> GossipActor<S> {
             front_end.routing = Routing::Home(replica);
             state.contact = replica;
         }
+
         let mut fx = self.steps.client(&front_end, state, input);
         if first_choice.is_some() && state.next == next {
-            // The request has not left yet.
+            // The step has not sent the request, so restore the previous contact.
             state.contact = contact;
         }
 
         let events = std::mem::take(&mut fx.events);
         self.emit(fx, o);
+
         for event in events {
             if let Event::Answered { answer, .. } = event {
                 client.answers.push(answer);
@@ -242,17 +248,18 @@ impl<S: Hashable> GossipActor<S> {
         }
     }
 
+    /// Translates the messages and timers of a step into stateright's commands.
     fn emit(&self, fx: Effects<S>, o: &mut Out<Self>) {
         for (to, message) in fx.sends {
             match to {
                 Destination::Replica(id) => self.send(id.index(), message, o),
                 Destination::FrontEnd(id) => {
-                    self.send(self.replicas().saturating_add(id.0 as usize), message, o);
+                    self.send(self.replica_count().saturating_add(id.0 as usize), message, o);
                 }
                 Destination::AnyReplica | Destination::AnyMember => {
-                    // The key names the message, so that open choices do not replace each other.
+                    // Stateright keeps one pending choice per key, so each message needs a key of its own.
                     let choices =
-                        (0..self.replicas()).map(|index| (index, Sortable(message.clone())));
+                        (0..self.replica_count()).map(|index| (index, Sortable(message.clone())));
                     o.choose_random(format!("{message:?}"), choices.collect());
                 }
             }
@@ -298,10 +305,10 @@ impl<S: Hashable> Actor for GossipActor<S> {
 
     fn on_start(&self, _: Id, stored: &Option<Stored<S>>, o: &mut Out<Self>) -> ActorState<S> {
         match &self.role {
-            Role::Replica { manager, initial } => {
+            Role::Replica { node: manager, initial } => {
                 let replica = stored.as_ref().map_or(initial, |stored| &stored.0);
                 let mut fx = Effects::default();
-                let state = self.steps.start(manager, Replica::clone(replica), &mut fx);
+                let state = self.steps.start(manager, DurableState::clone(replica), &mut fx);
                 self.emit(fx, o);
                 ActorState::Replica(state)
             }
@@ -349,7 +356,7 @@ impl<S: Hashable> Actor for GossipActor<S> {
 
     fn name(&self) -> String {
         match &self.role {
-            Role::Replica { manager, .. } => format!("{:?}", manager.id),
+            Role::Replica { node: manager, .. } => format!("{:?}", manager.id),
             Role::Client { front_end, .. } => format!("{:?}", front_end.id),
         }
     }
@@ -357,9 +364,9 @@ impl<S: Hashable> Actor for GossipActor<S> {
 
 impl<S: Service> ActorState<S> {
     /// Returns the durable state of a replica, or `None` for a client.
-    pub fn replica(&self) -> Option<&Replica<S>> {
+    pub fn replica(&self) -> Option<&DurableState<S>> {
         match self {
-            Self::Replica(state) => Some(&state.replica),
+            Self::Replica(state) => Some(&state.durable),
             Self::Client(_) => None,
         }
     }
@@ -373,13 +380,14 @@ impl<S: Service> ActorState<S> {
     }
 }
 
-/// One line with the variables of the textbook. Stateright's explorer shows it.
+/// Prints the textbook's variables on one line, for stateright's explorer.
 impl<S: Service> fmt::Debug for ActorState<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Replica(ManagerState { replica, causal, .. }) => {
+            Self::Replica(ReplicaState { durable: replica, causal, .. }) => {
                 let log: Vec<_> = replica.log().map(|record| record.key()).collect();
                 let executed: Vec<_> = replica.executed().map(|(id, _)| id).collect();
+
                 write!(f, "value {:?} at {:?}, ", replica.value(), replica.value_ts())?;
                 write!(f, "log {log:?} at {:?}, executed {executed:?}, ", replica.replica_ts())?;
                 write!(f, "table {:?}", causal.timestamp_table)?;
@@ -397,7 +405,7 @@ impl<S: Service> fmt::Debug for ActorState<S> {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[serde(bound = "")]
-pub struct Stored<S: Service>(pub Arc<Replica<S>>);
+pub struct Stored<S: Service>(pub Arc<DurableState<S>>);
 
 impl<S: Service> fmt::Debug for Stored<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -425,7 +433,7 @@ impl<S: Hashable> PartialOrd for Sortable<S> {
 
 impl<S: Service> fmt::Debug for Sortable<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Without `{:#?}`, a message has one line.
+        // Ignore the flag of `{:#?}`, so that a message always prints on one line.
         write!(f, "{:?}", self.0)
     }
 }

@@ -1,7 +1,11 @@
 //! Converts messages from the types of one service to those of another. `replica/converting.rs` converts
 //! the state of a replica.
+//!
+//! For example, a replica uses this to serve a client that still runs an earlier version of the service.
 
-use super::{Gossip, LogRecord, Message, Proposal, ReaderReply, Sequencing, Service, Update};
+use super::{
+    ConsensusMessage, Gossip, LogRecord, Message, Proposal, ReadReplicaReply, Service, Update,
+};
 use std::sync::Arc;
 
 type Records<S> = Vec<Arc<LogRecord<S>>>;
@@ -42,16 +46,19 @@ impl<A: Service, B: Service, Context, E> Converter<A, B, Context, E> {
             Message::Refused { id, reason } => Message::Refused { id: *id, reason: *reason },
             Message::Gossip(gossip) => Message::Gossip(self.gossip(gossip)?),
             Message::Pull { replica_ts } => Message::Pull { replica_ts: replica_ts.clone() },
-            Message::Sequencing(message) => Message::Sequencing(self.sequencing(message)?),
+            Message::Consensus(message) => Message::Consensus(self.consensus(message)?),
             Message::Tell { ts, body } => Message::Tell { ts: ts.clone(), body: body.clone() },
         })
     }
 
-    /// Converts the reply to the poll of a reader.
-    pub fn reader_reply(&mut self, reply: &ReaderReply<A>) -> Result<ReaderReply<B>, E> {
+    /// Converts the reply to the poll of a read replica.
+    pub fn read_replica_reply(
+        &mut self,
+        reply: &ReadReplicaReply<A>,
+    ) -> Result<ReadReplicaReply<B>, E> {
         match reply {
-            ReaderReply::Records(gossip) => self.gossip(gossip).map(ReaderReply::Records),
-            ReaderReply::TooOld => Ok(ReaderReply::TooOld),
+            ReadReplicaReply::Records(gossip) => self.gossip(gossip).map(ReadReplicaReply::Records),
+            ReadReplicaReply::TooOld => Ok(ReadReplicaReply::TooOld),
         }
     }
 
@@ -61,13 +68,13 @@ impl<A: Service, B: Service, Context, E> Converter<A, B, Context, E> {
 
     fn gossip(&mut self, gossip: &Gossip<A>) -> Result<Gossip<B>, E> {
         let Gossip { complete, asks, .. } = *gossip;
-        let (ts, table, group) = (gossip.ts.clone(), gossip.table.clone(), gossip.group.clone());
+        let (ts, table) = (gossip.ts.clone(), gossip.table.clone());
         let log = (self.records)(&mut self.context, &gossip.log)?;
-        Ok(Gossip { log, ts, complete, asks, table, group })
+        Ok(Gossip { log, ts, complete, asks, table, configuration: gossip.configuration.clone() })
     }
 
-    fn sequencing(&mut self, message: &Sequencing<A>) -> Result<Sequencing<B>, E> {
-        use Sequencing::*;
+    fn consensus(&mut self, message: &ConsensusMessage<A>) -> Result<ConsensusMessage<B>, E> {
+        use ConsensusMessage::*;
         Ok(match *message {
             Forward(ref update) => Forward(self.update(update)?),
             NewView { view } => NewView { view },
@@ -88,6 +95,10 @@ impl<A: Service, B: Service, Context, E> Converter<A, B, Context, E> {
 
     fn proposal(&mut self, proposal: &Proposal<A>) -> Result<Arc<Proposal<B>>, E> {
         let records = (self.records)(&mut self.context, &proposal.records)?;
-        Ok(Arc::new(Proposal { ballot: proposal.ballot, records, group: proposal.group.clone() }))
+        Ok(Arc::new(Proposal {
+            ballot: proposal.ballot,
+            records,
+            configuration: proposal.configuration.clone(),
+        }))
     }
 }

@@ -1,4 +1,6 @@
 //! Effects of a handler: changes to store, messages to send, timers and events.
+//!
+//! Handlers do no I/O. They describe it in [`Effects`], which a server carries out and a model simulates.
 
 use super::{
     Change, ClientId, Message, ProcessedRecord, Refusal, ReplicaId, RequestId, Service,
@@ -16,7 +18,7 @@ pub enum Destination {
     Replica(ReplicaId),
     /// Any replica. The model checker tries all of them, and a deployed client selects the fastest one.
     AnyReplica,
-    /// Any member, because readers accept no updates.
+    /// Any member of the cluster. This excludes read replicas, which accept no updates.
     AnyMember,
     /// One client.
     FrontEnd(ClientId),
@@ -34,12 +36,12 @@ pub enum Sender {
 /// A timer of a node. The protocol knows no durations, so the runtime sets them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Timer {
-    /// Time to send gossip to a peer, if there is a reason.
+    /// Time to send gossip to a peer, if there are records or an acknowledgement to send.
     Gossip {
         /// The peer.
         to: ReplicaId,
     },
-    /// Time to repeat messages about ordered updates, or to replace a silent leader. The runtime uses
+    /// Time to retransmit consensus messages, or to replace an unresponsive leader. The runtime uses
     /// different durations on different replicas, so that they do not all try to lead at once.
     Order,
     /// The reply to a request is overdue.
@@ -49,12 +51,12 @@ pub enum Timer {
     },
 }
 
-/// `gossip to rm1`, `vote` or `retry #3`.
+/// Prints `gossip to rm1`, `vote` or `retry #3`.
 impl fmt::Debug for Timer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Gossip { to } => write!(f, "gossip to {to:?}"),
-            Self::Order => f.write_str("vote"),
+            Self::Order => f.write_str("consensus"),
             Self::Retry { number } => write!(f, "retry #{number}"),
         }
     }
@@ -87,8 +89,8 @@ pub enum Event<S: Service> {
         /// The content of the message.
         body: Vec<u8>,
     },
-    /// A peer or a client knows updates of this replica that the replica does not have itself. It has lost
-    /// data, and must not continue under its old identity.
+    /// A peer or a client has seen updates that this replica once accepted but no longer has. The replica has
+    /// lost data, and must not continue under its old identity.
     StateLost {
         /// The number of updates that others know.
         known: u64,
@@ -166,8 +168,8 @@ impl<S: Service> Effects<S> {
         self.send_to_front_end(id, Message::UpdateReply { id, ts, decided: None });
     }
 
-    /// Refuses a query that has no answer, and reports a panic of the service.
-    pub(super) fn fail(&mut self, id: RequestId, failure: Unanswered) {
+    /// Refuses a query that the service failed to answer, and reports the panic if there was one.
+    pub(super) fn fail_query(&mut self, id: RequestId, failure: Unanswered) {
         match failure {
             Unanswered::Panicked(panic) => {
                 self.events.push(Event::Panicked(panic));
@@ -177,7 +179,7 @@ impl<S: Service> Effects<S> {
         }
     }
 
-    /// Returns the size of the answer in the last message, in bytes, or zero if that is no answer.
+    /// Returns the size of the answer in the last message, in bytes, or zero for any other message.
     pub(super) fn last_answer_bytes(&self) -> usize {
         let Some((_, Message::QueryReply { answer, .. })) = self.sends.last() else { return 0 };
         // An answer that cannot be encoded is not sent.

@@ -1,27 +1,28 @@
-//! How a replica that starts finds out whether it has lost state. The runtime measures the grace period,
-//! repeats the questions, and computes the digests of the records.
+//! The startup handshake, by which a replica finds out whether it has lost durable state. The runtime
+//! measures the grace period, retries the requests, and computes the digests of the records.
 //!
-//! A peer's timestamp table contains only updates that this replica has confirmed. If the replica has
-//! fewer, its directory was replaced by an old copy. It would then use numbers twice, and wait
-//! forever for records that its peers have discarded.
+//! A peer's timestamp table lists only records that this replica has confirmed. If the replica now has fewer,
+//! its data directory was replaced by an old copy. It would then reuse sequence numbers, and wait forever for
+//! records that its peers have discarded.
 //!
-//! So a replica asks each peer after a start which updates and votes the peer expects here. Until then it
-//! refuses updates, but only for a short time, because it must stay available without its peers.
-//! The wait only saves updates that would be lost, because digests reveal an old copy at any later time too.
+//! So a starting replica asks each peer which records and consensus promises the peer expects it to have. It
+//! refuses updates until all have answered or a short grace period ends, because it must stay available
+//! without its peers. Digests (`digests.rs`) would reveal an old copy later too, but the updates accepted in
+//! the meantime would be lost.
 
 use super::{
-    Ballot, ManagerState, Message, RecordKey, Replica, ReplicaId, Rules, Sender, Sequencing,
-    Service, Timestamp, View,
+    Ballot, ConsensusMessage, DurableState, Message, RecordKey, ReplicaId, ReplicaState, Rules,
+    Sender, Service, Timestamp, View,
 };
 use serde::{Deserialize, Serialize};
 
-/// The questions of a replica since its start.
+/// Tracks which peers have not yet answered the handshake of a starting replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Handshake {
     unanswered: Vec<ReplicaId>,
 }
 
-/// The highest promises of a replica in the vote on ordered updates.
+/// The highest promises that a replica has made as an acceptor. `sequencer.rs` explains the terms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Promises {
     /// The view that the replica has joined.
@@ -34,23 +35,23 @@ pub struct Promises {
 
 /// State that a replica once had according to a peer, and has no longer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Loss {
+pub enum StateLoss {
     /// The replica lacks this record.
     Record(RecordKey),
-    /// The replica has forgotten a promise in the vote.
-    Votes,
-    /// The replica has given one number to two updates.
-    Numbers,
+    /// The replica has forgotten a consensus promise.
+    Promises,
+    /// The replica has used one sequence number for two updates.
+    ReusedNumber,
 }
 
 /// A loss of state, as a replica concludes from the evidence of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum LossFinding {
     /// This replica has lost state, and must stop.
-    Lost(Loss),
-    /// The peer has given one number to two updates.
+    Lost(StateLoss),
+    /// The peer has used one sequence number for two updates.
     PeerReusedNumber,
-    /// A third replica, or the vote, has given one number to two updates.
+    /// A third replica has used one sequence number for two updates, or two ordered updates share a position.
     OtherReusedNumber,
 }
 
@@ -59,7 +60,7 @@ pub enum Finding {
 pub struct PeerEvidence<'a> {
     /// The peer.
     pub peer: ReplicaId,
-    /// From an answer of the peer: the records and the promises that it expects here.
+    /// The records and promises that the peer expects this replica to have, if it has said so.
     pub expected: Option<(&'a Timestamp, Promises)>,
     /// The records up to which the digests of the two replicas differ.
     pub differences: &'a [RecordKey],
@@ -86,7 +87,7 @@ impl Handshake {
         self.unanswered.is_empty() || rules.may_start_alone(is_grace_over)
     }
 
-    /// Returns whether a handler may get this message.
+    /// Returns whether the replica may handle this message at this stage of its startup.
     pub fn may_handle<S: Service>(
         &self,
         accepts_updates: bool,
@@ -95,18 +96,19 @@ impl Handshake {
     ) -> bool {
         match message {
             Message::Update(_) => accepts_updates,
-            Message::Sequencing(_) => accepts_updates && self.may_vote(sender),
+            Message::Consensus(_) => accepts_updates && self.may_vote(sender),
             _ => true,
         }
     }
 
-    /// Returns whether a message may leave. A starting replica sends no gossip, not even to answer a pull,
-    /// because an old copy would claim that it still has everything.
+    /// Returns whether the replica may send this message. A starting replica sends no gossip, not even to
+    /// answer a pull, because it may be running on an old copy and claim records that it no longer has.
     pub fn may_send<S: Service>(accepts_updates: bool, message: &Message<S>) -> bool {
         accepts_updates || !matches!(message, Message::Gossip(_))
     }
 
-    /// Returns whether the sender of a vote has confirmed that this replica has forgotten no earlier vote.
+    /// Returns whether the sender has answered the handshake, which shows that this replica has forgotten no
+    /// promise that it made to that sender.
     fn may_vote(&self, sender: Sender) -> bool {
         !matches!(sender, Sender::Replica(peer) if self.unanswered.contains(&peer))
     }
@@ -114,53 +116,58 @@ impl Handshake {
 
 impl Promises {
     /// Adds the promises that the sender of a message has made durable before it sent the message.
-    pub fn add<S: Service>(&mut self, message: &Sequencing<S>) {
+    pub fn add<S: Service>(&mut self, message: &ConsensusMessage<S>) {
         match message {
-            Sequencing::NewView { view } | Sequencing::Joined { view, .. } => {
+            ConsensusMessage::NewView { view } | ConsensusMessage::Joined { view, .. } => {
                 self.view = self.view.max(Some(*view));
             }
-            Sequencing::Propose(proposal) => self.view = self.view.max(Some(proposal.ballot.view)),
-            Sequencing::Accepted { ballot } | Sequencing::Chosen { ballot } => {
+            ConsensusMessage::Propose(proposal) => {
+                self.view = self.view.max(Some(proposal.ballot.view))
+            }
+            ConsensusMessage::Accepted { ballot } | ConsensusMessage::Chosen { ballot } => {
                 self.ballot = self.ballot.max(Some(*ballot));
             }
-            Sequencing::BarrierRaised { position, .. } => {
+            ConsensusMessage::BarrierRaised { position, .. } => {
                 self.barrier = self.barrier.max(*position)
             }
-            Sequencing::Forward(_) | Sequencing::RaiseBarrier { .. } | Sequencing::Command(_) => {}
+            ConsensusMessage::Forward(_)
+            | ConsensusMessage::RaiseBarrier { .. }
+            | ConsensusMessage::Command(_) => {}
         }
     }
 }
 
 impl PeerEvidence<'_> {
     /// Compares the evidence with the replica `me`. Returns `None` if nothing is wrong.
-    pub fn judge<S: Service>(
+    pub fn detect_loss<S: Service>(
         self,
         rules: &Rules,
         me: ReplicaId,
-        replica: &Replica<S>,
-    ) -> Option<Finding> {
+        replica: &DurableState<S>,
+    ) -> Option<LossFinding> {
         let loss = self
             .expected
             .and_then(|(records, promises)| missing_state(rules, replica, records, promises));
         let origins = || self.differences.iter().map(|key| key.origin);
         let has_reused = origins().any(|origin| rules.has_reused(origin, me));
-        if let Some(loss) = loss.or(has_reused.then_some(Loss::Numbers)) {
-            return Some(Finding::Lost(loss));
+        if let Some(loss) = loss.or(has_reused.then_some(StateLoss::ReusedNumber)) {
+            return Some(LossFinding::Lost(loss));
         }
+
         if origins().any(|origin| origin == self.peer) {
-            return Some(Finding::PeerReusedNumber);
+            return Some(LossFinding::PeerReusedNumber);
         }
-        self.differences.first().map(|_| Finding::OtherReusedNumber)
+        self.differences.first().map(|_| LossFinding::OtherReusedNumber)
     }
 }
 
-impl<S: Service> ManagerState<S> {
+impl<S: Service> ReplicaState<S> {
     /// Returns the updates that a peer must have, according to this replica.
     pub fn expected_at(&self, peer: ReplicaId) -> Timestamp {
         let row =
             self.causal.timestamp_table.get(peer.index()).cloned().unwrap_or(Timestamp::zero(1));
-        // The peer must also have all records with its entry.
-        let own = self.replica.replica_ts().get(peer);
+        // The peer must also have every record that it created itself.
+        let own = self.durable.replica_ts().get(peer);
         if own > row.get(peer) { row.with(peer, own) } else { row }
     }
 }
@@ -168,19 +175,20 @@ impl<S: Service> ManagerState<S> {
 /// Compares a replica with the records and the promises that a peer expects there.
 fn missing_state<S: Service>(
     rules: &Rules,
-    replica: &Replica<S>,
+    replica: &DurableState<S>,
     expected: &Timestamp,
     promises: Promises,
-) -> Option<Loss> {
+) -> Option<StateLoss> {
     let replica_ts = replica.replica_ts();
     if let Some(key) = rules.first_lost(expected, replica_ts) {
-        return Some(Loss::Record(key));
+        return Some(StateLoss::Record(key));
     }
-    let votes = replica.votes();
+
+    let acceptor = replica.acceptor();
     let kept = Promises {
-        view: Some(votes.view),
-        ballot: votes.accepted.as_ref().map(|proposal| proposal.ballot),
-        barrier: votes.barrier.max(replica_ts.ordered()),
+        view: Some(acceptor.view),
+        ballot: acceptor.accepted.as_ref().map(|proposal| proposal.ballot),
+        barrier: acceptor.barrier.max(replica_ts.ordered()),
     };
-    rules.has_forgotten(promises, kept).then_some(Loss::Votes)
+    rules.has_forgotten(promises, kept).then_some(StateLoss::Promises)
 }

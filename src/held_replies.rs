@@ -1,16 +1,17 @@
 //! Replies that wait until several replicas have their updates, for the setting `ack_replicas`.
 //!
-//! To the handlers, a held reply is a delayed message. How long it may wait is up to the runtime.
+//! The protocol's handlers cannot tell a held reply from one that the network delays. The runtime decides how
+//! long a reply may wait.
 
-use super::{Destination, ManagerState, Message, ReplicaId, RequestId, Service, Timestamp};
+use super::{Destination, Message, ReplicaId, ReplicaState, RequestId, Service, Timestamp};
 use std::collections::BTreeMap;
 
-/// Maximum number of held replies. Further ones are dropped, and their clients repeat the requests.
+/// Maximum number of held replies. Further ones are dropped, and their clients retry the requests.
 const HELD_REPLIES_MAX: usize = 10_000;
 
 /// The replies to updates that too few replicas are known to have. A crash loses them.
 ///
-/// Each reply has a note of the runtime, such as the time since which it waits.
+/// The runtime attaches a `Note` to each reply, such as the time at which it began to wait.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HeldReplies<Note> {
     me: ReplicaId,
@@ -40,47 +41,51 @@ impl<Note> HeldReplies<Note> {
         id: RequestId,
         ts: &Timestamp,
         note: Note,
-        state: &ManagerState<S>,
+        state: &ReplicaState<S>,
     ) -> bool {
         if self.ack_replicas <= 1 || is_held_by(self.ack_replicas, self.me, state, ts) {
             return false;
         }
+
         if self.replies.len() < HELD_REPLIES_MAX || self.replies.contains_key(&id) {
             self.replies.insert(id, (ts.clone(), note));
         }
         true
     }
 
-    /// Removes and returns the replies whose updates enough replicas have by now. Of the others, it keeps
-    /// those whose notes fulfil `stays`.
+    /// Removes and returns the replies whose updates have now reached enough replicas. Any other reply stays
+    /// only if `keeps_waiting` returns true for its note.
     pub fn release<S: Service>(
         &mut self,
-        state: &ManagerState<S>,
-        stays: impl Fn(&Note) -> bool,
+        state: &ReplicaState<S>,
+        keeps_waiting: impl Fn(&Note) -> bool,
     ) -> Vec<(Destination, Message<S>)> {
         let mut released = Vec::new();
         self.replies.retain(|id, (ts, note)| {
-            let is_ready = is_held_by(self.ack_replicas, self.me, state, ts);
-            // The client has finished a forgotten update, and its decision is no longer known.
-            if is_ready && state.replica.timestamp_of(*id).is_some() {
-                let reply = Message::reply_to_update(&state.replica, *id, ts.clone());
+            let is_replicated = is_held_by(self.ack_replicas, self.me, state, ts);
+            // If the replica has forgotten the update, it cannot build the reply, but then the client has
+            // finished the request and needs none.
+            if is_replicated && state.durable.timestamp_of(*id).is_some() {
+                let reply = Message::reply_to_update(&state.durable, *id, ts.clone());
                 released.push((Destination::FrontEnd(id.client), reply));
             }
-            !is_ready && stays(note)
+
+            !is_replicated && keeps_waiting(note)
         });
         released
     }
 }
 
-/// Returns whether this replica has all updates in `ts`, and at least `count` members that stay have them.
+/// Returns whether this replica has all updates in `ts`, and at least `count` members have them. Members that
+/// have asked to leave do not count.
 fn is_held_by<S: Service>(
     count: u16,
     me: ReplicaId,
-    state: &ManagerState<S>,
+    state: &ReplicaState<S>,
     ts: &Timestamp,
 ) -> bool {
     let leaving = state.leaving(me);
     let rows = (0..).map(ReplicaId).zip(&state.causal.timestamp_table);
-    let copies = rows.filter(|(id, row)| !leaving.contains(*id) && (*id == me || row.covers(ts)));
-    state.replica.replica_ts().covers(ts) && copies.count() >= usize::from(count)
+    let holders = rows.filter(|(id, row)| !leaving.contains(*id) && (*id == me || row.covers(ts)));
+    state.durable.replica_ts().covers(ts) && holders.count() >= usize::from(count)
 }

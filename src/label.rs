@@ -1,15 +1,19 @@
-//! The period and the time that a client gives each update. `components/executed.rs` explains periods.
+//! The period and the wall-clock time that a client attaches to each update.
+//!
+//! A *period* is a numbered span of time. Replicas remember the identifiers of updates only for a few
+//! periods, their deduplication window, and refuse updates outside it. `components/executed.rs` has the
+//! details.
 
 use crate::{
     Effects, FrontEnd, FrontEndState, Message, Period, Refusal, RequestId, Serial, Service,
     Timestamp, Update,
 };
 
-/// The parts of an update that the causal protocol only passes on. A repeated request keeps them, because
-/// replicas can have forgotten its identifier in a later period.
+/// The fields of an update that the causal protocol only passes on. A retry keeps them unchanged: with a
+/// later period, it could be accepted after the replicas have forgotten its identifier, and be applied twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UpdateLabel {
-    /// The period, as a replica has named it.
+    /// The current period, as the client has learned it from a replica.
     pub period: Period,
     /// The time, in milliseconds since 1970. The runtime sets it.
     pub time_ms: u64,
@@ -29,17 +33,16 @@ impl<S: Service> Update<S> {
 }
 
 impl FrontEnd {
-    /// Makes later updates belong to the period that a replica has named, unless the client knows a later
-    /// one.
+    /// Adopts the period that a replica has reported for future updates, unless the client knows a later one.
     pub fn on_period<S: Service>(&self, state: &mut FrontEndState<S>, period: Period) {
         state.label.period = state.label.period.max(period);
     }
 
-    /// Handles a refusal. Only one outside the window of a replica takes a client back, to the period of a
-    /// member that was absent.
+    /// Handles a refusal. After [`Refusal::OutsideWindow`], the client adopts the replica's period even if it
+    /// is an earlier one, so that it can work with a member that was absent. Nothing else lowers its period.
     ///
-    /// Unless the replica is read-only, the timer repeats the request. If all replicas refused at once, the
-    /// request would otherwise circulate at the speed of the network.
+    /// Only a refusal by a read-only replica causes an immediate retry. All others wait for the retry timer,
+    /// because a request that every replica refuses would otherwise circulate at the speed of the network.
     pub fn on_refused<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -58,7 +61,8 @@ impl FrontEnd {
 
     /// Moves a request in flight to the present period of the client. Returns its new message.
     ///
-    /// Every earlier copy must have been refused, or the update can take effect once in each period.
+    /// Call this only if every earlier transmission was refused. Otherwise the update can take effect once in
+    /// each period.
     pub fn renew<S: Service>(
         &self,
         state: &mut FrontEndState<S>,

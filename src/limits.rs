@@ -1,4 +1,8 @@
-//! Limits on the data that a node keeps or sends at once. They are settings, so that a model can reach them.
+//! Limits on the data that a replica or client keeps or sends at once. They are fields of [`Limits`], so that
+//! a small model can lower them far enough to reach them.
+//!
+//! An update or query is *blocked* while it waits for missing dependencies. A *pull* is a replica's request
+//! for the records that it lacks, and a *step* is one call of a handler.
 
 use super::{BARRIER_TRIES_MAX, ORDERED_BATCH_BYTES_MAX, ORDERED_BATCH_MAX};
 
@@ -21,19 +25,19 @@ pub const GOSSIP_LOG_MAX: usize = 16_384;
 /// Maximum number of records in the answer to a pull. The peer then asks for the next ones.
 pub const GOSSIP_ANSWER_MAX: usize = GOSSIP_LOG_MAX;
 
-/// Maximum size of the operations in a gossip message, in bytes, apart from the last one.
+/// Maximum size of the operations in a gossip message, in bytes. The last record can exceed it.
 const GOSSIP_BYTES_MAX: usize = 16 << 20;
 
-/// Maximum number of records in the reply to a reader, and the size of their operations in bytes.
-const READER_RECORDS_MAX: usize = 8_192;
-const READER_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of records in the reply to a read replica, and the size of their operations in bytes.
+const READ_REPLICA_RECORDS_MAX: usize = 8_192;
+const READ_REPLICA_BYTES_MAX: usize = 4 << 20;
 
-/// A peer that lacks more records gets gossip only from the timer or on request. Otherwise, each full batch
-/// would read the backlog of an absent peer from disk.
+/// A peer that lacks more than this many records gets gossip only from the timer or when it pulls. Otherwise,
+/// each full batch of updates would read the backlog of an absent peer from disk.
 const BATCH_LAG_MAX: u64 = 1_024;
 
-/// A log with more records counts as a backlog. A server sends and discards it in steps of
-/// [`STEP_RECORDS_MAX`].
+/// A log with more than this many records counts as a backlog. A server sends and discards a backlog in steps
+/// of [`STEP_RECORDS_MAX`] records.
 pub const BACKLOG_RECORDS_MIN: usize = 4_096;
 
 /// Maximum number of records of a backlog that one step handles. Each can cost a read from disk, and a query
@@ -44,7 +48,7 @@ pub const STEP_RECORDS_MAX: usize = 128;
 const DISCARD_RECORDS_MAX: u64 = 2_048;
 const DISCARD_BYTES_MAX: usize = 8 << 20;
 
-/// The limits of a replica or client. Deployed ones use [`Limits::STANDARD`].
+/// The limits of a replica or client. Each field is a maximum. Production uses [`Limits::STANDARD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Independent updates that a client has in progress at once.
@@ -59,21 +63,22 @@ pub struct Limits {
     pub answer_records: usize,
     /// Bytes of the operations in gossip, or in the answer to a pull. The last record can exceed them.
     pub gossip_bytes: usize,
-    /// Records in the reply to the poll of a reader.
-    pub reader_records: usize,
-    /// Bytes of the operations in the reply to the poll of a reader. The last record can exceed them.
-    pub reader_bytes: usize,
+    /// Records in the reply to a read replica's poll.
+    pub read_replica_records: usize,
+    /// Bytes of the operations in the reply to a read replica's poll. The last record can exceed them.
+    pub read_replica_bytes: usize,
     /// Records that a peer may lack and still get gossip with each full batch.
     pub batch_lag: u64,
     /// Records that one step discards. The following steps discard the others.
     pub discard_records: u64,
     /// Bytes of the operations that one step discards. The last record can exceed them.
     pub discard_bytes: usize,
-    /// Ordered updates in one proposal. With zero, a leader that has not begun to prepare one lets them wait.
+    /// Ordered updates in one consensus proposal. Zero keeps the leader from starting a new proposal.
     pub ordered_batch: usize,
     /// Bytes in a proposal with several updates.
     pub ordered_batch_bytes: usize,
-    /// How often other replicas are asked to raise their barriers, before an immediate update is refused.
+    /// Attempts to get all members to raise their [barriers](crate::AcceptorState::barrier) for an
+    /// [immediate](crate::Order::Immediate) update, before the leader refuses it.
     pub barrier_tries: u8,
 }
 
@@ -86,8 +91,8 @@ impl Limits {
         gossip_records: GOSSIP_LOG_MAX,
         answer_records: GOSSIP_ANSWER_MAX,
         gossip_bytes: GOSSIP_BYTES_MAX,
-        reader_records: READER_RECORDS_MAX,
-        reader_bytes: READER_BYTES_MAX,
+        read_replica_records: READ_REPLICA_RECORDS_MAX,
+        read_replica_bytes: READ_REPLICA_BYTES_MAX,
         batch_lag: BATCH_LAG_MAX,
         discard_records: DISCARD_RECORDS_MAX,
         discard_bytes: DISCARD_BYTES_MAX,

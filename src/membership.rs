@@ -1,15 +1,17 @@
-//! The entries of timestamps that have members. `group.rs` has the records that change them.
+//! A compact view of who is a member. Each member owns one *entry* of the vector timestamps, and the entry
+//! remains when the member is removed. `group.rs` has the configurations from which this view is derived.
 
 use super::{ReplicaId, Timestamp};
 
 /// The members of the cluster at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
-    /// Number of present and former members, from `rm0` on. Timestamps have one entry for each.
+    /// The number of timestamp entries, including those whose members were removed.
     pub replicas: u16,
     /// The entries without a member, one bit each.
     pub absent: u16,
-    /// Those absent entries whose members were removed as lost, until a group record closes them.
+    /// The subset of `absent` whose members were removed while unreachable. An entry stays here until it is
+    /// *closed*, which happens once the members agree on its last record.
     pub lost: u16,
 }
 
@@ -19,7 +21,7 @@ pub const MEMBERS_MAX: u16 = 16;
 
 impl Membership {
     /// Returns a cluster in which every entry has a member.
-    pub const fn of(replicas: u16) -> Self {
+    pub const fn new(replicas: u16) -> Self {
         Self { replicas, absent: 0, lost: 0 }
     }
 
@@ -28,7 +30,7 @@ impl Membership {
         Timestamp::zero(self.replicas.into())
     }
 
-    /// Returns whether timestamps have an entry for this replica. A reader has none.
+    /// Returns whether timestamps have an entry for this replica. A read replica has none.
     pub fn has_entry(&self, replica: ReplicaId) -> bool {
         replica.0 < self.replicas
     }
@@ -44,24 +46,25 @@ impl Membership {
         replica.0 < MEMBERS_MAX && self.lost >> replica.0 & 1 == 1
     }
 
-    /// Returns all present members.
+    /// Returns all current members.
     pub fn members(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         let membership = *self;
-        self.places().filter(move |replica| membership.is_member(*replica))
+        self.entries().filter(move |replica| membership.is_member(*replica))
     }
 
-    /// Returns all present and former members, which are the rows of a timestamp table.
-    pub fn places(&self) -> impl Iterator<Item = ReplicaId> + use<> {
+    /// Returns all entries, with or without a member. Each has a row in the timestamp table.
+    pub fn entries(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         (0..self.replicas).map(ReplicaId)
     }
 
-    /// Returns the member that is `steps` places after this one, in a circle.
-    pub fn after(&self, place: ReplicaId, steps: u16) -> ReplicaId {
-        let mut at = place;
+    /// Returns the member that comes `steps` members after `start`, wrapping around at the end.
+    pub fn after(&self, start: ReplicaId, steps: u16) -> ReplicaId {
+        let mut current = start;
         for _ in 0..steps {
-            let following = (1..=self.replicas).map(|n| ReplicaId((at.0 + n) % self.replicas));
-            at = following.into_iter().find(|next| self.is_member(*next)).unwrap_or(at);
+            let mut following =
+                (1..=self.replicas).map(|n| ReplicaId((current.0 + n) % self.replicas));
+            current = following.find(|next| self.is_member(*next)).unwrap_or(current);
         }
-        at
+        current
     }
 }

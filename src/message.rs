@@ -4,12 +4,12 @@
 //! |---|---|---|
 //! | `Update`, `Query` | client | replica |
 //! | `UpdateReply`, `QueryReply`, `Refused` | replica | client |
-//! | `Gossip`, `Pull`, `Sequencing` | replica | replica |
+//! | `Gossip`, `Pull`, `Consensus` | replica | replica |
 //! | `Tell` | client | client |
 
 use super::{
-    GroupReport, LogRecord, Period, Replica, RequestId, Sequencing, Service, ServiceTypes,
-    Timestamp, Update,
+    ConfigurationReport, ConsensusMessage, DurableState, LogRecord, Period, RequestId, Service,
+    ServiceTypes, Timestamp, Update,
     record::{records_cmp, update_cmp},
 };
 use crate::Hashable;
@@ -24,21 +24,21 @@ use std::{cmp::Ordering, fmt, sync::Arc};
 pub struct Gossip<S: Service> {
     /// Records that the receiver may lack, in ascending order of [`LogRecord::key`].
     pub log: Vec<Arc<LogRecord<S>>>,
-    /// The replica timestamp of the sender, if `complete`. Otherwise only the records in `log`, because a
-    /// fragment must not claim records that it does not carry.
+    /// The replica timestamp of the sender, if `complete` is set. In an earlier fragment, it counts only up
+    /// to the records in `log`, because a fragment must not claim records that it does not carry.
     pub ts: Timestamp,
     /// Whether this is the only or the last fragment.
     pub complete: bool,
-    /// The sender needs an acknowledgement, and will repeat the message until it gets one.
+    /// Whether the sender asks for an acknowledgement. It retransmits until it gets one.
     pub asks: bool,
     /// The timestamp table of the sender, if it forwards gossip for others. Otherwise empty.
     pub table: Vec<Timestamp>,
-    /// The group of the sender.
-    pub group: GroupReport,
+    /// Tells which cluster configuration the sender is in.
+    pub configuration: ConfigurationReport,
 }
 
 impl<S: Service> Gossip<S> {
-    /// Creates a complete message with these records and this replica timestamp, which asks for nothing.
+    /// Creates an unfragmented message that asks for no acknowledgement.
     pub fn new(log: Vec<Arc<LogRecord<S>>>, ts: Timestamp) -> Self {
         Self {
             log,
@@ -46,29 +46,32 @@ impl<S: Service> Gossip<S> {
             complete: true,
             asks: false,
             table: Vec::new(),
-            group: GroupReport::default(),
+            configuration: ConfigurationReport::default(),
         }
     }
 
-    /// Cuts a message into fragments, in order, so that the sizes of the records in each add up to at most
-    /// `room`.
+    /// Splits a message into fragments, in order. The records of each fragment add up to at most `size_max`,
+    /// as measured by `size`.
     ///
-    /// A larger record gets a fragment of its own. The runtime does not cut gossip with such a record.
-    pub fn fragments(self, room: usize, size: impl Fn(&LogRecord<S>) -> usize) -> Vec<Self> {
-        let mut cut = Vec::new();
+    /// A record that exceeds `size_max` gets a fragment of its own. The runtime never fragments gossip that
+    /// contains such a record.
+    pub fn fragments(self, size_max: usize, size: impl Fn(&LogRecord<S>) -> usize) -> Vec<Self> {
+        let mut fragments = Vec::new();
         let mut log = Vec::new();
-        let mut taken = 0_usize;
+        let mut log_size = 0_usize;
+
         for record in &self.log {
             let size = size(record);
-            if !log.is_empty() && taken.saturating_add(size) > room {
-                cut.push(self.fragment(std::mem::take(&mut log)));
-                taken = 0;
+            if !log.is_empty() && log_size.saturating_add(size) > size_max {
+                fragments.push(self.fragment(std::mem::take(&mut log)));
+                log_size = 0;
             }
-            taken = taken.saturating_add(size);
+            log_size = log_size.saturating_add(size);
             log.push(Arc::clone(record));
         }
-        cut.push(Self { log, ..self });
-        cut
+
+        fragments.push(Self { log, ..self });
+        fragments
     }
 
     /// Returns a fragment that is not the last one. It claims only the records that it carries.
@@ -77,17 +80,26 @@ impl<S: Service> Gossip<S> {
         for record in log.iter() {
             ts.set(record.origin, record.key().seq);
         }
-        Self { log, ts, complete: false, table: Vec::new(), group: self.group.clone(), ..*self }
+        Self {
+            log,
+            ts,
+            complete: false,
+            table: Vec::new(),
+            configuration: self.configuration.clone(),
+            ..*self
+        }
     }
 }
 
-/// The reason why a replica refuses a request. Each one means that this copy of the request has no effect.
+/// The reason why a replica refuses a request. The refused transmission has no effect, but an earlier
+/// transmission of the same request may have had one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Refusal {
-    /// A reader, or a member that leaves or stops, accepts no updates. Any other replica does.
+    /// The replica accepts no updates, because it is a read replica, or is leaving or shutting down. Try
+    /// another replica.
     ReadOnly,
-    /// The request depends on an update of this replica that it does not have. Either the client is wrong, or
-    /// the replica has lost data.
+    /// The request depends on an update that this replica supposedly accepted, but does not have. Either the
+    /// client's timestamp is wrong, or the replica has lost data.
     MissingDependency,
     /// The request would have to wait, but too many are waiting here. Try again later, or at another replica.
     Overloaded,
@@ -100,17 +112,17 @@ pub enum Refusal {
     Restored,
     /// The replica cannot decode the request, or cannot encode its answer.
     Encoding,
-    /// The request has data of other types than the replica can read.
+    /// The client uses a version of the service whose types the replica cannot read.
     OtherVersion {
         /// The types of the client.
         client: ServiceTypes,
         /// The types of the replica.
         replica: ServiceTypes,
     },
-    /// The replica knows another update with the same key: see [`RequestId::of_key`].
+    /// A different update has already used this idempotency key: see [`RequestId::from_key`].
     KeyReused,
-    /// The session, one of its tokens or a position was not issued by this cluster: it was edited, or belongs
-    /// to another or a deleted cluster. No replica will ever accept the request.
+    /// The session, a session token or a watch cursor was not issued by this cluster. It was edited, or comes
+    /// from another cluster. No replica will ever accept the request.
     UnknownSession,
     /// [`Service::validate`] refuses the operation.
     Invalid,
@@ -121,30 +133,30 @@ pub enum Refusal {
     /// The request would wait for a stored update on which the service has panicked at this replica. Another
     /// replica may have applied that update.
     DependencyFailed,
-    /// The period of the update is too old or too new for this replica, which therefore cannot tell whether
-    /// the update has taken effect before.
+    /// The update is outside this replica's deduplication window: its period is too old or too new. The
+    /// replica therefore cannot tell whether the update has already taken effect.
     OutsideWindow {
         /// The period of the replica.
         period: Period,
     },
     /// The key of the client is unknown or revoked, or its role does not permit the request.
     NotPermitted,
-    /// The update needs a vote, and the replica has lost contact with a majority of the members.
-    NoMajority,
-    /// The update has asked for a [check](crate::Check), and would miss a value that it should replace. A
-    /// session then sends it again by itself.
+    /// The update needs consensus, and the replica cannot reach a quorum of the members.
+    NoQuorum,
+    /// The update has asked for an optimistic [check](crate::CheckState), and its client has not seen a value
+    /// that it should replace. The session retries automatically with newer dependencies.
     Outdated,
 }
 
 impl Refusal {
-    /// Returns whether the session or position can never continue, so that its user must begin a new one.
+    /// Returns whether the session or watch cursor can never continue, so that its user must begin a new one.
     pub fn ends_session(self) -> bool {
         matches!(self, Self::Restored | Self::UnknownSession)
     }
 
     /// Returns whether the service has refused the request or panicked on it. A client does not try other
     /// replicas then, because they run the same service.
-    pub fn is_of_service(self) -> bool {
+    pub fn is_from_service(self) -> bool {
         matches!(self, Self::Invalid | Self::ServiceFailed | Self::DecisionFailed)
     }
 }
@@ -197,8 +209,8 @@ pub enum Message<S: Service> {
         /// The replica timestamp of the sender.
         replica_ts: Timestamp,
     },
-    /// A step of the vote on ordered updates.
-    Sequencing(Sequencing<S>),
+    /// A message of the consensus protocol, which puts ordered updates into one total order.
+    Consensus(ConsensusMessage<S>),
     /// A message from one client to another, with the timestamp of its sender.
     Tell {
         /// Everything that the sender had seen.
@@ -209,8 +221,8 @@ pub enum Message<S: Service> {
 }
 
 impl<S: Service> Message<S> {
-    /// Returns the reply to an update that this replica knows with this timestamp.
-    pub(crate) fn reply_to_update(replica: &Replica<S>, id: RequestId, ts: Timestamp) -> Self {
+    /// Builds the reply to an update that this replica has already recorded with the timestamp `ts`.
+    pub(crate) fn reply_to_update(replica: &DurableState<S>, id: RequestId, ts: Timestamp) -> Self {
         if replica.is_void(id) {
             return Self::Refused { id, reason: Refusal::DecisionFailed };
         }
@@ -227,15 +239,15 @@ impl<S: Service> Message<S> {
             Message::Refused { .. } => "refused",
             Message::Gossip(_) => "gossip",
             Message::Pull { .. } => "pull",
-            Message::Sequencing(Sequencing::Forward(_)) => "forward",
-            Message::Sequencing(Sequencing::NewView { .. }) => "new view",
-            Message::Sequencing(Sequencing::Joined { .. }) => "joined",
-            Message::Sequencing(Sequencing::Propose(_)) => "propose",
-            Message::Sequencing(Sequencing::Accepted { .. }) => "accepted",
-            Message::Sequencing(Sequencing::Chosen { .. }) => "chosen",
-            Message::Sequencing(Sequencing::RaiseBarrier { .. }) => "raise barrier",
-            Message::Sequencing(Sequencing::BarrierRaised { .. }) => "barrier raised",
-            Message::Sequencing(Sequencing::Command(_)) => "command",
+            Message::Consensus(ConsensusMessage::Forward(_)) => "forward",
+            Message::Consensus(ConsensusMessage::NewView { .. }) => "new view",
+            Message::Consensus(ConsensusMessage::Joined { .. }) => "joined",
+            Message::Consensus(ConsensusMessage::Propose(_)) => "propose",
+            Message::Consensus(ConsensusMessage::Accepted { .. }) => "accepted",
+            Message::Consensus(ConsensusMessage::Chosen { .. }) => "chosen",
+            Message::Consensus(ConsensusMessage::RaiseBarrier { .. }) => "raise barrier",
+            Message::Consensus(ConsensusMessage::BarrierRaised { .. }) => "barrier raised",
+            Message::Consensus(ConsensusMessage::Command(_)) => "command",
             Message::Tell { .. } => "tell",
         }
     }
@@ -260,10 +272,11 @@ impl<S: Hashable> Message<S> {
             (Refused { id: a, reason: p }, Refused { id: b, reason: q }) => (a, p).cmp(&(b, q)),
             (Gossip(a), Gossip(b)) => gossip_cmp(a, b),
             (Pull { replica_ts: a }, Pull { replica_ts: b }) => a.total_cmp(b),
-            (Sequencing(a), Sequencing(b)) => a.total_cmp(b),
-            // These have several kinds, whose names would sort between those of other messages.
-            (Sequencing(_), _) => Ordering::Greater,
-            (_, Sequencing(_)) => Ordering::Less,
+            (Consensus(a), Consensus(b)) => a.total_cmp(b),
+            // Consensus messages sort last. Comparing them by `kind` would interleave them with other
+            // messages, and contradict their own order above.
+            (Consensus(_), _) => Ordering::Greater,
+            (_, Consensus(_)) => Ordering::Less,
             (Tell { ts: a, body: p }, Tell { ts: b, body: q }) => {
                 a.total_cmp(b).then_with(|| p.cmp(q))
             }
@@ -278,15 +291,16 @@ fn gossip_cmp<S: Hashable>(a: &Gossip<S>, b: &Gossip<S>) -> Ordering {
         pairs.fold(a.table.len().cmp(&b.table.len()), Ordering::then)
     };
     let records = || records_cmp(&a.log, &b.log);
-    (a.group.sender, a.complete, a.asks)
-        .cmp(&(b.group.sender, b.complete, b.asks))
-        .then_with(|| a.group.total_cmp(&b.group))
+
+    (a.configuration.sender, a.complete, a.asks)
+        .cmp(&(b.configuration.sender, b.complete, b.asks))
+        .then_with(|| a.configuration.total_cmp(&b.configuration))
         .then_with(|| a.ts.total_cmp(&b.ts))
         .then_with(records)
         .then_with(tables)
 }
 
-/// `gossip [2,0] +1 {rm0:2}`; a fragment that is not the last has `..` after its timestamp.
+/// Prints `gossip [2,0] +1 [rm0:2]`. A fragment that is not the last has `..` after its timestamp.
 impl<S: Service> fmt::Debug for Gossip<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let more = if self.complete { "" } else { ".." };
@@ -298,16 +312,18 @@ impl<S: Service> fmt::Debug for Gossip<S> {
         if self.asks {
             f.write_str(" (asks)")?;
         }
-        match &self.group.record {
-            Some(group) => write!(f, " with {group}")?,
-            None if self.group.sender.epoch > 0 => {
-                write!(f, " in epoch {}", self.group.sender.epoch)?
+
+        match &self.configuration.record {
+            Some(configuration) => write!(f, " with {configuration}")?,
+            None if self.configuration.sender.epoch > 0 => {
+                write!(f, " in epoch {}", self.configuration.sender.epoch)?
             }
             None => {}
         }
-        if let Some(trimmed) = &self.group.trimmed {
+        if let Some(trimmed) = &self.configuration.trimmed {
             write!(f, " trimmed to {trimmed:?}")?;
         }
+
         if !self.table.is_empty() {
             write!(f, " table {:?}", self.table)?;
         }
@@ -332,7 +348,7 @@ impl<S: Service> fmt::Debug for Message<S> {
             Message::Refused { id, reason } => write!(f, "refused {id:?} {reason:?}"),
             Message::Gossip(gossip) => gossip.fmt(f),
             Message::Pull { replica_ts } => write!(f, "pull beyond {replica_ts:?}"),
-            Message::Sequencing(message) => message.fmt(f),
+            Message::Consensus(message) => message.fmt(f),
             Message::Tell { ts, body } => {
                 write!(f, "tell {:?} at {ts:?}", String::from_utf8_lossy(body))
             }

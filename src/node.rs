@@ -1,7 +1,7 @@
 //! Replicas and clients behind one interface, for the model checker, the simulator and the runtime.
 
 use super::{
-    Cancel, Effects, FrontEnd, FrontEndState, ManagerState, Message, Replica, ReplicaManager,
+    Cancel, DurableState, Effects, FrontEnd, FrontEndState, Message, ReplicaNode, ReplicaState,
     Request, Sender, Service, Timer, Timestamp, WaitingQuery,
 };
 use crate::Hashable;
@@ -11,18 +11,18 @@ use derive_where::derive_where;
 #[derive(Clone, Debug)]
 pub enum Node {
     /// A replica.
-    Manager(ReplicaManager),
+    Replica(ReplicaNode),
     /// A client.
     FrontEnd(FrontEnd),
 }
 
 /// The variables of a node.
-#[expect(clippy::large_enum_variant, reason = "one value a node: a box would only add a step")]
+#[expect(clippy::large_enum_variant, reason = "each node has one state, so a box saves nothing")]
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub enum NodeState<S: Service> {
     /// The state of a replica.
-    Manager(ManagerState<S>),
+    Replica(ReplicaState<S>),
     /// The state of a client.
     FrontEnd(FrontEndState<S>),
 }
@@ -43,35 +43,36 @@ pub enum Input<S: Service> {
     Trim(Timestamp),
     /// This many milliseconds have passed on the monotonic clock of a replica since its last such input.
     Clock(u64),
-    /// The runtime has got this operation from [`ReplicaManager::next_expiry`].
+    /// The runtime asks a replica to remove expired values, with an operation from
+    /// [`ReplicaNode::next_expiry`].
     Expiry(S::Op),
 }
 
-/// The steps of replicas and clients, for a driver whose user can wrap them.
+/// The calls through which a driver runs replicas and clients. A test overrides them to seed a bug.
 pub trait Steps<S: Service> {
-    /// Does [`ReplicaManager::start`].
+    /// Calls [`ReplicaNode::start`].
     fn start(
         &self,
-        manager: &ReplicaManager,
-        saved: Replica<S>,
+        node: &ReplicaNode,
+        saved: DurableState<S>,
         fx: &mut Effects<S>,
-    ) -> ManagerState<S> {
-        manager.start(saved, fx)
+    ) -> ReplicaState<S> {
+        node.start(saved, fx)
     }
 
-    /// Does [`ReplicaManager::handle`], and returns the effects.
+    /// Calls [`ReplicaNode::handle`], and returns the effects.
     fn replica(
         &self,
-        manager: &ReplicaManager,
-        state: &mut ManagerState<S>,
+        node: &ReplicaNode,
+        state: &mut ReplicaState<S>,
         input: Input<S>,
     ) -> Effects<S> {
         let mut fx = Effects::default();
-        manager.handle(state, input, &mut fx);
+        node.handle(state, input, &mut fx);
         fx
     }
 
-    /// Does [`FrontEnd::handle`], and returns the effects.
+    /// Calls [`FrontEnd::handle`], and returns the effects.
     fn client(
         &self,
         front_end: &FrontEnd,
@@ -84,7 +85,7 @@ pub trait Steps<S: Service> {
     }
 }
 
-/// The handlers of the protocol, with nothing around them.
+/// The [`Steps`] that call the protocol's handlers unchanged.
 #[derive(Clone, Copy, Debug)]
 pub struct Handlers;
 
@@ -94,23 +95,24 @@ impl Node {
     /// Returns the first state, or the state after a crash. A client starts without its old state.
     pub fn start<S: Service>(
         &self,
-        saved: Option<Replica<S>>,
+        saved: Option<DurableState<S>>,
         fx: &mut Effects<S>,
     ) -> NodeState<S> {
         match self {
-            Node::Manager(manager) => {
-                let entries = usize::from(manager.membership.replicas);
-                let replica = saved.unwrap_or_else(|| Replica::empty(entries));
-                NodeState::Manager(manager.start(replica, fx))
+            Node::Replica(node) => {
+                let entries = usize::from(node.membership.replicas);
+                let replica = saved.unwrap_or_else(|| DurableState::empty(entries));
+                NodeState::Replica(node.start(replica, fx))
             }
             Node::FrontEnd(front_end) => {
-                let nothing = Timestamp::zero(front_end.membership.replicas.into());
-                NodeState::FrontEnd(front_end.start(nothing))
+                let zero = Timestamp::zero(front_end.membership.replicas.into());
+                NodeState::FrontEnd(front_end.start(zero))
             }
         }
     }
 
-    /// Handles one input in one atomic step. Unsuitable inputs are ignored, because anybody can send them.
+    /// Handles one input in one atomic step. An input that makes no sense for this kind of node is ignored,
+    /// because anybody can send any message.
     pub fn handle<S: Service>(
         &self,
         state: &mut NodeState<S>,
@@ -118,8 +120,8 @@ impl Node {
         fx: &mut Effects<S>,
     ) {
         match (self, state) {
-            (Node::Manager(manager), NodeState::Manager(state)) => {
-                manager.handle(state, input, fx);
+            (Node::Replica(node), NodeState::Replica(state)) => {
+                node.handle(state, input, fx);
             }
             (Node::FrontEnd(front_end), NodeState::FrontEnd(state)) => {
                 front_end.handle(state, input, fx);
@@ -129,15 +131,16 @@ impl Node {
     }
 }
 
-impl ReplicaManager {
+impl ReplicaNode {
     /// Handles one input of a replica in one atomic step.
     pub fn handle<S: Service>(
         &self,
-        state: &mut ManagerState<S>,
+        state: &mut ReplicaState<S>,
         input: Input<S>,
         fx: &mut Effects<S>,
     ) {
         let timer_runs = self.awaits_order(state) && !matches!(input, Input::Timer(Timer::Order));
+
         match input {
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
                 self.on_update(state, update, fx);
@@ -151,8 +154,8 @@ impl ReplicaManager {
             Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
                 self.on_pull(state, from, replica_ts, fx);
             }
-            Input::Message(Sender::Replica(from), Message::Sequencing(message)) => {
-                self.on_sequencing(state, from, message, fx);
+            Input::Message(Sender::Replica(from), Message::Consensus(message)) => {
+                self.on_consensus(state, from, message, fx);
             }
             Input::Timer(Timer::Gossip { to }) => self.on_gossip_timer(state, to, fx),
             Input::Timer(Timer::Order) => self.on_order_timer(state, fx),
@@ -164,8 +167,9 @@ impl ReplicaManager {
             | Input::Request(_)
             | Input::Cancel(_) => {}
         }
-        // Without its timer, a replica would wait forever for a leader that has failed. The handlers only
-        // restart the timer, so none of them can forget to start it.
+
+        // Without the consensus timer, a replica would wait forever for a failed leader. It is started here,
+        // after every input, so that no handler can forget it. Handlers only restart it.
         let timer_runs = timer_runs || fx.start_timers.contains(&Timer::Order);
         if self.rules().starts_order_timer(self.awaits_order(state), timer_runs) {
             fx.start_timers.push(Timer::Order);

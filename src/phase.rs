@@ -1,6 +1,9 @@
-//! The state of the vote that a replica loses in a crash. `sequencer.rs` explains the vote.
+//! The volatile part of a replica's consensus state. `sequencer.rs` explains consensus, views and barriers,
+//! and has the durable part.
 
-use super::{GroupCommand, Proposal, ReplicaId, RequestId, Service, Timeout, Timestamp, Update};
+use super::{
+    ConfigurationCommand, Proposal, ReplicaId, RequestId, Service, Timeout, Timestamp, Update,
+};
 use crate::Hashable;
 use derive_where::derive_where;
 use std::{
@@ -8,46 +11,46 @@ use std::{
     sync::Arc,
 };
 
-/// The state of a replica in the vote. It is lost in a crash.
+/// A replica's role in consensus and its pending work. A crash loses all of it.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
-pub struct Sequencer<S: Service> {
+pub struct ConsensusState<S: Service> {
     /// The role of the replica in its view.
     pub phase: Phase<S>,
-    /// Updates that need a position, by identifier.
+    /// The ordered updates that wait for a position in the total order, or for their reply.
     pub requests: BTreeMap<RequestId, OrderedRequest<S>>,
-    /// A proposal whose dependencies have not arrived here.
-    pub offered: Option<Arc<Proposal<S>>>,
-    /// The latest command to change the members, until it is carried out or invalid.
-    pub command: Option<Arc<GroupCommand>>,
-    /// `None` while the value has no timeouts.
+    /// A proposal that this replica cannot accept yet, because it lacks the dependencies.
+    pub deferred_proposal: Option<Arc<Proposal<S>>>,
+    /// The latest reconfiguration command, until it is carried out or becomes invalid.
+    pub command: Option<Arc<ConfigurationCommand>>,
+    /// Measures the service's timeouts, such as leases. `None` while there are none.
     pub stopwatch: Option<Stopwatch>,
 }
 
-impl<S: Service> Default for Sequencer<S> {
+impl<S: Service> Default for ConsensusState<S> {
     fn default() -> Self {
         Self {
             phase: Phase::Follower,
             requests: BTreeMap::new(),
-            offered: None,
+            deferred_proposal: None,
             command: None,
             stopwatch: None,
         }
     }
 }
 
-/// The time that a member has measured for the timeouts of its value.
+/// The progress of the service's timeouts, such as leases, on one member's monotonic clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stopwatch {
-    /// The last ordered update in the value when the member read its clock.
+    /// The position of the last applied ordered update when the member last read its clock.
     pub position: u64,
-    /// The measured part of each timeout, in milliseconds.
+    /// How long each timeout has been running, in milliseconds.
     pub elapsed_ms: BTreeMap<Timeout, u64>,
-    /// The timeouts that had passed then, until the member makes their tick.
+    /// The timeouts that have expired. The leader ends them by proposing an ordered update, called a *tick*.
     pub due: Vec<Timeout>,
 }
 
-/// An update that needs a position.
+/// An ordered update that a replica keeps until it has a position in the total order.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub struct OrderedRequest<S: Service> {
@@ -57,13 +60,13 @@ pub struct OrderedRequest<S: Service> {
     pub replies: bool,
 }
 
-/// The activity of a replica in a view.
+/// The role of a replica in its current view.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub enum Phase<S: Service> {
     /// Another replica leads, or none.
     Follower,
-    /// The replica wants to lead, and waits for a majority.
+    /// The replica wants to lead, and waits for a quorum.
     Candidate {
         /// The replicas that have joined, each with the last proposal that it has accepted.
         joined: BTreeMap<ReplicaId, Option<Arc<Proposal<S>>>>,
@@ -76,20 +79,21 @@ pub enum Phase<S: Service> {
         proposal: Option<Arc<Proposal<S>>>,
         /// The other replicas that have accepted it.
         accepted_by: BTreeSet<ReplicaId>,
-        /// The preparation of an immediate update.
+        /// Present while the leader prepares an immediate update.
         barrier: Option<Barrier>,
     },
 }
 
-/// The preparation of an immediate update by the leader. It proposes nothing else meanwhile.
+/// The leader's progress in getting all members to raise their barriers for an immediate update. It proposes
+/// no other update meanwhile.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Barrier {
     /// The immediate update.
     pub id: RequestId,
     /// The position in the total order.
     pub position: u64,
-    /// The replicas that have raised their barriers, each with its records.
+    /// The peers that have raised their barriers, each with the replica timestamp that it reported.
     pub raised_by: BTreeMap<ReplicaId, Timestamp>,
-    /// How often the others were asked.
+    /// How many times the leader has sent its request.
     pub tries: u8,
 }

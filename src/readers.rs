@@ -1,17 +1,17 @@
-//! Readers: replicas that answer queries, and that no member waits for. The runtime decides which member a
-//! reader asks, and transfers the copies.
+//! Read replicas, which answer queries but accept no updates, and for which no member ever waits. The runtime
+//! decides which member a read replica polls, and transfers snapshots.
 //!
-//! A reader has no row in a timestamp table, so members discard records that it lacks. It begins with a copy
-//! of a member, and then polls for records. A member keeps its latest records for all readers together, and a
-//! reader that needs an older one takes a new copy.
+//! A read replica has no row in the timestamp table, so members may discard records that it lacks. It starts
+//! from a member's snapshot, and then polls for new records. Each member keeps one buffer of recent records
+//! for all read replicas. A read replica that falls behind this buffer fetches a new snapshot.
 //!
-//! The reply to a poll is gossip, which the reader handles as any replica does. Its table says that every
-//! member has the records in the sender's `everywhere`. As with any gossip, the reader believes this only
-//! when it holds all records of the sender, because it could otherwise forget an identifier too early.
+//! The reply to a poll is ordinary gossip. Its timestamp table tells the read replica which records every
+//! member has, so that it can discard them. As with any gossip, the table counts only once the receiver holds
+//! all of the sender's records. Otherwise it could forget a request identifier before a duplicate arrives.
 
 use super::{
-    Change, Gap, Gossip, LogRecord, ManagerState, RecordKey, Replica, ReplicaId, ReplicaManager,
-    Service, Timeline, Timestamp, components::take_in_turns,
+    Change, DurableState, Gap, Gossip, LogRecord, RecordKey, ReplicaId, ReplicaNode, ReplicaState,
+    Service, Timeline, Timestamp, components::take_round_robin,
 };
 use crate::Hashable;
 use derive_where::derive_where;
@@ -21,25 +21,25 @@ use std::{
     sync::Arc,
 };
 
-/// The memory of a kept record beside its encoded operation, in bytes, as an estimate.
+/// The estimated memory of a buffered record, excluding its encoded operation, in bytes.
 const RECORD_BYTES_EXTRA: usize = 320;
 
-/// How far a reader is. A poll contains nothing else that the protocol uses.
+/// How far a read replica has caught up, as it reports in each poll.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ReaderProgress {
-    /// The records that the reader has.
+pub struct ReadReplicaProgress {
+    /// The records that the read replica has.
     pub replica_ts: Timestamp,
-    /// The records that the reader knows every member to have.
+    /// The records that the read replica knows every member to have.
     pub discarded: Timestamp,
-    /// The epoch of the reader.
+    /// The epoch of the read replica.
     pub epoch: u64,
     /// The timeline of these records.
     pub timeline: Timeline,
 }
 
-impl ReaderProgress {
-    /// Returns the progress of a reader with this state.
-    pub fn of<S: Service>(replica: &Replica<S>) -> Self {
+impl ReadReplicaProgress {
+    /// Returns the progress of a read replica with this state.
+    pub fn new<S: Service>(replica: &DurableState<S>) -> Self {
         Self {
             replica_ts: replica.replica_ts().clone(),
             discarded: replica.everywhere().clone(),
@@ -49,15 +49,15 @@ impl ReaderProgress {
     }
 }
 
-/// The reply of a member to the poll of a reader.
+/// The reply of a member to the poll of a read replica.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[serde(bound = "")]
 #[allow(clippy::large_enum_variant, reason = "a reply lives only while it is encoded or handled")]
-pub enum ReaderReply<S: Service> {
-    /// The next records, for [`ReplicaManager::on_gossip`].
+pub enum ReadReplicaReply<S: Service> {
+    /// The next records, for [`ReplicaNode::on_gossip`].
     Records(Gossip<S>),
-    /// The member no longer has some records that the reader lacks. A copy of the member has them.
+    /// The read replica cannot catch up from this member's records, and needs a snapshot.
     TooOld,
 }
 
@@ -75,7 +75,7 @@ pub struct RecentRecords<S: Service> {
 
 impl<S: Service> RecentRecords<S> {
     /// Adds the records of all changes since the last call, and forgets the oldest ones beyond `bytes_max`.
-    pub fn note(&mut self, changes: &[Change<S>], bytes_max: usize) {
+    pub fn append(&mut self, changes: &[Change<S>], bytes_max: usize) {
         for change in changes {
             let Change::Log { records, .. } = change else { continue };
             for record in records {
@@ -85,6 +85,7 @@ impl<S: Service> RecentRecords<S> {
                 self.bytes += bytes;
             }
         }
+
         while self.bytes > bytes_max
             && let Some((origin, bytes)) = self.arrivals.pop_front()
         {
@@ -110,71 +111,93 @@ impl<S: Service> RecentRecords<S> {
     }
 }
 
-impl ReplicaManager {
-    /// Returns whether this replica is a reader: it has no place in the cluster.
-    pub fn is_reader(&self) -> bool {
-        self.id == ReplicaId::READER
+impl ReplicaNode {
+    /// Returns whether this is a read replica, which has no timestamp entry of its own.
+    pub fn is_read_replica(&self) -> bool {
+        self.id == ReplicaId::READ_REPLICA
     }
 
-    /// Returns whether a reply would help a reader. A member holds a poll until then.
+    /// Returns whether this member has anything new for a read replica. Until then, it delays its reply to a
+    /// poll.
     pub fn has_news_for<S: Service>(
         &self,
-        state: &ManagerState<S>,
-        reader: &ReaderProgress,
+        state: &ReplicaState<S>,
+        read_replica: &ReadReplicaProgress,
     ) -> bool {
-        self.rules().has_news_for_reader(reader, &ReaderProgress::of(&state.replica))
+        self.rules()
+            .has_news_for_read_replica(read_replica, &ReadReplicaProgress::new(&state.durable))
     }
 
-    /// Returns the reply to the poll of a reader. The member does not change.
-    pub fn reply_to_reader<S: Service>(
+    /// Returns the reply to the poll of a read replica. The member does not change.
+    pub fn reply_to_read_replica<S: Service>(
         &self,
-        state: &ManagerState<S>,
+        state: &ReplicaState<S>,
         recent: &RecentRecords<S>,
-        reader: &ReaderProgress,
-    ) -> ReaderReply<S> {
-        let replica = &state.replica;
-        let reader_ts = &reader.replica_ts;
-        // The reader learns only the gaps that the newest group names.
-        let named = replica.group().map(|group| group.all_gaps()).unwrap_or_default();
-        let is_unknown = |gap: &Gap| reader_ts.get(gap.origin) < gap.end && !named.contains(gap);
-        // A reader that holds a lost record would differ from the members forever.
-        if reader.timeline != replica.timeline()
-            || replica.has_lost(reader_ts)
+        read_replica: &ReadReplicaProgress,
+    ) -> ReadReplicaReply<S> {
+        let replica = &state.durable;
+        let received = &read_replica.replica_ts;
+
+        // Gossip carries only the gaps of the newest configuration, so an older gap needs a snapshot.
+        let listed_gaps = replica
+            .configuration()
+            .map(|configuration| configuration.all_gaps())
+            .unwrap_or_default();
+        let is_unknown =
+            |gap: &Gap| received.get(gap.origin) < gap.end && !listed_gaps.contains(gap);
+        // A read replica that holds a lost record would differ from the members forever.
+        if read_replica.timeline != replica.timeline()
+            || replica.has_lost(received)
             || replica.gaps().iter().any(is_unknown)
         {
-            return ReaderReply::TooOld;
+            return ReadReplicaReply::TooOld;
         }
+
         let ts = replica.replica_ts().clone();
         let mut queues = Vec::<Box<dyn Iterator<Item = _>>>::new();
-        for (origin, _) in ts.entries().filter(|(origin, count)| *count > reader_ts.get(*origin)) {
-            let known = replica.causal.log.after_gaps(origin, reader_ts.get(origin));
+        for (origin, _) in ts.entries().filter(|(origin, count)| *count > received.get(*origin)) {
+            let known = replica.causal.log.after_gaps(origin, received.get(origin));
             if let Some(records) = recent.after(origin, known) {
                 queues.push(Box::new(records));
             } else if self.rules().is_too_old(known, replica.discarded().get(origin)) {
-                return ReaderReply::TooOld;
+                return ReadReplicaReply::TooOld;
             } else {
                 queues.push(Box::new(replica.records_after(origin, known)));
             }
         }
-        let (records_max, bytes_max) = (self.limits.reader_records, self.limits.reader_bytes);
-        let log = take_in_turns(queues, reader_ts.clone(), &ts, records_max, bytes_max, false);
-        let everywhere = self.rules().everywhere_for_reader(replica.everywhere(), &ts);
+
+        let (records_max, bytes_max) =
+            (self.limits.read_replica_records, self.limits.read_replica_bytes);
+        let log = take_round_robin(queues, received.clone(), &ts, records_max, bytes_max, false);
+        let everywhere = self.rules().everywhere_for_read_replica(replica.everywhere(), &ts);
         let table = vec![everywhere; self.members(replica).replicas.into()];
-        let group = Self::group_report(replica, reader.epoch);
-        ReaderReply::Records(Gossip { log, ts, complete: true, asks: false, table, group })
+        let configuration = Self::configuration_report(replica, read_replica.epoch);
+        ReadReplicaReply::Records(Gossip {
+            log,
+            ts,
+            complete: true,
+            asks: false,
+            table,
+            configuration,
+        })
     }
 
-    /// Returns whether a reader has records that the cluster has given up, according to the copy of a member.
-    /// The reader can have the last copy of these updates, so it must keep its data.
-    pub fn holds_lost_records<S: Service>(reader: &Replica<S>, copy: &Replica<S>) -> bool {
-        copy.has_lost(reader.replica_ts()) || !copy.keeps(reader.timeline(), reader.replica_ts())
+    /// Returns whether a read replica has records that the cluster has lost, according to a member's
+    /// snapshot. It must then keep its data, which may be the last copy of these updates.
+    pub fn holds_lost_records<S: Service>(
+        read_replica: &DurableState<S>,
+        snapshot: &DurableState<S>,
+    ) -> bool {
+        snapshot.has_lost(read_replica.replica_ts())
+            || !snapshot.keeps(read_replica.timeline(), read_replica.replica_ts())
     }
 
-    /// Turns the copy of a member into the state of a reader.
+    /// Turns a member's snapshot into the state of a read replica.
     ///
-    /// The copy replaces the reader's own state, although that can have further records. A reader has
-    /// acknowledged none of them, and sessions that have seen them wait until they return.
-    pub fn adopt_copy<S: Service>(&self, copy: &mut Replica<S>) {
-        copy.forget_member();
+    /// The snapshot replaces the read replica's state, even if that has additional records. This is safe
+    /// because a read replica acknowledges no updates, and a session that has seen these records waits until
+    /// they arrive again.
+    pub fn adopt_snapshot<S: Service>(&self, snapshot: &mut DurableState<S>) {
+        snapshot.forget_member();
     }
 }

@@ -1,4 +1,7 @@
 //! Updates and their log records. `message.rs` has the messages that carry them.
+//!
+//! A client sends an [`Update`]. The replica that accepts it, its *origin*, gives it a unique timestamp and
+//! stores it as a [`LogRecord`]. An update that is retried at another replica can have several records.
 
 use super::{Period, RecordKey, ReplicaId, RequestId, Serial, Service, Timestamp};
 use crate::Hashable;
@@ -13,15 +16,16 @@ use std::{cmp::Ordering, fmt, sync::Arc};
 pub struct Update<S: Service> {
     /// The identifier of the request.
     pub id: RequestId,
-    /// The period in which the client made the request. Replicas remember the identifier for a few periods,
-    /// and refuse the request afterwards. All copies of a request have the same period.
+    /// The period, a numbered span of time, in which the client made the request. Replicas remember the
+    /// identifier for a few periods, and refuse the request afterwards. A retry keeps the period.
     #[serde(default)]
     pub period: Period,
     /// When the client made the update, in milliseconds since 1970. All copies of a request have the same
     /// time. Only the service uses it.
     #[serde(default)]
     pub time_ms: u64,
-    /// The client will never again send a request before this one. At most `id.serial`.
+    /// The client promises never to retry a request with a lower serial than this, so that replicas can
+    /// forget those identifiers. At most `id.serial`.
     pub acknowledged: Serial,
     /// The dependencies: everything that the client had seen.
     pub prev: Timestamp,
@@ -38,8 +42,8 @@ pub struct LogRecord<S: Service> {
     pub origin: ReplicaId,
     /// `prev` with the entry of `origin` replaced by that replica's own count.
     ///
-    /// If the origin had raised its barrier, the timestamp also covers the ordered update at that position:
-    /// see [`Votes::barrier`](super::Votes::barrier).
+    /// If the origin has promised to place new updates after an [immediate](crate::Order::Immediate) update,
+    /// the timestamp counts that update too. This promise is its [barrier](crate::AcceptorState::barrier).
     pub ts: Timestamp,
     /// The request itself.
     pub update: Update<S>,
@@ -49,7 +53,7 @@ pub struct LogRecord<S: Service> {
 }
 
 impl<S: Service> LogRecord<S> {
-    /// Creates a record whose operation is applied.
+    /// Creates an ordinary record, which is not void.
     pub fn new(origin: ReplicaId, ts: Timestamp, update: Update<S>) -> Self {
         Self { origin, ts, update, is_void: false }
     }
@@ -59,8 +63,8 @@ impl<S: Service> LogRecord<S> {
         RecordKey { origin: self.origin, seq: self.ts.get(self.origin) }
     }
 
-    /// Returns the ordered update that must be applied before this causal one, because its origin had raised
-    /// the barrier.
+    /// Returns the ordered update that this causal record must still wait for, if any. A record can wait for
+    /// one outside its `prev` because of its origin's barrier: see [`LogRecord::ts`].
     pub fn awaited_barrier(&self, value_ts: &Timestamp) -> Option<RecordKey> {
         let origin = ReplicaId::SEQUENCER;
         let is_behind = self.origin != origin && self.ts.ordered() > value_ts.ordered();
@@ -72,16 +76,17 @@ impl<S: Service> LogRecord<S> {
         crate::encoding::size::<S, _>(&self.update.op).unwrap_or(0)
     }
 
-    /// Subtracts the size of the operation from `room`. Returns whether any room was left before, so that a
-    /// record of any size can be the first one.
-    pub(super) fn takes_room(&self, room: &mut usize) -> bool {
-        let has_room = *room > 0;
-        *room = room.saturating_sub(self.op_bytes());
+    /// Subtracts the size of the operation from the budget `bytes_left`. Returns whether any budget was left
+    /// before that, so that even an oversized record is admitted if it comes first.
+    pub(super) fn consume_budget(&self, bytes_left: &mut usize) -> bool {
+        let has_room = *bytes_left > 0;
+        *bytes_left = bytes_left.saturating_sub(self.op_bytes());
         has_room
     }
 
-    /// Returns whether the timestamp follows from the dependencies.
-    pub fn is_stamped(&self) -> bool {
+    /// Returns whether `ts` equals `prev`, except for the origin's entry and a possibly higher count of
+    /// ordered updates.
+    pub fn has_valid_timestamp(&self) -> bool {
         let prev = &self.update.prev;
         let ordered = self.ts.ordered();
         prev.ordered() <= ordered
@@ -95,8 +100,7 @@ impl<S: Service> LogRecord<S> {
 pub struct ProcessedRecord<S: Service> {
     /// The record.
     pub record: Arc<LogRecord<S>>,
-    /// Whether the operation was applied. Otherwise this is a further record of an update that was applied
-    /// before.
+    /// Whether this is the first record of its update. If not, it is a duplicate and was not applied again.
     pub is_first: bool,
 }
 
@@ -117,7 +121,7 @@ pub(super) fn records_cmp<S: Hashable>(
     pairs.fold(a.len().cmp(&b.len()), Ordering::then)
 }
 
-/// `fe0#3 Add(1) after [0,0]`.
+/// Prints `fe0#3 Add(1) after [0,0]`.
 impl<S: Service> fmt::Debug for Update<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} {:?} after {:?}", self.id, self.op, self.prev)?;
@@ -128,7 +132,7 @@ impl<S: Service> fmt::Debug for Update<S> {
     }
 }
 
-/// `rm1:2 [0,2] fe0#3 Add(1) after [0,0]`.
+/// Prints `rm1:2 [0,2] fe0#3 Add(1) after [0,0]`.
 impl<S: Service> fmt::Debug for LogRecord<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let void = if self.is_void { " (void)" } else { "" };

@@ -1,7 +1,8 @@
-//! The durable state of a replica: that of the causal protocol, with the group and the vote.
+//! The durable state of a replica: the state of the causal protocol, the cluster configuration (`group.rs`),
+//! and the promises that the replica has made in consensus (`sequencer.rs`).
 //!
-//! The runtime writes each [`Change`] to the journal. Replaying the changes with [`Replica::commit`] restores
-//! the state.
+//! The runtime writes each [`Change`] to the journal. Replaying the changes with [`DurableState::commit`]
+//! restores the state.
 
 mod capture;
 mod converting;
@@ -10,14 +11,14 @@ mod history;
 mod membership_state;
 mod summary;
 
-pub use capture::{Capture, Reach};
-pub use copying::CopyRefusal;
+pub use capture::{Capture, TargetStatus};
+pub use copying::SnapshotRefusal;
 pub use history::ClusterSecret;
 
 use crate::{
-    ClientId, Datum, Gap, Group, GroupCommand, Hashable, Interruption, LogRecord, Period,
-    ProcessedRecord, Proposal, RecordKey, ReplicaId, RequestId, Rules, Serial, Service,
-    ServicePanic, Tables, Timestamp, View, Votes, causal, rules::Known,
+    AcceptorState, ClientId, Configuration, ConfigurationCommand, Datum, Gap, Hashable,
+    Interruption, LogRecord, Period, ProcessedRecord, Proposal, RecordKey, ReplicaId, RequestId,
+    Rules, Serial, Service, ServicePanic, Tables, Timestamp, View, causal, rules::UpdateKnowledge,
 };
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
@@ -35,14 +36,14 @@ pub enum Change<S: Service> {
         /// The records, in ascending order.
         records: Vec<Arc<LogRecord<S>>>,
     },
-    /// Records that every replica has leave the log, unless they are blocked here. A blocked record leaves
-    /// with the first such change after it is applied.
+    /// Garbage-collects the records that every member has. A record that is still blocked on missing
+    /// dependencies stays until the first such change after it is applied.
     Discard {
         /// The last record of each origin that every replica has.
         upto: Timestamp,
     },
-    /// The replica has joined a view of the vote on ordered updates.
-    Join {
+    /// The replica has joined a consensus view, and so promises to ignore proposals of earlier views.
+    JoinView {
         /// The view.
         view: View,
     },
@@ -56,72 +57,71 @@ pub enum Change<S: Service> {
         /// The position of the immediate update.
         position: u64,
     },
-    /// The replica has all records of an origin before a gap, and continues after it.
+    /// The replica skips the sequence numbers of lost updates, having received all records before them.
     PassGap {
         /// The gap.
         gap: Gap,
     },
-    /// The replica has entered the epoch of a chosen group record.
-    Enter {
-        /// The group record.
-        group: Arc<Group>,
+    /// The replica has entered the epoch of a chosen configuration.
+    EnterEpoch {
+        /// The configuration.
+        configuration: Arc<Configuration>,
         /// Whether this replica is one of its members.
         is_member: bool,
     },
-    /// The member has stopped recording updates, because it wants to leave, or hands them over.
+    /// The member has asked to leave, and has stopped accepting updates.
     Leave {
         /// Its request, with its replica timestamp.
-        command: Arc<GroupCommand>,
+        command: Arc<ConfigurationCommand>,
     },
-    /// Records leave the log as with `Discard`, although a member may lack them. That member then needs a
-    /// copy.
+    /// Removes records from the log even though a member may lack them. That member will need a snapshot.
     Trim {
-        /// The last record of each origin to leave. The cut of the newest group record covers it.
+        /// The last record to remove of each origin. The cut of the newest configuration covers it.
         upto: Timestamp,
     },
 }
 
-/// The data with its log and timestamps.
+/// Everything that a replica keeps across a crash.
 ///
-/// Handlers change it only together with the journal.
-/// `V` differs from `S` only while a snapshot is written or read: see `Replica::with_value`.
+/// Handlers write each change of this state to the journal. `V` is the type of the value. It differs from `S`
+/// only while a snapshot is written or read: see [`DurableState::with_value`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable, V)]
 #[serde(bound = "V: Datum")]
-pub struct Replica<S: Service, V = S> {
+pub struct DurableState<S: Service, V = S> {
     /// The state of the causal protocol. Snapshots rely on the name of this field, and on its being the
     /// first.
     pub causal: causal::Replica<S, V>,
-    /// Evidence for the runtime, which no handler uses.
+    /// The cluster's identity and the digests of the records. Only the runtime uses them.
     pub history: history::ClusterHistory,
-    /// The group, and the place of this replica in it.
+    /// The configuration, and which of its members this replica is.
     membership_state: membership_state::MembershipState,
-    /// Promises in the vote on ordered updates.
-    votes: Votes<S>,
+    /// The promises that this replica has made in consensus.
+    acceptor: AcceptorState<S>,
 }
 
-impl<S: Service> Replica<S> {
+impl<S: Service> DurableState<S> {
     /// Creates the initial state for a cluster with this number of replicas that accept updates.
     pub fn empty(entries: usize) -> Self {
         Self {
             causal: causal::Replica::empty(entries),
             history: history::ClusterHistory::default(),
             membership_state: membership_state::MembershipState::default(),
-            votes: Votes::default(),
+            acceptor: AcceptorState::default(),
         }
     }
 
-    /// Makes one change, and applies all updates that become ready.
+    /// Makes one change, and applies all updates that become stable.
     ///
     /// # Panics
     ///
     /// With an [`Interruption`] as the payload, if the service panics.
     pub fn commit(&mut self, rules: &Rules, change: &Change<S>) {
-        self.commit_noting(rules, change, &mut Vec::new());
+        self.commit_collecting(rules, change, &mut Vec::new());
     }
 
-    /// Makes one change, as [`Replica::commit`] does, and adds the processed records to `processed`.
-    pub fn commit_noting(
+    /// Makes one change, as [`DurableState::commit`] does, and adds the processed records to `processed`.
+    pub fn commit_collecting(
         &mut self,
         rules: &Rules,
         change: &Change<S>,
@@ -134,21 +134,23 @@ impl<S: Service> Replica<S> {
             }
             Change::Discard { upto } => self.causal.discard(upto),
             Change::Trim { upto } => self.causal.remove_records(upto),
-            Change::Join { view } => self.votes.view = *view,
-            Change::RaiseBarrier { position } => self.votes.barrier = *position,
+            Change::JoinView { view } => self.acceptor.view = *view,
+            Change::RaiseBarrier { position } => self.acceptor.barrier = *position,
             Change::PassGap { gap } => self.pass_gap(rules, *gap, processed),
-            Change::Enter { group, is_member } => self.enter(rules, group, *is_member),
+            Change::EnterEpoch { configuration, is_member } => {
+                self.enter_epoch(rules, configuration, *is_member)
+            }
             Change::Leave { command } => self.begin_leave(command),
             Change::Accept { proposal } => {
-                self.votes.view = proposal.ballot.view;
-                self.votes.accepted = Some(Arc::clone(proposal));
+                self.acceptor.view = proposal.ballot.view;
+                self.acceptor.accepted = Some(Arc::clone(proposal));
             }
         }
     }
 
-    /// Returns the knowledge about an identifier.
-    pub fn known(&self, id: RequestId) -> Known {
-        Known {
+    /// Returns what this replica knows about the update with this identifier.
+    pub fn known(&self, id: RequestId) -> UpdateKnowledge {
+        UpdateKnowledge {
             finished: self.causal.executed.is_finished(id),
             executed: self.has_executed(id),
             waiting: self.causal.log.has_blocked(id),
@@ -177,6 +179,7 @@ impl<S: Service> Replica<S> {
         self.decision(id).is_some()
     }
 
+    /// Returns `None` if no ordered update has this identifier, and `Some(None)` if the update is void.
     fn decision(&self, id: RequestId) -> Option<Option<S::Op>> {
         self.causal.executed.decision(id).or_else(|| {
             let record =
@@ -185,9 +188,9 @@ impl<S: Service> Replica<S> {
         })
     }
 
-    /// Returns the promises in the vote on ordered updates.
-    pub fn votes(&self) -> &Votes<S> {
-        &self.votes
+    /// Returns the promises that this replica has made in consensus.
+    pub fn acceptor(&self) -> &AcceptorState<S> {
+        &self.acceptor
     }
 
     /// Returns whether the value reflects all ordered updates in the log. After a gap, the timestamps
@@ -214,9 +217,10 @@ impl<S: Service> Replica<S> {
         &self.causal.replica_ts
     }
 
-    /// Returns the number of updates that this replica has recorded itself. It is zero for a reader.
-    pub fn count_of(&self, me: ReplicaId) -> u64 {
-        self.replica_ts().get(me)
+    /// Returns the last sequence number of `origin` that this replica has reached. It is zero for the
+    /// identifier of a read replica.
+    pub fn count_of(&self, origin: ReplicaId) -> u64 {
+        self.replica_ts().get(origin)
     }
 
     /// Returns the timestamp of the records that have left the log, unless they are blocked.
@@ -230,17 +234,19 @@ impl<S: Service> Replica<S> {
         &self.causal.everywhere
     }
 
-    /// Returns [`Replica::discarded`] if a member may lack some of these records.
+    /// Returns [`DurableState::discarded`] if a member may lack some of these records.
     pub fn trimmed(&self) -> Option<&Timestamp> {
         (!self.everywhere().covers(self.discarded())).then_some(self.discarded())
     }
 
     // ---- panics of the service ----
 
-    /// Continues a recovery from a checkpoint without repeating these interrupted calls of the service.
+    /// Resumes applying records after a checkpoint was loaded, but skips the calls in `failures`, in which
+    /// the service has panicked before.
     ///
-    /// Failures are not durable, so a corrected program passes none and applies the blocked records here.
-    /// This must happen before any further change, because a later record can depend on them.
+    /// Failures are not durable. After a restart with a fixed service, the list is empty, and this call
+    /// applies the records that had failed. Call it before any other change, because later records can depend
+    /// on them.
     pub fn resume(&mut self, failures: Vec<Interruption>) {
         self.causal.value.failures = failures;
         let released = self.causal.log.release();
@@ -260,7 +266,8 @@ impl<S: Service> Replica<S> {
         self.causal.value.failed_records(&self.causal.log)
     }
 
-    /// Returns whether a failed record keeps the value timestamp from ever covering `ts`.
+    /// Returns whether the value timestamp can never cover `ts`, because the service has panicked on a
+    /// record.
     pub fn is_held_back(&self, ts: &Timestamp) -> bool {
         self.causal.value.holds_back(ts, self.value_ts(), &self.causal.log)
     }
@@ -292,8 +299,8 @@ impl<S: Service> Replica<S> {
         self.causal.log.get(key)
     }
 
-    /// Returns the records of one origin after the number `known`, in ascending order, without the blocked
-    /// ones that [`Replica::discarded`] counts. The cost depends on the number that the caller takes.
+    /// Returns the records of `origin` after the sequence number `known`, in ascending order. It omits
+    /// blocked records that [`DurableState::discarded`] already counts. The iterator is lazy.
     pub fn records_after(
         &self,
         origin: ReplicaId,
@@ -318,35 +325,35 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the identifier of each blocked record of one client. An update with two records occurs twice.
-    pub fn waiting_of(&self, client: ClientId) -> impl Iterator<Item = RequestId> + '_ {
+    pub fn pending_from(&self, client: ClientId) -> impl Iterator<Item = RequestId> + '_ {
         self.causal.log.blocked_of_client(client)
     }
 
-    // ---- the deduplication table ----
+    // ---- the executed operation table ----
 
-    /// Returns the deduplication table: applied updates, each with the merged timestamps of its applied
+    /// Returns the executed operation table: applied updates, each with the merged timestamps of its applied
     /// records. They are in ascending order within each period.
     pub fn executed(&self) -> impl Iterator<Item = (RequestId, Timestamp)> {
         self.causal.executed.rows()
     }
 
-    /// Returns the number of rows of [`Replica::executed`].
+    /// Returns the number of rows of [`DurableState::executed`].
     pub fn executed_count(&self) -> usize {
         self.causal.executed.count_since(0)
     }
 
-    /// Returns whether the deduplication table has this update.
+    /// Returns whether the executed operation table has this update.
     pub fn has_executed(&self, id: RequestId) -> bool {
         self.causal.executed.contains(id)
     }
 
-    /// Returns the updates of [`Replica::executed`] in a range.
+    /// Returns the updates of [`DurableState::executed`] in a range.
     pub fn executed_in(&self, ids: RangeInclusive<RequestId>) -> impl Iterator<Item = RequestId> {
         self.causal.executed.ids_in(ids)
     }
 
-    /// Returns the number of updates in the deduplication table that further periods would remove. The
-    /// others belong to the windows of absent members.
+    /// Returns how many rows of the executed operation table belong to recent periods, and would be removed
+    /// by starting new periods. Older rows must stay until an absent member returns.
     pub fn recently_executed_count(&self) -> usize {
         self.causal.executed.count_since(self.period().saturating_sub(1))
     }
@@ -368,14 +375,14 @@ impl<S: Service> Replica<S> {
 
     // ---- checkpoints ----
 
-    /// Names the tables of the protocol, for checkpoints.
+    /// Registers the tables of the protocol, for checkpoints.
     pub fn own_tables(&mut self, tables: &mut Tables<'_>) {
         self.causal.executed.tables(tables);
         tables.add("digests", &mut self.history.earlier_digests);
         self.causal.log.tables(tables);
     }
 
-    /// Names the tables of the service, for checkpoints.
+    /// Registers the tables of the service, for checkpoints.
     pub fn value_tables(&mut self, tables: &mut Tables<'_>) {
         self.causal.value.data.tables(tables);
     }

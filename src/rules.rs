@@ -1,20 +1,22 @@
-//! The decisions of the modules that wrap [`causal`](crate::causal), in one table: limits, the group, long
-//! absences, readers, subscriptions and the vote.
+//! The small decisions on which the protocol's correctness rests, such as what counts as a quorum, as one
+//! table of functions. The table covers everything that is built around [`causal`](crate::causal).
 //!
-//! [`STANDARD`] is the protocol. A seeded bug replaces an entry of the table, outside this crate. This is the
-//! only purpose of the table. Entries see identifiers, timestamps and booleans, never a service.
+//! [`STANDARD`] holds the real rules. The table exists only so that a model can replace one rule with a
+//! seeded bug, and show that the model checker finds it. That is also why some rules look trivial or ignore
+//! an argument: the seeded bug needs it.
 //!
-//! `docs/corner-cases.md` describes the situations for which the entries exist.
+//! `group.rs` defines epochs, cuts, entries, gaps and periods, and `sequencer.rs` defines views and barriers.
+//! `docs/corner-cases.md` describes the situations that make the rules necessary.
 
 use super::{
-    Ballot, GAP_NUMBERS, MemberState, Membership, Period, Promises, ReaderProgress, RecordKey,
+    Ballot, GAP_NUMBERS, MemberState, Membership, Period, Promises, ReadReplicaProgress, RecordKey,
     Relation, ReplicaId, Timeline, Timestamp, View,
 };
 
-/// Knowledge of a replica about the identifier of an arriving update.
+/// What a replica already knows about the identifier of an arriving update.
 #[derive(Clone, Copy, Debug)]
-pub struct Known {
-    /// The client has said that it will never repeat the update.
+pub struct UpdateKnowledge {
+    /// The client has said that it will never retry the update.
     pub finished: bool,
     /// The value contains the effect of the update.
     pub executed: bool,
@@ -31,7 +33,7 @@ macro_rules! rules {
             $($(#[$doc])* pub $name: fn($($arg: $type),*) $(-> $result)?,)*
         }
 
-        /// The protocol.
+        /// The rules of the real protocol, without any seeded bug.
         pub const STANDARD: Rules = Rules {
             $($name: |$($arg),*| { $(let _ = &$arg;)* $body },)*
         };
@@ -60,55 +62,56 @@ rules! {
     // ---- gossip arrives ----
 
     /// Gossip of a removed member is ignored. Otherwise its records could arrive after its entry is closed.
-    fn hears(relation: Relation) -> bool { relation != Relation::Removed }
+    fn accepts_gossip(relation: Relation) -> bool { relation != Relation::Removed }
 
     /// A peer has confirmed its epoch only if this replica has all records that the peer had by then.
     fn confirms_epoch(complete: bool, covered: bool) -> bool { complete && covered }
 
-    /// A forwarded timestamp table counts only in its own epoch, because entries get other members.
+    /// A forwarded timestamp table is valid only in its own epoch, because a row can belong to a different
+    /// member in another epoch.
     fn takes_table(message_epoch: u64, own_epoch: u64) -> bool { message_epoch == own_epoch }
 
     // ---- collection ----
 
-    /// A record stays in the log until every member has it. Until its entry is closed, a lost member counts
-    /// as a silent one, because further records of it can arrive.
+    /// A record stays in the log until every member has it. A lost member blocks garbage collection until its
+    /// entry is closed, because records from it can still arrive.
     fn blocks_discard(peer: ReplicaId, membership: Membership) -> bool {
         membership.is_member(peer) || membership.is_lost(peer)
     }
 
     // ---- long absences ----
 
-    /// A replica trims its log only within the cut of its newest group record. Each cut covers the one
+    /// A replica trims its log only within the cut of its newest configuration. Each cut covers the one
     /// before, so of any two members, one holds all that the other has discarded.
     fn trimmable(cut: &Timestamp, replica_ts: &Timestamp) -> Timestamp { cut.clone() }
 
-    /// A member needs a copy if a peer has trimmed records that it lacks.
-    fn needs_copy(trimmed: &Timestamp, replica_ts: &Timestamp) -> bool { !replica_ts.covers(trimmed) }
+    /// A member needs a snapshot if a peer has trimmed records that it lacks.
+    fn needs_snapshot(trimmed: &Timestamp, replica_ts: &Timestamp) -> bool { !replica_ts.covers(trimmed) }
 
-    /// A member installs a copy only if the copy holds every record that has left its own log.
-    fn may_install(copied: &Timestamp, discarded: &Timestamp) -> bool { copied.covers(discarded) }
+    /// A member installs a snapshot only if that includes every record which the member has discarded.
+    fn may_install(snapshot_ts: &Timestamp, discarded: &Timestamp) -> bool { snapshot_ts.covers(discarded) }
 
     // ---- periods ----
 
-    /// A member records a new update only within one period of its own. The others keep the identifiers of
-    /// these periods for it, however long it is absent.
+    /// A member accepts a new update only if the update's period is at most 1 away from its own. These three
+    /// periods are its *window*. Its peers keep their request identifiers, however long it is absent.
     fn is_in_window(period: Period, own: Period) -> bool { period.abs_diff(own) <= 1 }
 
-    /// A renewal moves a member to the newest period only if it has confirmed the present group. The cut then
-    /// has all records that the member made in the window that it gives up.
-    fn moves(has_confirmed: bool) -> bool { has_confirmed }
+    /// A renewal moves a member to the newest period only if the member has confirmed the current
+    /// configuration. The cut then includes every record that it created in its previous window.
+    fn advances_period(has_confirmed: bool) -> bool { has_confirmed }
 
-    /// The identifiers of the newest window stay, and those of later periods. Their records can arrive before
-    /// their group record.
+    /// A replica keeps the request identifiers from the period before the newest one onwards. This includes
+    /// future periods, because a record can arrive before the configuration that begins its period.
     fn is_recent(period: Period, newest: Period) -> bool { period.saturating_add(1) >= newest }
 
-    /// A member that has not learnt of its last move still records in its previous window.
+    /// A member keeps accepting updates in its previous window until it learns that a renewal has moved it.
     fn may_have_recorded(period: Period, own: Period, previous: Period) -> bool {
         period.abs_diff(own) <= 1 || period.abs_diff(previous) <= 1
     }
 
-    /// The windows of a lost member count until its entry is closed, because further records of it can
-    /// arrive.
+    /// Replicas keep the request identifiers of a lost member's windows until its entry is closed, because
+    /// records from it can still arrive.
     fn keeps_window(state: MemberState) -> bool { state != MemberState::Free }
 
     /// An ordered update gets a position only while all replicas keep the identifiers of its period.
@@ -117,43 +120,47 @@ rules! {
     // ---- subscriptions ----
 
     /// A replica serves a subscriber only after it has applied everything that the subscriber has seen.
-    fn may_continue(position: &Timestamp, reached: &Timestamp) -> bool { reached.covers(position) }
+    fn may_continue(cursor: &Timestamp, reached: &Timestamp) -> bool { reached.covers(cursor) }
 
     /// A subscriber can resume if it has seen every update that the replica has forgotten.
-    fn may_resume(position: &Timestamp, floor: &Timestamp) -> bool { position.covers(floor) }
+    fn may_resume(cursor: &Timestamp, floor: &Timestamp) -> bool { cursor.covers(floor) }
 
-    /// A subscriber has seen an update if its position covers any record of it.
-    fn has_seen(position: &Timestamp, key: RecordKey, ts: &Timestamp, others: &[Timestamp]) -> bool {
-        position.covers(ts) || others.iter().any(|ts| position.covers(ts))
+    /// A subscriber has seen an update if its cursor covers any record of that update.
+    fn has_seen(cursor: &Timestamp, key: RecordKey, ts: &Timestamp, others: &[Timestamp]) -> bool {
+        cursor.covers(ts) || others.iter().any(|ts| cursor.covers(ts))
     }
 
-    /// The floor covers the complete timestamps of all forgotten updates, not only their numbers.
+    /// The floor of a feed, which is the oldest cursor that can resume, covers the whole timestamps of all
+    /// evicted updates and not only their sequence numbers.
     fn feed_floor(floor: &Timestamp, upto: &Timestamp, key: RecordKey) -> Timestamp { upto.clone() }
 
-    /// After a start, the updates in the value are not known one by one.
+    /// A restarted replica cannot list the updates that it applied earlier, so its feed begins at its value
+    /// timestamp.
     fn feed_floor_at_start(value_ts: &Timestamp) -> Timestamp { value_ts.clone() }
 
     // ---- readers ----
 
-    /// A member has news for a reader if it holds or has discarded further records, or has a newer group.
-    fn has_news_for_reader(reader: &ReaderProgress, member: &ReaderProgress) -> bool {
-        !reader.replica_ts.covers(&member.replica_ts)
-            || !reader.discarded.covers(&member.discarded)
-            || reader.epoch < member.epoch
+    /// A member has news for a read replica if it has received more, has discarded more, or has a newer
+    /// configuration.
+    fn has_news_for_read_replica(read_replica: &ReadReplicaProgress, member: &ReadReplicaProgress) -> bool {
+        !read_replica.replica_ts.covers(&member.replica_ts)
+            || !read_replica.discarded.covers(&member.discarded)
+            || read_replica.epoch < member.epoch
     }
 
-    /// A reader needs a copy if its next record of an origin has left the log, and is not a recent one.
+    /// A read replica needs a snapshot if its next record is not in the buffer of recent records, and the
+    /// member has discarded it from the log.
     fn is_too_old(known: u64, discarded: u64) -> bool { known < discarded }
 
-    /// A reader forgets identifiers only with the records that its member knows every member to have.
-    fn everywhere_for_reader(everywhere: &Timestamp, replica_ts: &Timestamp) -> Timestamp {
+    /// A read replica garbage-collects only the records that every member is known to have.
+    fn everywhere_for_read_replica(everywhere: &Timestamp, replica_ts: &Timestamp) -> Timestamp {
         everywhere.clone()
     }
 
     // ---- comparison of values ----
 
-    /// A captured value cannot go back in time. A target with a lost update is unusable too, because a reader
-    /// can have applied that update, and the members pass its number without it.
+    /// A captured value can only be advanced, so the target must cover it. The target must not count a lost
+    /// update either, because a read replica may have applied that update while the members skipped it.
     fn may_compare(captured: &Timestamp, target: &Timestamp, has_lost: bool) -> bool {
         target.covers(captured) && !has_lost
     }
@@ -167,7 +174,8 @@ rules! {
     /// blocked record can be overtaken by later ones of its origin.
     fn is_compared(target: &Timestamp, key: RecordKey, ts: &Timestamp) -> bool { target.covers(ts) }
 
-    /// A second record of an update is applied to a captured value if the first one is beyond the target.
+    /// A duplicate record is applied to a captured value as a new update if the first record was skipped for
+    /// being beyond the target.
     fn is_fresh_in_capture(is_first: bool, first_is_skipped: bool) -> bool { is_first || first_is_skipped }
 
     // ---- the start ----
@@ -187,37 +195,39 @@ rules! {
         made.view > kept.view || made.ballot.filter(is_current) > kept.ballot || made.barrier > kept.barrier
     }
 
-    /// If two replicas have different records of one origin, only this origin stops.
+    /// If two replicas have different records with the same sequence number, only the origin of these records
+    /// has lost state and must stop.
     fn has_reused(origin: ReplicaId, me: ReplicaId) -> bool { origin == me }
 
     // ---- changes of the members ----
 
-    /// A command takes effect only in the group that its sender saw. Otherwise a late copy of a join could
-    /// add a removed replica again, and a member could be removed after it has resumed recording.
+    /// A command takes effect only if the cluster was not reconfigured since its sender looked. Otherwise a
+    /// delayed join could bring back a removed replica, or a delayed leave could remove a member that accepts
+    /// updates again.
     fn is_command_current(seen: u64, changes: u64) -> bool { seen == changes }
 
     /// A member that wants to leave records no further updates.
     fn may_record(is_leaving: bool) -> bool { !is_leaving }
 
-    /// The cut of a leave covers all records of the member. It can have the only copy of a record of another
-    /// origin.
+    /// A leaving member hands over every record that it holds, not only its own, because it may have the only
+    /// snapshot of another origin's record.
     fn handed_over(replica_ts: &Timestamp, me: ReplicaId) -> Timestamp { replica_ts.clone() }
 
     /// A member records updates again when another command has made its request to leave invalid.
     fn resumes_recording(seen: u64, changes: u64) -> bool { changes > seen }
 
-    /// A member that has left ends when a majority of the new group has its removal. The others may need its
-    /// vote until then.
+    /// A member that has left shuts down once a quorum of the new configuration knows of its removal. Until
+    /// then, the others may need its vote.
     fn has_handed_over(told: usize, members: usize) -> bool { 2 * told > members }
 
     /// A replica enters an epoch only if it holds the cut, so that it has all records of former members.
     fn may_enter(cut: &Timestamp, replica_ts: &Timestamp) -> bool { replica_ts.covers(cut) }
 
-    /// A replica ignores the votes of other epochs.
+    /// A replica ignores consensus messages from other epochs.
     fn counts_in_epoch(message_epoch: u64, own_epoch: u64) -> bool { message_epoch == own_epoch }
 
-    /// A reader becomes a member only when it holds everything that a member held after the join. Members can
-    /// have discarded those records, and forgotten identifiers with them.
+    /// A joining read replica becomes a member only once it holds everything that some member held after the
+    /// join was chosen. The members may already have garbage-collected those records and their identifiers.
     fn may_become_member(has_all: bool, message_epoch: u64, own_epoch: u64) -> bool {
         has_all && message_epoch == own_epoch
     }
@@ -225,12 +235,13 @@ rules! {
     /// The causal updates of a new member run after all earlier immediate updates.
     fn first_barrier(ordered: u64) -> u64 { ordered }
 
-    /// A member that enters an epoch raises its barrier if a record waits for a position. The only member
-    /// with that barrier can be gone, and no leader would fill the position then.
+    /// On entering an epoch, a member raises its barrier if a record waits for a position that is still
+    /// empty. The only member with that barrier may have been removed, and then no leader would fill the
+    /// position.
     fn inherits_barrier(awaited: u64, ordered: u64) -> bool { awaited > ordered }
 
-    /// The entry of a lost member is closed only after all members have confirmed the newest group. Any one
-    /// of them can have further records of it.
+    /// The entry of a lost member is closed only after all members have confirmed the newest configuration.
+    /// Any one of them can have further records of it.
     fn may_close(unconfirmed: usize, peers: usize) -> bool { unconfirmed == 0 }
 
     /// The next member of a closed entry skips all numbers that the lost one can have used.
@@ -239,41 +250,44 @@ rules! {
     /// The value timestamp passes a gap too, so that records which depend on a lost one are applied.
     fn value_after_gap(applied: u64, end: u64) -> u64 { end }
 
-    /// A subscriber that has waited for a lost update gets the whole state, because no update undoes it.
+    /// A subscriber that has seen a lost update starts over from the whole state, because no later update
+    /// undoes the lost one.
     fn must_start_over(has_seen_lost: bool) -> bool { has_seen_lost }
 
     /// A member of another timeline counts as removed, whatever its name and its epoch are there.
     fn shares_timeline(own: Timeline, other: Timeline) -> bool { own == other }
 
-    /// A peer that asks to leave can be gone at any moment until the next change, so its copies do not count.
+    /// A request to leave is valid until the next reconfiguration. Until then the peer can disappear at any
+    /// moment, so it does not count towards `ack_replicas`.
     fn notes_leave(asked_at: u64, changes: u64) -> bool { asked_at == changes }
 
-    /// A new timeline skips the numbers on which blocked records depend, so that these take effect.
+    /// A restore skips the missing sequence numbers on which blocked records depend, so that these records
+    /// are applied. It ignores numbers above `highest` as implausible.
     fn skips_dependency(count: u64, highest: u64) -> bool { count <= highest }
 
-    /// A lost member can have recorded updates without a barrier, so no immediate update is placed until its
-    /// entry is closed.
+    /// A lost member may have accepted updates without raising its barrier, so immediate updates wait until
+    /// its entry is closed.
     fn barrier_awaits_lost(membership: Membership) -> bool { membership.lost != 0 }
 
     // ---- ordered updates ----
 
     /// An ordered update gets no second position if its identifier is known.
-    fn has_position(known: Known) -> bool { known.finished || known.executed || known.waiting }
+    fn has_position(known: UpdateKnowledge) -> bool { known.finished || known.executed || known.waiting }
 
-    /// A replica that waits for the vote starts its timer, unless the timer runs already.
+    /// A replica that waits for consensus starts its timer, unless the timer runs already.
     fn starts_order_timer(awaits_order: bool, runs: bool) -> bool { awaits_order && !runs }
 
     /// An ordered update depends on all updates in the value by which the service decided it.
     fn ordered_prev(value_ts: &Timestamp, prev: &Timestamp) -> Timestamp { value_ts.clone() }
 
-    /// Any two majorities have a replica in common.
-    fn is_majority(votes: usize, voters: usize) -> bool { 2 * votes > voters }
+    /// A quorum is a majority of the voters, so any two quorums have a replica in common.
+    fn is_quorum(votes: usize, voters: usize) -> bool { 2 * votes > voters }
 
-    /// The updates of a proposal enter the leader's log only after a majority has accepted them.
-    fn is_chosen(has_majority: bool) -> bool { has_majority }
+    /// The updates of a proposal enter the leader's log only after a quorum has accepted them.
+    fn is_chosen(has_quorum: bool) -> bool { has_quorum }
 
-    /// A chosen update enters the log if its position is new, even if its identifier is finished.
-    fn records_chosen(position: u64, ordered: u64, known: Known) -> bool { position > ordered }
+    /// A chosen update enters the log if its position is new, even if its client has finished the request.
+    fn records_chosen(position: u64, ordered: u64, known: UpdateKnowledge) -> bool { position > ordered }
 
     /// The service decides an update with the knowledge of all earlier ones in the same proposal.
     fn earlier_decisions(count: usize) -> usize { count }
@@ -313,7 +327,8 @@ rules! {
     /// A replica accepts a proposal only if it holds all dependencies.
     fn may_vote(prev: &Timestamp, replica_ts: &Timestamp) -> bool { replica_ts.covers(prev) }
 
-    /// The first interval of the clock does not count for a timeout, which can have begun at its very end.
+    /// A new timeout starts at zero, because it may have begun at the very end of the interval that has just
+    /// elapsed.
     fn measured_ms(earlier_ms: Option<u64>, elapsed_ms: u64) -> u64 {
         earlier_ms.map_or(0, |ms| ms.saturating_add(elapsed_ms))
     }
@@ -321,6 +336,7 @@ rules! {
     /// A member trusts its clock unless it differs from those of most peers that the member hears.
     fn trusts_own_clock(differing: usize, peers: usize) -> bool { 2 * differing <= peers }
 
-    /// Of two clocks in the middle, the earlier one decides on a removal, which cannot be undone.
+    /// With an even number of clocks, expiry follows the earlier of the two medians, because removing a value
+    /// cannot be undone.
     fn lower_median(clocks: usize) -> usize { (clocks - 1) / 2 }
 }

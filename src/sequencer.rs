@@ -1,24 +1,27 @@
-//! Ordered updates: one total order for the operations that need it.
+//! The messages and the durable state of consensus, which puts *ordered updates* into one total order.
 //!
-//! Ordered updates are log records of an origin that is no replica, [`ReplicaId::SEQUENCER`]. Its record `n`
-//! is the update at position `n` of the total order. It depends on record `n - 1`, so every replica applies
-//! ordered updates in this order. Gossip, log collection and sessions treat these records like all others.
+//! An ordered update is a log record of a virtual origin, the *sequencer* ([`ReplicaId::SEQUENCER`]). The
+//! sequencer's record `n` is the update at *position* `n` of the total order. It depends on record `n - 1`,
+//! so every replica applies them in order. Gossip, garbage collection and sessions treat these records like
+//! all others.
 //!
-//! A majority of the replicas decides which update comes next, as in Paxos. One replica leads: it proposes
-//! updates under a [`Ballot`], and a proposal is *chosen* when a majority has accepted it. Only chosen
-//! updates enter a log. If the leader does not answer, another replica starts a new [`View`], asks a majority
+//! A quorum of the replicas decides which update comes next, as in Paxos. One replica leads: it proposes
+//! updates under a [`Ballot`], and a proposal is *chosen* when a quorum has accepted it. Only chosen
+//! updates enter a log. If the leader does not answer, another replica starts a new [`View`], asks a quorum
 //! for the last proposals that they accepted, and completes the newest one.
 //!
-//! An *immediate* update also has one place among the causal updates. Before the leader proposes it, every
-//! replica raises its *barrier* to the position of the update: causal updates that it records from then on
-//! run after this position. The proposal depends on all earlier ones.
+//! A *forced* update is ordered only relative to other ordered updates. An *immediate* update is also ordered
+//! relative to every causal update. Before the leader proposes one, every member raises its *barrier* to the
+//! update's position: the causal updates that it accepts from then on are applied after that position. The
+//! immediate update in turn depends on all causal updates accepted before.
 //!
-//! Causal updates and queries wait for none of this, except for a raised barrier.
-//! `replica_manager/sequencer.rs` has the handlers.
+//! Causal updates and queries never wait for consensus, except behind a raised barrier.
+//! `replica_node/sequencer.rs` has the handlers, and `group.rs` explains configurations and epochs.
 
 use super::{
-    ClientId, Group, GroupCommand, LogRecord, ReplicaId, Service, Timestamp, Update,
-    group::groups_cmp,
+    ClientId, Configuration, ConfigurationCommand, LogRecord, ReplicaId, Service, Timestamp,
+    Update,
+    group::configurations_cmp,
     record::{records_cmp, update_cmp},
 };
 use crate::Hashable;
@@ -26,7 +29,7 @@ use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{cmp::Ordering, fmt, sync::Arc};
 
-/// Maximum number of ordered updates in one proposal. More requests share the next one.
+/// Maximum number of ordered updates in one proposal. Further updates wait for the next proposal.
 pub const ORDERED_BATCH_MAX: usize = 4_096;
 
 /// Maximum size of a proposal with several updates, in bytes.
@@ -36,37 +39,38 @@ pub const ORDERED_BATCH_BYTES_MAX: usize = 256 << 10;
 /// update.
 pub const BARRIER_TRIES_MAX: u8 = 20;
 
-/// A period in which one replica leads. Each replica starts views of its own, so no two leaders share one.
+/// One replica's term as leader. A view includes the identifier of its leader, so no two leaders share one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct View {
-    /// Higher than in all views that the leader knew. The upper half is the epoch. The lower half is zero if
-    /// nobody has led in this epoch yet.
+    /// A number above that of every view which the leader knew. The upper 32 bits are the epoch. The lower 32
+    /// bits are zero until somebody tries to lead in this epoch.
     pub round: u64,
     /// The replica that leads.
     pub leader: ReplicaId,
 }
 
 impl ClientId {
-    /// The sender of the ticks and fences that a leader makes itself.
+    /// The client identifier of the updates that a leader creates itself: *ticks*, which end timeouts, and
+    /// *fences*, which fill the position of an abandoned immediate update.
     pub const LEADER: Self = Self(u64::MAX);
 
-    /// Returns the sender of the updates with which this member removes overdue values.
-    pub fn of_member(member: ReplicaId) -> Self {
+    /// Returns the client identifier of the updates with which `member` removes expired values.
+    pub fn for_member(member: ReplicaId) -> Self {
         Self(Self::LEADER.0 - 1 - u64::from(member.0))
     }
 
-    /// Returns whether only replicas may make updates with this sender.
+    /// Returns whether this identifier is reserved for updates that replicas create themselves.
     pub fn is_reserved(self) -> bool {
-        self >= Self::of_member(ReplicaId(u16::MAX))
+        self >= Self::for_member(ReplicaId(u16::MAX))
     }
 }
 
 impl View {
     /// The view before the first one. It has no leader.
-    pub const NONE: Self = Self::first_of(0);
+    pub const NONE: Self = Self::first_in_epoch(0);
 
     /// Returns the view with which an epoch begins. It has no leader.
-    pub const fn first_of(epoch: u64) -> Self {
+    pub const fn first_in_epoch(epoch: u64) -> Self {
         Self { round: epoch << u32::BITS, leader: ReplicaId(0) }
     }
 
@@ -77,7 +81,7 @@ impl View {
 
     /// Returns whether a replica has started this view.
     pub fn has_leader(self) -> bool {
-        self.round != Self::first_of(self.epoch()).round
+        self.round != Self::first_in_epoch(self.epoch()).round
     }
 }
 
@@ -90,17 +94,18 @@ pub struct Ballot {
     pub count: u64,
 }
 
-/// Updates for the next positions of the total order, or the next group record.
+/// Updates for the next positions of the total order, or the next configuration.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[serde(bound = "")]
 pub struct Proposal<S: Service> {
     /// The number of the proposal.
     pub ballot: Ballot,
-    /// Records of [`ReplicaId::SEQUENCER`], whose positions follow one another. Empty only with a `group`.
+    /// Records of [`ReplicaId::SEQUENCER`] at consecutive positions. Empty only if a configuration is
+    /// proposed.
     pub records: Vec<Arc<LogRecord<S>>>,
-    /// The group record that ends the epoch, if the proposal has no updates.
-    pub group: Option<Arc<Group>>,
+    /// The configuration that ends the epoch, if the proposal has no updates.
+    pub configuration: Option<Arc<Configuration>>,
 }
 
 impl<S: Service> Proposal<S> {
@@ -109,15 +114,15 @@ impl<S: Service> Proposal<S> {
         self.records.last().is_some_and(|last| last.update.id.client == ClientId::LEADER)
     }
 
-    /// Returns the last position, or zero for a group record.
-    pub fn last(&self) -> u64 {
+    /// Returns the last position, or zero for a configuration.
+    pub fn last_position(&self) -> u64 {
         self.records.last().map_or(0, |record| record.key().seq)
     }
 
     /// Returns the dependencies of the first update. The others depend on the same updates, and on the
-    /// previous ones in this proposal. A group record depends on its cut.
+    /// previous ones in this proposal. A configuration depends on its cut.
     pub(super) fn prev(&self) -> Option<&Timestamp> {
-        let cut = self.group.as_ref().map(|group| &group.cut);
+        let cut = self.configuration.as_ref().map(|configuration| &configuration.cut);
         cut.or(self.records.first().map(|record| &record.update.prev))
     }
 }
@@ -158,16 +163,16 @@ impl<S: Service> Proposal<S> {
         Arc::new(Proposal {
             ballot: self.ballot,
             records: self.records.iter().map(record).collect(),
-            group: self.group.clone(),
+            configuration: self.configuration.clone(),
         })
     }
 }
 
-/// The promises of a replica in the vote on ordered updates. They survive a crash.
+/// The state of a replica as a Paxos acceptor. It survives a crash.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[serde(bound = "")]
-pub struct Votes<S: Service> {
+pub struct AcceptorState<S: Service> {
     /// The latest view that the replica has joined. It ignores proposals of earlier ones.
     pub view: View,
     /// The last proposal that it has accepted.
@@ -176,8 +181,9 @@ pub struct Votes<S: Service> {
     pub barrier: u64,
 }
 
-impl<S: Service> Votes<S> {
-    /// Returns whether causal updates wait for an ordered update that has no position yet.
+impl<S: Service> AcceptorState<S> {
+    /// Returns whether causal updates wait for a position that is still empty. `ordered` is the last position
+    /// that this replica has received.
     pub fn is_barrier_open(&self, ordered: u64) -> bool {
         self.barrier > ordered
     }
@@ -186,49 +192,49 @@ impl<S: Service> Votes<S> {
     ///
     /// If the leader fails now, another replica must take over even without a request: a client may already
     /// depend on the proposal, and causal updates wait behind the barrier.
-    pub fn are_unfinished(&self, ordered: u64) -> bool {
-        let is_open = |accepted: &Arc<Proposal<S>>| match &accepted.group {
-            // A later position shows that another proposal has taken the place of the group record.
-            Some(group) => group.cut.ordered() >= ordered,
-            None => accepted.last() > ordered,
+    pub fn has_unfinished_round(&self, ordered: u64) -> bool {
+        let is_open = |accepted: &Arc<Proposal<S>>| match &accepted.configuration {
+            // A later position shows that another proposal has taken the place of the configuration.
+            Some(configuration) => configuration.cut.ordered() >= ordered,
+            None => accepted.last_position() > ordered,
         };
         self.is_barrier_open(ordered) || self.accepted.as_ref().is_some_and(is_open)
     }
 }
 
-impl<S: Service> Default for Votes<S> {
+impl<S: Service> Default for AcceptorState<S> {
     fn default() -> Self {
         Self { view: View::NONE, accepted: None, barrier: 0 }
     }
 }
 
-/// A message between replicas about ordered updates.
+/// A consensus message between members.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[serde(bound = "")]
-pub enum Sequencing<S: Service> {
+pub enum ConsensusMessage<S: Service> {
     /// To the leader: an update of a client that needs a position.
     Forward(Update<S>),
-    /// A replica leads this view, or wants to. The receiver joins it if it is newer than its own.
+    /// Announces a view, like Paxos's *prepare*. The receiver joins it if it is newer than its own.
     NewView {
         /// The view.
         view: View,
     },
-    /// To the leader: the sender has joined its view.
+    /// To the leader: the sender has joined its view. This is Paxos's *promise*.
     Joined {
         /// The view.
         view: View,
         /// The last proposal that the sender has accepted.
         accepted: Option<Arc<Proposal<S>>>,
     },
-    /// From the leader: asks for a vote.
+    /// From the leader: asks the receiver to accept a proposal.
     Propose(Arc<Proposal<S>>),
     /// To the leader: the sender has accepted this proposal.
     Accepted {
         /// The number of the proposal.
         ballot: Ballot,
     },
-    /// From the leader: a majority has accepted this proposal, so its updates enter the log.
+    /// From the leader: a quorum has accepted this proposal, so its updates enter the log.
     Chosen {
         /// The number of the proposal.
         ballot: Ballot,
@@ -242,17 +248,18 @@ pub enum Sequencing<S: Service> {
     BarrierRaised {
         /// The position of the immediate update.
         position: u64,
-        /// The records of the sender. It includes all that it has recorded without the barrier.
+        /// The sender's replica timestamp, which counts every update that it accepted before raising the
+        /// barrier.
         replica_ts: Timestamp,
         /// The epoch of the sender.
         epoch: u64,
     },
     /// To the leader: a request to change the members. A replica submits one by sending it to itself.
-    Command(GroupCommand),
+    Command(ConfigurationCommand),
 }
 
-impl<S: Service> Sequencing<S> {
-    /// Returns the epoch in which the message counts, or `None` if it counts in any.
+impl<S: Service> ConsensusMessage<S> {
+    /// Returns the epoch in which the message is valid, or `None` if it is valid in any.
     pub fn epoch(&self) -> Option<u64> {
         match self {
             Self::NewView { view } | Self::Joined { view, .. } => Some(view.epoch()),
@@ -264,14 +271,18 @@ impl<S: Service> Sequencing<S> {
     }
 }
 
-impl<S: Hashable> Sequencing<S> {
+impl<S: Hashable> ConsensusMessage<S> {
     /// Compares in an arbitrary total order, for sorting only.
     pub(super) fn total_cmp(&self, other: &Self) -> Ordering {
-        use Sequencing::*;
+        use ConsensusMessage::*;
         let proposals = |a: &Proposal<S>, b: &Proposal<S>| {
             let records = || records_cmp(&a.records, &b.records);
-            a.ballot.cmp(&b.ballot).then_with(records).then_with(|| groups_cmp(&a.group, &b.group))
+            a.ballot
+                .cmp(&b.ballot)
+                .then_with(records)
+                .then_with(|| configurations_cmp(&a.configuration, &b.configuration))
         };
+
         match (self, other) {
             (Forward(a), Forward(b)) => update_cmp(a, b),
             (NewView { view: a }, NewView { view: b }) => a.cmp(b),
@@ -313,7 +324,7 @@ impl<S: Hashable> Sequencing<S> {
 /// `view 1 of rm0`, or `view 2.1 of rm0` in epoch 2.
 impl fmt::Debug for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let round = self.round - Self::first_of(self.epoch()).round;
+        let round = self.round - Self::first_in_epoch(self.epoch()).round;
         match self.epoch() {
             0 => write!(f, "view {round} of {:?}", self.leader),
             epoch => write!(f, "view {epoch}.{round} of {:?}", self.leader),
@@ -336,14 +347,14 @@ impl<S: Service> fmt::Debug for Proposal<S> {
             let Update { id, op, .. } = &record.update;
             write!(f, "{}{:?} {id:?} {op:?}", if i == 0 { "" } else { ", " }, record.key())?;
         }
-        if let Some(group) = &self.group {
-            write!(f, "{group}")?;
+        if let Some(configuration) = &self.configuration {
+            write!(f, "{configuration}")?;
         }
         f.write_str("]")
     }
 }
 
-impl<S: Service> fmt::Debug for Sequencing<S> {
+impl<S: Service> fmt::Debug for ConsensusMessage<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Forward(update) => write!(f, "forward {update:?}"),
@@ -359,7 +370,7 @@ impl<S: Service> fmt::Debug for Sequencing<S> {
             Self::BarrierRaised { position, replica_ts, .. } => {
                 write!(f, "raised the barrier to {position} with {replica_ts:?}")
             }
-            Self::Command(GroupCommand { changes, action }) => {
+            Self::Command(ConfigurationCommand { changes, action }) => {
                 write!(f, "{action:?} as change {}", changes.saturating_add(1))
             }
         }

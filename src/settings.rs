@@ -1,4 +1,5 @@
-//! The settings that all members share. Group records carry them, and the runtime obeys them.
+//! The settings that all members share. They are part of the cluster configuration (`group.rs`), so they
+//! change by consensus. The runtime enforces them.
 
 use serde::{Deserialize, Serialize};
 use std::{
@@ -10,7 +11,7 @@ use std::{
 /// Maximum number of revoked keys in the life of a cluster.
 pub const REVOKED_KEYS_MAX: usize = 4_096;
 
-/// The number of the key with which a process proves its role.
+/// The identifier of a key with which a process authenticates itself.
 pub type KeyId = u32;
 
 /// The name of a shared setting.
@@ -19,11 +20,12 @@ pub type KeyId = u32;
 pub enum Setting {
     /// How many members must hold an update before its client gets the reply.
     AckReplicas,
-    /// The length of the log from which a replica removes records that only absent members lack.
+    /// The log length, in records, at which a replica starts to trim records that only absent members lack.
     BacklogRecordsMax,
-    /// The shortest duration of a period, in seconds. An update can be repeated for so long at least.
+    /// The minimum length of a deduplication period, in seconds. A client can retry an update for at least
+    /// this long.
     RetryWindowS,
-    /// The number of remembered updates from which a period ends.
+    /// A deduplication period ends only once the replica remembers at least this many request identifiers.
     PeriodUpdatesMin,
 }
 
@@ -65,7 +67,7 @@ impl Settings {
     }
 }
 
-/// The name in configuration files and commands.
+/// The name in config files and commands.
 impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -1,8 +1,9 @@
-//! Timelines: the histories of a cluster. `replica_manager/timelines.rs` has the handler that begins one.
+//! Timelines, which keep the history of a cluster after a restore apart from its history before.
+//! `replica_node/timelines.rs` has the handler that begins one.
 //!
-//! A restore of a backup or a data directory begins a new timeline, with one replica as its only member. It
-//! needs no vote. The others then join it as new members. Replicas ignore the messages of other timelines,
-//! and a session continues in the new one only if that has kept all updates which the session has seen.
+//! Restoring a backup or a data directory can lose updates, so it begins a new timeline. The restored replica
+//! is its only member, which needs no consensus, and the others join as new members. Replicas ignore messages
+//! from other timelines. A session can continue only if the restore kept every update that it has seen.
 
 use crate::{GAP_NUMBERS, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -15,8 +16,9 @@ pub const EARLIER_TIMELINES_MAX: usize = 6;
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Timeline {
-    /// Records have numbers after this one. It is the time of the beginning in microseconds since 1970, so
-    /// that positions stay valid as fencing numbers: no earlier timeline has used one in each microsecond.
+    /// When the timeline began, in microseconds since 1970. Its new records have sequence numbers above this
+    /// value. Positions of ordered updates therefore remain valid fencing tokens across a restore, because no
+    /// cluster orders more than one update per microsecond.
     pub start: u64,
     /// A random number, which tells timelines with the same start apart.
     pub random: u32,
@@ -25,9 +27,9 @@ pub struct Timeline {
 /// The timeline of a cluster, and those from which it descends.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Timelines {
-    /// The present timeline.
+    /// The current timeline.
     pub current: Timeline,
-    /// The earlier timelines, oldest first, each with its records that the next one has kept.
+    /// The earlier timelines, oldest first, each with a timestamp of the records that survived its end.
     pub earlier: Vec<(Timeline, Timestamp)>,
 }
 
@@ -35,7 +37,8 @@ impl Timeline {
     /// The timeline of a cluster that was never restored.
     pub const FIRST: Self = Self { start: 0, random: 0 };
 
-    /// Returns this timeline with a start above this position. Only a wrong clock makes a change necessary.
+    /// Returns this timeline with `start` raised above `position`, which is necessary only if a clock was
+    /// wrong.
     pub(crate) fn after_position(self, position: u64) -> Self {
         if position < self.start {
             self
@@ -44,23 +47,24 @@ impl Timeline {
         }
     }
 
-    /// Returns the number after which an entry continues in this timeline, if it has reached `used` before.
+    /// Returns the sequence number after which an origin continues in this timeline, given the highest number
+    /// that it is known to have used.
     pub(crate) fn number_after(self, used: u64) -> u64 {
-        // Gaps can take an entry ahead of the clock. The remainder then gives other numbers to each restore
-        // of one backup.
+        // Skipped numbers can put an origin ahead of the clock. Adding the remainder of `start` then makes
+        // two restores of the same backup continue at different numbers.
         self.start.max(used + GAP_NUMBERS + self.start % GAP_NUMBERS)
     }
 }
 
 impl Timelines {
-    /// Returns whether the present timeline continues the records that `ts` counts in `timeline`.
+    /// Returns whether all records that `ts` counts in `timeline` have survived into the current timeline.
     pub fn keeps(&self, timeline: Timeline, ts: &Timestamp) -> bool {
         timeline == self.current
             || ts.weight() == 0
             || self.earlier.iter().any(|(earlier, kept)| *earlier == timeline && kept.covers(ts))
     }
 
-    /// Ends the present timeline with the records in `kept`, and continues with `next`.
+    /// Ends the current timeline with the records in `kept`, and continues with `next`.
     pub fn begin(&mut self, next: Timeline, kept: Timestamp) {
         if self.earlier.len() == EARLIER_TIMELINES_MAX {
             self.earlier.remove(0);

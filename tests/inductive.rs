@@ -11,7 +11,7 @@ use chinwag_models::mutants::Variant;
 use chinwag_proto::{ClientId, Input, LogRecord};
 use invariants::{INVARIANTS, Invariant, Step};
 use quickcheck::{Arbitrary, Gen, QuickCheck, TestResult, Testable};
-use sample::{Act, Case};
+use sample::{Action, Case};
 use std::{
     collections::{BTreeMap, hash_map::RandomState},
     hash::{BuildHasher, Hasher},
@@ -41,9 +41,9 @@ impl Testable for Run {
 }
 
 fn holds_after(invariant: &Invariant, variant: Variant, case: &Case) -> bool {
-    let Case { manager, before, act } = case;
+    let Case { node, before, action } = case;
     let after = case.after(variant);
-    (invariant.holds)(Step { manager, before, after: &after, act: Some(act) })
+    (invariant.holds)(Step { node, before, after: &after, action: Some(action) })
 }
 
 /// Runs the same cases each time.
@@ -69,13 +69,14 @@ fn every_invariant_is_inductive() {
     }
 }
 
-/// Begins with different states each time.
+/// Uses a fresh seed on each run, unless the environment variable names one.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_invariant_is_inductive_from_states_never_tried_before() {
     let fresh = || RandomState::new().build_hasher().finish();
     let named = std::env::var(SEED_VARIABLE).map(|seed| seed.parse().expect("a number"));
     let seed = named.unwrap_or_else(|_| fresh());
+
     for invariant in INVARIANTS {
         let found = run_from(seed, invariant, Variant::CORRECT);
         assert!(found.is_ok(), "{SEED_VARIABLE}={seed}: {found:?}");
@@ -86,7 +87,7 @@ fn every_invariant_is_inductive_from_states_never_tried_before() {
 fn every_invariant_is_broken_by_its_seeded_bug() {
     for invariant in INVARIANTS {
         let found = run(invariant, Variant::with_bug(invariant.seeded_bug));
-        assert!(found.is_err(), "\"{}\" outlives \"{}\"", invariant.name, invariant.seeded_bug);
+        assert!(found.is_err(), "\"{}\" misses \"{}\"", invariant.name, invariant.seeded_bug);
     }
 }
 
@@ -95,10 +96,10 @@ fn every_invariant_is_broken_by_its_seeded_bug() {
 fn every_sampled_state_satisfies_every_invariant() {
     let mut g = Gen::from_size_and_seed(SIZE, SEED);
     for _ in 0..CASES {
-        let Case { manager, before, .. } = Case::arbitrary(&mut g);
+        let Case { node, before, .. } = Case::arbitrary(&mut g);
         for invariant in INVARIANTS {
-            let still = Step { manager: &manager, before: &before, after: &before, act: None };
-            assert!((invariant.holds)(still), "not \"{}\": {before:?}", invariant.name);
+            let no_step = Step { node: &node, before: &before, after: &before, action: None };
+            assert!((invariant.holds)(no_step), "not \"{}\": {before:?}", invariant.name);
         }
     }
 }
@@ -109,22 +110,25 @@ fn sample_contains_every_kind_of_input_and_state() {
     let mut g = Gen::from_size_and_seed(SIZE, SEED);
     let mut seen = BTreeMap::<_, u64>::new();
     for _ in 0..CASES {
-        let Case { manager, before, act } = Case::arbitrary(&mut g);
+        let Case { node, before, action } = Case::arbitrary(&mut g);
         let mut count = |what, is: bool| *seen.entry(what).or_default() += u64::from(is);
-        let replica = &before.replica;
+
+        let replica = &before.durable;
         count("pending", replica.pending_count() > 0);
         count("discarded", replica.discarded().entries().any(|(_, n)| n > 0));
         count("forgotten", replica.value().0.len() > replica.executed_count());
         count("waiting", !before.causal.waiting.is_empty());
         count("owed", before.causal.pending_acks.contains(&true));
-        count("an entry has no member", manager.membership.absent > 0);
-        let kind = match &act {
-            Act::StartAgain => "start",
-            Act::Handle(Input::Message(_, message)) => message.kind(),
-            Act::Handle(_) => "timer",
+        count("an entry has no member", node.membership.absent > 0);
+
+        let kind = match &action {
+            Action::Restart => "start",
+            Action::Handle(Input::Message(_, message)) => message.kind(),
+            Action::Handle(_) => "timer",
         };
         count(kind, true);
     }
+
     let rare = seen.iter().filter(|(_, count)| **count < CASES / 40);
     assert_eq!(rare.count(), 0, "{seen:?}");
     assert_eq!(seen.len(), 12, "{seen:?}");
@@ -134,18 +138,24 @@ fn sample_contains_every_kind_of_input_and_state() {
 fn indexes_of_blocked_requests_agree_with_the_log() {
     let mut g = Gen::from_size_and_seed(SIZE, SEED);
     for _ in 0..CASES {
-        let replica = Case::arbitrary(&mut g).before.replica;
-        let waits =
-            |r: &std::sync::Arc<LogRecord<sample::Ran>>| !replica.value_ts().covers(&r.update.prev);
-        let waiting: Vec<_> = replica.log().filter(waits).collect();
+        let replica = Case::arbitrary(&mut g).before.durable;
+        let is_blocked = |r: &std::sync::Arc<LogRecord<sample::AppliedIds>>| {
+            !replica.value_ts().covers(&r.update.prev)
+        };
+        let waiting: Vec<_> = replica.log().filter(is_blocked).collect();
         assert_eq!(replica.pending_count(), waiting.len());
+
         for front_end in (0..3).map(ClientId) {
             let mut ids: Vec<_> = waiting.iter().map(|r| r.update.id).collect();
             ids.retain(|id| id.client == front_end);
             ids.sort();
-            assert!(replica.waiting_of(front_end).eq(ids));
-            let mark = replica.watermarks().find(|(of, _)| *of == front_end).map(|(_, mark)| mark);
-            assert_eq!(mark.unwrap_or_default(), replica.finished(front_end));
+            assert!(replica.pending_from(front_end).eq(ids));
+
+            let watermark = replica
+                .watermarks()
+                .find(|(client, _)| *client == front_end)
+                .map(|(_, watermark)| watermark);
+            assert_eq!(watermark.unwrap_or_default(), replica.finished(front_end));
         }
     }
 }

@@ -1,50 +1,50 @@
-//! Random schedules: every step keeps the invariants of `common::ghost`, and all replicas converge after the
-//! faults end.
+//! Random schedules of requests, deliveries and faults. Every step must pass the `InvariantChecker`, and all
+//! replicas must converge after the faults end.
 //!
-//! A failing schedule is reduced, and printed as the list of its events. To run more schedules:
+//! A failing schedule is shrunk, and printed as the list of its events. To run more schedules:
 //! `PROPTEST_CASES=20000 cargo test --release --test protocol schedules`.
 
-use crate::common::{Cluster, ClusterExt, Ghost, variant};
+use crate::common::{Cluster, ClusterExt, InvariantChecker, variant};
 use chinwag_models::test_cluster::{Setting, Step};
 use chinwag_proto::Sender;
 use proptest::prelude::*;
 
 fn setting() -> impl Strategy<Value = Setting> {
     let membership = (2..=4u16, 1..=3usize, 1..=2u16);
-    let ways = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
-    (membership, ways).prop_map(|((replicas, clients, copies), ways)| {
-        let (batch, pulls, ring, relays) = ways;
+    let gossip_options = (0..=3u32, any::<bool>(), any::<bool>(), any::<bool>());
+    (membership, gossip_options).prop_map(|((replicas, clients, copies), gossip_options)| {
+        let (batch, pulls, ring, relays) = gossip_options;
         let relays = relays || ring;
         Setting { replicas, clients, copies, batch, pulls, ring, relays, first_count: 0 }
     })
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let n = 0..64usize;
-    let m = 0..8u16;
+    let index = 0..64usize;
+    let replica = 0..8u16;
     prop_oneof![
-        5 => n.clone().prop_map(Step::Update),
-        1 => n.clone().prop_map(Step::Independent),
-        2 => n.clone().prop_map(Step::Query),
-        1 => (n.clone(), n.clone()).prop_map(|(a, b)| Step::Tell(a, b)),
-        2 => (n.clone(), m.clone()).prop_map(|(a, b)| Step::Turn(a, b)),
-        2 => n.clone().prop_map(Step::Retry),
-        1 => n.clone().prop_map(Step::RestartClient),
-        12 => n.clone().prop_map(Step::Deliver),
-        8 => n.clone().prop_map(Step::DeliverRecent),
-        2 => n.clone().prop_map(Step::Drop),
-        2 => n.clone().prop_map(Step::Duplicate),
-        2 => (n.clone(), 1..3usize).prop_map(|(a, b)| Step::Fragment(a, b)),
-        6 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::Tick(a, b)),
-        6 => (m.clone(), m.clone()).prop_map(|(a, b)| Step::Gossip(a, b)),
-        1 => m.clone().prop_map(Step::Crash),
-        1 => m.prop_map(Step::Recover),
+        5 => index.clone().prop_map(Step::Update),
+        1 => index.clone().prop_map(Step::Independent),
+        2 => index.clone().prop_map(Step::Query),
+        1 => (index.clone(), index.clone()).prop_map(|(a, b)| Step::Tell(a, b)),
+        2 => (index.clone(), replica.clone()).prop_map(|(a, b)| Step::Turn(a, b)),
+        2 => index.clone().prop_map(Step::Retry),
+        1 => index.clone().prop_map(Step::RestartClient),
+        12 => index.clone().prop_map(Step::Deliver),
+        8 => index.clone().prop_map(Step::DeliverRecent),
+        2 => index.clone().prop_map(Step::Drop),
+        2 => index.clone().prop_map(Step::Duplicate),
+        2 => (index.clone(), 1..3usize).prop_map(|(a, b)| Step::Fragment(a, b)),
+        6 => (replica.clone(), replica.clone()).prop_map(|(a, b)| Step::Tick(a, b)),
+        6 => (replica.clone(), replica.clone()).prop_map(|(a, b)| Step::Gossip(a, b)),
+        1 => replica.clone().prop_map(Step::Crash),
+        1 => replica.prop_map(Step::Recover),
     ]
 }
 
 fn build(setting: &Setting) -> Cluster {
     let membership = setting.membership();
-    Cluster::with_setting(setting, variant(), Ghost::new(membership), |_| ())
+    Cluster::with_setting(setting, variant(), InvariantChecker::new(membership), |_| ())
 }
 
 /// Restarts all replicas, ends all faults, and fires timers.
@@ -86,7 +86,7 @@ proptest! {
             heal(&mut cluster);
         }
         cluster.assert_converged();
-        let lost = |s: &Sender| matches!(s, Sender::Replica(_));
-        prop_assert!(!cluster.events.iter().any(|(s, _)| lost(s)), "no replica lost state");
+        let is_replica = |s: &Sender| matches!(s, Sender::Replica(_));
+        prop_assert!(!cluster.events.iter().any(|(s, _)| is_replica(s)), "no replica lost state");
     }
 }

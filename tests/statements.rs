@@ -1,7 +1,7 @@
 //! The statements of the literature on the gossip architecture, numbered as in `docs/protocol.md`.
 //!
-//! Forced and immediate updates are tested in `crates/simulator/tests/ordered.rs`, and changes of the
-//! members in `tests/protocol/changes.rs`.
+//! Forced and immediate updates are tested in `crates/simulator/tests/ordered.rs`, and reconfiguration in
+//! `tests/protocol/changes.rs`.
 
 use crate::common::{self, ClusterExt};
 
@@ -12,11 +12,13 @@ mod vectors; // worked examples
 
 #[test]
 fn replicas_can_apply_concurrent_causal_updates_in_different_orders() {
-    let mut cluster = common::Cluster::of(2);
+    let mut cluster = common::Cluster::with_replicas(2);
     let [ann, bob] = [0, 1].map(|n| cluster.client(common::rm(n)));
+
     cluster.post(ann, "a");
     cluster.post(bob, "b");
     cluster.settle();
-    assert_eq!(cluster.ran(common::rm(0)), ["a", "b"]);
-    assert_eq!(cluster.ran(common::rm(1)), ["b", "a"]);
+
+    assert_eq!(cluster.applied(common::rm(0)), ["a", "b"]);
+    assert_eq!(cluster.applied(common::rm(1)), ["b", "a"]);
 }

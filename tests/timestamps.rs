@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use std::cmp::Ordering;
 
 /// All timestamps of three entries up to 3.
-fn small() -> Vec<Timestamp> {
+fn small_timestamps() -> Vec<Timestamp> {
     (0..64u64).map(|n| [n / 16, n / 4 % 4, n % 4].into_iter().collect()).collect()
 }
 
@@ -21,26 +21,29 @@ fn meet(a: &Timestamp, b: &Timestamp) -> Timestamp {
     ts
 }
 
-fn laws_of_two(a: &Timestamp, b: &Timestamp) {
+fn assert_pair_laws(a: &Timestamp, b: &Timestamp) {
     let join_ab = join(a, b);
     let meet_ab = meet(a, b);
+
     assert_eq!(join_ab, join(b, a), "merging commutes");
     assert_eq!(meet_ab, meet(b, a), "meeting commutes");
     assert_eq!(join(a, &meet_ab), *a, "absorption");
     assert_eq!(meet(a, &join_ab), *a, "absorption");
     assert!(join_ab.covers(a) && join_ab.covers(b), "an upper bound");
     assert!(a.covers(&meet_ab) && b.covers(&meet_ab), "a lower bound");
+
     assert_eq!(a.covers(b), join_ab == *a, "covering is the lattice's order");
     assert_eq!(a.covers(b) && b.covers(a), a == b, "covering is antisymmetric");
     assert_eq!(a.partial_cmp(b), b.partial_cmp(a).map(Ordering::reverse));
     assert_eq!(a >= b, a.covers(b), "`>=` is covering");
+
     assert_eq!(a.total_cmp(b) == Ordering::Equal, a == b, "the order for sorting is total");
     if a < b {
         assert!(a.weight() < b.weight(), "weight extends causality: {a:?} {b:?}");
     }
 }
 
-fn laws_of_three(a: &Timestamp, b: &Timestamp, c: &Timestamp) {
+fn assert_triple_laws(a: &Timestamp, b: &Timestamp, c: &Timestamp) {
     assert_eq!(join(&join(a, b), c), join(a, &join(b, c)), "merging associates");
     assert_eq!(meet(&meet(a, b), c), meet(a, &meet(b, c)), "meeting associates");
     assert!(!(a.covers(b) && b.covers(c)) || a.covers(c), "covering is transitive");
@@ -50,14 +53,14 @@ fn laws_of_three(a: &Timestamp, b: &Timestamp, c: &Timestamp) {
 
 #[test]
 fn small_timestamps_form_a_lattice_that_weight_extends() {
-    let all = small();
+    let all = small_timestamps();
     for a in &all {
         assert_eq!(join(a, a), *a, "merging is idempotent");
         assert_eq!(meet(a, a), *a, "meeting is idempotent");
         for b in &all {
-            laws_of_two(a, b);
+            assert_pair_laws(a, b);
             for c in all.iter() {
-                laws_of_three(a, b, c);
+                assert_triple_laws(a, b, c);
             }
         }
     }
@@ -85,7 +88,7 @@ fn a_timestamp_prints_as_its_entries() {
     assert_eq!(format!("{:?}", Timestamp::from_iter([2, 0, 1])), "[2,0,1]");
     assert_eq!(format!("{:?}", Timestamp::from_iter([7])), "[7]");
     assert_eq!(format!("{:?}", Timestamp::zero(0)), "[]");
-    assert_eq!(format!("{:#?}", Timestamp::zero(2)), "[0,0]", "also where it is pretty");
+    assert_eq!(format!("{:#?}", Timestamp::zero(2)), "[0,0]", "pretty printing is the same");
 }
 
 #[test]
@@ -128,7 +131,7 @@ proptest! {
 }
 
 /// Returns three timestamps of one length. Some are too long to be stored without allocation.
-fn three() -> impl Strategy<Value = [Timestamp; 3]> {
+fn timestamp_triples() -> impl Strategy<Value = [Timestamp; 3]> {
     (1..9usize).prop_flat_map(|n| {
         let entry = prop_oneof![0..4u64, any::<u64>(), Just(u64::MAX)];
         let one = proptest::collection::vec(entry, n).prop_map(Timestamp::from_iter);
@@ -140,10 +143,10 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn timestamps_form_a_lattice_that_weight_extends([a, b, c] in three()) {
-        laws_of_two(&a, &b);
-        laws_of_two(&a, &join(&a, &b));
-        laws_of_three(&a, &b, &c);
-        laws_of_three(&meet(&a, &b), &a, &join(&a, &c));
+    fn timestamps_form_a_lattice_that_weight_extends([a, b, c] in timestamp_triples()) {
+        assert_pair_laws(&a, &b);
+        assert_pair_laws(&a, &join(&a, &b));
+        assert_triple_laws(&a, &b, &c);
+        assert_triple_laws(&meet(&a, &b), &a, &join(&a, &c));
     }
 }

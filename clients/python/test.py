@@ -135,7 +135,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 with socket.create_server(("127.0.0.1", 0)) as hanging:
     interrupted = Client([f"http://127.0.0.1:{hanging.getsockname()[1]}", sys.argv[1]], timeout=3600)
     thread = threading.Thread(target=interrupt_a_request)
-    with raises(KeyboardInterrupt), mock.patch("chinwag._servers._PATIENCE", 3600):
+    with raises(KeyboardInterrupt), mock.patch("chinwag._servers._STALL_TIMEOUT", 3600):
         thread.start()
         interrupted.add("python/interrupted")
     thread.join()

@@ -130,7 +130,7 @@ class Tests(unittest.TestCase):
 
         self.assertLess(self.relay.count(b'"slow"'), len(clients))
 
-    def test_calls_that_wait_for_a_majority_block_no_others(self):
+    def test_calls_that_wait_for_a_quorum_block_no_others(self):
         client = connect(self.relay.url, timeout=600)
         reads = [start(client.get, "slow", fresh=True) for _ in range(ORDERED.size)]
         until(lambda: self.relay.count(b'"slow"') == ORDERED.size)

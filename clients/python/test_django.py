@@ -133,7 +133,7 @@ class SessionTests(SimpleTestCase):
         with override_settings(SESSION_CACHE_ALIAS="nowhere"):
             self.assertRaises(chinwag.Unavailable, SessionStore(cookie).load)
 
-    def test_logout_with_unknown_outcome_is_repeated(self):
+    def test_logout_with_unknown_outcome_is_retried(self):
         _, cookie = self.visit(name="Ann")
         outcomes = [chinwag.OutcomeUnknown("no_answer", "the server has crashed"), mock.DEFAULT]
 
@@ -191,7 +191,7 @@ class CacheTests(SimpleTestCase):
     def setUp(self):
         cache.clear()
 
-    def test_concurrent_increments_count_without_a_majority(self):
+    def test_concurrent_increments_count_without_a_quorum(self):
         def hit(alias):
             is_first = caches[alias].add("hits", 0)
             caches[alias].incr("hits")
@@ -202,7 +202,7 @@ class CacheTests(SimpleTestCase):
 
         self.assertEqual((firsts, cache.get("hits")), (2, 16))
 
-    def test_rate_limits_expire_without_a_majority(self):
+    def test_rate_limits_expire_without_a_quorum(self):
         with partition():
             cache.add("hits", 0, 5)
             self.assertEqual((cache.incr("hits"), cache.count("hits", 1)), (1, 1))
@@ -220,7 +220,7 @@ class CacheTests(SimpleTestCase):
 
             self.assertEqual(caches["there"].get_or_set("price", "new"), "new")
 
-    def test_event_with_unknown_outcome_is_not_repeated(self):
+    def test_event_with_unknown_outcome_is_not_retried(self):
         lost = chinwag.SessionLost("session_lost", "the server has crashed", may_take_effect=True)
 
         with mock.patch("chinwag.Client.add", side_effect=[lost, None]):

@@ -23,12 +23,15 @@ pub struct Cluster {
     pub witness: Witness,
     /// The number of replicas.
     pub replicas: u16,
-    /// The [script] of each client. If a request names no replica, stateright tries each one. A number is
-    /// written only once, and a client that listens comes after the only one that tells it something.
+    /// The [script] of each client. If a request names no replica, stateright tries every replica.
+    ///
+    /// The properties identify an update by its number, so write each number only once. A client that uses
+    /// `listen` must be told by exactly one client, which comes earlier in this list.
     pub clients: &'static [&'static str],
     /// A gossip timer fires only while fewer gossip messages than this are in flight.
     pub gossip_in_flight: usize,
-    /// How often the clients may time out, and repeat a request at any replica.
+    /// How many timeouts the clients may have in total. After each, a client retries its request at any
+    /// replica.
     pub retries: u8,
     /// The settings and faults that are switched on.
     pub features: &'static [Feature],
@@ -37,9 +40,9 @@ pub struct Cluster {
 /// A setting or a fault of a [`Cluster`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// A replica asks for an update that it is missing, as servers do.
+    /// A replica asks a peer for an update that it is missing, as it does in production.
     Pulls,
-    /// Gossip includes the timestamp table, as that of servers does.
+    /// Gossip includes the timestamp table, as it does in production.
     Relays,
     /// A replica gossips only to the next one. This needs [`Feature::Relays`].
     Ring,
@@ -358,18 +361,18 @@ impl Cluster {
 
     fn configure(&self, role: &mut Role<Transcript>, variant: Variant) {
         match role {
-            Role::Replica { manager, initial } => {
-                *manager = manager.clone().with_rules(variant.rules);
-                manager.pulls = self.has(Feature::Pulls);
-                manager.relays = self.has(Feature::Relays);
+            Role::Replica { node, initial } => {
+                *node = node.clone().with_rules(variant.rules);
+                node.pulls = self.has(Feature::Pulls);
+                node.relays = self.has(Feature::Relays);
                 if self.has(Feature::Ring) {
-                    manager.partners = vec![manager.membership.after(manager.id, 1)];
+                    node.partners = vec![node.membership.after(node.id, 1)];
                 }
                 if self.has(Feature::Batches) {
-                    manager.batch = 2;
+                    node.batch = 2;
                 }
                 if self.has(Feature::LargeCounts) {
-                    *initial = Arc::new(replica_at(manager.membership, u32::MAX.into()));
+                    *initial = Arc::new(replica_at(node.membership, u32::MAX.into()));
                 }
             }
             Role::Client { front_end, seen, .. } => {

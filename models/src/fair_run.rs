@@ -1,7 +1,8 @@
-//! The continuation of a run once the faults stop: every timer fires in turn, and every message arrives.
+//! Checks liveness by continuing a run without faults: every timer fires in turn, and every message arrives.
 //!
-//! Stateright's `Expectation::Eventually` knows no fairness, so a network that loses every message would
-//! refute any promise about the future. Instead, our properties judge the end of this continuation.
+//! Stateright's `Expectation::Eventually` has no notion of fairness, so a run in which the network loses
+//! every message would refute any liveness property. We instead check an ordinary invariant: if the faults
+//! stop in this state, then this one fair continuation ends well.
 
 use crate::model::{Action, ClusterModel, State};
 use stateright::Model;
@@ -41,7 +42,7 @@ impl FairRun {
         model.system.actions(&self.end, &mut actions);
 
         for action in actions {
-            // A client that retries at all now does so as often as it must.
+            // In a model with retries, ignore their bound from here on, so that no request stays lost.
             if let Action::Timeout(id, _) = action
                 && (model.is_replica(id) || model.cluster.retries > 0)
                 && !self.must_stop()

@@ -1,8 +1,15 @@
 //! The stateright models of the protocol in `chinwag-proto`, which the program `check` verifies.
 //!
-//! Read [`clusters`] for the situations, [`properties`] for the two guarantees, and [`model`] for the steps
-//! that stateright tries. [`mutants`] has the seeded bugs that show that the properties can fail.
-//! Ordered updates, changes of the members and the store have their models in `crates/catalogue`.
+//! A model checker visits every state that a small system can reach, and tests properties in each. To learn
+//! how that works with stateright, read these modules in order:
+//!
+//! 1. [`clusters`] describes the small systems: their replicas, requests and faults.
+//! 2. [`model`] turns a cluster into stateright's states and actions.
+//! 3. [`properties`] says what must always hold, and [`witnesses`] what must sometimes happen.
+//! 4. [`search`] runs the checker, and prints a counterexample if there is one.
+//! 5. [`mutants`] has deliberate bugs, which show that the properties can fail.
+//!
+//! The models of consensus, reconfiguration and the store are in `crates/catalogue`.
 
 pub mod clusters;
 mod fair_run;

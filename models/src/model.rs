@@ -1,9 +1,13 @@
-//! A cluster as a stateright model: stateright's own `ActorModel`, with bounds on its actions.
+//! A cluster as a stateright model.
 //!
-//! Timers repeat messages forever, so the search needs a bound. We bound the *timers*, and never the network.
-//! A limit on the messages in flight would silently drop each step that sends too many of them. With a limit
-//! of two, for example, a replica could not respond to an update and pull its missing cause while the request
-//! of a second client is on its way.
+//! A [`Model`] is a state machine: `init_states` says where it starts, `actions` lists what can happen in a
+//! state, and `next_state` performs one action. Stateright's [`ActorModel`] implements these for actors on a
+//! network. [`ClusterModel`] wraps it, and filters the actions to keep the state space finite.
+//!
+//! Timers retransmit messages forever, so the search needs a bound. We bound the *timers*, and never the
+//! network. A limit on the messages in flight would silently drop each step that sends too many of them. With
+//! a limit of two, for example, a replica could not respond to an update and pull its missing cause while the
+//! request of a second client is on its way.
 
 use crate::{
     Transcript,
@@ -49,16 +53,17 @@ pub struct ClusterModel {
     pub system: ActorModel<GossipActor<Transcript>, (), History>,
     /// A search gives up after trying this number of steps, because a bug can make a model infinite.
     pub steps_max: usize,
-    /// Counts the steps of this model and its clones. It stands still if a handler never returns.
+    /// Counts the steps of this model and its clones, so that a watchdog can detect a handler that never
+    /// returns.
     pub progress: Arc<AtomicUsize>,
 }
 
-/// The part of a state that no actor sees.
+/// Bookkeeping that is part of each state, but that no actor can see.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct History {
     /// How often the clients may still time out.
     pub retries_left: u8,
-    /// The message of a handler that has panicked. This ends the run.
+    /// The panic message, if a handler has panicked. Such a state has no successors.
     pub panic: Option<String>,
 }
 
@@ -83,6 +88,7 @@ impl ClusterModel {
         usize::from(id) < self.cluster.replicas.into()
     }
 
+    /// Returns whether the cluster's bounds on timers and faults allow an action.
     fn is_within_bounds(&self, state: &State, action: &Action) -> bool {
         match action {
             Action::Timeout(_, Timer::Retry { .. }) => state.history.retries_left > 0,
@@ -113,11 +119,14 @@ impl ClusterModel {
         }
     }
 
+    /// Returns whether an actor is a client that only ever waits for one response, and does nothing
+    /// meanwhile.
     fn awaits_single_responses(&self, id: Id) -> bool {
         let Role::Client { front_end, script, .. } = &self.system.actors[usize::from(id)].role
         else {
             return false;
         };
+
         self.cluster.retries == 0
             && front_end.copies == 1
             && script.iter().all(script::is_write_or_read)
@@ -148,6 +157,7 @@ impl Model for ClusterModel {
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         self.progress.fetch_add(1, Relaxed);
 
+        // Turn a handler's panic into a state, so that the checker can show the run that leads to it.
         let step = AssertUnwindSafe(|| self.system.next_state(state, action.clone()));
         match (panic::catch_unwind(step), action) {
             (Ok(Some(mut next)), Action::Timeout(_, Timer::Retry { .. })) => {
@@ -192,7 +202,8 @@ impl Model for ClusterModel {
     }
 
     fn format_step(&self, state: &State, action: Action) -> Option<String> {
-        // This runs the handler again, and so does the diagram. Its panic must not end the explorer.
+        // Formatting a step runs its handler again, as does `as_svg`. A panic there must not stop the
+        // explorer.
         panic::catch_unwind(AssertUnwindSafe(|| self.system.format_step(state, action))).ok()?
     }
 

@@ -1,8 +1,10 @@
 //! The table of all seeded bugs: plausible mistakes, and the check that finds each of them.
 //!
-//! A bug changes the input or the result of a step, entries of the table of rules, a disk, a part of a
-//! simulated host, or a switch in the runtime; none is in the protocol's code.
-//! A property that finds no seeded bug is not known to be able to fail.
+//! A property that has never failed may be unable to fail. So we put deliberate bugs into the system, and
+//! require that a check finds each one.
+//!
+//! The protocol's code contains none of them. A bug either replaces some of the [`Rules`], tampers with the
+//! input or the result of a step, breaks a part of a simulated host, or turns on a switch in the runtime.
 
 pub mod causal;
 mod client;
@@ -14,16 +16,13 @@ mod store;
 
 pub use client::ClientBug;
 pub use commit::CommitBug;
-pub use driver::{CopyBug, DriverMutation, EffectKind};
+pub use driver::{DriverBug, EffectKind, SnapshotBug};
 pub use replica::ReplicaBug;
 pub use store::StoreBug;
 
-use DriverMutation::{Client, Commit, Copy, Drops, Replica, Store};
+use DriverBug::{Client, Commit, Drops, Replica, Snapshot, Store};
 use chinwag_proto::{MemberState, ReplicaId, Rules, Timestamp, rules::STANDARD};
-use runtime::{
-    ClientMutation, DiskMutation, HostMutation, Mutation, RuntimeMutation, StorageMutation,
-    WireMutation,
-};
+use runtime::{DiskBug, HostBug, RuntimeBug, SessionBug, SimulatedBug, StorageBug, WireBug};
 use std::sync::LazyLock;
 
 /// The protocol, correct or with a seeded bug.
@@ -31,13 +30,13 @@ use std::sync::LazyLock;
 pub struct Variant {
     /// The rules of the modules around the causal protocol.
     pub rules: &'static Rules,
-    /// What happens around each step.
-    pub driver: DriverMutation,
+    /// The bug that tampers with the input or the result of each step, if any.
+    pub driver: DriverBug,
 }
 
 impl Variant {
     /// The protocol without a bug.
-    pub const CORRECT: Self = Self { rules: &STANDARD, driver: DriverMutation::None };
+    pub const CORRECT: Self = Self { rules: &STANDARD, driver: DriverBug::None };
 
     /// Returns the protocol with the seeded bug of this name. Panics if there is no such bug.
     pub fn with_bug(name: &str) -> Self {
@@ -67,7 +66,7 @@ pub enum Expected {
     Killed {
         /// The model's name.
         model: &'static str,
-        /// The property's sentence.
+        /// The property's name.
         by: &'static str,
     },
     /// The change has no observable effect, for this reason.
@@ -77,44 +76,45 @@ pub enum Expected {
 /// A seeded bug, by the kind of check that finds it.
 #[derive(Clone, Copy, Debug)]
 pub enum Bug {
-    /// A bug that the models study.
+    /// A bug that is checked with a model.
     Model(Mutant),
     /// The name of a bug that a test finds, and the protocol with it.
     Test(&'static str, Variant),
-    /// The name and the change of a bug that the simulator finds.
-    Simulator(&'static str, Mutation),
+    /// A bug that the simulator finds, with its name.
+    Simulator(&'static str, SimulatedBug),
 }
 
+/// Expands the rows of [`BUGS`], whose documentation describes their syntax.
 macro_rules! bugs {
-    ($($($text:literal,)+ { $($change:tt)* } $(on $disk:expr)? => $by:ident $(($($arg:tt)*))?;)*) => {
-        &[$(bugs!(@row $by $(($($arg)*))?, $($text,)+ { $($change)* } $($disk)?)),*]
+    ($($($text:literal,)+ { $($change:tt)* } $(on $driver:expr)? => $by:ident $(($($arg:tt)*))?;)*) => {
+        &[$(bugs!(@row $by $(($($arg)*))?, $($text,)+ { $($change)* } $($driver)?)),*]
     };
-    (@row simulator, $name:literal, { $($slip:tt)* }) => { Bug::Simulator($name, Mutation::$($slip)*) };
-    (@row test, $name:literal, $rules:tt $($disk:expr)?) => {
-        Bug::Test($name, bugs!(@variant $rules $($disk)?))
+    (@row simulator, $name:literal, { $($bug:tt)* }) => { Bug::Simulator($name, SimulatedBug::$($bug)*) };
+    (@row test, $name:literal, $rules:tt $($driver:expr)?) => {
+        Bug::Test($name, bugs!(@variant $rules $($driver)?))
     };
-    (@row $fate:ident $args:tt, $name:literal, $slip:literal, $rules:tt $($disk:expr)?) => {
+    (@row $outcome:ident $args:tt, $name:literal, $assumption:literal, $rules:tt $($driver:expr)?) => {
         Bug::Model(Mutant {
             name: $name,
-            assumption: $slip,
-            variant: bugs!(@variant $rules $($disk)?),
-            expected: bugs!(@$fate $args),
+            assumption: $assumption,
+            variant: bugs!(@variant $rules $($driver)?),
+            expected: bugs!(@$outcome $args),
         })
     };
-    (@variant { $($rule:ident: $is:expr),* } $($disk:expr)?) => {
-        Variant { rules: &Rules { $($rule: $is,)* ..STANDARD }, driver: bugs!(@disk $($disk)?) }
+    (@variant { $($rule:ident: $is:expr),* } $($driver:expr)?) => {
+        Variant { rules: &Rules { $($rule: $is,)* ..STANDARD }, driver: bugs!(@driver $($driver)?) }
     };
-    (@disk) => { DriverMutation::None };
-    (@disk $disk:expr) => { $disk };
+    (@driver) => { DriverBug::None };
+    (@driver $driver:expr) => { $driver };
     (@killed($model:literal, $by:literal)) => { Expected::Killed { model: $model, by: $by } };
     (@equivalent($reason:literal)) => { Expected::Equivalent($reason) };
 }
 
-/// All seeded bugs. A row has a name, the changed rules in braces, after `on` the bug around the step, and
-/// the check that finds the bug.
+/// All seeded bugs. A row reads `"name", "wrong assumption", { replaced rules } on driver_bug => check;`. The
+/// part with `on` is optional, and only the bugs for models state an assumption.
 ///
-/// The check is `killed(model, property)`, `test` or `simulator`; `equivalent(reason)` marks a harmless
-/// change. The bugs of the models also state their wrong assumption, and follow the path of an update.
+/// The check that must find the bug is `killed(model, property)`, `test` or `simulator`. A change that is in
+/// fact harmless has `equivalent(reason)` instead.
 #[rustfmt::skip]
 pub const BUGS: &[Bug] = bugs! {
     // ---- the client ----
@@ -141,19 +141,19 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Client(ClientBug::OverwritesWithOtherClient) => killed("client-message-race", "a session's timestamp covers exactly its replies");
 
     // ---- limits ----
-    "ignores its limits", "there is memory enough",
+    "ignores its limits", "there is enough memory",
         { has_room: |_, _| true } on Client(ClientBug::IgnoresLimit) => killed("limit-in-flight", "client requests never exceed a limit");
     "allows only one request at a time", "one after the other is simpler",
         {} on Client(ClientBug::AllowsOneRequest) => killed("limit-in-flight", "a request waits only for the replies that it depends on");
 
     // ---- an update arrives ----
-    "records duplicates", "clients do not repeat themselves",
+    "records duplicates", "clients do not retry",
         {} on Replica(ReplicaBug::RecordsDuplicates) => killed("late-duplicates", "a late duplicate is never recorded again");
     "deduplicates only by the log", "applied updates are in the log",
         {} on Replica(ReplicaBug::RecordsExecuted) => killed("late-duplicates", "a replica records an update once");
     "deduplicates only applied updates", "updates in the log will be applied",
         {} on Replica(ReplicaBug::RecordsBlocked) => killed("late-duplicates", "a replica records an update once");
-    "records acknowledged requests again", "the deduplication table tells",
+    "records acknowledged requests again", "the executed operation table detects duplicates",
         {} on Replica(ReplicaBug::RecordsFinished) => killed("late-duplicates", "a late duplicate is never recorded again");
     "drops duplicates silently", "it was answered already",
         {} on Replica(ReplicaBug::DropsDuplicates) => killed("retry", "an isolated replica still serves clients");
@@ -161,8 +161,8 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Replica(ReplicaBug::RepliesWithValueTimestamp) => killed("late-duplicates", "a reply covers every record of its update");
     "accepts any dependencies", "clients are honest",
         { is_plausible: |_, _, _| true } => killed("forged-timestamp", "an update's timestamp is its dependencies plus itself");
-    "accepts updates as a reader", "it is a replica like the others",
-        {} on Replica(ReplicaBug::RecordsAsReader) => killed("reader-refusal", "a reader records no updates");
+    "accepts updates as a read replica", "it is a replica like the others",
+        {} on Replica(ReplicaBug::RecordsAsReadReplica) => killed("read-replica-refusal", "a read replica records no updates");
     "omits dependencies from a timestamp", "the record carries prev anyway",
         {} on Replica(ReplicaBug::OmitsDependencies) => killed("counter", "an update's timestamp is its dependencies plus itself");
     "stamps with the replica timestamp", "the timestamp shows all that the replica knows",
@@ -176,20 +176,20 @@ pub const BUGS: &[Bug] = bugs! {
     "ignores missing dependencies", "it is in the log, so apply it",
         {} on Commit(CommitBug::IgnoresDependencies) => killed("histories", "writes follow reads");
     "waits for the log instead of the value", "the paper tests the replica timestamp",
-        {} on Commit(CommitBug::WaitsForLog) => equivalent("a step ends with every ready record applied, and for honest timestamps the log covers the dependencies exactly if the value does (proved: replica_test_is_value_test)");
+        {} on Commit(CommitBug::WaitsForLog) => equivalent("a step ends with every stable record applied, and for honest timestamps the log covers the dependencies exactly if the value does (proved: replica_test_is_value_test)");
     "compares timestamps lexicographically", "timestamps have an order",
         {} on Commit(CommitBug::ComparesLexicographically) => killed("effect-before-cause", "updates are applied in causal order");
-    "applies in key order", "apply any update that is ready",
+    "applies in key order", "apply any update that is stable",
         {} on Commit(CommitBug::AppliesInKeyOrder) => killed("effect-before-cause", "updates are applied in causal order");
     "applies the newest first", "the newest matters most",
         {} on Commit(CommitBug::AppliesNewestFirst) => killed("set", "replicas with equal timestamps have equal values");
-    "scans blocked updates only once", "one pass finds all updates that are ready",
+    "scans blocked updates only once", "one pass finds all updates that are stable",
         {} on Commit(CommitBug::ScansOnce) => killed("counter", "nothing stays blocked once its dependencies are met");
     "applies duplicates", "each record is an update",
         {} on Commit(CommitBug::AppliesDuplicates) => killed("sent-twice", "an update is applied at most once");
     "treats covered updates as applied", "the timestamp shows which updates are applied",
         {} on Commit(CommitBug::SkipsCoveredUpdates) => killed("counter", "no update is mistaken for another");
-    "has no deduplication table", "the timestamp replaces it",
+    "has no executed operation table", "the timestamp replaces it",
         {} on Commit(CommitBug::HasNoTable) => killed("loss", "an answer contains the updates that its timestamp covers");
     "skips a duplicate's timestamp", "the update was not applied again",
         {} on Commit(CommitBug::SkipsTimestampOfDuplicate) => killed("sent-twice", "replica state is well-formed");
@@ -209,7 +209,7 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Replica(ReplicaBug::AnswersFromLog) => equivalent("as \"waits for the log instead of the value\": at the end of a step, the log covers honest dependencies exactly if the value does");
     "blocks queries with an equal timestamp", "newer is strictly newer",
         {} on Replica(ReplicaBug::BlocksEqualTimestamp) => killed("two-clients", "each request gets the correct reply");
-    "drops queries that must wait", "the client repeats the query",
+    "drops queries that must wait", "the client retries the query",
         {} on Replica(ReplicaBug::DropsWaitingQueries) => killed("two-clients", "every query is eventually answered");
 
     // ---- gossip goes out ----
@@ -246,23 +246,23 @@ pub const BUGS: &[Bug] = bugs! {
     "overwrites a row of its timestamp table", "the last message is the newest",
         {} on Replica(ReplicaBug::OverwritesRow) => killed("two-clients", "timestamps never decrease");
 
-    // ---- collection ----
+    // ---- garbage collection ----
     "discards records that peers lack", "this replica has applied it",
         {} on Replica(ReplicaBug::DiscardsAtOnce) => killed("two-clients", "a log record is discarded only after every replica has it");
-    "discards records that a majority has", "the others catch up",
-        {} on Replica(ReplicaBug::DiscardsWithMajority) => killed("mesh", "a log record is discarded only after every replica has it");
+    "discards records that a quorum has", "the others catch up",
+        {} on Replica(ReplicaBug::DiscardsWithQuorum) => killed("mesh", "a log record is discarded only after every replica has it");
     "discards records before it applies them", "every replica has it",
         {} on Commit(CommitBug::DiscardsBlockedRecords) => killed("forged-peer-entry", "a log record is discarded only after it is applied");
-    "stops collection at a blocked record", "its dependencies will arrive",
+    "stops garbage collection at a blocked record", "its dependencies will arrive",
         {} on Replica(ReplicaBug::StopsAtBlocked) => killed("blocked-forever", "logs are eventually empty");
-    "keeps a record that it applies late", "collection has passed it",
+    "keeps a record that it applies late", "garbage collection has passed it",
         {} on Replica(ReplicaBug::KeepsLateRecord) => killed("forged-peer-entry", "a log record is discarded once every replica is known to have it");
     "drops an identifier with its record", "all replicas have applied it",
         {} on Commit(CommitBug::ForgetsWithRecord) => killed("late-duplicates", "a late duplicate is never applied again");
     "drops identifiers on acknowledgement", "the client will not send it again",
         {} on Commit(CommitBug::ForgetsOnAcknowledgement) => killed("late-duplicates", "a late duplicate is never recorded again");
     "never drops identifiers", "memory is cheap",
-        {} on Commit(CommitBug::NeverForgets) => killed("counter", "the deduplication table eventually holds only unacknowledged updates");
+        {} on Commit(CommitBug::NeverForgets) => killed("counter", "the executed operation table eventually holds only unacknowledged updates");
     "drops an unacknowledged identifier", "it is acknowledged",
         {} on Commit(CommitBug::ForgetsUnacknowledged) => killed("two-clients", "each durable field agrees with the records");
     "discards records only in pairs", "one at a time is slow",
@@ -270,13 +270,13 @@ pub const BUGS: &[Bug] = bugs! {
     "never discards records", "disk is cheap",
         {} on Replica(ReplicaBug::NeverDiscards) => killed("two-clients", "logs are eventually empty");
 
-    // ---- changes of the members ----
+    // ---- reconfiguration ----
     "hears removed members", "a record is a record",
-        { hears: |_| true } => killed("remove-four", "gossip terminates");
-    "takes a fragment as a confirmation", "the sender has the new group",
+        { accepts_gossip: |_| true } => killed("remove-four", "gossip terminates");
+    "takes a fragment as a confirmation", "the sender has the new configuration",
         { confirms_epoch: |_, _| true } => killed("remove-fragments", "gossip terminates");
-    "lets a reader keep lost records", "more records do no harm",
-        {} on Copy(CopyBug::ReaderKeepsLost) => killed("replace", "gossip terminates");
+    "lets a read replica keep lost records", "more records do no harm",
+        {} on Snapshot(SnapshotBug::ReadReplicaKeepsLost) => killed("replace", "gossip terminates");
     "takes the table of another epoch", "a row belongs to its entry",
         { takes_table: |_, _| true } => killed("trim", "removed members and lost updates have no effect");
     "carries out stale commands", "the operator still wants it",
@@ -289,16 +289,16 @@ pub const BUGS: &[Bug] = bugs! {
         { resumes_recording: |_, _| false } => killed("leave-both", "gossip terminates");
     "ends as soon as it has left", "one member can tell the others",
         { has_handed_over: |_, _| true } => killed("leave-four", "gossip terminates");
-    "keeps its votes in a new epoch", "most voters stay the same",
+    "keeps its votes in a new epoch", "most acceptors stay the same",
         {} on Replica(ReplicaBug::KeepsVotesInNewEpoch) => killed("join-forced", "gossip terminates");
-    "changes the members without a majority", "the operator has decided",
-        { is_majority: |_, _| true } => killed("leave-both", "each epoch has one group");
+    "reconfigures without a quorum", "the operator has decided",
+        { is_quorum: |_, _| true } => killed("leave-both", "each epoch has one configuration");
     "closes an entry without confirmations", "the leader has all records",
         { may_close: |_, _| true } => killed("remove-four", "gossip terminates");
     "reuses an entry without a gap", "nobody has the lost records",
         { end_of_gap: |last| last } => killed("remove", "every update is eventually applied everywhere");
     "keeps its value before a gap", "no record was applied",
-        { value_after_gap: |applied, _| applied } => killed("remove", "every change of the members is finished");
+        { value_after_gap: |applied, _| applied } => killed("remove", "every reconfiguration is finished");
     "serves sessions with lost updates", "the value timestamp covers them",
         {} on Replica(ReplicaBug::AnswersAfterLoss) => killed("remove", "read your writes");
     "forgets the barrier of a lost member", "all members have raised theirs",
@@ -306,7 +306,7 @@ pub const BUGS: &[Bug] = bugs! {
     "compares ballots of earlier epochs", "an accepted proposal stays",
         { has_forgotten: |made, kept| made.view > kept.view || made.ballot > kept.ballot || made.barrier > kept.barrier } => killed("leave", "a replica stops if a peer knows that it has lost state");
     "forgets the barrier of a member that left", "the leader asks all members",
-        { inherits_barrier: |_, _| false } => killed("leave-immediate", "every change of the members is finished");
+        { inherits_barrier: |_, _| false } => killed("leave-immediate", "every reconfiguration is finished");
     "hears the members of another timeline", "their epoch is newer",
         { shares_timeline: |_, _| true } => killed("restore", "removed members and lost updates have no effect");
     "counts the copy of a leaving member", "it is still a member",
@@ -314,43 +314,43 @@ pub const BUGS: &[Bug] = bugs! {
     "lets a subscriber keep a lost update", "the value timestamp covers its position",
         { must_start_over: |_| false } => killed("remove-subscribers", "a subscriber gets every update once and in order");
     "skips only a million numbers", "a lost member stops soon",
-        { end_of_gap: |last| last + 1_000_000 } => killed("remove", "a group record makes one change");
-    "carries out commands for a later group", "the sender knows more",
+        { end_of_gap: |last| last + 1_000_000 } => killed("remove", "a reconfiguration makes one change");
+    "carries out commands for a later configuration", "the sender knows more",
         { is_command_current: |seen, changes| seen >= changes } => killed("remove", "an invalid command has no effect");
-    "skips only the entries that it knows", "its group has all members",
+    "skips only the entries that it knows", "its configuration has all members",
         { skips_dependency: |_, _| false } => killed("restore", "a restore keeps its backup and reuses no number");
 
     // ---- long absences ----
-    "trims beyond the cut", "a peer that lacks the records takes a copy",
-        { trimmable: |_, held| held.clone() } => killed("trim", "one of two members can give the other a copy");
+    "trims beyond the cut", "a peer that lacks the records takes a snapshot",
+        { trimmable: |_, held| held.clone() } => killed("trim", "one of two members can give the other a snapshot");
     "drops identifiers with a trimmed record", "the record has left the log",
         {} on Commit(CommitBug::ForgetsWithTrimmedRecord) => killed("trim-duplicates", "a late duplicate is never recorded again");
     "assumes at start that peers have trimmed records", "discarded records are everywhere",
         {} on Replica(ReplicaBug::StartsWithTrimmed) => killed("absence", "a replica never overestimates the data of a peer");
-    "never takes a copy as a member", "gossip brings every record",
-        { needs_copy: |_, _| false } => killed("absence", "gossip terminates");
-    "installs any copy", "the source is up to date",
+    "never takes a snapshot as a member", "gossip brings every record",
+        { needs_snapshot: |_, _| false } => killed("absence", "gossip terminates");
+    "installs any snapshot", "the source is up to date",
         { may_install: |_, _| true } => killed("repair", "the log has no gaps");
-    "refuses every copy", "gossip brings the records later",
-        { may_install: |_, _| false } => killed("repair", "one of two members can give the other a copy");
-    "drops its own log with a copy", "the copy has everything",
-        {} on Copy(CopyBug::DropsOwnLog) => killed("absence", "only a lost member loses records");
-    "takes over the votes in a copy", "the copy replaces the whole state",
-        {} on Copy(CopyBug::TakesBarrier) => killed("repair-immediate", "an immediate update has one place among all updates");
+    "refuses every snapshot", "gossip brings the records later",
+        { may_install: |_, _| false } => killed("repair", "one of two members can give the other a snapshot");
+    "drops its own log with a snapshot", "the snapshot has everything",
+        {} on Snapshot(SnapshotBug::DropsOwnLog) => killed("absence", "only a lost member loses records");
+    "takes over the votes in a snapshot", "the snapshot replaces the whole state",
+        {} on Snapshot(SnapshotBug::TakesBarrier) => killed("repair-immediate", "an immediate update has one place among all updates");
     "expires identifiers of blocked records", "the period is over",
         {} on Commit(CommitBug::ExpiresBlocked) => killed("periods", "an identifier stays while a record of it can be applied");
     "restores without the blocked records", "their dependencies are lost",
-        {} on Copy(CopyBug::RestoreDropsBlocked) => killed("restore", "a restore keeps its backup and reuses no number");
+        {} on Snapshot(SnapshotBug::RestoreDropsBlocked) => killed("restore", "a restore keeps its backup and reuses no number");
     "does not note finished requests", "the table still has their identifiers",
         {} on Commit(CommitBug::IgnoresAcknowledgements) => killed("periods", "each durable field agrees with the records");
 
     // ---- periods ----
     "records updates of old periods", "an unknown identifier is new",
         { is_in_window: |period, own| period <= own + 1 } => killed("periods", "an update is applied at most once");
-    "repeats an update in a later period", "the update was refused",
+    "retries an update in a later period", "the update was refused",
         {} on Client(ClientBug::RetriesInLaterPeriod) => killed("periods", "an update is applied at most once");
     "moves members that have not confirmed", "they will learn the period",
-        { moves: |_| true } => killed("periods-duplicates", "a late duplicate is never recorded again");
+        { advances_period: |_| true } => killed("periods-duplicates", "a late duplicate is never recorded again");
     "drops a member's previous window", "the member has moved",
         { may_have_recorded: |period, own, _| period.abs_diff(own) <= 1 } => killed("periods-duplicates", "a late duplicate is never recorded again");
     "never drops old periods", "acknowledgements empty the tables",
@@ -379,7 +379,7 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Replica(ReplicaBug::KeepsMeasuredTime) => killed("lease", "nothing expires early");
 
     // ---- conditions and batches ----
-    "applies conditional batches without a vote", "a batch is a causal update",
+    "applies conditional batches without consensus", "a batch is a causal update",
         {} on Store(StoreBug::CausalConditions) => killed("lease-release", "a lock has one holder at each position");
     "tests conditions without the rest of the proposal", "the value has all earlier updates",
         {} on Store(StoreBug::IgnoresEarlierBatches) => killed("versions", "the store acts as a plain sequential store");
@@ -387,7 +387,7 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Store(StoreBug::IgnoresHolder) => killed("lease-competing", "a lock has one holder at each position");
     "takes the guarded write of a waiter", "the lock has a queue",
         {} on Store(StoreBug::GuardsAnyPlace) => killed("lease-release", "a lock has one holder at each position");
-    "repeats a write with newer dependencies", "it should replace all that the client knows now",
+    "retries a write with newer dependencies", "it should replace all that the client knows now",
         {} on Client(ClientBug::RetriesWithNewDependencies) => killed("replacing-write", "a request stays the same until it is answered");
     "compares texts in place of versions", "an equal text means that nobody has written",
         {} on Store(StoreBug::ComparesTexts) => killed("versions", "the store acts as a plain sequential store");
@@ -412,24 +412,24 @@ pub const BUGS: &[Bug] = bugs! {
     "ignores the value timestamp of a reply", "it only saves a later round trip",
         {} on Store(StoreBug::IgnoresValueTimestamp) => killed("checked-read", "a client reads no value from before its checked update");
 
-    // ---- readers ----
-    "never tells a reader that it is too old", "the log has all records that anyone lacks",
-        { is_too_old: |_, _| false } => killed("reader-crash", "gossip terminates");
-    "tells a reader too early that it is too old", "its last record has left the log",
-        { is_too_old: |known, discarded| known <= discarded } => killed("reader", "a reader takes a copy only if records are gone");
-    "lets a reader discard all that its member has", "a reader keeps records for nobody",
-        { everywhere_for_reader: |_, held| held.clone() } => killed("reader-sent-twice", "a log record is discarded only after every replica has it");
-    "tells a reader only of new records", "a reply without records is useless",
-        { has_news_for_reader: |reader, member| !reader.replica_ts.covers(&member.replica_ts) } => killed("reader", "logs are eventually empty");
-    "gives a reader the votes of its copy", "a copy is a copy",
-        {} on Copy(CopyBug::ReaderTakesVotes) => killed("reader-vote", "one of two members can give the other a copy");
+    // ---- read replicas ----
+    "never tells a read replica that it is too old", "the log has all records that anyone lacks",
+        { is_too_old: |_, _| false } => killed("read-replica-crash", "gossip terminates");
+    "tells a read replica too early that it is too old", "its last record has left the log",
+        { is_too_old: |known, discarded| known <= discarded } => killed("read-replica", "a read replica takes a snapshot only if records are gone");
+    "lets a read replica discard all that its member has", "a read replica keeps records for nobody",
+        { everywhere_for_read_replica: |_, held| held.clone() } => killed("read-replica-twice", "a log record is discarded only after every replica has it");
+    "tells a read replica only of new records", "a reply without records is useless",
+        { has_news_for_read_replica: |polling, member| !polling.replica_ts.covers(&member.replica_ts) } => killed("read-replica", "logs are eventually empty");
+    "gives a read replica the votes of its snapshot", "all snapshots are alike",
+        {} on Snapshot(SnapshotBug::ReadReplicaTakesPromises) => killed("read-replica-forced", "one of two members can give the other a snapshot");
 
     // ---- the start ----
     "serves before its peers can object", "silent peers know nothing",
         { may_start_alone: |_| true } => killed("handshake", "a starting replica waits for the answers of its peers");
     "misses only the first replica's records", "the other origins send their records again",
         { first_lost: |expected, held| expected.first_beyond(held).filter(|key| key.origin == ReplicaId(0)) } => killed("old-copy-votes", "a replica stops if a peer knows that it has lost state");
-    "compares only the view after a start", "each vote begins with a view",
+    "compares only the view after a start", "each consensus round begins with a view",
         { has_forgotten: |made, kept| made.view > kept.view } => killed("old-copy-votes", "a replica stops if a peer knows that it has lost state");
     "ignores different digests", "equal counts mean equal records",
         { has_reused: |_, _| false } => killed("old-copy", "a replica stops if a peer knows that it has lost state");
@@ -438,14 +438,14 @@ pub const BUGS: &[Bug] = bugs! {
     "completes only recorded proposals", "an unrecorded proposal is not chosen",
         { is_open: |last, ordered| last < ordered } => killed("bank-competing", "higher ballots keep a chosen proposal");
     "loses its view in a crash", "the view follows from the accepted proposal",
-        {} on DriverMutation::SkipsViews => killed("bank-leader-restart", "a leader and its voters agree on their votes");
+        {} on DriverBug::SkipsViews => killed("bank-leader-restart", "a leader and its acceptors agree on their votes");
     "ignores accepted proposals", "a new leader starts with its own log",
         { is_open: |_, _| false } => killed("bank-leader-change", "ordered updates run in the same order everywhere");
     "completes the oldest proposal", "it came first",
         { is_newer: |ballot, other| ballot < other } => killed("bank-two-leaders", "ordered updates run in the same order everywhere");
     "votes without the dependencies", "gossip will bring them",
         { may_vote: |_, _| true } => killed("bank", "an ordered update survives the loss of a replica");
-    "records before the vote", "a majority has elected this leader",
+    "records before consensus", "a quorum has elected this leader",
         { is_chosen: |_| true } => killed("bank-two-leaders", "ordered updates run in the same order everywhere");
     "omits the leader's dependencies", "the client's dependencies are enough",
         { ordered_prev: |_, prev| prev.clone() } => killed("bank", "no balance is ever negative");
@@ -453,51 +453,51 @@ pub const BUGS: &[Bug] = bugs! {
         { earlier_decisions: |_| 0 } => killed("bank", "values have the properties of their service");
     "orders a request twice", "a forwarded request is new",
         { has_position: |_| false } => killed("bank-loss", "an ordered update has one outcome");
-    "replies before the vote", "the majority will agree",
-        {} on DriverMutation::RepliesBeforeVote => killed("bank-leader-restart", "an ordered update survives the loss of a replica");
+    "replies before consensus", "the quorum will agree",
+        {} on DriverBug::RepliesBeforeChosen => killed("bank-leader-restart", "an ordered update survives the loss of a replica");
     "drops the position from the session", "the entries of the replicas are enough",
         {} on Client(ClientBug::IgnoresPositions) => killed("bank-leader-change", "monotonic writes");
     "reuses its view after a crash", "no other leader was elected",
         { next_round: |view, me| if view.leader == me { view.round.max(1) } else { view.round + 1 } } => killed("bank-leader-restart", "ordered updates run in the same order everywhere");
-    "counts one vote as a majority", "the leader knows best",
-        { is_majority: |_, _| true } => killed("bank", "ordered updates run in the same order everywhere");
-    "records chosen updates by identifier", "the deduplication table knows them",
+    "counts one vote as a quorum", "the leader knows best",
+        { is_quorum: |_, _| true } => killed("bank", "ordered updates run in the same order everywhere");
+    "records chosen updates by identifier", "the executed operation table knows them",
         { records_chosen: |_, _, known| !known.executed && !known.waiting } => killed("bank-leader-change", "an update is applied at most once");
     "skips acknowledged positions", "the client has finished this update",
         { records_chosen: |position, ordered, known| position > ordered && !known.finished } => killed("bank-leader-change", "ordered updates run in the same order everywhere");
     "accepts proposals of old views", "the proposal comes from a leader",
-        { may_accept: |_, _, _| true } => killed("bank-competing", "a voter keeps its promises");
-    "counts half of the votes as a majority", "a tie needs an even number of replicas",
-        { is_majority: |votes, voters| 2 * votes >= voters } => killed("bank-4-replicas", "a majority has accepted each recorded position");
+        { may_accept: |_, _, _| true } => killed("bank-competing", "an acceptor keeps its promises");
+    "counts half of the votes as a quorum", "a tie needs an even number of replicas",
+        { is_quorum: |votes, voters| 2 * votes >= voters } => killed("bank-4-replicas", "a quorum has accepted each recorded position");
     "completes only proposals of several updates", "the next position is free",
-        { is_open: |last, ordered| last > ordered + 1 } => killed("bank-competing", "a new leader completes the newest proposal of a majority");
+        { is_open: |last, ordered| last > ordered + 1 } => killed("bank-competing", "a new leader completes the newest proposal of a quorum");
     "votes only for leaders of later views", "a proposal must be newer than the promise",
-        { may_accept: |ballot, view, _| ballot.view > view } => killed("bank-3-replicas", "the vote takes each step that is due");
+        { may_accept: |ballot, view, _| ballot.view > view } => killed("bank-3-replicas", "consensus takes each step that is due");
     "always leads the first round", "the leader's number makes a view unique",
         { next_round: |view, _| view.round.max(1) } => killed("bank-leader-restart", "a ballot belongs to one proposal");
     "never replaces a leader", "a leader will answer in the end",
-        {} on Drops(EffectKind::VoteTimer) => killed("bank-outage", "a majority makes progress while a minority stays down");
+        {} on Drops(EffectKind::ConsensusTimer) => killed("bank-outage", "a quorum makes progress while a minority stays down");
 
     // ---- immediate updates ----
     "counts an update among the earlier decisions", "positions count from one",
         { earlier_decisions: |count| count + 1 } => killed("interest-retry", "no handler panics");
-    "waits for a majority of barriers", "a majority is enough for the vote",
+    "waits for a quorum of barriers", "a quorum is enough for consensus",
         { is_barrier_complete: |raised, others| 2 * raised >= others } => killed("interest-3-replicas", "an immediate update has one place among all updates");
     "ignores its barrier", "an update is an update",
         { behind_barrier: |ordered, _| ordered } => killed("bank-interest", "an immediate update has one place among all updates");
     "loses its barrier in a crash", "the leader will ask again",
-        {} on DriverMutation::SkipsBarrier => killed("interest-crash", "an immediate update has one place among all updates");
+        {} on DriverBug::SkipsBarrier => killed("interest-crash", "an immediate update has one place among all updates");
     "proposes before it has caught up", "all barriers are raised",
         { has_caught_up: |_, _| true } => killed("bank-interest", "an immediate update has one place among all updates");
     "reuses an earlier barrier", "it is raised already",
         { raises_barrier: |_, barrier| barrier == 0 } => killed("interest-twice", "an immediate update has one place among all updates");
     "keeps a barrier for a used position", "only the leader gives positions",
-        { is_barrier_current: |_, _| true } => killed("interest-overtaken", "the vote takes each step that is due");
+        { is_barrier_current: |_, _| true } => killed("interest-overtaken", "consensus takes each step that is due");
     "starts no timer for an ordered update", "the request only waits for its reply",
-        { starts_order_timer: |_, _| false } => killed("interest-retry", "a timer runs while a replica waits for the vote");
+        { starts_order_timer: |_, _| false } => killed("interest-retry", "a timer runs while a replica waits for consensus");
     "ignores the barriers of its peers", "the request to raise them was sent",
         { is_barrier_complete: |_, _| true } => killed("interest-retry", "an immediate update is proposed after all barriers are raised");
-    "replies before all have applied", "a majority has accepted the update",
+    "replies before all have applied", "a quorum has accepted the update",
         { is_everywhere: |_, _| true } => killed("interest-retry", "the reply to an immediate update waits for all members");
 
     // ---- subscriptions and settled updates ----
@@ -522,7 +522,7 @@ pub const BUGS: &[Bug] = bugs! {
     "replies before its peers have the update", "gossip follows soon",
         {} on Drops(EffectKind::Holds) => killed("held-replies", "a reply waits until enough replicas have the update");
     "sends before it is durable", "the disk is slow",
-        {} on DriverMutation::SendsBeforeSync => killed("crash", "nothing is sent before it is durable");
+        {} on DriverBug::SendsBeforeSync => killed("crash", "nothing is sent before it is durable");
     "never starts timers", "a message was sent, so a reply will come",
         {} on Drops(EffectKind::Timers) => killed("monotonic-reads", "a timer runs for each peer and each open request");
     "reports no replies to its caller", "the session's timestamp says it",
@@ -538,9 +538,9 @@ pub const BUGS: &[Bug] = bugs! {
     "sends the first fragment only", "the rest will follow",
         {} on Drops(EffectKind::Fragments) => killed("fragments", "fragments have the same content as their message");
     "loses synced writes", "fsync was acknowledged",
-        {} on DriverMutation::LosesSyncedWrites => killed("crash", "timestamps refer only to existing updates");
+        {} on DriverBug::LosesSyncedWrites => killed("crash", "timestamps refer only to existing updates");
     "forgets to journal gossip", "the peer has it",
-        {} on DriverMutation::SkipsGossipRecords => killed("two-clients", "the journal reproduces the replica");
+        {} on DriverBug::SkipsGossipRecords => killed("two-clients", "the journal reproduces the replica");
 
     // ---- found by tests: updates and queries ----
     "never advances the replica timestamp", {} on Replica(ReplicaBug::KeepsReplicaTimestamp) => test;
@@ -566,12 +566,12 @@ pub const BUGS: &[Bug] = bugs! {
     "compares without an update whose first record is later", { is_fresh_in_capture: |is_first, _| is_first } => test;
     "applies each compared record", { is_fresh_in_capture: |_, _| true } => test;
 
-    // ---- found by tests: changes of the members ----
+    // ---- found by tests: reconfiguration ----
     "discards before a lost entry is closed", { blocks_discard: |peer, membership| membership.is_member(peer) } => test;
     "enters an epoch without its cut", { may_enter: |_, _| true } => test;
     "counts votes of other epochs", { counts_in_epoch: |_, _| true } => test;
     "becomes a member before it has caught up", { may_become_member: |_, _, _| true } => test;
-    "votes for a group without its cut", { may_vote: |prev, held| held.ordered() >= prev.ordered() } => test;
+    "votes for a configuration without its cut", { may_vote: |prev, held| held.ordered() >= prev.ordered() } => test;
     "joins without a barrier", { first_barrier: |_| 0 } => test;
 
     // ---- found by tests: periods ----
@@ -586,41 +586,41 @@ pub const BUGS: &[Bug] = bugs! {
     "tests only the first condition", {} on Store(StoreBug::TestsFirstCondition) => test;
 
     // ---- found by the simulator ----
-    "host: starts without a grace period", { Host(HostMutation::NoGracePeriod) } => simulator;
-    "host: ignores its peers' reports", { Host(HostMutation::IgnoresPeerReports) } => simulator;
-    "host: ignores its timers", { Host(HostMutation::NoTimers) } => simulator;
-    "host: sends only the first message", { Host(HostMutation::FirstMessageOnly) } => simulator;
-    "host: stops at an invalid message", { Host(HostMutation::StopsAtGarbage) } => simulator;
-    "wire: every fragment is complete", { Wire(WireMutation::AllComplete) } => simulator;
-    "wire: no fragment is complete", { Wire(WireMutation::NoneComplete) } => simulator;
-    "wire: asks for no acknowledgements", { Wire(WireMutation::NoAckRequests) } => simulator;
-    "wire: leaves out a record", { Wire(WireMutation::SkipsARecord) } => simulator;
-    "wire: leaves out the dependencies", { Wire(WireMutation::NoDependencies) } => simulator;
-    "wire: an update acknowledges itself", { Wire(WireMutation::AcknowledgesItself) } => simulator;
-    "wire: leaves out replies' timestamps", { Wire(WireMutation::NoReplyTimestamp) } => simulator;
-    "wire: leaves out answers' timestamps", { Wire(WireMutation::NoAnswerTimestamp) } => simulator;
-    "wire: truncates request numbers", { Wire(WireMutation::ShortNumbers) } => simulator;
-    "wire: swaps timestamp entries", { Wire(WireMutation::SwapsEntries) } => simulator;
-    "storage: never syncs", { Storage(StorageMutation::NeverSyncs) } => simulator;
-    "storage: writes one batch late", { Storage(StorageMutation::WritesLater) } => simulator;
-    "storage: forgets updates from gossip", { Storage(StorageMutation::SkipsGossipRecords) } => simulator;
-    "storage: drops the last batch", { Storage(StorageMutation::DropsTheLastBatch) } => simulator;
-    "storage: ignores the checkpoint", { Storage(StorageMutation::IgnoresCheckpoint) } => simulator;
-    "storage: ignores the journal", { Storage(StorageMutation::IgnoresJournal) } => simulator;
-    "storage: reserves no space", { Storage(StorageMutation::ReservesNothing) } => simulator;
-    "storage: skips checkpoints", { Storage(StorageMutation::SkipsCheckpoints) } => simulator;
-    "storage: recovers by rewriting", { Storage(StorageMutation::RecoversByRewriting) } => simulator;
-    "client: reuses request numbers", { Client(ClientMutation::ReusesRequestNumbers) } => simulator;
-    "client: reuses its incarnation", { Client(ClientMutation::ReusesIncarnation) } => simulator;
-    "pool: numbers requests by loans", { Runtime(RuntimeMutation::CountsLoans) } => simulator;
-    "pool: key omits the dependencies", { Runtime(RuntimeMutation::KeyOmitsDependencies) } => simulator;
-    "session: trusts every token", { Runtime(RuntimeMutation::TrustsTokens) } => simulator;
-    "host: compares only counts of records", { Runtime(RuntimeMutation::ComparesOnlyCounts) } => simulator;
-    "disk: syncs every second time", { Disk(DiskMutation::SyncsEverySecondTime) } => simulator;
-    "disk: does not sync directories", { Disk(DiskMutation::SkipsDirectorySync) } => simulator;
+    "host: starts without a grace period", { Host(HostBug::NoGracePeriod) } => simulator;
+    "host: ignores its peers' reports", { Host(HostBug::IgnoresPeerReports) } => simulator;
+    "host: ignores its timers", { Host(HostBug::NoTimers) } => simulator;
+    "host: sends only the first message", { Host(HostBug::FirstMessageOnly) } => simulator;
+    "host: stops at an invalid message", { Host(HostBug::StopsAtGarbage) } => simulator;
+    "wire: every fragment is complete", { Wire(WireBug::AllComplete) } => simulator;
+    "wire: no fragment is complete", { Wire(WireBug::NoneComplete) } => simulator;
+    "wire: asks for no acknowledgements", { Wire(WireBug::NoAckRequests) } => simulator;
+    "wire: leaves out a record", { Wire(WireBug::SkipsARecord) } => simulator;
+    "wire: leaves out the dependencies", { Wire(WireBug::NoDependencies) } => simulator;
+    "wire: an update acknowledges itself", { Wire(WireBug::AcknowledgesItself) } => simulator;
+    "wire: leaves out replies' timestamps", { Wire(WireBug::NoReplyTimestamp) } => simulator;
+    "wire: leaves out answers' timestamps", { Wire(WireBug::NoAnswerTimestamp) } => simulator;
+    "wire: truncates request numbers", { Wire(WireBug::ShortNumbers) } => simulator;
+    "wire: swaps timestamp entries", { Wire(WireBug::SwapsEntries) } => simulator;
+    "storage: never syncs", { Storage(StorageBug::NeverSyncs) } => simulator;
+    "storage: writes one batch late", { Storage(StorageBug::WritesLater) } => simulator;
+    "storage: forgets updates from gossip", { Storage(StorageBug::SkipsGossipRecords) } => simulator;
+    "storage: drops the last batch", { Storage(StorageBug::DropsTheLastBatch) } => simulator;
+    "storage: ignores the checkpoint", { Storage(StorageBug::IgnoresCheckpoint) } => simulator;
+    "storage: ignores the journal", { Storage(StorageBug::IgnoresJournal) } => simulator;
+    "storage: reserves no space", { Storage(StorageBug::ReservesNothing) } => simulator;
+    "storage: skips checkpoints", { Storage(StorageBug::SkipsCheckpoints) } => simulator;
+    "storage: recovers by rewriting", { Storage(StorageBug::RecoversByRewriting) } => simulator;
+    "client: reuses request numbers", { Client(SessionBug::ReusesRequestNumbers) } => simulator;
+    "client: reuses its incarnation", { Client(SessionBug::ReusesIncarnation) } => simulator;
+    "pool: numbers requests by loans", { Runtime(RuntimeBug::CountsLoans) } => simulator;
+    "pool: key omits the dependencies", { Runtime(RuntimeBug::KeyOmitsDependencies) } => simulator;
+    "session: trusts every token", { Runtime(RuntimeBug::TrustsTokens) } => simulator;
+    "host: compares only counts of records", { Runtime(RuntimeBug::ComparesOnlyCounts) } => simulator;
+    "disk: syncs every second time", { Disk(DiskBug::SyncsEverySecondTime) } => simulator;
+    "disk: does not sync directories", { Disk(DiskBug::SkipsDirectorySync) } => simulator;
 };
 
-/// The seeded bugs that the models study, in the order of the table.
+/// The seeded bugs that are checked with models, in the order of [`BUGS`].
 pub static MUTANTS: LazyLock<Vec<Mutant>> = LazyLock::new(|| {
     let studied = BUGS.iter().filter_map(|bug| match *bug {
         Bug::Model(mutant) => Some(mutant),
@@ -630,9 +630,9 @@ pub static MUTANTS: LazyLock<Vec<Mutant>> = LazyLock::new(|| {
 });
 
 /// Returns the seeded bugs outside the protocol, with their names.
-pub fn simulated() -> impl Iterator<Item = (&'static str, Mutation)> {
+pub fn simulated() -> impl Iterator<Item = (&'static str, SimulatedBug)> {
     BUGS.iter().filter_map(|bug| match *bug {
-        Bug::Simulator(name, assumption) => Some((name, assumption)),
+        Bug::Simulator(name, bug) => Some((name, bug)),
         Bug::Model(_) | Bug::Test(..) => None,
     })
 }
@@ -647,7 +647,7 @@ pub fn variants() -> impl Iterator<Item = (&'static str, Variant)> {
     })
 }
 
-/// The mutant of this name, or whose name contains this text, if there is only one.
+/// Returns the seeded bug with this name, or else the only one whose name contains this text.
 pub fn find(name: &str) -> Option<&'static Mutant> {
     let mut found = MUTANTS.iter().filter(|mutant| mutant.name.contains(name));
     let first = found.next()?;
@@ -656,8 +656,8 @@ pub fn find(name: &str) -> Option<&'static Mutant> {
 }
 
 /// Returns the rules with the seeded bug of this name. Panics unless the bug changes only rules.
-pub fn rules_of(name: &str) -> &'static Rules {
+pub fn rules_with_bug(name: &str) -> &'static Rules {
     let Variant { rules, driver } = Variant::with_bug(name);
-    assert_eq!(driver, DriverMutation::None, "{name:?} is a bug around the step");
+    assert_eq!(driver, DriverBug::None, "{name:?} changes more than rules");
     rules
 }

@@ -1,7 +1,10 @@
 //! The two guarantees of the gossip architecture, as properties that must hold in every state.
 //!
-//! The properties take causality from the scripts and the answers of the clients, and never from timestamps.
-//! So a mistake with timestamps cannot deceive them.
+//! The properties derive causality from the clients' scripts and the answers that they received, never from
+//! timestamps. Timestamps are what we are checking, so a bug in them must not mislead the check.
+//!
+//! Safety properties look at the state itself. Liveness properties look at what follows if all faults stop in
+//! that state: see `fair_run.rs`.
 
 use crate::{
     Transcript,
@@ -10,7 +13,7 @@ use crate::{
     model::{ClusterModel, State},
 };
 use chinwag_proto::{
-    ClientId, Replica, ReplicaId, Request,
+    ClientId, DurableState, ReplicaId, Request,
     actor::{ActorState, Line, Role},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,10 +26,10 @@ pub const CONVERGENCE: &str =
     "replicas converge: each applies every update, once and in causal order";
 /// A further promise, without which a long-running cluster would exhaust its network or its disks.
 pub const QUIESCENCE: &str = "after that, gossip ends and the logs become empty";
-/// The lines of the verdict.
+/// All guarantees, in the order in which `check` reports them.
 pub const PROMISES: [&str; 3] = [CONSISTENCY, CONVERGENCE, QUIESCENCE];
 
-/// The way in which a state is wrong.
+/// Describes how a state violates a property.
 #[derive(Debug)]
 pub struct Violation {
     /// Those of the [`PROMISES`] that fail.
@@ -40,42 +43,44 @@ pub struct Violation {
 pub struct Property {
     /// The statement that must hold.
     pub name: &'static str,
-    /// Whether it judges the continuation of a run without further faults, instead of the present state.
+    /// Whether this is a liveness property, which is checked on a continuation of the run without faults.
     pub is_eventual: bool,
-    /// Judges a state.
-    pub judge: fn(&ClusterModel, &State) -> Result<(), Violation>,
+    /// Checks the property in one state.
+    pub check: fn(&ClusterModel, &State) -> Result<(), Violation>,
 }
 
 /// The properties of every model.
 pub static PROPERTIES: [Property; 5] = [
-    Property { name: "no handler panics", is_eventual: false, judge: no_handler_panics },
+    Property { name: "no handler panics", is_eventual: false, check: no_handler_panics },
     Property {
         name: "an answer reflects all that its client has seen",
         is_eventual: false,
-        judge: answers_are_consistent,
+        check: answers_are_consistent,
     },
     Property {
         name: "replicas apply each update once, in causal order",
         is_eventual: false,
-        judge: values_are_in_causal_order,
+        check: values_are_in_causal_order,
     },
     Property {
         name: "every request is eventually answered",
         is_eventual: true,
-        judge: requests_are_answered,
+        check: requests_are_answered,
     },
     Property {
         name: "all replicas eventually apply all updates, and gossip ends",
         is_eventual: true,
-        judge: replicas_converge,
+        check: replicas_converge,
     },
 ];
 
-/// Returns [`PROPERTIES`] in stateright's form, which needs a plain function for each.
+/// Returns [`PROPERTIES`] as stateright's `always` properties.
+///
+/// Stateright takes function pointers, which cannot capture variables, so the index is a const parameter.
 pub(crate) fn for_stateright() -> Vec<stateright::Property<ClusterModel>> {
     fn always<const INDEX: usize>() -> stateright::Property<ClusterModel> {
         stateright::Property::always(PROPERTIES[INDEX].name, |model, state| {
-            (PROPERTIES[INDEX].judge)(model, state).is_ok()
+            (PROPERTIES[INDEX].check)(model, state).is_ok()
         })
     }
 
@@ -93,6 +98,7 @@ fn no_handler_panics(_: &ClusterModel, state: &State) -> Result<(), Violation> {
     }
 }
 
+/// Checks that each answer contains every update that its client had seen before it asked.
 fn answers_are_consistent(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     for Read { client, seen, answer } in Causality::new(model, state).reads {
         if let Some(missing) = seen.iter().find(|update| !answer.contains(update)) {
@@ -105,13 +111,14 @@ fn answers_are_consistent(model: &ClusterModel, state: &State) -> Result<(), Vio
     Ok(())
 }
 
+/// Checks that no replica has applied an update twice, or before one of its causes.
 fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     let causality = Causality::new(model, state);
 
     for (id, replica) in replicas(state) {
         let Transcript(applied) = replica.value();
-        for (place, update) in applied.iter().enumerate() {
-            let earlier = &applied[..place];
+        for (index, update) in applied.iter().enumerate() {
+            let earlier = &applied[..index];
             if earlier.contains(update) {
                 return Err(Violation {
                     breaks: &[CONVERGENCE],
@@ -138,7 +145,8 @@ fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(),
     Ok(())
 }
 
-/// Without this property, a replica could keep the first guarantee by never answering.
+/// Checks that every client finishes its script once the faults stop. Without this property, a replica could
+/// keep the first guarantee by never answering.
 fn requests_are_answered(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     if !is_quiet(state) || waiting_client(model, state).is_none() {
         return Ok(());
@@ -154,6 +162,7 @@ fn requests_are_answered(model: &ClusterModel, state: &State) -> Result<(), Viol
     }
 }
 
+/// Checks that once the faults stop, every replica applies every update, gossip ends, and the logs empty.
 fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     if !is_quiet(state) {
         return Ok(());
@@ -162,8 +171,8 @@ fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violatio
     let FairRun { end, is_endless, .. } = FairRun::new(model, state);
     no_handler_panics(model, &end)?;
 
-    // The search itself judges the order in all states within its bounds, and finds shorter runs. But the
-    // continuation can use further retries and links.
+    // The search already checks causal order in every state within its bounds. Check it here only if the
+    // continuation can exceed those bounds, by using more retries or links.
     if model.cluster.retries > 0 || model.cluster.has(Feature::OneWayLinks) {
         values_are_in_causal_order(model, &end)?;
     }
@@ -200,15 +209,17 @@ fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violatio
 }
 
 /// Returns the durable state of each replica.
-pub(crate) fn replicas(state: &State) -> impl Iterator<Item = (ReplicaId, &Replica<Transcript>)> {
+pub(crate) fn replicas(
+    state: &State,
+) -> impl Iterator<Item = (ReplicaId, &DurableState<Transcript>)> {
     (0..).map(ReplicaId).zip(state.actor_states.iter().filter_map(|actor| actor.replica()))
 }
 
 /// Returns a client that has not finished its script.
 fn waiting_client(model: &ClusterModel, state: &State) -> Option<ClientId> {
-    for (actor, local) in model.system.actors.iter().zip(&state.actor_states) {
+    for (actor, actor_state) in model.system.actors.iter().zip(&state.actor_states) {
         let (Role::Client { front_end, script, .. }, ActorState::Client(client)) =
-            (&actor.role, &**local)
+            (&actor.role, &**actor_state)
         else {
             continue;
         };
@@ -237,6 +248,7 @@ struct Causality<'a> {
     reads: Vec<Read<'a>>,
 }
 
+/// An answered query, with the updates that its client had seen before.
 struct Read<'a> {
     client: ClientId,
     seen: Vec<u8>,
@@ -248,10 +260,10 @@ impl<'a> Causality<'a> {
         let mut causality = Self::default();
         let mut told = BTreeMap::<ClientId, Vec<u8>>::new();
 
-        for (actor, local) in model.system.actors.iter().zip(&state.actor_states) {
+        for (actor, actor_state) in model.system.actors.iter().zip(&state.actor_states) {
             let Role::Client { front_end, script, .. } = &actor.role else { continue };
             let client = front_end.id;
-            let mut answers = local.answers().iter();
+            let mut answers = actor_state.answers().iter();
             let mut seen = Vec::new();
             let mut heard = Vec::new();
 
@@ -267,7 +279,8 @@ impl<'a> Causality<'a> {
                         seen.push(*update);
                     }
                     Request::Independent(update) => {
-                        // The client's own requests can all still be open.
+                        // An independent update does not wait for its client's earlier requests, so it
+                        // depends only on what other clients have told this one.
                         causality.causes.insert(*update, heard.clone());
                         seen.push(*update);
                     }

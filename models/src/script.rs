@@ -1,4 +1,5 @@
-//! The requests of a client as words, for the models and for the command line of `check spawn`.
+//! A tiny language for the requests of a client, such as `write:7@rm0 read@rm1`. The models and the command
+//! line of `check spawn` use it.
 //!
 //! | Word | The client |
 //! |---|---|

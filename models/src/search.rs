@@ -1,4 +1,7 @@
-//! Runs stateright's checker on a model, and turns its discovery into a counterexample that people can read.
+//! Runs stateright's checker on a model, and prints readable counterexamples.
+//!
+//! Stateright reports a *discovery* for a property: a path to a state that violates an `always` property, or
+//! that satisfies a `sometimes` property.
 
 use crate::{
     fair_run::FairRun,
@@ -8,7 +11,7 @@ use crate::{
 use stateright::{Checker, HasDiscoveries, Model, Path, actor::Id};
 use std::{fmt, net::SocketAddr};
 
-/// A search also gives up at runs of this length. The correct protocol reaches each state much earlier.
+/// Maximum number of steps in one run. The correct protocol reaches each of its states in far fewer.
 const RUN_LENGTH_MAX: usize = 100;
 
 /// The result of a search.
@@ -40,16 +43,17 @@ pub struct Counterexample {
     model: ClusterModel,
     /// The steps that stateright has found.
     actions: Vec<Action>,
-    /// The steps without faults that follow them, if the property is about the future.
+    /// For a liveness property, the fault-free steps that follow `actions`.
     continuation: Vec<Action>,
 }
 
-/// Lets stateright search all states of a model breadth first, or those up to the first violation.
+/// Searches all states of a model breadth first, stopping at the first violation.
 pub fn search(model: &ClusterModel) -> Report {
     let checker = run_checker(model, RUN_LENGTH_MAX);
 
     let outcome = if let Some(mut found) = Counterexample::from_checker(&checker) {
-        // Stateright keeps the last path that it has found, and not the shortest one.
+        // Stateright keeps the last path that it found, which need not be the shortest. Search again with a
+        // lower depth limit until no shorter one exists.
         while let Some(shorter) =
             Counterexample::from_checker(&run_checker(model, found.actions.len()))
         {
@@ -96,7 +100,7 @@ impl Counterexample {
     fn new(model: &ClusterModel, property: &'static Property, path: Path<State, Action>) -> Self {
         let last = path.last_state();
         let violation =
-            (property.judge)(model, last).expect_err("stateright has found a violation here");
+            (property.check)(model, last).expect_err("stateright has found a violation here");
         let continuation =
             if property.is_eventual { FairRun::new(model, last).actions } else { Vec::new() };
 
@@ -109,7 +113,8 @@ impl Counterexample {
         }
     }
 
-    /// Cuts the continuation after a step that is wrong in itself, so that no harmless gossip follows it.
+    /// Truncates the continuation at the first step that violates a safety property, and reports that
+    /// property instead. The steps after it would only distract the read replica.
     fn end_at_first_mistake(&mut self) {
         let mut state = self.model.init_states().remove(0);
         for action in &self.actions {
@@ -119,7 +124,7 @@ impl Counterexample {
         for index in 0..self.continuation.len() {
             state = self.after(&state, &self.continuation[index]);
             for property in PROPERTIES.iter().filter(|property| !property.is_eventual) {
-                if let Err(violation) = (property.judge)(&self.model, &state) {
+                if let Err(violation) = (property.check)(&self.model, &state) {
                     self.property = property;
                     self.violation = violation;
                     self.continuation.truncate(index + 1);
@@ -165,9 +170,9 @@ impl fmt::Display for Counterexample {
             writeln!(f, "{:>3}. {}", index + 1, self.model.format_action(action))?;
 
             let next = self.after(&state, action);
-            for (actor, local) in next.actor_states.iter().enumerate() {
-                if *local != state.actor_states[actor] {
-                    writeln!(f, "       {}: {local:?}", self.model.name(Id::from(actor)))?;
+            for (actor, actor_state) in next.actor_states.iter().enumerate() {
+                if *actor_state != state.actor_states[actor] {
+                    writeln!(f, "       {}: {actor_state:?}", self.model.name(Id::from(actor)))?;
                 }
             }
             state = next;

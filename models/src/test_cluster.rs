@@ -1,15 +1,21 @@
-//! A cluster in memory that runs the real handlers, for tests that play the network.
+//! An in-memory cluster that runs the real handlers, for tests that decide which messages arrive and when.
 //!
 //! There is no clock, so a test fires the timers that it needs. The cluster checks nothing itself: a [`Hook`]
 //! sees each step. Hosts, disks and time are the subject of the simulator.
 
 use crate::{Transcript, mutants::Variant};
 use chinwag_proto::{
-    Change, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, ManagerState,
-    Membership, Message, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Sender,
+    Change, ClientId, Destination, DurableState, Effects, Event, FrontEnd, FrontEndState, Input,
+    Membership, Message, ReplicaId, ReplicaNode, ReplicaState, Request, RequestId, Routing, Sender,
     Serial, Service, Steps, Timer, Timestamp, Update,
 };
 use std::collections::{BTreeMap, BTreeSet};
+
+/// [`TestCluster::deliver_all`] panics after this many messages, because they seem to be endless.
+const DELIVERIES_MAX: usize = 100_000;
+
+/// [`TestCluster::settle`] panics after this many rounds of gossip.
+const GOSSIP_ROUNDS_MAX: usize = 100;
 
 /// Replicas, clients, and the messages in flight between them.
 #[derive(Clone)]
@@ -45,11 +51,11 @@ pub struct TestCluster<S: Service, H: Hook<S>> {
 #[derive(Clone)]
 pub struct TestReplica<S: Service> {
     /// The settings of the replica.
-    pub node: ReplicaManager,
+    pub node: ReplicaNode,
     /// The state, or `None` while the replica is down.
-    pub state: Option<ManagerState<S>>,
+    pub state: Option<ReplicaState<S>>,
     /// The durable state at the last crash.
-    pub checkpoint: Replica<S>,
+    pub checkpoint: DurableState<S>,
     /// The changes since the checkpoint.
     pub journal: Vec<Change<S>>,
     /// The timers that the replica has started, and that have not fired.
@@ -93,11 +99,12 @@ pub trait Hook<S: Service> {
         Ok(())
     }
 
-    /// A running replica is about to crash. Its checkpoint and its journal result in `recovered`.
+    /// A running replica is about to crash. `recovered` is the result of replaying its journal on its
+    /// checkpoint.
     fn before_crash(
         &mut self,
         replica: &TestReplica<S>,
-        recovered: &Replica<S>,
+        recovered: &DurableState<S>,
     ) -> Result<(), Self::Failure> {
         Ok(())
     }
@@ -105,8 +112,8 @@ pub trait Hook<S: Service> {
     /// A replica is about to handle an input.
     fn before_replica_step(
         &mut self,
-        node: &ReplicaManager,
-        state: &ManagerState<S>,
+        node: &ReplicaNode,
+        state: &ReplicaState<S>,
         input: &Input<S>,
     ) -> Result<(), Self::Failure> {
         Ok(())
@@ -115,8 +122,8 @@ pub trait Hook<S: Service> {
     /// A replica has handled an input.
     fn after_replica_step(
         &mut self,
-        node: &ReplicaManager,
-        state: &ManagerState<S>,
+        node: &ReplicaNode,
+        state: &ReplicaState<S>,
         fx: &Effects<S>,
     ) -> Result<(), Self::Failure> {
         Ok(())
@@ -154,13 +161,13 @@ pub struct Setting {
     pub clients: usize,
     /// The number of replicas to which a client sends each update.
     pub copies: u16,
-    /// See [`ReplicaManager::batch`].
+    /// See [`ReplicaNode::batch`].
     pub batch: u32,
-    /// See [`ReplicaManager::pulls`].
+    /// See [`ReplicaNode::pulls`].
     pub pulls: bool,
     /// Whether a replica gossips only to the next one.
     pub ring: bool,
-    /// See [`ReplicaManager::relays`].
+    /// See [`ReplicaNode::relays`].
     pub relays: bool,
     /// The initial count of every replica, and the initial serial number of every client.
     pub first_count: u64,
@@ -182,7 +189,7 @@ pub enum Step {
     Tell(usize, usize),
     /// A client turns to another replica.
     Turn(usize, u16),
-    /// A client repeats its outstanding requests.
+    /// A client retries its outstanding requests.
     Retry(usize),
     /// A client loses its state.
     RestartClient(usize),
@@ -237,12 +244,12 @@ impl Numbered for Transcript {
 impl Setting {
     /// Returns the members.
     pub fn membership(&self) -> Membership {
-        Membership::of(self.replicas)
+        Membership::new(self.replicas)
     }
 
     /// Applies the settings to a replica.
-    pub fn configure(&self, node: &mut ReplicaManager) {
-        let ReplicaManager { id, membership, .. } = *node;
+    pub fn configure(&self, node: &mut ReplicaNode) {
+        let ReplicaNode { id, membership, .. } = *node;
         node.batch = self.batch;
         node.pulls = self.pulls;
         node.relays = self.relays;
@@ -255,13 +262,13 @@ impl Setting {
 
 impl<S: Service> TestReplica<S> {
     /// Creates a replica that is down.
-    pub fn new(node: ReplicaManager, checkpoint: Replica<S>) -> Self {
+    pub fn new(node: ReplicaNode, checkpoint: DurableState<S>) -> Self {
         Self { node, state: None, checkpoint, journal: Vec::new(), timers: BTreeSet::new() }
     }
 
     /// Returns the durable part of the state, also while the replica is down.
-    pub fn durable(&self) -> &Replica<S> {
-        self.state.as_ref().map_or(&self.checkpoint, |state| &state.replica)
+    pub fn durable(&self) -> &DurableState<S> {
+        self.state.as_ref().map_or(&self.checkpoint, |state| &state.durable)
     }
 }
 
@@ -295,7 +302,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         membership: Membership,
         variant: Variant,
         hook: H,
-        configure: impl Fn(&mut ReplicaManager),
+        configure: impl Fn(&mut ReplicaNode),
     ) -> Self {
         Self::starting_at(0, membership, variant, hook, configure)
     }
@@ -305,7 +312,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         setting: &Setting,
         variant: Variant,
         hook: H,
-        configure: impl Fn(&mut ReplicaManager),
+        configure: impl Fn(&mut ReplicaNode),
     ) -> Self {
         let membership = setting.membership();
         let mut cluster =
@@ -313,6 +320,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
                 setting.configure(node);
                 configure(node);
             });
+
         for client in 0..setting.clients {
             let home = ReplicaId(client as u16 % membership.replicas);
             cluster.client_with(Routing::Home(home), |node| node.copies = setting.copies);
@@ -325,10 +333,10 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         membership: Membership,
         variant: Variant,
         hook: H,
-        configure: impl Fn(&mut ReplicaManager),
+        configure: impl Fn(&mut ReplicaNode),
     ) -> Self {
         let replica = |id| {
-            let mut node = ReplicaManager::new(id, membership).with_rules(variant.rules);
+            let mut node = ReplicaNode::new(id, membership).with_rules(variant.rules);
             configure(&mut node);
             TestReplica::new(node, replica_at(membership, first_count))
         };
@@ -347,6 +355,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
             last_request: 0,
             failure: None,
         };
+
         cluster.recover_all();
         cluster
     }
@@ -363,7 +372,8 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         self.client_with(Routing::Home(home), |_| ())
     }
 
-    /// Adds a client. Returns its number. Its messages to any replica go to its contact.
+    /// Adds a client, and returns its number. A message that it addresses to any replica goes to the one that
+    /// [`TestCluster::turn_to`] or its routing has selected.
     pub fn client_with(&mut self, routing: Routing, configure: impl Fn(&mut FrontEnd)) -> usize {
         let client = self.clients.len();
         let id = ClientId(client as u64);
@@ -371,6 +381,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         configure(&mut node);
         let mut state = node.start(timestamp_at(self.membership, self.first_count));
         state.next = self.first_count;
+
         self.clients.push(TestClient { node, state, answers: Vec::new(), told: Vec::new() });
         self.hook.client_started(client);
         client
@@ -396,6 +407,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         let queued = state.outbox.iter().filter(|r| !matches!(r, Request::Tell { .. })).count();
         let serial = Serial { incarnation: node.incarnation, number: state.next + queued as u64 };
         let id = RequestId { client: node.id, serial };
+
         self.hook.before_request(client, id, &request);
         self.step_client(client, Input::Request(request));
         id
@@ -410,7 +422,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     pub fn post(&mut self, client: usize, op: impl Into<S::Op>) -> Timestamp {
         let id = self.update(client, op);
         self.exchange(id);
-        self.stamp(id).unwrap_or_else(|| panic!("{id:?} got no timestamp"))
+        self.acknowledged_ts(id).unwrap_or_else(|| panic!("{id:?} got no timestamp"))
     }
 
     /// Sends a query to the client's replica. Returns the answer if it comes at once.
@@ -461,8 +473,8 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     }
 
     /// Delivers the selected messages in flight, oldest first. The messages that they cause stay in flight.
-    pub fn deliver_where(&mut self, fits: impl Fn(&Packet<S>) -> bool) -> usize {
-        let taken = self.take_where(fits);
+    pub fn deliver_where(&mut self, is_selected: impl Fn(&Packet<S>) -> bool) -> usize {
+        let taken = self.take_where(is_selected);
         let count = taken.len();
         for packet in taken {
             self.arrive(packet);
@@ -471,13 +483,13 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     }
 
     /// Removes the selected messages from the network. The test can drop them, or deliver them later.
-    pub fn take_where(&mut self, fits: impl Fn(&Packet<S>) -> bool) -> Vec<Packet<S>> {
-        self.network.extract_if(.., |packet| fits(packet)).collect()
+    pub fn take_where(&mut self, is_selected: impl Fn(&Packet<S>) -> bool) -> Vec<Packet<S>> {
+        self.network.extract_if(.., |packet| is_selected(packet)).collect()
     }
 
     /// Delivers all messages, including those that they cause.
     pub fn deliver_all(&mut self) {
-        for _ in 0..100_000 {
+        for _ in 0..DELIVERIES_MAX {
             if self.network.is_empty() {
                 return;
             }
@@ -493,6 +505,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         {
             return;
         }
+
         self.hook.arrives(&packet);
         let input = Input::Message(packet.from, packet.message);
         match packet.to {
@@ -529,26 +542,27 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     }
 
     /// Returns whether a replica has a reason to gossip to a peer.
-    pub fn has_reason(&self, from: ReplicaId, to: ReplicaId) -> bool {
+    pub fn should_gossip(&self, from: ReplicaId, to: ReplicaId) -> bool {
         let TestReplica { node, state, .. } = &self.replicas[from.index()];
-        state.as_ref().is_some_and(|state| node.has_reason(state, to))
+        state.as_ref().is_some_and(|state| node.should_gossip(state, to))
     }
 
     /// Delivers all messages and fires timers until no replica has a reason to gossip. Returns the number of
     /// rounds.
     pub fn settle(&mut self) -> usize {
-        for round in 0..100 {
+        for round in 0..GOSSIP_ROUNDS_MAX {
             self.deliver_all();
-            let mut reasons = pairs(self.membership);
-            reasons.retain(|(from, to)| self.has_reason(*from, *to));
-            if reasons.is_empty() {
+            let mut links = pairs(self.membership);
+            links.retain(|(from, to)| self.should_gossip(*from, *to));
+            if links.is_empty() {
                 return round;
             }
-            for (from, to) in reasons {
+
+            for (from, to) in links {
                 self.tick(from, to);
             }
         }
-        panic!("gossip does not come to rest");
+        panic!("gossip never ends");
     }
 
     // ---- crashes ----
@@ -559,6 +573,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         if replica.state.is_none() || self.failure.is_some() {
             return;
         }
+
         let mut recovered = replica.checkpoint.clone();
         for change in &replica.journal {
             self.variant.driver.commit(&mut recovered, self.variant.rules, change);
@@ -573,6 +588,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         if self.failure.is_some() {
             return;
         }
+
         let replica = &mut self.replicas[id.index()];
         let mut fx = Effects::default();
         replica.state =
@@ -596,9 +612,11 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     pub fn step_replica(&mut self, id: ReplicaId, input: Input<S>) {
         let TestReplica { node, state, timers, .. } = &mut self.replicas[id.index()];
         let (Some(state), None) = (state, &self.failure) else { return };
+
         if let Input::Timer(timer) = &input {
             timers.remove(timer);
         }
+
         let mut fx = Effects::default();
         let result = self.hook.before_replica_step(node, state, &input).and_then(|()| {
             fx = self.variant.driver.replica(node, state, input);
@@ -620,6 +638,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         let TestClient { node, state, answers, told } = &mut self.clients[client];
         let before = state.ts.clone();
         let fx = self.variant.driver.client(node, state, input);
+
         for event in &fx.events {
             match event {
                 Event::Answered { answer, .. } => answers.push(answer.clone()),
@@ -628,6 +647,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
             }
         }
         self.hook.after_client_step(client, &before, state, &fx);
+
         let from = Sender::FrontEnd(node.id);
         let contact = state.contact;
         self.send(from, contact, fx);
@@ -635,6 +655,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
 
     fn send(&mut self, from: Sender, contact: ReplicaId, fx: Effects<S>) {
         self.events.extend(fx.events.into_iter().map(|event| (from, event)));
+
         for (to, message) in fx.sends {
             let to = match to {
                 Destination::Replica(to) => Sender::Replica(to),
@@ -646,6 +667,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
             self.hook.sent(&packet);
             self.network.push(packet);
         }
+
         let surplus = self.network.len().saturating_sub(self.network_max);
         self.network.drain(..surplus);
     }
@@ -653,13 +675,13 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     // ---- observations ----
 
     /// Returns the state of a running replica.
-    pub fn state(&self, id: ReplicaId) -> &ManagerState<S> {
+    pub fn state(&self, id: ReplicaId) -> &ReplicaState<S> {
         self.replicas[id.index()].state.as_ref().expect("the replica is up")
     }
 
     /// Returns the durable part of the state of a running replica.
-    pub fn replica(&self, id: ReplicaId) -> &Replica<S> {
-        &self.state(id).replica
+    pub fn replica(&self, id: ReplicaId) -> &DurableState<S> {
+        &self.state(id).durable
     }
 
     /// Returns `(replica timestamp, value timestamp)`.
@@ -669,7 +691,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
     }
 
     /// Returns the timestamp that the client received for its update.
-    pub fn stamp(&self, id: RequestId) -> Option<Timestamp> {
+    pub fn acknowledged_ts(&self, id: RequestId) -> Option<Timestamp> {
         self.events.iter().find_map(|(_, event)| match event {
             Event::Acknowledged { id: stamped, ts, .. } if *stamped == id => Some(ts.clone()),
             _ => None,
@@ -693,79 +715,92 @@ impl<S: Numbered, H: Hook<S>> TestCluster<S, H> {
         let replicas = self.membership.replicas;
         let rm = |n: u16| ReplicaId(n % replicas);
         let clients = self.clients.len();
-        let flying = self.network.len();
+        let in_flight = self.network.len();
+
         match *step {
             Step::Any(choice) => return self.play(&self.any_step(choice)),
-            Step::Update(c) => self.next_request(c % clients, |n| Request::Update(S::op(n))),
-            Step::Independent(c) => {
-                self.next_request(c % clients, |n| Request::Independent(S::op(n)));
+            Step::Update(client) => {
+                self.next_request(client % clients, |n| Request::Update(S::op(n)))
             }
-            Step::Query(c) => self.next_request(c % clients, |n| Request::Query(S::query(n))),
-            Step::Tell(a, b) => self.tell(a % clients, b % clients, ""),
-            Step::Turn(c, to) => self.turn_to(c % clients, rm(to)),
-            Step::Retry(c) => self.retry(c % clients),
-            Step::RestartClient(c) => self.restart_client(c % clients),
+            Step::Independent(client) => {
+                self.next_request(client % clients, |n| Request::Independent(S::op(n)));
+            }
+            Step::Query(client) => {
+                self.next_request(client % clients, |n| Request::Query(S::query(n)))
+            }
+            Step::Tell(from, to) => self.tell(from % clients, to % clients, ""),
+            Step::Turn(client, to) => self.turn_to(client % clients, rm(to)),
+            Step::Retry(client) => self.retry(client % clients),
+            Step::RestartClient(client) => self.restart_client(client % clients),
             Step::Forge(at, claim) => self.forge(rm(at), claim),
             Step::Deliver(_)
             | Step::DeliverRecent(_)
             | Step::Drop(_)
             | Step::Duplicate(_)
             | Step::Fragment(..)
-                if flying == 0 => {}
-            Step::Deliver(n) => self.deliver(n % flying),
-            Step::DeliverRecent(n) => self.deliver(flying - 1 - n % 4 % flying),
-            Step::Drop(n) => drop(self.network.remove(n % flying)),
+                if in_flight == 0 => {}
+            Step::Deliver(n) => self.deliver(n % in_flight),
+            Step::DeliverRecent(n) => self.deliver(in_flight - 1 - n % 4 % in_flight),
+            Step::Drop(n) => drop(self.network.remove(n % in_flight)),
             Step::Duplicate(n) => {
-                let packet = self.network.remove(n % flying);
+                let packet = self.network.remove(n % in_flight);
                 self.network.extend([packet.clone(), packet]);
             }
-            Step::Fragment(n, size) => self.fragment(n % flying, size),
-            Step::Tick(a, b) => self.tick(rm(a), rm(b)),
-            Step::Crash(m) => self.crash(rm(m)),
-            Step::Recover(m) if self.replicas[rm(m).index()].state.is_some() => {}
-            Step::Recover(m) | Step::Restart(m) => self.recover(rm(m)),
-            Step::Post(c, at) | Step::Read(c, at) => {
+            Step::Fragment(n, size) => self.fragment(n % in_flight, size),
+            Step::Tick(from, to) => self.tick(rm(from), rm(to)),
+            Step::Crash(id) => self.crash(rm(id)),
+            Step::Recover(id) if self.replicas[rm(id).index()].state.is_some() => {}
+            Step::Recover(id) | Step::Restart(id) => self.recover(rm(id)),
+            Step::Post(client, at) | Step::Read(client, at) => {
                 let is_post = matches!(step, Step::Post(..));
-                self.turn_to(c % clients, rm(at));
-                self.play(&if is_post { Step::Update(c) } else { Step::Query(c) })?;
-                let id = Sender::FrontEnd(self.clients[c % clients].node.id);
+                self.turn_to(client % clients, rm(at));
+                self.play(&if is_post { Step::Update(client) } else { Step::Query(client) })?;
+                let id = Sender::FrontEnd(self.clients[client % clients].node.id);
                 self.deliver_where(|packet| packet.from == id);
                 self.deliver_where(|packet| packet.to == id);
             }
-            Step::Gossip(a, b) => {
-                self.tick(rm(a), rm(b));
-                self.deliver_where(|packet| packet.goes(rm(a), rm(b)));
+            Step::Gossip(from, to) => {
+                self.tick(rm(from), rm(to));
+                self.deliver_where(|packet| packet.goes(rm(from), rm(to)));
             }
-            Step::GossipBackwards(a, b) => {
-                self.tick(rm(a), rm(b));
+            Step::GossipBackwards(from, to) => {
+                self.tick(rm(from), rm(to));
                 for index in (0..self.network.len()).rev() {
                     self.fragment(index, 1);
                 }
                 self.network.reverse();
-                self.deliver_where(|packet| packet.goes(rm(a), rm(b)));
+                self.deliver_where(|packet| packet.goes(rm(from), rm(to)));
             }
             Step::Flood(to) => {
                 self.network.reverse();
                 self.deliver_where(|packet| packet.goes_to(rm(to)));
             }
         }
+
         self.check()
     }
 
+    /// Lists all small steps that are possible now, and returns the one that `choice` selects.
     fn any_step(&self, choice: usize) -> Step {
         let replicas = 0..self.membership.replicas;
         let mut steps = Vec::new();
         for kind in [Step::Deliver, Step::Duplicate, Step::Drop, |n| Step::Fragment(n, 1)] {
             steps.extend((0..self.network.len()).map(kind));
         }
-        for c in 0..self.clients.len() {
-            steps.extend([Step::Update(c), Step::Independent(c), Step::Query(c), Step::Retry(c)]);
-            steps.extend(replicas.clone().map(|to| Step::Turn(c, to)));
+        for client in 0..self.clients.len() {
+            steps.extend([
+                Step::Update(client),
+                Step::Independent(client),
+                Step::Query(client),
+                Step::Retry(client),
+            ]);
+            steps.extend(replicas.clone().map(|to| Step::Turn(client, to)));
         }
-        for a in replicas.clone() {
-            steps.extend(replicas.clone().map(|b| Step::Tick(a, b)));
-            steps.push(Step::Restart(a));
+        for from in replicas.clone() {
+            steps.extend(replicas.clone().map(|to| Step::Tick(from, to)));
+            steps.push(Step::Restart(from));
         }
+
         steps.swap_remove(choice % steps.len())
     }
 
@@ -774,13 +809,15 @@ impl<S: Numbered, H: Hook<S>> TestCluster<S, H> {
         self.request(client, request(self.last_request));
     }
 
-    /// The bits of `claim` select the dependencies, the serial number and the kind of the request.
+    /// Sends a forged request. In `claim`, two bits per replica select the dependencies, bits 32 to 35 the
+    /// serial number, and bits 36 and 37 whether it is a query.
     fn forge(&mut self, at: ReplicaId, claim: u64) {
         self.last_request += 1;
         let count = |origin: u16| self.first_count + (claim >> (2 * origin) & 3);
         let prev: Timestamp = (0..self.membership.replicas).map(count).collect();
         let serial = Serial { incarnation: 7, number: self.first_count + (claim >> 32 & 15) };
         let id = RequestId { client: ClientId(u64::MAX), serial };
+
         let message = if claim >> 36 & 3 == 0 {
             Message::Query { id, prev, query: S::query(self.last_request) }
         } else {
@@ -801,7 +838,7 @@ impl<S: Numbered, H: Hook<S>> TestCluster<S, H> {
 /// Returns all ordered pairs of different replicas.
 pub fn pairs(membership: Membership) -> Vec<(ReplicaId, ReplicaId)> {
     let all = || membership.members();
-    all().flat_map(|a| all().filter(move |b| a != *b).map(move |b| (a, b))).collect()
+    all().flat_map(|from| all().filter(move |to| from != *to).map(move |to| (from, to))).collect()
 }
 
 fn timestamp_at(membership: Membership, count: u64) -> Timestamp {
@@ -809,9 +846,9 @@ fn timestamp_at(membership: Membership, count: u64) -> Timestamp {
 }
 
 /// Returns a replica after this many updates of each origin. All of them have left the log and the
-/// deduplication table.
-pub(crate) fn replica_at<S: Service>(membership: Membership, count: u64) -> Replica<S> {
-    let mut replica = Replica::<S>::empty(membership.replicas.into());
+/// executed operation table.
+pub(crate) fn replica_at<S: Service>(membership: Membership, count: u64) -> DurableState<S> {
+    let mut replica = DurableState::<S>::empty(membership.replicas.into());
     if count > 0 {
         let ts = timestamp_at(membership, count);
         replica.causal.replica_ts = ts.clone();

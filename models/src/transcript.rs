@@ -6,9 +6,9 @@ use std::fmt;
 
 /// The executed operations in the order of execution.
 ///
-/// An instrument: a query's answer is exactly the set of updates that it reflects and the order in which
-/// they ran, so that the causal order can be read off it. It does **not** obey the law of
-/// [`Service`]: replicas that apply concurrent updates in different orders show different transcripts.
+/// A query returns the whole list, so a property can see exactly which updates a replica has applied, and in
+/// which order. This deliberately breaks the requirement of [`Service`] that concurrent updates commute:
+/// replicas that apply them in different orders have different transcripts.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Transcript(pub Vec<u8>);
 

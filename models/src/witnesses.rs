@@ -1,12 +1,14 @@
-//! The hard situations that the models must reach. A guarantee says little if it holds only because the
-//! bounds of a model keep its hard case away, so stateright must find an example of each.
+//! The hard situations that the models must reach.
+//!
+//! A property can hold vacuously, because the model's bounds exclude the case that would break it. So each
+//! model has a *witness*: a `sometimes` property, for which stateright must find an example.
 
 use crate::{
     Transcript,
     model::{ClusterModel, State},
     properties::replicas,
 };
-use chinwag_proto::{ClientId, Message, Replica, ReplicaId, RequestId, actor::ActorState};
+use chinwag_proto::{ClientId, DurableState, Message, ReplicaId, RequestId, actor::ActorState};
 
 /// A situation that occurs in some state of a model.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +57,7 @@ pub(crate) const CRASH_WITH_WAITING_QUERY: Witness = Witness {
 };
 
 pub(crate) const RETRY_OF_BLOCKED_UPDATE: Witness = Witness {
-    name: "a client repeats an update that is logged but not applied",
+    name: "a client retries an update that is logged but not applied",
     occurs: |_, state| arriving_updates(state).any(|(replica, id)| replica.known(id).waiting),
 };
 
@@ -171,13 +173,15 @@ fn waiting_queries(state: &State) -> impl Iterator<Item = (ReplicaId, RequestId)
 }
 
 /// Returns each message that can reach a replica next, with that replica.
-fn arriving(state: &State) -> impl Iterator<Item = (&Replica<Transcript>, &Message<Transcript>)> {
+fn arriving(
+    state: &State,
+) -> impl Iterator<Item = (&DurableState<Transcript>, &Message<Transcript>)> {
     state.network.iter_deliverable().filter_map(|sent| {
         Some((state.actor_states[usize::from(sent.dst)].replica()?, &sent.msg.0))
     })
 }
 
-fn arriving_updates(state: &State) -> impl Iterator<Item = (&Replica<Transcript>, RequestId)> {
+fn arriving_updates(state: &State) -> impl Iterator<Item = (&DurableState<Transcript>, RequestId)> {
     arriving(state).filter_map(|(replica, message)| match message {
         Message::Update(update) => Some((replica, update.id)),
         _ => None,

@@ -1,4 +1,8 @@
-//! Collection: how records leave the log, and identifiers leave the executed operation table.
+//! Garbage collection: when records leave the update log, and identifiers leave the executed operation table.
+//! Without it, both would grow with every update.
+//!
+//! A timestamp stands for a set of records here: `[2,1]` means the first two records of rm0 and the first one
+//! of rm1. A record is *blocked* if it is in the log but not applied yet.
 
 use super::{Replica, ReplicaManager, VolatileState};
 use crate::{Change, Effects, Service, Timestamp};
@@ -11,10 +15,12 @@ impl ReplicaManager<'_> {
         state: &VolatileState<S>,
         fx: &mut Effects<S>,
     ) {
-        let upto = self.pacing.part_of(&self.known_everywhere(replica, state), replica);
-        // A record that was still blocked when all had it leaves as soon as it is applied.
-        let is_discarded = upto <= replica.everywhere && !replica.log.has_applied_late();
-        if !is_discarded {
+        let upto = self.pacing.discardable_part(&self.known_everywhere(replica, state), replica);
+
+        // There is work to do if more records have reached all replica managers, or if a record that an
+        // earlier call had to keep, because it was blocked, has been applied since.
+        let has_nothing_to_discard = upto <= replica.everywhere && !replica.log.has_applied_late();
+        if !has_nothing_to_discard {
             replica.discard(&upto);
             fx.journal.push(Change::Discard { upto });
         }
@@ -42,7 +48,8 @@ impl<S: Service> Replica<S> {
         self.remove_records(upto);
     }
 
-    /// Removes the applied records up to `upto` from the log, and the identifiers that they make needless.
+    /// Removes the applied records up to `upto` from the log, along with the identifiers of the earlier
+    /// requests that these records acknowledge.
     pub fn remove_records(&mut self, upto: &Timestamp) {
         // Differs from the textbook, which waits until all replica managers have *applied* a record. Gossip
         // tells only that they have received it, and that suffices if each one keeps the records that it has
@@ -58,14 +65,15 @@ impl<S: Service> Replica<S> {
         // - If one had recorded request 1 before, that record has arrived here (`update_timestamp_table`).
         //
         // The proof is `egc_safe` in `proofs/coq`. Ladin et al. assume a maximum message delay instead.
-        // Both reasons fail for a record that a wrapping module removes while an absent member lacks it.
+        //
+        // Neither reason holds for a *trimmed* record, which is removed although an absent member still lacks
+        // it. So only the records that every replica manager has may release identifiers.
         removed.retain(|record| record.key().seq <= self.everywhere.get(record.origin));
         self.executed.remove_if(removed.iter().map(|record| &record.update), |id, acknowledged| {
             id.serial < acknowledged && !self.log.has_blocked(id)
         });
 
-        // The service may now drop what it kept only for concurrent updates, such as the marks of deleted
-        // keys.
+        // The service may now drop data that it kept only to resolve concurrent updates, such as tombstones.
         let mut settled = self.log.discarded().clone();
         settled.meet(&self.value_ts);
         self.value.settle(&settled);

@@ -11,13 +11,14 @@ use std::collections::{BTreeMap, VecDeque};
 /// How a front end selects the replica manager for a request. Any one will do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Routing {
-    /// Normally the same one, and the following ones if it does not answer.
+    /// Uses this replica manager, and fails over to the next one whenever a request times out.
     Home(ReplicaId),
-    /// The driver selects one for each transmission: a client the fastest one, and the checker each in turn.
+    /// Leaves the choice to the code that runs the front end. A real client picks the fastest replica
+    /// manager, and the model checker tries all of them.
     Any,
 }
 
-/// A request that its program has given up.
+/// Identifies a request that the application wants to cancel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Cancel {
     /// A request that was not sent, and so has no effect.
@@ -45,8 +46,8 @@ pub struct FrontEnd {
     pub routing: Routing,
     /// Number of replicas to which each update is sent at once, with the same identifier.
     pub copies: u16,
-    /// Whether its requests come from several threads, each of which waits for its own replies. All open
-    /// requests are then independent.
+    /// Whether several threads share this front end. Each thread waits for its own replies, so requests that
+    /// are in flight together never depend on each other.
     pub is_shared: bool,
     /// Limits for requests in progress.
     pub limits: Limits,
@@ -66,11 +67,12 @@ pub struct FrontEndState<S: Service> {
     pub in_flight: BTreeMap<u64, InFlight<S>>,
     /// The replica for the next request.
     pub contact: ReplicaId,
-    /// What the wrapping modules attach to the next update.
+    /// The deduplication period and the wall-clock time for the next update. The causal protocol only passes
+    /// them on.
     pub label: UpdateLabel,
 }
 
-/// A request that is sent and not yet answered. A repetition is equal in every respect.
+/// A request that is sent and not yet answered. A retry sends exactly the same fields.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub struct InFlight<S: Service> {
@@ -78,7 +80,7 @@ pub struct InFlight<S: Service> {
     pub request: Request<S>,
     /// The dependencies: everything that the client had seen.
     pub prev: Timestamp,
-    /// All requests before this one were finished.
+    /// When the request was first sent, all requests with a serial below this value were finished.
     pub acknowledged: Serial,
     /// The label at the time of the request.
     pub label: UpdateLabel,
@@ -102,13 +104,14 @@ impl FrontEnd {
             Routing::Home(replica) => replica,
             Routing::Any => ReplicaId(0),
         };
+
         let outbox = VecDeque::new();
         let in_flight = BTreeMap::new();
         FrontEndState { ts, next, outbox, in_flight, contact, label: UpdateLabel::default() }
     }
 
-    /// Request: takes an update or a query, and returns at once. A client can go on after an update. After a
-    /// query it is usually blocked until [`Event::Answered`].
+    /// Phase 1, request: queues an update or a query, and returns at once. A client can continue after an
+    /// update. After a query, it usually waits for [`Event::Answered`].
     pub fn on_request<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -121,8 +124,9 @@ impl FrontEnd {
 
     /// Forgets a request, and sends the requests that have waited for it.
     ///
-    /// Later requests do not depend on a cancelled update. If a replica may have recorded it, they can
-    /// overtake it, so the runtime cancels such an update only if its repetitions would fail forever.
+    /// Later requests do not depend on a cancelled update, so they can overtake it if a replica manager has
+    /// already recorded it. The runtime therefore cancels an update that may be recorded only if no retry
+    /// could ever succeed.
     pub fn on_cancel<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -134,13 +138,11 @@ impl FrontEnd {
                 state.outbox.remove(index);
             }
             Cancel::InFlight { number } => {
-                self.complete(
-                    state,
-                    RequestId { client: self.id, serial: self.serial(number) },
-                    fx,
-                );
+                let id = RequestId { client: self.id, serial: self.serial(number) };
+                self.complete(state, id, fx);
             }
         }
+
         self.send_next(state, fx);
     }
 
@@ -152,12 +154,14 @@ impl FrontEnd {
     fn send_next<S: Service>(&self, state: &mut FrontEndState<S>, fx: &mut Effects<S>) {
         while let Some(request) = state.outbox.pop_front() {
             // The client can say that an update does not depend on its open requests.
-            let independent = self.is_shared || matches!(request, Request::Independent(_));
+            let is_independent = self.is_shared || matches!(request, Request::Independent(_));
             let in_flight = state.in_flight.len();
-            if in_flight >= self.limits.in_flight || in_flight > 0 && !independent {
+            let awaits_reply = in_flight > 0 && !is_independent;
+            if in_flight >= self.limits.in_flight || awaits_reply {
                 state.outbox.push_front(request);
                 return;
             }
+
             match request {
                 Request::Tell { to, body } => {
                     let ts = state.ts.clone();
@@ -168,6 +172,7 @@ impl FrontEnd {
         }
     }
 
+    /// Numbers a request, fixes its dependencies, and sends it for the first time.
     fn send_first<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -176,13 +181,14 @@ impl FrontEnd {
     ) {
         let number = state.next;
         state.next += 1;
+
         // All requests before the oldest open one are finished, so replicas may forget their identifiers.
         let oldest = state.in_flight.keys().next().copied().unwrap_or(number);
         let acknowledged = self.serial(oldest).first_unfinished();
         let prev = state.ts.clone();
-        state
-            .in_flight
-            .insert(number, InFlight { request, prev, acknowledged, label: state.label });
+        let in_flight = InFlight { request, prev, acknowledged, label: state.label };
+        state.in_flight.insert(number, in_flight);
+
         self.transmit(state, number, self.copies, fx);
     }
 
@@ -200,10 +206,11 @@ impl FrontEnd {
             let to = self.destination(&message, state.contact, copy);
             fx.sends.push((to, message.clone()));
         }
+
         fx.start_timers.push(Timer::Retry { number });
     }
 
-    /// Returns the message of an open request. A repetition is the same message, because replicas recognise
+    /// Returns the message of an open request. A retry sends the same message, because replicas recognise
     /// it by its identifier (`docs/corner-cases.md#c21-repeating-a-request`).
     pub(crate) fn message<S: Service>(&self, state: &FrontEndState<S>, number: u64) -> Message<S> {
         let InFlight { request, prev, acknowledged, label } = state.in_flight[&number].clone();
@@ -237,10 +244,10 @@ impl FrontEnd {
         number: u64,
         fx: &mut Effects<S>,
     ) {
-        self.repeat(state, number, self.copies, fx);
+        self.retry(state, number, self.copies, fx);
     }
 
-    fn repeat<S: Service>(
+    fn retry<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
         number: u64,
@@ -250,15 +257,16 @@ impl FrontEnd {
         if !state.in_flight.contains_key(&number) {
             return;
         }
+
         state.contact = self.membership.after(state.contact, 1);
         self.transmit(state, number, copies, fx);
     }
 
-    /// Handles the response to an update, and passes it to the client. `decided` is `None` unless a wrapping
-    /// module has ordered the update.
+    /// Handles the response to an update, and passes it to the client. `decided` is the operation that
+    /// consensus has chosen for a totally ordered update, and `None` for a causal one.
     ///
-    /// Late responses count as well, because
-    /// a second replica can have recorded the update with another timestamp.
+    /// The timestamp is merged even if the request is already complete, because a second replica manager may
+    /// have recorded the update under another timestamp.
     pub fn on_update_reply<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -270,6 +278,7 @@ impl FrontEnd {
         if !self.is_mine(id) {
             return;
         }
+
         state.ts.merge(&ts);
         if self.complete(state, id, fx).is_some() {
             fx.events.push(Event::Acknowledged { id, ts, decided });
@@ -293,8 +302,8 @@ impl FrontEnd {
         }
     }
 
-    /// Handles the refusal of a read-only replica. The update goes to the next one at once, as a single copy,
-    /// because otherwise copies would multiply.
+    /// Handles the refusal of an update by a read-only replica, and retries at the next replica at once. The
+    /// retry is a single copy, because the copies would otherwise multiply with each refusal.
     pub fn on_read_only<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -302,11 +311,12 @@ impl FrontEnd {
         fx: &mut Effects<S>,
     ) {
         if self.is_mine(id) {
-            self.repeat(state, id.serial.number, 1, fx);
+            self.retry(state, id.serial.number, 1, fx);
         }
     }
 
-    /// Handles a message from another client. It carries a timestamp too, because it can pass on knowledge.
+    /// Handles a message from another client. It carries the sender's timestamp, because its content may
+    /// reveal updates that the sender has seen, and later answers must reflect those.
     pub fn on_tell<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -318,6 +328,7 @@ impl FrontEnd {
         fx.events.push(Event::Told { body });
     }
 
+    /// Removes a request from those in flight, and stops its timer. Returns `None` if it was not in flight.
     fn complete<S: Service>(
         &self,
         state: &mut FrontEndState<S>,
@@ -330,6 +341,7 @@ impl FrontEnd {
         Some(request)
     }
 
+    /// Returns whether a request was made by this client in its current incarnation.
     pub(crate) fn is_mine(&self, id: RequestId) -> bool {
         id.client == self.id && id.serial.incarnation == self.incarnation
     }

@@ -1,8 +1,10 @@
 //! Agreement: how replica managers update each other.
 //!
-//! Gossip leaves when a periodic timer fires, when a batch of updates is full, and when a peer asks for a
-//! missing update. It ends by itself when every replica manager knows that its partners have all of its
-//! records.
+//! A replica manager sends gossip when a periodic timer fires, when a batch of updates is full, and when a
+//! peer *pulls* a missing update. It stops once it knows that its *partners*, the peers to which it gossips
+//! unasked, have all of its records.
+//!
+//! The *origin* of a record is the replica manager that accepted the update from a front end.
 
 use super::{Replica, ReplicaManager, VolatileState};
 use crate::{
@@ -14,7 +16,7 @@ use std::sync::Arc;
 impl ReplicaManager<'_> {
     /// Handles a gossip message. The textbook lists four tasks:
     ///
-    /// 1. merge the arriving log with the own one (`merge_log`);
+    /// 1. merge the arriving log into the local log (`merge_log`);
     /// 2. apply the updates that have become stable, in causal order (`Replica::append`);
     /// 3. discard the records and identifiers that nobody needs any more (`collect`);
     /// 4. merge the replica timestamp with that of the message (`merge_log`, one record at a time).
@@ -53,6 +55,7 @@ impl ReplicaManager<'_> {
                 records.push(Arc::clone(record));
             }
         }
+
         if !records.is_empty() {
             Self::append(replica, replica_ts, records, fx);
         }
@@ -67,12 +70,14 @@ impl ReplicaManager<'_> {
     ) {
         if gossip.asks {
             // An old message needs no acknowledgement, because a newer one of its sender has arrived.
-            let is_overtaken = gossip.ts < state.timestamp_table[from.index()];
-            state.pending_acks[from.index()] |= !is_overtaken;
+            let is_stale = gossip.ts < state.timestamp_table[from.index()];
+            state.pending_acks[from.index()] |= !is_stale;
         }
-        // `complete` marks the last fragment, and only that one has the replica timestamp of the sender.
-        // The row changes only when all records that it counts have arrived here too, because collection
-        // relies on that (`docs/corner-cases.md#c6-a-gap-in-the-records`).
+
+        // Only the last fragment (`complete`) carries the sender's replica timestamp. The sender's row
+        // advances only if we have every record that this timestamp counts. Otherwise, garbage collection
+        // could forget an identifier while a duplicate of its update is still on its way
+        // (`docs/corner-cases.md#c6-a-gap-in-the-records`).
         if gossip.complete && gossip.ts <= replica.replica_ts {
             state.timestamp_table[from.index()].merge(&gossip.ts);
             for (row, relayed) in state.timestamp_table.iter_mut().zip(&gossip.table) {
@@ -81,8 +86,8 @@ impl ReplicaManager<'_> {
         }
     }
 
-    /// Handles the timer for gossip to a peer. News is repeated until the peer confirms it, but an
-    /// acknowledgement is not repeated unless the peer asks again.
+    /// Handles the timer for gossip to a peer. Records are retransmitted until the peer confirms them. An
+    /// acknowledgement is sent only once, unless the peer asks for it again.
     pub fn on_gossip_timer<S: Service>(
         &self,
         replica: &mut Replica<S>,
@@ -91,8 +96,10 @@ impl ReplicaManager<'_> {
         fx: &mut Effects<S>,
     ) {
         fx.start_timers.push(Timer::Gossip { to });
-        // An earlier step can have discarded only a part of a long log.
+
+        // Garbage collection does limited work in each step, so an earlier step may have left some.
         self.collect(replica, state, fx);
+
         if state.pending_acks[to.index()] || self.has_news(replica, state, to) {
             self.gossip(replica, state, to, fx);
         }
@@ -108,8 +115,8 @@ impl ReplicaManager<'_> {
         self.partners.contains(&to) && !self.is_confirmed(replica, state, to)
     }
 
-    /// Returns whether a peer is known to have all records. A relaying replica manager continues until all
-    /// peers have them, because on a ring only its neighbours can report that.
+    /// Returns whether a peer is known to have all of our records. If timestamp tables are relayed, this must
+    /// hold for every peer: on a ring, we hear of distant peers only by continuing to ask our neighbours.
     fn is_confirmed<S: Service>(
         &self,
         replica: &Replica<S>,
@@ -120,7 +127,7 @@ impl ReplicaManager<'_> {
         has_all(&to) && (!self.relays || self.peers.iter().all(has_all))
     }
 
-    /// Counts an accepted update, and sends gossip to all partners when G of them have been collected.
+    /// Counts an accepted update, and sends gossip to all partners once the batch is full.
     ///
     /// Updates from gossip do not count, because passing them on at once would multiply the messages.
     pub(super) fn count_for_batch<S: Service>(
@@ -132,6 +139,7 @@ impl ReplicaManager<'_> {
         if self.batch == 0 {
             return;
         }
+
         state.unsent += 1;
         if state.unsent >= self.batch {
             state.unsent = 0;
@@ -161,7 +169,8 @@ impl ReplicaManager<'_> {
 
     /// Handles the request of a peer for the records beyond its replica timestamp.
     ///
-    /// The timestamp does not enter the table, because it arrives without the records that it counts.
+    /// `peer_ts` is not merged into the timestamp table. A row may count only records that we have too, and a
+    /// pull carries none.
     pub fn on_pull<S: Service>(
         &self,
         replica: &Replica<S>,
@@ -210,6 +219,7 @@ impl ReplicaManager<'_> {
         if self.relays {
             gossip.table = state.timestamp_table.clone();
         }
+
         fx.sends.push((Destination::Replica(to), Message::Gossip(gossip)));
     }
 }

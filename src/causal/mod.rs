@@ -1,8 +1,8 @@
 //! The gossip architecture, as the textbook has it (Coulouris et al., *Distributed Systems*, §18.4.1).
 //!
-//! This is the code that the model checker searches and that servers run. The *wrapping modules* beside this
-//! folder add limits, a total order for chosen updates, and changes of the members. You need none of them
-//! here.
+//! This is the code that the model checker explores and that servers run. The rest of the crate, which
+//! comments here call the *wrapping modules*, adds limits, consensus for totally ordered updates, and
+//! reconfiguration. You can read this folder without them.
 //!
 //! The aim is a highly available service. Its data are replicated close to the clients, and one reachable
 //! replica is enough for a client to work, unless it lacks an update that a query must reflect. A
@@ -25,11 +25,11 @@
 //! | Phase | What happens | File | Function |
 //! |---|---|---|---|
 //! | 1. request | sent with the client's timestamp | `front_end.rs` | `on_request` |
-//! | | an update gets its response once it is logged | `replica_manager.rs` | `on_update` |
+//! | | an update gets its response once it is logged | `replica_node.rs` | `on_update` |
 //! | 2. coordination | an update waits until it is stable | `replica.rs` | `apply_stable` |
-//! | | a query waits for the same condition | `replica_manager.rs` | `on_query` |
+//! | | a query waits for the same condition | `replica_node.rs` | `on_query` |
 //! | 3. execution | the operation is applied, once | `replica.rs` | `execute` |
-//! | 4. query response | sent with the value timestamp | `replica_manager.rs` | `answer` |
+//! | 4. query response | sent with the value timestamp | `replica_node.rs` | `answer` |
 //! | 5. agreement | logs are exchanged | `gossip.rs` | `on_gossip` |
 //! | | what all replicas have is discarded | `collection.rs` | `collect` |
 //!
@@ -42,16 +42,19 @@
 //! | log record | [`LogRecord`](crate::LogRecord) | `origin`, the `i` that accepted it; `ts`; `update` |
 //! | gossip `m` | [`Gossip`](crate::Gossip) | `log`; `ts`, the replica timestamp of the sender |
 //!
-//! A handler gets the constants (`self`), the variables and one input. It writes its messages and its changes
-//! for the disk to [`Effects`](crate::Effects), and knows no clock, socket or thread. A *driver* has those:
-//! it fires the timers periodically, and picks a replica manager that responds quickly. The network may lose,
-//! repeat and reorder messages, and a replica manager may crash between any two steps. The textbook leaves
-//! these faults open, so comments that begin with "Differs from the textbook" explain what they require.
+//! A handler gets the constants (`self`), the variables and one input. It writes its outgoing messages and
+//! its changes for the disk to [`Effects`](crate::Effects), and uses no clock, socket or thread. Those belong
+//! to the *driver*, the code that calls the handlers: it fires the timers periodically, and picks a replica
+//! manager that responds quickly.
+//!
+//! The network may lose, duplicate and reorder messages, and a replica manager may crash between any two
+//! steps. The textbook does not say how to handle these faults. Comments that begin with "Differs from the
+//! textbook" explain what we had to add.
 //!
 //! # Cost, and unsuitable uses
 //!
 //! With R replica managers and G updates in each gossip message, an update costs 2 + (R - 1)/G messages: the
-//! request, the response, and its share of the gossip. Acknowledgements, pulls and repetitions come on top of
+//! request, the response, and its share of the gossip. Acknowledgements, pulls and retries come on top of
 //! that if no other gossip does their work. A larger G ([`ReplicaManager::batch`]) saves messages,
 //! and updates spread more slowly. If most requests are queries, add read-only replicas. They run the same
 //! handlers, but get updates only by gossip, and nobody waits for them (`../readers.rs`).

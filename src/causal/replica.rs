@@ -1,4 +1,7 @@
 //! The data of a replica manager, and how stable updates are applied to it. `collection.rs` shortens the log.
+//!
+//! An update is *stable* once the value reflects everything that its client had seen (`prev <= value_ts`).
+//! Until it is applied, its record is *blocked* in the log.
 
 use crate::{
     ExecutedOperations, Hashable, LogRecord, ProcessedRecord, RecordKey, RequestId, Service,
@@ -11,7 +14,8 @@ use std::{collections::BTreeMap, sync::Arc};
 /// The state of a replica manager that survives a crash. Only [`Replica::append`] and [`Replica::discard`]
 /// change it in a step, so a journal of these calls can rebuild it.
 ///
-/// `V` is another type than `S` only while a snapshot is written or read.
+/// `V` is the type of the value. It differs from `S` only while a snapshot is written or read, because the
+/// value is encoded separately.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable, V)]
 #[serde(bound = "V: crate::Datum")]
@@ -47,13 +51,14 @@ impl<S: Service> Replica<S> {
     /// Returns whether an update is new: its identifier is neither in the executed operation table nor in the
     /// log. An applied record is in the table, so only the blocked ones of the log need a search.
     ///
-    /// Differs from the textbook: a request is not new either if it is *finished*, which means that a later
-    /// update of its client has said so. Collection removes only such identifiers.
+    /// Differs from the textbook: a *finished* request is not new either. A request is finished once a later
+    /// update of its client has declared that it will never be retried. Garbage collection removes only the
+    /// identifiers of finished requests.
     pub fn is_new(&self, id: RequestId) -> bool {
         !self.executed.contains(id) && !self.log.has_blocked(id) && !self.executed.is_finished(id)
     }
 
-    /// Returns the merged timestamps of all records of an update, unless collection has removed it.
+    /// Returns the merged timestamps of all records of an update, unless garbage collection has removed it.
     pub fn timestamp_of(&self, id: RequestId) -> Option<Timestamp> {
         let blocked = self.log.blocked_of(id).map(|record| record.ts.clone());
         let executed = self.executed.timestamp_of(id).map(|ts| ts.widened(self.replica_ts.len()));
@@ -76,6 +81,7 @@ impl<S: Service> Replica<S> {
             self.executed.note_acknowledgement(&record.update);
         }
         self.replica_ts.merge(replica_ts);
+
         self.apply_stable(records.iter().map(|record| record.key()).collect(), processed);
     }
 
@@ -95,19 +101,22 @@ impl<S: Service> Replica<S> {
             for key in candidates.drain(..) {
                 let Some(record) = self.log.get(key) else { continue };
                 if record.update.prev <= self.value_ts {
-                    // One stable update can depend on another. The cause then has the smaller `prev`, and so
-                    // the smaller sum of entries.
+                    // One stable update can depend on another. The dependency then has the smaller `prev`, so
+                    // sorting by the sum of the entries (`weight`) applies it first.
                     stable.insert((record.update.prev.weight(), key), record);
                 } else {
                     self.log.block(&record, &self.value_ts);
                 }
             }
+
             let Some((_, record)) = stable.pop_first() else { return };
-            // Only the wrapping modules postpone a stable update, for their total order.
+            // In the textbook's protocol, a stable update never waits. Here it can still wait for a totally
+            // ordered update, or behind a record on which the service has panicked.
             if let Some(awaited) = self.value.postpones(&record, &self.value_ts, &self.log) {
                 self.log.block_until(&record, awaited);
                 continue;
             }
+
             let before = self.value_ts.clone();
             processed.push(self.execute(record));
             candidates = self.log.wake(&before, &self.value_ts);
@@ -128,8 +137,9 @@ impl<S: Service> Replica<S> {
             // The operation does not run again. A service that stores timestamps learns the second one.
             self.value.merge_duplicate(&record);
         }
-        // A second record counts too, because a client can have seen its timestamp
-        // (`docs/corner-cases.md#c10-one-update-two-records`).
+
+        // Merge the timestamp of a duplicate record too, because a client may have received it, and its
+        // queries would wait forever (`docs/corner-cases.md#c10-one-update-two-records`).
         self.value_ts.merge(&record.ts);
         self.log.mark_applied(&record);
         ProcessedRecord { record, is_first }

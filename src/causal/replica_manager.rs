@@ -10,8 +10,9 @@ use derive_where::derive_where;
 use smallvec::SmallVec;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The size of the answers to waiting queries in one step, in bytes. Further answers count as lost, and their
-/// clients ask again. Otherwise, one update could make the replica copy a large value thousands of times.
+/// Maximum total size of the answers that one step sends to waiting queries, in bytes. The remaining queries
+/// are dropped, and their clients retry. Otherwise, one update could make the replica copy a large value
+/// thousands of times.
 const RELEASED_BYTES_MAX: usize = 32 << 20;
 
 /// A list of other replica managers.
@@ -24,12 +25,12 @@ pub struct ReplicaManager<'a> {
     pub id: ReplicaId,
     /// The other replica managers.
     pub peers: Peers,
-    /// The peers that get gossip without asking for it. These are all, unless the replicas form a ring.
+    /// The peers that get gossip without asking for it: normally all of them, and on a ring the neighbours.
     pub partners: Peers,
-    /// The replica managers that must have a record before it is discarded. These are the peers, and one that
-    /// is just being removed.
+    /// The replica managers that must have a record before it is discarded: the peers, plus any member whose
+    /// removal is still in progress.
     pub keeps_records_for: Peers,
-    /// G: gossip leaves at once when this many updates have been collected. Zero turns this off.
+    /// The textbook's G: gossip is sent at once after this many accepted updates. Zero turns this off.
     pub batch: u32,
     /// Whether it asks for gossip when it discovers that it is missing an update.
     pub pulls: bool,
@@ -45,7 +46,7 @@ pub struct ReplicaManager<'a> {
 pub struct VolatileState<S: Service> {
     /// The timestamp table: for each replica manager, the latest replica timestamp from its gossip.
     ///
-    /// A row is a lower bound, now and later, because a replica manager never loses a record.
+    /// A row always remains a lower bound of what that peer has received, because records survive crashes.
     pub timestamp_table: Vec<Timestamp>,
     /// The queries that wait for updates which their clients have seen.
     pub waiting: BTreeMap<RequestId, WaitingQuery<S>>,
@@ -66,8 +67,10 @@ pub struct WaitingQuery<S: Service> {
 }
 
 impl ReplicaManager<'_> {
-    /// Handles an update from a front end. The timestamp of a new update is at least `floor`, which is zero
-    /// unless a wrapping module raises it.
+    /// Handles an update from a front end.
+    ///
+    /// `floor` is merged into the timestamp of a new update. It is zero in the textbook's protocol. Consensus
+    /// raises it to place the update after a totally ordered one.
     pub fn on_update<S: Service>(
         &self,
         replica: &mut Replica<S>,
@@ -81,9 +84,9 @@ impl ReplicaManager<'_> {
         } else if !replica.executed.is_finished(update.id)
             && let Some(ts) = replica.timestamp_of(update.id)
         {
-            // Differs from the textbook: a repeated update gets a response too, because the first one can
-            // have been lost (`docs/corner-cases.md#c12-duplicates-get-a-reply`). The client of a finished
-            // one awaits no response.
+            // Differs from the textbook: a duplicate gets a response too, because the first response may have
+            // been lost (`docs/corner-cases.md#c12-duplicates-get-a-reply`). The exception is a finished
+            // request, for which the client has declared that it no longer waits.
             fx.reply_to_update(update.id, ts);
         }
     }
@@ -97,10 +100,11 @@ impl ReplicaManager<'_> {
         floor: &Timestamp,
         fx: &mut Effects<S>,
     ) {
-        // Only the own entry of the replica timestamp grows, because `prev` can count records that have not
+        // Only our own entry of the replica timestamp grows, because `prev` can count records that have not
         // arrived here (`docs/corner-cases.md#c9-accepting-an-update-raises-one-entry`).
         let i = self.id;
         let replica_ts = replica.replica_ts.with(i, replica.replica_ts.get(i) + 1);
+
         // The timestamp of the update is `prev`, with entry i taken from the replica timestamp.
         let mut ts = update.prev.with(i, replica_ts.get(i));
         ts.merge(floor);
@@ -108,7 +112,8 @@ impl ReplicaManager<'_> {
         let record = Arc::new(LogRecord::new(i, ts.clone(), update));
         Self::append(replica, replica_ts, vec![Arc::clone(&record)], fx);
         self.pull_missing(replica, &record.update.prev, fx);
-        // Update response: it does not wait until the update is stable, or until another replica has it.
+
+        // Respond at once, without waiting until the update is stable or has reached another replica.
         fx.reply_to_update(record.update.id, ts);
 
         self.collect(replica, state, fx);
@@ -148,7 +153,8 @@ impl ReplicaManager<'_> {
         }
     }
 
-    /// Query response: the answer, and the value timestamp, which counts the updates that it reflects.
+    /// Phase 4, query response: sends the answer with the value timestamp, which tells the client which
+    /// updates it has now seen.
     fn answer<S: Service>(
         replica: &Replica<S>,
         id: RequestId,
@@ -160,7 +166,7 @@ impl ReplicaManager<'_> {
                 let ts = replica.value_ts.clone();
                 fx.send_to_front_end(id, Message::QueryReply { id, ts, answer });
             }
-            Err(failure) => fx.fail(id, failure),
+            Err(failure) => fx.fail_query(id, failure),
         }
     }
 

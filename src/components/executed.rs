@@ -1,9 +1,13 @@
-//! The identifiers of the updates that a replica has seen, by period. `group.rs` moves the periods.
+//! The executed operation table, which remembers the identifiers of applied updates so that a retry is not
+//! applied twice.
 //!
-//! A replica can forget an identifier only if no further record of its update can arrive. Within a period,
-//! the acknowledgements of clients show that: see `causal/collection.rs`. The last identifier of each session
-//! would stay forever, and so would all identifiers while a member is absent. Therefore each update names a
-//! period, and each member records only the updates within one period of its own.
+//! A replica can forget an identifier only if no further record of its update can arrive. Usually a later
+//! update of the same client proves that: see `causal/collection.rs`. But the last identifier of each session
+//! would stay forever, and so would all identifiers while a member is absent.
+//!
+//! Time is therefore divided into numbered *periods*, which the cluster configuration advances (`group.rs`).
+//! Each update carries a period, and a member accepts it only if that differs from its own period by at most
+//! one. Identifiers are stored by period, and dropped once no member accepts that period any more.
 //!
 //! For example, rm2 has been absent since period 7, and the others are in period 40. They keep the tables 6
 //! to 8 for the records that rm2 may bring, and the tables from 39 on. The tables 9 to 38 are gone.
@@ -16,11 +20,12 @@ use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeMap, ops::RangeInclusive};
 
-/// Maximum number of identifiers that one step removes, besides one for each record. Trimming leaves those of
-/// a whole backlog. The others leave in later steps, or with their period.
-const FURTHER_IDS_MAX: usize = 4_096;
+/// Maximum number of identifiers that one step removes, in addition to one for each discarded record. Many
+/// can be due at once, because trimming the log for an absent member leaves the identifiers behind. The rest
+/// are removed in later steps, or when their period expires.
+const EXTRA_IDS_MAX: usize = 4_096;
 
-/// The executed operation table, also called the deduplication table.
+/// The executed operation table: the identifiers of the applied updates, grouped by period.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[derive_where(Default)]
@@ -35,18 +40,19 @@ pub struct ExecutedOperations<S: Service>(BTreeMap<Period, PeriodTables<S>>);
 struct PeriodTables<S: Service> {
     /// The applied updates, each with the merged timestamps of its applied records.
     ///
-    /// A repeated update is answered with this timestamp.
+    /// A retry of the update is answered with this timestamp.
     executed: Table<RequestId, Timestamp>,
     /// For each client, the number below which all requests are finished. New requests below it are refused.
     finished: Table<ClientId, Serial>,
-    /// The decided operations of the ordered updates in `executed`, for replies to repeated requests.
-    /// `None` for a void record.
+    /// The operation that consensus has chosen for each ordered update in `executed`, for replies to retries.
+    /// `None` if the record is void, which means that [`Service::decide`] panicked.
     decided: Table<RequestId, Option<S::Op>>,
 }
 
-/// The updates of one client whose records leave the log in one step, with their highest numbers.
+/// Summarizes the records of one client that leave the log in one step: how many they are, their highest
+/// serial, and their highest acknowledgement.
 #[derive(Default)]
-struct Removed {
+struct RemovedRecords {
     count: usize,
     serial: Serial,
     acknowledged: Serial,
@@ -56,53 +62,61 @@ impl<S: Service> ExecutedOperations<S> {
     /// Adds a record that is being applied. Returns whether it is the first one of its update.
     pub fn insert(&mut self, record: &LogRecord<S>) -> bool {
         let Update { id, period, op, .. } = &record.update;
-        // Only the tables of this period count, because all replicas have them now.
-        let tables = self.of(*period);
+        // Look for a duplicate only in the update's own period. Every replica still has those tables, so all
+        // of them reach the same result.
+        let tables = self.period_mut(*period);
         let earlier = tables.executed.insert(*id, record.ts.clone());
         if let Some(earlier) = &earlier
             && let Some(merged) = tables.executed.get_mut(id)
         {
             merged.merge(&earlier.widened(record.ts.len()));
         }
+
         if record.origin == ReplicaId::SEQUENCER {
             tables.decided.insert(*id, (!record.is_void).then(|| op.clone()));
         }
+
         earlier.is_none()
     }
 
-    /// Notes that the client of an update will never repeat the requests that the update acknowledges.
+    /// Notes that the client of an update will never retry the requests that the update acknowledges.
     pub fn note_acknowledgement(&mut self, update: &Update<S>) {
-        let finished = self.of(update.period).finished.or_default(update.id.client);
+        let finished = self.period_mut(update.period).finished.or_default(update.id.client);
         *finished = (*finished).max(update.acknowledged);
     }
 
-    /// Removes identifiers of the clients of these updates. `condition` gets each identifier up to the latest
-    /// update of its client, and the highest acknowledgement of that client.
+    /// Garbage-collects the identifiers of the clients that made `updates`.
+    ///
+    /// For each client, the candidates are its identifiers up to its latest update in `updates`. `condition`
+    /// gets a candidate and the client's highest acknowledgement, and returns whether to remove it.
     pub fn remove_if<'a>(
         &mut self,
         updates: impl IntoIterator<Item = &'a Update<S>>,
         condition: impl Fn(RequestId, Serial) -> bool,
     ) {
         // One search for each client is enough, because a later acknowledgement includes the earlier ones.
-        let mut latest = BTreeMap::<(Period, ClientId), Removed>::new();
+        let mut latest = BTreeMap::<(Period, ClientId), RemovedRecords>::new();
         for update in updates {
             let removed = latest.entry((update.period, update.id.client)).or_default();
             removed.count += 1;
             removed.serial = removed.serial.max(update.id.serial);
             removed.acknowledged = removed.acknowledged.max(update.acknowledged);
         }
-        let share = FURTHER_IDS_MAX / latest.len().max(1);
-        for ((period, client), Removed { count, serial, acknowledged }) in latest {
-            // The search below reads the disk. The first update of a session needs none.
+
+        let extra_per_client = EXTRA_IDS_MAX / latest.len().max(1);
+        for ((period, client), RemovedRecords { count, serial, acknowledged }) in latest {
+            // The first update of a session acknowledges nothing, so skip the search, which reads the disk.
             if acknowledged == Serial::default() {
                 continue;
             }
             let Some(tables) = self.0.get_mut(&period) else { continue };
+
             let id = |serial| RequestId { client, serial };
             let ids = id(Serial::default())..=id(serial.max(acknowledged));
-            let end = id(Serial { incarnation: u128::MAX, number: u64::MAX });
-            let takes = |id: &RequestId| condition(*id, acknowledged);
-            for (id, _) in tables.executed.extract_if(ids, Some(end), count + share, takes) {
+            let horizon = id(Serial { incarnation: u128::MAX, number: u64::MAX });
+            let should_remove = |id: &RequestId| condition(*id, acknowledged);
+            let ids_max = count + extra_per_client;
+            for (id, _) in tables.executed.extract_if(ids, Some(horizon), ids_max, should_remove) {
                 tables.decided.remove(&id);
             }
         }
@@ -110,12 +124,12 @@ impl<S: Service> ExecutedOperations<S> {
 
     /// Returns whether the table has this update.
     pub fn contains(&self, id: RequestId) -> bool {
-        self.all().any(|tables| tables.executed.contains_key(&id))
+        self.newest_first().any(|tables| tables.executed.contains_key(&id))
     }
 
     /// Returns the merged timestamps of the applied records of an update.
     pub fn timestamp_of(&self, id: RequestId) -> Option<Cow<'_, Timestamp>> {
-        self.all().find_map(|tables| tables.executed.get(&id))
+        self.newest_first().find_map(|tables| tables.executed.get(&id))
     }
 
     /// Returns whether a later update of the same client has acknowledged this request.
@@ -125,30 +139,33 @@ impl<S: Service> ExecutedOperations<S> {
 
     /// Returns the number below which all requests of a client are finished.
     pub(crate) fn finished(&self, client: ClientId) -> Serial {
-        let marks = self.all().filter_map(|tables| tables.finished.get(&client));
-        marks.map(|mark| *mark).max().unwrap_or_default()
+        let watermarks = self.newest_first().filter_map(|tables| tables.finished.get(&client));
+        watermarks.map(|watermark| *watermark).max().unwrap_or_default()
     }
 
     /// Returns [`ExecutedOperations::finished`] for each known client and period.
     pub(crate) fn watermarks(&self) -> impl Iterator<Item = (ClientId, Serial)> {
-        let rows = self.all().flat_map(|tables| tables.finished.iter());
-        rows.map(|(client, mark)| (*client, *mark))
+        let rows = self.newest_first().flat_map(|tables| tables.finished.iter());
+        rows.map(|(client, watermark)| (*client, *watermark))
     }
 
-    /// Returns the decision on an applied ordered update. It has no operation if the record was void.
+    /// Returns the operation that was chosen for an applied ordered update, or `Some(None)` for a void
+    /// record.
     pub(crate) fn decision(&self, id: RequestId) -> Option<Option<S::Op>> {
-        self.all().find_map(|tables| tables.decided.get(&id)).map(Cow::into_owned)
+        self.newest_first().find_map(|tables| tables.decided.get(&id)).map(Cow::into_owned)
     }
 
     /// Returns the applied updates with their timestamps, in ascending order within each period.
     pub(crate) fn rows(&self) -> impl Iterator<Item = (RequestId, Timestamp)> {
-        let rows = self.all().flat_map(|tables| tables.executed.iter());
+        let rows = self.newest_first().flat_map(|tables| tables.executed.iter());
         rows.map(|(id, ts)| (*id, ts.into_owned()))
     }
 
     /// Returns the identifiers of the applied updates in a range.
     pub(crate) fn ids_in(&self, ids: RangeInclusive<RequestId>) -> impl Iterator<Item = RequestId> {
-        self.all().flat_map(move |tables| tables.executed.range_keys(ids.clone())).map(|id| *id)
+        self.newest_first()
+            .flat_map(move |tables| tables.executed.range_keys(ids.clone()))
+            .map(|id| *id)
     }
 
     /// Returns the number of applied updates of this period and of later ones.
@@ -166,20 +183,20 @@ impl<S: Service> ExecutedOperations<S> {
         let Some(old) = self.0.remove(&period) else { return };
         for id in kept {
             if let Some(ts) = old.executed.get(&id) {
-                self.of(period).executed.insert(id, ts.into_owned());
+                self.period_mut(period).executed.insert(id, ts.into_owned());
             }
             if let Some(op) = old.decided.get(&id) {
-                self.of(period).decided.insert(id, op.into_owned());
+                self.period_mut(period).decided.insert(id, op.into_owned());
             }
         }
     }
 
-    /// Names all tables, for checkpoints.
+    /// Registers all tables, so that checkpoints store their rows on disk.
     pub(crate) fn tables(&mut self, tables: &mut Tables<'_>) {
-        for (period, own) in &mut self.0 {
-            tables.add(&format!("decided {period}"), &mut own.decided);
-            tables.add(&format!("executed {period}"), &mut own.executed);
-            tables.add(&format!("finished {period}"), &mut own.finished);
+        for (period, period_tables) in &mut self.0 {
+            tables.add(&format!("decided {period}"), &mut period_tables.decided);
+            tables.add(&format!("executed {period}"), &mut period_tables.executed);
+            tables.add(&format!("finished {period}"), &mut period_tables.finished);
         }
     }
 
@@ -195,12 +212,12 @@ impl<S: Service> ExecutedOperations<S> {
         ExecutedOperations(self.0.into_iter().map(convert).collect())
     }
 
-    fn of(&mut self, period: Period) -> &mut PeriodTables<S> {
+    fn period_mut(&mut self, period: Period) -> &mut PeriodTables<S> {
         self.0.entry(period).or_default()
     }
 
     /// Returns the tables of all periods, the newest first.
-    fn all(&self) -> impl Iterator<Item = &PeriodTables<S>> {
+    fn newest_first(&self) -> impl Iterator<Item = &PeriodTables<S>> {
         self.0.values().rev()
     }
 }

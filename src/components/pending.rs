@@ -1,4 +1,7 @@
 //! An index of the blocked log records and their missing dependencies, so that no handler scans the log.
+//!
+//! A record is *blocked* while it waits for its dependencies. When the value timestamp advances, the index
+//! tells which records to examine again.
 
 use crate::{ClientId, LogRecord, RecordKey, ReplicaId, RequestId, Serial, Service, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -6,9 +9,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// The records that are not applied yet.
 ///
-/// Each is listed with the first entry of its dependencies that the value timestamp does not cover. The same
-/// log and value timestamp therefore always give the same index. A record that is held back after a panic of
-/// the service waits for [`NEVER`].
+/// Each record is filed under its first missing dependency: the first entry of its `prev` that the value
+/// timestamp does not cover. The same log and value timestamp therefore always give the same index. A record
+/// that is held back after a panic of the service waits for [`NEVER`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Pending {
     keys: BTreeSet<RecordKey>,
@@ -18,12 +21,13 @@ pub(super) struct Pending {
     waiters: BTreeSet<(RecordKey, RecordKey)>,
 }
 
+/// The lowest key, for the start of a range.
 const FIRST: RecordKey = RecordKey { origin: ReplicaId(0), seq: 0 };
-/// A record that never arrives. Its key is the highest one.
+/// The key of a record that never arrives. It is also the highest key, for the end of a range.
 pub(super) const NEVER: RecordKey = RecordKey { origin: ReplicaId(u16::MAX), seq: u64::MAX };
 
 impl Pending {
-    /// Returns whether the index fits the log and the value timestamp.
+    /// Returns whether the index is consistent with the log and the value timestamp.
     pub fn is_sound<S: Service>(
         &self,
         record_of: impl Fn(RecordKey) -> Option<Arc<LogRecord<S>>>,
@@ -39,6 +43,7 @@ impl Pending {
             }
             expected.wait(*key, record.update.id, awaited.unwrap_or(NEVER));
         }
+
         expected == *self
     }
 
@@ -52,6 +57,7 @@ impl Pending {
         self.ids.remove(&(id, key));
     }
 
+    /// Notes that the record `key`, of the update `id`, waits for the record `awaited`.
     pub fn wait(&mut self, key: RecordKey, id: RequestId, awaited: RecordKey) {
         self.ids.insert((id, key));
         self.waiters.insert((awaited, key));
@@ -68,11 +74,12 @@ impl Pending {
         if self.waiters.is_empty() {
             return woken;
         }
+
         for (origin, seq) in after.entries().filter(|(i, n)| before.get(*i) < *n) {
             let from = (RecordKey { origin, seq: 0 }, FIRST);
             let to = (RecordKey { origin, seq: seq.saturating_add(1) }, FIRST);
-            let ended: Vec<_> = self.waiters.range(from..to).copied().collect();
-            for waiter in ended {
+            let satisfied: Vec<_> = self.waiters.range(from..to).copied().collect();
+            for waiter in satisfied {
                 self.waiters.remove(&waiter);
                 woken.push(waiter.1);
             }
@@ -84,17 +91,17 @@ impl Pending {
         self.keys.contains(&key)
     }
 
-    pub fn has(&self, id: RequestId) -> bool {
-        !self.ids.is_empty() && self.of(id).next().is_some()
+    pub fn contains_update(&self, id: RequestId) -> bool {
+        !self.ids.is_empty() && self.keys_for_update(id).next().is_some()
     }
 
     /// Returns the blocked records of one update.
-    pub fn of(&self, id: RequestId) -> impl Iterator<Item = RecordKey> + '_ {
+    pub fn keys_for_update(&self, id: RequestId) -> impl Iterator<Item = RecordKey> + '_ {
         self.ids.range((id, FIRST)..=(id, NEVER)).map(|(_, key)| *key)
     }
 
     /// Returns the identifiers of the blocked records of one client.
-    pub fn of_front_end(&self, client: ClientId) -> impl Iterator<Item = RequestId> + '_ {
+    pub fn ids_for_client(&self, client: ClientId) -> impl Iterator<Item = RequestId> + '_ {
         let first = RequestId { client, serial: Serial::default() };
         let ours = self.ids.range((first, FIRST)..).map(|(id, _)| *id);
         ours.take_while(move |id| id.client == client)
@@ -104,7 +111,7 @@ impl Pending {
         self.keys.iter().copied()
     }
 
-    /// Returns whether an ordered update is blocked. Their keys are the highest ones.
+    /// Returns whether an ordered update is blocked. The keys of ordered updates sort last.
     pub fn has_ordered(&self) -> bool {
         self.keys.last().is_some_and(|key| key.origin == ReplicaId::SEQUENCER)
     }

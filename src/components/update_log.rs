@@ -1,4 +1,8 @@
 //! The log records of a replica. `pending.rs` is the index of the blocked ones.
+//!
+//! A record is identified by its *origin*, the replica that accepted the update, and its sequence number
+//! there. These numbers are consecutive, except for *gaps*: when a member is lost or the cluster is restored,
+//! a range of numbers is skipped, because lost records may have used them. See [`Gap`].
 
 use super::pending::Pending;
 use crate::{
@@ -9,8 +13,8 @@ use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
-/// Maximum number of gaps that a replica remembers. When there are more, two old gaps of one entry are
-/// merged, and sessions that have been idle since the time between these two are refused.
+/// Maximum number of gaps that a replica remembers. Beyond it, two old gaps of one origin are merged. The
+/// records between them then count as lost, so a session that has been idle since that time is refused.
 pub const GAPS_MAX: usize = 256;
 
 /// The update log: the records that a replica has received and not discarded.
@@ -22,17 +26,19 @@ pub const GAPS_MAX: usize = 256;
 pub struct UpdateLog<S: Service> {
     /// Exactly the records with `discarded < seq <= replica_ts`, and those in `pending` or `applied_late`.
     ///
-    /// A record from before a join has shorter timestamps here, so read it with [`UpdateLog::get`].
+    /// A record that was stored before a member joined lacks that member's timestamp entry. Read records with
+    /// [`UpdateLog::get`], which adds it.
     records: Table<RecordKey, Arc<LogRecord<S>>>,
     /// The size of the encoded operations, in bytes.
     bytes: usize,
     /// The blocked records, with their missing dependencies.
     pending: Pending,
-    /// The records that were applied after `discarded` had passed them.
+    /// The records that were still blocked when `discarded` advanced past them, and have been applied since.
+    /// The next garbage collection removes them.
     applied_late: BTreeSet<RecordKey>,
     /// The records that have left the log, except for those in `pending` or `applied_late`.
     pub(crate) discarded: Timestamp,
-    /// The numbers without records that the replica timestamp has passed, oldest first.
+    /// The ranges of sequence numbers that the replica timestamp has skipped, oldest first.
     pub(crate) gaps: Vec<Gap>,
 }
 
@@ -57,6 +63,7 @@ impl<S: Service> UpdateLog<S> {
         if self.discarded.len() < record.ts.len() {
             self.discarded = self.discarded.widened(record.ts.len());
         }
+
         self.bytes += record.op_bytes();
         self.pending.add(record.key());
         self.records.insert(record.key(), record);
@@ -72,9 +79,8 @@ impl<S: Service> UpdateLog<S> {
         self.records.values().map(|record| self.widen(record))
     }
 
-    /// Returns the records of one origin after the number `known` and up to `last`, in ascending order. It
-    /// leaves out the blocked records that [`UpdateLog::discarded`] counts, because a peer that lacks them
-    /// needs a copy.
+    /// Returns the records of one origin with `known < seq <= last`, in ascending order. It omits blocked
+    /// records that [`UpdateLog::discarded`] counts, because a peer that lacks those needs a snapshot anyway.
     ///
     /// The cost depends on the number of records that the caller takes, not on the length of the log.
     pub(crate) fn between(
@@ -98,7 +104,7 @@ impl<S: Service> UpdateLog<S> {
         self.bytes
     }
 
-    /// Gives the timestamps of a stored record the length that messages need.
+    /// Pads the timestamps of a stored record to the current number of entries, as messages require.
     fn widen(&self, record: Cow<'_, Arc<LogRecord<S>>>) -> Arc<LogRecord<S>> {
         let entries = self.discarded.len();
         if record.ts.len() < entries {
@@ -117,7 +123,7 @@ impl<S: Service> UpdateLog<S> {
         }
     }
 
-    /// Lets a record wait until the value timestamp counts another one.
+    /// Blocks a record until the value timestamp counts the record `awaited`.
     pub fn block_until(&mut self, record: &LogRecord<S>, awaited: RecordKey) {
         self.pending.wait(record.key(), record.update.id, awaited);
     }
@@ -128,7 +134,8 @@ impl<S: Service> UpdateLog<S> {
         self.pending.wake(before, after)
     }
 
-    /// Returns the records that a failed one has held back, as [`UpdateLog::wake`] does.
+    /// Returns the records that were held back after a panic of the service. The caller must apply each of
+    /// them, or block it again.
     pub(crate) fn release(&mut self) -> Vec<RecordKey> {
         self.pending.release()
     }
@@ -144,7 +151,7 @@ impl<S: Service> UpdateLog<S> {
 
     /// Returns whether a record of this update is blocked.
     pub fn has_blocked(&self, id: RequestId) -> bool {
-        self.pending.has(id)
+        self.pending.contains_update(id)
     }
 
     /// Returns whether an ordered update is blocked.
@@ -159,12 +166,12 @@ impl<S: Service> UpdateLog<S> {
 
     /// Returns the blocked records of one update.
     pub fn blocked_of(&self, id: RequestId) -> impl Iterator<Item = Arc<LogRecord<S>>> {
-        self.pending.of(id).map(|key| self.blocked_record(key))
+        self.pending.keys_for_update(id).map(|key| self.blocked_record(key))
     }
 
     /// Returns the identifier of each blocked record of one client. An update with two records occurs twice.
     pub(crate) fn blocked_of_client(&self, client: ClientId) -> impl Iterator<Item = RequestId> {
-        self.pending.of_front_end(client)
+        self.pending.ids_for_client(client)
     }
 
     /// Returns the number of blocked records.
@@ -178,18 +185,20 @@ impl<S: Service> UpdateLog<S> {
 
     // ---- discarded records ----
 
-    /// Returns the records that have left the log, unless they are blocked.
+    /// Returns the timestamp up to which records have been removed. Blocked records below it are still here.
     pub fn discarded(&self) -> &Timestamp {
         &self.discarded
     }
 
-    /// Returns whether a record is applied by now that an earlier removal had to leave in the log.
+    /// Returns whether a record that garbage collection had to keep, because it was blocked, is now applied.
     pub fn has_applied_late(&self) -> bool {
         !self.applied_late.is_empty()
     }
 
-    /// Removes and returns the applied records up to `upto`. A blocked record stays, but does not keep later
-    /// ones in the log, because it can be blocked forever. It leaves with the first call after it is applied.
+    /// Removes and returns the applied records up to `upto`.
+    ///
+    /// A blocked record stays until the first call after it is applied. Later records are removed regardless,
+    /// because it may stay blocked forever.
     pub fn remove_applied(&mut self, upto: &Timestamp) -> Vec<Arc<LogRecord<S>>> {
         let late = std::mem::take(&mut self.applied_late);
         let mut removed: Vec<_> = late.iter().filter_map(|key| self.records.remove(key)).collect();
@@ -200,6 +209,7 @@ impl<S: Service> UpdateLog<S> {
             let applied = self.records.extract_if(keys, None, usize::MAX, is_applied);
             removed.extend(applied.into_iter().map(|(_, record)| record));
         }
+
         for record in &removed {
             self.bytes = self.bytes.saturating_sub(record.op_bytes());
         }
@@ -207,8 +217,8 @@ impl<S: Service> UpdateLog<S> {
         removed
     }
 
-    /// Returns the largest part of `upto` that one change may discard, because it reads each record. It has
-    /// at most `records` further ones, and ends with the one that reaches `bytes`.
+    /// Lowers `upto` so that discarding up to the result removes at most `records` records, and stops after
+    /// the record whose operation exhausts `bytes`. The limit is needed because discarding reads each record.
     pub(crate) fn limit_discard(
         &self,
         upto: &Timestamp,
@@ -216,20 +226,26 @@ impl<S: Service> UpdateLog<S> {
         bytes: usize,
     ) -> Timestamp {
         let mut limited = upto.clone();
-        let mut room = bytes;
+        let mut bytes_left = bytes;
+
         for (origin, last) in upto.entries() {
             let discarded = self.after_gaps(origin, self.discarded.get(origin));
+
             // The numbers in a gap have no records, so they must not use up the limit.
             let is_between =
                 |gap: &&Gap| gap.origin == origin && discarded <= gap.last && gap.end <= last;
             let gaps = self.gaps.iter().filter(is_between);
             let skipped: u64 = gaps.clone().map(|gap| gap.end - gap.last).sum();
+
             let mut count = last.saturating_sub(discarded).saturating_sub(skipped).min(records);
             if self.bytes > bytes && count > 0 {
                 let taken = self.between(origin, discarded, last).take(count as usize);
-                count = taken.take_while(|record| record.takes_room(&mut room)).count() as u64;
+                count = taken.take_while(|record| record.consume_budget(&mut bytes_left)).count()
+                    as u64;
             }
             records -= count;
+
+            // Turn the count back into a sequence number, by jumping over the gaps on the way.
             let mut end = discarded + count;
             for gap in gaps {
                 if gap.last <= end {
@@ -243,7 +259,8 @@ impl<S: Service> UpdateLog<S> {
 
     // ---- gaps ----
 
-    /// Returns whether a blocked record depends on a lost one, in a gap that only `after` has passed.
+    /// Returns whether advancing the value timestamp from `before` to `after` crosses a gap with a lost
+    /// record on which a blocked record depends.
     pub(crate) fn awaits_lost_between(&self, before: &Timestamp, after: &Timestamp) -> bool {
         self.gaps.iter().any(|gap| {
             (before.get(gap.origin)..after.get(gap.origin)).contains(&gap.last)
@@ -258,18 +275,21 @@ impl<S: Service> UpdateLog<S> {
         if gaps.len() <= GAPS_MAX {
             return;
         }
-        let earlier = |later: usize| {
+
+        // There are too many gaps, so merge the oldest two that follow each other at one origin.
+        let mergeable_pair = |later: usize| {
             let Gap { origin, end, .. } = gaps[later];
             let earlier = gaps[..later].iter().rposition(|gap| gap.origin == origin)?;
             // The log must have no records between the two.
             (end <= self.discarded.get(origin)).then_some((earlier, later))
         };
-        if let Some((earlier, later)) = (0..gaps.len()).find_map(earlier) {
+        if let Some((earlier, later)) = (0..gaps.len()).find_map(mergeable_pair) {
             gaps[earlier].end = gaps.remove(later).end;
         }
     }
 
-    /// Returns the number after which the next record of this origin follows the number `seq`.
+    /// Advances `seq` past any gaps that contain or directly follow it. The origin's next record has the
+    /// result plus one as its number.
     pub(crate) fn after_gaps(&self, origin: ReplicaId, seq: u64) -> u64 {
         let own = self.gaps.iter().filter(|gap| gap.origin == origin);
         own.fold(seq, |seq, gap| if (gap.last..gap.end).contains(&seq) { gap.end } else { seq })
@@ -283,9 +303,9 @@ impl<S: Service> UpdateLog<S> {
         numbers.fold(0, u64::saturating_add).saturating_sub(skipped)
     }
 
-    // ---- checkpoints and copies ----
+    // ---- checkpoints and snapshots ----
 
-    /// Names the table of records, for checkpoints.
+    /// Registers the table of records, so that checkpoints store its rows on disk.
     pub(crate) fn tables(&mut self, tables: &mut Tables<'_>) {
         tables.add("log", &mut self.records);
     }
@@ -307,35 +327,37 @@ impl<S: Service> UpdateLog<S> {
         }
     }
 
-    /// Returns whether a replica with these timestamps can have this log.
+    /// Returns whether the log satisfies its invariants and is consistent with the replica's timestamps.
     pub(crate) fn is_sound(&self, replica_ts: &Timestamp, value_ts: &Timestamp) -> bool {
         let entries = usize::from(MEMBERS_MAX);
-        let fits = |key: &RecordKey, r: &LogRecord<S>| {
-            let prev = &r.update.prev;
-            let origin = r.origin;
-            (origin.index() < r.ts.len() || origin == ReplicaId::SEQUENCER)
+        let is_well_formed = |key: &RecordKey, record: &LogRecord<S>| {
+            let prev = &record.update.prev;
+            let origin = record.origin;
+            (origin.index() < record.ts.len() || origin == ReplicaId::SEQUENCER)
                 && prev.len() <= entries
-                && r.ts.len() <= entries
-                && r.key() == *key
+                && record.ts.len() <= entries
+                && record.key() == *key
                 && prev.get(origin) < key.seq
-                && r.is_stamped()
+                && record.has_valid_timestamp()
                 && key.seq <= replica_ts.get(origin)
         };
-        let mut unpassed = 0;
+
+        let mut undiscarded = 0;
         let mut late = BTreeSet::new();
         for (key, record) in self.records.iter() {
-            if !fits(&key, &record) {
+            if !is_well_formed(&key, &record) {
                 return false;
             }
             if key.seq > self.discarded.get(key.origin) {
-                unpassed += 1;
+                undiscarded += 1;
             } else if !self.pending.contains(*key) {
                 late.insert(*key);
             }
         }
+
         self.gaps.iter().all(|gap| gap.is_sound() && gap.end <= replica_ts.get(gap.origin))
             && replica_ts.covers(&self.discarded)
-            && self.count_between(&self.discarded, replica_ts) == unpassed
+            && self.count_between(&self.discarded, replica_ts) == undiscarded
             && late == self.applied_late
             && self.pending.is_sound(|key| self.get(key), value_ts)
     }

@@ -1,9 +1,11 @@
-//! The data of a service, with the calls of its methods. `panics.rs` catches their panics.
+//! Holds the data of a service, and calls its methods in a way that contains their panics (see `panics.rs`).
 //!
-//! A record on which the service has panicked is never skipped, because the record that overflows a sum
-//! differs between replicas. All guarantees rest on one invariant: the value timestamp covers no record that
-//! is not applied. So a replica also holds back each record that would make its value timestamp cover a
-//! failed one.
+//! A record on which the service has panicked is a *failed* record. It stays blocked and is never skipped,
+//! because replicas would diverge: if a sum overflows, for example, each replica may fail on a different one
+//! of the concurrent additions.
+//!
+//! All guarantees rely on the invariant that every record that the value timestamp covers is applied. So a
+//! replica also *holds back* any record that would make its value timestamp cover a failed one.
 
 use super::{UpdateLog, pending::NEVER};
 use crate::{
@@ -21,7 +23,7 @@ use std::{
 pub struct Value<V> {
     /// The data. Snapshots rely on the name of this field, and on its being the first.
     pub data: V,
-    /// The calls of the service that have panicked in this process, and are not repeated.
+    /// The calls of the service that have panicked in this process, and are not retried.
     #[serde(skip)]
     pub(crate) failures: Vec<Interruption>,
 }
@@ -43,7 +45,7 @@ impl<S: Service> Value<S> {
         self.call("apply", S::apply, record);
     }
 
-    /// Tells the service of a further record of an applied update. Panics as [`Value::apply`] does.
+    /// Tells the service about a duplicate record of an applied update. Panics as [`Value::apply`] does.
     pub fn merge_duplicate(&mut self, record: &LogRecord<S>) {
         self.call("merge_duplicate", S::merge_duplicate, record);
     }
@@ -57,6 +59,7 @@ impl<S: Service> Value<S> {
         if record.is_void {
             return;
         }
+
         let crate::Update { id, time_ms, ref op, ref prev, .. } = record.update;
         let update = AppliedUpdate { op, id, prev, ts: &record.ts, time_ms };
         if let Err(panic) = ServicePanic::catch(name, op, || method(&mut self.data, update)) {
@@ -67,7 +70,7 @@ impl<S: Service> Value<S> {
     /// Answers a query. This changes nothing, so the value stays valid after an error.
     pub fn answer(&self, query: &S::Query) -> Result<S::Answer, Unanswered> {
         let answer = || ServicePanic::catch("answer", query, || self.data.answer(query));
-        // Only a failed read unwinds this far.
+        // `ServicePanic::catch` lets a failed disk read (`ReadFailure`) unwind further, so catch it here.
         let read = catch_unwind(AssertUnwindSafe(answer)).map_err(|_| Unanswered::Unreadable)?;
         read.map_err(Unanswered::Panicked)
     }
@@ -83,16 +86,17 @@ impl<S: Service> Value<S> {
     /// Tells the service of the updates that have left the log and are applied here. Panics as
     /// [`Value::apply`] does.
     pub fn settle(&mut self, settled: &Timestamp) {
-        self.tidy("settled", settled, |data| data.settled(settled));
+        self.call_cleanup("settled", settled, |data| data.settled(settled));
     }
 
     /// Calls [`Service::collect_garbage`]. Panics as [`Value::apply`] does.
     pub fn collect_garbage(&mut self) -> bool {
-        self.tidy("collect_garbage", &(), S::collect_garbage)
+        self.call_cleanup("collect_garbage", &(), S::collect_garbage)
     }
 
-    /// Calls a method that changes no answer, unless such a method has panicked before.
-    fn tidy<T: Default>(
+    /// Calls one of the service's cleanup methods, `settled` or `collect_garbage`. Does nothing once either
+    /// of them has panicked.
+    fn call_cleanup<T: Default>(
         &mut self,
         name: &str,
         input: &impl Debug,
@@ -101,12 +105,14 @@ impl<S: Service> Value<S> {
         if self.failed_settling().is_some() {
             return T::default();
         }
+
         ServicePanic::catch(name, input, || method(&mut self.data))
             .unwrap_or_else(|panic| resume_unwind(Box::new(Interruption { record: None, panic })))
     }
 
-    /// Returns the record for which a stable one must still wait: an immediate update for which its origin
-    /// had raised the barrier, or one that never arrives if a failed record holds it back.
+    /// Returns the record that a stable record must still wait for, if any. This is either an immediate
+    /// update that must come first (see [`LogRecord::awaited_barrier`]), or a key that never arrives if a
+    /// failed record holds this one back.
     pub fn postpones(
         &self,
         record: &LogRecord<S>,
@@ -117,9 +123,12 @@ impl<S: Service> Value<S> {
         barrier.or_else(|| self.holds_back(&record.ts, value_ts, log).then_some(NEVER))
     }
 
-    /// Returns whether the value timestamp would cover a failed record after it has merged `ts`. Queries
-    /// would then take the failed record for applied. With a failed record, `ts` must not release an update
-    /// that waits for a lost record either, because the failed one can be a second record of that dependency.
+    /// Returns whether a failed record forbids merging `ts` into the value timestamp. There are two cases.
+    ///
+    /// First, the result could cover the failed record, and queries would then assume that it was applied.
+    ///
+    /// Second, the result could unblock an update whose dependency was lost with a member. The failed record
+    /// may be a duplicate of that dependency, and would then have to be applied first.
     pub(crate) fn holds_back(
         &self,
         ts: &Timestamp,
@@ -140,7 +149,7 @@ impl<S: Service> Value<S> {
     ) -> impl Iterator<Item = (Arc<LogRecord<S>>, &ServicePanic)> {
         self.failures.iter().filter_map(|failure| {
             let (key, id) = failure.record?;
-            // The interrupted step was lost, so another update can have got this number.
+            // The step that panicked never reached the journal, so another update may have this key by now.
             let record = log.get(key).filter(|record| record.update.id == id)?;
             Some((record, &failure.panic))
         })

@@ -11,6 +11,7 @@ use serde::{
     forward_to_deserialize_any,
 };
 
+/// Decodes one value, and returns it with the remaining bytes.
 pub(super) fn take<T: DeserializeOwned>(
     bytes: &[u8],
     depth_max: usize,
@@ -74,7 +75,8 @@ struct Reader<'de> {
     input: Decoder<'de>,
     depth: usize,
     depth_max: usize,
-    /// If requested: for each integer so far, whether the type has asked for an integer.
+    /// For each integer read so far, whether the type asked for an integer rather than for any value. `None`
+    /// unless [`typed_integers`] is collecting this list.
     typed_integers: Option<Vec<bool>>,
 }
 
@@ -106,6 +108,7 @@ impl<'de> Reader<'de> {
         if has_end && Token::read(&mut self.input)? != Token::End {
             return Err(DataError::new("the data have more elements than the type"));
         }
+
         self.depth -= usize::from(has_end || token == Token::Some);
         Ok(())
     }
@@ -115,7 +118,8 @@ impl<'de> Reader<'de> {
         match self.input.datatype()? {
             Type::Null => self.enter(),
             Type::Tag if self.input.probe().tag()? == SOME => self.enter(),
-            // This level counts although it has no bytes, because a recursive type could repeat it forever.
+            // An untagged `Some` consumes no bytes, but still counts as a level of nesting. Otherwise a
+            // recursive type could descend forever.
             _ => self.descend().map(|()| Token::Some),
         }
     }
@@ -157,9 +161,10 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
             Token::Bytes(bytes) => visitor.visit_borrowed_bytes(bytes),
             Token::Some => visitor.visit_some(&mut *self),
             Token::Array => visitor.visit_seq(&mut *self),
-            Token::Map => visitor.visit_map(Entries { reader: self, key_at: 0 }),
+            Token::Map => visitor.visit_map(Entries { reader: self, key_offset: 0 }),
             Token::End => Err(DataError::new("a value is missing")),
         }?;
+
         self.leave(token)?;
         Ok(value)
     }
@@ -168,6 +173,7 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         if self.enter_option()? == Token::Null {
             return visitor.visit_none();
         }
+
         let value = visitor.visit_some(&mut *self)?;
         self.leave(Token::Some)?;
         Ok(value)
@@ -190,11 +196,11 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
         let token = self.enter()?;
         let value = match token {
             Token::Text(variant) => visitor.visit_enum(StrDeserializer::new(variant)),
-            Token::Map => {
-                visitor.visit_enum(MapAccessDeserializer::new(Entries { reader: self, key_at: 0 }))
-            }
+            Token::Map => visitor
+                .visit_enum(MapAccessDeserializer::new(Entries { reader: self, key_offset: 0 })),
             _ => Err(DataError::new(format_args!("expected a variant of `{name}`"))),
         }?;
+
         self.leave(token)?;
         Ok(value)
     }
@@ -223,13 +229,13 @@ impl<'de> SeqAccess<'de> for Reader<'de> {
 
 struct Entries<'a, 'de> {
     reader: &'a mut Reader<'de>,
-    /// The position of the last key, which an error names.
-    key_at: usize,
+    /// The byte offset of the most recent key, for error messages.
+    key_offset: usize,
 }
 
 impl Entries<'_, '_> {
     fn locate(&self, error: DataError) -> DataError {
-        let key = &self.reader.input.input()[self.key_at..];
+        let key = &self.reader.input.input()[self.key_offset..];
         error.inside(Decoder::new(key).str().unwrap_or_default())
     }
 }
@@ -241,7 +247,7 @@ impl<'de> MapAccess<'de> for Entries<'_, 'de> {
         &mut self,
         seed: K,
     ) -> Result<Option<K::Value>, DataError> {
-        self.key_at = self.reader.input.position();
+        self.key_offset = self.reader.input.position();
         self.reader.next_element_seed(seed)
     }
 

@@ -17,30 +17,31 @@ use std::{any::type_name, convert::Infallible};
 /// Marks a `Some` whose content is null or another such `Some`. No standard assigns this number.
 pub(super) const SOME: Tag = Tag::new(15);
 
-type Written = Result<(), DataError>;
+type WriteResult = Result<(), DataError>;
 
-pub(super) fn append<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Written {
+pub(super) fn append<T: Serialize>(value: &T, out: &mut Vec<u8>) -> WriteResult {
     value.serialize(&mut Writer { out: Encoder::new(out), depth: 0, sorts: false })
 }
 
 /// Writes equal sets and maps as equal bytes, whatever their order in memory.
-pub(super) fn append_sorted<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Written {
+pub(super) fn append_sorted<T: Serialize>(value: &T, out: &mut Vec<u8>) -> WriteResult {
     value.serialize(&mut Writer { out: Encoder::new(out), depth: 0, sorts: true })
 }
 
-/// Arrays and maps have an end mark instead of a length, because `flatten` knows no length in advance.
+/// A CBOR serializer. It writes arrays and maps of indefinite length, because serde's `flatten` does not know
+/// the length in advance.
 struct Writer<'a> {
     out: Encoder<&'a mut Vec<u8>>,
     depth: usize,
     sorts: bool,
 }
 
-fn written<T>(result: Result<T, minicbor::encode::Error<Infallible>>) -> Written {
+fn written<T>(result: Result<T, minicbor::encode::Error<Infallible>>) -> WriteResult {
     result.map(drop).map_err(DataError::new)
 }
 
 impl Writer<'_> {
-    fn descend(&mut self) -> Written {
+    fn descend(&mut self) -> WriteResult {
         self.depth += 1;
         if self.depth > DEPTH_MAX { Err(DataError::too_deep(DEPTH_MAX)) } else { Ok(()) }
     }
@@ -60,19 +61,21 @@ impl Writer<'_> {
         written(self.begin_map()?.out.str(name)).map(|()| self)
     }
 
-    fn close(&mut self, levels: usize) -> Written {
+    fn close(&mut self, levels: usize) -> WriteResult {
         self.depth -= levels;
         (0..levels).try_for_each(|_| written(self.out.end()))
     }
 
-    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Written {
+    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> WriteResult {
         written(self.out.str(name))?;
         value.serialize(self).map_err(|error| error.inside(name))
     }
 
-    /// Returns a list for the places at which the elements of a collection begin, if they must be sorted.
+    /// Returns an empty list for the byte offsets of a collection's elements if they must be sorted, and
+    /// otherwise `None`. `collection` is the name of its type.
     fn starts_for(&self, collection: &str) -> Option<Vec<usize>> {
-        (self.sorts && SequenceOrder::of(collection) == SequenceOrder::Arbitrary).then(Vec::new)
+        (self.sorts && SequenceOrder::from_type_name(collection) == SequenceOrder::Arbitrary)
+            .then(Vec::new)
     }
 
     fn note_start(&self, starts: &mut Option<Vec<usize>>) {
@@ -81,7 +84,8 @@ impl Writer<'_> {
         }
     }
 
-    fn close_collection(&mut self, starts: Option<Vec<usize>>) -> Written {
+    /// Ends an array or a map. If `starts` has the offsets of its elements, it first sorts them bytewise.
+    fn close_collection(&mut self, starts: Option<Vec<usize>>) -> WriteResult {
         if let Some(starts) = starts {
             let bytes = self.out.writer_mut();
             let mut parts: Vec<_> = starts.iter().rev().map(|at| bytes.split_off(*at)).collect();
@@ -91,9 +95,10 @@ impl Writer<'_> {
         self.close(1)
     }
 
-    /// Ends a `Some` whose content begins at `start`.
-    fn close_some(&mut self, start: usize) -> Written {
+    /// Ends a `Some` whose content begins at `start`, and inserts the tag [`SOME`] if it is needed.
+    fn close_some(&mut self, start: usize) -> WriteResult {
         self.depth -= 1;
+
         let mut content = Decoder::new(&self.out.writer()[start..]);
         let kind = content.datatype()?;
         if kind == Type::Null || kind == Type::Tag && content.tag()? == SOME {
@@ -107,7 +112,7 @@ impl Writer<'_> {
 
 macro_rules! scalars {
     ($($method:ident $write:ident $type:ty;)*) => {
-        $(fn $method(self, value: $type) -> Written {
+        $(fn $method(self, value: $type) -> WriteResult {
             written(self.out.$write(value))
         })*
     };
@@ -142,34 +147,34 @@ impl Serializer for &mut Writer<'_> {
         serialize_bytes bytes &[u8];
     }
 
-    fn serialize_char(self, value: char) -> Written {
+    fn serialize_char(self, value: char) -> WriteResult {
         self.serialize_str(value.encode_utf8(&mut [0; 4]))
     }
 
-    fn serialize_unit(self) -> Written {
+    fn serialize_unit(self) -> WriteResult {
         written(self.out.null())
     }
 
-    fn serialize_none(self) -> Written {
+    fn serialize_none(self) -> WriteResult {
         self.serialize_unit()
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Written {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> WriteResult {
         let start = self.out.writer().len();
         self.descend()?;
         value.serialize(&mut *self)?;
         self.close_some(start)
     }
 
-    fn serialize_unit_struct(self, _: &str) -> Written {
+    fn serialize_unit_struct(self, _: &str) -> WriteResult {
         self.serialize_unit()
     }
 
-    fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Written {
+    fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> WriteResult {
         self.serialize_str(variant)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Written {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> WriteResult {
         value.serialize(self)
     }
 
@@ -179,7 +184,7 @@ impl Serializer for &mut Writer<'_> {
         _: u32,
         variant: &str,
         value: &T,
-    ) -> Written {
+    ) -> WriteResult {
         self.begin_map()?.field(variant, value)?;
         self.close(1)
     }
@@ -188,7 +193,7 @@ impl Serializer for &mut Writer<'_> {
         self.begin_array()
     }
 
-    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Written {
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> WriteResult {
         let mut starts = self.begin_array()?.starts_for(type_name::<I>());
         for element in elements {
             self.note_start(&mut starts);
@@ -200,7 +205,7 @@ impl Serializer for &mut Writer<'_> {
     fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(
         self,
         entries: I,
-    ) -> Written {
+    ) -> WriteResult {
         let mut starts = self.begin_map()?.starts_for(type_name::<I>());
         for (key, value) in entries {
             self.note_start(&mut starts);
@@ -253,11 +258,11 @@ macro_rules! collections {
             type Ok = ();
             type Error = DataError;
 
-            $(fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+            $(fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
                 value.serialize(&mut **self)
             })*
 
-            fn end(self) -> Written {
+            fn end(self) -> WriteResult {
                 self.close($levels)
             }
         })*
@@ -276,11 +281,11 @@ impl ser::SerializeStruct for &mut Writer<'_> {
     type Ok = ();
     type Error = DataError;
 
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Written {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> WriteResult {
         self.field(name, value)
     }
 
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.close(1)
     }
 }
@@ -289,11 +294,11 @@ impl ser::SerializeStructVariant for &mut Writer<'_> {
     type Ok = ();
     type Error = DataError;
 
-    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Written {
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> WriteResult {
         self.field(name, value)
     }
 
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.close(2)
     }
 }

@@ -1,7 +1,7 @@
 //! The compact encoding: `postcard`, with a limit for the nesting of requests.
 //!
 //! If an operation has a recursive type, each byte can add a level, and a long request would overflow the
-//! stack of a replica. `postcard` does not count levels, so its source of bytes measures the stack.
+//! stack of a replica. `postcard` does not count levels, so our byte source checks the stack's depth.
 
 use super::{DataError, Origin};
 use postcard::{Deserializer, Error, de_flavors::Flavor, ser_flavors};
@@ -29,7 +29,8 @@ pub(super) fn take<T: DeserializeOwned>(
     })
 }
 
-/// Decodes a value as `postcard::take_from_bytes` does, but reserves no memory for the length of a list.
+/// Decodes a value like `postcard::take_from_bytes`, but does not preallocate lists, because the length in
+/// the input may be forged.
 pub fn take_from_bytes<T: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<(T, &[u8])> {
     take_within(bytes, usize::MAX)
 }
@@ -44,7 +45,7 @@ fn take_within<T: DeserializeOwned>(
     Ok((value, deserializer.finalize()?))
 }
 
-/// Lets `postcard` append to a buffer without moving it. Most values have one byte.
+/// Lets `postcard` append to a borrowed buffer. Single bytes have a fast path, because most writes are one.
 pub struct Append<'a>(pub &'a mut Vec<u8>);
 
 impl ser_flavors::Flavor for Append<'_> {
@@ -69,6 +70,7 @@ impl ser_flavors::Flavor for Append<'_> {
     }
 }
 
+/// A byte source for `postcard` that fails once the stack has grown by more than `stack_bytes_max`.
 struct Source<'a> {
     rest: &'a [u8],
     stack_start: usize,
@@ -92,7 +94,7 @@ impl<'a> Flavor<'a> for Source<'a> {
         self.rest.split_off(..count).ok_or(Error::DeserializeUnexpectedEnd)
     }
 
-    /// The length of a list can be false, and `postcard` reserves memory only for lengths up to this hint.
+    /// Returns zero to turn off preallocation, because the length of a list in the input may be forged.
     fn size_hint(&self) -> Option<usize> {
         Some(0)
     }
@@ -102,6 +104,7 @@ impl<'a> Flavor<'a> for Source<'a> {
     }
 }
 
+/// Returns the approximate stack pointer, as the address of a local variable.
 #[inline]
 fn stack_position() -> usize {
     let local = 0u8;

@@ -1,5 +1,8 @@
-//! Lets a type that stands for a service chosen at run time encode its data as this service does. The crate
-//! `chinwag-reflect` has the only such type.
+//! Encoding hooks for type erasure.
+//!
+//! An *erased* service is a stand-in for a service that is chosen at run time, so that generic code is
+//! compiled only once. Its data must have the same bytes as those of the real service, so the encoding
+//! functions delegate to these hooks. The only erased service is in the crate `chinwag-reflect`.
 
 use super::{DataError, Origin};
 use crate::{Datum, Service};
@@ -10,14 +13,14 @@ use std::any::Any;
 pub struct Erasure {
     /// Returns the typed content of erased data, or `None` for any other type.
     pub object: fn(&dyn Any) -> Option<&dyn Encode>,
-    /// Decodes the beginning of the bytes into an `Option` of an erased type, and returns the remaining
-    /// bytes. Returns `None` if it gets an `Option` of any other type.
+    /// Decodes one value into the last argument, which is an `Option<T>`, and returns the remaining bytes.
+    /// Returns `None` if `T` is not an erased type.
     pub take: for<'a> fn(&'a [u8], Origin, &mut dyn Any) -> Option<Rest<'a>>,
 }
 
 type Rest<'a> = Result<&'a [u8], DataError>;
 
-/// Data that know their service, and therefore their encoding.
+/// A value of the real service, which can encode itself in that service's encoding.
 pub trait Encode {
     /// Returns the name of the Rust type, for errors.
     fn type_name(&self) -> &'static str;
@@ -29,9 +32,9 @@ pub trait Encode {
     fn size(&self) -> Result<usize, DataError>;
 }
 
-/// Selects the service whose operations are in the rows of a table, while a row is decoded.
+/// Selects the real service behind the erased operations in a table's rows, while a row is decoded.
 pub trait Scope: Sync {
-    /// Calls `decode` once.
+    /// Calls `decode` once, with this service selected.
     fn enter(&'static self, decode: &mut dyn FnMut());
 }
 

@@ -1,14 +1,15 @@
-//! The error of encoding and decoding, with the place in the data.
+//! The error type for encoding and decoding. It includes the path to the offending field.
 
 use std::fmt;
 
-/// Maximum lengths of the two parts of a message, in bytes. Both can quote data of any size.
+/// Maximum lengths of the path and of the description in an error, in bytes. Both are truncated, because they
+/// can quote data of any size.
 const PLACE_BYTES_MAX: usize = 100;
 const PROBLEM_BYTES_MAX: usize = 300;
 
 /// Why data of a service cannot be encoded or decoded, for example ``at `orders.state`: unknown variant``.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-#[error("{}{}", at(&self.0.place), self.0.problem)]
+#[error("{}{}", path_prefix(&self.0.place), self.0.problem)]
 pub struct DataError(Box<Details>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -18,10 +19,10 @@ struct Details {
 }
 
 impl DataError {
-    /// Returns an error that describes a problem and names no place yet.
+    /// Returns an error that describes a problem and has no path yet.
     #[doc(hidden)]
     pub fn new(problem: impl fmt::Display) -> Self {
-        let problem = cut(&problem.to_string(), PROBLEM_BYTES_MAX).into();
+        let problem = truncate(&problem.to_string(), PROBLEM_BYTES_MAX).into();
         Self(Box::new(Details { place: String::new(), problem }))
     }
 
@@ -31,17 +32,18 @@ impl DataError {
         Self::new(format_args!("the data are nested deeper than {depth_max} levels"))
     }
 
-    /// Adds the field, key or variant that contains the place so far. An empty name adds nothing.
+    /// Prepends the enclosing field, key or variant to the error's path. An empty name adds nothing.
     #[doc(hidden)]
     pub fn inside(mut self, name: &str) -> Self {
         let dot = if self.0.place.is_empty() || name.is_empty() { "" } else { "." };
-        let place = format!("{}{dot}{}", cut(name, PLACE_BYTES_MAX).escape_debug(), self.0.place);
-        self.0.place = cut(&place, PLACE_BYTES_MAX).into();
+        let place =
+            format!("{}{dot}{}", truncate(name, PLACE_BYTES_MAX).escape_debug(), self.0.place);
+        self.0.place = truncate(&place, PLACE_BYTES_MAX).into();
         self
     }
 }
 
-fn cut(text: &str, bytes_max: usize) -> &str {
+fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 
@@ -64,6 +66,6 @@ impl From<minicbor::decode::Error> for DataError {
     }
 }
 
-fn at(place: &str) -> String {
+fn path_prefix(place: &str) -> String {
     if place.is_empty() { String::new() } else { format!("at `{place}`: ") }
 }

@@ -2,6 +2,8 @@
 //!
 //! All functions use the [`Service::ENCODING`] of their parameter `S`. The runtime puts the bytes into
 //! messages and files. The protocol itself needs them for its limits, which count bytes.
+//!
+//! `S` can also be *erased*: a stand-in for a service that is chosen at run time. See `erasure.rs`.
 
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
@@ -31,8 +33,8 @@ pub const DEPTH_MAX: usize = 512;
 /// The initial capacity for encoded data. Most operations are shorter.
 const BUFFER_BYTES: usize = 256;
 
-/// Where bytes come from. Requests have the lower limits, because an operation that one replica has accepted
-/// must be readable everywhere, also inside a checkpoint.
+/// The source of the bytes to decode, which selects the limits. Requests have lower limits, because an
+/// accepted operation must remain decodable when it is nested inside gossip or a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// The bytes are a request of a client.
@@ -64,18 +66,22 @@ pub fn encode_sorted<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataErr
     if let Some(object) = erasure::object::<S>(value) {
         return object.encode_sorted();
     }
+
     if const { can_use::<S>(Encoding::SelfDescribing) } && !is_compact::<S>() {
         let mut bytes = Vec::new();
-        return guard(|| cbor_writer::append_sorted(value, &mut bytes)).map(|()| bytes);
+        return catch_panic(|| cbor_writer::append_sorted(value, &mut bytes)).map(|()| bytes);
     }
+
     encode::<S, T>(value)
 }
 
-/// Decodes data of a service. The self-describing encoding also fails if the type would drop or convert any
-/// part of the data, or would add one although the service has no [compatible](Service::COMPATIBLE_SINCE)
-/// version.
+/// Decodes data of a service.
+///
+/// The self-describing encoding is strict: it fails if the type would drop or change any part of the data. It
+/// also fails on missing fields, unless the service declares an earlier
+/// [compatible](Service::COMPATIBLE_SINCE) version.
 pub fn decode<S: Service, T: Datum>(bytes: &[u8]) -> Result<T, DataError> {
-    whole(take::<S, T>(bytes, Origin::Replica)?)
+    reject_trailing_bytes(take::<S, T>(bytes, Origin::Replica)?)
 }
 
 /// Encodes data of a service, and checks that the bytes decode to an equal value.
@@ -87,10 +93,10 @@ pub fn encode_checked<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataEr
 /// Checks that replicas can read an operation or a query, and that it arrives unchanged.
 pub fn check_request<S: Service, T: Datum>(request: &T) -> Result<(), DataError> {
     let bytes = encode::<S, T>(request)?;
-    check_equal::<S, T>(request, &whole(take::<S, T>(&bytes, Origin::Client)?)?)
+    check_equal::<S, T>(request, &reject_trailing_bytes(take::<S, T>(&bytes, Origin::Client)?)?)
 }
 
-/// Compares a value with its decoded copy. A value with a NaN equals nothing, so only its bytes count.
+/// Checks that a value equals its decoded copy. A value with a NaN passes, because it equals nothing.
 #[expect(clippy::eq_op, reason = "this finds a NaN")]
 pub fn check_equal<S: Service, T: Datum>(value: &T, decoded: &T) -> Result<(), DataError> {
     if value == decoded || decoded != decoded {
@@ -107,7 +113,8 @@ pub fn append<S: Service, T: Datum>(value: &T, out: &mut Vec<u8>) -> Result<(), 
     if let Some(object) = erasure::object::<S>(value) {
         return object.append(out);
     }
-    guard(|| {
+
+    catch_panic(|| {
         if const { can_use::<S>(Encoding::Compact) } && is_compact::<S>() {
             compact::append(value, out)
         } else if const { can_use::<S>(Encoding::SelfDescribing) } {
@@ -123,6 +130,7 @@ pub fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> {
     if let Some(object) = erasure::object::<S>(value) {
         return object.size();
     }
+
     if const { can_use::<S>(Encoding::Compact) } && is_compact::<S>() {
         postcard::experimental::serialized_size(value).map_err(DataError::new)
     } else {
@@ -130,14 +138,15 @@ pub fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> {
     }
 }
 
-/// Encodes a replica with this value. The parameter `rest` is the replica with `()` as its value.
+/// Encodes a replica's state from two parts: its `value`, and `rest`, the state with `()` as its value.
 ///
-/// The bytes are those of the whole replica. The value is encoded apart, because it is the largest part of a
-/// snapshot, and erased data are slow inside other types.
+/// The result is the same as that of encoding the whole state at once. The value is encoded separately,
+/// because it is the largest part of a snapshot, and erased data are slow to encode inside other types.
 pub fn encode_with_value<S: Service, T: Datum>(value: &S, rest: &T) -> Result<Vec<u8>, DataError> {
-    let (head, unit) = before_rest::<S>();
+    let (head, unit) = value_framing::<S>();
     let mut bytes = head.to_vec();
     append::<S, S>(value, &mut bytes).map_err(in_value::<S>)?;
+
     let rest = encode::<S, T>(rest)?;
     let rest = rest.strip_prefix(head).and_then(|rest| rest.strip_prefix(unit));
     bytes.extend_from_slice(rest.expect("a replica begins with its value"));
@@ -146,15 +155,15 @@ pub fn encode_with_value<S: Service, T: Datum>(value: &S, rest: &T) -> Result<Ve
 
 /// Decodes the result of [`encode_with_value`].
 pub fn decode_with_value<S: Service, T: Datum>(bytes: &[u8]) -> Result<(S, T), DataError> {
-    let (head, unit) = before_rest::<S>();
+    let (head, unit) = value_framing::<S>();
     let bytes = bytes.strip_prefix(head).ok_or_else(|| DataError::new("missing field `value`"))?;
     let (value, rest) = take::<S, S>(bytes, Origin::Replica).map_err(in_value::<S>)?;
     Ok((value, decode::<S, T>(&[head, unit, rest].concat())?))
 }
 
-/// Returns the bytes of a replica before the data of its value, and the bytes of `()`.
-fn before_rest<S: Service>() -> (&'static [u8], &'static [u8]) {
-    // In CBOR: three times the beginning of a map and a text with its length, and null.
+/// Returns the bytes that precede the value in an encoded replica state, and the encoding of `()`.
+fn value_framing<S: Service>() -> (&'static [u8], &'static [u8]) {
+    // The CBOR bytes stand for `{"causal": {"value": {"data":` and for `null`.
     if is_compact::<S>() {
         (b"", b"")
     } else {
@@ -174,7 +183,8 @@ pub fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Result<(T, &[
     if let Some(taken) = erasure::take::<S, T>(bytes, origin) {
         return taken;
     }
-    let (value, rest) = guard(|| {
+
+    let (value, rest) = catch_panic(|| {
         if const { can_use::<S>(Encoding::Compact) } && is_compact::<S>() {
             compact::take::<T>(bytes, origin)
         } else if const { can_use::<S>(Encoding::SelfDescribing) } {
@@ -183,30 +193,36 @@ pub fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Result<(T, &[
             unreachable!("a service has one of the encodings")
         }
     })?;
-    // The schema of a compact service is complete, so the other replica has exactly the same types.
+
+    // The schema of a compact service describes its types completely, so another replica is known to have the
+    // same ones. Only requests of clients need the comparison.
     if is_compact::<S>() && origin != Origin::Client {
         return Ok((value, rest));
     }
+
     let read = &bytes[..bytes.len() - rest.len()];
-    let mut again = Vec::with_capacity(read.len());
-    append::<S, T>(&value, &mut again)?;
-    if again != read {
+    let mut reencoded = Vec::with_capacity(read.len());
+    append::<S, T>(&value, &mut reencoded)?;
+
+    if reencoded != read {
         if origin == Origin::LaterVersion {
-            difference::check_extension(&again, read)?;
+            difference::check_extension(&reencoded, read)?;
         } else if !is_compact::<S>() && S::fills_defaults() {
-            difference::check_extension(read, &again)?;
+            difference::check_extension(read, &reencoded)?;
         } else if !is_compact::<S>() {
-            difference::check(read, &again)?;
+            difference::check(read, &reencoded)?;
         }
         if origin == Origin::Client {
-            check_equal::<S, T>(&value, &decode::<S, T>(&again)?)?;
+            check_equal::<S, T>(&value, &decode::<S, T>(&reencoded)?)?;
         }
     }
+
     Ok((value, rest))
 }
 
-/// Tells for each integer in a value, in their written order, whether serde asks for an integer when it
-/// reads this place. It does not in a `serde_json::Value`, a tagged or untagged enum, or a flattened field.
+/// Returns, for each integer in a value in the order of encoding, whether serde expects an integer when it
+/// decodes it. Inside a `serde_json::Value`, a tagged or untagged enum, or a flattened field, serde accepts
+/// any type instead.
 pub fn typed_integers<T: Datum>(value: &T) -> Result<Vec<bool>, DataError> {
     let mut bytes = Vec::new();
     cbor_writer::append(value, &mut bytes)?;
@@ -224,12 +240,12 @@ pub fn is_compact<S: Service>() -> bool {
     S::encoding() == Encoding::Compact
 }
 
-fn whole<T>((value, rest): (T, &[u8])) -> Result<T, DataError> {
+fn reject_trailing_bytes<T>((value, rest): (T, &[u8])) -> Result<T, DataError> {
     if rest.is_empty() { Ok(value) } else { Err(DataError::new("extra bytes follow the data")) }
 }
 
-/// Runs serde code of the service, which any client can give unexpected input.
-fn guard<T>(run: impl FnOnce() -> Result<T, DataError>) -> Result<T, DataError> {
+/// Runs the service's serde code, and turns a panic into an error, because any client can send it bad input.
+fn catch_panic<T>(run: impl FnOnce() -> Result<T, DataError>) -> Result<T, DataError> {
     catch_unwind(AssertUnwindSafe(run))
         .map_err(ReadFailure::pass_on)
         .unwrap_or_else(|_| Err(DataError::new("`Serialize` or `Deserialize` panicked")))

@@ -9,11 +9,14 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{any::Any, mem, sync::Arc};
 
+/// Maximum number of characters of a key in an error message.
+const KEY_PREVIEW_CHARS: usize = 80;
+
 impl Tables<'_> {
     /// Lets the replica keep the rows of a table on disk.
     ///
     /// Each table of a service needs its own name, of at most 200 bytes. Stored rows are found by this name,
-    /// so another name needs a new [`Service::VERSION`].
+    /// so renaming a table requires a new [`Service::VERSION`].
     pub fn add<K: Key + Datum, V: Datum>(&mut self, name: &str, table: &mut Table<K, V>) {
         (self.visit)(name, &mut Encoded { table, encoding: self.encoding, scope: self.scope });
     }
@@ -89,16 +92,22 @@ impl<K: Key + Datum, V: Datum> DetachedTable for Encoded<Table<K, V>> {
             key.encode(&mut bytes);
             let mut rest = &bytes[prefix.len()..];
             if K::decode(&mut rest).as_ref() != Some(key) || !rest.is_empty() {
-                return (bytes, Some(Err(format!("the key {} differs after decoding", cut(key)))));
+                let problem = format!("the key {} differs after decoding", preview(key));
+                return (bytes, Some(Err(problem)));
             }
+
             let row = row.map(|row| {
-                within(self.scope, || match self.encoding {
+                in_scope(self.scope, || match self.encoding {
                     Encoding::Compact => encode_checked::<Format<true>, V>(row),
                     Encoding::SelfDescribing => encode_checked::<Format<false>, V>(row),
                 })
             });
-            (bytes, row.map(|row| row.map_err(|reason| format!("the row {}: {reason}", cut(key)))))
+            (
+                bytes,
+                row.map(|row| row.map_err(|reason| format!("the row {}: {reason}", preview(key)))),
+            )
         };
+
         if self.snapshot(prefix).is_some() {
             Box::new(self.table.differences().map(move |(key, row)| encode(key, row)))
         } else {
@@ -107,19 +116,20 @@ impl<K: Key + Datum, V: Datum> DetachedTable for Encoded<Table<K, V>> {
     }
 }
 
-/// Returns the beginning of a key, for a message.
-fn cut(key: &impl Datum) -> String {
-    format!("{key:?}").chars().take(80).collect()
+/// Formats a key for an error message, and truncates it.
+fn preview(key: &impl Datum) -> String {
+    format!("{key:?}").chars().take(KEY_PREVIEW_CHARS).collect()
 }
 
-/// Runs code that decodes a row.
-fn within<T>(scope: Option<&'static dyn Scope>, run: impl Fn() -> T) -> T {
+/// Runs code that decodes a row, with the table's version of the service selected: see [`Scope`].
+fn in_scope<T>(scope: Option<&'static dyn Scope>, run: impl Fn() -> T) -> T {
     let Some(scope) = scope else { return run() };
     let mut result = None;
     scope.enter(&mut || result = Some(run()));
     result.expect("a scope calls its function")
 }
 
+/// Returns the on-disk layer of a table whose rows are stored under `prefix`.
 fn stored<V: Datum>(
     encoding: Encoding,
     scope: Option<&'static dyn Scope>,
@@ -127,7 +137,7 @@ fn stored<V: Datum>(
     prefix: &[u8],
 ) -> Stored<V> {
     let decode = move |bytes: &[u8]| {
-        let row = within(scope, || match encoding {
+        let row = in_scope(scope, || match encoding {
             Encoding::Compact => decode::<Format<true>, V>(bytes),
             Encoding::SelfDescribing => decode::<Format<false>, V>(bytes),
         });
@@ -139,11 +149,12 @@ fn stored<V: Datum>(
             .unwind()
         })
     };
+
     let rows = Arc::clone(rows);
     Stored { rows, prefix: prefix.to_vec(), decode: Arc::new(decode), encoding: Some(encoding) }
 }
 
-/// A service that only selects an encoding.
+/// A dummy service that selects an encoding, because the encoding functions take it from a service type.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Format<const IS_COMPACT: bool>;
 

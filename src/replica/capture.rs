@@ -7,28 +7,28 @@
 //! At the end of a step, a value timestamp covers exactly the processed records. So all replicas that have
 //! passed the target select the same records. A selected record depends only on selected ones, because its
 //! timestamp covers its dependencies. The order in which a replica has processed them is therefore a causal
-//! one, and the law of the service makes the results equal.
+//! one, and the results are equal because concurrent updates commute.
 
-use super::Replica;
+use super::DurableState;
 use crate::{AppliedUpdate, LogRecord, ProcessedRecord, Rules, Service, Timestamp};
 use std::collections::BTreeSet;
 
 /// A clone of the value of a replica, and the records that the replica has processed since.
 ///
-/// It is valid only while its owner passes each step to [`Capture::note`], so it must be dropped when a copy
-/// or a recovery replaces the replica.
+/// A capture is valid only while its owner passes every step to [`Capture::append`]. Drop it when a snapshot
+/// or a recovery replaces the replica's state.
 #[derive(Clone, Debug)]
 pub struct Capture<S: Service> {
     value: S,
     value_ts: Timestamp,
-    /// In the order in which the replica has processed them.
+    /// The records processed since the value was cloned, in the order of processing.
     later: Vec<ProcessedRecord<S>>,
     later_bytes: usize,
 }
 
 /// Whether a [`Capture`] can give the value at a target timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum TargetStatus {
     /// The replica has processed all records up to the target.
     Reached,
     /// The replica has not applied all updates up to the target yet.
@@ -39,7 +39,7 @@ pub enum Reach {
 
 impl<S: Service> Capture<S> {
     /// Clones the value of a replica between two steps.
-    pub fn of(replica: &Replica<S>) -> Self {
+    pub fn new(replica: &DurableState<S>) -> Self {
         Self {
             value: replica.value().clone(),
             value_ts: replica.value_ts().clone(),
@@ -49,30 +49,35 @@ impl<S: Service> Capture<S> {
     }
 
     /// Adds the records that a step has processed.
-    pub fn note(&mut self, step: &[ProcessedRecord<S>]) {
+    pub fn append(&mut self, step: &[ProcessedRecord<S>]) {
         for processed in step {
             self.later_bytes += size_of::<LogRecord<S>>() + processed.record.op_bytes();
             self.later.push(processed.clone());
         }
     }
 
-    /// Returns an estimate of the memory for the noted records, in bytes.
+    /// Returns an estimate of the memory for the appended records, in bytes.
     pub fn bytes(&self) -> usize {
         self.later_bytes
     }
 
-    /// Returns whether [`Capture::value_at`] may be called, given the present state of the replica.
-    pub fn reach(&self, rules: &Rules, replica: &Replica<S>, target: &Timestamp) -> Reach {
+    /// Returns whether [`Capture::value_at`] may be called, given the current state of the replica.
+    pub fn target_status(
+        &self,
+        rules: &Rules,
+        replica: &DurableState<S>,
+        target: &Timestamp,
+    ) -> TargetStatus {
         if !rules.may_compare(&self.value_ts, target, replica.has_lost(target)) {
-            Reach::Never
+            TargetStatus::Never
         } else if rules.has_reached(replica.value_ts(), replica.replica_ts(), target) {
-            Reach::Reached
+            TargetStatus::Reached
         } else {
-            Reach::NotYet
+            TargetStatus::NotYet
         }
     }
 
-    /// Returns the value at a target that is [reached](Reach::Reached).
+    /// Returns the value at a target that is [reached](TargetStatus::Reached).
     ///
     /// # Panics
     ///
@@ -81,16 +86,21 @@ impl<S: Service> Capture<S> {
         let Self { mut value, later, .. } = self;
         // The updates whose first record is beyond the target.
         let mut skipped = BTreeSet::new();
+
         for ProcessedRecord { record, is_first } in later {
             let id = record.update.id;
             if !rules.is_compared(target, record.key(), &record.ts) {
-                skipped.extend(is_first.then_some(id));
+                if is_first {
+                    skipped.insert(id);
+                }
                 continue;
             }
+
             let is_fresh = rules.is_fresh_in_capture(is_first, skipped.remove(&id));
             if record.is_void {
                 continue;
             }
+
             let prev = &record.update.prev;
             let time_ms = record.update.time_ms;
             let update = AppliedUpdate { op: &record.update.op, id, prev, ts: &record.ts, time_ms };

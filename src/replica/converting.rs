@@ -1,12 +1,14 @@
-//! States from elsewhere: of another replica, or of an earlier version of the service.
+//! Converts the durable state to other types, for snapshots and for migrations to a new version of the
+//! service, and validates a state that came from another replica.
 
-use super::Replica;
-use crate::{MEMBERS_MAX, ReplicaId, Service, Update, Value, Votes, causal};
+use super::DurableState;
+use crate::{AcceptorState, MEMBERS_MAX, ReplicaId, Service, Update, Value, causal};
 
-impl<S: Service, V> Replica<S, V> {
-    /// Returns a copy with another value. With `()`, it holds the data that a snapshot has after the value.
-    pub fn with_value<W>(&self, value: W) -> Replica<S, W> {
-        Replica {
+impl<S: Service, V> DurableState<S, V> {
+    /// Returns a clone of this state with a different value. Pass `()` to get everything except the value,
+    /// which a snapshot stores separately.
+    pub fn with_value<W>(&self, value: W) -> DurableState<S, W> {
+        DurableState {
             causal: causal::Replica {
                 value: self.causal.value.with_data(value),
                 value_ts: self.causal.value_ts.clone(),
@@ -17,19 +19,19 @@ impl<S: Service, V> Replica<S, V> {
             },
             history: self.history.clone(),
             membership_state: self.membership_state.clone(),
-            votes: self.votes.clone(),
+            acceptor: self.acceptor.clone(),
         }
     }
 }
 
-impl<S: Service> Replica<S> {
+impl<S: Service> DurableState<S> {
     /// Returns the same state with the types of a later version of the service.
     /// It forgets the panics of the earlier version.
     pub fn migrated<New: Service>(
         self,
         value: impl FnOnce(S) -> New,
         op: impl Fn(S::Op) -> New::Op + Copy + Send + Sync + 'static,
-    ) -> Replica<New> {
+    ) -> DurableState<New> {
         let mut new = self.map(value, op);
         new.causal.value.failures.clear();
         new
@@ -40,11 +42,12 @@ impl<S: Service> Replica<S> {
         self,
         value: impl FnOnce(S) -> New,
         op: impl Fn(S::Op) -> New::Op + Copy + Send + Sync + 'static,
-    ) -> Replica<New> {
+    ) -> DurableState<New> {
         let map = move |update: &Update<S>| op(update.op.clone());
-        let accepted = self.votes.accepted.as_ref().map(|proposal| proposal.map(map));
+        let accepted = self.acceptor.accepted.as_ref().map(|proposal| proposal.map(map));
         let Value { data, failures } = self.causal.value;
-        Replica {
+
+        DurableState {
             causal: causal::Replica {
                 value: Value { data: value(data), failures },
                 value_ts: self.causal.value_ts,
@@ -55,18 +58,22 @@ impl<S: Service> Replica<S> {
             },
             history: self.history,
             membership_state: self.membership_state,
-            votes: Votes { accepted, view: self.votes.view, barrier: self.votes.barrier },
+            acceptor: AcceptorState {
+                accepted,
+                view: self.acceptor.view,
+                barrier: self.acceptor.barrier,
+            },
         }
     }
 
-    /// Checks a state that came from another replica. A state that passes breaks no assumption of the
-    /// handlers.
+    /// Returns whether a state received from another replica meets the invariants that handlers rely on.
     pub fn is_sound(&self) -> bool {
         let entries = usize::from(MEMBERS_MAX);
         let causal::Replica { value_ts, log, replica_ts, everywhere, .. } = &self.causal;
-        let own = [value_ts, replica_ts, log.discarded(), everywhere];
-        let mut accepted = self.votes.accepted.iter().flat_map(|proposal| &proposal.records);
-        own.into_iter().all(|ts| ts.len() <= entries)
+        let timestamps = [value_ts, replica_ts, log.discarded(), everywhere];
+        let mut accepted = self.acceptor.accepted.iter().flat_map(|proposal| &proposal.records);
+
+        timestamps.into_iter().all(|ts| ts.len() <= entries)
             && accepted.all(|r| r.origin == ReplicaId::SEQUENCER && r.ts.len() <= entries)
             && self.membership_state.is_sound(replica_ts)
             && replica_ts.covers(value_ts)

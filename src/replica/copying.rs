@@ -1,63 +1,70 @@
-//! Turns the copy of a peer into the state of a member that lacks trimmed records, or has a damaged value.
-//! The runtime transfers the copy, and makes the result durable in one step.
+//! Installs a peer's snapshot at a member that cannot catch up by gossip, because its peers have trimmed
+//! records that it lacks, or because its value is damaged. The runtime transfers the snapshot, and makes the
+//! result durable atomically.
 //!
 //! The member's own value is replaced and never merged, so deleted data cannot return. Its own log is added
-//! to the copy as if it were gossip, so each update that it has acknowledged takes effect once.
+//! to the snapshot as if it were gossip, so each update that it has acknowledged takes effect once.
 
-use super::{Change, Replica};
+use super::{Change, DurableState};
 use crate::{MemberName, ReplicaId, Rules, Service};
 
-/// The reason why a member cannot continue with a copy.
+/// The reason why a member cannot continue with a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CopyRefusal {
-    /// The copy belongs to another cluster, or to another restore.
+pub enum SnapshotRefusal {
+    /// The snapshot belongs to another cluster, or to another restore.
     #[error("it has another history")]
     OtherHistory,
-    /// The copy lacks a group record, a gap or a discarded record that the member has.
+    /// The snapshot lacks a configuration, a gap or a discarded record that the member has.
     #[error("it is older than the data of this replica")]
     Older,
-    /// The group of the copy does not have this member.
+    /// The configuration of the snapshot does not have this member.
     #[error("this replica was removed")]
     Removed,
 }
 
-impl<S: Service> Replica<S> {
-    /// Turns this copy into the next state of the member `id`, whose present state is `own`. Returns the
-    /// change that has added the records of `own`. After an error, the copy is unchanged.
+impl<S: Service> DurableState<S> {
+    /// Turns this snapshot into the next state of the member `id`, whose current state is `own`. Returns the
+    /// change that added the records of `own`. After an error, the snapshot is unchanged.
     pub(crate) fn continue_as(
         &mut self,
         rules: &Rules,
         id: ReplicaId,
         own: &Self,
-    ) -> Result<Change<S>, CopyRefusal> {
+    ) -> Result<Change<S>, SnapshotRefusal> {
         if self.history.secret != own.history.secret || self.timeline() != own.timeline() {
-            return Err(CopyRefusal::OtherHistory);
+            return Err(SnapshotRefusal::OtherHistory);
         }
         if self.epoch() < own.epoch()
             || !self.has_gaps_of(own)
             || !rules.may_install(self.replica_ts(), own.discarded())
         {
-            return Err(CopyRefusal::Older);
+            return Err(SnapshotRefusal::Older);
         }
         let name = MemberName { id, generation: own.member_epoch().generation };
-        if self.group().is_some_and(|group| group.name_of(id) != Some(name)) {
-            return Err(CopyRefusal::Removed);
+        if self.configuration().is_some_and(|configuration| configuration.name_of(id) != Some(name))
+        {
+            return Err(SnapshotRefusal::Removed);
         }
 
-        self.membership_state.take_place_of(&own.membership_state);
-        // A member keeps its own promises in the vote, and never takes over those in a copy.
-        self.votes = own.votes.clone();
+        self.membership_state.adopt_identity(&own.membership_state);
+        // An acceptor must keep its own promises, so those in the snapshot are dropped.
+        self.acceptor = own.acceptor.clone();
+
         let replay = self.add_records_of(rules, own);
-        if let Some(group) = self.group().filter(|group| group.epoch > own.epoch()).cloned() {
-            self.enter(rules, &group, true);
+        if let Some(configuration) =
+            self.configuration().filter(|configuration| configuration.epoch > own.epoch()).cloned()
+        {
+            self.enter_epoch(rules, &configuration, true);
         }
         Ok(replay)
     }
 
+    /// Returns whether this state has skipped all lost sequence numbers that `other` has skipped.
     fn has_gaps_of(&self, other: &Self) -> bool {
         other.gaps().iter().all(|gap| gap.end <= self.replica_ts().get(gap.origin))
     }
 
+    /// Appends the records that only `other` has, and returns that change.
     fn add_records_of(&mut self, rules: &Rules, other: &Self) -> Change<S> {
         let mut replica_ts = self.replica_ts().clone();
         let mut records = Vec::new();
@@ -65,6 +72,7 @@ impl<S: Service> Replica<S> {
             records.extend(other.records_after(origin, replica_ts.get(origin)));
         }
         records.sort_unstable_by_key(|record| record.key());
+
         replica_ts.merge(other.replica_ts());
         let replay = Change::Log { replica_ts, records };
         self.commit(rules, &replay);

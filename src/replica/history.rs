@@ -1,6 +1,6 @@
-//! The evidence that tells a replica from one of another cluster, or from one with another history.
+//! The data by which a replica detects that a peer belongs to another cluster, or has a diverging history.
 //!
-//! No handler reads or changes this evidence. The host in `chinwag-node` does.
+//! Only the host in `chinwag-node` reads and changes this data. The protocol's handlers never do.
 
 use crate::{RecordKey, ReplicaId, Table};
 use serde::{Deserialize, Serialize};
@@ -39,17 +39,19 @@ impl fmt::Debug for ClusterSecret {
 
 /// The cluster of a replica and the digests of its records.
 ///
-/// A replica contains its lineage, so that every checkpoint, copy, backup and migration keeps it. All
-/// lineages compare as equal, because they are no part of the protocol's state.
+/// The history is stored in the durable state, so that every checkpoint, snapshot, backup and migration keeps
+/// it. All histories compare as equal, because they are not part of the protocol's state.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterHistory {
-    /// `None` in a reader before its first copy.
+    /// `None` in a read replica before its first snapshot.
     pub secret: Option<ClusterSecret>,
-    /// The digest of all received records of each origin, with ordered updates first. Zero if it is missing.
+    /// For each origin, the digest of all its received records (see `digests.rs`). Index 0 is for ordered
+    /// updates, and a missing element counts as zero.
     pub digests: Vec<u64>,
     /// For each record that is not discarded, the digest of all earlier records of its origin.
     pub earlier_digests: Table<RecordKey, u64>,
-    /// The majority that an audit has found to agree on another value than this one. Otherwise empty.
+    /// The members that agreed on a different value, if an audit found this replica in the minority.
+    /// Otherwise empty.
     pub outvoted_by: Vec<ReplicaId>,
 }
 

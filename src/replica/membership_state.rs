@@ -1,78 +1,81 @@
-//! The part of the durable state that is about the group: its newest record, and the place of this replica.
-//! `group.rs` explains group records.
+//! The part of the durable state that concerns membership: the newest configuration, and which member this
+//! replica is. `group.rs` defines configurations, epochs, entries, gaps and periods.
 
-use super::Replica;
+use super::DurableState;
 use crate::{
-    Gap, Group, GroupCommand, MemberEpoch, Period, ProcessedRecord, ReplicaId, Rules, Service,
-    Timeline, Timelines, Timestamp, View, Votes, causal,
+    AcceptorState, Configuration, ConfigurationCommand, Gap, MemberEpoch, Period, ProcessedRecord,
+    ReplicaId, Rules, Service, Timeline, Timelines, Timestamp, View, causal,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The default is the state of a founding member before the first change.
+/// A replica's configuration and identity. The default describes a founding member in epoch 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct MembershipState {
-    group: Option<Arc<Group>>,
+    configuration: Option<Arc<Configuration>>,
     /// The number of earlier members with the entry of this replica.
     generation: u32,
     /// The request of this member to leave. It records no updates while the request can take effect.
-    leave: Option<Arc<GroupCommand>>,
+    leave: Option<Arc<ConfigurationCommand>>,
 }
 
 impl MembershipState {
-    /// Takes over the place of the member that continues with this copy.
-    pub fn take_place_of(&mut self, member: &Self) {
+    /// Replaces the identity in a snapshot with that of the member which installs it.
+    pub fn adopt_identity(&mut self, member: &Self) {
         self.generation = member.generation;
         self.leave.clone_from(&member.leave);
     }
 
     pub fn is_sound(&self, replica_ts: &Timestamp) -> bool {
-        self.group.as_ref().is_none_or(|group| group.is_sound() && replica_ts.covers(&group.cut))
+        self.configuration.as_ref().is_none_or(|configuration| {
+            configuration.is_sound() && replica_ts.covers(&configuration.cut)
+        })
     }
 }
 
-impl<S: Service> Replica<S> {
-    /// Returns the newest group record. In epoch 0, a replica need not have one.
-    pub fn group(&self) -> Option<&Arc<Group>> {
-        self.membership_state.group.as_ref()
+impl<S: Service> DurableState<S> {
+    /// Returns the newest configuration. In epoch 0, a replica need not have one.
+    pub fn configuration(&self) -> Option<&Arc<Configuration>> {
+        self.membership_state.configuration.as_ref()
     }
 
-    /// Returns the epoch of the newest group record, or 0 without one.
+    /// Returns the epoch of the newest configuration, or 0 without one.
     pub fn epoch(&self) -> u64 {
-        self.group().map_or(0, |group| group.epoch)
+        self.configuration().map_or(0, |configuration| configuration.epoch)
     }
 
-    /// Returns [`Group::changes`] of the newest group record, or 0 without one.
+    /// Returns [`Configuration::changes`] of the newest configuration, or 0 without one.
     pub fn changes(&self) -> u64 {
-        self.group().map_or(0, |group| group.changes)
+        self.configuration().map_or(0, |configuration| configuration.changes)
     }
 
-    /// Returns the timeline of the newest group record.
+    /// Returns the timeline of the newest configuration.
     pub fn timeline(&self) -> Timeline {
-        self.group().map_or(Timeline::FIRST, |group| group.timeline())
+        self.configuration().map_or(Timeline::FIRST, |configuration| configuration.timeline())
     }
 
-    /// Returns whether the timeline of this replica continues the records that `ts` counts in `timeline`.
+    /// Returns whether all records that `ts` counts in `timeline` have survived into this replica's timeline.
     pub fn keeps(&self, timeline: Timeline, ts: &Timestamp) -> bool {
-        match self.group() {
-            Some(group) => group.timelines.keeps(timeline, ts),
+        match self.configuration() {
+            Some(configuration) => configuration.timelines.keeps(timeline, ts),
             None => Timelines::default().keeps(timeline, ts),
         }
     }
 
     /// Returns the newest period that the replica knows.
     pub fn period(&self) -> Period {
-        self.group().map_or(0, |group| group.period)
+        self.configuration().map_or(0, |configuration| configuration.period)
     }
 
-    /// Returns the period around which the member with this entry records updates. For a reader, this is the
-    /// newest one.
+    /// Returns the period of the member `id`, which accepts updates at most one period away from it. For a
+    /// read replica, returns the newest period.
     pub fn period_of(&self, id: ReplicaId) -> Period {
-        let member = self.group().and_then(|group| group.entries.get(id.index()));
+        let member =
+            self.configuration().and_then(|configuration| configuration.entries.get(id.index()));
         member.map_or(self.period(), |member| member.period)
     }
 
-    /// Returns the epoch, and the member that this replica is.
+    /// Returns this replica's timeline, epoch and generation.
     pub fn member_epoch(&self) -> MemberEpoch {
         MemberEpoch {
             timeline: self.timeline(),
@@ -82,7 +85,7 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns the request of this member to leave, if it has taken effect or still can.
-    pub fn leave(&self) -> Option<&GroupCommand> {
+    pub fn leave_request(&self) -> Option<&ConfigurationCommand> {
         self.membership_state.leave.as_deref()
     }
 
@@ -94,10 +97,11 @@ impl<S: Service> Replica<S> {
     /// Returns whether a timestamp counts an update that was lost with a member, or with an earlier timeline.
     pub fn has_lost(&self, ts: &Timestamp) -> bool {
         self.gaps().iter().any(|gap| gap.has_lost(ts))
-            || self.group().is_some_and(|group| group.has_lost_entry(ts))
+            || self.configuration().is_some_and(|configuration| configuration.has_lost_entry(ts))
     }
 
-    /// Passes a gap, and applies the records that have waited for a lost one. They were acknowledged.
+    /// Skips the sequence numbers in `gap`, and applies the records that were waiting for them. These records
+    /// must take effect despite their lost dependencies, because their clients have received replies.
     pub(super) fn pass_gap(
         &mut self,
         rules: &Rules,
@@ -111,7 +115,7 @@ impl<S: Service> Replica<S> {
     }
 
     /// Raises one entry of the value timestamp, unless it would then cover a record on which the service has
-    /// panicked. [`Replica::resume`] tries again.
+    /// panicked. [`DurableState::resume`] tries again.
     pub(super) fn skip_in_value(
         &mut self,
         origin: ReplicaId,
@@ -123,70 +127,87 @@ impl<S: Service> Replica<S> {
         if self.is_held_back(&skipped) {
             return;
         }
+
         let causal = &mut self.causal;
         causal.value_ts.merge(&skipped);
         let woken = causal.log.wake(&before, &causal.value_ts);
         causal.apply_stable(woken, processed);
     }
 
-    /// Enters the epoch of a group. The barrier stays, because an immediate update can still get its
+    /// Enters the epoch of a configuration. The barrier stays, because an immediate update can still get its
     /// position.
-    pub(super) fn enter(&mut self, rules: &Rules, group: &Arc<Group>, is_member: bool) {
-        self.membership_state.group = Some(Arc::clone(group));
-        self.membership_state
-            .leave
-            .take_if(|leave| is_member && rules.resumes_recording(leave.changes, group.changes));
-        // Each epoch has a vote of its own, because a majority of the old members is none of the new ones.
-        self.votes.view = View::first_of(group.epoch);
-        self.votes.accepted = None;
+    pub(super) fn enter_epoch(
+        &mut self,
+        rules: &Rules,
+        configuration: &Arc<Configuration>,
+        is_member: bool,
+    ) {
+        self.membership_state.configuration = Some(Arc::clone(configuration));
+        self.membership_state.leave.take_if(|leave| {
+            is_member && rules.resumes_recording(leave.changes, configuration.changes)
+        });
+
+        // Consensus starts afresh, because a quorum of the old members need not be a quorum of the new ones.
+        self.acceptor.view = View::first_in_epoch(configuration.epoch);
+        self.acceptor.accepted = None;
         if is_member {
             self.inherit_barrier(rules);
         }
-        self.widen_to(group.entries.len());
-        self.expire_periods(rules, group);
+
+        self.widen_to(configuration.entries.len());
+        self.expire_periods(rules, configuration);
     }
 
-    /// Raises the barrier if a blocked record waits for an immediate update. Each epoch begins with this. A
-    /// summary can lack such records, so the copy that replaces it needs a further call.
+    /// Raises the barrier if a blocked record waits for an immediate update that has no position yet.
+    ///
+    /// This runs at the start of each epoch. Call it again after a snapshot has replaced a summary
+    /// (`summary.rs`), because the summary may have lacked such records.
     pub fn inherit_barrier(&mut self, rules: &Rules) {
         let ordered = self.replica_ts().ordered();
         let awaited = self.pending().map(|record| record.ts.ordered()).max().unwrap_or(0);
         if S::fence().is_some() && rules.inherits_barrier(awaited, ordered) {
-            self.votes.barrier = self.votes.barrier.max(ordered + 1);
+            self.acceptor.barrier = self.acceptor.barrier.max(ordered + 1);
         }
     }
 
-    /// Drops the identifiers of the periods of which no further record can arrive.
-    fn expire_periods(&mut self, rules: &Rules, group: &Group) {
-        let expired: Vec<_> =
-            self.kept_periods().filter(|period| !group.is_live(rules, *period)).collect();
+    /// Garbage-collects the request identifiers of each period from which no more records can arrive.
+    fn expire_periods(&mut self, rules: &Rules, configuration: &Configuration) {
+        let expired: Vec<_> = self
+            .kept_periods()
+            .filter(|period| !configuration.is_period_live(rules, *period))
+            .collect();
         if expired.is_empty() {
             return;
         }
-        // The identifier of a blocked record outlasts its period, because the record can be a second one.
+
+        // Keep the identifiers of blocked records, because such a record may duplicate an applied update.
         let blocked: Vec<_> = self.pending().map(|r| (r.update.period, r.update.id)).collect();
         for period in expired {
-            let kept = blocked.iter().filter(|(of, _)| *of == period).map(|(_, id)| *id);
+            let kept = blocked
+                .iter()
+                .filter(|(blocked_period, _)| *blocked_period == period)
+                .map(|(_, id)| *id);
             self.causal.executed.expire(period, kept);
         }
     }
 
-    pub(super) fn begin_leave(&mut self, command: &Arc<GroupCommand>) {
+    pub(super) fn begin_leave(&mut self, command: &Arc<ConfigurationCommand>) {
         self.membership_state.leave = Some(Arc::clone(command));
     }
 
-    /// Drops the place of the member whose copy this is, and its promises. With these, a reader would try to
-    /// complete an open proposal.
+    /// Removes the identity and the promises of the member that made this snapshot. A read replica that kept
+    /// the promises would try to complete an unfinished proposal.
     pub(crate) fn forget_member(&mut self) {
         self.membership_state.generation = 0;
         self.membership_state.leave = None;
-        self.votes = Votes { view: View::first_of(self.epoch()), ..Votes::default() };
+        self.acceptor =
+            AcceptorState { view: View::first_in_epoch(self.epoch()), ..AcceptorState::default() };
     }
 
-    /// Turns the state of a reader into that of a member.
+    /// Turns the state of a read replica into that of a member.
     pub(crate) fn become_member(&mut self, rules: &Rules, generation: u32) {
         self.membership_state.generation = generation;
-        self.votes.barrier = rules.first_barrier(self.replica_ts().ordered());
+        self.acceptor.barrier = rules.first_barrier(self.replica_ts().ordered());
     }
 
     /// Gives the replica's own timestamps at least this number of entries, so that they all print alike.

@@ -1,26 +1,29 @@
-//! The *summary* of a replica: its group, its votes and its timestamps, without its value.
+//! The *summary* of a replica: its configuration, consensus promises and timestamps, without its value.
 //!
-//! A member whose data are damaged keeps only its summary, and handles no input until it has a copy. In the
-//! summary, the lost records count as discarded. So `copying.rs` accepts only a copy that has all of them,
-//! and the member never reuses a number or forgets a vote.
+//! A member whose data is damaged keeps only its summary, and handles no input until it has a peer's
+//! snapshot. The summary counts the lost records as discarded, so `copying.rs` accepts only a snapshot that
+//! includes all of them. The member therefore never reuses a sequence number or forgets a promise.
 
-use super::{Change, Replica};
+use super::{Change, DurableState};
 use crate::{Rules, Service};
 use std::sync::Arc;
 
-impl<S: Service> Replica<S> {
-    /// Returns the summary. It reads no table, and has the initial value and an empty log.
+impl<S: Service> DurableState<S> {
+    /// Returns the summary, as a state with the initial value and an empty log. This reads no table from
+    /// disk.
     pub fn summary(&self) -> Self {
         let mut summary = Self::empty(self.replica_ts().len());
         summary.causal.replica_ts = self.replica_ts().clone();
         summary.causal.everywhere = self.everywhere().clone();
         summary.causal.log.discarded = self.replica_ts().clone();
         summary.causal.log.gaps = self.gaps().to_vec();
+
         summary.history.secret = self.history.secret;
         summary.history.digests.clone_from(&self.history.digests);
         summary.history.outvoted_by.clone_from(&self.history.outvoted_by);
+
         summary.membership_state = self.membership_state.clone();
-        summary.votes = self.votes.clone();
+        summary.acceptor = self.acceptor.clone();
         summary
     }
 
@@ -31,7 +34,8 @@ impl<S: Service> Replica<S> {
         summary
     }
 
-    /// Returns the summary together with the value, for a salvage. All received records count as applied.
+    /// Returns the summary together with the value, to salvage a replica whose log is damaged. All received
+    /// records count as applied.
     pub fn without_log(self) -> Self {
         let mut summary = self.summary();
         summary.causal.value_ts = self.causal.replica_ts;
@@ -39,7 +43,7 @@ impl<S: Service> Replica<S> {
         summary
     }
 
-    /// Makes a change of the journal in a summary. It applies no record, and discards none.
+    /// Replays a change from the journal on a summary, without applying or discarding any record.
     pub fn commit_to_summary(&mut self, rules: &Rules, change: &Change<S>) {
         match change {
             Change::Log { replica_ts, records } => {
@@ -54,10 +58,10 @@ impl<S: Service> Replica<S> {
                 self.causal.log.skip(*gap);
             }
             Change::Discard { .. } | Change::Trim { .. } => {}
-            Change::Join { .. }
+            Change::JoinView { .. }
             | Change::Accept { .. }
             | Change::RaiseBarrier { .. }
-            | Change::Enter { .. }
+            | Change::EnterEpoch { .. }
             | Change::Leave { .. } => self.commit(rules, change),
         }
     }

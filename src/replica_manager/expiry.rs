@@ -1,11 +1,12 @@
-//! Expiry: a member removes overdue values by a causal update of its own. `ticks.rs` ends leases.
+//! Removes values whose time to live has passed. Each member does this with a causal update of its own,
+//! without consensus. Leases need consensus, and `ticks.rs` ends them.
 //!
 //! The update names what it removes, so a wrong clock can remove a value early or late, but cannot make
 //! replicas differ.
 
-use super::{ManagerState, ReplicaManager, UpdateClass, positions::assert_storable};
+use super::{ReplicaNode, ReplicaState, UpdateClass, positions::assert_storable};
 use crate::{
-    ClientId, Destination, Effects, Order, Replica, RequestId, Serial, Service, ServicePanic,
+    ClientId, Destination, DurableState, Effects, Order, RequestId, Serial, Service, ServicePanic,
     Update,
 };
 
@@ -17,7 +18,7 @@ pub const CLOCK_TOLERANCE_MS: u64 = 2_000;
 /// The two times differ only if the clocks have no majority. Values then expire late rather than early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrustedTime {
-    /// The time by which the member removes values.
+    /// The member removes the values that have expired at this time.
     pub earliest_ms: u64,
     /// The time from which new deadlines count.
     pub latest_ms: u64,
@@ -25,8 +26,8 @@ pub struct TrustedTime {
     pub is_own_clock_wrong: bool,
 }
 
-impl ReplicaManager {
-    /// Returns the time of the own clock, or the median of all clocks if most peers contradict it.
+impl ReplicaNode {
+    /// Returns this member's own time, or the median of all clocks if most peers disagree with it.
     pub fn trusted_time(&self, own_ms: u64, peers_ms: &[u64]) -> TrustedTime {
         let differing = peers_ms.iter().filter(|ms| ms.abs_diff(own_ms) > CLOCK_TOLERANCE_MS);
         if self.rules.trusts_own_clock(differing.count(), peers_ms.len()) {
@@ -46,9 +47,9 @@ impl ReplicaManager {
         }
     }
 
-    /// Returns the operation that removes values which are overdue at this time, if the replica has any.
+    /// Returns the operation that removes values which have expired at this time, if the replica has any.
     pub fn next_expiry<S: Service>(
-        replica: &Replica<S>,
+        replica: &DurableState<S>,
         now_ms: u64,
     ) -> Result<Option<S::Op>, ServicePanic> {
         ServicePanic::catch("expiry", &now_ms, || {
@@ -59,20 +60,21 @@ impl ReplicaManager {
         })
     }
 
-    /// Records the result of [`ReplicaManager::next_expiry`], unless the replica takes no updates.
+    /// Records the result of [`ReplicaNode::next_expiry`], unless the replica takes no updates.
     pub fn on_expiry<S: Service>(
         &self,
-        state: &mut ManagerState<S>,
+        state: &mut ReplicaState<S>,
         op: S::Op,
         fx: &mut Effects<S>,
     ) {
-        let replica = &state.replica;
+        let replica = &state.durable;
         if !self.is_voter(replica) {
             return;
         }
 
-        let client = ClientId::of_member(self.id);
-        // A restore or a new member in this entry can count its records anew.
+        let client = ClientId::for_member(self.id);
+        // A restored replica, or a new member with the same identifier, may reuse sequence numbers. The
+        // timeline and the epoch keep the request identifier unique.
         let incarnation = u128::from(replica.timeline().start) << 64 | u128::from(replica.epoch());
         let serial = Serial { incarnation, number: replica.count_of(self.id) + 1 };
         let update = Update {
@@ -84,19 +86,22 @@ impl ReplicaManager {
             op,
         };
 
-        // While an expiry waits behind a barrier, each further one would name the same values.
-        if replica.waiting_of(client).next().is_some()
+        // Skip the update if an earlier expiry is still blocked behind a barrier, because both would remove
+        // the same values.
+        if replica.pending_from(client).next().is_some()
             || self.classify(replica, &update) != UpdateClass::New
             || self.is_held_back(replica, &update)
         {
             return;
         }
 
-        let floor = self.floor(replica, &update.prev);
+        let floor = self.barrier_floor(replica, &update.prev);
         self.causal_step(state, fx, |causal, replica, state, fx| {
             causal.accept(replica, state, update, &floor, fx);
         });
+
+        // No real client waits for the reply.
         fx.sends.retain(|(to, _)| *to != Destination::FrontEnd(client));
-        self.drop_needless_receipts(state);
+        self.drop_redundant_acks(state);
     }
 }

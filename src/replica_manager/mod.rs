@@ -1,5 +1,5 @@
-//! The replica: one handler for each input. Updates, queries and gossip pass the checks of the group, the
-//! vote and the limits here, and then go to the handlers of [`causal`].
+//! A complete replica, with one handler for each input. It wraps the textbook protocol in [`causal`], and
+//! adds reconfiguration (`group.rs`), consensus (`sequencer.rs`) and resource limits.
 //!
 //! A handler gets the constants (`self`), the variables (`state`), an input, and a place for its effects. It
 //! is one atomic step. It does not depend on time, randomness or hash order, and it cannot fail: invalid
@@ -18,33 +18,34 @@ pub use changes::Relation;
 pub use expiry::{CLOCK_TOLERANCE_MS, TrustedTime};
 
 use crate::{
-    Change, Destination, Effects, Event, GossipWindow, Hashable, Leaving, Limits, Membership,
-    Message, Order, Pacing, Refusal, Replica, ReplicaId, RequestId, Rules, Sequencer, Service,
-    Settings, Timer, Timestamp, Update, WaitingQuery, causal, rules, validate,
+    Change, ConsensusState, Destination, DurableState, Effects, Event, GossipWindow, Hashable,
+    Leaving, Limits, Membership, Message, Order, Pacing, Refusal, ReplicaId, RequestId, Rules,
+    Service, Settings, Timer, Timestamp, Update, WaitingQuery, causal, rules, validate,
 };
 use derive_where::derive_where;
 use std::collections::BTreeMap;
 
 /// The identity and the settings of a replica. No handler changes them.
 #[derive(Clone, Debug)]
-pub struct ReplicaManager {
-    /// The number of this replica in the group.
+pub struct ReplicaNode {
+    /// The identifier of this replica, which is also its entry in timestamps.
     pub id: ReplicaId,
-    /// The founding members. They count only until the first group record: see [`ReplicaManager::members`].
+    /// The founding members. They count only until the first configuration: see [`ReplicaNode::members`].
     pub membership: Membership,
-    /// The addresses of the founding members, for the first group record. Empty in models.
+    /// The addresses of the founding members, for the first configuration. Empty in models.
     pub addresses: Vec<String>,
-    /// The shared settings until the first group record, and those that a restore changes.
+    /// The shared settings that apply until a configuration is stored. In a restore, they override the
+    /// backup's.
     pub settings: Settings,
-    /// Founding members to which the replica sends gossip without being asked. After a change, it sends to
+    /// The founding members to which the replica gossips without being asked. After epoch 0, it gossips to
     /// all.
     pub partners: Vec<ReplicaId>,
     /// Number of accepted updates after which gossip is sent at once. With zero, only the timer sends gossip.
     pub batch: u32,
     /// Whether it requests missing records that a client's request depends on.
     pub pulls: bool,
-    /// Whether it forwards its timestamp table, because two replicas may reach each other only through a
-    /// third. A host omits the table while all is well.
+    /// Whether gossip includes the timestamp table, which matters if two replicas can reach each other only
+    /// through a third. The host omits the table while the cluster is healthy.
     pub relays: bool,
     /// Whether its gossip names the members that leave. Only [`HeldReplies`](crate::HeldReplies) needs that.
     pub reports_leaves: bool,
@@ -55,44 +56,44 @@ pub struct ReplicaManager {
     rules: &'static Rules,
 }
 
-/// The variables of a replica. Only `replica` survives a crash.
+/// The variables of a replica. Only `durable` survives a crash.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
-pub struct ManagerState<S: Service> {
+pub struct ReplicaState<S: Service> {
     /// The durable state.
-    pub replica: Replica<S>,
+    pub durable: DurableState<S>,
     /// The timestamp table, the waiting queries, and the other variables of the causal protocol.
     pub causal: causal::VolatileState<S>,
     /// The epoch that each replica has confirmed. This replica has all records that the peer had by then.
     pub epoch_by_peer: Vec<u64>,
-    /// The peers that have asked to leave since the last change of the members, one bit each.
+    /// The peers that have asked to leave since the last reconfiguration, one bit each.
     pub leaving_peers: u16,
-    /// The vote on ordered updates.
-    pub sequencer: Sequencer<S>,
-    /// The latest timestamps that peers reported but that did not change the table. Only while the log is too
-    /// long for one message: see [`ReplicaManager::on_gossip`].
+    /// The volatile state of consensus.
+    pub consensus: ConsensusState<S>,
+    /// The replica timestamps that peers have reported, but that could not enter the timestamp table yet.
+    /// They are kept only while the log is too long for one message: see [`ReplicaNode::on_gossip`].
     pub claimed: BTreeMap<ReplicaId, Timestamp>,
 }
 
-impl<S: Service> ManagerState<S> {
+impl<S: Service> ReplicaState<S> {
     /// Returns the members that are known to leave. `me` is the entry of this replica.
     pub fn leaving(&self, me: ReplicaId) -> Leaving {
-        let own = if self.replica.leave().is_some() { 1 << me.0 } else { 0 };
+        let own = if self.durable.leave_request().is_some() { 1 << me.0 } else { 0 };
         match self.leaving_peers | own {
             0 => Leaving::default(),
-            members => Leaving { changes: self.replica.changes(), members },
+            members => Leaving { changes: self.durable.changes(), members },
         }
     }
 
-    /// Drops a blocked query or a kept ordered update, as if the request had been lost. Returns whether the
-    /// replica had it. A client that still waits repeats its request.
+    /// Drops a blocked query or a pending ordered update, as if the network had lost the request. Returns
+    /// whether the replica had it. A client that is still waiting will retry.
     pub fn give_up(&mut self, id: RequestId) -> bool {
         let is_query = self.causal.waiting.remove(&id).is_some();
-        self.sequencer.requests.remove(&id).is_some() || is_query
+        self.consensus.requests.remove(&id).is_some() || is_query
     }
 }
 
-/// How an update relates to a replica, apart from its operation and from all limits.
+/// Whether a replica can record an update, before its operation and the resource limits are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpdateClass {
     /// The replica can record the update.
@@ -107,11 +108,11 @@ pub enum UpdateClass {
     Implausible,
 }
 
-impl ReplicaManager {
+impl ReplicaNode {
     /// Creates a replica with the settings of a server: it sends gossip to all others when a timer fires,
     /// with its timestamp table, and it pulls missing records.
     ///
-    /// A reader sends no gossip, because it has no updates of its own.
+    /// A read replica sends no gossip, because it has no updates of its own.
     pub fn new(id: ReplicaId, membership: Membership) -> Self {
         let partners = if membership.has_entry(id) {
             membership.members().filter(|peer| *peer != id).collect()
@@ -120,6 +121,7 @@ impl ReplicaManager {
         };
         let limits = Limits::STANDARD;
         let rules = &rules::STANDARD;
+
         Self {
             id,
             membership,
@@ -148,28 +150,34 @@ impl ReplicaManager {
 
     /// Starts for the first time, with an empty `saved` state, or after a crash.
     ///
-    /// The knowledge about peers is lost in a crash. The replica remembers only the discarded records that
-    /// every member has. A lower start value is safe and only costs repeated gossip.
-    pub fn start<S: Service>(&self, saved: Replica<S>, fx: &mut Effects<S>) -> ManagerState<S> {
+    /// A crash loses the timestamp table, so each member's row restarts at the records that all members were
+    /// known to have. Underestimating a peer is safe, and only causes retransmissions.
+    pub fn start<S: Service>(
+        &self,
+        saved: DurableState<S>,
+        fx: &mut Effects<S>,
+    ) -> ReplicaState<S> {
         fx.start_timers.extend(self.peers(&saved).map(|to| Timer::Gossip { to }));
+
         let membership = self.members(&saved);
         let members = usize::from(membership.replicas);
         let known = |peer| {
             if membership.is_member(peer) { saved.everywhere().clone() } else { membership.zero() }
         };
-        let state = ManagerState {
+        let state = ReplicaState {
             causal: causal::VolatileState {
-                timestamp_table: membership.places().map(known).collect(),
+                timestamp_table: membership.entries().map(known).collect(),
                 waiting: BTreeMap::new(),
                 pending_acks: vec![false; members],
                 unsent: 0,
             },
             epoch_by_peer: vec![0; members],
             leaving_peers: 0,
-            sequencer: Sequencer::default(),
+            consensus: ConsensusState::default(),
             claimed: BTreeMap::new(),
-            replica: saved,
+            durable: saved,
         };
+
         if self.awaits_order(&state) {
             fx.start_timers.push(Timer::Order);
         }
@@ -179,27 +187,28 @@ impl ReplicaManager {
     /// Handles an update from a client.
     pub fn on_update<S: Service>(
         &self,
-        state: &mut ManagerState<S>,
+        state: &mut ReplicaState<S>,
         update: Update<S>,
         fx: &mut Effects<S>,
     ) {
         let id = update.id;
         let is_causal = || S::order(&update.op) == Order::Causal;
-        let class = self.classify(&state.replica, &update);
+        let class = self.classify(&state.durable, &update);
+
         match class {
             UpdateClass::New => {
-                if let Some(reason) = self.refusal(&state.replica, &update) {
+                if let Some(reason) = self.refusal(&state.durable, &update) {
                     return fx.refuse(id, reason);
                 }
                 if !is_causal() {
                     return self.on_ordered_update(state, update, true, fx);
                 }
             }
-            UpdateClass::Duplicate if is_causal() && !state.replica.is_ordered(id) => {}
+            UpdateClass::Duplicate if is_causal() && !state.durable.is_ordered(id) => {}
             UpdateClass::Duplicate => return self.on_ordered_duplicate(state, update, fx),
             UpdateClass::ReadOnly => return fx.refuse(id, Refusal::ReadOnly),
             UpdateClass::OutsideWindow => {
-                let period = state.replica.period_of(self.id);
+                let period = state.durable.period_of(self.id);
                 return fx.refuse(id, Refusal::OutsideWindow { period });
             }
             UpdateClass::Implausible => {
@@ -207,23 +216,31 @@ impl ReplicaManager {
                 return fx.refuse(id, Refusal::MissingDependency);
             }
         }
-        let floor = self.floor(&state.replica, &update.prev);
+
+        let floor = self.barrier_floor(&state.durable, &update.prev);
         self.causal_step(state, fx, |causal, replica, state, fx| {
             causal.on_update(replica, state, update, &floor, fx);
         });
         if class == UpdateClass::New {
-            self.drop_needless_receipts(state);
+            self.drop_redundant_acks(state);
         }
     }
 
     /// Decides whether an update could get a record here. The host asks before it applies its own limits.
-    pub fn classify<S: Service>(&self, replica: &Replica<S>, update: &Update<S>) -> UpdateClass {
-        // A reader cannot tell how many members have an update, so it does not confirm a known one either.
-        if !replica.causal.is_new(update.id) && !self.is_reader() {
+    pub fn classify<S: Service>(
+        &self,
+        replica: &DurableState<S>,
+        update: &Update<S>,
+    ) -> UpdateClass {
+        // A read replica cannot tell how many members have an update, so it does not confirm a known one
+        // either.
+        if !replica.causal.is_new(update.id) && !self.is_read_replica() {
             return UpdateClass::Duplicate;
         }
-        // See `docs/corner-cases.md#c23-readers`.
-        if !self.is_voter(replica) || !self.rules.may_record(replica.leave().is_some()) {
+
+        // Read replicas, removed members and leaving members accept no updates. See
+        // `docs/corner-cases.md#c23-readers`.
+        if !self.is_voter(replica) || !self.rules.may_record(replica.leave_request().is_some()) {
             return UpdateClass::ReadOnly;
         }
         if !self.rules.is_plausible(&update.prev, self.id, replica.replica_ts()) {
@@ -232,11 +249,16 @@ impl ReplicaManager {
         if !self.rules.is_in_window(update.period, replica.period_of(self.id)) {
             return UpdateClass::OutsideWindow;
         }
+
         UpdateClass::New
     }
 
     /// Returns the reason to refuse a new update, if there is one.
-    fn refusal<S: Service>(&self, replica: &Replica<S>, update: &Update<S>) -> Option<Refusal> {
+    fn refusal<S: Service>(
+        &self,
+        replica: &DurableState<S>,
+        update: &Update<S>,
+    ) -> Option<Refusal> {
         if replica.has_lost(&update.prev) {
             return Some(Refusal::Restored);
         }
@@ -246,6 +268,7 @@ impl ReplicaManager {
         if self.is_held_back(replica, update) {
             return Some(Refusal::DependencyFailed);
         }
+
         let is_full = !self.rules.has_room(replica.pending_count(), self.limits.pending_updates);
         if is_full
             && S::order(&update.op) == Order::Causal
@@ -258,23 +281,29 @@ impl ReplicaManager {
 
     /// Returns the lowest timestamp for a causal update, which must run after the ordered update for which
     /// this replica has raised its barrier.
-    pub fn floor<S: Service>(&self, replica: &Replica<S>, prev: &Timestamp) -> Timestamp {
+    pub fn barrier_floor<S: Service>(
+        &self,
+        replica: &DurableState<S>,
+        prev: &Timestamp,
+    ) -> Timestamp {
         let mut floor = Timestamp::zero(prev.len());
-        let ordered = self.rules.behind_barrier(prev.ordered(), replica.votes().barrier);
+        let ordered = self.rules.behind_barrier(prev.ordered(), replica.acceptor().barrier);
         floor.set(ReplicaId::SEQUENCER, ordered);
         floor
     }
 
-    /// Returns whether a failed record would keep a new update from being applied here.
-    fn is_held_back<S: Service>(&self, replica: &Replica<S>, update: &Update<S>) -> bool {
+    /// Returns whether a new update could never be applied here, because the service has panicked on an
+    /// earlier record.
+    fn is_held_back<S: Service>(&self, replica: &DurableState<S>, update: &Update<S>) -> bool {
         if replica.failures().is_empty() {
             return false;
         }
+
         let is_causal = S::order(&update.op) == Order::Causal;
         let origin = if is_causal { self.id } else { ReplicaId::SEQUENCER };
         let mut ts = update.prev.with(origin, replica.count_of(origin) + 1);
         if is_causal {
-            ts.merge(&self.floor(replica, &update.prev));
+            ts.merge(&self.barrier_floor(replica, &update.prev));
         }
         replica.is_held_back(&ts)
     }
@@ -282,49 +311,53 @@ impl ReplicaManager {
     /// Handles a query from a client. It is blocked if the value lacks any of its dependencies.
     pub fn on_query<S: Service>(
         &self,
-        state: &mut ManagerState<S>,
+        state: &mut ReplicaState<S>,
         id: RequestId,
         query: WaitingQuery<S>,
         fx: &mut Effects<S>,
     ) {
-        let replica = &state.replica;
+        let replica = &state.durable;
         let waiting = &mut state.causal.waiting;
         if replica.has_lost(&query.prev) {
             return fx.refuse(id, Refusal::Restored);
         }
+
         if !replica.value_ts().covers(&query.prev) {
             if replica.is_held_back(&query.prev) {
                 waiting.remove(&id);
                 return fx.refuse(id, Refusal::DependencyFailed);
             }
-            // See `docs/corner-cases.md#c24-blocked-queries`.
+            // A retry of a query that already waits needs no additional room. See
+            // `docs/corner-cases.md#c24-blocked-queries`.
             let has_room = self.rules.has_room(waiting.len(), self.limits.waiting_queries);
             if !has_room && !waiting.contains_key(&id) {
                 return fx.refuse(id, Refusal::Overloaded);
             }
         }
+
         self.causal_step(state, fx, |causal, replica, state, fx| {
             causal.on_query(replica, state, id, query, fx);
         });
     }
 
     /// Requests the first missing record of a request from the replica that made it, or from the leader of
-    /// ordered updates. A reader polls instead.
+    /// ordered updates. A read replica polls instead.
     pub fn pull_for<S: Service>(
         &self,
-        state: &ManagerState<S>,
+        state: &ReplicaState<S>,
         prev: &Timestamp,
         fx: &mut Effects<S>,
     ) {
         let first = fx.sends.len();
-        self.causal(&state.replica, &state.claimed).pull_missing(&state.replica.causal, prev, fx);
+        self.causal(&state.durable, &state.claimed).pull_missing(&state.durable.causal, prev, fx);
         self.complete_sends(state, first, fx);
     }
 
-    /// Discards records and answers waiting queries, after the vote or the group has changed the log.
-    pub(super) fn collect_and_answer<S: Service>(
+    /// Garbage-collects the log and answers waiting queries, after consensus has chosen updates or a
+    /// configuration.
+    pub(super) fn discard_and_answer<S: Service>(
         &self,
-        state: &mut ManagerState<S>,
+        state: &mut ReplicaState<S>,
         fx: &mut Effects<S>,
     ) {
         self.causal_step(state, fx, |causal, replica, state, fx| {
@@ -335,16 +368,16 @@ impl ReplicaManager {
 
     /// Returns whether a limit has kept an earlier step from discarding all that it could. The timer for
     /// gossip continues the work.
-    pub fn has_records_to_discard<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        let causal = self.causal(&state.replica, &state.claimed);
-        let known = causal.known_everywhere(&state.replica.causal, &state.causal);
-        !state.replica.everywhere().covers(&known)
+    pub fn has_records_to_discard<S: Service>(&self, state: &ReplicaState<S>) -> bool {
+        let causal = self.causal(&state.durable, &state.claimed);
+        let known = causal.known_everywhere(&state.durable.causal, &state.causal);
+        !state.durable.everywhere().covers(&known)
     }
 
-    /// Runs a handler of the causal protocol with the present members, and completes its messages.
+    /// Runs a handler of the causal protocol with the current members, and completes its messages.
     pub fn causal_step<S: Service>(
         &self,
-        state: &mut ManagerState<S>,
+        state: &mut ReplicaState<S>,
         fx: &mut Effects<S>,
         handler: impl FnOnce(
             &causal::ReplicaManager<'_>,
@@ -354,20 +387,21 @@ impl ReplicaManager {
         ),
     ) {
         let first = fx.sends.len();
-        let causal = self.causal(&state.replica, &state.claimed);
-        handler(&causal, &mut state.replica.causal, &mut state.causal, fx);
-        state.replica.widen_to(state.replica.replica_ts().len());
+        let causal = self.causal(&state.durable, &state.claimed);
+        handler(&causal, &mut state.durable.causal, &mut state.causal, fx);
+        state.durable.widen_to(state.durable.replica_ts().len());
         self.complete_sends(state, first, fx);
     }
 
-    /// Returns the constants of the causal protocol for the present members.
+    /// Returns the constants of the causal protocol for the current members.
     fn causal<'a, S: Service>(
         &'a self,
-        replica: &Replica<S>,
+        replica: &DurableState<S>,
         claimed: &'a BTreeMap<ReplicaId, Timestamp>,
     ) -> causal::ReplicaManager<'a> {
         let membership = self.members(replica);
-        let others = || membership.places().filter(|peer| *peer != self.id);
+        let others = || membership.entries().filter(|peer| *peer != self.id);
+
         causal::ReplicaManager {
             id: self.id,
             peers: others().filter(|peer| membership.is_member(*peer)).collect(),
@@ -375,9 +409,9 @@ impl ReplicaManager {
             keeps_records_for: others()
                 .filter(|peer| self.rules.blocks_discard(*peer, membership))
                 .collect(),
-            // A held reply waits for reports from peers, so they get the update at once.
+            // With `ack_replicas` above 1, the client waits until peers have the update, so send it at once.
             batch: if self.settings(replica).ack_replicas() > 1 { 1 } else { self.batch },
-            pulls: self.pulls && !self.is_reader(),
+            pulls: self.pulls && !self.is_read_replica(),
             relays: self.relays,
             pacing: self.pacing(claimed),
         }
@@ -387,54 +421,58 @@ impl ReplicaManager {
         Pacing { limits: &self.limits, window: self.window.as_ref(), claimed }
     }
 
-    /// Completes the messages of the causal protocol, from the index `first` on. Gossip gets the report of
-    /// the group. A pull goes to the leader if it is for an ordered update, and is dropped if no peer can
-    /// answer.
+    /// Adds what the causal protocol does not know to its messages in `fx.sends[first..]`. Gossip gets the
+    /// configuration report. A pull for an ordered update is redirected to the leader, and a pull that no
+    /// peer can answer is dropped.
     fn complete_sends<S: Service>(
         &self,
-        state: &ManagerState<S>,
+        state: &ReplicaState<S>,
         first: usize,
         fx: &mut Effects<S>,
     ) {
-        let replica = &state.replica;
-        let view = replica.votes().view;
-        let is_useless = |(to, message): &mut (Destination, Message<S>)| {
+        let replica = &state.durable;
+        let view = replica.acceptor().view;
+
+        let undeliverable = fx.sends.extract_if(first.., |(to, message)| {
             let Destination::Replica(to) = to else { return false };
             if let Message::Gossip(gossip) = message {
-                gossip.group = Self::group_report(replica, state.epoch_by_peer[to.index()]);
+                gossip.configuration =
+                    Self::configuration_report(replica, state.epoch_by_peer[to.index()]);
                 if self.reports_leaves {
-                    gossip.group.leaving = state.leaving(self.id);
+                    gossip.configuration.leaving = state.leaving(self.id);
                 }
-                gossip.asks |= gossip.group.record.is_some();
+                gossip.asks |= gossip.configuration.record.is_some();
                 return false;
             }
+
             if *to == ReplicaId::SEQUENCER && view.has_leader() {
                 *to = view.leader;
             }
             *to == self.id || !self.members(replica).is_member(*to)
-        };
-        fx.sends.extract_if(first.., is_useless).for_each(drop);
+        });
+        undeliverable.for_each(drop);
     }
 
-    fn report_loss<S: Service>(&self, state: &ManagerState<S>, known: u64, fx: &mut Effects<S>) {
-        let remembered = state.replica.count_of(self.id);
+    /// Reports that someone has seen `known` records from this replica, which is more than it remembers.
+    fn report_loss<S: Service>(&self, state: &ReplicaState<S>, known: u64, fx: &mut Effects<S>) {
+        let remembered = state.durable.count_of(self.id);
         fx.events.push(Event::StateLost { known, remembered });
     }
 
     /// Changes the durable state and the journal together.
     pub fn commit<S: Service>(
         &self,
-        state: &mut ManagerState<S>,
+        state: &mut ReplicaState<S>,
         change: Change<S>,
         fx: &mut Effects<S>,
     ) {
-        state.replica.commit_noting(self.rules, &change, &mut fx.processed);
+        state.durable.commit_collecting(self.rules, &change, &mut fx.processed);
         fx.journal.push(change);
     }
 
     pub(super) fn peers<S: Service>(
         &self,
-        replica: &Replica<S>,
+        replica: &DurableState<S>,
     ) -> impl Iterator<Item = ReplicaId> + use<S> {
         let me = self.id;
         self.members(replica).members().filter(move |peer| *peer != me)

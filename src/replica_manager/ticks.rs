@@ -1,42 +1,43 @@
 //! The timeouts of a service, such as leases. Each member measures them on its monotonic clock, and the
-//! leader of the vote ends them with a forced update, a *tick*. `expiry.rs` removes values without a vote.
+//! consensus leader ends them with an ordered update, called a *tick*. `expiry.rs` removes expired values,
+//! which needs no consensus.
 //!
 //! A member counts only time after it has applied the update that began a timeout, so none ends early.
 //! Followers measure too, so that a change of the leader loses no time.
 
-use super::{ManagerState, ReplicaManager, positions::assert_storable};
+use super::{ReplicaNode, ReplicaState, positions::assert_storable};
 use crate::{Effects, Event, Phase, Proposal, Service, ServicePanic, Stopwatch, Timer};
 use std::mem;
 
-impl ReplicaManager {
-    /// Returns whether the host must call [`ReplicaManager::on_clock`], because the value has timeouts.
-    pub fn needs_clock<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        let has_timeouts = || !state.replica.value().timeouts().is_empty();
-        state.sequencer.stopwatch.is_some()
-            || self.is_voter(&state.replica)
+impl ReplicaNode {
+    /// Returns whether the host must call [`ReplicaNode::on_clock`], because the value has timeouts.
+    pub fn needs_clock<S: Service>(&self, state: &ReplicaState<S>) -> bool {
+        let has_timeouts = || !state.durable.value().timeouts().is_empty();
+        state.consensus.stopwatch.is_some()
+            || self.is_voter(&state.durable)
                 && ServicePanic::catch("timeouts", &(), has_timeouts) != Ok(false)
     }
 
     /// Handles the monotonic time since the last call, in milliseconds.
     pub fn on_clock<S: Service>(
         &self,
-        state: &mut ManagerState<S>,
+        state: &mut ReplicaState<S>,
         elapsed_ms: u64,
         fx: &mut Effects<S>,
     ) {
         let was_due = self.is_tick_due(state);
-        let earlier = state.sequencer.stopwatch.take().unwrap_or_default();
+        let earlier = state.consensus.stopwatch.take().unwrap_or_default();
         let timeouts =
-            match ServicePanic::catch("timeouts", &(), || state.replica.value().timeouts()) {
+            match ServicePanic::catch("timeouts", &(), || state.durable.value().timeouts()) {
                 Ok(timeouts) => timeouts,
                 Err(panic) => return fx.events.push(Event::Panicked(panic)),
             };
-        if timeouts.is_empty() || !self.is_voter(&state.replica) {
+        if timeouts.is_empty() || !self.is_voter(&state.durable) {
             return;
         }
 
-        let is_follower = state.sequencer.phase == Phase::Follower;
-        let position = state.replica.value_ts().ordered();
+        let is_follower = state.consensus.phase == Phase::Follower;
+        let position = state.durable.value_ts().ordered();
         let mut stopwatch = Stopwatch { position, ..Stopwatch::default() };
         for timeout in timeouts {
             let earlier_ms = earlier.elapsed_ms.get(&timeout).copied();
@@ -46,33 +47,34 @@ impl ReplicaManager {
                 stopwatch.due.push(timeout);
             }
         }
-        state.sequencer.stopwatch = Some(stopwatch);
+        state.consensus.stopwatch = Some(stopwatch);
 
         if self.is_tick_due(state) {
             if is_follower && !was_due {
-                // The timeout for the leader begins now, even if its last proposal has started the timer.
+                // Give the leader a full timeout to propose the tick, even if the timer is already running.
                 fx.start_timers.push(Timer::Order);
             }
             self.propose_next(state, fx);
         }
     }
 
-    /// Returns whether a timeout has passed, and no ordered update can have ended it since.
-    pub(super) fn is_tick_due<S: Service>(&self, state: &ManagerState<S>) -> bool {
-        let ordered = state.replica.replica_ts().ordered();
-        let stopwatch = state.sequencer.stopwatch.as_ref();
+    /// Returns whether a timeout has expired, and no ordered update that might have ended it has arrived
+    /// since.
+    pub(super) fn is_tick_due<S: Service>(&self, state: &ReplicaState<S>) -> bool {
+        let ordered = state.durable.replica_ts().ordered();
+        let stopwatch = state.consensus.stopwatch.as_ref();
         stopwatch.is_some_and(|own| !own.due.is_empty() && own.position == ordered)
     }
 
     /// Returns the tick for the next proposal, if one is due.
     pub(super) fn take_tick<S: Service>(
         &self,
-        state: &mut ManagerState<S>,
+        state: &mut ReplicaState<S>,
         has_requests: bool,
         fx: &mut Effects<S>,
     ) -> Option<S::Op> {
-        let stopwatch = state.sequencer.stopwatch.as_mut()?;
-        let last = state.replica.votes().accepted.as_deref();
+        let stopwatch = state.consensus.stopwatch.as_mut()?;
+        let last = state.durable.acceptor().accepted.as_deref();
         // Ticks and the updates of clients take turns.
         let must_yield = has_requests && last.is_some_and(Proposal::is_made_by_leader);
         if stopwatch.due.is_empty() || must_yield {
@@ -80,7 +82,7 @@ impl ReplicaManager {
         }
 
         let due = mem::take(&mut stopwatch.due);
-        let tick = || state.replica.value().tick(&due).inspect(assert_storable::<S>);
+        let tick = || state.durable.value().tick(&due).inspect(assert_storable::<S>);
         ServicePanic::catch("tick", &due, tick).unwrap_or_else(|panic| {
             fx.events.push(Event::Panicked(panic));
             None

@@ -1,52 +1,62 @@
-//! The beginning of a timeline in a restore. `timeline.rs` explains timelines.
+//! Restores a backup as a new cluster of one member, which begins a new timeline. `timeline.rs` explains
+//! timelines, and `group.rs` explains entries and gaps.
 
-use super::ReplicaManager;
+use super::ReplicaNode;
 use crate::{
-    Effects, GAP_NUMBERS, Gap, Group, Member, MemberState, Replica, ReplicaId, Service, Timeline,
+    Configuration, DurableState, Effects, GAP_NUMBERS, Gap, Member, MemberState, ReplicaId,
+    Service, Timeline,
 };
 use std::sync::Arc;
 
-/// How far the lost members can have advanced an entry by gaps of their own. A dependency beyond this is a
-/// false one, which must not use up the numbers of the entry.
+/// How far the lost cluster can plausibly have advanced an origin's sequence numbers since the backup. A
+/// dependency beyond this is bogus, and is ignored so that it cannot exhaust the numbers.
 const LOST_NUMBERS_MAX: u64 = 1_024 * GAP_NUMBERS;
 
-impl ReplicaManager {
-    /// Turns the backup of any member or reader into the state of this replica, as the only member of a new
-    /// timeline. `directory` is the random number of its data directory.
+impl ReplicaNode {
+    /// Turns the backup of any member or read replica into the state of this replica, as the only member of a
+    /// new timeline. `directory` is the random number of its data directory.
     ///
     /// # Panics
     ///
     /// With an [`Interruption`](crate::Interruption) as the payload, if the service panics.
     pub fn restore<S: Service>(
         &self,
-        mut backup: Replica<S>,
+        mut backup: DurableState<S>,
         timeline: Timeline,
         address: &str,
         directory: u32,
-    ) -> Replica<S> {
-        let mut group = self.first_group(&backup, timeline);
-        group.settings.values.extend(&self.settings.values);
-        // The backup can be that of another machine, which keeps its key to join again.
-        group.entries[self.id.index()].key = None;
-        group.revoke_unused(self.settings.revoked.iter().copied());
-        let me = &mut group.entries[self.id.index()];
+    ) -> DurableState<S> {
+        let mut configuration = self.first_configuration(&backup, timeline);
+        configuration.settings.values.extend(&self.settings.values);
+        // The backup may come from another machine, which needs its key to rejoin, so do not take that key
+        // over.
+        configuration.entries[self.id.index()].key = None;
+        configuration.revoke_unused(self.settings.revoked.iter().copied());
+        let me = &mut configuration.entries[self.id.index()];
         me.address = address.into();
         me.directory = directory;
+
         backup.resume(Vec::new());
         backup.forget_member();
         backup.become_member(self.rules, me.generation);
+
         let fx = &mut Effects::default();
         let mut state = self.start(backup, fx);
-        self.follow_chosen(&mut state, &Arc::new(group), fx);
-        state.replica
+        self.adopt_configuration(&mut state, &Arc::new(configuration), fx);
+        state.durable
     }
 
-    /// Returns the first group record of a timeline. It frees all other entries, and gives every origin a
-    /// gap, so that no number of a lost record returns, and no acknowledged record stays blocked by one.
-    fn first_group<S: Service>(&self, replica: &Replica<S>, timeline: Timeline) -> Group {
+    /// Returns the first configuration of a timeline, in which this replica is the only member. Every origin
+    /// gets a gap, so that no sequence number of a lost record is reused, and no acknowledged record waits
+    /// for one forever.
+    fn first_configuration<S: Service>(
+        &self,
+        replica: &DurableState<S>,
+        timeline: Timeline,
+    ) -> Configuration {
         let cut = replica.replica_ts().clone();
         let timeline = timeline.after_position(cut.ordered());
-        let mut group = self.group(replica).into_owned();
+        let mut configuration = self.configuration(replica).into_owned();
 
         // A blocked record can depend on entries and gaps that only the lost members knew.
         let mut used = cut.clone();
@@ -59,18 +69,25 @@ impl ReplicaManager {
             }
         }
 
-        let entries = used.len().max(group.entries.len()).max(self.membership.replicas.into());
-        group.entries.resize(entries, Member::founder(String::new()));
-        group.gaps =
+        let entries =
+            used.len().max(configuration.entries.len()).max(self.membership.replicas.into());
+        configuration.entries.resize(entries, Member::founder(String::new()));
+        configuration.gaps =
             vec![Gap { origin: ReplicaId::SEQUENCER, last: cut.ordered(), end: timeline.start }];
-        for (origin, member) in (0..).map(ReplicaId).zip(&mut group.entries) {
+        for (origin, member) in (0..).map(ReplicaId).zip(&mut configuration.entries) {
             member.state = if origin == self.id { MemberState::Active } else { MemberState::Free };
-            member.period = group.period;
-            member.previous_period = group.period;
+            member.period = configuration.period;
+            member.previous_period = configuration.period;
             let end = timeline.number_after(used.get(origin));
-            group.gaps.push(Gap { origin, last: cut.get(origin), end });
+            configuration.gaps.push(Gap { origin, last: cut.get(origin), end });
         }
-        group.timelines.begin(timeline, cut.clone());
-        Group { epoch: group.epoch + 1, changes: group.changes + 1, cut, ..group }
+
+        configuration.timelines.begin(timeline, cut.clone());
+        Configuration {
+            epoch: configuration.epoch + 1,
+            changes: configuration.changes + 1,
+            cut,
+            ..configuration
+        }
     }
 }

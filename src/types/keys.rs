@@ -1,5 +1,5 @@
-//! [`Keys`]: the part of a service's data that a request touches. Subscriptions and the rights of tokens use
-//! it.
+//! [`Keys`] describes which part of a service's data a request touches. A replica uses it to find the
+//! subscribers that an update affects, and to check the permissions of access tokens.
 
 /// One key of a service, or all keys with a prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +35,7 @@ impl<'a> Keys<'a> {
             (Self::One(_), Self::Prefix(_)) => false,
             _ => outer.contains(inner.prefix()),
         };
-        includes(self, other).then_some(other).or(includes(other, self).then_some(self))
+
+        if includes(self, other) { Some(other) } else { includes(other, self).then_some(self) }
     }
 }

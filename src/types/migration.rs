@@ -1,12 +1,12 @@
-//! Data of earlier versions of a service.
+//! Migration of values and requests from an earlier version of a service.
 
 use crate::Service;
 
 /// Turns data of an earlier version of a service into data of this version.
 ///
-/// Replicas are upgraded one after the other, so they migrate at different points of the log. Therefore two
-/// things must hold: to apply an update and then migrate the value gives the same answers as to migrate both
-/// and then apply, and concurrent updates still commute.
+/// Replicas are upgraded one after the other, so they migrate at different points of the log. To converge,
+/// they need two guarantees from you. First, applying an update and then migrating the value must give the
+/// same answers as migrating both and then applying. Second, concurrent updates must still commute.
 pub trait MigrateFrom<Old: Service>: Service {
     /// Converts a stored value.
     fn migrate_value(old: Old) -> Self;

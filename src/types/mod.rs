@@ -1,5 +1,5 @@
-//! The types that every layer uses: the trait [`Service`], timestamps and identifiers. The handlers make the
-//! decisions with them.
+//! The types that every layer uses: the trait [`Service`], timestamps, identifiers and tables. The protocol's
+//! logic is in other modules.
 
 mod keys;
 mod migration;
@@ -24,7 +24,7 @@ pub use service::{
 };
 pub use table::{
     AnyTable, DetachedTable, EmptyRanges, EncodedChanges, FrozenLayer, Jump, Merge, Stored,
-    keys_with,
+    keys_with_prefix,
 };
 pub use table::{
     EncodedKeys, EncodedRows, KEY_BYTES_MAX, Key, ReadFailure, Rows, Table, Tables, TupleKey,

@@ -1,4 +1,8 @@
 //! The identifiers of clients and of their requests.
+//!
+//! Replicas recognize a retry by its [`RequestId`]. A session simply numbers its requests. A client without a
+//! session, such as an HTTP client, can supply an *idempotency key* instead, from which any server derives
+//! the same identifier.
 
 use super::ReplicaId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser::SerializeStruct};
@@ -18,28 +22,29 @@ pub struct ClientId(pub u64);
 pub struct Serial {
     /// Increased at least by one whenever the client starts without its old state.
     ///
-    /// Each update with an idempotency key is an incarnation of its own, which has room for a digest: see
-    /// [`RequestId::of_key`].
+    /// For an update with an idempotency key, this field instead holds a flag, the key's sequence number and
+    /// a part of the update's digest: see [`RequestId::from_key`].
     pub incarnation: u128,
     /// Increased by one with each request of an incarnation.
     pub number: u64,
 }
 
 /// The bit that marks the incarnations of updates with an idempotency key. Sessions count from 0.
-const KEYED: u128 = 1 << 127;
+const KEYED_FLAG: u128 = 1 << 127;
 
-/// The bits of such an incarnation that belong to the digest. The number of the key is above them.
-const DIGEST: u128 = (1 << 97) - 1;
+/// The bits of a keyed incarnation that hold the digest. The key's sequence number is in the bits above.
+const DIGEST_MASK: u128 = (1 << 97) - 1;
 
 impl Serial {
-    /// Returns the lowest serial that the client can still send while this request is its oldest one.
+    /// Returns the lowest serial that the client can still send while this is its oldest unfinished request.
     ///
-    /// Updates with one key and different digests have no order, so none of them acknowledges another.
+    /// For an update with an idempotency key, the digest is cleared. Digests are arbitrary numbers, so an
+    /// update must not declare another one with the same key finished just because that digest is smaller.
     pub(crate) fn first_unfinished(self) -> Self {
-        if self.incarnation < KEYED {
+        if self.incarnation < KEYED_FLAG {
             return self;
         }
-        Self { incarnation: self.incarnation & !DIGEST, number: 0 }
+        Self { incarnation: self.incarnation & !DIGEST_MASK, number: 0 }
     }
 }
 
@@ -65,6 +70,7 @@ impl Serialize for Serial {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let high = (self.incarnation >> 64) as u64;
         let has_high = high > 0 || !serializer.is_human_readable();
+
         let mut parts = serializer.serialize_struct("Serial", 2 + usize::from(has_high))?;
         parts.serialize_field("incarnation", &(self.incarnation as u64))?;
         parts.serialize_field("number", &self.number)?;
@@ -75,14 +81,14 @@ impl Serialize for Serial {
     }
 }
 
-/// `fe0`.
+/// Prints `fe0`.
 impl fmt::Debug for ClientId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if *self == Self::LEADER { f.write_str("leader") } else { write!(f, "fe{}", self.0) }
     }
 }
 
-/// `#3`, or `#2.3` in the second incarnation after the first.
+/// Prints `#3` for request 3 of incarnation 0, and `#2.3` for request 3 of incarnation 2.
 impl fmt::Debug for Serial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.incarnation {
@@ -106,43 +112,46 @@ pub struct RequestId {
 }
 
 impl RequestId {
-    /// The greatest `number` of [`RequestId::of_key`].
+    /// The greatest `number` of [`RequestId::from_key`].
     #[doc(hidden)]
     pub const KEY_NUMBER_MAX: u64 = (1 << 30) - 1;
 
-    /// Returns the identifier of an update that its client can repeat through any server.
+    /// Derives the identifier of an update with an idempotency key, so that it can be retried at any server.
     ///
-    /// An identifier must never stand for two different updates, so it keeps 158 bits of `digest`, which must
-    /// cover the operation and the dependencies. A client that sends one update after the other counts them
-    /// in `number`, and so lets replicas forget the ones before.
+    /// Two different updates must never share an identifier. It therefore includes 158 bits of `digest`,
+    /// which must be a hash of the operation and the dependencies. A client that sends its updates one at a
+    /// time can count them in `number`, which lets replicas forget the earlier ones.
     #[doc(hidden)]
-    pub fn of_key(client: ClientId, number: u64, digest: [u8; 32]) -> Self {
+    pub fn from_key(client: ClientId, number: u64, digest: [u8; 32]) -> Self {
         let head = u128::from_be_bytes(*digest.first_chunk().expect("16 of 32 bytes"));
         let tail = u64::from_be_bytes(*digest.last_chunk().expect("8 of 32 bytes"));
-        let number = u128::from(number.min(Self::KEY_NUMBER_MAX)) << DIGEST.count_ones();
+        let number = u128::from(number.min(Self::KEY_NUMBER_MAX)) << DIGEST_MASK.count_ones();
+
         // Messages carry only request numbers up to 2^62.
-        let serial = Serial { incarnation: KEYED | number | (head & DIGEST), number: tail >> 3 };
+        let serial =
+            Serial { incarnation: KEYED_FLAG | number | (head & DIGEST_MASK), number: tail >> 3 };
         Self { client, serial }
     }
 
     /// Returns the identifiers of all requests with the same key and any digest, if this one comes from
-    /// [`RequestId::of_key`].
+    /// [`RequestId::from_key`].
     #[doc(hidden)]
     pub fn same_key(self) -> Option<RangeInclusive<Self>> {
         let first = Self { serial: self.serial.first_unfinished(), ..self };
-        let serial = Serial { incarnation: self.serial.incarnation | DIGEST, number: u64::MAX };
-        (self.serial.incarnation >= KEYED).then_some(first..=Self { serial, ..self })
+        let serial =
+            Serial { incarnation: self.serial.incarnation | DIGEST_MASK, number: u64::MAX };
+        (self.serial.incarnation >= KEYED_FLAG).then_some(first..=Self { serial, ..self })
     }
 }
 
-/// `fe0#3`.
+/// Prints `fe0#3`.
 impl fmt::Debug for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}{:?}", self.client, self.serial)
     }
 }
 
-/// The client in hexadecimal digits, its incarnation, and the number of the request.
+/// Prints the client in hexadecimal digits, its incarnation, and the number of the request.
 impl fmt::Display for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Serial { incarnation, number } = self.serial;
@@ -150,27 +159,29 @@ impl fmt::Display for RequestId {
     }
 }
 
-/// A text is not the identifier of a request.
+/// The error for a string that is not a valid [`RequestId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an identifier has three parts, such as 7a59e1c4.0.3")]
-pub struct NoRequestId;
+pub struct ParseRequestIdError;
 
 impl FromStr for RequestId {
-    type Err = NoRequestId;
+    type Err = ParseRequestIdError;
 
-    fn from_str(text: &str) -> Result<Self, NoRequestId> {
+    fn from_str(text: &str) -> Result<Self, ParseRequestIdError> {
         let parts: Vec<_> = text.split('.').collect();
-        let [client, incarnation, number] = parts[..] else { return Err(NoRequestId) };
-        let client = u64::from_str_radix(client, 16).map_err(|_| NoRequestId)?;
+        let [client, incarnation, number] = parts[..] else { return Err(ParseRequestIdError) };
+
+        let client = u64::from_str_radix(client, 16).map_err(|_| ParseRequestIdError)?;
         let serial = Serial {
-            incarnation: incarnation.parse().map_err(|_| NoRequestId)?,
-            number: number.parse().map_err(|_| NoRequestId)?,
+            incarnation: incarnation.parse().map_err(|_| ParseRequestIdError)?,
+            number: number.parse().map_err(|_| ParseRequestIdError)?,
         };
         Ok(Self { client: ClientId(client), serial })
     }
 }
 
-// Numbers of 64 bits are not exact in JavaScript, and a structure cannot be a key of a JSON object.
+// Human-readable formats get a string, because JavaScript rounds 64-bit numbers, and because the key of a
+// JSON object cannot be a struct.
 impl Serialize for RequestId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
@@ -187,6 +198,7 @@ impl<'de> Deserialize<'de> for RequestId {
             let text = <Cow<'de, str>>::deserialize(deserializer)?;
             return text.parse().map_err(de::Error::custom);
         }
+
         let (client, serial) = Deserialize::deserialize(deserializer)?;
         Ok(Self { client, serial })
     }
@@ -203,7 +215,7 @@ pub struct RecordKey {
     pub seq: u64,
 }
 
-/// `rm1:2`.
+/// Prints `rm1:2`.
 impl fmt::Debug for RecordKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}:{}", self.origin, self.seq)

@@ -1,5 +1,8 @@
-//! The description of a service for its checks: operations, queries, properties and models. The crate
-//! `chinwag-search` runs them.
+//! Describes how to test a service: sample operations and queries, properties, and hand-written models.
+//!
+//! From the samples, the command `check` generates *scripts*: short scenarios of a few updates, which it
+//! explores exhaustively. It also runs longer *random histories*. This file only holds the description, and
+//! the crate `chinwag-search` runs the checks.
 
 use crate::{ClientId, Request, RequestId, Serial, Service};
 use derive_where::derive_where;
@@ -29,7 +32,7 @@ type EndTest<S> = Arc<dyn Fn(&S, &[Completed<<S as Service>::Op>]) -> bool + Sen
 /// ```
 #[derive_where(Clone, Default)]
 pub struct Samples<S: Service> {
-    /// The operations of a client, by the value that it sees and by its number as an author.
+    /// Lists the operations that a client can send, given the value that it sees and the client's number.
     #[doc(hidden)]
     pub operations: Option<Operations<S>>,
     /// Whether the operations depend on the number of the client.
@@ -49,10 +52,11 @@ pub struct Samples<S: Service> {
     pub settings: SearchSettings,
 }
 
-/// The parts of [`Samples`] that have no data of the service.
+/// The parts of [`Samples`] that do not depend on the service's types.
 #[derive(Clone, Debug, Default)]
 pub struct SearchSettings {
-    /// The size of the generated scripts. With `None`, their number decides it.
+    /// The maximum number of updates in a generated script. With `None`, it is chosen according to how many
+    /// scripts there would be.
     pub updates: Option<usize>,
     /// The number of longer, random histories.
     pub random_histories: Option<u64>,
@@ -60,26 +64,26 @@ pub struct SearchSettings {
     pub seed: u64,
     /// The time limits of the service.
     pub durations: Vec<Duration>,
-    /// The names of the variants that no run needs to have.
+    /// The names of the operation and query variants that the check need not exercise.
     pub excluded: Vec<String>,
-    /// Whether any variant may be missing, because the user tests a part of the service.
+    /// Whether any variant may go unexercised, because the user tests a part of the service.
     pub is_partial: bool,
 }
 
 /// A statement about the values of a service.
 #[derive_where(Clone)]
 pub enum Property<S: Service> {
-    /// Every value has it.
+    /// Must hold for every reachable value.
     Always(ValueTest<S>),
-    /// At least one value has it.
+    /// Must hold for at least one reachable value.
     Sometimes(ValueTest<S>),
-    /// The value has it when all updates of a run are applied.
+    /// Must hold at the end of each run, when all updates are applied.
     Finally(EndTest<S>),
-    /// After updates without concurrency, the value gives the answers of this function.
+    /// In a run without concurrent updates, the service must give the same answers as this function.
     Reference(Reference<S::Op, S::Query, S::Answer>),
 }
 
-/// An update of a run with its result, for a property of the end of the run.
+/// A finished update with its outcome, as a `finally` property receives it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Completed<Op> {
     /// The identifier of the update.
@@ -183,7 +187,7 @@ macro_rules! property_methods {
             self
         }
 
-        /// Adds a property of the end of every run, such as "each buyer has another seat". It gets the final
+        /// Adds a property of the end of every run, such as "each buyer has a unique seat". It gets the final
         /// value, and each update with its outcome and with the updates that it had seen.
         pub fn finally(
             mut self,
@@ -210,6 +214,7 @@ macro_rules! property_methods {
                 }
                 answer(&reference, query)
             };
+
             self.properties.push(("the reference".into(), Property::Reference(Arc::new(expected))));
             self
         }
@@ -229,7 +234,8 @@ impl<S: Service> Samples<S> {
         self
     }
 
-    /// Lists the operations of the client with this number, for operations that name their author.
+    /// Like [`Samples::operations`], but `list` also gets the client's number. Use it for operations that
+    /// name their author.
     ///
     /// The numbers are below 200. An author can make several updates, and then sees its earlier ones.
     pub fn operations_of(
@@ -255,7 +261,7 @@ impl<S: Service> Samples<S> {
         self
     }
 
-    /// Searches all scripts with up to this number of updates, however long that takes. A repetition counts
+    /// Searches all scripts with up to this number of updates, however long that takes. A retry counts
     /// as an update. The default is 3, or more if there are few operations.
     pub fn updates(mut self, updates: usize) -> Self {
         self.settings.updates = Some(updates);
@@ -274,23 +280,23 @@ impl<S: Service> Samples<S> {
         self
     }
 
-    /// Names the time limits of the service, such as the life of a tombstone. The search then also has
-    /// pauses of these lengths, and of a millisecond more or less. It finds a limit that shows after two
-    /// updates by itself.
+    /// Declares the time limits of the service, such as the lifetime of a tombstone. The search then also
+    /// tries pauses of these lengths between updates, and pauses that are a millisecond longer or shorter.
+    /// You need not declare a limit whose effect is visible after two updates, because the search detects it.
     pub fn durations(mut self, durations: impl IntoIterator<Item = Duration>) -> Self {
         self.settings.durations.extend(durations);
         self
     }
 
-    /// Names variants of operations and queries that no run needs to have, such as `"Debug"`. Any other
-    /// variant that no run has had fails the check.
+    /// Exempts variants of operations and queries, such as `"Debug"`, from the coverage requirement. The
+    /// check fails if any other variant is never exercised.
     pub fn excluding<'a>(mut self, variants: impl IntoIterator<Item = &'a str>) -> Self {
         self.settings.excluded.extend(variants.into_iter().map(str::to_owned));
         self
     }
 
-    /// Excludes all variants that no run has, for a test of one part of a service. The result still lists
-    /// them.
+    /// Turns the coverage requirement off, for a test of one part of a service. The result still lists the
+    /// variants that were never exercised.
     pub fn excluding_others(mut self) -> Self {
         self.settings.is_partial = true;
         self
@@ -342,6 +348,7 @@ impl<S: Service> Model<S> {
             Request::Query(query) => Some(query),
             Request::Update(_) | Request::Independent(_) | Request::Tell { .. } => None,
         });
+
         let mut queries = Vec::new();
         for query in asked.chain(&self.queries) {
             if !queries.contains(query) {
@@ -358,11 +365,12 @@ impl<S: Service> Model<S> {
         })
     }
 
-    /// Returns the reason why no search can judge this model.
+    /// Returns the reason why this model cannot be checked, or `None` if it is valid.
     #[doc(hidden)]
     pub fn problem(&self) -> Option<String> {
         let is_message = |request: &Request<S>| matches!(request, Request::Tell { .. });
         let is_query = |step: &ModelStep<S>| matches!(step, ModelStep::Fixed(Request::Query(_)));
+
         let problem = if !(1..=REPLICAS_MAX).contains(&self.replicas.unwrap_or(1)) {
             format!("use 1 to {REPLICAS_MAX} replicas")
         } else if !(1..=CLIENTS_MAX).contains(&self.clients.len()) {
@@ -377,6 +385,7 @@ impl<S: Service> Model<S> {
         } else {
             return None;
         };
+
         Some(format!("model {:?}: {problem}", self.name))
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 /// Requirements for every value that the protocol stores or sends.
 ///
-/// All suitable types implement it automatically. They need no order and no hash, so numbers with fractions
+/// All suitable types implement it automatically. They need no order and no hash, so floating-point numbers
 /// and JSON values are possible.
 pub trait Datum:
     Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
@@ -44,7 +44,7 @@ impl<S> Hashable for S where
 /// know *all* timestamps of the other update: see [`Service::merge_duplicate`].
 ///
 /// Store and compare timestamps whole. A new member can add an entry to later timestamps, and after a restore
-/// into a smaller cluster, the position of an entry is not the number of its replica.
+/// into a smaller cluster, the index of an entry need not match the number of a replica.
 #[derive(Debug)]
 pub struct AppliedUpdate<'a, Op> {
     /// The operation that the client sent.
@@ -58,8 +58,8 @@ pub struct AppliedUpdate<'a, Op> {
     /// An update that two replicas recorded has two timestamps, and replicas differ in the one that they see
     /// first. A value that stores timestamps must therefore store all of them.
     pub ts: &'a Timestamp,
-    /// When the client made the update, in milliseconds since 1970. A client takes the time from a member,
-    /// and uses its own clock only until it has the status of one.
+    /// When the client made the update, in milliseconds since 1970. A client follows the clock of a member,
+    /// and uses its own clock only until it has received a member's status.
     ///
     /// All replicas get the same time, so `apply` may use it in the place of a clock. Clocks can be wrong:
     /// two updates can have the same time, and an update can have an earlier one than its dependencies.
@@ -86,17 +86,18 @@ impl<Op> Copy for AppliedUpdate<'_, Op> {}
 /// The order in which replicas apply an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Order {
-    /// After everything that its client had seen. Concurrent causal updates are applied in different orders
-    /// on different replicas. One replica is enough to take the update.
+    /// The update is applied after everything that its client had seen. Replicas may apply concurrent updates
+    /// in different orders. One reachable replica is enough to accept it.
     #[default]
     Causal,
-    /// As `Causal`, and all forced updates are applied in the same order on every replica. A majority of the
-    /// replicas that take updates is necessary.
+    /// Like `Causal`, but every replica also applies all forced updates in the same order. This takes
+    /// consensus, so a quorum of the members must be reachable.
     Forced,
-    /// As `Forced`, and the same set of *all* updates is applied before it on every replica. So it need not
-    /// commute with any other update. The client gets the reply when every member has applied it.
+    /// Like `Forced`, but ordered against *all* updates, including causal ones: every replica applies the
+    /// same set of updates before it. So it need not commute with any other update. The client gets the reply
+    /// when every member has applied it.
     ///
-    /// All replicas that take updates are necessary. If one does not answer, the update is refused. The
+    /// All members must be reachable. If one does not answer, the update is refused. The
     /// service must have a [`fence`](Service::fence).
     Immediate,
 }
@@ -109,7 +110,7 @@ pub enum Encoding {
     #[default]
     SelfDescribing,
     /// `postcard`, which has no names, and so is smaller and faster. It supports only types with a fixed
-    /// structure: a replica does not start if its schema has an opaque place.
+    /// structure: a replica does not start if a part of its schema is unknown, as in a JSON value.
     Compact,
 }
 
@@ -118,7 +119,7 @@ pub enum Encoding {
 pub struct ServiceTypes {
     /// [`Service::VERSION`].
     pub version: u32,
-    /// The checksum of the schema. Zero if it is not known, which fits all types.
+    /// The checksum of the schema. Zero if it is not known, which matches any fingerprint.
     pub fingerprint: u32,
 }
 
@@ -130,7 +131,7 @@ impl ServiceTypes {
     }
 }
 
-/// `version 2 (types 5f3a12bc)`.
+/// Prints `version 2 (types 5f3a12bc)`.
 impl fmt::Display for ServiceTypes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "version {}", self.version)?;
@@ -142,26 +143,126 @@ impl fmt::Display for ServiceTypes {
 ///
 /// The value is the implementing type itself. Every replica starts with its `Default`.
 ///
+/// # What to implement
+///
+/// Only five items are required: the types [`Self::Op`], [`Self::Query`] and [`Self::Answer`], and the
+/// methods [`Self::apply`] and [`Self::answer`]. All others have defaults, and come in these groups:
+///
+/// - **Validation and limits**, to refuse bad operations, and to handle a full disk or an oversized answer:
+///   [`Self::validate`], [`Self::frees_space`], [`Self::shortened`].
+/// - **Testing**, to check that replicas converge: [`Self::samples`], [`Self::comparable`].
+/// - **Name and versions**, to change your types after deployment: [`Self::NAME`], [`Self::name`],
+///   [`Self::VERSION`], [`Self::COMPATIBLE_SINCE`], [`Self::ENCODING`], [`Self::migrations`].
+/// - **Concurrent writes**, for CRDTs that compare timestamps: [`Self::merge_duplicate`],
+///   [`Self::REPLACES_LATEST`], [`Self::has_seen_enough`].
+/// - **Storage and garbage collection**, to keep data on disk and to drop tombstones: [`Self::tables`],
+///   [`Self::reindex`], [`Self::settled`], [`Self::collect_garbage`].
+/// - **Ordered updates**, for operations that do not commute and need consensus: [`Self::order`],
+///   [`Self::decide`], [`Self::refusal`], [`Self::is_decision`], [`Self::fence`].
+/// - **Expiry and timeouts**, for values with deadlines and for leases: [`Self::expiry`],
+///   [`Self::may_set_deadline`], [`Self::timeouts`], [`Self::tick`].
+/// - **Keys**, to tell access control and subscriptions which data a request touches:
+///   [`Self::keys_of_update`], [`Self::keys_of_condition`], [`Self::keys_of_query`].
+/// - **Subscriptions**, to control what subscribers receive: [`Self::validate_subscription`],
+///   [`Self::concerns`], [`Self::narrow`], [`Self::refresh`], [`Self::has_left_unchanged`].
+///
 /// # Law
 ///
 /// `apply` never fails, is deterministic, and concurrent updates commute. Two replicas that apply the same
 /// updates in different orders, both respecting causality, must then give the same answers. The command
 /// `check` tests this with the [samples](Service::samples).
 ///
-/// Services that break the law diverge. An example is an account that refuses withdrawals by itself:
-/// `NaiveAccount`. Operations that cannot commute need another
-/// [`Order`].
+/// A service that breaks the law diverges. For example, `NaiveAccount` refuses withdrawals in `apply`, so its
+/// balance depends on their order. Operations that cannot commute need a stronger [`Order`].
 ///
 /// # Panics
 ///
-/// A panic in a method stops no replica, unless the program is built with `panic = "abort"`. It fails the
-/// request, except for a panic in [`Service::apply`] on an update that is already stored.
+/// A panic in a method does not stop the replica, unless the program is built with `panic = "abort"`.
+/// Normally only the request fails. See [`Service::apply`] for a panic on an update that is already stored.
 pub trait Service: Datum + Default {
-    /// The name of the service in configurations, data directories and messages, for example `todo`.
+    // ---- Required items ----
+
+    /// The content of an update, which changes the value and does not read it.
+    type Op: Datum;
+
+    /// The content of a query, which reads the value and does not change it.
+    type Query: Datum;
+
+    /// The result of a query.
+    type Answer: Datum;
+
+    /// Applies one update. It cannot fail and returns nothing, because updates do not read.
     ///
-    /// If it is empty, it is the name of the type. Replicas of services with different names refuse to work
+    /// After a panic, the replica reloads its value from disk. It refuses the update if nobody has stored it
+    /// yet. Otherwise the update and its successors stay blocked there until a corrected program starts.
+    fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>);
+
+    /// Answers a query.
+    fn answer(&self, query: &Self::Query) -> Self::Answer;
+
+    // ---- Validation and limits ----
+
+    /// Refuses an operation that is invalid for every value, with a reason for the client.
+    ///
+    /// The client calls this method before it sends an update, and a replica before it records one. Stored
+    /// updates are not validated again, so a later program can have a stricter rule.
+    fn validate(op: &Self::Op) -> Result<(), String> {
+        let _ = op;
+        Ok(())
+    }
+
+    /// Returns whether an operation only removes data. A replica accepts such updates on a full disk.
+    fn frees_space(op: &Self::Op) -> bool {
+        let _ = op;
+        false
+    }
+
+    /// Returns a replacement for an answer that is too large for a message, for example a page in which a
+    /// placeholder stands for a large value. By default there is none, and the client gets an error.
+    fn shortened(answer: &Self::Answer) -> Option<Self::Answer> {
+        let _ = answer;
+        None
+    }
+
+    // ---- Testing ----
+
+    /// Lists a few operations and queries, from which the command `check` of the service's program generates
+    /// its runs. In a test, `Self::samples().check()` does the same.
+    fn samples() -> Samples<Self> {
+        Samples::new()
+    }
+
+    /// Returns the data that the commands `doctor` and `check` compare to detect divergence between replicas
+    /// that have applied the same updates, namely those in `applied`.
+    ///
+    /// The default is a copy of the value after `settled(applied)`. The order in sets and maps never counts.
+    /// Implement this method if correct replicas can store the same answers in different ways, for example
+    /// in a `Vec` that `answer` sorts. Return answers, such as `Some(self.answer(&()))`, or `None::<()>` to
+    /// opt out. A large value without `settled` can return `Some(self)`, which saves the copy.
+    fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
+        let mut copy = self.clone();
+        copy.settled(applied);
+        Some(copy)
+    }
+
+    // ---- Name and versions ----
+
+    /// The name of the service in config files, data directories and messages, for example `todo`.
+    ///
+    /// The default, `""`, selects the type's name. Replicas of services with different names refuse to work
     /// together, so set it before you rename the type.
     const NAME: &'static str = "";
+
+    /// Returns the name: [`Service::NAME`], or else the name of the type.
+    fn name() -> &'static str {
+        if !Self::NAME.is_empty() {
+            return Self::NAME;
+        }
+
+        let path = std::any::type_name::<Self>();
+        let path = path.split('<').next().unwrap_or(path);
+        path.rsplit("::").next().unwrap_or(path)
+    }
 
     /// The version of the types of this service. Increase it whenever you change any of them, or their
     /// meaning. Then set [`Service::COMPATIBLE_SINCE`], or write a [migration](Service::migrations).
@@ -175,72 +276,72 @@ pub trait Service: Datum + Default {
     /// checks that at its start. It cannot check that the earlier operations still have the same effect.
     const COMPATIBLE_SINCE: u32 = Self::VERSION;
 
-    /// The format of the data. Another format needs a new [`Service::VERSION`], as another type does.
+    /// The format of the data. Changing it requires a new [`Service::VERSION`], just like changing a type.
     const ENCODING: Encoding = Encoding::SelfDescribing;
 
-    /// Whether an update depends on all that its replica has when the call begins, and not only on what its
-    /// session has seen. A write then replaces the values of other clients too, as in the store.
+    /// Returns how data from before [`Service::COMPATIBLE_SINCE`] are read. Without it, a replica refuses
+    /// them.
+    fn migrations() -> Migrations<Self> {
+        Migrations::none()
+    }
+
+    // ---- Concurrent writes ----
+
+    /// Receives another timestamp of an update that is already applied. This happens if a client's retry was
+    /// recorded by a second replica. The operation must not be applied again.
+    ///
+    /// Only services that compare timestamps need this method, and `data_fields!` generates it for the
+    /// built-in CRDTs. The replica calls it before it applies any update whose `prev` covers this timestamp.
+    /// The documentation of `Stamps` explains why that matters.
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
+        let _ = update;
+    }
+
+    /// Whether an update depends on everything that its replica has applied when the call begins, and not
+    /// only on what its session has seen. A write then also overwrites values that other clients have
+    /// written, as in the built-in key-value store.
     ///
     /// This costs a further round trip to the nearest replica. A busy session saves it for a causal update
     /// that [sets no deadline](Service::may_set_deadline) and [has seen enough](Service::has_seen_enough).
     const REPLACES_LATEST: bool = false;
 
-    /// Only a type that stands for a service chosen at run time has these functions.
-    #[doc(hidden)]
-    const ERASURE: Option<crate::encoding::Erasure> = None;
-
-    /// Returns the name: [`Service::NAME`], or else the name of the type.
-    fn name() -> &'static str {
-        if !Self::NAME.is_empty() {
-            return Self::NAME;
-        }
-        let path = std::any::type_name::<Self>();
-        let path = path.split('<').next().unwrap_or(path);
-        path.rsplit("::").next().unwrap_or(path)
-    }
-    /// The content of an update, which changes the value and does not read it.
-    type Op: Datum;
-    /// The content of a query, which reads the value and does not change it.
-    type Query: Datum;
-    /// The result of a query.
-    type Answer: Datum;
-
-    /// Refuses an operation that is invalid for every value, with a reason for the client.
+    /// Returns whether an update with the dependencies `prev` has the same effect on this value as if its
+    /// client had seen all applied updates. In the store, a put has seen enough if `prev` covers the values
+    /// of its key.
     ///
-    /// The client calls this method before it sends an update, and a replica before it records one. Stored
-    /// updates are not validated again, so a later program can have a stricter rule.
-    fn validate(op: &Self::Op) -> Result<(), String> {
-        let _ = op;
-        Ok(())
+    /// Only a service with [`Service::REPLACES_LATEST`] is asked, and only if `prev` lacks an applied update.
+    /// `false` is always safe, and costs the client a second round trip.
+    fn has_seen_enough(&self, op: &Self::Op, prev: &Timestamp) -> bool {
+        let _ = (op, prev);
+        false
     }
 
-    /// Applies one update. It cannot fail and returns nothing, because updates do not read.
-    ///
-    /// After a panic, the replica reloads its value from disk. It refuses the update if nobody has stored it
-    /// yet. Otherwise the update and its successors stay blocked there until a corrected program starts.
-    fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>);
+    // ---- Storage and garbage collection ----
 
-    /// Receives a further timestamp of an update that was applied before. The operation must not be applied
-    /// again.
+    /// Names the [tables](super::Table) whose rows a replica keeps on disk, with [`Tables::add`]. The rest of
+    /// the value stays in memory, and every checkpoint writes all of it.
     ///
-    /// Only services that compare timestamps need this method, and `data_fields!`
-    /// writes it for the ready-made types. The replica calls it before it applies any update whose `prev`
-    /// covers this timestamp. `Stamps` explains the reason.
-    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
-        let _ = update;
+    /// The method must not change the value, and must not depend on the rows of a table.
+    fn tables(&mut self, tables: &mut Tables<'_>) {
+        let _ = tables;
     }
 
-    /// Reports that this replica has applied each update whose timestamp `everywhere` covers, and that these
-    /// updates have left its log, so that the service can drop tombstones. Every member has these updates, or
-    /// will replace its value by a copy that has them.
+    /// Makes the value consistent after `chinwag salvage` has lost some rows of its tables, for example by
+    /// building an index again. Only a service whose rows refer to each other needs this method.
+    fn reindex(&mut self) {}
+
+    /// Tells the service that the updates covered by `everywhere` are *settled*, so that it can drop their
+    /// tombstones. A settled update is applied here and has left the log. Every other member has received it,
+    /// or will install a snapshot that contains it.
     ///
     /// Compare whole timestamps, with [`Timestamp::covers`]. A single entry proves nothing, because an update
     /// with missing dependencies can be overtaken by later updates of the same replica.
     ///
-    /// Replicas call this method at different times, so it must change no answer, now or later. A client
-    /// that has not seen a settled update can still send a concurrent one. The command `check`
-    /// finds a tombstone that is dropped although such an update needs it. When a member returns
-    /// from a long absence, [`Service::merge_duplicate`] can follow for a settled update.
+    /// Replicas call this method at different times, so it must not change any answer, now or later.
+    ///
+    /// Beware that a client that has not seen a settled update can still send a concurrent one. The command
+    /// `check` reports it if you drop a tombstone that such an update needs. Also, when a member returns from
+    /// a long absence, [`Service::merge_duplicate`] can still be called for a settled update.
     fn settled(&mut self, everywhere: &Timestamp) {
         let _ = everywhere;
     }
@@ -254,35 +355,7 @@ pub trait Service: Datum + Default {
         false
     }
 
-    /// Makes the value consistent after `chinwag salvage` has lost some rows of its tables, for example by
-    /// building an index again. Only a service whose rows refer to each other needs this method.
-    fn reindex(&mut self) {}
-
-    /// Returns the data that `doctor` and `check` compare between replicas with the updates in `applied`.
-    ///
-    /// The default is a copy of the value after `settled(applied)`. The order in sets and maps never counts.
-    /// Implement this method if correct replicas can store the same answers in different ways, for example
-    /// in a `Vec` that `answer` sorts. Return answers, such as `Some(self.answer(&()))`, or `None::<()>` to
-    /// opt out. A large value without `settled` can return `Some(self)`, which saves the copy.
-    fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
-        let mut copy = self.clone();
-        copy.settled(applied);
-        Some(copy)
-    }
-
-    /// Names the [tables](super::Table) whose rows a replica keeps on disk, with [`Tables::add`]. The rest of
-    /// the value stays in memory, and every checkpoint writes all of it.
-    ///
-    /// The method must not change the value, and must not depend on the rows of a table.
-    fn tables(&mut self, tables: &mut Tables<'_>) {
-        let _ = tables;
-    }
-
-    /// Returns whether an operation only removes data. A replica accepts such updates on a full disk.
-    fn frees_space(op: &Self::Op) -> bool {
-        let _ = op;
-        false
-    }
+    // ---- Ordered updates ----
 
     /// Returns the order that an operation needs. It must depend on the operation only.
     fn order(op: &Self::Op) -> Order {
@@ -316,127 +389,55 @@ pub trait Service: Datum + Default {
         Self::refusal(op).is_some()
     }
 
-    /// Returns a forced operation that changes nothing, if the service has one.
+    /// Returns a forced no-op, if the service has one.
     ///
-    /// Clients that need the newest value send it before a query: see
-    /// `Client::synchronize`. It also takes the place of an
-    /// [immediate](Order::Immediate) update that cannot be applied.
+    /// A client sends it before a query that must reflect all ordered updates: see `Client::synchronize`. It
+    /// also takes the place of an [immediate](Order::Immediate) update that cannot be applied.
     fn fence() -> Option<Self::Op> {
         None
     }
 
-    /// Returns the operation that replaces an immediate one if a replica does not answer. Only the models
-    /// implement it, because they must know the replaced operation.
-    #[doc(hidden)]
-    fn declined(op: &Self::Op) -> Option<Self::Op> {
-        let _ = op;
-        Self::fence()
-    }
+    // ---- Expiry and timeouts ----
 
     /// Returns an operation that removes some of the values whose deadlines have passed at `now_ms`, in
     /// milliseconds since 1970, or `None` if there are none.
     ///
-    /// Each member asks ten times a second, and records the operation as an update that has seen its whole
-    /// value. It must be [causal](Order::Causal), and a [decision](Service::is_decision), so that no client
-    /// can send it. `Expiring` has an example.
+    /// Each member calls this method ten times a second, and records the operation as an update that depends
+    /// on everything that the member has applied. The operation must be [causal](Order::Causal). It must also
+    /// be a [decision](Service::is_decision), so that no client can send it. `Expiring` has an example.
     fn expiry(&self, now_ms: u64) -> Option<Self::Op> {
         let _ = now_ms;
         None
     }
 
-    /// Returns whether a deadline may count from the [time](AppliedUpdate::time_ms) of this operation.
+    /// Returns whether this operation may compute a deadline from its [time](AppliedUpdate::time_ms).
     ///
-    /// Such an update never takes its time from an earlier response, because its value would expire early.
-    /// With [`Service::REPLACES_LATEST`], or with an idempotency key over HTTP, `false` can save a round
-    /// trip.
+    /// Such an update needs a fresh time. If it reused the time of an earlier response, its value would
+    /// expire early. Returning `false` can therefore save a round trip, with [`Service::REPLACES_LATEST`] or
+    /// with an idempotency key over HTTP.
     fn may_set_deadline(op: &Self::Op) -> bool {
         let _ = op;
         true
     }
 
-    /// Returns whether an update with the dependencies `prev` has the same effect on this value as if its
-    /// client had seen all applied updates. In the store, a put has seen enough if `prev` covers the values
-    /// of its key.
+    /// Returns the running timeouts whose expiry all replicas must agree on by consensus, such as leases.
     ///
-    /// Only a service with [`Service::REPLACES_LATEST`] is asked, and only if `prev` lacks an applied update.
-    /// `false` is always safe, and costs the client a second round trip.
-    fn has_seen_enough(&self, op: &Self::Op, prev: &Timestamp) -> bool {
-        let _ = (op, prev);
-        false
-    }
-
-    /// Returns the running timeouts that must end at one place in the total order, such as leases.
-    ///
-    /// Each member measures for how long this method has returned a timeout, on its monotonic clock.
+    /// A member starts measuring a timeout, on its monotonic clock, when this method first returns it.
     fn timeouts(&self) -> Vec<Timeout> {
         Vec::new()
     }
 
-    /// Returns an operation that ends some of these [timeouts](Service::timeouts), whose time has passed.
-    /// Ignore those that an update has ended meanwhile.
+    /// Returns an operation that ends some of the expired [timeouts](Service::timeouts) in `due`. Ignore
+    /// those that an update has ended in the meantime.
     ///
-    /// The leader of the ordered updates proposes it without [`Service::decide`]. It must be
+    /// The consensus leader proposes it without calling [`Service::decide`]. It must be
     /// [forced](Order::Forced), and a [decision](Service::is_decision), so that no client can send it.
     fn tick(&self, due: &[Timeout]) -> Option<Self::Op> {
         let _ = due;
         None
     }
 
-    /// Answers a query.
-    fn answer(&self, query: &Self::Query) -> Self::Answer;
-
-    /// Returns a replacement for an answer that is too large for a message, for example a page in which a
-    /// mark stands for a large value. By default there is none, and the client gets an error.
-    fn shortened(answer: &Self::Answer) -> Option<Self::Answer> {
-        let _ = answer;
-        None
-    }
-
-    /// Tells whether an update can change the answer of a query, for subscriptions.
-    ///
-    /// Judge only by the operation and the query, because replicas apply concurrent updates in different
-    /// orders.
-    ///
-    /// - `Some(true)`: subscribers are told of every such update.
-    /// - `Some(false)`: the update never changes this answer.
-    /// - `None`, the default: subscribers are told if the answer has changed. A change that was undone
-    ///   at once can be left out. The replica has to answer the query after each update to find out.
-    ///
-    /// The replica need not ask about an update whose [keys](Service::keys_of_update) are outside the
-    /// [keys](Service::keys_of_query) of the query, so the result for it must not be `Some(true)`.
-    fn concerns(op: &Self::Op, query: &Self::Query) -> Option<bool> {
-        let _ = (op, query);
-        None
-    }
-
-    /// Returns the part of an update of several keys that the subscribers of a query get. With `None`, the
-    /// default, they get the whole update.
-    fn narrow(op: &Self::Op, query: &Self::Query) -> Option<Self::Op> {
-        let _ = (op, query);
-        None
-    }
-
-    /// Checks that subscribers can follow a query. The error is a message for the user.
-    fn validate_subscription(query: &Self::Query) -> Result<(), String> {
-        let _ = query;
-        Ok(())
-    }
-
-    /// Returns the answer for a subscriber that keeps a copy of many keys, and so gets only the changed ones,
-    /// without the updates. With `None`, the default, it gets the whole [answer](Service::answer).
-    ///
-    /// Whether the result is `None` must depend only on the query.
-    fn refresh(&self, query: &Self::Query, copy: StaleCopy<'_>) -> Option<Refresh<Self::Answer>> {
-        let _ = (query, copy);
-        None
-    }
-
-    /// Returns whether a recent update has changed no answer about this key when this replica applied it.
-    /// Subscribers of the key then need not be told. `false`, the default, is always correct.
-    fn has_left_unchanged(&self, update: RequestId, key: &str) -> bool {
-        let _ = (update, key);
-        false
-    }
+    // ---- Keys ----
 
     /// Returns the keys that an update can change. By default, it can change anything.
     ///
@@ -467,17 +468,61 @@ pub trait Service: Datum + Default {
         vec![Keys::ALL]
     }
 
-    /// Returns how data from before [`Service::COMPATIBLE_SINCE`] are read. Without it, a replica refuses
-    /// them.
-    fn migrations() -> Migrations<Self> {
-        Migrations::none()
+    // ---- Subscriptions ----
+
+    /// Checks that subscribers can follow a query. The error is a message for the user.
+    fn validate_subscription(query: &Self::Query) -> Result<(), String> {
+        let _ = query;
+        Ok(())
     }
 
-    /// Lists a few operations and queries, from which the command `check` of the service's program generates
-    /// its runs. In a test, `Self::samples().check()` does the same.
-    fn samples() -> Samples<Self> {
-        Samples::new()
+    /// Tells whether an update can change the answer of a query, for subscriptions.
+    ///
+    /// Judge only by the operation and the query, because replicas apply concurrent updates in different
+    /// orders.
+    ///
+    /// - `Some(true)`: subscribers are told of every such update.
+    /// - `Some(false)`: the update never changes this answer.
+    /// - `None`, the default: subscribers are told if the answer has changed. A change that was undone
+    ///   at once can be left out. The replica has to answer the query after each update to find out.
+    ///
+    /// Never return `Some(true)` if the [keys of the update](Service::keys_of_update) and the [keys of the
+    /// query](Service::keys_of_query) are disjoint, because the replica may skip such an update without
+    /// calling this method.
+    fn concerns(op: &Self::Op, query: &Self::Query) -> Option<bool> {
+        let _ = (op, query);
+        None
     }
+
+    /// Narrows a multi-key update to the part that the subscribers of a query should receive. With `None`,
+    /// the default, they receive the whole update.
+    fn narrow(op: &Self::Op, query: &Self::Query) -> Option<Self::Op> {
+        let _ = (op, query);
+        None
+    }
+
+    /// Returns an incremental answer for a subscriber that keeps a local copy of many keys. The subscriber
+    /// then receives only the changed keys, and no updates. With `None`, the default, it receives the whole
+    /// [answer](Service::answer).
+    ///
+    /// Whether the result is `None` must depend only on the query.
+    fn refresh(&self, query: &Self::Query, copy: StaleCopy<'_>) -> Option<Refresh<Self::Answer>> {
+        let _ = (query, copy);
+        None
+    }
+
+    /// Returns whether a recent update had no visible effect on this key when this replica applied it.
+    /// Subscribers of the key then need not be notified. `false`, the default, is always correct.
+    fn has_left_unchanged(&self, update: RequestId, key: &str) -> bool {
+        let _ = (update, key);
+        false
+    }
+
+    // ---- Internal hooks ----
+
+    /// The encoding hooks of the type-erased service, which stands for a service chosen at run time.
+    #[doc(hidden)]
+    const ERASURE: Option<crate::encoding::Erasure> = None;
 
     /// Returns [`Service::ENCODING`]. Generic code calls this function, because an erased service has no
     /// constants.
@@ -486,11 +531,20 @@ pub trait Service: Datum + Default {
         Self::ENCODING
     }
 
-    /// Returns [`Service::decide`] for the updates of one proposal, so `so_far` may only grow between calls.
-    /// An erased service then converts each decision once, instead of once for each later update.
+    /// Returns a function that calls [`Service::decide`] for the successive updates of one proposal. `so_far`
+    /// may only grow between calls. This lets a type-erased service convert each decision once, instead of
+    /// once for each later update.
     #[doc(hidden)]
     fn decider(&self) -> impl FnMut(&[Self::Op], &Self::Op) -> Self::Op {
         |so_far, op| self.decide(so_far, op)
+    }
+
+    /// Returns the operation that replaces an immediate one if a replica does not answer. Only the models
+    /// implement it, because they must know the replaced operation.
+    #[doc(hidden)]
+    fn declined(op: &Self::Op) -> Option<Self::Op> {
+        let _ = op;
+        Self::fence()
     }
 
     /// Returns whether data can come from a compatible version, and so can lack fields.
@@ -500,12 +554,12 @@ pub trait Service: Datum + Default {
     }
 }
 
-/// A time that an ordered update has begun, for [`Service::timeouts`].
+/// A timeout that an ordered update has started, such as that of a lease. See [`Service::timeouts`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timeout {
-    /// The position of that update, which tells a renewed timeout from the one before.
+    /// The position of that update in the total order. It distinguishes a renewed timeout from the old one.
     pub position: u64,
-    /// The duration, in milliseconds. Zero stands for work that a leader does at once, if there is one.
+    /// The duration, in milliseconds. With zero, the timeout is due as soon as there is a leader.
     pub after_ms: u64,
 }
 
@@ -516,7 +570,7 @@ pub struct StaleCopy<'a> {
     pub changed: &'a [Keys<'a>],
     /// The [`Refresh::last_key`] of the last answer.
     pub last_key: Option<&'a str>,
-    /// The room for the encoded answer and twice its [`Refresh::last_key`], in bytes.
+    /// The size limit, in bytes. The encoded answer plus twice the length of [`Refresh::last_key`] must fit.
     pub bytes_max: usize,
 }
 
@@ -571,12 +625,13 @@ impl<S: Service> Migrations<S> {
     }
 }
 
-/// Returns the reason for the client, if a decided operation means that its update has no effect.
+/// Returns the reason to give the client if the decided operation declines its update, and otherwise `None`.
 pub fn reason_to_decline<S: Service>(decided: &S::Op) -> Option<String> {
     if S::fence().as_ref() == Some(decided) {
         return Some("a replica that takes updates does not answer, or has a failed update".into());
     }
-    // After a panic, the update counts as applied, because a refusal promises that it has no effect.
+
+    // If `refusal` panics, report the update as applied, because we cannot promise that it had no effect.
     let reason = super::ServicePanic::catch("refusal", decided, || S::refusal(decided));
     reason.unwrap_or_default()
 }

@@ -1,6 +1,6 @@
 //! Vector timestamps: one count of updates for each replica, and one of the ordered updates.
 //!
-//! Timestamps are deliberately not `Ord`. A derived order would compare entry by entry, and `<=` would then
+//! Timestamps are deliberately not `Ord`. A derived order would be lexicographic, and `<=` would then
 //! say nothing about causality.
 
 use super::RecordKey;
@@ -18,14 +18,15 @@ use std::{
 pub struct ReplicaId(pub u16);
 
 impl ReplicaId {
-    /// The origin of ordered updates. It is not a replica: a majority of the replicas decides which update
-    /// comes next, and any of them can then add it to its log. See `sequencer.rs`.
+    /// The virtual origin of ordered updates, which gives them a timestamp entry of their own. It is not a
+    /// replica: consensus decides which update comes next, and any member can then add it to its log. See
+    /// `sequencer.rs`.
     #[doc(hidden)]
     pub const SEQUENCER: Self = Self(u16::MAX);
 
-    /// The number under which every reader runs. A client tells its readers apart by their addresses.
+    /// The identifier that all read replicas share. A client tells them apart by their addresses.
     #[doc(hidden)]
-    pub const READER: Self = Self(u16::MAX - 1);
+    pub const READ_REPLICA: Self = Self(u16::MAX - 1);
 
     /// Returns the position of its entry.
     #[inline]
@@ -38,7 +39,7 @@ impl fmt::Debug for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::SEQUENCER => f.write_str("ordered"),
-            Self::READER => f.write_str("reader"),
+            Self::READ_REPLICA => f.write_str("reader"),
             Self(number) => write!(f, "rm{number}"),
         }
     }
@@ -50,9 +51,12 @@ pub const INLINE_ENTRIES: usize = 5;
 
 /// A set of updates, as one count for each replica that accepts updates.
 ///
-/// A timestamp denotes all updates whose own timestamps it covers. These are *not* always the first `n`
-/// updates of each replica. A missing entry counts as zero, so `[2,1]` equals `[2,1,0]`. A stored timestamp
-/// therefore stays valid when a replacement adds an entry to later ones.
+/// A timestamp *covers* another one if each of its entries is at least as large. It stands for all updates
+/// whose timestamps it covers. These are not always the first `n` updates of each replica: `[0,2]` excludes
+/// the first update of rm1 if that has the timestamp `[1,1]`.
+///
+/// A missing entry counts as zero, so `[2,1]` equals `[2,1,0]`. A stored timestamp therefore stays valid when
+/// a new member adds an entry to later timestamps.
 ///
 /// One more entry, [`ReplicaId::SEQUENCER`], counts the updates with a place in the total order. It is zero
 /// and invisible in a cluster whose service has only causal operations.
@@ -79,7 +83,7 @@ impl Timestamp {
     }
 
     /// Returns the number of entries, without that of the ordered updates.
-    #[expect(clippy::len_without_is_empty, reason = "a group has at least one member")]
+    #[expect(clippy::len_without_is_empty, reason = "a cluster has at least one member")]
     #[inline]
     pub fn len(&self) -> usize {
         self.0.len() - 1
@@ -87,11 +91,11 @@ impl Timestamp {
 
     /// Returns the entry of one replica, or the number of ordered updates. A missing entry is zero.
     #[inline]
-    pub fn get(&self, of: ReplicaId) -> u64 {
-        if of == ReplicaId::SEQUENCER {
+    pub fn get(&self, origin: ReplicaId) -> u64 {
+        if origin == ReplicaId::SEQUENCER {
             return self.ordered();
         }
-        self.0[..self.len()].get(of.index()).copied().unwrap_or(0)
+        self.0[..self.len()].get(origin.index()).copied().unwrap_or(0)
     }
 
     /// Returns the number of ordered updates.
@@ -122,7 +126,8 @@ impl Timestamp {
         self.0.iter().zip(&other.0).all(|(a, b)| a >= b)
     }
 
-    /// Returns the last record of the first origin of which this timestamp counts more than `other`.
+    /// Finds the first entry in which this timestamp exceeds `other`, and returns the record that it names.
+    /// For example, `[1,5,2]` and `[1,3,0]` give `rm1:5`. Returns `None` if `other` covers this timestamp.
     #[doc(hidden)]
     pub fn first_beyond(&self, other: &Self) -> Option<RecordKey> {
         let beyond = self.entries().find(|(origin, seq)| *seq > other.get(*origin));
@@ -140,24 +145,26 @@ impl Timestamp {
         wide
     }
 
-    /// Raises every entry to that of `other`, and adds the entries that only `other` has.
+    /// Takes the entry-wise maximum with `other`. The result has the length of the longer timestamp.
     #[inline]
     pub fn merge(&mut self, other: &Self) {
         if self.0.len() != other.0.len() {
             *self = Self(self.padded_pairs(other).map(|(a, b)| a.max(b)).collect());
             return;
         }
+
         for (a, b) in self.0.iter_mut().zip(&other.0) {
             *a = (*a).max(*b);
         }
     }
 
-    /// Lowers every entry to that of `other`, and adds a zero for each entry that only `other` has.
+    /// Takes the entry-wise minimum with `other`. The result has the length of the longer timestamp.
     pub fn meet(&mut self, other: &Self) {
         if self.0.len() != other.0.len() {
             *self = Self(self.padded_pairs(other).map(|(a, b)| a.min(b)).collect());
             return;
         }
+
         for (a, b) in self.0.iter_mut().zip(&other.0) {
             *a = (*a).min(*b);
         }
@@ -165,28 +172,29 @@ impl Timestamp {
 
     /// Replaces one entry, or adds it if it is missing.
     #[inline]
-    pub fn set(&mut self, of: ReplicaId, count: u64) {
-        let is_ordered = of == ReplicaId::SEQUENCER;
-        if !is_ordered && of.index() >= self.len() {
-            *self = self.widened(of.index() + 1);
+    pub fn set(&mut self, origin: ReplicaId, count: u64) {
+        let is_ordered = origin == ReplicaId::SEQUENCER;
+        if !is_ordered && origin.index() >= self.len() {
+            *self = self.widened(origin.index() + 1);
         }
-        let place = if is_ordered { self.len() } else { of.index() };
-        self.0[place] = count;
+
+        let index = if is_ordered { self.len() } else { origin.index() };
+        self.0[index] = count;
     }
 
     /// A copy with one entry replaced.
     #[inline]
     #[doc(hidden)]
-    pub fn with(&self, of: ReplicaId, count: u64) -> Self {
+    pub fn with(&self, origin: ReplicaId, count: u64) -> Self {
         let mut ts = self.clone();
-        ts.set(of, count);
+        ts.set(origin, count);
         ts
     }
 
     /// Returns the sum of the entries.
     ///
     /// If `b` covers `a` and they differ, `a.weight() < b.weight()`. Sorting by weight therefore puts causes
-    /// before effects, which no sort by causality itself could do.
+    /// before effects, whereas causality itself is only a partial order and cannot be sorted by.
     pub fn weight(&self) -> u128 {
         self.0.iter().map(|n| u128::from(*n)).sum()
     }
@@ -263,6 +271,7 @@ impl Serialize for Entries<'_> {
         if !serializer.is_human_readable() {
             return ts.0.serialize(serializer);
         }
+
         let ordered = Some(ts.ordered()).filter(|count| *count > 0);
         let ordered = ordered.map(|count| Entry::Ordered(count.to_string()));
         serializer.collect_seq(ts.counts().map(Entry::Count).chain(ordered))
@@ -273,9 +282,10 @@ impl<'de> Deserialize<'de> for Timestamp {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if !deserializer.is_human_readable() {
             let all = SmallVec::deserialize(deserializer)?;
-            let missing = || de::Error::custom("a timestamp has one entry at least");
+            let missing = || de::Error::custom("a timestamp has at least one entry");
             return if all.len() > 1 { Ok(Self(all)) } else { Err(missing()) };
         }
+
         let entries = Vec::<Entry>::deserialize(deserializer)?;
         let mut counts = Vec::new();
         let mut ordered = 0;
@@ -285,6 +295,7 @@ impl<'de> Deserialize<'de> for Timestamp {
                 Entry::Ordered(text) => ordered = text.parse().map_err(de::Error::custom)?,
             }
         }
+
         let mut ts: Self = counts.into_iter().collect();
         ts.set(ReplicaId::SEQUENCER, ordered);
         Ok(ts)
@@ -308,7 +319,7 @@ impl PartialOrd for Timestamp {
     }
 }
 
-/// `[2,0,1]`, or `[2,0,1;5]` with five ordered updates.
+/// Prints `[2,0,1]`, or `[2,0,1;5]` with five ordered updates.
 impl fmt::Debug for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[")?;

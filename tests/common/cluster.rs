@@ -1,40 +1,40 @@
-//! The cluster of most tests: its service is [`Transcript`], and [`Ghost`] checks each step.
+//! The cluster of most tests: its service is [`Transcript`], and [`InvariantChecker`] checks each step.
 
-use super::{Transcript, ghost::Ghost, variant};
+use super::{Transcript, ghost::InvariantChecker, variant};
 use chinwag_models::test_cluster::{self, TestCluster};
-use chinwag_proto::{Membership, ReplicaId, ReplicaManager, RequestId, Timestamp};
+use chinwag_proto::{Membership, ReplicaId, ReplicaNode, RequestId, Timestamp};
 use std::collections::BTreeSet;
 
-pub type Cluster = TestCluster<Transcript, Ghost>;
+pub type Cluster = TestCluster<Transcript, InvariantChecker>;
 pub type Packet = test_cluster::Packet<Transcript>;
 /// The texts of updates.
 pub type Texts = BTreeSet<String>;
 
 pub trait ClusterExt: Sized {
     /// Creates a cluster of replicas that gossip to all others, and only by timer.
-    fn of(replicas: u16) -> Self {
-        Self::build(Membership::of(replicas), |_| ())
+    fn with_replicas(replicas: u16) -> Self {
+        Self::build(Membership::new(replicas), |_| ())
     }
 
-    fn build(membership: Membership, configure: impl Fn(&mut ReplicaManager)) -> Self;
+    fn build(membership: Membership, configure: impl Fn(&mut ReplicaNode)) -> Self;
 
     /// Returns the updates that a replica has applied, in order.
-    fn ran(&self, id: ReplicaId) -> Vec<String>;
+    fn applied(&self, id: ReplicaId) -> Vec<String>;
 
     /// Returns the timestamps of all records that any replica ever made for an update.
     fn records_of(&self, id: RequestId) -> Vec<Timestamp>;
 
     /// Checks that all replicas have applied the same updates, that no update is blocked, and that logs and
-    /// deduplication tables are as small as possible.
+    /// executed operation tables are as small as possible.
     fn assert_converged(&self);
 }
 
 impl ClusterExt for Cluster {
-    fn build(membership: Membership, configure: impl Fn(&mut ReplicaManager)) -> Self {
-        Self::new(membership, variant(), Ghost::new(membership), configure)
+    fn build(membership: Membership, configure: impl Fn(&mut ReplicaNode)) -> Self {
+        Self::new(membership, variant(), InvariantChecker::new(membership), configure)
     }
 
-    fn ran(&self, id: ReplicaId) -> Vec<String> {
+    fn applied(&self, id: ReplicaId) -> Vec<String> {
         self.replica(id).value().0.clone()
     }
 
@@ -46,10 +46,11 @@ impl ClusterExt for Cluster {
         let all = self.hook.recorded();
         for id in self.membership.members() {
             let replica = self.replica(id);
-            assert_eq!(Texts::from_iter(self.ran(id)), all, "{id:?} lacks an update");
+            assert_eq!(Texts::from_iter(self.applied(id)), all, "{id:?} lacks an update");
             assert_eq!(replica.value_ts(), replica.replica_ts(), "{id:?}");
             assert_eq!(replica.log_len(), 0, "{id:?} keeps its log");
             assert_eq!(replica.replica_ts(), self.replica(ReplicaId(0)).replica_ts());
+
             for client in &self.clients {
                 let kept =
                     replica.executed().map(|(id, _)| id).filter(|k| k.client == client.node.id);

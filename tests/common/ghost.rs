@@ -1,11 +1,14 @@
 //! An observer that sees all messages and states, and checks the properties of `docs/properties.md` after
 //! each step.
+//!
+//! It keeps *ghost state*: a global history that no replica has, such as every record ever made and
+//! everything that each client has seen. An update is identified by its text, which is unique within a test.
 
 use super::{Packet, Texts, Transcript, entries};
 use chinwag_models::test_cluster::{Hook, TestReplica};
 use chinwag_proto::{
-    Change, Effects, Event, FrontEndState, Input, LogRecord, ManagerState, Membership, Message,
-    RecordKey, Replica, ReplicaId, ReplicaManager, Request, RequestId, Sender, Timestamp,
+    Change, DurableState, Effects, Event, FrontEndState, Input, LogRecord, Membership, Message,
+    RecordKey, ReplicaId, ReplicaNode, ReplicaState, Request, RequestId, Sender, Timestamp,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -16,34 +19,33 @@ use std::{
 type Record = Arc<LogRecord<Transcript>>;
 
 #[derive(Clone)]
-pub struct Ghost {
+pub struct InvariantChecker {
     membership: Membership,
     /// Every record that any replica ever made.
     records: BTreeMap<RecordKey, Record>,
-    stamps: HashMap<Timestamp, RecordKey>,
+    keys_by_ts: HashMap<Timestamp, RecordKey>,
     /// The records that each replica has received.
     received: Vec<BTreeSet<RecordKey>>,
     /// The durable state of each replica, computed from its journal.
-    folded: Vec<Replica<Transcript>>,
-    /// The identifiers that each replica has removed from its deduplication table.
+    replayed: Vec<DurableState<Transcript>>,
+    /// The identifiers that each replica has removed from its executed operation table.
     forgotten: Vec<BTreeSet<RequestId>>,
     texts: BTreeMap<RequestId, String>,
     /// The updates that each client has seen.
     seen: Vec<Texts>,
     /// The updates that each client sent in its session, whether it has seen their effect or not.
     session: Vec<Texts>,
-    /// For each message that a client will send to another client: the updates that its receiver then has
-    /// seen.
-    words: Vec<VecDeque<Texts>>,
-    /// The same for the messages that were sent, by the numbers of their packets.
-    spoken: BTreeMap<usize, Texts>,
+    /// For each client, the updates that each of its queued `Tell` messages will reveal to the receiver.
+    queued_tells: Vec<VecDeque<Texts>>,
+    /// The updates that each sent `Tell` message reveals, by the number of its packet.
+    sent_tells: BTreeMap<usize, Texts>,
     /// The state of the replica that is taking a step.
-    before: Option<ManagerState<Transcript>>,
+    before: Option<ReplicaState<Transcript>>,
     /// The updates that must be applied before an update, or be in the answer to a query.
-    past: BTreeMap<RequestId, Texts>,
+    dependencies: BTreeMap<RequestId, Texts>,
 }
 
-impl Hook<Transcript> for Ghost {
+impl Hook<Transcript> for InvariantChecker {
     type Failure = Infallible;
 
     // ---- clients ----
@@ -53,38 +55,41 @@ impl Hook<Transcript> for Ghost {
         self.session.resize(self.seen.len(), Texts::new());
         self.seen[client].clear();
         self.session[client].clear();
-        self.words.resize(self.seen.len(), VecDeque::new());
-        self.words[client].clear();
+        self.queued_tells.resize(self.seen.len(), VecDeque::new());
+        self.queued_tells[client].clear();
     }
 
     fn before_request(&mut self, client: usize, id: RequestId, request: &Request<Transcript>) {
-        let mut past = self.seen[client].clone();
+        let mut dependencies = self.seen[client].clone();
         if !matches!(request, Request::Independent(_)) {
-            past.extend(self.session[client].iter().cloned());
+            dependencies.extend(self.session[client].iter().cloned());
         }
+
         match request {
             Request::Update(text) | Request::Independent(text) => {
                 assert!(!self.texts.values().any(|t| t == text), "{text} was used before");
                 self.texts.insert(id, text.clone());
                 self.session[client].insert(text.clone());
-                self.past.insert(id, past);
+                self.dependencies.insert(id, dependencies);
             }
             Request::Query(()) => {
-                self.past.insert(id, past);
+                self.dependencies.insert(id, dependencies);
             }
-            Request::Tell { .. } => self.words[client].push_back(past),
+            Request::Tell { .. } => self.queued_tells[client].push_back(dependencies),
         }
     }
 
     fn sent(&mut self, packet: &Packet) {
         if let (Sender::FrontEnd(from), Message::Tell { .. }) = (packet.from, &packet.message) {
-            let seen = self.words[from.0 as usize].pop_front().expect("it was asked to");
-            self.spoken.insert(packet.number, seen);
+            let seen =
+                self.queued_tells[from.0 as usize].pop_front().expect("the message was queued");
+            self.sent_tells.insert(packet.number, seen);
         }
     }
 
     fn arrives(&mut self, packet: &Packet) {
-        if let (Sender::FrontEnd(to), Some(seen)) = (packet.to, self.spoken.get(&packet.number)) {
+        if let (Sender::FrontEnd(to), Some(seen)) = (packet.to, self.sent_tells.get(&packet.number))
+        {
             self.seen[to.0 as usize].extend(seen.iter().cloned());
         }
     }
@@ -97,6 +102,7 @@ impl Hook<Transcript> for Ghost {
         fx: &Effects<Transcript>,
     ) {
         assert!(after.ts.covers(before), "the timestamp of client {client} shrank");
+
         for event in &fx.events {
             match event {
                 Event::Acknowledged { id, ts, .. } => {
@@ -108,7 +114,7 @@ impl Hook<Transcript> for Ghost {
                 Event::Answered { id, answer, ts } => {
                     assert!(after.ts.covers(ts), "client {client} does not see its answer");
                     let got: Texts = answer.iter().cloned().collect();
-                    let lacks: Vec<_> = self.past[id].difference(&got).collect();
+                    let lacks: Vec<_> = self.dependencies[id].difference(&got).collect();
                     assert!(lacks.is_empty(), "the answer to {id:?} lacks {lacks:?}");
                     self.seen[client].extend(got);
                 }
@@ -121,7 +127,11 @@ impl Hook<Transcript> for Ghost {
 
     fn replica_started(&mut self, replica: &TestReplica<Transcript>) -> Result<(), Infallible> {
         let me = replica.node.id;
-        assert_eq!(&self.folded[me.index()], replica.durable(), "{me:?} is not its journal");
+        assert_eq!(
+            &self.replayed[me.index()],
+            replica.durable(),
+            "{me:?} differs from its journal"
+        );
         let peers = usize::from(self.membership.replicas) - 1;
         assert_eq!(replica.timers.len(), peers, "{me:?} needs a gossip timer for each peer");
         Ok(())
@@ -129,8 +139,8 @@ impl Hook<Transcript> for Ghost {
 
     fn before_replica_step(
         &mut self,
-        _: &ReplicaManager,
-        state: &ManagerState<Transcript>,
+        _: &ReplicaNode,
+        state: &ReplicaState<Transcript>,
         _: &Input<Transcript>,
     ) -> Result<(), Infallible> {
         self.before = Some(state.clone());
@@ -139,34 +149,37 @@ impl Hook<Transcript> for Ghost {
 
     fn after_replica_step(
         &mut self,
-        node: &ReplicaManager,
-        after: &ManagerState<Transcript>,
+        node: &ReplicaNode,
+        after: &ReplicaState<Transcript>,
         fx: &Effects<Transcript>,
     ) -> Result<(), Infallible> {
         let before = &self.before.take().expect("the step has begun");
         let me = node.id;
+
         for change in &fx.journal {
-            self.folded[me.index()].commit(node.rules(), change);
+            self.replayed[me.index()].commit(node.rules(), change);
             match change {
-                Change::Log { records, .. } => self.logged(me, records),
-                Change::Discard { upto } => self.discarded(me, upto, &after.replica),
+                Change::Log { records, .. } => self.check_logged(me, records),
+                Change::Discard { upto } => self.check_discarded(me, upto, &after.durable),
                 Change::PassGap { .. }
                 | Change::Trim { .. }
-                | Change::Enter { .. }
+                | Change::EnterEpoch { .. }
                 | Change::Leave { .. } => {
                     unreachable!("the members are fixed")
                 }
-                Change::Join { .. } | Change::Accept { .. } | Change::RaiseBarrier { .. } => {}
+                Change::JoinView { .. } | Change::Accept { .. } | Change::RaiseBarrier { .. } => {}
             }
         }
-        assert_eq!(self.folded[me.index()], after.replica, "{me:?} changed beside its journal");
-        self.moved_forward(me, before, after);
-        self.ran_rightly(me, &before.replica, &after.replica);
-        self.holds_together(me, after);
+        assert_eq!(self.replayed[me.index()], after.durable, "{me:?} has an unjournaled change");
+
+        self.check_timestamps(me, before, after);
+        self.check_execution_order(me, &before.durable, &after.durable);
+        self.check_state(me, after);
         for (_, message) in &fx.sends {
-            self.said(me, &after.replica, message);
+            self.check_message(me, &after.durable, message);
         }
-        let ids = |state: &ManagerState<_>| state.replica.executed().map(|(id, _)| id).collect();
+
+        let ids = |state: &ReplicaState<_>| state.durable.executed().map(|(id, _)| id).collect();
         let had: BTreeSet<RequestId> = ids(before);
         let has: BTreeSet<RequestId> = ids(after);
         self.forgotten[me.index()].extend(had.difference(&has));
@@ -174,35 +187,38 @@ impl Hook<Transcript> for Ghost {
     }
 }
 
-impl Ghost {
+impl InvariantChecker {
     pub fn new(membership: Membership) -> Self {
         let n = usize::from(membership.replicas);
         Self {
             membership,
             records: BTreeMap::new(),
-            stamps: HashMap::new(),
+            keys_by_ts: HashMap::new(),
             received: vec![BTreeSet::new(); n],
-            folded: vec![Replica::empty(membership.replicas.into()); n],
+            replayed: vec![DurableState::empty(membership.replicas.into()); n],
             forgotten: vec![BTreeSet::new(); n],
             texts: BTreeMap::new(),
             seen: Vec::new(),
             session: Vec::new(),
-            words: Vec::new(),
-            spoken: BTreeMap::new(),
+            queued_tells: Vec::new(),
+            sent_tells: BTreeMap::new(),
             before: None,
-            past: BTreeMap::new(),
+            dependencies: BTreeMap::new(),
         }
     }
 
-    fn logged(&mut self, me: ReplicaId, records: &[Record]) {
+    /// Checks that new records have unique keys and timestamps, and that the replica logs each only once.
+    fn check_logged(&mut self, me: ReplicaId, records: &[Record]) {
         for record in records {
             let key = record.key();
             let id = record.update.id;
+
             let first = self.records.entry(key).or_insert_with(|| Arc::clone(record));
             assert_eq!(first, record, "two records are {key:?}");
-            let same = *self.stamps.entry(record.ts.clone()).or_insert(key);
+            let same = *self.keys_by_ts.entry(record.ts.clone()).or_insert(key);
             assert_eq!(same, key, "two records have the timestamp {:?}", record.ts);
-            assert!(record.update.prev < record.ts, "{record:?} is not after its past");
+            assert!(record.update.prev < record.ts, "{record:?} is not after its dependencies");
+
             let new = self.received[me.index()].insert(key);
             assert!(new, "{me:?} logs {key:?} again");
             let late = self.forgotten[me.index()].contains(&id);
@@ -210,12 +226,14 @@ impl Ghost {
         }
     }
 
-    fn discarded(&self, me: ReplicaId, upto: &Timestamp, replica: &Replica<Transcript>) {
+    /// Checks that every member has the discarded records, and that this replica has applied them.
+    fn check_discarded(&self, me: ReplicaId, upto: &Timestamp, replica: &DurableState<Transcript>) {
         for key in self.received[me.index()].iter().filter(|k| k.seq <= upto.get(k.origin)) {
             for peer in self.membership.members() {
                 let holds = self.received[peer.index()].contains(key);
                 assert!(holds, "{me:?} discards {key:?}, which {peer:?} lacks");
             }
+
             if replica.pending().any(|record| record.key() == *key) {
                 continue;
             }
@@ -225,49 +243,60 @@ impl Ghost {
         }
     }
 
-    fn moved_forward(
+    /// Checks that timestamps only grow, and never count records that do not exist or that a peer lacks.
+    fn check_timestamps(
         &self,
         me: ReplicaId,
-        before: &ManagerState<Transcript>,
-        after: &ManagerState<Transcript>,
+        before: &ReplicaState<Transcript>,
+        after: &ReplicaState<Transcript>,
     ) {
-        let old = &before.replica;
-        let new = &after.replica;
+        let old = &before.durable;
+        let new = &after.durable;
         assert!(new.replica_ts().covers(old.replica_ts()), "replica timestamp of {me:?}");
         assert!(new.value_ts().covers(old.value_ts()), "value timestamp of {me:?}");
+
         for peer in self.membership.members() {
             let known = &after.causal.timestamp_table[peer.index()];
             assert!(known.covers(&before.causal.timestamp_table[peer.index()]), "table of {me:?}");
-            let really = self.folded[peer.index()].replica_ts();
-            assert!(really.covers(known), "{me:?} takes {peer:?} to hold {known:?}");
+            let actual = self.replayed[peer.index()].replica_ts();
+            assert!(actual.covers(known), "{me:?} wrongly believes that {peer:?} has {known:?}");
             assert!(new.replica_ts().covers(known), "{me:?} has {known:?} in its table");
         }
+
         for (k, n) in new.replica_ts().entries() {
-            let made = self.folded[k.index()].replica_ts().get(k);
+            let made = self.replayed[k.index()].replica_ts().get(k);
             assert!(n <= made, "{me:?} holds {n} of {k:?}, which made {made}");
         }
     }
 
-    fn ran_rightly(&self, me: ReplicaId, old: &Replica<Transcript>, new: &Replica<Transcript>) {
+    /// Checks that each update is applied once, and after its dependencies.
+    fn check_execution_order(
+        &self,
+        me: ReplicaId,
+        old: &DurableState<Transcript>,
+        new: &DurableState<Transcript>,
+    ) {
         let old = &old.value().0;
         let new = &new.value().0;
         assert!(new.starts_with(old), "{me:?} undid an update");
-        let mut ran: Texts = old.iter().cloned().collect();
+
+        let mut applied: Texts = old.iter().cloned().collect();
         for text in &new[old.len()..] {
             let id = self.texts.iter().find(|(_, t)| *t == text).expect("someone asked for it").0;
-            let early: Vec<_> = self.past[id].difference(&ran).collect();
-            assert!(early.is_empty(), "{me:?} runs {text} before {early:?}");
-            assert!(ran.insert(text.clone()), "{me:?} runs {text} again");
+            let missing: Vec<_> = self.dependencies[id].difference(&applied).collect();
+            assert!(missing.is_empty(), "{me:?} runs {text} before {missing:?}");
+            assert!(applied.insert(text.clone()), "{me:?} runs {text} again");
         }
     }
 
-    fn holds_together(&self, me: ReplicaId, state: &ManagerState<Transcript>) {
-        let replica = &state.replica;
+    /// Checks that the log, the value and their timestamps agree, and that nothing waits without a reason.
+    fn check_state(&self, me: ReplicaId, state: &ReplicaState<Transcript>) {
+        let replica = &state.durable;
         let replica_ts = replica.replica_ts();
-        let reflected = replica.value_ts();
+        let value_ts = replica.value_ts();
         assert!(
-            replica_ts.covers(reflected),
-            "{me:?} reflects {reflected:?} and holds {replica_ts:?}"
+            replica_ts.covers(value_ts),
+            "{me:?} reflects {value_ts:?} and holds {replica_ts:?}"
         );
 
         let all = || self.received[me.index()].iter();
@@ -275,32 +304,40 @@ impl Ghost {
             let seqs: Vec<_> = all().filter(|k| k.origin == origin).map(|k| k.seq).collect();
             assert_eq!(seqs, (1..=n).collect::<Vec<_>>(), "{me:?} says {replica_ts:?}");
         }
+
         let logged: Vec<_> = replica.log().map(|record| record.key()).collect();
         let waiting: BTreeSet<_> = replica.pending().map(|record| record.key()).collect();
         let kept =
             |k: &&RecordKey| k.seq > replica.discarded().get(k.origin) || waiting.contains(k);
         assert_eq!(logged, all().filter(kept).copied().collect::<Vec<_>>(), "log of {me:?}");
 
-        let mut ran = Timestamp::zero(replica_ts.len());
+        let mut applied = Timestamp::zero(replica_ts.len());
         let mut told = BTreeSet::new();
         for record in all().filter(|key| !waiting.contains(key)).map(|key| &self.records[key]) {
-            ran.merge(&record.ts);
+            applied.merge(&record.ts);
             told.insert((record.update.op.clone(), entries(&record.ts)));
         }
         assert_eq!(replica.value().1, told, "timestamps that the service at {me:?} knows");
-        assert_eq!(*reflected, ran, "value timestamp of {me:?}");
-        for record in self.records.values().filter(|r| reflected.covers(&r.ts)) {
+        assert_eq!(*value_ts, applied, "value timestamp of {me:?}");
+        for record in self.records.values().filter(|r| value_ts.covers(&r.ts)) {
             assert!(replica.value().0.contains(&record.update.op), "{me:?} lacks {record:?}");
         }
+
         for record in replica.pending() {
-            assert!(!reflected.covers(&record.update.prev), "{me:?} lets {record:?} wait");
+            assert!(!value_ts.covers(&record.update.prev), "{me:?} lets {record:?} wait");
         }
         for (id, query) in &state.causal.waiting {
-            assert!(!reflected.covers(&query.prev), "{me:?} lets {id:?} wait");
+            assert!(!value_ts.covers(&query.prev), "{me:?} lets {id:?} wait");
         }
     }
 
-    fn said(&self, me: ReplicaId, replica: &Replica<Transcript>, message: &Message<Transcript>) {
+    /// Checks the timestamp of an outgoing message against the sender's state.
+    fn check_message(
+        &self,
+        me: ReplicaId,
+        replica: &DurableState<Transcript>,
+        message: &Message<Transcript>,
+    ) {
         match message {
             Message::UpdateReply { id, ts, .. } => {
                 for key in &self.received[me.index()] {
@@ -319,7 +356,7 @@ impl Ghost {
             Message::Update(_)
             | Message::Query { .. }
             | Message::Refused { .. }
-            | Message::Sequencing(_)
+            | Message::Consensus(_)
             | Message::Pull { .. }
             | Message::Tell { .. } => {}
         }

@@ -1,7 +1,7 @@
 //! A cluster in memory that runs the real handlers. The test plays the network.
 //!
-//! [`ghost`] checks every step, and each test adds its own assertions. There is no clock, so a test fires the
-//! timers that it needs.
+//! [`InvariantChecker`] checks every step, and each test adds its own assertions. There is no clock, so a
+//! test fires the timers that it needs. `TestCluster` documents the methods that drive the cluster.
 
 #![allow(dead_code, reason = "each test file uses its part")]
 
@@ -12,7 +12,7 @@ mod transcript;
 
 pub use chinwag_models::test_cluster::{TestReplica, pairs};
 pub use cluster::{Cluster, ClusterExt, Packet, Texts};
-pub use ghost::Ghost;
+pub use ghost::InvariantChecker;
 pub use seeded_bug::variant;
 pub use transcript::{Transcript, entries};
 

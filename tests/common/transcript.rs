@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 pub struct Transcript(pub Vec<String>, pub BTreeSet<(String, Vec<u64>)>);
 
 impl Transcript {
-    fn stamp(&mut self, AppliedUpdate { op, ts, .. }: AppliedUpdate<'_, String>) {
-        let new = self.1.insert((op.clone(), entries(ts)));
-        assert!(new, "told twice of {op} at {ts:?}");
+    fn note_timestamp(&mut self, AppliedUpdate { op, ts, .. }: AppliedUpdate<'_, String>) {
+        let is_new = self.1.insert((op.clone(), entries(ts)));
+        assert!(is_new, "told twice of {op} at {ts:?}");
     }
 }
 
@@ -29,12 +29,12 @@ impl Service for Transcript {
 
     fn apply(&mut self, update: AppliedUpdate<'_, String>) {
         self.0.push(update.op.clone());
-        self.stamp(update);
+        self.note_timestamp(update);
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, String>) {
         assert!(self.0.contains(update.op), "{} has not run", update.op);
-        self.stamp(update);
+        self.note_timestamp(update);
     }
 
     fn answer(&self, (): &()) -> Vec<String> {

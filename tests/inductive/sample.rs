@@ -4,16 +4,16 @@
 //! ones), identifiers and acknowledgements, and an arbitrary part of the applied records is discarded. Its
 //! knowledge of its peers is arbitrary, but covers only records that it holds.
 //!
-//! Inputs satisfy only the checks of the decoder and the same invariants at their sender: a record's
-//! timestamp equals its dependencies with one higher count, and a relayed row is not ahead of the relaying
-//! replica.
+//! Inputs are constrained only by what the decoder checks, and by the invariants of their sender. So a
+//! record's timestamp equals its dependencies with one entry raised, and a relayed row of the timestamp table
+//! is not ahead of the replica that relays it.
 
 use super::invariants::peers;
 use chinwag_models::mutants::Variant;
 use chinwag_proto::{
-    AppliedUpdate, Change, ClientId, Effects, Gossip, GroupReport, Input, LogRecord, ManagerState,
-    MemberEpoch, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId, Sender,
-    Serial, Service, Steps, Timer, Timestamp, Update, WaitingQuery, rules::STANDARD,
+    AppliedUpdate, Change, ClientId, ConfigurationReport, DurableState, Effects, Gossip, Input,
+    LogRecord, MemberEpoch, Membership, Message, ReplicaId, ReplicaNode, ReplicaState, RequestId,
+    Sender, Serial, Service, Steps, Timer, Timestamp, Update, WaitingQuery, rules::STANDARD,
 };
 use quickcheck::{Arbitrary, Gen};
 use std::sync::Arc;
@@ -31,44 +31,46 @@ use std::sync::Arc;
     serde::Serialize,
     serde::Deserialize,
 )]
-pub struct Ran(pub Vec<RequestId>);
+pub struct AppliedIds(pub Vec<RequestId>);
 
-impl Service for Ran {
+impl Service for AppliedIds {
     type Op = ();
     type Query = ();
     type Answer = ();
+
     fn apply(&mut self, update: AppliedUpdate<'_, ()>) {
         self.0.push(update.id);
     }
+
     fn answer(&self, (): &()) {}
 }
 
 /// An input of a replica.
 #[expect(clippy::large_enum_variant, reason = "nearly all values are inputs")]
 #[derive(Clone, Debug)]
-pub enum Act {
-    Handle(Input<Ran>),
+pub enum Action {
+    Handle(Input<AppliedIds>),
     /// The replica crashes, and restarts from its durable state.
-    StartAgain,
+    Restart,
 }
 
 /// A state and an input.
 #[derive(Clone, Debug)]
 pub struct Case {
-    pub manager: ReplicaManager,
-    pub before: ManagerState<Ran>,
-    pub act: Act,
+    pub node: ReplicaNode,
+    pub before: ReplicaState<AppliedIds>,
+    pub action: Action,
 }
 
 impl Case {
     /// Returns the state after the input, in this variant of the protocol.
-    pub fn after(&self, variant: Variant) -> ManagerState<Ran> {
-        let acting = self.manager.clone().with_rules(variant.rules);
+    pub fn after(&self, variant: Variant) -> ReplicaState<AppliedIds> {
+        let node = self.node.clone().with_rules(variant.rules);
         let mut after = self.before.clone();
-        match &self.act {
-            Act::Handle(input) => drop(variant.driver.replica(&acting, &mut after, input.clone())),
-            Act::StartAgain => {
-                after = variant.driver.start(&acting, after.replica, &mut Effects::default())
+        match &self.action {
+            Action::Handle(input) => drop(variant.driver.replica(&node, &mut after, input.clone())),
+            Action::Restart => {
+                after = variant.driver.start(&node, after.durable, &mut Effects::default())
             }
         }
         after
@@ -77,13 +79,13 @@ impl Case {
 
 impl Arbitrary for Case {
     fn arbitrary(g: &mut Gen) -> Self {
-        let manager = manager(g);
-        let before = state(g, &manager);
-        let act = match below(g, 12) {
-            0 => Act::StartAgain,
-            _ => Act::Handle(input(g, &manager, &before)),
+        let node = node(g);
+        let before = state(g, &node);
+        let action = match below(g, 12) {
+            0 => Action::Restart,
+            _ => Action::Handle(input(g, &node, &before)),
         };
-        Self { manager, before, act }
+        Self { node, before, action }
     }
 }
 
@@ -91,24 +93,25 @@ fn below(g: &mut Gen, bound: u64) -> u64 {
     u64::arbitrary(g) % bound
 }
 
-fn manager(g: &mut Gen) -> ReplicaManager {
-    let mut membership = Membership::of(2 + below(g, 2) as u16);
-    // Sometimes, an entry has no member.
+fn node(g: &mut Gen) -> ReplicaNode {
+    let mut membership = Membership::new(2 + below(g, 2) as u16);
+    // Sometimes, a timestamp entry is vacant, as after the removal of a member.
     if below(g, 6) == 0 {
         membership =
-            Membership { absent: 1 << below(g, 2), ..Membership::of(membership.replicas + 1) };
+            Membership { absent: 1 << below(g, 2), ..Membership::new(membership.replicas + 1) };
     }
+
     let members: Vec<_> = membership.members().collect();
     let id = *g.choose(&members).expect("there are two");
-    let mut manager = ReplicaManager::new(id, membership);
-    manager.pulls = bool::arbitrary(g);
-    manager.relays = bool::arbitrary(g);
-    manager.batch = below(g, 3) as u32;
-    manager
+    let mut node = ReplicaNode::new(id, membership);
+    node.pulls = bool::arbitrary(g);
+    node.relays = bool::arbitrary(g);
+    node.batch = below(g, 3) as u32;
+    node
 }
 
 /// Returns any timestamp, mostly with small entries.
-fn vector(g: &mut Gen, entries: usize) -> Timestamp {
+fn timestamp(g: &mut Gen, entries: usize) -> Timestamp {
     (0..entries).map(|_| below(g, 4)).collect()
 }
 
@@ -117,29 +120,30 @@ fn id(g: &mut Gen) -> RequestId {
     RequestId { client: ClientId(below(g, 3)), serial }
 }
 
-fn update(g: &mut Gen, entries: usize) -> Update<Ran> {
+fn update(g: &mut Gen, entries: usize) -> Update<AppliedIds> {
     let id = id(g);
     let mut acknowledged = Serial { number: below(g, id.serial.number + 1), ..id.serial };
     if id.serial.incarnation > 0 && below(g, 3) == 0 {
         // An acknowledgement from the client's previous incarnation.
         acknowledged = Serial { incarnation: 0, number: below(g, 4) };
     }
+
     // Half of the records have few dependencies, so that some updates can be applied.
-    let mut prev = vector(g, entries);
+    let mut prev = timestamp(g, entries);
     if bool::arbitrary(g) {
-        prev.meet(&vector(g, entries));
+        prev.meet(&timestamp(g, entries));
     }
     Update { id, period: 0, acknowledged, prev, op: (), time_ms: 0 }
 }
 
-fn record(g: &mut Gen, entries: usize, origin: ReplicaId, seq: u64) -> Arc<LogRecord<Ran>> {
+fn record(g: &mut Gen, entries: usize, origin: ReplicaId, seq: u64) -> Arc<LogRecord<AppliedIds>> {
     let mut update = update(g, entries);
     update.prev.set(origin, update.prev.get(origin).min(seq - 1));
     Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
 }
 
-/// A record for each count beyond `from`, in ascending order.
-fn records(g: &mut Gen, from: &Timestamp, upto: &Timestamp) -> Vec<Arc<LogRecord<Ran>>> {
+/// Returns an arbitrary record for each sequence number after `from` and up to `upto`, in ascending order.
+fn records(g: &mut Gen, from: &Timestamp, upto: &Timestamp) -> Vec<Arc<LogRecord<AppliedIds>>> {
     let mut all = Vec::new();
     for (origin, last) in upto.entries() {
         for seq in from.get(origin) + 1..=last {
@@ -149,95 +153,112 @@ fn records(g: &mut Gen, from: &Timestamp, upto: &Timestamp) -> Vec<Arc<LogRecord
     all
 }
 
-fn replica(g: &mut Gen, membership: Membership) -> Replica<Ran> {
+fn replica(g: &mut Gen, membership: Membership) -> DurableState<AppliedIds> {
     let entries = usize::from(membership.replicas);
-    let mut replica = Replica::empty(entries);
-    let replica_ts = vector(g, entries);
+    let mut replica = DurableState::empty(entries);
+    let replica_ts = timestamp(g, entries);
     let records = records(g, &membership.zero(), &replica_ts);
     replica.commit(&STANDARD, &Change::Log { replica_ts, records });
+
     let mut upto = replica.replica_ts().clone();
-    upto.meet(&vector(g, entries));
+    upto.meet(&timestamp(g, entries));
     replica.commit(&STANDARD, &Change::Discard { upto });
     replica
 }
 
-fn state(g: &mut Gen, manager: &ReplicaManager) -> ManagerState<Ran> {
-    let entries = usize::from(manager.membership.replicas);
-    let mut state = manager.start(replica(g, manager.membership), &mut Effects::default());
-    for peer in manager.membership.members() {
-        let mut row = vector(g, entries);
-        row.meet(state.replica.replica_ts());
-        if peer != manager.id {
-            row.merge(state.replica.discarded());
+fn state(g: &mut Gen, node: &ReplicaNode) -> ReplicaState<AppliedIds> {
+    let entries = usize::from(node.membership.replicas);
+    let mut state = node.start(replica(g, node.membership), &mut Effects::default());
+
+    for peer in node.membership.members() {
+        let mut row = timestamp(g, entries);
+        row.meet(state.durable.replica_ts());
+        if peer != node.id {
+            row.merge(state.durable.discarded());
         }
         state.causal.timestamp_table[peer.index()] = row;
     }
+
     for _ in 0..below(g, 4) {
         let id = id(g);
-        let prev = vector(g, entries);
-        if !state.replica.value_ts().covers(&prev) {
+        let prev = timestamp(g, entries);
+        if !state.durable.value_ts().covers(&prev) {
             state.causal.waiting.insert(id, WaitingQuery { prev, query: () });
         }
     }
-    for peer in peers(manager) {
+
+    for peer in peers(node) {
         state.causal.pending_acks[peer.index()] =
-            !manager.has_reason(&state, peer) && bool::arbitrary(g);
+            !node.should_gossip(&state, peer) && bool::arbitrary(g);
     }
-    state.causal.unsent = below(g, u64::from(manager.batch).max(1)) as u32;
+    state.causal.unsent = below(g, u64::from(node.batch).max(1)) as u32;
     state
 }
 
-fn input(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Input<Ran> {
-    let entries = usize::from(manager.membership.replicas);
-    let others: Vec<_> = peers(manager).collect();
-    let peer = *g.choose(&others).expect("a group has two members at least");
+fn input(g: &mut Gen, node: &ReplicaNode, state: &ReplicaState<AppliedIds>) -> Input<AppliedIds> {
+    let entries = usize::from(node.membership.replicas);
+    let others: Vec<_> = peers(node).collect();
+    let peer = *g.choose(&others).expect("a cluster has two members at least");
     let front_end = Sender::FrontEnd(ClientId(below(g, 3)));
+
     match below(g, 8) {
         0..=1 => Input::Message(front_end, Message::Update(update(g, entries))),
         2 => {
             let id = id(g);
-            let prev = vector(g, entries);
+            let prev = timestamp(g, entries);
             Input::Message(front_end, Message::Query { id, prev, query: () })
         }
         3 => {
-            let replica_ts = vector(g, entries);
+            let replica_ts = timestamp(g, entries);
             Input::Message(Sender::Replica(peer), Message::Pull { replica_ts })
         }
         4 => Input::Timer(Timer::Gossip { to: peer }),
-        _ => Input::Message(Sender::Replica(peer), Message::Gossip(gossip(g, manager, state))),
+        _ => Input::Message(Sender::Replica(peer), Message::Gossip(gossip(g, node, state))),
     }
 }
 
 /// Returns gossip that may leave a gap, repeat known records, or claim more records than it carries.
-fn gossip(g: &mut Gen, manager: &ReplicaManager, state: &ManagerState<Ran>) -> Gossip<Ran> {
-    let entries = usize::from(manager.membership.replicas);
-    let replica_ts = state.replica.replica_ts();
-    let mut from = if bool::arbitrary(g) { replica_ts.clone() } else { vector(g, entries) };
-    let mut ts = vector(g, entries);
+fn gossip(g: &mut Gen, node: &ReplicaNode, state: &ReplicaState<AppliedIds>) -> Gossip<AppliedIds> {
+    let entries = usize::from(node.membership.replicas);
+    let replica_ts = state.durable.replica_ts();
+
+    let mut from = if bool::arbitrary(g) { replica_ts.clone() } else { timestamp(g, entries) };
+    let mut ts = timestamp(g, entries);
     if bool::arbitrary(g) {
         // Otherwise, most gossip would tell this replica that it has lost its state.
-        ts.set(manager.id, ts.get(manager.id).min(replica_ts.get(manager.id)));
+        ts.set(node.id, ts.get(node.id).min(replica_ts.get(node.id)));
     }
     if bool::arbitrary(g) {
-        from.meet(&vector(g, entries));
+        from.meet(&timestamp(g, entries));
     }
-    let rows = if bool::arbitrary(g) { usize::from(manager.membership.replicas) } else { 0 };
+
+    let rows = if bool::arbitrary(g) { usize::from(node.membership.replicas) } else { 0 };
     let row = |g: &mut Gen| {
-        let mut row = vector(g, entries);
+        let mut row = timestamp(g, entries);
         row.meet(&ts);
         row
     };
     let table = (0..rows).map(|_| row(g)).collect();
+
     let mut log = records(g, &from, &ts);
     if below(g, 4) == 0 && !log.is_empty() {
         log.remove(below(g, log.len() as u64) as usize);
     }
-    // Few senders have the name of no member.
+
+    // One sender in six has the wrong generation, so it is not the current member with its entry.
     let sender = MemberEpoch {
         timeline: Default::default(),
         epoch: 0,
         generation: u32::from(below(g, 6) == 0),
     };
-    let group = GroupReport { leaving: Default::default(), sender, record: None, trimmed: None };
-    Gossip { log, ts, complete: bool::arbitrary(g), asks: bool::arbitrary(g), table, group }
+    let report =
+        ConfigurationReport { leaving: Default::default(), sender, record: None, trimmed: None };
+    Gossip {
+        log,
+        ts,
+        complete: bool::arbitrary(g),
+        asks: bool::arbitrary(g),
+        table,
+        configuration: report,
+    }
 }

@@ -1,12 +1,17 @@
-//! Trimming, copies at members, and periods, in situations that the models are too small for.
+//! Long absences of a member, in situations that the models are too small for.
+//!
+//! The other members *trim* their logs: they remove records that the absent member lacks, so it needs a
+//! snapshot when it returns. They also forget old identifiers by *period*, but must keep the *window* of
+//! periods in which the absent member may still accept updates: see `src/components/executed.rs`. To *renew*
+//! the configuration is to agree on a new epoch with the same members.
 
 use crate::common::{rm, ts};
 use chinwag_models::mutants::Variant;
 use chinwag_proto::{
-    Change, ClientId, CopyRefusal, Destination, Effects, FrontEnd, GAP_NUMBERS, Gap, Group,
-    GroupAction, GroupCommand, Input, LogRecord, ManagerState, Membership, Message, Period,
-    Refusal, Replica, ReplicaId, ReplicaManager, Request, RequestId, Routing, Sender, Sequencing,
-    Serial, Service, Timer, Timestamp, Update, rules::STANDARD,
+    Change, ClientId, Configuration, ConfigurationAction, ConfigurationCommand, ConsensusMessage,
+    Destination, DurableState, Effects, FrontEnd, GAP_NUMBERS, Gap, Input, LogRecord, Membership,
+    Message, Period, Refusal, ReplicaId, ReplicaNode, ReplicaState, Request, RequestId, Routing,
+    Sender, Serial, Service, SnapshotRefusal, Timer, Timestamp, Update, rules::STANDARD,
 };
 use chinwag_services::{BankAccount, BankOp};
 use std::{collections::VecDeque, sync::Arc};
@@ -16,18 +21,18 @@ type Sent = (Destination, Message<BankAccount>);
 const ALL: &[u16] = &[0, 1, 2];
 
 /// The members that reach each other while rm2 is absent.
-const MAJORITY: &[u16] = &[0, 1];
+const QUORUM: &[u16] = &[0, 1];
 
-/// Enough rounds of gossip for a group record, its confirmations, and those of a further record.
+/// Enough rounds of gossip to spread and confirm a new configuration, and one more that follows from it.
 const GOSSIP_ROUNDS: usize = 4;
 
-/// Members whose messages arrive at once, or never. The first one leads each vote.
-struct Members(Vec<(ReplicaManager, ManagerState<BankAccount>)>);
+/// Members whose messages arrive at once, or never. The first one leads every consensus round.
+struct Members(Vec<(ReplicaNode, ReplicaState<BankAccount>)>);
 
 impl Members {
-    fn start(count: u16, variant: Variant, saved: &Replica<BankAccount>) -> Self {
+    fn start(count: u16, variant: Variant, saved: &DurableState<BankAccount>) -> Self {
         let start = |id| {
-            let node = ReplicaManager::new(rm(id), Membership::of(count)).with_rules(variant.rules);
+            let node = ReplicaNode::new(rm(id), Membership::new(count)).with_rules(variant.rules);
             let state = node.start(saved.clone(), &mut Effects::default());
             (node, state)
         };
@@ -35,11 +40,11 @@ impl Members {
     }
 
     fn three(variant: Variant) -> Self {
-        Self::start(3, variant, &Replica::empty(3))
+        Self::start(3, variant, &DurableState::empty(3))
     }
 
-    fn replica(&self, id: u16) -> &Replica<BankAccount> {
-        &self.0[usize::from(id)].1.replica
+    fn replica(&self, id: u16) -> &DurableState<BankAccount> {
+        &self.0[usize::from(id)].1.durable
     }
 
     fn handle(&mut self, at: u16, input: Input<BankAccount>) -> Vec<Sent> {
@@ -74,24 +79,25 @@ impl Members {
         }
     }
 
-    fn submit(&mut self, among: &[u16], action: GroupAction) -> Vec<Sent> {
-        let changes = self.replica(0).group().map_or(0, |group| group.changes);
-        let command = Sequencing::Command(GroupCommand { changes, action });
-        self.run(among, 0, from_member(0, Message::Sequencing(command)))
+    fn submit(&mut self, among: &[u16], action: ConfigurationAction) -> Vec<Sent> {
+        let changes =
+            self.replica(0).configuration().map_or(0, |configuration| configuration.changes);
+        let command = ConsensusMessage::Command(ConfigurationCommand { changes, action });
+        self.run(among, 0, from_member(0, Message::Consensus(command)))
     }
 
     fn renew(&mut self, among: &[u16]) -> Vec<Sent> {
         self.submit(
             among,
-            GroupAction::Renew { epoch: self.replica(0).epoch(), ends_period: false },
+            ConfigurationAction::Renew { epoch: self.replica(0).epoch(), ends_period: false },
         )
     }
 
-    /// Ends a period. No member confirms the new group until the next gossip.
+    /// Ends a period. No member confirms the new configuration until the next gossip.
     fn end_period(&mut self, among: &[u16]) {
         self.submit(
             among,
-            GroupAction::Renew { epoch: self.replica(0).epoch(), ends_period: true },
+            ConfigurationAction::Renew { epoch: self.replica(0).epoch(), ends_period: true },
         );
     }
 
@@ -109,11 +115,11 @@ impl Members {
         }
     }
 
-    /// Returns the result of installing a copy at rm2, and checks that a refused copy is unchanged.
-    fn install(&self, copy: &Replica<BankAccount>) -> Result<(), CopyRefusal> {
-        let mut next = copy.clone();
-        let result = self.0[2].0.continue_with_copy(&mut next, self.replica(2));
-        assert!(result.is_ok() || next == *copy);
+    /// Returns the result of installing a snapshot at rm2, and checks that a refused snapshot is unchanged.
+    fn install(&self, snapshot: &DurableState<BankAccount>) -> Result<(), SnapshotRefusal> {
+        let mut next = snapshot.clone();
+        let result = self.0[2].0.install_snapshot(&mut next, self.replica(2));
+        assert!(result.is_ok() || next == *snapshot);
         result.map(drop)
     }
 }
@@ -140,25 +146,26 @@ fn deposit(period: Period) -> Update<BankAccount> {
 }
 
 /// Asserts that the protocol applies a deposit once, and that the seeded bug applies it twice.
-fn assert_only_bug_repeats(bug: &str, scenario: fn(Variant) -> Replica<BankAccount>) {
+fn assert_only_bug_applies_twice(bug: &str, scenario: fn(Variant) -> DurableState<BankAccount>) {
     let balance = |variant| scenario(variant).value().answer(&());
 
     assert_eq!([Variant::CORRECT, Variant::with_bug(bug)].map(balance), [1, 2]);
 }
 
-/// Returns the step into a group whose members have all been in this period for two renewals.
+/// Returns the change that enters a configuration whose members have all been in `period` for two epochs.
 fn entering(period: Period) -> Change<BankAccount> {
-    let mut group = Group { epoch: 9, period, ..Group::founding(Membership::of(3), &[]) };
-    for member in &mut group.entries {
+    let mut configuration =
+        Configuration { epoch: 9, period, ..Configuration::founding(Membership::new(3), &[]) };
+    for member in &mut configuration.entries {
         member.period = period;
         member.previous_period = period;
     }
-    Change::Enter { group: group.into(), is_member: true }
+    Change::EnterEpoch { configuration: configuration.into(), is_member: true }
 }
 
 /// Adds a record to the log of a replica.
 fn log(
-    replica: &mut Replica<BankAccount>,
+    replica: &mut DurableState<BankAccount>,
     variant: Variant,
     origin: ReplicaId,
     ts: Timestamp,
@@ -169,58 +176,62 @@ fn log(
     variant.driver.commit(replica, variant.rules, &Change::Log { replica_ts, records });
 }
 
-// ---- copies ----
+// ---- snapshots ----
 
-/// camunda/camunda#6092: a late copy must not take a record from its receiver.
+/// Installing a stale snapshot must not make the receiver lose a record (compare camunda/camunda#6092).
 #[test]
-fn copy_without_a_discarded_record_is_refused() {
+fn snapshot_without_a_discarded_record_is_refused() {
     let mut members = Members::three(Variant::CORRECT);
     let old = members.replica(0).clone();
     members.deposit(&[0], 0);
 
     members.gossip(ALL);
 
-    assert_eq!(members.install(&old), Err(CopyRefusal::Older));
+    assert_eq!(members.install(&old), Err(SnapshotRefusal::Older));
     assert_eq!(members.install(members.replica(0)), Ok(()));
 }
 
 #[test]
-fn copy_of_an_earlier_epoch_is_refused() {
+fn snapshot_of_an_earlier_epoch_is_refused() {
     let mut members = Members::three(Variant::CORRECT);
     let old = members.replica(0).clone();
 
     members.renew(ALL);
 
-    assert_eq!(members.install(&old), Err(CopyRefusal::Older));
+    assert_eq!(members.install(&old), Err(SnapshotRefusal::Older));
 }
 
-/// A member passes a gap before it enters the group that has made it.
+/// A member skips the sequence numbers of a lost peer (a gap) before it enters the configuration that
+/// declares the gap. So a snapshot can be too old even though it has the same epoch.
 #[test]
-fn copy_without_a_passed_gap_is_refused() {
+fn snapshot_without_a_passed_gap_is_refused() {
     let mut members = Members::three(Variant::CORRECT);
     let gap = Gap { origin: rm(1), last: 0, end: GAP_NUMBERS };
 
-    members.0[2].1.replica.commit(&STANDARD, &Change::PassGap { gap });
+    members.0[2].1.durable.commit(&STANDARD, &Change::PassGap { gap });
 
-    assert_eq!(members.install(members.replica(0)), Err(CopyRefusal::Older));
+    assert_eq!(members.install(members.replica(0)), Err(SnapshotRefusal::Older));
 }
 
 #[test]
-fn removed_member_cannot_return_by_a_copy() {
+fn removed_member_cannot_return_by_a_snapshot() {
     let mut members = Members::three(Variant::CORRECT);
 
-    members.submit(MAJORITY, GroupAction::RemoveLost { id: rm(2) });
+    members.submit(QUORUM, ConfigurationAction::RemoveLost { id: rm(2) });
 
-    assert_eq!(members.install(members.replica(0)), Err(CopyRefusal::Removed));
+    assert_eq!(members.install(members.replica(0)), Err(SnapshotRefusal::Removed));
 }
 
-/// Each answer would cause the next pull at once, until the copy is installed.
+/// A pull cannot bring trimmed records. If each answer triggered another pull, the acceptor would loop until
+/// it has installed a snapshot.
 #[test]
-fn voter_stops_pulling_trimmed_records() {
+fn acceptor_stops_pulling_trimmed_records() {
     let mut members = Members::three(Variant::CORRECT);
     members.deposit(&[0], 0);
-    let mut late = members.renew(MAJORITY).into_iter().map(|(_, message)| message);
-    let proposal = late.find(|sent| matches!(sent, Message::Sequencing(Sequencing::Propose(_))));
+    let mut late = members.renew(QUORUM).into_iter().map(|(_, message)| message);
+    let proposal =
+        late.find(|sent| matches!(sent, Message::Consensus(ConsensusMessage::Propose(_))));
+
     members.handle(0, Input::Trim(ts([1, 0, 0])));
     let (_, pull) = members.handle(2, from_member(0, proposal.unwrap())).remove(0);
     let (_, answer) = members.handle(0, from_member(2, pull)).remove(0);
@@ -238,7 +249,7 @@ fn only_the_windows_of_members_keep_identifiers() {
     let kept = |members: &Members| members.replica(0).kept_periods().collect::<Vec<_>>();
     for period in 0..8 {
         members.deposit(&[0], period);
-        members.end_periods(MAJORITY, 1);
+        members.end_periods(QUORUM, 1);
     }
     let during_absence = kept(&members);
 
@@ -250,11 +261,12 @@ fn only_the_windows_of_members_keep_identifiers() {
 
 #[test]
 fn absent_member_refuses_later_periods() {
-    assert_only_bug_repeats("records updates of later periods", |variant| {
+    assert_only_bug_applies_twice("records updates of later periods", |variant| {
         let mut members = Members::three(variant);
-        members.end_periods(MAJORITY, 3);
+        members.end_periods(QUORUM, 3);
+
         members.deposit(&[0, 2], 3);
-        members.end_periods(MAJORITY, 3);
+        members.end_periods(QUORUM, 3);
         members.gossip(ALL);
         members.replica(0).clone()
     });
@@ -263,11 +275,12 @@ fn absent_member_refuses_later_periods() {
 /// rm2 learns of its move to period 1, and is absent before it has confirmed that.
 #[test]
 fn unconfirmed_member_keeps_its_new_window() {
-    assert_only_bug_repeats("drops a member's present window", |variant| {
+    assert_only_bug_applies_twice("drops a member's present window", |variant| {
         let mut members = Members::three(variant);
         members.end_period(ALL);
+
         members.deposit(&[0, 2], 2);
-        members.end_periods(MAJORITY, 5);
+        members.end_periods(QUORUM, 5);
         members.gossip(ALL);
         members.replica(0).clone()
     });
@@ -276,22 +289,24 @@ fn unconfirmed_member_keeps_its_new_window() {
 /// The record of rm2 reaches only rm1 before the removal.
 #[test]
 fn lost_member_keeps_its_window_until_closing() {
-    assert_only_bug_repeats("drops the window of a lost member", |variant| {
+    assert_only_bug_applies_twice("drops the window of a lost member", |variant| {
         let mut members = Members::three(variant);
         members.deposit(&[0, 2], 0);
-        members.end_periods(MAJORITY, 4);
+        members.end_periods(QUORUM, 4);
+
         members.gossip(&[1, 2]);
-        members.submit(MAJORITY, GroupAction::RemoveLost { id: rm(2) });
-        members.gossip(MAJORITY);
+        members.submit(QUORUM, ConfigurationAction::RemoveLost { id: rm(2) });
+        members.gossip(QUORUM);
         members.replica(0).clone()
     });
 }
 
-/// A fragment brings a record of period 5 without the cut of its group. Then older gossip arrives.
+/// A fragment of gossip brings a record of period 5 before the replica can enter that period's configuration.
+/// Then older gossip makes it enter period 1, which must not drop the record's identifier.
 #[test]
-fn identifier_survives_an_older_group_record() {
-    assert_only_bug_repeats("drops identifiers of later periods", |variant| {
-        let mut replica = Replica::empty(3);
+fn identifier_survives_an_older_configuration() {
+    assert_only_bug_applies_twice("drops identifiers of later periods", |variant| {
+        let mut replica = DurableState::empty(3);
         log(&mut replica, variant, rm(0), ts([1, 0, 0]), deposit(5));
         variant.driver.commit(&mut replica, variant.rules, &entering(1));
         log(&mut replica, variant, rm(1), ts([0, 1, 0]), deposit(5));
@@ -299,14 +314,15 @@ fn identifier_survives_an_older_group_record() {
     });
 }
 
-/// The second record was made behind a barrier, and waits for the first ordered update.
+/// The duplicate record must wait for the first ordered update, and its period expires in the meantime.
 #[test]
 fn blocked_second_record_outlasts_its_period() {
-    assert_only_bug_repeats("expires identifiers of blocked records", |variant| {
-        let mut replica = Replica::empty(3);
+    assert_only_bug_applies_twice("expires identifiers of blocked records", |variant| {
+        let mut replica = DurableState::empty(3);
         let position = ts([0, 0, 0]).with(ReplicaId::SEQUENCER, 1);
         log(&mut replica, variant, rm(0), ts([1, 0, 0]), deposit(0));
         log(&mut replica, variant, rm(1), position.with(rm(1), 1), deposit(0));
+
         variant.driver.commit(&mut replica, variant.rules, &entering(5));
         let interest = Update { op: BankOp::Interest(0), ..deposit(5) };
         log(&mut replica, variant, ReplicaId::SEQUENCER, position, interest);
@@ -321,7 +337,12 @@ fn late_forwarded_update_gets_no_second_position() {
         let withdrawal = Update { op: BankOp::Withdraw(1), ..deposit(0) };
         members.run(ALL, 0, from_client(withdrawal.clone()));
         members.end_periods(ALL, 3);
-        members.run(ALL, 0, from_member(1, Message::Sequencing(Sequencing::Forward(withdrawal))));
+
+        members.run(
+            ALL,
+            0,
+            from_member(1, Message::Consensus(ConsensusMessage::Forward(withdrawal))),
+        );
         members.replica(0).replica_ts().ordered()
     };
 
@@ -333,7 +354,7 @@ fn late_forwarded_update_gets_no_second_position() {
 
 #[test]
 fn only_a_refusal_takes_a_client_back() {
-    let client = FrontEnd::new(ClientId(0), 0, Membership::of(3), Routing::Any);
+    let client = FrontEnd::new(ClientId(0), 0, Membership::new(3), Routing::Any);
     let mut state = client.start::<BankAccount>(ts([0, 0, 0]));
     client.handle(
         &mut state,

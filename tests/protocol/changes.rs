@@ -1,35 +1,42 @@
-//! Changes of the members in situations that the models are too small for.
+//! Reconfiguration, in situations that the models are too small for.
+//!
+//! A *founder* is a member of the first configuration, and each later configuration has a higher *epoch*.
+//! When a member is lost, the cluster skips a range of its sequence numbers, a *gap*, so that a new member
+//! can reuse its timestamp entry. Some tests run twice: with the correct rules, and with a seeded bug.
 
 use crate::common::{rm, ts};
-use chinwag_models::mutants::rules_of;
+use chinwag_models::mutants::rules_with_bug;
 use chinwag_proto::{
-    Change, ChangeRefusal, ClientId, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Group,
-    GroupAction, GroupCommand, GroupReport, Input, Interruption, LogRecord, MEMBERS_MAX,
-    ManagerState, Member, MemberName, MemberState, Membership, Message, Replica, ReplicaId,
-    ReplicaManager, RequestId, Rules, Sender, Sequencing, Serial, ServicePanic, Setting, Timeline,
-    Timestamp, Update, UpdateLabel, rules::STANDARD,
+    Change, ChangeRefusal, ClientId, Configuration, ConfigurationAction, ConfigurationCommand,
+    ConsensusMessage, DurableState, Effects, GAP_NUMBERS, GAPS_MAX, Gap, Gossip, Input,
+    Interruption, LogRecord, MEMBERS_MAX, Member, MemberName, MemberState, Membership, Message,
+    ReplicaId, ReplicaNode, ReplicaState, RequestId, Rules, Sender, Serial, ServicePanic, Setting,
+    Timeline, Timestamp, Update, UpdateLabel, rules::STANDARD,
 };
 use chinwag_services::{BankAccount, BankOp};
 use std::sync::Arc;
 
 /// A replica with its state.
-struct Played(ReplicaManager, ManagerState<BankAccount>);
+struct TestNode {
+    node: ReplicaNode,
+    state: ReplicaState<BankAccount>,
+}
 
-impl Played {
+impl TestNode {
     fn start(
         id: ReplicaId,
         founders: u16,
         rules: &'static Rules,
-        saved: Replica<BankAccount>,
+        saved: DurableState<BankAccount>,
     ) -> Self {
-        let node = ReplicaManager::new(id, Membership::of(founders)).with_rules(rules);
+        let node = ReplicaNode::new(id, Membership::new(founders)).with_rules(rules);
         let state = node.start(saved, &mut Effects::default());
-        Self(node, state)
+        Self { node, state }
     }
 
     fn handle(&mut self, from: Sender, message: Message<BankAccount>) -> Effects<BankAccount> {
         let mut fx = Effects::default();
-        self.0.handle(&mut self.1, Input::Message(from, message), &mut fx);
+        self.node.handle(&mut self.state, Input::Message(from, message), &mut fx);
         fx
     }
 
@@ -40,94 +47,111 @@ impl Played {
         self.handle(Sender::FrontEnd(id.client), Message::Update(update));
     }
 
-    fn submit(&mut self, action: GroupAction) {
-        let command = GroupCommand { changes: self.0.group(&self.1.replica).changes, action };
-        self.handle(Sender::Replica(self.0.id), Message::Sequencing(Sequencing::Command(command)));
+    fn submit(&mut self, action: ConfigurationAction) {
+        let command = ConfigurationCommand {
+            changes: self.node.configuration(&self.state.durable).changes,
+            action,
+        };
+        self.handle(
+            Sender::Replica(self.node.id),
+            Message::Consensus(ConsensusMessage::Command(command)),
+        );
     }
 }
 
-fn join(directory: u32) -> GroupAction {
-    GroupAction::Join { key: None, address: format!("new:{directory}"), directory }
+fn join(directory: u32) -> ConfigurationAction {
+    ConfigurationAction::Join { key: None, address: format!("new:{directory}"), directory }
 }
 
-fn founding(members: u16) -> Group {
-    Group::founding(Membership::of(members), &[])
+fn founding(members: u16) -> Configuration {
+    Configuration::founding(Membership::new(members), &[])
 }
 
 #[test]
 fn new_member_records_behind_earlier_immediate_updates() {
     let position_awaited = |rules| {
-        let mut founder = Played::start(rm(0), 1, rules, Replica::empty(1));
+        let mut founder = TestNode::start(rm(0), 1, rules, DurableState::empty(1));
         founder.update(1, BankOp::Interest(10));
         founder.submit(join(7));
-        let mut copy = founder.1.replica.clone();
-        founder.0.adopt_copy(&mut copy);
-        founder.0.promote(&mut copy, MemberName { id: rm(1), generation: 0 });
-        let mut new = Played::start(rm(1), 1, rules, copy);
+
+        let mut snapshot = founder.state.durable.clone();
+        founder.node.adopt_snapshot(&mut snapshot);
+        founder.node.promote(&mut snapshot, MemberName { id: rm(1), generation: 0 });
+        let mut new = TestNode::start(rm(1), 1, rules, snapshot);
+
         new.update(2, BankOp::Deposit(5));
-        new.1.replica.records_after(rm(1), 0).next().unwrap().ts.ordered()
-    };
-
-    assert_eq!([&STANDARD, rules_of("joins without a barrier")].map(position_awaited), [1, 0]);
-}
-
-/// The row in the old table is that of the earlier member with this entry.
-#[test]
-fn table_of_an_earlier_epoch_says_nothing_about_a_new_member() {
-    let row_of_new_member = |rules| {
-        let mut group = Group { epoch: 2, changes: 2, ..founding(3) };
-        group.entries[2].generation = 1;
-        let mut saved = Replica::empty(3);
-        saved.commit(rules, &Change::Enter { group: group.into(), is_member: true });
-        let mut member = Played::start(rm(0), 3, rules, saved);
-        member.update(1, BankOp::Deposit(5));
-        let replica_ts = ts([1, 0, 0]);
-        let table = vec![replica_ts.clone(); 3];
-        let group = GroupReport::default();
-        let late =
-            Gossip { log: Vec::new(), ts: replica_ts, complete: true, asks: false, table, group };
-        member.handle(Sender::Replica(rm(1)), Message::Gossip(late));
-        member.1.causal.timestamp_table[2].weight()
+        new.state.durable.records_after(rm(1), 0).next().unwrap().ts.ordered()
     };
 
     assert_eq!(
-        [&STANDARD, rules_of("takes the table of another epoch")].map(row_of_new_member),
+        [&STANDARD, rules_with_bug("joins without a barrier")].map(position_awaited),
+        [1, 0]
+    );
+}
+
+/// A timestamp table relayed from an earlier epoch describes the previous owner of the new member's entry.
+#[test]
+fn table_of_an_earlier_epoch_says_nothing_about_a_new_member() {
+    let row_of_new_member = |rules| {
+        let mut configuration = Configuration { epoch: 2, changes: 2, ..founding(3) };
+        configuration.entries[2].generation = 1;
+        let mut saved = DurableState::empty(3);
+        saved.commit(
+            rules,
+            &Change::EnterEpoch { configuration: configuration.into(), is_member: true },
+        );
+        let mut member = TestNode::start(rm(0), 3, rules, saved);
+        member.update(1, BankOp::Deposit(5));
+
+        let replica_ts = ts([1, 0, 0]);
+        let table = vec![replica_ts.clone(); 3];
+        let late = Gossip { table, ..Gossip::new(Vec::new(), replica_ts) };
+
+        member.handle(Sender::Replica(rm(1)), Message::Gossip(late));
+        member.state.causal.timestamp_table[2].weight()
+    };
+
+    assert_eq!(
+        [&STANDARD, rules_with_bug("takes the table of another epoch")].map(row_of_new_member),
         [0, 1]
     );
 }
 
-/// A single member has no timer for gossip, which would continue a limited discard.
+/// A cluster of one has no gossip timer that would resume garbage collection, so one step must finish it.
 #[test]
 fn gap_does_not_use_up_the_limit_of_a_discard() {
-    let mut saved = Replica::empty(2);
+    let mut saved = DurableState::empty(2);
     let id = RequestId { client: ClientId(1), serial: Serial::default() };
     let op = BankOp::Deposit(5);
     let update =
         Update { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op, time_ms: 0 };
     let records = vec![LogRecord::new(rm(0), ts([1, 0]), update).into()];
     saved.commit(&STANDARD, &Change::Log { replica_ts: ts([1, 0]), records });
-    let mut survivor = Played::start(rm(1), 2, &STANDARD, saved);
+
+    let mut survivor = TestNode::start(rm(1), 2, &STANDARD, saved);
     survivor.update(2, BankOp::Deposit(5));
 
     let timeline = Timeline { start: 1 << 50, random: 0 };
-    let restored = survivor.0.restore(survivor.1.replica, timeline, "restored", 1);
+    let restored = survivor.node.restore(survivor.state.durable, timeline, "restored", 1);
 
     assert_eq!(restored.log_len(), 0);
 }
 
 #[test]
 fn gap_releases_no_update_before_the_failed_second_record_of_its_dependency() {
-    let record = |origin, client, prev, own| {
+    let record = |origin, client, prev, record_ts| {
         let id = RequestId { client: ClientId(client), serial: Serial::default() };
         let op = BankOp::Deposit(5);
         let update = Update { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 };
-        Arc::new(LogRecord::<BankAccount>::new(rm(origin), own, update))
+        Arc::new(LogRecord::<BankAccount>::new(rm(origin), record_ts, update))
     };
+
     // The first record of the cause is lost with rm2.
     let cause = record(0, 1, ts([0, 0, 0]), ts([1, 0, 0]));
     let effect = record(1, 2, ts([0, 0, 1]), ts([0, 1, 1]));
+
     let panic = ServicePanic::catch("apply", &(), || panic!("a bug")).unwrap_err();
-    let mut replica = Replica::empty(3);
+    let mut replica = DurableState::empty(3);
     replica.resume(vec![Interruption { record: Some((cause.key(), cause.update.id)), panic }]);
     let records = vec![cause, effect];
     replica.commit(&STANDARD, &Change::Log { replica_ts: ts([1, 1, 0]), records });
@@ -142,7 +166,7 @@ fn gap_releases_no_update_before_the_failed_second_record_of_its_dependency() {
 
 #[test]
 fn old_gaps_are_merged_and_stay_lost() {
-    let mut replica = Replica::<BankAccount>::empty(2);
+    let mut replica = DurableState::<BankAccount>::empty(2);
     let count = 2 * GAPS_MAX as u64;
 
     for end in (1..=count).map(|number| number * GAP_NUMBERS) {
@@ -158,10 +182,10 @@ fn old_gaps_are_merged_and_stay_lost() {
 
 #[test]
 fn impossible_commands_are_refused() {
-    let objection = |group: &Group, changes, action| {
-        group.objection(&STANDARD, &GroupCommand { changes, action })
+    let objection = |configuration: &Configuration, changes, action| {
+        configuration.validation_error(&STANDARD, &ConfigurationCommand { changes, action })
     };
-    let remove = |id| GroupAction::RemoveLost { id: rm(id) };
+    let remove = |id| ConfigurationAction::RemoveLost { id: rm(id) };
     let mut joined = founding(2);
     joined.entries[1].directory = 7;
 
@@ -176,40 +200,44 @@ fn impossible_commands_are_refused() {
 
 #[test]
 fn unwise_commands_are_refused() {
-    let leave = GroupAction::Leave { id: rm(0), replica_ts: ts([0]) };
-    let lost = GroupAction::RemoveLost { id: rm(2) };
+    let leave = ConfigurationAction::Leave { id: rm(0), replica_ts: ts([0]) };
+    let lost = ConfigurationAction::RemoveLost { id: rm(2) };
 
     for (members, answering, ack_replicas, action, expected) in [
         (3, 3, 2, &leave, None),
         (3, 3, 3, &leave, Some(ChangeRefusal::TooFew(3))),
-        (3, 2, 1, &leave, Some(ChangeRefusal::NoMajority)),
+        (3, 2, 1, &leave, Some(ChangeRefusal::NoQuorum)),
         (3, 2, 3, &lost, None),
         (3, 3, 1, &lost, Some(ChangeRefusal::NotLost)),
-        (4, 2, 1, &lost, Some(ChangeRefusal::NoMajority)),
-        (2, 1, 1, &join(7), Some(ChangeRefusal::NoMajority)),
+        (4, 2, 1, &lost, Some(ChangeRefusal::NoQuorum)),
+        (2, 1, 1, &join(7), Some(ChangeRefusal::NoQuorum)),
     ] {
-        let mut group = founding(members);
-        group.settings.values.insert(Setting::AckReplicas, ack_replicas.try_into().unwrap());
-        let risk = group.risk(action, |id| id.0 < answering);
+        let mut configuration = founding(members);
+        configuration
+            .settings
+            .values
+            .insert(Setting::AckReplicas, ack_replicas.try_into().unwrap());
+
+        let risk = configuration.availability_risk(action, |id| id.0 < answering);
         assert_eq!(risk, expected, "{action:?} with {answering} of {members}");
     }
 }
 
 #[test]
 fn member_that_has_left_ends_after_a_later_change() {
-    let mut leaving = Played::start(rm(0), 3, &STANDARD, Replica::empty(3));
+    let mut leaving = TestNode::start(rm(0), 3, &STANDARD, DurableState::empty(3));
 
-    leaving.submit(GroupAction::Leave { id: rm(0), replica_ts: ts([0]) });
+    leaving.submit(ConfigurationAction::Leave { id: rm(0), replica_ts: ts([0]) });
 
     assert_eq!(
-        [1, 2].map(|changes| leaving.0.is_superseded(&leaving.1.replica, changes)),
+        [1, 2].map(|changes| leaving.node.is_superseded(&leaving.state.durable, changes)),
         [false, true]
     );
 }
 
 #[test]
 fn gaps_with_a_record_between_them_are_not_merged() {
-    let mut replica = Replica::<BankAccount>::empty(2);
+    let mut replica = DurableState::<BankAccount>::empty(2);
     let mut last = 0;
 
     for _ in 0..=GAPS_MAX {
@@ -235,59 +263,73 @@ fn record(origin: ReplicaId, seq: u64, update: Update<BankAccount>) -> Arc<LogRe
     Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
 }
 
-impl Played {
-    fn founder_of(founders: u16) -> Self {
-        Self::start(rm(0), founders, &STANDARD, Replica::empty(founders.into()))
+impl TestNode {
+    fn first_founder(founders: u16) -> Self {
+        Self::start(rm(0), founders, &STANDARD, DurableState::empty(founders.into()))
     }
 
-    /// Handles gossip of the last founder, which has this group.
-    fn hear(
+    /// Handles gossip from the founder with the highest number, which reports this configuration.
+    fn receive_gossip(
         &mut self,
         mut gossip: Gossip<BankAccount>,
-        group: Option<&Group>,
+        configuration: Option<&Configuration>,
     ) -> Effects<BankAccount> {
-        gossip.group.sender.epoch = group.map_or(0, |group| group.epoch);
-        gossip.group.record = group.cloned().map(Arc::new);
-        self.handle(Sender::Replica(rm(self.0.membership.replicas - 1)), Message::Gossip(gossip))
+        gossip.configuration.sender.epoch =
+            configuration.map_or(0, |configuration| configuration.epoch);
+        gossip.configuration.record = configuration.cloned().map(Arc::new);
+        self.handle(Sender::Replica(rm(self.node.membership.replicas - 1)), Message::Gossip(gossip))
     }
 }
 
-/// rm0 has missed that rm1 was replaced and rm4 has joined. It takes the record of rm4 first, and that of rm1
-/// after the gap.
+/// rm0 was absent while rm1 was replaced and rm4 joined. Both new members have recorded the same update. rm0
+/// logs the record of rm4 first, and that of rm1 only once it has skipped the gap.
 #[test]
 fn second_record_keeps_the_entry_of_a_new_member() {
-    let mut absent = Played::founder_of(4);
-    let mut group = Group { epoch: 1, changes: 1, ..Group::founding(Membership::of(4), &[]) };
-    group.entries[1].state = MemberState::Lost;
-    absent.hear(Gossip::new(Vec::new(), ts([0; 4])), Some(&group));
+    let mut absent = TestNode::first_founder(4);
+    let mut configuration =
+        Configuration { epoch: 1, changes: 1, ..Configuration::founding(Membership::new(4), &[]) };
+    configuration.entries[1].state = MemberState::Lost;
+    absent.receive_gossip(Gossip::new(Vec::new(), ts([0; 4])), Some(&configuration));
+
     let gap = Gap { origin: rm(1), last: 0, end: GAP_NUMBERS };
-    group = Group { epoch: 4, changes: 3, gaps: vec![gap], cut: ts([0, gap.end, 0, 0]), ..group };
-    group.entries[1] = Member { generation: 1, directory: 7, ..group.entries[0].clone() };
-    group.entries.push(Member { directory: 8, ..group.entries[0].clone() });
+    configuration = Configuration {
+        epoch: 4,
+        changes: 3,
+        gaps: vec![gap],
+        cut: ts([0, gap.end, 0, 0]),
+        ..configuration
+    };
+    configuration.entries[1] =
+        Member { generation: 1, directory: 7, ..configuration.entries[0].clone() };
+    configuration.entries.push(Member { directory: 8, ..configuration.entries[0].clone() });
+
     let update = deposit(ts([0; 4]));
     let log = vec![record(rm(1), gap.end + 1, update.clone()), record(rm(4), 1, update)];
     let both = ts([0, gap.end + 1, 0, 0, 1]);
 
-    absent.hear(Gossip::new(log, both.clone()), Some(&group));
+    absent.receive_gossip(Gossip::new(log, both.clone()), Some(&configuration));
 
-    assert_eq!(absent.1.replica.timestamp_of(REQUEST), Some(both));
+    assert_eq!(absent.state.durable.timestamp_of(REQUEST), Some(both));
 }
 
 #[test]
 fn blocked_record_of_a_new_member_widens_all_timestamps() {
-    let mut member = Played::founder_of(2);
+    let mut member = TestNode::first_founder(2);
 
-    member.hear(Gossip::new(vec![record(rm(2), 1, deposit(ts([0, 1])))], ts([0, 0, 1])), None);
+    member.receive_gossip(
+        Gossip::new(vec![record(rm(2), 1, deposit(ts([0, 1])))], ts([0, 0, 1])),
+        None,
+    );
 
-    assert_eq!(member.1.replica.value_ts().len(), 3);
+    assert_eq!(member.state.durable.value_ts().len(), 3);
 }
 
 #[test]
 fn identifier_of_an_ordered_update_keeps_its_decision() {
-    let mut member = Played::founder_of(2);
+    let mut member = TestNode::first_founder(2);
     let ordered =
         record(ReplicaId::SEQUENCER, 1, Update { op: BankOp::Withdraw(0), ..deposit(ts([0, 0])) });
-    member.hear(Gossip::new(vec![Arc::clone(&ordered)], ordered.ts.clone()), None);
+    member.receive_gossip(Gossip::new(vec![Arc::clone(&ordered)], ordered.ts.clone()), None);
 
     let fx = member.handle(CLIENT, Message::Update(deposit(ts([0, 0]))));
 

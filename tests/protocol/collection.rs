@@ -1,9 +1,12 @@
-//! When a replica may discard log records and identifiers. See `docs/corner-cases.md`.
+//! Garbage collection: when a replica may discard log records, and forget the identifiers of applied updates.
+//!
+//! An update *acknowledges* the earlier requests of its client, which promises never to retry them. See
+//! `docs/corner-cases.md`.
 
 use crate::common::*;
 use chinwag_proto::{
-    AppliedUpdate, Change, ClientId, LogRecord, Membership, Replica, RequestId, Sender, Serial,
-    Service, Timestamp, Update, rules::STANDARD,
+    AppliedUpdate, Change, ClientId, DurableState, LogRecord, Membership, RequestId, Sender,
+    Serial, Service, Timestamp, Update, rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
 use std::{ops::RangeInclusive, sync::Arc};
@@ -14,17 +17,18 @@ use std::{ops::RangeInclusive, sync::Arc};
 #[test]
 fn late_copy_of_a_forgotten_request_makes_no_record() {
     for late_at in 0..3 {
-        let mut cluster = Cluster::of(3);
+        let mut cluster = Cluster::with_replicas(3);
         let ann = cluster.client(rm(0));
         let id = cluster.update(ann, "a");
         let mut copy = cluster.network[0].clone();
         copy.to = Sender::Replica(rm(late_at));
+
         cluster.settle();
         cluster.post(ann, "b");
         cluster.settle();
         cluster.assert_converged();
-        for manager in cluster.membership.members() {
-            assert!(!cluster.replica(manager).has_executed(id), "collected");
+        for member in cluster.membership.members() {
+            assert!(!cluster.replica(member).has_executed(id), "collected");
         }
 
         cluster.arrive(copy);
@@ -34,16 +38,17 @@ fn late_copy_of_a_forgotten_request_makes_no_record() {
     }
 }
 
-/// While some replica does not know the acknowledgement, it would record a copy of the request. So all
-/// replicas keep the identifier.
+/// A replica that has not received the client's acknowledgement would still record a duplicate of the
+/// request. Until it has, all replicas must keep the identifier.
 #[test]
 fn identifier_stays_while_a_replica_could_record_it_again() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let ann = cluster.client(rm(0));
     let id = cluster.update(ann, "a");
     let mut copy = cluster.network[0].clone();
     copy.to = Sender::Replica(rm(2));
     cluster.deliver_all();
+
     cluster.isolated.insert(rm(2));
     cluster.post(ann, "b");
     for _ in 0..3 {
@@ -52,12 +57,12 @@ fn identifier_stays_while_a_replica_could_record_it_again() {
     }
 
     cluster.arrive(copy);
-    assert_eq!(cluster.records_of(id).len(), 2, "rm2 could not know better");
+    assert_eq!(cluster.records_of(id).len(), 2, "rm2 cannot recognize the duplicate");
     cluster.deliver_all();
     cluster.isolated.clear();
     cluster.settle();
 
-    // The observer has checked that every replica applied the update once.
+    // The invariant checker has checked that every replica applied the update once.
     cluster.assert_converged();
 }
 
@@ -65,7 +70,7 @@ fn identifier_stays_while_a_replica_could_record_it_again() {
 /// update.
 #[test]
 fn lost_replies_leave_nothing_behind() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
 
     for n in 0..10 {
@@ -85,7 +90,7 @@ fn lost_replies_leave_nothing_behind() {
 #[test]
 fn logs_drain_on_a_mesh() {
     for replicas in 1..=5 {
-        let mut cluster = Cluster::of(replicas);
+        let mut cluster = Cluster::with_replicas(replicas);
         let ann = cluster.client(rm(0));
         cluster.post(ann, "a");
         cluster.post(ann, "b");
@@ -98,17 +103,17 @@ fn logs_drain_on_a_mesh() {
 
 /// Creates a ring in which each replica gossips to the next one, or to both neighbours.
 fn ring(both_ways: bool, relays: bool) -> Cluster {
-    Cluster::build(Membership::of(4), |manager| {
-        manager.partners = vec![rm((manager.id.0 + 1) % 4)];
+    Cluster::build(Membership::new(4), |node| {
+        node.partners = vec![rm((node.id.0 + 1) % 4)];
         if both_ways {
-            manager.partners.push(rm((manager.id.0 + 3) % 4));
+            node.partners.push(rm((node.id.0 + 3) % 4));
         }
-        manager.relays = relays;
+        node.relays = relays;
     })
 }
 
 /// On a ring, a replica learns about distant replicas only if its neighbours relay their tables, and if a
-/// replica with a log keeps asking. Otherwise, nobody tells rm0 the later news of rm1.
+/// replica with a log keeps asking. Otherwise, it never hears that they have its records.
 #[test]
 fn logs_drain_on_a_ring_with_relays() {
     for both_ways in [false, true] {
@@ -135,9 +140,9 @@ fn logs_do_not_drain_on_a_ring_without_relays() {
 
     cluster.settle();
 
-    for manager in cluster.membership.members() {
-        assert_eq!(cluster.ran(manager), ["a"], "updates arrive all the same");
-        assert_eq!(cluster.replica(manager).log_len(), 1);
+    for member in cluster.membership.members() {
+        assert_eq!(cluster.applied(member), ["a"], "updates arrive all the same");
+        assert_eq!(cluster.replica(member).log_len(), 1);
     }
 }
 
@@ -159,19 +164,21 @@ fn identifier_stays_while_a_record_of_it_is_blocked() {
         };
         Arc::new(LogRecord::new(rm(origin), prev.with(rm(origin), seq), update))
     };
-    let mut replica = Replica::<Transcript>::empty(2);
+
+    let mut replica = DurableState::<Transcript>::empty(2);
     let mut log = |replica_ts, records| {
         replica.commit(&STANDARD, &Change::Log { replica_ts, records });
         replica.clone()
     };
-    let ran = log(ts([1, 0]), vec![record(0, ts([0, 0]), 1, 1, 1)]);
-    assert_eq!(ran.value().0, ["1"]);
+
+    let applied = log(ts([1, 0]), vec![record(0, ts([0, 0]), 1, 1, 1)]);
+    assert_eq!(applied.value().0, ["1"]);
     let waits = log(ts([1, 1]), vec![record(1, ts([3, 0]), 1, 1, 1)]);
     assert_eq!(waits.pending_count(), 1);
     let mut acknowledged = log(ts([2, 1]), vec![record(0, ts([1, 0]), 2, 2, 2)]);
 
     acknowledged.commit(&STANDARD, &Change::Discard { upto: ts([2, 0]) });
-    assert_eq!(acknowledged.executed_count(), 2, "both, though 1 is acknowledged everywhere");
+    assert_eq!(acknowledged.executed_count(), 2, "request 1 stays although it is acknowledged");
 
     let records = vec![record(0, ts([2, 0]), 3, 3, 2)];
     acknowledged.commit(&STANDARD, &Change::Log { replica_ts: ts([3, 1]), records });
@@ -202,7 +209,13 @@ impl Service for Settling {
 }
 
 /// Adds the next record of `origin`: request `number` of a client, which acknowledges the earlier ones.
-fn add(replica: &mut Replica<Settling>, origin: u16, prev: Timestamp, client: u64, number: u64) {
+fn add(
+    replica: &mut DurableState<Settling>,
+    origin: u16,
+    prev: Timestamp,
+    client: u64,
+    number: u64,
+) {
     let seq = replica.count_of(rm(origin)) + 1;
     let id = RequestId { client: ClientId(client), serial: Serial { incarnation: 0, number } };
     let ts = prev.with(rm(origin), seq);
@@ -214,20 +227,22 @@ fn add(replica: &mut Replica<Settling>, origin: u16, prev: Timestamp, client: u6
         op: 10 * client + number,
         time_ms: 0,
     };
+
     let records = vec![Arc::new(LogRecord::new(rm(origin), ts, update))];
     let replica_ts = replica.replica_ts().with(rm(origin), seq);
     replica.commit(&STANDARD, &Change::Log { replica_ts, records });
     assert!(replica.is_sound());
 }
 
-fn discard_all(replica: &mut Replica<Settling>) {
+fn discard_all(replica: &mut DurableState<Settling>) {
     replica.commit(&STANDARD, &Change::Discard { upto: replica.replica_ts().clone() });
     assert!(replica.is_sound());
 }
 
-/// Collection has passed two updates of client 1 that wait for rm0:1, and an applied one between them.
-fn with_passed_records() -> Replica<Settling> {
-    let mut replica = Replica::empty(2);
+/// Returns a replica that has tried to discard three records. The first and the third, from client 1, are
+/// still blocked on rm0:1. The second one was applied.
+fn with_passed_records() -> DurableState<Settling> {
+    let mut replica = DurableState::empty(2);
     add(&mut replica, 1, ts([1, 0]), 1, 0);
     add(&mut replica, 1, ts([0, 0]), 2, 0);
     add(&mut replica, 1, ts([1, 1]), 1, 1);
@@ -261,16 +276,16 @@ fn record_that_is_applied_late_leaves_nothing_behind() {
 
 #[test]
 fn restore_applies_records_that_collection_has_passed() {
-    let restored = super::restoring::restored(&with_passed_records(), 2).replica;
+    let restored = super::restoring::restored(&with_passed_records(), 2).durable;
 
     assert_eq!(restored.value().0, [20, 10, 11]);
     assert_eq!((restored.log_len(), restored.is_sound()), (0, true));
 }
 
-/// A query would wait for a step that removes the identifiers of a whole backlog.
+/// Removing the identifiers of a whole backlog in one step would stall queries.
 #[test]
 fn identifiers_of_trimmed_records_leave_in_steps() {
-    let mut replica = Replica::<Settling>::empty(1);
+    let mut replica = DurableState::<Settling>::empty(1);
     let mut add_then = |numbers: RangeInclusive<u64>,
                         removal: fn(Timestamp) -> Change<Settling>| {
         let replica_ts = ts([*numbers.end()]);
@@ -281,6 +296,7 @@ fn identifiers_of_trimmed_records_leave_in_steps() {
                 Update { id, period: 0, acknowledged: serial, prev: ts([0]), op: 0, time_ms: 0 };
             Arc::new(LogRecord::new(rm(0), ts([number]), update))
         };
+
         let records = numbers.map(record).collect();
         replica.commit(&STANDARD, &Change::Log { replica_ts: replica_ts.clone(), records });
         replica.commit(&STANDARD, &removal(replica_ts));

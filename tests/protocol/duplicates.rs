@@ -1,24 +1,26 @@
-//! Repeated requests, and replicas or clients that lose their state. See `docs/corner-cases.md`.
+//! Retried requests, and replicas or clients that lose their state. See `docs/corner-cases.md`.
 
 use crate::common::*;
 use chinwag_proto::{
-    ClientId, Effects, Event, Gossip, Input, ManagerState, Membership, Message, Refusal, Replica,
-    ReplicaManager, Request, RequestId, Sender, Serial, Timestamp, Update,
+    ClientId, DurableState, Effects, Event, Gossip, Input, Membership, Message, Refusal,
+    ReplicaNode, ReplicaState, Request, RequestId, Sender, Serial, Timestamp, Update,
 };
 
 /// Creates an update that two replicas have recorded, because the first reply was lost.
 fn recorded_twice() -> (Cluster, usize, RequestId) {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let ann = cluster.client(rm(0));
     let id = cluster.update(ann, "a");
     cluster.deliver_where(|p| p.is("update"));
     let late = cluster.take_where(|p| p.is("update reply"));
+
     cluster.retry(ann);
     cluster.exchange(id);
     for reply in late {
         cluster.arrive(reply);
     }
-    assert_eq!(cluster.clients[ann].state.ts, ts([1, 1, 0]), "both, the late one too");
+
+    assert_eq!(cluster.clients[ann].state.ts, ts([1, 1, 0]), "the late reply is merged too");
     (cluster, ann, id)
 }
 
@@ -31,7 +33,7 @@ fn update_with_two_records_is_applied_once() {
     assert_eq!(cluster.ask(ann), None);
 
     cluster.gossip(rm(0), rm(2));
-    assert_eq!(cluster.ran(rm(2)), ["a"]);
+    assert_eq!(cluster.applied(rm(2)), ["a"]);
     assert_eq!(*cluster.replica(rm(2)).value_ts(), ts([1, 0, 0]));
     cluster.gossip(rm(1), rm(2));
     cluster.deliver_all();
@@ -43,11 +45,11 @@ fn update_with_two_records_is_applied_once() {
     cluster.assert_converged();
 }
 
-/// When the client repeats the update, the replica replies with the timestamps of both records.
+/// When the client retries the update, the replica replies with the timestamps of both records.
 #[test]
 fn reply_to_a_copy_covers_all_records() {
     let (mut cluster, _, id) = recorded_twice();
-    let last = cluster.events.len();
+    let events_before = cluster.events.len();
     cluster.gossip(rm(0), rm(1));
     let acknowledged = Serial::default();
     let update =
@@ -58,16 +60,16 @@ fn reply_to_a_copy_covers_all_records() {
 
     let reply = cluster.network.iter().find(|p| p.is("update reply")).expect("a reply");
     assert_eq!(reply.message, Message::UpdateReply { id, ts: ts([1, 1, 0]), decided: None });
-    assert_eq!(cluster.events.len(), last);
+    assert_eq!(cluster.events.len(), events_before);
 }
 
-/// Creates rm0 with an empty state, although it has made updates. This is not possible in a `Cluster`, whose
-/// observer would detect the lost state.
-fn amnesiac() -> (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>) {
-    let party = ReplicaManager::new(rm(0), Membership::of(2));
+/// Creates rm0 with an empty state, as if it had lost its disk. The tests cannot use a `Cluster` for this,
+/// because its invariant checker would fail on the lost state.
+fn wiped_replica() -> (ReplicaNode, ReplicaState<Transcript>, Effects<Transcript>) {
+    let node = ReplicaNode::new(rm(0), Membership::new(2));
     let mut fx = Effects::default();
-    let state = party.start(Replica::empty(2), &mut fx);
-    (party, state, fx)
+    let state = node.start(DurableState::empty(2), &mut fx);
+    (node, state, fx)
 }
 
 fn request(number: u64, prev: Timestamp) -> Update<Transcript> {
@@ -81,12 +83,12 @@ fn request(number: u64, prev: Timestamp) -> Update<Transcript> {
 /// See `docs/corner-cases.md#c17-a-crash-must-not-repeat-a-number`.
 #[test]
 fn replica_detects_its_lost_state_from_a_request() {
-    let (party, mut state, mut fx) = amnesiac();
+    let (node, mut state, mut fx) = wiped_replica();
     let update = request(5, ts([5, 0]));
 
-    party.on_update(&mut state, update.clone(), &mut fx);
+    node.on_update(&mut state, update.clone(), &mut fx);
 
-    assert_eq!(state.replica, Replica::empty(2));
+    assert_eq!(state.durable, DurableState::empty(2));
     assert_eq!(fx.events, [Event::StateLost { known: 5, remembered: 0 }]);
     let [(_, Message::Refused { id, reason })] = &fx.sends[..] else { panic!("{fx:?}") };
     assert_eq!((*id, *reason), (update.id, Refusal::MissingDependency));
@@ -96,14 +98,14 @@ fn replica_detects_its_lost_state_from_a_request() {
 /// circulate at the speed of the network.
 #[test]
 fn client_waits_for_its_timer_after_a_rejection() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.clients[ann].state.ts = ts([5, 5]);
     let id = cluster.update(ann, "a");
 
     cluster.deliver_where(|p| p.is("update"));
     cluster.deliver_where(|p| p.is("refused"));
-    assert_eq!(cluster.count("update"), 1, "it waits");
+    assert_eq!(cluster.count("update"), 1, "the client has not retried yet");
 
     cluster.retry(ann);
     cluster.deliver_where(|p| p.is("update") && p.goes_to(rm(1)));
@@ -114,20 +116,11 @@ fn client_waits_for_its_timer_after_a_rejection() {
 /// gossip.
 #[test]
 fn replica_detects_its_lost_state_from_gossip() {
-    let (party, mut state, mut fx) = amnesiac();
+    let (node, mut state, mut fx) = wiped_replica();
     let before = state.clone();
-    let log = Vec::new();
-    let table = Vec::new();
-    let gossip = Gossip {
-        log,
-        ts: ts([3, 1]),
-        complete: true,
-        asks: true,
-        table,
-        group: Default::default(),
-    };
+    let gossip = Gossip { asks: true, ..Gossip::new(Vec::new(), ts([3, 1])) };
 
-    party.on_gossip(&mut state, rm(1), gossip, &mut fx);
+    node.on_gossip(&mut state, rm(1), gossip, &mut fx);
 
     assert_eq!(state, before);
     assert_eq!(fx.events, [Event::StateLost { known: 3, remembered: 0 }]);
@@ -137,7 +130,7 @@ fn replica_detects_its_lost_state_from_gossip() {
 /// A client does not wait for outstanding requests if its update does not depend on them.
 #[test]
 fn an_independent_update_waits_for_nothing() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.update(ann, "a");
     let id = cluster.request(ann, Request::Independent("b".into()));
@@ -145,10 +138,10 @@ fn an_independent_update_waits_for_nothing() {
     assert_eq!(cluster.network.len(), 2);
     cluster.deliver(1);
     cluster.deliver(1);
-    assert_eq!(cluster.stamp(id), Some(ts([1, 0])));
+    assert_eq!(cluster.acknowledged_ts(id), Some(ts([1, 0])));
     cluster.settle();
 
-    assert_eq!(cluster.ran(rm(0)), ["b", "a"]);
+    assert_eq!(cluster.applied(rm(0)), ["b", "a"]);
     cluster.post(ann, "c");
     cluster.settle();
     cluster.assert_converged();
@@ -157,7 +150,7 @@ fn an_independent_update_waits_for_nothing() {
 /// A restarted client ignores a reply to its previous incarnation, although the request numbers are equal.
 #[test]
 fn restarted_client_ignores_earlier_replies() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.update(ann, "a");
     cluster.deliver_where(|p| p.is("update"));
@@ -166,16 +159,16 @@ fn restarted_client_ignores_earlier_replies() {
 
     cluster.deliver_where(|p| p.is("update reply"));
 
-    assert_eq!(cluster.stamp(id), None);
+    assert_eq!(cluster.acknowledged_ts(id), None);
     assert_eq!(cluster.clients[ann].state.in_flight.len(), 1);
     cluster.settle();
-    assert_eq!(cluster.ran(rm(1)), ["a", "b"]);
+    assert_eq!(cluster.applied(rm(1)), ["a", "b"]);
 }
 
-/// The client repeats a query that was waiting at a replica when it crashed.
+/// The client retries a query that was waiting at a replica when it crashed.
 #[test]
-fn query_lost_in_a_crash_is_repeated() {
-    let mut cluster = Cluster::of(2);
+fn query_lost_in_a_crash_is_retried() {
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
@@ -194,7 +187,7 @@ fn query_lost_in_a_crash_is_repeated() {
 /// A finished request needs no reply, because its client has already received one.
 #[test]
 fn a_finished_request_is_not_answered() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.update(ann, "a");
     let late = cluster.network[0].clone();

@@ -1,16 +1,19 @@
 //! Timestamps, gossip and pulls. See `docs/corner-cases.md`.
+//!
+//! A *pull* is a replica's request for records that it lacks. `tests/common/mod.rs` explains the test
+//! cluster.
 
 use crate::common::*;
 use chinwag_proto::{
-    Change, ClientId, Effects, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, GossipWindow, Input, LogRecord,
-    ManagerState, Membership, Message, Replica, ReplicaManager, RequestId, Routing, Sender, Serial,
-    Timer, Timestamp, Update, rules::STANDARD,
+    Change, ClientId, DurableState, Effects, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, GossipWindow,
+    Input, LogRecord, Membership, Message, ReplicaNode, ReplicaState, RequestId, Routing, Sender,
+    Serial, Timer, Timestamp, Update, rules::STANDARD,
 };
 
 /// An answer must not claim records that the replica holds but has not applied.
 #[test]
 fn a_client_never_learns_of_an_update_that_waits() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
@@ -24,7 +27,7 @@ fn a_client_never_learns_of_an_update_that_waits() {
 /// In a lexicographic order, [0,1] would come before [1,0].
 #[test]
 fn a_query_waits_for_a_concurrent_update_too() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(ann, "a");
     cluster.post(bob, "b");
@@ -36,15 +39,17 @@ fn a_query_waits_for_a_concurrent_update_too() {
     assert_eq!(cluster.clients[bob].answers, [["a", "b"]]);
 }
 
-/// Otherwise rm0 could discard an identifier while a duplicate from rm2 is still on its way. That run is too
-/// long for a model.
+/// A replica must ignore a relayed timestamp table while it lacks some of the sender's records. Otherwise rm0
+/// could discard an identifier while a duplicate from rm2 is still on its way. That run is too long for a
+/// model.
 #[test]
 fn relayed_rows_count_only_with_all_records() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     cluster.replicas[1].node.relays = true;
     let ann = cluster.client(rm(2));
     cluster.post(ann, "a");
     cluster.gossip(rm(2), rm(1));
+
     cluster.tick(rm(1), rm(0));
     let mut packet = cluster.take_where(|packet| packet.goes(rm(1), rm(0))).remove(0);
     let Message::Gossip(gossip) = &mut packet.message else { panic!("{packet:?}") };
@@ -61,7 +66,7 @@ fn relayed_rows_count_only_with_all_records() {
 /// See `docs/corner-cases.md#c28-copies-of-timestamps`.
 #[test]
 fn gossip_in_flight_does_not_change() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.tick(rm(0), rm(1));
@@ -70,21 +75,21 @@ fn gossip_in_flight_does_not_change() {
     cluster.deliver_where(|p| p.is("gossip"));
 
     assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([1, 0]));
-    assert_eq!(cluster.ran(rm(1)), ["a"]);
-    assert!(cluster.has_reason(rm(0), rm(1)), "b is still news");
+    assert_eq!(cluster.applied(rm(1)), ["a"]);
+    assert!(cluster.should_gossip(rm(0), rm(1)), "rm0 must still send b");
 }
 
 /// The size of a message is limited, so a peer that was away for long gets the log in several messages. This
 /// test does not use `Cluster`, whose checks would take minutes for so many updates.
 #[test]
 fn long_log_arrives_in_several_messages() {
-    let (managers, mut states) = one_of_two_has(GOSSIP_LOG_MAX + 1);
+    let (nodes, mut states) = pair_with_backlog(GOSSIP_LOG_MAX + 1);
     let mut gossip = |from: usize, to: usize| {
         let mut fx = Effects::default();
-        managers[from].on_gossip_timer(&mut states[from], rm(to as u16), &mut fx);
+        nodes[from].on_gossip_timer(&mut states[from], rm(to as u16), &mut fx);
         let Some((_, Message::Gossip(gossip))) = fx.sends.pop() else { return 0 };
         let carried = gossip.log.len();
-        managers[to].on_gossip(&mut states[to], rm(from as u16), gossip, &mut Effects::default());
+        nodes[to].on_gossip(&mut states[to], rm(from as u16), gossip, &mut Effects::default());
         carried
     };
 
@@ -92,40 +97,41 @@ fn long_log_arrives_in_several_messages() {
     gossip(1, 0); // rm1 acknowledges the records that it has received.
     assert_eq!(gossip(0, 1), 1);
     gossip(1, 0);
-    // Each step discards a part.
-    for _ in 0..GOSSIP_LOG_MAX as u64 / managers[0].limits.discard_records {
+    // One step discards a limited number of records, so emptying the log takes several.
+    for _ in 0..GOSSIP_LOG_MAX as u64 / nodes[0].limits.discard_records {
         gossip(0, 1);
     }
 
     let count = GOSSIP_LOG_MAX as u64 + 1;
-    assert_eq!(*states[1].replica.replica_ts(), ts([count, 0]));
-    assert_eq!(states[0].replica.log_len(), 0, "and is known to have arrived");
+    assert_eq!(*states[1].durable.replica_ts(), ts([count, 0]));
+    assert_eq!(states[0].durable.log_len(), 0, "rm0 has discarded all records");
 }
 
 /// The receiver asks again, beginning after the last record that it has received.
 #[test]
 fn answer_to_a_pull_is_limited() {
-    let (managers, mut states) = one_of_two_has(GOSSIP_ANSWER_MAX + 1);
+    let (nodes, mut states) = pair_with_backlog(GOSSIP_ANSWER_MAX + 1);
     let mut carried = Vec::new();
-    while states[1].replica.replica_ts() != states[0].replica.replica_ts() {
+
+    while states[1].durable.replica_ts() != states[0].durable.replica_ts() {
         let mut fx = Effects::default();
-        let replica_ts = states[1].replica.replica_ts().clone();
-        managers[0].on_pull(&mut states[0], rm(1), replica_ts, &mut fx);
+        let replica_ts = states[1].durable.replica_ts().clone();
+        nodes[0].on_pull(&mut states[0], rm(1), replica_ts, &mut fx);
         let Some((_, Message::Gossip(gossip))) = fx.sends.pop() else { panic!("no answer") };
         carried.push(gossip.log.len());
-        // The last fragment keeps the end of the message. Records after a gap are not accepted.
-        managers[1].on_gossip(&mut states[1], rm(0), gossip, &mut Effects::default());
+        // The receiver logs these records, so its next pull begins after them.
+        nodes[1].on_gossip(&mut states[1], rm(0), gossip, &mut Effects::default());
     }
 
     assert_eq!(carried, [GOSSIP_ANSWER_MAX, 1]);
 }
 
 /// Creates two replicas, of which the first has accepted this many updates.
-fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcript>; 2]) {
-    let managers = [0, 1].map(|n| ReplicaManager::new(rm(n), Membership::of(2)));
-    let mut states = managers
-        .each_ref()
-        .map(|manager| manager.start(Replica::empty(2), &mut Effects::default()));
+fn pair_with_backlog(count: usize) -> ([ReplicaNode; 2], [ReplicaState<Transcript>; 2]) {
+    let nodes = [0, 1].map(|n| ReplicaNode::new(rm(n), Membership::new(2)));
+    let mut states =
+        nodes.each_ref().map(|node| node.start(DurableState::empty(2), &mut Effects::default()));
+
     for n in 0..count as u64 {
         let id = RequestId { client: ClientId(n), serial: Serial::default() };
         let update = Update {
@@ -136,17 +142,17 @@ fn one_of_two_has(count: usize) -> ([ReplicaManager; 2], [ManagerState<Transcrip
             op: String::new(),
             time_ms: 0,
         };
-        managers[0].on_update(&mut states[0], update, &mut Effects::default());
+        nodes[0].on_update(&mut states[0], update, &mut Effects::default());
     }
-    (managers, states)
+    (nodes, states)
 }
 
 /// rm0 has three records of rm1, and its own three depend on the second of them.
 #[test]
 fn long_log_is_sent_in_turns_and_after_the_dependencies() {
-    let mut manager = ReplicaManager::new(rm(0), Membership::of(3));
-    manager.limits.gossip_records = 4;
-    let mut replica = Replica::<Transcript>::empty(3);
+    let mut node = ReplicaNode::new(rm(0), Membership::new(3));
+    node.limits.gossip_records = 4;
+    let mut replica = DurableState::<Transcript>::empty(3);
     let record = |origin: u16, seq, prev: Timestamp| {
         let id = RequestId::in_model(origin.into(), seq);
         let ts = prev.with(rm(origin), seq);
@@ -157,41 +163,42 @@ fn long_log_is_sent_in_turns_and_after_the_dependencies() {
     let own = (1..=3).map(|seq| record(0, seq, ts([0, 2, 0])));
     let records = own.chain((1..=3).map(|seq| record(1, seq, ts([0, 0, 0])))).collect();
     replica.commit(&STANDARD, &Change::Log { replica_ts: ts([3, 3, 0]), records });
-    let mut state = manager.start(replica, &mut Effects::default());
-    let mut sent = |manager: &ReplicaManager| {
+
+    let mut state = node.start(replica, &mut Effects::default());
+    let mut sent = |node: &ReplicaNode| {
         let mut fx = Effects::default();
-        manager.on_gossip_timer(&mut state, rm(2), &mut fx);
+        node.on_gossip_timer(&mut state, rm(2), &mut fx);
         let Some((_, Message::Gossip(gossip))) = fx.sends.pop() else { panic!("no gossip") };
         gossip.log.iter().map(|record| (record.origin.0, record.key().seq)).collect::<Vec<_>>()
     };
 
-    let four = sent(&manager);
-    manager.limits.gossip_records = 2;
+    let four = sent(&node);
+    node.limits.gossip_records = 2;
 
     assert_eq!(four, [(0, 1), (1, 1), (1, 2), (1, 3)]);
-    assert_eq!(sent(&manager), [(1, 1), (1, 2)]);
+    assert_eq!(sent(&node), [(1, 1), (1, 2)]);
 
-    // The own records depend on two of rm1, which another peer sends.
+    // The window asks only for rm0's records. Another peer sends the two of rm1 that they depend on.
     let window = |sent, records| GossipWindow { sent, origins: vec![rm(0)], records, bytes: 100 };
-    manager.window = Some(window(ts([1, 0, 0]), 9));
-    assert_eq!(sent(&manager), [(0, 2), (0, 3)]);
-    manager.window = Some(window(ts([0, 0, 0]), 1));
-    assert_eq!(sent(&manager), [(0, 1)]);
-    manager.window = Some(window(ts([0, 0, 0]), 0));
-    assert_eq!(sent(&manager), []);
+    node.window = Some(window(ts([1, 0, 0]), 9));
+    assert_eq!(sent(&node), [(0, 2), (0, 3)]);
+    node.window = Some(window(ts([0, 0, 0]), 1));
+    assert_eq!(sent(&node), [(0, 1)]);
+    node.window = Some(window(ts([0, 0, 0]), 0));
+    assert_eq!(sent(&node), []);
 }
 
 /// A replica asks again for a lost acknowledgement.
 #[test]
-fn a_lost_acknowledgement_is_repeated() {
-    let mut cluster = Cluster::of(2);
+fn a_lost_acknowledgement_is_retransmitted() {
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.gossip(rm(0), rm(1));
     cluster.tick(rm(1), rm(0));
     assert_eq!(cluster.take_where(|p| p.is("gossip")).len(), 1);
     assert!(
-        !cluster.has_reason(rm(1), rm(0)),
+        !cluster.should_gossip(rm(1), rm(0)),
         "each request for an acknowledgement gets exactly one"
     );
 
@@ -200,11 +207,12 @@ fn a_lost_acknowledgement_is_repeated() {
     cluster.assert_converged();
 }
 
-fn orders(n: usize) -> Vec<Vec<usize>> {
+fn permutations(n: usize) -> Vec<Vec<usize>> {
     if n == 0 {
         return vec![Vec::new()];
     }
-    let shorter = orders(n - 1);
+
+    let shorter = permutations(n - 1);
     let insert = |order: &Vec<usize>, at: usize| {
         let mut order = order.clone();
         order.insert(at, n - 1);
@@ -218,7 +226,7 @@ fn orders(n: usize) -> Vec<Vec<usize>> {
 
 /// Creates a cluster in which rm0 has sent rm2 four records of two origins, one in each fragment.
 fn fragments() -> (Cluster, Vec<Packet>) {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(bob, "b1");
     cluster.post(bob, "b2");
@@ -226,11 +234,12 @@ fn fragments() -> (Cluster, Vec<Packet>) {
     cluster.ask(ann);
     cluster.post(ann, "a1");
     cluster.post(ann, "a2");
+
     cluster.tick(rm(0), rm(2));
     let whole = cluster.take_where(|p| p.is("gossip")).remove(0);
     let Message::Gossip(gossip) = whole.message.clone() else { panic!("gossip") };
-    let cut = gossip.fragments(1, |_| 1).into_iter();
-    let packets = cut.map(|part| Packet { message: Message::Gossip(part), ..whole.clone() });
+    let parts = gossip.fragments(1, |_| 1).into_iter();
+    let packets = parts.map(|part| Packet { message: Message::Gossip(part), ..whole.clone() });
     (cluster, packets.collect())
 }
 
@@ -240,15 +249,17 @@ fn fragments() -> (Cluster, Vec<Packet>) {
 fn reordered_or_lost_fragments_leave_no_gap() {
     let (cluster, packets) = fragments();
     assert_eq!(packets.len(), 4);
-    for order in orders(4) {
+
+    for order in permutations(4) {
         for arrive in 0..=4 {
             let mut cluster = cluster.clone();
             for n in &order[..arrive] {
-                cluster.arrive(packets[*n].clone()); // The observer checks that there is no gap.
+                cluster.arrive(packets[*n].clone()); // The invariant checker looks for holes in the log.
             }
-            let all = *cluster.replica(rm(2)).replica_ts() == ts([2, 2, 0]);
+
+            let has_all = *cluster.replica(rm(2)).replica_ts() == ts([2, 2, 0]);
             let learned = cluster.state(rm(2)).causal.timestamp_table[0] == ts([2, 2, 0]);
-            assert!(all || !learned, "{order:?}: a gap teaches nothing");
+            assert!(has_all || !learned, "{order:?}: the table advanced despite missing records");
 
             cluster.settle();
             cluster.assert_converged();
@@ -265,14 +276,14 @@ fn fragments_in_order_have_the_effect_of_the_message() {
         cluster.arrive(packet);
     }
 
-    assert_eq!(cluster.ran(rm(2)), ["b1", "b2", "a1", "a2"]);
+    assert_eq!(cluster.applied(rm(2)), ["b1", "b2", "a1", "a2"]);
     assert_eq!(cluster.state(rm(2)).causal.timestamp_table[0], ts([2, 2, 0]));
 }
 
 /// A replica asks the origin of the missing update, once for each request that needs it.
 #[test]
 fn pull_goes_to_the_origin_of_the_update() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let ann = cluster.client(rm(1));
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(2));
@@ -282,13 +293,13 @@ fn pull_goes_to_the_origin_of_the_update() {
     let pulls: Vec<_> = cluster.network.iter().filter(|p| p.is("pull")).collect();
     assert!(matches!(&pulls[..], [pull] if pull.goes(rm(2), rm(1))));
     cluster.deliver_all();
-    assert_eq!(cluster.ran(rm(2)), ["a", "b"]);
+    assert_eq!(cluster.applied(rm(2)), ["a", "b"]);
 }
 
 /// A pull contains its sender's timestamp but no records, so it must not change the table.
 #[test]
 fn pull_does_not_change_the_timestamp_table() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(bob, "b");
     cluster.post(ann, "a");
@@ -305,7 +316,7 @@ fn pull_does_not_change_the_timestamp_table() {
 /// If the origin of the update is away, gossip from another replica delivers it.
 #[test]
 fn a_lost_pull_only_costs_time() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.gossip(rm(0), rm(1));
@@ -324,7 +335,7 @@ fn a_lost_pull_only_costs_time() {
 /// A pull that arrives after all replicas have the records is answered without harm.
 #[test]
 fn a_late_pull_does_no_harm() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client_with(Routing::Home(rm(0)), |_| ());
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
@@ -342,14 +353,15 @@ fn a_late_pull_does_no_harm() {
     cluster.assert_converged();
 }
 
-/// A replica ignores records that their message does not claim. Otherwise, it would have records that it
-/// believes its peer lacks.
+/// A replica ignores records that the timestamp of their gossip message does not count. Otherwise, it would
+/// believe that the sender lacks records that came from that very sender.
 #[test]
 fn record_beyond_the_gossip_timestamp_is_ignored() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.post(ann, "b");
+
     let mut fx = Effects::default();
     let TestReplica { node, state, .. } = &mut cluster.replicas[0];
     let timer = Timer::Gossip { to: rm(1) };
@@ -363,14 +375,14 @@ fn record_beyond_the_gossip_timestamp_is_ignored() {
     let input = Input::Message(Sender::Replica(rm(0)), Message::Gossip(gossip));
     node.handle(state, input, &mut Effects::default());
 
-    assert_eq!(state.replica.replica_ts(), &ts([1, 0]));
-    assert_eq!(state.replica.value().0, ["a"]);
+    assert_eq!(state.durable.replica_ts(), &ts([1, 0]));
+    assert_eq!(state.durable.value().0, ["a"]);
 }
 
 /// See `docs/corner-cases.md#c19-a-dependency-that-nobody-has`.
 #[test]
 fn lost_update_blocks_only_clients_that_saw_it() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
     cluster.post(ann, "a");
 
@@ -382,5 +394,5 @@ fn lost_update_blocks_only_clients_that_saw_it() {
 
     assert_eq!(cluster.ask(ann), None);
     assert_eq!(cluster.ask(bob), Some(vec!["c".to_owned()]));
-    assert_eq!(cluster.ran(rm(2)), ["c"]);
+    assert_eq!(cluster.applied(rm(2)), ["c"]);
 }

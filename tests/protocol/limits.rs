@@ -2,9 +2,9 @@
 
 use crate::common::*;
 use chinwag_proto::{
-    Change, ClientId, Effects, LogRecord, ManagerState, Membership, Message, PENDING_UPDATES_MAX,
-    Refusal, Replica, ReplicaManager, RequestId, Serial, Update, WAITING_QUERIES_MAX, WaitingQuery,
-    rules::STANDARD,
+    Change, ClientId, DurableState, Effects, LogRecord, Membership, Message, PENDING_UPDATES_MAX,
+    Refusal, ReplicaNode, ReplicaState, RequestId, Serial, Update, WAITING_QUERIES_MAX,
+    WaitingQuery, rules::STANDARD,
 };
 use std::sync::Arc;
 
@@ -12,65 +12,49 @@ fn id(number: u64) -> RequestId {
     RequestId { client: ClientId(0), serial: Serial { incarnation: 0, number } }
 }
 
-type Parts = (ReplicaManager, ManagerState<Transcript>, Effects<Transcript>);
+type Fixture = (ReplicaNode, ReplicaState<Transcript>, Effects<Transcript>);
 
 /// Replica rm0 of two, without a cluster, because its requests wait for updates that do not exist.
-fn alone() -> Parts {
-    let party = ReplicaManager::new(rm(0), Membership::of(2));
+fn standalone_replica() -> Fixture {
+    let node = ReplicaNode::new(rm(0), Membership::new(2));
     let mut fx = Effects::default();
-    let state = party.start(Replica::empty(2), &mut fx);
-    (party, state, fx)
+    let state = node.start(DurableState::empty(2), &mut fx);
+    (node, state, fx)
 }
 
 /// Sends an update. Returns whether the replica rejects it because too many are blocked.
-fn update((party, state, fx): &mut Parts, number: u64, prev: [u64; 2]) -> bool {
+fn update((node, state, fx): &mut Fixture, number: u64, prev: [u64; 2]) -> bool {
     let op = number.to_string();
-    let request = Update {
-        id: id(number),
-        period: 0,
-        acknowledged: Serial::default(),
-        prev: ts(prev),
-        op,
-        time_ms: 0,
-    };
+    let request = Update::new(op, ts(prev), id(number), Serial::default(), Default::default());
+
     fx.sends.clear();
-    party.on_update(state, request, fx);
-    overloaded(fx)
+    node.on_update(state, request, fx);
+    is_overloaded(fx)
 }
 
 /// Sends a query. Returns whether the replica rejects it because too many are blocked.
-fn query((party, state, fx): &mut Parts, number: u64, prev: [u64; 2]) -> bool {
+fn query((node, state, fx): &mut Fixture, number: u64, prev: [u64; 2]) -> bool {
     fx.sends.clear();
-    party.on_query(state, id(number), WaitingQuery { prev: ts(prev), query: () }, fx);
-    overloaded(fx)
+    node.on_query(state, id(number), WaitingQuery { prev: ts(prev), query: () }, fx);
+    is_overloaded(fx)
 }
 
-fn overloaded(fx: &Effects<Transcript>) -> bool {
+fn is_overloaded(fx: &Effects<Transcript>) -> bool {
     let refused = Refusal::Overloaded;
     fx.sends.iter().any(|(_, m)| matches!(m, Message::Refused { reason, .. } if *reason == refused))
 }
 
 #[test]
 fn one_update_releases_limited_bytes_of_answers() {
-    let mut parts = alone();
+    let mut fixture = standalone_replica();
     for number in 1..100 {
-        query(&mut parts, number, [1, 0]);
+        query(&mut fixture, number, [1, 0]);
     }
-    let (party, state, fx) = &mut parts;
+    let (node, state, fx) = &mut fixture;
 
     let op = "v".repeat(1 << 20);
-    party.on_update(
-        state,
-        Update {
-            id: id(0),
-            period: 0,
-            acknowledged: Serial::default(),
-            prev: ts([0, 0]),
-            op,
-            time_ms: 0,
-        },
-        fx,
-    );
+    let large = Update::new(op, ts([0, 0]), id(0), Serial::default(), Default::default());
+    node.on_update(state, large, fx);
 
     let answers = fx.sends.iter().filter(|(_, sent)| matches!(sent, Message::QueryReply { .. }));
     assert_eq!((answers.count(), state.causal.waiting.len()), (32, 0));
@@ -78,51 +62,57 @@ fn one_update_releases_limited_bytes_of_answers() {
 
 #[test]
 fn blocked_updates_are_limited() {
-    let mut parts = alone();
+    let mut fixture = standalone_replica();
     for number in 0..PENDING_UPDATES_MAX as u64 {
-        assert!(!update(&mut parts, number, [0, 1]), "{number} may wait");
+        assert!(!update(&mut fixture, number, [0, 1]), "{number} may wait");
     }
-    assert!(update(&mut parts, 1 << 40, [0, 1]));
-    assert_eq!(parts.1.replica.log_len(), PENDING_UPDATES_MAX);
-    assert!(!update(&mut parts, 7, [0, 1]), "it waits already");
-    assert!(!update(&mut parts, 1 << 41, [0, 0]), "it need not wait");
+
+    assert!(update(&mut fixture, 1 << 40, [0, 1]));
+    assert_eq!(fixture.1.durable.log_len(), PENDING_UPDATES_MAX);
+    assert!(!update(&mut fixture, 7, [0, 1]), "a retry of a blocked request is accepted");
+    assert!(!update(&mut fixture, 1 << 41, [0, 0]), "a request that is not blocked is accepted");
 }
 
 #[test]
 fn blocked_queries_are_limited() {
-    let mut parts = alone();
+    let mut fixture = standalone_replica();
     for number in 0..WAITING_QUERIES_MAX as u64 {
-        assert!(!query(&mut parts, number, [0, 1]), "{number} may wait");
+        assert!(!query(&mut fixture, number, [0, 1]), "{number} may wait");
     }
-    assert!(query(&mut parts, 1 << 40, [0, 1]));
-    assert_eq!(parts.1.causal.waiting.len(), WAITING_QUERIES_MAX);
-    assert!(!query(&mut parts, 7, [0, 1]), "it waits already");
-    assert!(!query(&mut parts, 1 << 41, [0, 0]), "it need not wait");
+
+    assert!(query(&mut fixture, 1 << 40, [0, 1]));
+    assert_eq!(fixture.1.causal.waiting.len(), WAITING_QUERIES_MAX);
+    assert!(!query(&mut fixture, 7, [0, 1]), "a retry of a blocked request is accepted");
+    assert!(!query(&mut fixture, 1 << 41, [0, 0]), "a request that is not blocked is accepted");
 }
 
-/// If updates were counted without a batch size, the counter would finally overflow, and equal states would
-/// differ.
+/// With batching off, nothing resets the counter of unsent updates. Counting would eventually overflow it,
+/// and the model checker would distinguish states that behave alike.
 #[test]
 fn updates_are_not_counted_without_a_batch_size() {
     for (batch, counted) in [(0, 0), (3, 2)] {
-        let mut parts = alone();
-        parts.0.batch = batch;
-        update(&mut parts, 0, [0, 0]);
-        update(&mut parts, 1, [0, 0]);
-        assert_eq!(parts.1.causal.unsent, counted, "with a batch of {batch}");
+        let mut fixture = standalone_replica();
+        fixture.0.batch = batch;
+
+        update(&mut fixture, 0, [0, 0]);
+        update(&mut fixture, 1, [0, 0]);
+
+        assert_eq!(fixture.1.causal.unsent, counted, "with a batch of {batch}");
     }
 }
 
 #[test]
 fn a_replica_that_must_not_pull_waits_for_gossip() {
     for pulls in [true, false] {
-        let mut parts = alone();
-        parts.0.pulls = pulls;
-        let pulled = |(_, _, fx): &Parts| fx.sends.iter().any(|(_, m)| m.kind() == "pull");
-        update(&mut parts, 0, [0, 1]);
-        assert_eq!(pulled(&parts), pulls);
-        query(&mut parts, 1, [0, 1]);
-        assert_eq!(pulled(&parts), pulls);
+        let mut fixture = standalone_replica();
+        fixture.0.pulls = pulls;
+        let pulled = |(_, _, fx): &Fixture| fx.sends.iter().any(|(_, m)| m.kind() == "pull");
+
+        update(&mut fixture, 0, [0, 1]);
+        assert_eq!(pulled(&fixture), pulls);
+
+        query(&mut fixture, 1, [0, 1]);
+        assert_eq!(pulled(&fixture), pulls);
     }
 }
 
@@ -137,7 +127,8 @@ fn acknowledged_identifiers_are_always_removed() {
             Update { id: id(number), period: 0, acknowledged, prev: ts([0]), op, time_ms: 0 };
         Arc::new(LogRecord::new(rm(0), ts([seq]), update))
     };
-    let mut replica = Replica::<Transcript>::empty(1);
+
+    let mut replica = DurableState::<Transcript>::empty(1);
     let records = vec![record(1, 1, 0), record(2, 0, 2)];
     replica.commit(&STANDARD, &Change::Log { replica_ts: ts([2]), records });
     assert_eq!(replica.executed_count(), 2);

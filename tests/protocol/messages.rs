@@ -3,7 +3,7 @@
 use crate::common::*;
 use chinwag_proto::{
     ClientId, Destination, Effects, FrontEnd, Gossip, Input, LogRecord, Membership, Message, Node,
-    NodeState, Refusal, ReplicaManager, Request, RequestId, Routing, Sender, Serial, Timestamp,
+    NodeState, Refusal, ReplicaNode, Request, RequestId, Routing, Sender, Serial, Timestamp,
     Update,
 };
 use std::{cmp::Ordering, sync::Arc};
@@ -30,10 +30,17 @@ fn record(origin: u16, at: [u64; 2], update: Update<Transcript>) -> Arc<LogRecor
 
 fn gossip(log: Vec<Arc<LogRecord<Transcript>>>) -> Gossip<Transcript> {
     let table = vec![ts([1, 0]), ts([0, 1])];
-    Gossip { log, ts: ts([2, 1]), complete: true, asks: true, table, group: Default::default() }
+    Gossip {
+        log,
+        ts: ts([2, 1]),
+        complete: true,
+        asks: true,
+        table,
+        configuration: Default::default(),
+    }
 }
 
-fn three() -> Gossip<Transcript> {
+fn three_records() -> Gossip<Transcript> {
     gossip(vec![
         record(0, [1, 0], update(0, 0, [0, 0], "a")),
         record(0, [2, 0], update(1, 0, [1, 0], "b")),
@@ -43,30 +50,35 @@ fn three() -> Gossip<Transcript> {
 
 #[test]
 fn gossip_that_fits_is_not_cut() {
-    assert_eq!(three().fragments(3, |_| 1), [three()]);
+    assert_eq!(three_records().fragments(3, |_| 1), [three_records()]);
     assert_eq!(gossip(vec![]).fragments(0, |_| 1), [gossip(vec![])]);
 }
 
 #[test]
 fn oversized_record_travels_alone() {
-    let alone = gossip(three().log[..1].to_vec());
+    let alone = gossip(three_records().log[..1].to_vec());
     assert_eq!(alone.clone().fragments(0, |_| 1), [alone]);
-    let cut = three().fragments(2, |record| if record.key().seq == 2 { usize::MAX } else { 1 });
-    assert_eq!(cut.iter().map(|part| part.log.len()).collect::<Vec<_>>(), [1, 1, 1]);
+
+    let fragments =
+        three_records().fragments(2, |record| if record.key().seq == 2 { usize::MAX } else { 1 });
+    assert_eq!(fragments.iter().map(|part| part.log.len()).collect::<Vec<_>>(), [1, 1, 1]);
 }
 
 #[test]
 fn fragments_together_equal_the_message() {
-    let cut = three().fragments(2, |_| 1);
+    let fragments = three_records().fragments(2, |_| 1);
 
-    let carried: Vec<_> = cut.iter().flat_map(|part| part.log.clone()).collect();
-    assert_eq!((cut.len(), carried), (2, three().log));
-    assert_eq!((cut[0].ts.clone(), cut[0].complete, cut[0].table.len()), (ts([2, 0]), false, 0));
-    assert_eq!(cut[1], Gossip { log: three().log[2..].to_vec(), ..three() });
+    let carried: Vec<_> = fragments.iter().flat_map(|part| part.log.clone()).collect();
+    assert_eq!((fragments.len(), carried), (2, three_records().log));
+    assert_eq!(
+        (fragments[0].ts.clone(), fragments[0].complete, fragments[0].table.len()),
+        (ts([2, 0]), false, 0)
+    );
+    assert_eq!(fragments[1], Gossip { log: three_records().log[2..].to_vec(), ..three_records() });
 }
 
 /// Returns several messages of each kind, in order. Each differs from the previous one in a single field.
-fn in_order() -> Vec<Vec<Message<Transcript>>> {
+fn sorted_messages() -> Vec<Vec<Message<Transcript>>> {
     let answers = |number, at: [u64; 2], text: &str| {
         let ts = at.into_iter().collect();
         let answer = vec![text.to_owned()];
@@ -76,22 +88,24 @@ fn in_order() -> Vec<Vec<Message<Transcript>>> {
     let replies = |number, ts| Message::UpdateReply { id: id(number), ts, decided: None };
     let refuses = |number, reason| Message::Refused { id: id(number), reason };
     let tells = |ts, body: &[u8]| Message::Tell { ts, body: body.to_vec() };
-    let open = Gossip { complete: false, ..gossip(vec![]) };
+
+    let fragment = Gossip { complete: false, ..gossip(vec![]) };
     let whole = gossip(vec![]);
-    let one = |r| Gossip { ts: ts([3, 0]), ..gossip(vec![r]) };
+    let with_record = |r| Gossip { ts: ts([3, 0]), ..gossip(vec![r]) };
     let gossips = [
-        Gossip { asks: false, ..open.clone() },
-        open,
+        Gossip { asks: false, ..fragment.clone() },
+        fragment,
         Gossip { ts: ts([0, 0]), ..whole.clone() },
         Gossip { table: vec![], ..whole.clone() },
         Gossip { table: vec![ts([0, 0]), ts([0, 1])], ..whole.clone() },
         whole,
         Gossip { ts: ts([3, 0]), ..gossip(vec![]) },
-        one(record(0, [1, 0], update(0, 0, [0, 0], "a"))),
-        one(record(0, [1, 0], update(0, 0, [0, 0], "b"))),
-        one(record(0, [2, 0], update(0, 0, [0, 0], "a"))),
-        one(record(1, [0, 1], update(0, 0, [0, 0], "a"))),
+        with_record(record(0, [1, 0], update(0, 0, [0, 0], "a"))),
+        with_record(record(0, [1, 0], update(0, 0, [0, 0], "b"))),
+        with_record(record(0, [2, 0], update(0, 0, [0, 0], "a"))),
+        with_record(record(1, [0, 1], update(0, 0, [0, 0], "a"))),
     ];
+
     let updates = [
         update(0, 0, [0, 0], "a"),
         update(0, 0, [0, 1], "a"),
@@ -99,6 +113,7 @@ fn in_order() -> Vec<Vec<Message<Transcript>>> {
         update(0, 1, [0, 0], "a"),
         update(1, 0, [0, 0], "a"),
     ];
+
     vec![
         gossips.into_iter().map(Message::Gossip).collect(),
         [[0, 0], [0, 1], [1, 0]].map(|at| Message::Pull { replica_ts: ts(at) }).into(),
@@ -124,11 +139,12 @@ fn in_order() -> Vec<Vec<Message<Transcript>>> {
 /// miss a state.
 #[test]
 fn sort_order_distinguishes_all_messages() {
-    let kinds: Vec<_> = in_order().iter().map(|of_a_kind| of_a_kind[0].kind()).collect();
+    let kinds: Vec<_> = sorted_messages().iter().map(|same_kind| same_kind[0].kind()).collect();
     let expected =
         ["gossip", "pull", "query", "query reply", "refused", "tell", "update", "update reply"];
     assert_eq!(kinds, expected);
-    let messages = in_order().concat();
+
+    let messages = sorted_messages().concat();
     for (i, a) in messages.iter().enumerate() {
         for (j, b) in messages.iter().enumerate() {
             assert_eq!(a.total_cmp(b), i.cmp(&j), "{a:?} and {b:?}");
@@ -139,24 +155,27 @@ fn sort_order_distinguishes_all_messages() {
 
 #[test]
 fn replicas_and_clients_share_one_interface() {
-    let membership = Membership::of(1);
+    let membership = Membership::new(1);
     let mut fx = Effects::<Transcript>::default();
-    let manager = Node::Manager(ReplicaManager::new(rm(0), membership));
+    let node = Node::Replica(ReplicaNode::new(rm(0), membership));
     let home = Routing::Home(rm(0));
     let client = Node::FrontEnd(FrontEnd::new(ClientId(0), 0, membership, home));
-    let [mut at_manager, mut at_client] = [&manager, &client].map(|node| node.start(None, &mut fx));
+    let [mut replica_state, mut client_state] =
+        [&node, &client].map(|node| node.start(None, &mut fx));
 
-    client.handle(&mut at_client, Input::Request(Request::Update("a".into())), &mut fx);
+    client.handle(&mut client_state, Input::Request(Request::Update("a".into())), &mut fx);
     let (to, request) = fx.sends.pop().expect("the update");
     assert_eq!(to, Destination::Replica(rm(0)));
-    manager.handle(
-        &mut at_manager,
+
+    node.handle(
+        &mut replica_state,
         Input::Message(Sender::FrontEnd(ClientId(0)), request),
         &mut fx,
     );
-    let (_, reply) = fx.sends.pop().expect("its reply");
-    client.handle(&mut at_client, Input::Message(Sender::Replica(rm(0)), reply), &mut fx);
 
-    let NodeState::FrontEnd(client) = at_client else { panic!("a client stays a client") };
+    let (_, reply) = fx.sends.pop().expect("its reply");
+    client.handle(&mut client_state, Input::Message(Sender::Replica(rm(0)), reply), &mut fx);
+
+    let NodeState::FrontEnd(client) = client_state else { panic!("a client stays a client") };
     assert_eq!(client.ts, ts([1]));
 }

@@ -1,4 +1,5 @@
-//! The encoded operations of a feed. The models `subscribers` and `subscribers-twice` check its decisions.
+//! Tests how a feed, the buffer of recent updates for subscribers, stores encoded operations. The models
+//! `subscribers` and `subscribers-twice` check which updates it delivers.
 
 use chinwag_proto::{
     ClientId, Feed, LogRecord, ProcessedRecord, ReplicaId, RequestId, Serial, Timestamp, Unseen,
@@ -22,8 +23,8 @@ fn feed_returns_operations_of_different_sizes() {
         let update =
             Update { id, period: 0, acknowledged: id.serial, prev: zero.clone(), op, time_ms: 0 };
         let record = LogRecord::new(origin, ts(seq), update).into();
-        feed.note(&[ProcessedRecord { record, is_first: true }]);
-        feed.forget_while(&STANDARD, |feed| feed.len() > 7);
+        feed.append(&[ProcessedRecord { record, is_first: true }]);
+        feed.evict_while(&STANDARD, |feed| feed.len() > 7);
 
         let seen = seq.saturating_sub(7);
         assert_eq!(
@@ -31,5 +32,6 @@ fn feed_returns_operations_of_different_sizes() {
             Unseen::Updates((seen + 1..=seq).map(request).collect())
         );
     }
+
     assert!(feed.bytes() < 3_000, "forgotten operations still use memory: {}", feed.bytes());
 }

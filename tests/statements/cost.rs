@@ -1,13 +1,16 @@
 //! Statements 45 and 46: the cost of an update, and of a larger batch.
+//!
+//! R is the number of replicas, and G the number of updates in one gossip message.
 
 use crate::common::*;
 use chinwag_proto::Membership;
 
-/// Creates `batches` full batches of `batch` updates at each of the first `loaded` replicas, without any
-/// message loss.
+/// Sends `batches` full batches of `batch` updates to each of the first `loaded` replicas, without any
+/// message loss. Returns the cluster and the total number of updates.
 fn load(replicas: u16, batch: u32, loaded: u16, batches: u32) -> (Cluster, usize) {
-    let mut cluster = Cluster::build(Membership::of(replicas), |manager| manager.batch = batch);
+    let mut cluster = Cluster::build(Membership::new(replicas), |node| node.batch = batch);
     let clients: Vec<_> = (0..loaded).map(|n| cluster.client(rm(n))).collect();
+
     for n in 0..batch * batches {
         for client in &clients {
             cluster.post(*client, format!("{client}.{n}"));
@@ -34,18 +37,23 @@ fn update_costs_two_messages_plus_shared_gossip() {
                 assert_eq!(cluster.count("update reply"), updates, "{case}");
                 assert_eq!(cluster.count("gossip"), gossip, "{case}");
                 assert_eq!(cluster.messages() * g, updates * (2 * g + (r - 1)), "{case}");
-                for manager in cluster.membership.members() {
-                    assert_eq!(cluster.ran(manager).len(), updates, "{case}: all are everywhere");
+                for member in cluster.membership.members() {
+                    assert_eq!(
+                        cluster.applied(member).len(),
+                        updates,
+                        "{case}: all are everywhere"
+                    );
                 }
             }
         }
     }
 }
 
-/// Statement 45 of `docs/protocol.md`, a cost that the formula omits: after the load, timers send
-/// acknowledgements, and the logs become empty. That is not a cost of each update: it is the same after two
-/// batches and after four. If all timers fire at the same moment, each replica repeats its gossip to all
-/// others once, R(R-1) messages, and each of these needs at most one acknowledgement.
+/// Statement 45 of `docs/protocol.md` omits one cost: after the load ends, replicas exchange acknowledgements
+/// until their logs are empty. This cost is fixed, so it is the same after two batches as after four.
+///
+/// If all timers fire at once, each replica retransmits its gossip to all others once. That makes R(R-1)
+/// messages, each of which needs at most one acknowledgement.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn gossip_after_load_is_independent_of_its_size() {
@@ -70,7 +78,7 @@ fn gossip_after_load_is_independent_of_its_size() {
 /// Statement 45 of `docs/protocol.md`: a query that does not have to wait costs two messages.
 #[test]
 fn a_query_costs_two_messages() {
-    let mut cluster = Cluster::of(5);
+    let mut cluster = Cluster::with_replicas(5);
     let ann = cluster.client(rm(0));
 
     for _ in 0..10 {
@@ -82,15 +90,17 @@ fn a_query_costs_two_messages() {
 
 /// Returns for each update how many further updates follow before the other replica has it.
 fn delays(batch: u32) -> Vec<usize> {
-    let mut cluster = Cluster::build(Membership::of(2), |manager| manager.batch = batch);
+    let mut cluster = Cluster::build(Membership::new(2), |node| node.batch = batch);
     let ann = cluster.client(rm(0));
+
     let mut arrived = Vec::new();
     for n in 0..20 {
         cluster.post(ann, format!("{n}"));
         cluster.deliver_all();
-        arrived.resize(cluster.ran(rm(1)).len(), n);
+        arrived.resize(cluster.applied(rm(1)).len(), n);
     }
-    arrived.into_iter().enumerate().map(|(sent, came)| came - sent).collect()
+
+    arrived.into_iter().enumerate().map(|(sent, arrived_at)| arrived_at - sent).collect()
 }
 
 /// Statement 46 of `docs/protocol.md`: a larger batch means fewer messages, but a longer delay. With batches

@@ -8,35 +8,35 @@ use chinwag_proto::{
 /// Statement 1 of `docs/protocol.md`.
 #[test]
 fn every_replica_holds_the_data() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
 
     cluster.settle();
 
-    for manager in cluster.membership.members() {
-        assert_eq!(cluster.ran(manager), ["a"]);
+    for member in cluster.membership.members() {
+        assert_eq!(cluster.applied(member), ["a"]);
     }
 }
 
 /// Statement 2 of `docs/protocol.md`.
 #[test]
 fn replicas_gossip_by_timer() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
-    assert_eq!(cluster.count("gossip"), 0, "nothing before its time");
+    assert_eq!(cluster.count("gossip"), 0, "no gossip is sent before the timer fires");
 
     cluster.gossip(rm(0), rm(1));
 
     assert_eq!(cluster.count("gossip"), 1);
-    assert_eq!(cluster.ran(rm(1)), ["a"]);
+    assert_eq!(cluster.applied(rm(1)), ["a"]);
 }
 
 /// Statement 3 of `docs/protocol.md`.
 #[test]
 fn a_query_changes_nothing() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     let before = cluster.replica(rm(0)).clone();
@@ -52,7 +52,7 @@ fn a_query_changes_nothing() {
 /// nothing.
 #[test]
 fn an_update_is_answered_with_its_timestamp_only() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
 
     let stamp = cluster.post(ann, "a");
@@ -64,7 +64,7 @@ fn an_update_is_answered_with_its_timestamp_only() {
 /// Statement 5 of `docs/protocol.md`.
 #[test]
 fn a_client_may_send_each_request_to_another_replica() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let ann = cluster.client_with(Routing::Any, |_| ());
 
     for n in 0..3 {
@@ -74,31 +74,31 @@ fn a_client_may_send_each_request_to_another_replica() {
 
     assert_eq!(cluster.clients[ann].state.ts, ts([1, 1, 1]));
     cluster.settle();
-    assert_eq!(cluster.ran(rm(2)), ["at 0", "at 1", "at 2"]);
+    assert_eq!(cluster.applied(rm(2)), ["at 0", "at 1", "at 2"]);
 }
 
 /// Statement 6 of `docs/protocol.md`. The client stops using a replica that does not answer. The driver
 /// measures response times.
 #[test]
 fn a_client_turns_to_an_available_replica() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.crash(rm(0));
     let update = cluster.update(ann, "a");
     cluster.deliver_all();
-    assert_eq!(cluster.stamp(update), None);
+    assert_eq!(cluster.acknowledged_ts(update), None);
 
     cluster.retry(ann);
     cluster.deliver_all();
 
-    assert_eq!(cluster.stamp(update), Some(ts([0, 1])));
+    assert_eq!(cluster.acknowledged_ts(update), Some(ts([0, 1])));
     assert_eq!(cluster.clients[ann].state.contact, rm(1));
 }
 
 /// Statement 7 of `docs/protocol.md`, writes: a client reads its own writes at every replica.
 #[test]
 fn a_client_reads_its_own_writes_at_any_replica() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
 
@@ -113,14 +113,14 @@ fn a_client_reads_its_own_writes_at_any_replica() {
 /// Statement 7 of `docs/protocol.md`, reads: a client continues to see every update that it has seen once.
 #[test]
 fn a_client_never_reads_less_than_before() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(0))];
     cluster.post(ann, "a");
     assert_eq!(cluster.ask(bob), Some(vec!["a".into()]));
 
     cluster.turn_to(bob, rm(1));
 
-    assert_eq!(cluster.ask(bob), None, "an older answer would be a lie");
+    assert_eq!(cluster.ask(bob), None, "rm1 lacks an update that bob has read");
     cluster.gossip(rm(0), rm(1));
     cluster.deliver_all();
     assert_eq!(cluster.clients[bob].answers[1], ["a"]);
@@ -129,14 +129,14 @@ fn a_client_never_reads_less_than_before() {
 /// Statement 8 of `docs/protocol.md`.
 #[test]
 fn consistency_holds_while_replicas_cannot_communicate() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     cluster.isolated.extend([rm(0), rm(1), rm(2)]);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     assert_eq!(cluster.ask(ann), Some(vec!["a".into()]));
 
     cluster.turn_to(ann, rm(1));
-    assert_eq!(cluster.ask(ann), None, "rather no answer than a wrong one");
+    assert_eq!(cluster.ask(ann), None, "rm1 must not give a stale answer");
     cluster.turn_to(ann, rm(0));
     cluster.retry(ann); // The client turns to rm1.
     cluster.retry(ann); // The client turns to rm2.
@@ -149,12 +149,12 @@ fn consistency_holds_while_replicas_cannot_communicate() {
 /// Statement 9 of `docs/protocol.md`.
 #[test]
 fn a_timestamp_has_one_entry_for_each_member() {
-    let mut cluster = Cluster::build(Membership::of(3), |_| ());
-    for manager in &cluster.replicas {
-        let node = Node::Manager(manager.node.clone());
+    let mut cluster = Cluster::build(Membership::new(3), |_| ());
+    for replica in &cluster.replicas {
+        let node = Node::Replica(replica.node.clone());
         let state = node.start::<Transcript>(None, &mut Effects::default());
-        let NodeState::Manager(state) = state else { panic!("{state:?}") };
-        assert_eq!(*state.replica.replica_ts(), ts([0, 0, 0]));
+        let NodeState::Replica(state) = state else { panic!("{state:?}") };
+        assert_eq!(*state.durable.replica_ts(), ts([0, 0, 0]));
         assert_eq!(
             state.causal.timestamp_table,
             vec![ts([0, 0, 0]); 3],
@@ -170,7 +170,7 @@ fn a_timestamp_has_one_entry_for_each_member() {
 /// Statement 10 of `docs/protocol.md`.
 #[test]
 fn all_replicas_receive_all_updates_despite_losses() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let clients = [0, 1, 2].map(|n| cluster.client(rm(n)));
     for (n, client) in clients.into_iter().enumerate() {
         cluster.post(client, format!("from {n}"));
@@ -185,13 +185,13 @@ fn all_replicas_receive_all_updates_despite_losses() {
     cluster.settle();
 
     cluster.assert_converged();
-    assert_eq!(cluster.ran(rm(0)).len(), 3);
+    assert_eq!(cluster.applied(rm(0)).len(), 3);
 }
 
 /// Statement 11 of `docs/protocol.md`.
 #[test]
 fn causally_ordered_updates_run_in_that_order_everywhere() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(0))];
     cluster.post(ann, "question");
     assert!(cluster.ask(bob).is_some());
@@ -199,18 +199,18 @@ fn causally_ordered_updates_run_in_that_order_everywhere() {
     cluster.post(bob, "answer");
 
     cluster.gossip(rm(1), rm(2));
-    assert_eq!(cluster.ran(rm(2)), [""; 0], "the answer waits for the question");
+    assert_eq!(cluster.applied(rm(2)), [""; 0], "the answer waits for the question");
     cluster.settle();
 
-    for manager in cluster.membership.members() {
-        assert_eq!(cluster.ran(manager), ["question", "answer"]);
+    for member in cluster.membership.members() {
+        assert_eq!(cluster.applied(member), ["question", "answer"]);
     }
 }
 
 /// Statement 14 of `docs/protocol.md`.
 #[test]
 fn client_without_newer_dependencies_may_read_stale_data() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let [ann, bob] = [0, 1].map(|n| cluster.client(rm(n)));
 
     cluster.post(ann, "a");
@@ -221,7 +221,7 @@ fn client_without_newer_dependencies_may_read_stale_data() {
 /// Statement 15 of `docs/protocol.md`.
 #[test]
 fn a_client_stays_with_its_replica() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let ann = cluster.client(rm(1));
 
     for n in 1..=3 {
@@ -234,7 +234,7 @@ fn a_client_stays_with_its_replica() {
 /// Statement 16 of `docs/protocol.md`.
 #[test]
 fn query_blocks_until_the_replica_has_caught_up() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
@@ -252,7 +252,7 @@ fn query_blocks_until_the_replica_has_caught_up() {
 /// Statement 17 of `docs/protocol.md`.
 #[test]
 fn an_update_returns_to_its_client_at_once() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
 
     for n in 1..=3 {
@@ -262,27 +262,27 @@ fn an_update_returns_to_its_client_at_once() {
     assert!(cluster.events.is_empty(), "nothing has been answered");
     assert_eq!(cluster.network.len(), 1, "the others wait for its timestamp");
     cluster.settle();
-    assert_eq!(cluster.ran(rm(1)), ["a1", "a2", "a3"]);
+    assert_eq!(cluster.applied(rm(1)), ["a1", "a2", "a3"]);
 }
 
 /// Statement 18 of `docs/protocol.md`.
 #[test]
 fn an_update_is_answered_before_it_runs() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
 
     assert_eq!(cluster.post(ann, "b"), ts([1, 1]));
 
-    assert_eq!(cluster.ran(rm(1)), [""; 0]);
+    assert_eq!(cluster.applied(rm(1)), [""; 0]);
     assert_eq!(cluster.replica(rm(1)).pending_count(), 1);
 }
 
 /// Statements 19 and 20 of `docs/protocol.md`.
 #[test]
 fn an_update_is_held_until_gossip_brings_its_dependencies() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let ann = cluster.client(rm(0));
     cluster.post(ann, "a");
     cluster.turn_to(ann, rm(1));
@@ -291,14 +291,14 @@ fn an_update_is_held_until_gossip_brings_its_dependencies() {
 
     cluster.gossip(rm(0), rm(1));
 
-    assert_eq!(cluster.ran(rm(1)), ["a", "b"]);
+    assert_eq!(cluster.applied(rm(1)), ["a", "b"]);
     assert_eq!(cluster.timestamps(rm(1)), (ts([1, 1]), ts([1, 1])));
 }
 
 /// Statement 21 of `docs/protocol.md`.
 #[test]
 fn client_keeps_the_value_timestamp_of_an_answer() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(0))];
     cluster.post(ann, "a");
     assert_eq!(cluster.clients[bob].state.ts, ts([0, 0]));
@@ -311,7 +311,7 @@ fn client_keeps_the_value_timestamp_of_an_answer() {
 /// Statement 48 of `docs/protocol.md`: a message between clients carries the timestamp of its sender.
 #[test]
 fn clients_that_talk_to_each_other_stay_consistent() {
-    let mut cluster = Cluster::of(2);
+    let mut cluster = Cluster::with_replicas(2);
     let [ann, bob] = [0, 1].map(|n| cluster.client(rm(n)));
     cluster.update(ann, "a");
     cluster.tell(ann, bob, "I posted something");
@@ -328,7 +328,7 @@ fn clients_that_talk_to_each_other_stay_consistent() {
 /// timestamp.
 #[test]
 fn session_can_move_to_another_client() {
-    let membership = Membership::of(2);
+    let membership = Membership::new(2);
     let front_end = FrontEnd::new(ClientId(7), 0, membership, Routing::Home(rm(1)));
 
     let mut state = front_end.start::<Transcript>(ts([3, 0]));

@@ -3,10 +3,11 @@
 use crate::common::*;
 use chinwag_proto::Membership;
 
-/// A published exercise, with its error corrected: RM2 is at 010 after accepting u3, not at 110.
+/// A published exercise, whose RM1 to RM3 are our rm0 to rm2, and which writes `[0,1,0]` as 010. We correct
+/// one error: after accepting u3, RM2 is at 010, not at 110.
 #[test]
 fn results_match_the_golden_vectors() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_replicas(3);
     let [first, second, third, fourth] = [0, 0, 1, 2].map(|n| cluster.client(rm(n)));
 
     // u1 with prev 000 and u2 with prev 100, at RM1.
@@ -27,13 +28,14 @@ fn results_match_the_golden_vectors() {
     assert_eq!(cluster.post(fourth, "u4"), ts([2, 0, 1]));
     assert_eq!(cluster.timestamps(rm(2)), (ts([0, 0, 1]), ts([0, 0, 0])));
 
-    // RM1 to RM3, RM3 to RM2.
+    // RM1 gossips to RM3, and then RM3 to RM2.
     cluster.gossip(rm(0), rm(2));
     assert_eq!(cluster.timestamps(rm(2)), (ts([2, 0, 1]), ts([2, 0, 1])));
-    assert_eq!(cluster.ran(rm(2)), ["u1", "u2", "u4"]);
+    assert_eq!(cluster.applied(rm(2)), ["u1", "u2", "u4"]);
     cluster.gossip(rm(2), rm(1));
     assert_eq!(cluster.timestamps(rm(1)), (ts([2, 1, 1]), ts([2, 1, 1])));
-    let ran = cluster.ran(rm(1));
+
+    let ran = cluster.applied(rm(1));
     let place = |text| ran.iter().position(|t| t == text).expect("it ran");
     assert_eq!((ran.len(), place("u1")), (4, 0));
     assert!(place("u4") > place("u2"));
@@ -46,15 +48,17 @@ fn results_match_the_golden_vectors() {
 /// - `docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`
 /// - `docs/corner-cases.md#c3-applying-one-update-makes-others-ready`
 pub fn master_interleaving() -> (Cluster, usize) {
-    let mut cluster = Cluster::build(Membership::of(3), |manager| manager.pulls = false);
+    let mut cluster = Cluster::build(Membership::new(3), |node| node.pulls = false);
     let ann = cluster.client(rm(0));
     assert_eq!(cluster.post(ann, "a"), ts([1, 0, 0]));
     cluster.turn_to(ann, rm(1));
     assert_eq!(cluster.post(ann, "u1"), ts([1, 1, 0]));
+
     let bob = cluster.client(rm(1));
     assert_eq!(cluster.post(bob, "u2"), ts([0, 2, 0]));
     assert_eq!(cluster.timestamps(rm(1)), (ts([0, 2, 0]), ts([0, 2, 0])));
-    assert_eq!(cluster.ran(rm(1)), ["u2"], "the value timestamp passes over u1");
+    assert_eq!(cluster.applied(rm(1)), ["u2"], "u2 overtakes the blocked u1");
+
     assert_eq!(cluster.post(ann, "w"), ts([1, 3, 0]));
     cluster.gossip(rm(1), rm(2));
     assert_eq!(cluster.timestamps(rm(2)), (ts([0, 3, 0]), ts([0, 2, 0])));
@@ -69,7 +73,7 @@ fn the_master_interleaving_runs_in_causal_order() {
 
     cluster.gossip(rm(0), rm(2));
 
-    assert_eq!(cluster.ran(rm(2)), ["u2", "a", "u1", "w"]);
+    assert_eq!(cluster.applied(rm(2)), ["u2", "a", "u1", "w"]);
     assert_eq!(cluster.timestamps(rm(2)), (ts([1, 3, 0]), ts([1, 3, 0])));
     cluster.settle();
     cluster.assert_converged();

@@ -100,7 +100,7 @@ class AsyncClient(AsyncWrites):
         """Returns the answer to a query of any service. Integers of 64 bits and more are text.
 
         A `fresh` answer reflects all updates of the reachable replicas, and every ordered update that was
-        acknowledged before. It needs a majority.
+        acknowledged before. It needs a quorum.
         """
         return (await self._query(query, fresh))["answer"]
 
@@ -183,7 +183,7 @@ class AsyncClient(AsyncWrites):
     async def compare_and_set(self, key: str, expected: str | None, value: str | None) -> Receipt | None:
         """Writes `value` if the key has only the text `expected`, and otherwise returns `None`.
 
-        `None` as an argument stands for an absent key. The update is ordered, so it needs a majority.
+        `None` as an argument stands for an absent key. The update is ordered, so it needs a quorum.
         """
         given = {name: text for name, text in [("expected", expected), ("value", value)] if text is not None}
         body = to_json({"compare_and_set": texts(key=key, **given)})
@@ -195,7 +195,7 @@ class AsyncClient(AsyncWrites):
     async def resolve(self, key: str, merge: Callable[[list[Any]], V]) -> V | None:
         """Returns the only value of a key, or `None`. It first replaces several values by `merge(values)`.
 
-        Values that arrive in the meantime stay, and the time to live begins again. This needs no majority.
+        Values that arrive in the meantime stay, and the time to live begins again. This needs no quorum.
         """
         checked("merge", merge, Callable)  # type: ignore[arg-type]
         session = self._session
@@ -210,7 +210,7 @@ class AsyncClient(AsyncWrites):
     async def modify(self, key: str, change: Callable[[list[Any]], V], *, ttl: float | None = None) -> V:
         """Writes and returns `change(values)`, and begins again if the key has changed in the meantime.
 
-        This needs a majority. If other clients are faster for the whole timeout, it raises `Declined`.
+        This needs a quorum. If other clients are faster for the whole timeout, it raises `Declined`.
         """
         session = self._session
         end = monotonic() + session.timeout
@@ -237,7 +237,7 @@ class AsyncClient(AsyncWrites):
     ) -> AsyncLock:
         """Waits in the queue of the lock `key`. The lock expires `ttl` seconds after a crash of its holder.
 
-        After `wait`, this raises `LockHeld`, or `Unavailable` without a majority. Another thread calls
+        After `wait`, this raises `LockHeld`, or `Unavailable` without a quorum. Another thread calls
         `on_lost` if the lease is lost before its release.
         """
         return AsyncLock(self._session, self._transport, key, ttl, wait, on_lost)

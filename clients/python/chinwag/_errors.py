@@ -10,7 +10,7 @@ BUSY = {"outcome_unknown", "overloaded", "timeout"}
 
 #: Errors that another server, or the same one later, may not have.
 PASSING = BUSY | {"no_answer", "no_cluster", "no_address"}
-PASSING |= {"dependency_unavailable", "dependency_unreachable", "no_majority", "other_timeline", "read_only"}
+PASSING |= {"dependency_unavailable", "dependency_unreachable", "no_quorum", "other_timeline", "read_only"}
 
 #: Errors that another server may not have, but that this one has until an operator acts.
 LOCAL = {"damaged", "dependency_failed", "disk_full", "other_version"}
@@ -67,7 +67,7 @@ class LockLost(Error):
 
 
 class ReleaseUnconfirmed(Error):
-    """No majority confirmed the release of a lock, so the next holder can miss the writes of this one."""
+    """No quorum confirmed the release of a lock, so the next holder can miss the writes of this one."""
 
 
 class NotSent(Error):

@@ -13,10 +13,10 @@ from ._session import Tokens
 from ._transport import Expired, Stream
 
 #: Seconds without any sign of a server that follows changes. It gives one every 15 seconds.
-_SILENCE = 25.0
+_IDLE_TIMEOUT = 25.0
 
 #: Seconds without any response after which a watch with several servers pings its own.
-_PATIENCE = 2.0
+_STALL_TIMEOUT = 2.0
 
 #: Seconds within which an idle watch notices that it was closed, or that its session has ended.
 _INTERVAL = 0.25
@@ -97,7 +97,7 @@ class Follower:
         elif name in ("isolated", "connected"):
             self._failures.last.pop(server, None)
             is_isolated = name == "isolated"
-            news = self._report(f"{server.url} has no contact with a majority" if is_isolated else None)
+            news = self._report(f"{server.url} has no contact with a quorum" if is_isolated else None)
 
         has_choice = len(self._servers.all) > 1
         if not self._is_connected and has_choice and monotonic() > self._stays_until.get(server, -math.inf):
@@ -109,8 +109,8 @@ class Follower:
         parameters = {**self._selection, "since": self.since} if self.since else self._selection
         request = server.request("watch?" + urlencode(parameters))
         request.is_watch = True
-        share = min(self._session.timeout / len(self._servers.all), _SILENCE)
-        attempt = Attempt(self.requests, server, share, self._failures.patience(server))
+        share = min(self._session.timeout / len(self._servers.all), _IDLE_TIMEOUT)
+        attempt = Attempt(self.requests, server, share, self._failures.stall_timeout(server))
 
         # A position takes the place of the session.
         sent = Tokens() if self.since else await attempt.tokens()
@@ -184,7 +184,7 @@ class _Events:
                 return "", b""
 
     async def _read(self) -> None:
-        limit = Attempt(self._requests, self._server, _SILENCE, _PATIENCE)
+        limit = Attempt(self._requests, self._server, _IDLE_TIMEOUT, _STALL_TIMEOUT)
         limit.interval = _INTERVAL
         try:
             part = await self.stream.read(limit)

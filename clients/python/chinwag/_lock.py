@@ -52,12 +52,12 @@ class AsyncLock(AsyncWrites):
         self.key = checked("key", key, str)
         #: The text of this object in the queue.
         self.holder = f"{socket.gethostname()}:{os.getpid()}:{uuid.uuid4().hex}"
-        #: The fencing number. It is greater than that of every earlier holder.
+        #: The fencing token. It is greater than that of every earlier holder.
         self.fence = 0
         self._session = session
         self._transport = transport
         #: The session of the renewals: a fork, so that they depend on no writes that only an isolated
-        #: replica has. The holder's updates begin at its server, which had a majority last.
+        #: replica has. The holder's updates begin at its server, which had a quorum last.
         self._renewer = session
         self._holder_ttl, self._holder_ttl_ms = ttl, ttl_ms(ttl)
         #: The time to live in the last confirmed request. The holder's first renewal raises it.
@@ -178,7 +178,7 @@ class AsyncLock(AsyncWrites):
                     raise LockHeld("lock_held", f"the queue of the lock {self.key!r} is full") from None
                 reason = str(error)
             if monotonic() >= end:
-                raise Unavailable("no_majority", f"no majority confirmed the lock {self.key!r}: {reason}")
+                raise Unavailable("no_quorum", f"no quorum confirmed the lock {self.key!r}: {reason}")
             await requests.sleep(PAUSE)
 
     async def _join_and_wait(self, requests: Requests, end: float) -> bool:
@@ -211,7 +211,7 @@ class AsyncLock(AsyncWrites):
                 await watch.wait(queue.index(self.holder), min(renew_at, end))
 
     async def _confirm_fence(self, requests: Requests, timeout: float) -> bool:
-        """Checks a fencing number that is the position of a request, and leaves the queue if it is wrong.
+        """Checks a fencing token that is the position of a request, and leaves the queue if it is wrong.
 
         Only the request that has joined has the right position. A server of an older version also omits the
         outcome of a renewal, whose position exceeds the numbers of the waiters behind this one.

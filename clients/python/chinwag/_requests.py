@@ -1,4 +1,4 @@
-"""The requests of a session: the choice of a server, and the repetition after a failure.
+"""The requests of a session: the choice of a server, and the retry after a failure.
 
 `_update` adds the rules for updates, and `_follower` those for watches.
 """
@@ -51,12 +51,12 @@ class Requests:
 
     async def query(self, body: bytes, fresh: bool = False, timeout: float = math.inf) -> Any:
         headers = {"Chinwag-Fresh": "true"} if fresh else {}
-        return await self.repeat(lambda attempt: attempt.ask("query", body, headers), timeout)
+        return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers), timeout)
 
     async def replicas(self) -> Any:
-        return await self.repeat(lambda attempt: attempt.ask("replicas"))
+        return await self.send_with_retries(lambda attempt: attempt.ask("replicas"))
 
-    async def repeat(
+    async def send_with_retries(
         self,
         send: Callable[["Attempt"], Awaitable[T]],
         timeout: float = math.inf,
@@ -83,7 +83,7 @@ class Requests:
                 if monotonic() >= failures.retry_at(server) or session.loss:
                     # A server that hangs must leave time for the others.
                     share = min(end - monotonic(), timeout / len(servers.all))
-                    reply = await self.attempt(send, server, share, failures.patience(server))
+                    reply = await self.attempt(send, server, share, failures.stall_timeout(server))
                     self._move(first, server, failures)
                     return reply
             except Error as error:
@@ -118,17 +118,17 @@ class Requests:
             await self.sleep(pause)
 
     async def attempt(
-        self, send: Callable[["Attempt"], Awaitable[T]], server: Server, timeout: float, patience: float
+        self, send: Callable[["Attempt"], Awaitable[T]], server: Server, timeout: float, stall_timeout: float
     ) -> T:
         """Waits for a place in the pool, and sends a request. It sends it again if its connection breaks."""
-        attempt = Attempt(self, server, timeout, patience)
+        attempt = Attempt(self, server, timeout, stall_timeout)
         slots = server.slots(self.transport, self._pool)
         try:
             if not slots.try_acquire(attempt):
                 if not await slots.acquire(attempt, attempt.end):
                     raise Error("overloaded", f"all of this client's connections to {server.url} are busy")
                 self.session.check()
-                # Otherwise each group of waiters would spend its own patience, one after the other.
+                # Otherwise each group of waiters would spend its own stall timeout, one after the other.
                 if server.is_silent and self.session.servers.has_other_than(server):
                     raise server.explain(Expired(), is_sent=False)
 
@@ -192,13 +192,13 @@ class Attempt(Limit):
     #: Seconds between two looks at the session and at the silence of the server.
     interval = 0.05
 
-    def __init__(self, requests: Requests, server: Server, timeout: float, patience: float) -> None:
+    def __init__(self, requests: Requests, server: Server, timeout: float, stall_timeout: float) -> None:
         requests.session.check()
         super().__init__(timeout)
         self.server = server
         self._requests = requests
         self._session = requests.session
-        self._patience = patience
+        self._stall_timeout = stall_timeout
         self._watchdog: Watchdog | None = None
 
     def next_wait(self) -> float:
@@ -210,7 +210,7 @@ class Attempt(Limit):
 
         # The watchdog begins only now, because a wait for the pool says nothing about the server.
         if not self._watchdog:
-            self._watchdog = Watchdog(self._session.servers, self.server, self._patience)
+            self._watchdog = Watchdog(self._session.servers, self.server, self._stall_timeout)
         elif self._watchdog.should_leave():
             raise Expired
         return min(self.interval, self.end - now, until - now)

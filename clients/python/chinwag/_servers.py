@@ -26,7 +26,7 @@ from ._types import checked, list_of
 RESTART_TIME = 5.0
 
 #: Seconds without any response after which a server gets a ping. It has the same time to answer that.
-_PATIENCE = 0.4
+_STALL_TIMEOUT = 0.4
 
 #: Seconds after which a ping is given up.
 _PING_TIMEOUT = 4.0
@@ -53,7 +53,7 @@ class Pool(NamedTuple):
 
 # The pools are separate, so that a burst of calls neither ends a lease nor makes a server look silent.
 CALLS = Pool("calls", 64)
-ORDERED = Pool("calls that wait for a majority, and so perhaps for other sites", 64)
+ORDERED = Pool("calls that wait for a quorum, and so perhaps for other sites", 64)
 LOCK_QUEUES = Pool("joining and leaving the queues of locks", 16)
 RENEWALS = Pool("renewals of leases", 32)
 PROBES = Pool("probes of preferred servers", 4)
@@ -85,7 +85,7 @@ class Server:
     @property
     def is_silent(self) -> bool:
         """Whether a request would probably wait in vain. A refused connection costs no time."""
-        return monotonic() >= self._pinged_since + _PATIENCE
+        return monotonic() >= self._pinged_since + _STALL_TIMEOUT
 
     @property
     def is_gone(self) -> bool:
@@ -124,7 +124,7 @@ class Server:
     def explain(self, problem: OSError | Expired, is_sent: bool) -> Exception:
         """Turns the failure of a connection into an error of this package."""
         if isinstance(problem, Expired):
-            causes = "it may hang, or lack a majority or the updates of this session"
+            causes = "it may hang, or lack a quorum or the updates of this session"
             return Error("timeout", f"{self.url} has not completed the request in time: {causes}", 0, is_sent)
         if isinstance(problem, TimeoutError) and problem.errno is None:
             return problem  # It comes from a signal handler of the caller, and not from the system.
@@ -153,7 +153,7 @@ class Server:
 
         if self.heard_at < began:
             self.on_failure()
-        if monotonic() < began + _PATIENCE:
+        if monotonic() < began + _STALL_TIMEOUT:
             self._pinged_since = math.inf
 
     async def _timeline(self) -> int | None:
@@ -229,7 +229,7 @@ class Servers:
 
     def has_other_than(self, server: Server) -> bool:
         """Tells whether another server has answered just now."""
-        return any(other.heard_at > monotonic() - 2 * _PATIENCE for other in self.others(server))
+        return any(other.heard_at > monotonic() - 2 * _STALL_TIMEOUT for other in self.others(server))
 
     async def may_use(
         self, server: Server, found: int | None, seen: Iterable[str], transport: Transport, timeout: float
@@ -273,10 +273,10 @@ class Watchdog:
     """Finds out during a wait whether a server answers nothing although another one does. Otherwise, the
     cause can be the client's own machine or network, and leaving would gain nothing."""
 
-    def __init__(self, servers: Servers, server: Server, patience: float) -> None:
+    def __init__(self, servers: Servers, server: Server, stall_timeout: float) -> None:
         self._servers = servers
         self._server = server
-        self._patience = patience
+        self._stall_timeout = stall_timeout
         #: The start of the wait, and later the time of the last ping.
         self._since = monotonic()
         self._pong_due_at: float | None = None
@@ -285,14 +285,14 @@ class Watchdog:
     def should_leave(self) -> bool:
         """Sends the pings that are due. Call this often during the wait."""
         server, now = self._server, monotonic()
-        if len(self._servers.all) == 1 or self._patience == math.inf:
+        if len(self._servers.all) == 1 or self._stall_timeout == math.inf:
             return False
         if server.heard_at >= self._since:
             self._pong_due_at = None
 
         if self._pong_due_at is None:
-            if server.is_silent or now >= max(self._since, server.heard_at) + self._patience:
-                wait = _PATIENCE if server.is_silent else self._patience
+            if server.is_silent or now >= max(self._since, server.heard_at) + self._stall_timeout:
+                wait = _STALL_TIMEOUT if server.is_silent else self._stall_timeout
                 self._since, self._pings_of_others = now, []
                 server.ping()
                 self._pong_due_at = monotonic() + wait
@@ -319,7 +319,7 @@ class Failures:
         #: The error that tells the caller most.
         self.reported: Error | None = None
         self._retry_at: dict[Server, float] = {}
-        self._patience: dict[Server, float] = {}
+        self._stall_timeout: dict[Server, float] = {}
 
     def add(self, server: Server, error: Error) -> None:
         self.last[server] = error
@@ -331,10 +331,10 @@ class Failures:
             server.on_failure()
         if server.is_silent:
             # If it turns out to be only slow, a later attempt must get enough time.
-            self._patience[server] = 2 * self.patience(server)
+            self._stall_timeout[server] = 2 * self.stall_timeout(server)
 
-    def patience(self, server: Server) -> float:
-        return self._patience.get(server, _PATIENCE)
+    def stall_timeout(self, server: Server) -> float:
+        return self._stall_timeout.get(server, _STALL_TIMEOUT)
 
     def retry_at(self, server: Server) -> float:
         return self._retry_at.get(server, -math.inf)
@@ -345,11 +345,11 @@ class Failures:
 
     def final_refusal(self, is_in_doubt: bool = False) -> Error | None:
         """Returns an error if all servers were tried, and waiting would only hold up the caller."""
-        # A busy server may have a majority. An unknown outcome is worth a longer wait than a refusal.
+        # A busy server may have a quorum. An unknown outcome is worth a longer wait than a refusal.
         present = [one for one in self.last if not (one.is_gone if is_in_doubt else one.is_silent)]
         if len(self.last) == len(self._servers) and not any(self.last[one].code in BUSY for one in present):
             for error in self.last.values():
-                if error.code == "no_majority":
+                if error.code == "no_quorum":
                     return error
         server = self._unanimous(LOCAL)
         return self.last[server] if server else None

@@ -88,7 +88,7 @@ class Session:
 
     def move(self, old: Server, new: Server, failures: Failures) -> None:
         """Lets later requests begin at a server that has done better. A failure alone is no reason to move,
-        because a server without a majority can be the only one that has the updates of the session."""
+        because a server without a quorum can be the only one that has the updates of the session."""
         if old is not new and old is self.current:
             # An early return is costly only if the server answers probes, but lets requests wait.
             has_hung = failures.last[old].code in ("timeout", "outcome_unknown") and not old.is_silent

@@ -79,7 +79,7 @@ class Complete(TypedDict):
 
 
 class Disconnected(TypedDict):
-    """The data can be out of date, because the server is gone or has no contact with a majority."""
+    """The data can be out of date, because the server is gone or has no contact with a quorum."""
 
     kind: Literal["disconnected"]
     reason: str

@@ -46,7 +46,9 @@ class Update:
         A caller that would not pass on `SessionLost` clears `may_end`, so that the next request reports it.
         """
         try:
-            reply = await self._requests.repeat(self._try, timeout, lambda: self._is_in_doubt, near, may_end)
+            reply = await self._requests.send_with_retries(
+                self._try, timeout, lambda: self._is_in_doubt, near, may_end
+            )
             self._is_in_doubt = False
         finally:
             if not self._is_in_doubt:

@@ -79,7 +79,7 @@ class AsyncWrites:
     ) -> Receipt:
         """Applies all of these changes, or none.
 
-        With conditions, the batch is ordered and needs a majority, and a false one raises `Declined`. With
+        With conditions, the batch is ordered and needs a quorum, and a false one raises `Declined`. With
         the `context` of a `lookup`, it replaces only the values that this read has seen.
         """
         changes = list_of("changes", changes, Mapping)

@@ -9,8 +9,8 @@ import type { Session } from "./session.js";
 import { now, Scope } from "./time.js";
 import { type HttpRequest, type HttpResponse, isSuccess, NotSentError } from "./transport.js";
 
-/** A running server gets this time for a vote, even if its share of the timeout is less. */
-export const VOTE_TIMEOUT_MS = 2_000;
+/** A running server gets this time for a consensus round, even if its share of the timeout is less. */
+export const CONSENSUS_TIMEOUT_MS = 2_000;
 
 /** The response of a server. It has an `error` unless its status is a success. */
 export interface Reply {
@@ -67,7 +67,7 @@ export class Attempt {
 
   /** Extends the timeout, after the server has shown that it runs. */
   allowTimeForVote(): void {
-    this.#restartTimeout(Math.max(this.#timeoutMs, VOTE_TIMEOUT_MS));
+    this.#restartTimeout(Math.max(this.#timeoutMs, CONSENSUS_TIMEOUT_MS));
   }
 
   /** Sends a GET request with these tokens, and leaves the token of a success out of the session. */
@@ -152,7 +152,7 @@ export class Attempt {
       const cause = `this client's ${this.#fullPool.description} were all busy`;
       return this.#error("overloaded", `${late}, and ${cause}: start fewer at once`);
     }
-    return this.#error("timeout", `${late}: it may hang, or lack a majority or the updates of this session`);
+    return this.#error("timeout", `${late}: it may hang, or lack a quorum or the updates of this session`);
   }
 
   #error(code: string, complaint: string, status = 0): ChinwagError {

@@ -183,7 +183,7 @@ export class Client {
     return this.update("delete_all");
   }
 
-  /** Applies all of these changes, or none. With conditions, the batch is ordered and needs a majority. */
+  /** Applies all of these changes, or none. With conditions, the batch is ordered and needs a quorum. */
   async batch(
     changes: Change[],
     options: { conditions?: Condition[] } & WriteOptions = {},
@@ -194,7 +194,7 @@ export class Client {
 
   /**
    * Writes `value` if the key has only the text `expected`, and otherwise returns null. Null as an argument
-   * stands for an absent key. The update is ordered, so it needs a majority.
+   * stands for an absent key. The update is ordered, so it needs a quorum.
    */
   async compareAndSet(
     key: string,
@@ -231,7 +231,7 @@ export class Client {
 
   /**
    * Writes `change(values)` if the key is unchanged since the read, and otherwise begins again until the
-   * timeout. Returns the written value. This needs a majority.
+   * timeout. Returns the written value. This needs a quorum.
    */
   async modify<T extends string | Uint8Array>(
     key: string,

@@ -1,7 +1,7 @@
 // The servers of a client, and all else that its sessions share.
 
 import { IdempotencyKeys } from "./idempotency.js";
-import { PATIENCE_MS, Server } from "./server.js";
+import { Server, STALL_TIMEOUT_MS } from "./server.js";
 import { now, type Scope, type Timer } from "./time.js";
 import { Timelines } from "./timelines.js";
 
@@ -53,7 +53,7 @@ export class Cluster {
    * be the client's own machine or network, and leaving would gain nothing. Returns a function that stops
    * the monitoring early.
    */
-  closeOnSilence(server: Server, patienceMs: number, scope: Scope): () => void {
+  closeOnSilence(server: Server, stallTimeoutMs: number, scope: Scope): () => void {
     if (this.servers.length === 1) return () => {};
 
     let since = now();
@@ -61,13 +61,13 @@ export class Cluster {
     let timer: Timer | undefined;
 
     const pingIfQuiet = () => {
-      const remainingMs = Math.max(since, server.heardAt) + patienceMs - now();
+      const remainingMs = Math.max(since, server.heardAt) + stallTimeoutMs - now();
       if (remainingMs > 0 && !server.isSilent) {
         timer = setTimeout(pingIfQuiet, remainingMs);
         return;
       }
 
-      timer = setTimeout(judge, (server.isSilent ? PATIENCE_MS : patienceMs) + TIMER_SLACK_MS);
+      timer = setTimeout(judge, (server.isSilent ? STALL_TIMEOUT_MS : stallTimeoutMs) + TIMER_SLACK_MS);
       since = now();
       void server.ping();
     };

@@ -44,5 +44,5 @@ export class LockHeldError extends ChinwagError {}
 /** The object holds its lock no more, so another client can hold it. */
 export class LockLostError extends ChinwagError {}
 
-/** No majority confirmed the release of a lock, so the next holder can miss writes without a guard. */
+/** No quorum confirmed the release of a lock, so the next holder can miss writes without a guard. */
 export class ReleaseUnconfirmedError extends ChinwagError {}

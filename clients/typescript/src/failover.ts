@@ -104,9 +104,9 @@ class Call {
     while (now() < this.#deadline && !this.#session.loss) {
       if (now() >= this.#failures.retryAt(server)) {
         const attempt = this.#beginAttempt(server);
-        const patienceMs = this.#failures.patienceMs(server);
+        const stallTimeoutMs = this.#failures.stallTimeoutMs(server);
         try {
-          const result = await runAttempt(attempt, this.#options.purpose, patienceMs, request);
+          const result = await runAttempt(attempt, this.#options.purpose, stallTimeoutMs, request);
           this.#onAnswer(server);
           return result;
         } catch (error) {
@@ -189,16 +189,16 @@ class Call {
   }
 }
 
-/** Runs a request at one server, and repeats it at once after errors that say nothing about this server. */
+/** Runs a request at one server, and retries it at once after errors that say nothing about this server. */
 async function runAttempt<T>(
   attempt: Attempt,
   purpose: Purpose,
-  patienceMs: number,
+  stallTimeoutMs: number,
   request: Request<T>,
 ): Promise<T> {
   try {
     await attempt.reserveConnection(purpose);
-    attempt.session.cluster.closeOnSilence(attempt.server, patienceMs, attempt.scope);
+    attempt.session.cluster.closeOnSilence(attempt.server, stallTimeoutMs, attempt.scope);
 
     for (let tries = 1; ; tries++) {
       try {

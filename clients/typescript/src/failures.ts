@@ -3,14 +3,14 @@
 import type { Attempt } from "./attempt.js";
 import type { ChinwagError } from "./errors.js";
 import { BUSY_CODES, LOCAL_CODES } from "./problems.js";
-import { PATIENCE_MS, type Server, SILENCE_MS_MAX } from "./server.js";
+import { IDLE_TIMEOUT_MS, type Server, STALL_TIMEOUT_MS } from "./server.js";
 
 export interface Failure {
   server: Server;
   error: ChinwagError;
   retryAt: number;
   /** How long the next attempt at this server tolerates silence. */
-  patienceMs: number;
+  stallTimeoutMs: number;
 }
 
 export class Failures {
@@ -28,8 +28,8 @@ export class Failures {
 
   add({ server, retryAt = 0 }: Attempt, error: ChinwagError): void {
     // If a silent server turns out to be only slow, a later attempt must get enough time.
-    const patienceMs = Math.min(this.patienceMs(server) * (server.isSilent ? 2 : 1), SILENCE_MS_MAX);
-    this.#last.set(server, { server, error, retryAt, patienceMs });
+    const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * (server.isSilent ? 2 : 1), IDLE_TIMEOUT_MS);
+    this.#last.set(server, { server, error, retryAt, stallTimeoutMs });
 
     if (!this.#mostInformative || rankOf(error) >= rankOf(this.#mostInformative)) {
       this.#mostInformative = error;
@@ -45,8 +45,8 @@ export class Failures {
     return this.#last.get(server)?.error;
   }
 
-  patienceMs(server: Server): number {
-    return this.#last.get(server)?.patienceMs ?? PATIENCE_MS;
+  stallTimeoutMs(server: Server): number {
+    return this.#last.get(server)?.stallTimeoutMs ?? STALL_TIMEOUT_MS;
   }
 
   retryAt(server: Server): number {
@@ -62,12 +62,11 @@ export class Failures {
   finalRefusal(isInDoubt = false): ChinwagError | undefined {
     const failures = this.#ofAllServers();
 
-    // A busy server may have a majority. An unknown outcome is worth a longer wait than a refusal.
+    // A busy server may have a quorum. An unknown outcome is worth a longer wait than a refusal.
     const present = failures.filter(({ server }) => (isInDoubt ? !server.isGone : !server.isSilent));
     if (present.some(({ error }) => BUSY_CODES.includes(error.code))) return undefined;
 
-    const refusal =
-      failures.find(({ error }) => error.code === "no_majority") ?? this.#unanimous(LOCAL_CODES);
+    const refusal = failures.find(({ error }) => error.code === "no_quorum") ?? this.#unanimous(LOCAL_CODES);
     return refusal?.error;
   }
 

@@ -1,4 +1,4 @@
-// Makes the idempotency keys by which a server recognises a repeated update.
+// Makes the idempotency keys by which a server recognises a retried update.
 
 /** A series is retired at half of the server's greatest number, which leaves room for its last update. */
 const REUSED_NUMBER_MAX = 2 ** 29;
@@ -18,7 +18,7 @@ export class KeySeries {
   }
 }
 
-/** The series that no update uses now. Reusing them keeps the server's deduplication table small. */
+/** The series that no update uses now. Reusing them keeps the server's executed operation table small. */
 export class IdempotencyKeys {
   readonly #idle: KeySeries[] = [];
 

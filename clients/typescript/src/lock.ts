@@ -1,7 +1,7 @@
 // A place in the queue of a lock, and then its lease.
 
 import { checkArray, checkOptions, checkText } from "./arguments.js";
-import { VOTE_TIMEOUT_MS } from "./attempt.js";
+import { CONSENSUS_TIMEOUT_MS } from "./attempt.js";
 import {
   ChinwagError,
   DeclinedError,
@@ -42,7 +42,7 @@ export class Lease implements Lock {
   readonly #name: string;
   readonly #holderTtlMs: number;
   readonly #end = new AbortController();
-  /** The session of the renewals. The holder's updates begin at its server, which had a majority last. */
+  /** The session of the renewals. The holder's updates begin at its server, which had a quorum last. */
   #renewer: Session;
   /** The time to live in the last confirmed update of the lock. The holder's first renewal raises it. */
   #ttlMs: number;
@@ -117,7 +117,7 @@ export class Lease implements Lock {
       await this.#waitForTurn(deadline, signal);
       this.#session.throwIfLost();
     } catch (error) {
-      const leaving = this.#unlock({ purpose: "ordered requests", timeoutMs: VOTE_TIMEOUT_MS });
+      const leaving = this.#unlock({ purpose: "ordered requests", timeoutMs: CONSENSUS_TIMEOUT_MS });
       await within(LEAVE_WAIT_MS, leaving).catch(() => {});
       throw error;
     }
@@ -159,7 +159,7 @@ export class Lease implements Lock {
   async #tryToAcquire(deadline: number, signal?: AbortSignal): Promise<boolean> {
     const options = (): CallOptions => ({
       purpose: "ordered requests",
-      timeoutMs: this.#voteTimeoutMs(deadline - now()),
+      timeoutMs: this.#consensusTimeoutMs(deadline - now()),
       signal,
     });
 
@@ -190,7 +190,7 @@ export class Lease implements Lock {
 
     if (error.code === "no_answer") throw new UnavailableError(error.code, error.message);
     if (now() >= deadline) {
-      throw new UnavailableError("no_majority", `no majority confirmed ${this.#name}: ${error.message}`);
+      throw new UnavailableError("no_quorum", `no quorum confirmed ${this.#name}: ${error.message}`);
     }
   }
 
@@ -205,7 +205,7 @@ export class Lease implements Lock {
   }
 
   /**
-   * Checks a fencing number that is the position of an update, and leaves the queue if it is wrong.
+   * Checks a fencing token that is the position of an update, and leaves the queue if it is wrong.
    *
    * Only the update that has joined has the right position. A server of an older version also omits the
    * outcome of a renewal, whose position exceeds the numbers of the waiters behind this one.
@@ -250,7 +250,7 @@ export class Lease implements Lock {
     this.#end.abort(new LockLostError("lock_lost", `${this.#name} was released: take it again`));
 
     try {
-      await this.#unlock({ purpose: "leases", timeoutMs: this.#voteTimeoutMs(this.#remainingMs()) });
+      await this.#unlock({ purpose: "leases", timeoutMs: this.#consensusTimeoutMs(this.#remainingMs()) });
     } catch (error) {
       if (wasLost || error instanceof DeclinedError) throw this.#lossError();
 
@@ -282,9 +282,9 @@ export class Lease implements Lock {
     return answer.values.findIndex((value) => value.text === this.holder);
   }
 
-  /** Returns a timeout that allows a vote, even if the wait for the lock or its lease ends earlier. */
-  #voteTimeoutMs(remainingMs: number): number {
-    return Math.min(Math.max(remainingMs, VOTE_TIMEOUT_MS), this.#session.timeoutMs);
+  /** Returns a timeout that allows a consensus round, even if the wait or the lease ends earlier. */
+  #consensusTimeoutMs(remainingMs: number): number {
+    return Math.min(Math.max(remainingMs, CONSENSUS_TIMEOUT_MS), this.#session.timeoutMs);
   }
 
   #remainingMs(): number {

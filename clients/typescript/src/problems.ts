@@ -22,7 +22,7 @@ const TRANSIENT_CODES = [
   "no_address",
   "no_answer",
   "no_cluster",
-  "no_majority",
+  "no_quorum",
   "other_timeline",
   "read_only",
 ];

@@ -7,10 +7,10 @@ import { FetchTransport } from "./transport-fetch.js";
 import { NodeTransport } from "./transport-node.js";
 
 /** After this time without any response, a server gets a ping. It has the same time to answer that. */
-export const PATIENCE_MS = 400;
+export const STALL_TIMEOUT_MS = 400;
 
 /** The longest silence of a working server, which sends something on each watch every 15 seconds. */
-export const SILENCE_MS_MAX = 25_000;
+export const IDLE_TIMEOUT_MS = 25_000;
 
 /** A server that refuses connections for less than this time may only be restarting. */
 export const RESTART_MS = 5_000;
@@ -54,12 +54,12 @@ export class Server {
   }
 
   get hasJustAnswered(): boolean {
-    return this.#heardAt > now() - 2 * PATIENCE_MS;
+    return this.#heardAt > now() - 2 * STALL_TIMEOUT_MS;
   }
 
   /** Whether a request would probably wait in vain. A refused connection costs no time. */
   get isSilent(): boolean {
-    return now() >= this.#pingedSince + PATIENCE_MS;
+    return now() >= this.#pingedSince + STALL_TIMEOUT_MS;
   }
 
   /** Whether the server has been unreachable for longer than a short pause or restart. */
@@ -109,13 +109,13 @@ export class Server {
     // A ping must not keep a finished program running.
     const idleCheck = setInterval(() => {
       if (!this.#isClientBusy()) scope.close();
-    }, 2 * PATIENCE_MS);
+    }, 2 * STALL_TIMEOUT_MS);
     await this.send({ method: "HEAD", path: "/v1/openapi.json" }, scope).catch(() => {});
     clearInterval(idleCheck);
     scope.close();
 
     this.#pendingPing = undefined;
     if (this.#heardAt < began) this.onFailure();
-    if (now() < began + PATIENCE_MS) this.#pingedSince = Infinity;
+    if (now() < began + STALL_TIMEOUT_MS) this.#pingedSince = Infinity;
   }
 }

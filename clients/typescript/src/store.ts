@@ -38,7 +38,7 @@ export interface Target {
 export interface Summary {
   targets: Target[];
   deletedPrefixes: string[];
-  /** Whether the operation is known to need no majority. */
+  /** Whether the operation is known to need no quorum. */
   isCausal: boolean;
   /** Whether the operation is a write without time to live, condition, lock or context. */
   isCheckable: boolean;

@@ -7,13 +7,13 @@ import { endSessionIfRefused, RETRY_PAUSE_MS } from "./failover.js";
 import { Failures } from "./failures.js";
 import type { Purpose } from "./pool.js";
 import { errorOf, maySucceedElsewhere, type Problem } from "./problems.js";
-import { type Server, SILENCE_MS_MAX } from "./server.js";
+import { IDLE_TIMEOUT_MS, type Server } from "./server.js";
 import type { Session } from "./session.js";
 import { now, Scope, sleep } from "./time.js";
 import type { Contact, Events } from "./types.js";
 
 /** After this time without any response, an open watch with several servers pings its own. */
-const WATCH_PATIENCE_MS = 2_000;
+const WATCH_STALL_TIMEOUT_MS = 2_000;
 
 /** The longest pause between two connections. */
 const RECONNECT_PAUSE_MS_MAX = 2_000;
@@ -73,7 +73,7 @@ class Subscription<M extends Message> {
   #position: string | null;
   /** The token in the last position, which the next one replaces in the session. */
   #token = "";
-  /** The state of the contact, as the reader knows it. */
+  /** The state of the contact, as the consumer knows it. */
   #isConnected = true;
   /** The failures since the last message. */
   #failures: Failures;
@@ -85,7 +85,7 @@ class Subscription<M extends Message> {
     this.#selection = selection;
     this.#purpose = purpose;
     this.#signal = signal;
-    this.#timeoutMs = Math.min(session.timeoutPerServerMs, SILENCE_MS_MAX);
+    this.#timeoutMs = Math.min(session.timeoutPerServerMs, IDLE_TIMEOUT_MS);
     this.#position = since ?? null;
     this.#failures = new Failures(session.cluster.servers);
   }
@@ -125,7 +125,7 @@ class Subscription<M extends Message> {
       } else if (name === "connected") {
         yield* this.#report({ kind: "connected" });
       } else if (name === "isolated") {
-        yield* this.#report({ kind: "disconnected", reason: `${server.url} has no contact with a majority` });
+        yield* this.#report({ kind: "disconnected", reason: `${server.url} has no contact with a quorum` });
       } else if (name === "failed") {
         const problem = data as Problem;
         if (problem.code === "session_lost") await attempt.checkTimeline(undefined);
@@ -142,13 +142,13 @@ class Subscription<M extends Message> {
     const { cluster } = this.#session;
     const since = this.#position;
 
-    // The reader of a closed watch may never resume this generator, so the scope does all cleaning up.
+    // The consumer of a closed watch may never resume this generator, so the scope does all cleaning up.
     cluster.activeCalls++;
     scope.onClose(() => cluster.activeCalls--);
 
     try {
       await attempt.reserveConnection(this.#purpose);
-      const stopMonitoring = cluster.closeOnSilence(server, this.#failures.patienceMs(server), scope);
+      const stopMonitoring = cluster.closeOnSilence(server, this.#failures.stallTimeoutMs(server), scope);
 
       // A position takes the place of the session.
       const tokens = since ? [] : await this.#session.tokensFor(attempt);
@@ -157,7 +157,7 @@ class Subscription<M extends Message> {
 
       scope.closeAfter(Infinity);
       stopMonitoring();
-      cluster.closeOnSilence(server, WATCH_PATIENCE_MS, scope);
+      cluster.closeOnSilence(server, WATCH_STALL_TIMEOUT_MS, scope);
       yield { name: "connected" };
 
       // A replica that lacks updates of the session sends only comments, and never the first message.

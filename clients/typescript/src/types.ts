@@ -81,7 +81,7 @@ export type Condition =
 export type ReadOptions = {
   /**
    * Makes the read reflect all updates of the reachable replicas, and every ordered update that was
-   * acknowledged before. This needs a majority.
+   * acknowledged before. This needs a quorum.
    */
   fresh?: boolean;
 };
@@ -99,7 +99,7 @@ export type ExpiryOptions = {
   ttlMs?: number;
 };
 
-/** A write with `ifVersion` or `ifAbsent` is ordered, and needs a majority. */
+/** A write with `ifVersion` or `ifAbsent` is ordered, and needs a quorum. */
 export type PutOptions = ExpiryOptions & { ifVersion?: string; ifAbsent?: boolean };
 
 export type LockOptions = {
@@ -118,7 +118,7 @@ export type LockOptions = {
 export type Lock = {
   /** The first value of the lock's key while this object holds the lock. */
   readonly holder: string;
-  /** The fencing number. It is greater than that of every earlier holder. */
+  /** The fencing token. It is greater than that of every earlier holder. */
   readonly fence: number;
   /** Whether this object no longer holds the lock, after a loss or a release. */
   readonly lost: boolean;
@@ -138,7 +138,7 @@ export type Lock = {
 
 /**
  * After `disconnected`, the data can be out of date, because the server is gone or has no contact with a
- * majority. The client connects again by itself.
+ * quorum. The client connects again by itself.
  */
 export type Contact = { kind: "disconnected"; reason: string } | { kind: "connected" };
 

@@ -12,7 +12,7 @@ import type { Session } from "./session.js";
 import type { Receipt } from "./types.js";
 
 /**
- * A checked update needs a token younger than this. Its repetition is not checked, so it can leave the values
+ * A checked update needs a token younger than this. Its retry is not checked, so it can leave the values
  * that others have written since that token.
  */
 const TOKEN_AGE_MS_MAX = 100;
@@ -61,8 +61,8 @@ class Update {
 
   async send(attempt: Attempt): Promise<Receipt> {
     const { isIdempotent } = this.#options;
-    const mustRepeat = attempt.mayTakeEffect && !isIdempotent;
-    const reply = await (mustRepeat ? this.#repeat(attempt) : this.#sendNew(attempt));
+    const mustRetry = attempt.mayTakeEffect && !isIdempotent;
+    const reply = await (mustRetry ? this.#retry(attempt) : this.#sendNew(attempt));
 
     // With the token of this error, the next attempt would depend on a server that may be cut off.
     if (reply.error && isIdempotent) throw reply.error;
@@ -119,8 +119,8 @@ class Update {
     return this.#post(attempt);
   }
 
-  /** A repetition is never checked, because its refusal would say nothing about the earlier attempts. */
-  async #repeat(attempt: Attempt): Promise<Reply> {
+  /** A retry is never checked, because its refusal would say nothing about the earlier attempts. */
+  async #retry(attempt: Attempt): Promise<Reply> {
     // This fails at a server of another timeline, which the update must not reach.
     await attempt.get("/v1/session", this.#tokens);
     return await this.#post(attempt);

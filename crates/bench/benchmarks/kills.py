@@ -70,7 +70,7 @@ def write_and_kill(replica, disk, number):
         os.waitpid(replica.process.pid, os.WUNTRACED)
     else:
         replica.kill()
-    # The writer must end before the next start, because it would repeat its updates.
+    # The writer must end before the next start, because it would retry its updates.
     writer.kill()
     writer.communicate()
     was_in_checkpoint = len(journals(replica)) > 1

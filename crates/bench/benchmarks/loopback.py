@@ -9,7 +9,7 @@ import statistics
 import subprocess
 
 from . import tools
-from .servers import PATIENCE_S, Chinwag, Etcd, Failure, Valkey, create, start_all
+from .servers import WAIT_TIMEOUT_S, Chinwag, Etcd, Failure, Valkey, create, start_all
 from .table import Row
 
 # Each sample has its own request numbers, so that it writes other keys and values.
@@ -157,7 +157,7 @@ class Script:
         words = [*command, library, port]
         self.process = server.bench.spawn(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
 
-    def rate(self, work, keys, count=1 << 50, ms=1000 * PATIENCE_S):
+    def rate(self, work, keys, count=1 << 50, ms=1000 * WAIT_TIMEOUT_S):
         # As in the Rust load generator, keys have 16 bytes, and values 100 with six random bits each.
         entries = [(f"{index:016}", secrets.token_urlsafe(75)) for index in random.sample(range(keys), keys)]
         sample = {"work": work, "entries": entries, "count": count, "ms": ms}

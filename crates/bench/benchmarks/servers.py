@@ -16,7 +16,7 @@ import time
 import urllib.request
 
 MIB = 1 << 20
-PATIENCE_S = 600
+WAIT_TIMEOUT_S = 600
 # Below the ports that Linux gives to clients, because a client could take a server's port during a restart.
 PORTS = random.sample(range(20_000, 30_000), 10_000)
 
@@ -79,15 +79,15 @@ class Server:
         if self.process.poll() is not None:
             raise Failure(f"{self.system} exited with {self.process.returncode}")
 
-    def wait_until(self, condition, pause_s=0.005, patience_s=PATIENCE_S):
-        end = time.monotonic() + patience_s
+    def wait_until(self, condition, pause_s=0.005, timeout_s=WAIT_TIMEOUT_S):
+        end = time.monotonic() + timeout_s
         while time.monotonic() < end:
             self.require_running()
             with contextlib.suppress(OSError):
                 if condition():
                     return
             time.sleep(pause_s)
-        raise Failure(f"{self.system} did not reach the expected state in {patience_s} s")
+        raise Failure(f"{self.system} did not reach the expected state in {timeout_s} s")
 
     def wait_until_ready(self):
         self.wait_until(self.is_ready)

@@ -72,17 +72,17 @@ class Chinwag:
         for i in range(len(places)):
             assert until(60, lambda: self._is_ready(i)), (directory / f"rm{i}.log").read_text()
 
-    def add_readers(self, sites):
-        """Starts a reader at each of these sites, and spreads them over the members."""
+    def add_read_replicas(self, sites):
+        """Starts a read replica at each of these sites, and spreads them over the members."""
         members = len(self.places)
         self.places = [*self.places, *sites]
         for i in range(members, len(self.places)):
             member = f"{address(self.places[i % members])}:{UDP_PORT + i % members}"
             self.net.start(self.places[i], self.program, "serve", "--follow", member, "--keys", "ring",
-                           "--listen", f"{address(self.places[i])}:{UDP_PORT + i}", "--data-dir", f"reader{i}",
+                           "--listen", f"{address(self.places[i])}:{UDP_PORT + i}", "--data-dir", f"read-replica{i}",
                            "--api", API_PORT + i, "--http", METRICS_PORT + i, stderr=subprocess.DEVNULL)
         for i in range(members, len(self.places)):
-            assert until(120, lambda: self._is_ready(i)), f"reader {i} does not start"
+            assert until(120, lambda: self._is_ready(i)), f"read replica {i} does not start"
 
     def _is_ready(self, i):
         with contextlib.suppress(OSError):

@@ -154,26 +154,26 @@ def many_replicas(_):
         yield Row("per update, 16 replicas", each, "datagrams", "2 + (R - 1)/G", 2 + 15 / 10, at_most=3)
 
 
-def many_readers(_):
-    """three members and 100 readers: idle, and then with 100 updates per second, so that G = 10"""
+def many_read_replicas(_):
+    """three members and 100 read replicas: idle, and then with 100 updates per second, so that G = 10"""
     with Network(sites=1) as net:
         cluster = Chinwag(net, [0] * 3)
-        cluster.add_readers([0] * 100)
+        cluster.add_read_replicas([0] * 100)
         time.sleep(4)
         packets = net.local_packets(0)
         time.sleep(20)  # Includes two rounds of probes.
         each = (net.local_packets(0) - packets) / 20 / 103
-        yield Row("idle, 100 readers", each, "datagrams per s and replica", "limit", 8, at_most=1)
+        yield Row("idle, 100 read replicas", each, "datagrams per s and replica", "limit", 8, at_most=1)
         cluster.load(0, 100, 30)
         time.sleep(4)
         first = cluster.held(0)
         packets = net.local_packets(0)
         time.sleep(20)
         each = (net.local_packets(0) - packets) / (cluster.held(0) - first)
-        yield Row("per update, 100 readers", each, "datagrams", "2 + (R - 1)/G", 2 + 102 / 10, at_most=4)
+        yield Row("per update, 100 read replicas", each, "datagrams", "2 + (R - 1)/G", 2 + 102 / 10, at_most=4)
         last = cluster.held(0)
-        assert until(10, lambda: all(cluster.held(i) >= last for i in range(3, 103))), "a reader lags"
+        assert until(10, lambda: all(cluster.held(i) >= last for i in range(3, 103))), "a read replica lags"
 
 
 ALL = [request_times, without_token, large_data, large_data_with_loss, sustained, overhead, fairness, ordered,
-       many_replicas, many_readers]
+       many_replicas, many_read_replicas]

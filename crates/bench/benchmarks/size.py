@@ -36,7 +36,7 @@ def keys(bench, kind, options):
 
 
 def large(bench, kind, options):
-    """values of 64 KiB: fill, backup, start, deletion, restore, and the copy for a new replica"""
+    """values of 64 KiB: fill, backup, start, deletion, restore, and the snapshot for a new replica"""
     size = options.large_mib
     server = kind.started(bench)
     yield from fill_and_back_up(server, size)
@@ -51,7 +51,7 @@ def large(bench, kind, options):
     yield size, "restore", source.restore()
     start_all([source])
     check_values(source, size)
-    yield size, "copy", join(bench, source)
+    yield size, "snapshot", join(bench, source)
 
 
 def limit(bench, _, options):
@@ -113,7 +113,7 @@ def backlog(bench, _, options):
         absent.wait_until_ready()
         with absent.observed(replica=2) as returning:
             for replica in replicas:
-                replica.wait_until(replica.has_empty_log, pause_s=0.1, patience_s=600 + size // 2000)
+                replica.wait_until(replica.has_empty_log, pause_s=0.1, timeout_s=600 + size // 2000)
     stall_ms = max(of["stall_ms"] for of in [figures, peer, returning])
     yield size, "return", larger_peaks(figures, returning, peer) | {"stall_ms": stall_ms}
 

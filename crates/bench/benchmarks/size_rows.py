@@ -45,11 +45,11 @@ def keys_rows(figures, _):
 
 def large_rows(figures, _):
     name = f"{figures.size:,} MiB"
-    for step in ["fill", "backup", "copy"]:
+    for step in ["fill", "backup", "snapshot"]:
         yield Row(f"stall in {step}, {name}", figures.get(step, "stall_ms"), "ms", "etcd", etcd_stall_ms(figures), 1)
     # The peaks with a target include mapped files, because etcd keeps its data in one. etcd's restore is the
     # measure for all three kinds of transfer.
-    for step in ["fill", "restore", "backup", "copy"]:
+    for step in ["fill", "restore", "backup", "snapshot"]:
         peer_step, ratio = ("fill", 0.25) if step == "fill" else ("restore", 0.2)
         yield figures.row(f"peak RSS in {step}, {name}", step, "peak_mib", "MiB", "etcd", peer_step, at_most=ratio)
         yield figures.row(f"peak anonymous memory in {step}, {name}", step, "peak_anonymous_mib", "MiB", "etcd")

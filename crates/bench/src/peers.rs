@@ -49,7 +49,7 @@ impl Peer {
         }
     }
 
-    /// Reads a key, or several in a pipeline of Valkey. Like chinwag, etcd does not ask a majority.
+    /// Reads a key, or several in a pipeline of Valkey. Like chinwag, etcd does not ask a quorum.
     pub async fn get(&mut self, keys: Vec<String>) -> Result<()> {
         match self {
             Self::Valkey(stream) => {

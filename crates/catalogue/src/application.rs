@@ -1,8 +1,9 @@
-//! The application of the models. Its value also records the order in which updates are applied.
+//! The service that the models replicate. It wraps one of the real services, such as the bank account or the
+//! store, and also records the order in which updates are applied.
 //!
-//! Each update has a tag that names the client's operation, independent of the identifiers of the protocol.
-//! So properties can tell which operation was applied where, in which order and how often, without
-//! timestamps.
+//! Each update has a *tag*, printed as `a`, `b` and so on, which is independent of the protocol's
+//! identifiers. With tags, a property can tell which update was applied where, in which order and how often,
+//! without trusting the timestamps that it is meant to check.
 
 use crate::store::{self, FIRST_EXPIRY, FIRST_TICK, StoreBug, StoreUpdate};
 use chinwag_proto::{
@@ -22,7 +23,8 @@ pub type Tag = u8;
 /// Maximum number of operations in a model: the number of bits in a set of tags.
 pub const TAGS_MAX: usize = 32;
 
-/// The tag of a leader's empty update. No client waits for it, so it counts as a member of every set.
+/// The tag of the no-op that a leader proposes to fill a position ([`Service::fence`]). No client waits for
+/// it, so every set of tags is considered to contain it.
 pub(crate) const FENCE: Tag = Tag::MAX;
 
 /// A set of tags.
@@ -31,7 +33,7 @@ pub struct Tags(pub u32);
 
 impl Tags {
     /// Creates the set of these tags.
-    pub fn of(tags: &[Tag]) -> Self {
+    pub fn from_slice(tags: &[Tag]) -> Self {
         tags.iter().copied().collect()
     }
 
@@ -42,7 +44,7 @@ impl Tags {
 
     /// Returns the set without this tag.
     pub fn without(self, tag: Tag) -> Self {
-        Self(self.0 & !Self::of(&[tag]).0)
+        Self(self.0 & !Self::from_slice(&[tag]).0)
     }
 
     /// Returns the union.
@@ -67,7 +69,7 @@ impl FromIterator<Tag> for Tags {
     }
 }
 
-/// `{a,c}`.
+/// Prints the set as `{a,c}`.
 impl fmt::Debug for Tags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<_> = (0..TAGS_MAX as Tag).filter(|t| self.contains(*t)).map(name).collect();
@@ -80,6 +82,7 @@ pub fn name(tag: Tag) -> String {
     if tag == FENCE {
         return "fence".into();
     }
+
     let letter = char::from(b'a' + tag % 26);
     if tag < 26 { letter.into() } else { format!("{letter}{}", tag / 26) }
 }
@@ -87,7 +90,7 @@ pub fn name(tag: Tag) -> String {
 /// An update of a model.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Op {
-    /// Which operation of which client.
+    /// Identifies the update among all updates of the model.
     pub tag: Tag,
     /// The effect on the value of the service.
     pub payload: Payload,
@@ -95,17 +98,17 @@ pub struct Op {
 
 impl Op {
     /// Returns the operation of the store, in a model of the store.
-    pub(crate) fn of_store(&self) -> Option<&StoreOp> {
+    pub(crate) fn as_store_op(&self) -> Option<&StoreOp> {
         let Payload::Store(update) = &self.payload else { return None };
         Some(&update.op)
     }
 }
 
-/// The operation for each tag.
+/// A mapping from each tag to the operation that a client sends for it.
 #[derive(Clone, Copy, Debug)]
 pub enum Operations {
-    /// The operations of a model of this crate.
-    Of(fn(Tag) -> Op),
+    /// A function computes the operation from the tag.
+    Function(fn(Tag) -> Op),
     /// The operations of a bank account: see [`ServiceKind::Bank`].
     Bank(&'static str),
     /// The operations of [`ServiceKind::Settling`].
@@ -118,7 +121,7 @@ impl Operations {
     /// Returns the operation for a tag.
     pub fn get(self, tag: Tag) -> Op {
         match self {
-            Self::Of(op) => op(tag),
+            Self::Function(op) => op(tag),
             Self::Bank(letters) => {
                 let op = match letters.as_bytes()[usize::from(tag) % letters.len()] {
                     b'd' => BankOp::Deposit(10),
@@ -137,16 +140,17 @@ impl Operations {
             }
             Self::Store(letters, bug) => {
                 let letter = letters.as_bytes()[usize::from(tag) % letters.len()];
-                Op { tag, payload: Payload::Store(StoreUpdate::of(letter, tag, bug)) }
+                Op { tag, payload: Payload::Store(StoreUpdate::from_letter(letter, tag, bug)) }
             }
         }
     }
 }
 
-/// Which services the models are about.
+/// The service that a model replicates, and the operations that its clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceKind {
-    /// The value is the order of execution. It has no law: the properties look at sets and orders.
+    /// The value is only the order in which the updates were applied. Replicas may differ in that order, so
+    /// convergence means that they have applied the same set.
     Transcript,
     /// A counter.
     Counter,
@@ -156,21 +160,22 @@ pub enum ServiceKind {
     Registers,
     /// The first update of the model is a post, the others answer it.
     Board,
-    /// A letter for each update, repeated as necessary: `d` deposits 10, `w` withdraws 10, and `i` adds
-    /// 100 % interest.
+    /// A bank account, with a letter for each update: `d` deposits 10 (causal), `w` withdraws 10 (forced),
+    /// and `i` adds 100 % interest (immediate). If there are more updates than letters, the letters start
+    /// over.
     Bank(&'static str),
     /// The first update deposits 10, the second tries to withdraw 10, and the third 5. Withdrawals are
     /// causal.
     NaiveBank,
-    /// A value that remembers the last report of [`Service::settled`], from its first causal update on. The
-    /// letters give the order of each update, as for [`ServiceKind::Bank`].
+    /// A value that stores the last timestamp passed to [`Service::settled`], from its first causal update
+    /// on. It has a letter for each update: `w` is forced, `i` is immediate, and any other is causal.
     Settling(&'static str),
     /// The store, with a letter for each update:
     ///
     /// - `e` writes a key that expires, and `p` writes it without a duration. `m` writes more keys that
     ///   expire than fit into one update.
     /// - With `A` and `B`, Ann and Bob join the queue of a lock, or keep their places in it. With `a` and
-    ///   `b`, they renew their leases as holders, with the fencing numbers 1 and 2. `r` is Ann's release, and
+    ///   `b`, they renew their leases as holders, with the fencing tokens 1 and 2. `r` is Ann's release, and
     ///   `g` is Bob's guarded write.
     /// - `c` creates a key, and `v` replaces the version of the first update.
     /// - `w` writes two keys, `W` does so if they are absent, `P` if they are present, and `d` deletes them.
@@ -180,7 +185,7 @@ pub enum ServiceKind {
 
 impl ServiceKind {
     /// Whether the service has ordered updates.
-    pub fn has_order(self) -> bool {
+    pub fn has_ordered_updates(self) -> bool {
         match self {
             Self::Settling(letters) => letters.contains(['w', 'i']),
             _ => matches!(self, Self::Bank(_) | Self::Store(_)),
@@ -190,7 +195,7 @@ impl ServiceKind {
 
 /// Returns the operation for each tag.
 pub fn operation(service: ServiceKind, bug: Option<StoreBug>) -> Operations {
-    Operations::Of(match service {
+    Operations::Function(match service {
         ServiceKind::Transcript => |tag| Op { tag, payload: Payload::Noop },
         ServiceKind::Counter => |tag| Op { tag, payload: Payload::Count(1 << tag) },
         ServiceKind::Set => |tag| {
@@ -270,7 +275,7 @@ pub enum Value {
     Store(Store),
 }
 
-/// The application of every model.
+/// The replicated service of every model: the value of a real service, and the order of its updates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Application {
     /// The operations in the order in which they ran here.
@@ -295,7 +300,9 @@ impl Service for Application {
     type Answer = Answer;
 
     fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
-        self.order.extend(Some(update.op.tag).filter(|tag| *tag != FENCE));
+        if update.op.tag != FENCE {
+            self.order.push(update.op.tag);
+        }
         self.value.apply(update);
     }
 
@@ -305,14 +312,15 @@ impl Service for Application {
             (Value::Registers(map), Payload::Register(op)) => {
                 map.merge_duplicate(update.with_op(op))
             }
-            (Value::Store(store), Payload::Store(own)) => {
-                if own.bug == Some(StoreBug::ReplacesWithEachRecord) {
-                    // Under the identifier of the update, the deletion would remove its own value too.
+            (Value::Store(store), Payload::Store(store_update)) => {
+                if store_update.bug == Some(StoreBug::ReplacesWithEachRecord) {
+                    // The deletion needs an identifier of its own, or it would also remove the value that
+                    // this update wrote.
                     let id = RequestId::in_model(u64::MAX, 0);
-                    let deletion = StoreOp::Delete(own.op.key().into());
+                    let deletion = StoreOp::Delete(store_update.op.key().into());
                     store.apply(AppliedUpdate { id, ..update.with_op(&deletion) });
                 }
-                store.merge_duplicate(update.with_op(&own.repeated()))
+                store.merge_duplicate(update.with_op(&store_update.for_duplicate()))
             }
             _ => {}
         }
@@ -328,14 +336,15 @@ impl Service for Application {
     fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
         let digest = match &self.value {
             Value::Order | Value::Settled(_) => Ok(None),
-            Value::Count(value) => ValueDigest::of(value, applied),
-            Value::Set(value) => ValueDigest::of(value, applied),
-            Value::Registers(value) | Value::Store(value) => ValueDigest::of(value, applied),
-            Value::Board(value) => ValueDigest::of(value, applied),
-            Value::Bank(value) => ValueDigest::of(value, applied),
+            Value::Count(value) => ValueDigest::compute(value, applied),
+            Value::Set(value) => ValueDigest::compute(value, applied),
+            Value::Registers(value) | Value::Store(value) => ValueDigest::compute(value, applied),
+            Value::Board(value) => ValueDigest::compute(value, applied),
+            Value::Bank(value) => ValueDigest::compute(value, applied),
             // The properties compare the answers of this service.
             Value::NaiveBank(_) => return None,
         };
+
         let tags: Tags = self.order.iter().copied().collect();
         Some((tags, digest.expect("a ready-made service has a digest")))
     }
@@ -357,7 +366,8 @@ impl Service for Application {
         store.timeouts()
     }
 
-    /// Leaves the tag to the model, because it depends on the replica.
+    /// Returns the store's expiry with a placeholder tag. The model's replica fills in the real tag, which
+    /// depends on the replica.
     fn expiry(&self, now_ms: u64) -> Option<Op> {
         let Value::Store(store) = &self.value else { return None };
         let update = StoreUpdate { op: store.expiry(now_ms)?, bug: None };
@@ -398,28 +408,26 @@ impl Service for Application {
     }
 
     fn decide(&self, so_far: &[Op], op: &Op) -> Op {
-        let act = match &op.payload {
+        let payload = match &op.payload {
             Payload::Bank(op) => {
                 let earlier = so_far.iter().filter_map(|op| match &op.payload {
                     Payload::Bank(op) => Some(op.clone()),
                     _ => None,
                 });
-                let none = BankAccount::default();
-                let account = if let Value::Bank(account) = &self.value { account } else { &none };
+                let empty = BankAccount::default();
+                let account = if let Value::Bank(account) = &self.value { account } else { &empty };
                 Payload::Bank(account.decide(&earlier.collect::<Vec<_>>(), op))
             }
             Payload::Store(update) => {
-                let earlier = so_far.iter().filter_map(|op| match &op.payload {
-                    Payload::Store(update) => Some(update.op.clone()),
-                    _ => None,
-                });
+                let earlier = so_far.iter().filter_map(Op::as_store_op).cloned();
                 let empty = Store::default();
                 let store = if let Value::Store(store) = &self.value { store } else { &empty };
                 Payload::Store(update.decide(store, &earlier.collect::<Vec<_>>()))
             }
-            act => act.clone(),
+            payload => payload.clone(),
         };
-        Op { tag: op.tag, payload: act }
+
+        Op { tag: op.tag, payload }
     }
 
     fn answer(&self, (): &()) -> Answer {
@@ -429,8 +437,8 @@ impl Service for Application {
 
 impl Value {
     /// Returns the initial value of the service to which this operation belongs.
-    fn fresh(act: &Payload) -> Self {
-        match act {
+    fn initial_for(payload: &Payload) -> Self {
+        match payload {
             Payload::Noop | Payload::Ordered | Payload::Immediate => Value::Order,
             Payload::Settling => Value::Settled(Vec::new()),
             Payload::Count(_) => Value::Count(Counter::default()),
@@ -445,8 +453,9 @@ impl Value {
 
     fn apply(&mut self, update: AppliedUpdate<'_, Op>) {
         if *self == Value::Order {
-            *self = Self::fresh(&update.op.payload);
+            *self = Self::initial_for(&update.op.payload);
         }
+
         match (self, &update.op.payload) {
             (Value::Settled(_), Payload::Settling)
             | (_, Payload::Noop | Payload::Ordered | Payload::Immediate) => {}
@@ -456,14 +465,16 @@ impl Value {
             (Value::Board(value), Payload::Post(op)) => value.apply(update.with_op(op)),
             (Value::Bank(value), Payload::Bank(op)) => value.apply(update.with_op(op)),
             (Value::NaiveBank(value), Payload::NaiveBank(op)) => value.apply(update.with_op(op)),
-            (Value::Store(value), Payload::Store(own)) => {
+            (Value::Store(value), Payload::Store(store_update)) => {
                 let all = Timestamp::from_iter([u64::MAX; 2]);
-                let sees_all = own.bug == Some(StoreBug::ExpiresUnseen)
-                    && matches!(own.op, StoreOp::Expire(_));
+                let sees_all = store_update.bug == Some(StoreBug::ExpiresUnseen)
+                    && matches!(store_update.op, StoreOp::Expire(_));
                 let update = if sees_all { AppliedUpdate { prev: &all, ..update } } else { update };
-                value.apply(update.with_op(&own.applied()))
+                value.apply(update.with_op(&store_update.applied()))
             }
-            (value, act) => unreachable!("a model has one service, not {value:?} and {act:?}"),
+            (value, payload) => {
+                unreachable!("a model has one service, not {value:?} and {payload:?}")
+            }
         }
     }
 
@@ -486,7 +497,7 @@ impl Value {
         }
     }
 
-    /// Returns the name of a property of the service itself that the value violates.
+    /// Returns the name of a violated invariant of the service, such as that a balance is never negative.
     pub fn violated(&self) -> Option<&'static str> {
         match self {
             Value::Bank(value) if value.answer(&()) < 0 => Some("no balance is ever negative"),
@@ -495,7 +506,7 @@ impl Value {
     }
 }
 
-/// The register that the models are about.
+/// The key that all updates of [`ServiceKind::Registers`] write.
 pub const REGISTER: &str = "x";
 
 impl fmt::Debug for Op {
@@ -520,7 +531,7 @@ impl fmt::Debug for Answer {
     }
 }
 
-/// `<a b c>`.
+/// Formats a sequence of tags as `<a b c>`.
 pub fn names(order: &[Tag]) -> String {
     let names: Vec<_> = order.iter().map(|t| name(*t)).collect();
     format!("<{}>", names.join(" "))

@@ -1,8 +1,10 @@
-//! The models: purpose, bounds and expected result of each.
+//! The list of all handwritten models, each with its purpose, its bounds and its expected result. [`Model`]
+//! explains the fields. For example, `scripts: &["uq", "u"]` means two clients, of which the first sends an
+//! update and a query, and the second an update.
 //!
-//! The bounds of a model are its script lengths and its budgets, nothing else: within them the search is
-//! complete. There is no bound on the order, the delay and (where the network repeats) the number of
-//! deliveries, or on the moments of gossip.
+//! A model bounds the number of requests and of faults, and within these bounds the search is exhaustive.
+//! Unless a model says otherwise, messages arrive in any order and after any delay, and gossip is sent at any
+//! moment. A network that duplicates messages can deliver each any number of times.
 
 mod absences;
 mod changes;
@@ -58,7 +60,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "loss",
-        purpose: "any message can be lost, gossip is repeated, clients time out",
+        purpose: "any message can be lost, gossip is retransmitted, clients time out",
         scripts: &["uuq", "u"],
         network: NetworkModel::Lossy,
         pulls: false,
@@ -68,7 +70,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "retry",
-        purpose: "an unanswered request is repeated at the other replica, with the same identifier",
+        purpose: "an unanswered request is retried at the other replica, with the same identifier",
         scripts: &["uq", "uq"],
         replica_choice: ReplicaChoice::Home(&[0, 1]),
         retries: 1,
@@ -90,7 +92,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "late-duplicates",
-        purpose: "repeated requests, also after records and identifiers are discarded",
+        purpose: "duplicate requests, also after records and identifiers are discarded",
         scripts: &["uu"],
         network: NetworkModel::DuplicatesRequests,
         tracks_late_duplicates: true,
@@ -152,7 +154,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "fragments-duplicates",
-        purpose: "fragments and repeated requests, with discarded records and identifiers",
+        purpose: "fragments and duplicate requests, with discarded records and identifiers",
         scripts: &["uu"],
         records_per_gossip_max: 1,
         network: NetworkModel::DuplicatesRequests,
@@ -341,7 +343,7 @@ pub const CATALOGUE: &[Model] = &[
     readers::SENT_TWICE,
     readers::REFUSAL,
     readers::CRASH,
-    readers::OPEN_VOTE,
+    readers::OPEN_PROPOSAL,
     handshake::CRASH,
     handshake::OLD_COPY,
     handshake::OLD_VOTES,
@@ -465,7 +467,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "mesh-all-faults",
-        purpose: "three replicas and three clients, with repeated requests, loss and a crash",
+        purpose: "three replicas and three clients, with retries, loss and a crash",
         replicas: 3,
         scripts: &["uq", "q", "q"],
         network: NetworkModel::DuplicatesToSameReplica,
@@ -478,7 +480,7 @@ pub const CATALOGUE: &[Model] = &[
     },
     Model {
         name: "mesh-late-duplicates",
-        purpose: "three replicas with repeated requests, also after records are discarded",
+        purpose: "three replicas with duplicate requests, also after records are discarded",
         replicas: 3,
         scripts: &["uu"],
         network: NetworkModel::DuplicatesToSameReplica,
@@ -518,7 +520,7 @@ pub const CATALOGUE: &[Model] = &[
     },
 ];
 
-/// The model of this name.
+/// Returns the model with this name, if the catalogue has one.
 pub fn find(name: &str) -> Option<&'static Model> {
     CATALOGUE.iter().find(|model| model.name == name)
 }

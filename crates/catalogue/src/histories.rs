@@ -1,4 +1,5 @@
-//! The observations of the clients in a model, for checkers that see neither timestamps nor replicas.
+//! Turns what the clients of a model have observed into a history for `consistency/sessions.rs`, which checks
+//! it without looking at timestamps or replicas.
 //!
 //! A model keeps histories only if `histories` is set. Otherwise the property holds trivially.
 
@@ -13,10 +14,11 @@ use std::collections::BTreeSet;
 /// A message between clients, as sender and receiver. Only the first of several counts.
 pub type ClientMessage = (usize, usize);
 
-/// The observations of all clients.
+/// Returns the history of all clients.
 ///
-/// A client that tells another one several times tells more each time, and which of the messages arrived
-/// first is not known. The checker assumes the first one, which requires the least.
+/// If one client sends several messages to another, the history does not show which of them arrived first.
+/// This function assumes the earliest one, because it carries the fewest dependencies and so causes no false
+/// alarm.
 ///
 /// The view must have all clients, in their order.
 pub fn history(view: &View<'_>) -> History<Tag, ClientMessage> {

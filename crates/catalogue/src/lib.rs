@@ -1,5 +1,9 @@
-//! The models and properties that `check-all` searches with our own engine. They cover the whole protocol
-//! and the store. `chinwag-models` has the models for stateright, and the seeded bugs.
+//! The models and properties that `check-all` searches with our own model checker. They cover the whole
+//! protocol and the store. `chinwag-models` has the models for stateright, and the seeded bugs.
+//!
+//! Start with [`model`], which describes a small cluster with its requests and faults, and [`catalogue`],
+//! which lists the models. [`node`] wraps the real protocol handlers, [`system`] connects them to the model
+//! checker, and [`properties`] states what must hold.
 
 /// Returns a formatted text as the error, unless the condition holds.
 macro_rules! ensure {

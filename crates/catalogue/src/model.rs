@@ -1,22 +1,27 @@
-//! A model: the system, its faults and the expected result.
+//! Describes a model: a small cluster, the requests of its clients, the possible faults, and the expected
+//! result. `catalogue.rs` lists the models, and `system.rs` hands one to the model checker.
+//!
+//! A run has two phases. First the search injects faults and tries every order of events. Then, from each
+//! reached state, *the faults end*: all messages arrive and all timers fire, and the cluster must converge.
+//! Several bounds apply only to the first phase.
 
 pub use crate::application::ServiceKind;
 use crate::{
     application::{TAGS_MAX, Tag, Tags, operation},
-    changes::{Changes, GroupChange},
-    node::{ChangeRole, ClientAction, ClientNode, Clock, Node, ReplicaNode, Role},
+    changes::{Changes, ConfigurationChange},
+    node::{ChangeRole, ClientAction, Clock, ModelClient, ModelReplica, Node, PermanentFault},
     view::Constants,
 };
-use chinwag_models::mutants::{DriverMutation, Variant};
+use chinwag_models::mutants::{DriverBug, Variant};
 use chinwag_models::mutants::{Expected, Mutant};
 use chinwag_proto::{
-    ClientId, FrontEnd, Limits, Membership, ReplicaId, ReplicaManager, Routing, Timestamp,
+    ClientId, FrontEnd, Limits, Membership, ReplicaId, ReplicaNode, Routing, Timestamp,
 };
 
 /// The replicas that clients use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaChoice {
-    /// Any replica for each request and repetition. The search tries all choices.
+    /// Each request and each retry can go to any replica. The search tries all choices.
     Any,
     /// Client `i` starts with the `i`-th of these and tries the next replica after a timeout.
     Home(&'static [u16]),
@@ -38,16 +43,17 @@ pub enum Links {
 /// The faults of the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NetworkModel {
-    /// Each copy arrives once at most, in any order, at any time or never.
+    /// Each message arrives at most once, in any order, at any time or never. Equal messages in flight count
+    /// as one.
     Reorders,
-    /// Each copy arrives once at most, and equal messages count as often as they were sent: a request that
-    /// goes out in two copies arrives up to twice, where the network chooses. Any copy may be lost.
+    /// Like `Reorders`, but equal messages count separately: a request that is sent twice can arrive twice,
+    /// at any replicas. Any copy may be lost.
     CountsCopies,
-    /// Requests and replies can arrive any number of times at their first receiver. Gossip
-    /// arrives at most once. Any message can be lost. Not for clients that repeat requests, because a
-    /// repetition could not be distinguished.
+    /// Requests and replies can arrive any number of times, but always at their first receiver. Gossip
+    /// arrives at most once, and any message can be lost. Do not use this with clients that retry, because a
+    /// retry would look like a duplicate.
     DuplicatesToSameReplica,
-    /// As `Once`, but losing a message is a separate step, so lost messages are gone in an idle state.
+    /// Like `Reorders`, but losing a message is an explicit step that removes it from the network.
     Lossy,
     /// Requests and replies may arrive any number of times, gossip once at most.
     DuplicatesRequests,
@@ -62,8 +68,8 @@ pub enum Restart {
     AtOnce,
     /// The replica first asks its peers whether it has lost state.
     Handshake,
-    /// As `Handshake`, and the first replica can start from an old copy of its disk. It may then stop
-    /// forever, so the properties of the end of a run are not judged.
+    /// Like `Handshake`, and the first replica can start from an old copy of its disk. It may then stop
+    /// forever, so the properties at the end of a run are not checked.
     OldCopy,
 }
 
@@ -79,7 +85,7 @@ pub enum ExpectedVerdict {
 /// Models with more states than this are in the tier [`Tier::Deep`], unless they have a fixed tier.
 pub const SMALL_STATES_MAX: u64 = 200_000;
 
-/// The command that searches a model. Each of the first three includes those before it.
+/// The cheapest command that searches a model. Each tier includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tier {
     /// `check-all`: the small models, and the pairs of features.
@@ -106,13 +112,13 @@ impl Tier {
 pub enum Family {
     /// Causal updates without faults.
     Causal,
-    /// Causal updates with loss, repetitions or crashes.
+    /// Causal updates with loss, duplicates, retries or crashes.
     Faults,
     /// Changes of the members.
-    Changes,
-    /// A reader, with its polls and copies.
-    Readers,
-    /// The questions after a start.
+    Reconfiguration,
+    /// A read replica, with its polls and snapshots.
+    ReadReplicas,
+    /// The startup handshake, in which a replica asks its peers whether it has lost state.
     Handshake,
     /// Forced updates.
     Forced,
@@ -133,9 +139,9 @@ impl Family {
     pub fn name(self) -> &'static str {
         match self {
             Self::Causal => "causal updates",
-            Self::Faults => "loss, repetition, crashes",
-            Self::Changes => "changes of the members",
-            Self::Readers => "readers",
+            Self::Faults => "loss, duplicates, crashes",
+            Self::Reconfiguration => "reconfiguration",
+            Self::ReadReplicas => "read replicas",
             Self::Handshake => "restarts and old copies",
             Self::Forced => "forced updates",
             Self::Immediate => "immediate updates",
@@ -156,8 +162,8 @@ pub struct Model {
     pub purpose: &'static str,
     /// The number of founding members.
     pub replicas: u16,
-    /// Whether a reader follows the replicas. It has the next number.
-    pub has_reader: bool,
+    /// Whether a read replica follows the members. Its node number comes right after theirs.
+    pub has_read_replica: bool,
     /// The requests of each client: `u` update, `i` independent update, `q` query, `a` query without
     /// waiting for the answer, `t0` tell client 0, `w` wait for a message.
     pub scripts: &'static [&'static str],
@@ -167,12 +173,12 @@ pub struct Model {
     pub copies: u16,
     /// How often each client may time out.
     pub retries: u8,
-    /// Whether a client gives up after the last fault, if a few repetitions get no reply. This is implied if
-    /// a replica is lost.
+    /// Whether a client gives up if a few retries after the last fault get no reply. An `outage` implies
+    /// this.
     pub gives_up: bool,
     /// How often each client loses its state and starts again.
     pub restarts: u8,
-    /// The changes of the members.
+    /// The reconfigurations.
     pub changes: Changes,
     /// The entries in timestamps that have no member.
     pub absent: &'static [u16],
@@ -188,7 +194,7 @@ pub struct Model {
     /// Replicas that stop forever at any moment, at the latest when the other faults end. They must be a
     /// minority.
     pub outage: &'static [u16],
-    /// Whether timers send gossip only after the last fault. This keeps models of the vote small.
+    /// Whether timers send gossip only after the last fault. This keeps models of consensus small.
     pub late_gossip: bool,
     /// How many replicas must have an update before its client gets the reply.
     pub ack_replicas: u16,
@@ -209,43 +215,46 @@ pub struct Model {
     pub links: Links,
     /// The number of updates after which gossip is sent at once (`G` in the paper), or 0.
     pub batch: u32,
-    /// Whether replicas request missing updates, as servers do. A model departs from that only to stay small.
+    /// Whether replicas request missing updates, as servers do. Turn it off only to keep a model small.
     pub pulls: bool,
-    /// Whether gossip carries timestamp tables, as that of servers does. A model departs from that only to
-    /// stay small: see also [`Model::has_relays`].
+    /// Whether gossip carries timestamp tables, as it does between servers. Turn it off only to keep a model
+    /// small. See also [`Model::has_relays`].
     pub relays: bool,
-    /// Records that fit in one message.
+    /// Maximum number of records in one message. Longer gossip is split into fragments.
     pub records_per_gossip_max: usize,
     /// The limits for blocked requests and message sizes.
     pub limits: Limits,
     /// The service.
     pub service: ServiceKind,
-    /// Whether each update asks for a check, as in a busy session of the store. Not for models with changes
-    /// of the members, held replies or restarts of clients, whose steps attach no headers.
+    /// Whether clients send checked updates, which a replica refuses if they would miss a value of their key.
+    /// Do not combine this with reconfiguration, held replies or client restarts, because those steps do not
+    /// attach the header that the check needs.
     pub checks_updates: bool,
-    /// Does the last client claim, from the start, to have seen the first update of `rm0`?
+    /// Whether the last client falsely claims, from the start, to have seen the first update of `rm0`.
     pub forges_dependencies: bool,
-    /// Whether each single step is checked, too. With a seeded bug that violates another property, the search
-    /// continues to the more serious violation.
+    /// Whether the *step properties* are checked, which relate the states before and after each step. Turning
+    /// them off lets the search follow a seeded bug to its more serious consequences.
     pub step_properties: bool,
-    /// Whether further inputs are tried on a copy of a replica. They count as step properties.
+    /// Whether *trials* run: extra inputs that are tried on a clone of a replica, without adding states to
+    /// the search. They count as step properties.
     pub trials: bool,
-    /// Whether the properties of nodes and pairs are also judged where a run without further faults ends.
-    /// Nodes remember violated step properties, so these are judged for the whole run.
+    /// Whether the invariants are also checked at the end of the fault-free phase. Nodes remember violated
+    /// step properties, so this covers every step of that phase.
     pub final_invariants: bool,
     /// The number of states after which the search ends, for a generated model.
     pub states_max: Option<u64>,
-    /// Do clients keep their histories, for the testers that look at nothing else?
+    /// Whether clients record what they observe, for the consistency check in `histories.rs`.
     pub histories: bool,
     /// Whether ghost state records that a late duplicate was refused.
     pub tracks_late_duplicates: bool,
-    /// Reduction: replies that are waited for arrive at once.
+    /// Whether a reply reaches its waiting client at once. This reduces the number of states, but is sound
+    /// only if [`Model::may_be_eager`] holds.
     pub eager: bool,
     /// The tier, if it does not follow from the expected number of states.
     pub fixed_tier: Option<Tier>,
     /// The expected result.
     pub expected: ExpectedVerdict,
-    /// Unique states and depth of the complete search.
+    /// The number of unique states and the depth that the exhaustive search must report.
     pub expected_size: (u64, usize),
 }
 
@@ -254,7 +263,7 @@ pub const DEFAULTS: Model = Model {
     name: "",
     purpose: "",
     replicas: 2,
-    has_reader: false,
+    has_read_replica: false,
     scripts: &[],
     replica_choice: ReplicaChoice::Any,
     copies: 1,
@@ -298,8 +307,8 @@ pub const DEFAULTS: Model = Model {
 };
 
 impl Model {
-    /// Returns the model in which this bug is studied. Single steps are checked only for bugs that no other
-    /// property finds, because they would otherwise end the search before the consequences of a bug show.
+    /// Adapts the model to the search for a seeded bug. Step properties stay on only if one of them is
+    /// expected to find the bug, because they would end the search before its consequences show.
     pub fn for_mutant(&self, mutant: &Mutant) -> Model {
         let step_properties = match mutant.expected {
             Expected::Killed { by, .. } => crate::properties::is_step_property(by),
@@ -319,9 +328,9 @@ impl Model {
         self.expected_size.0 <= SMALL_STATES_MAX
     }
 
-    /// Returns whether the replicas relay their timestamp tables. A ring needs that. It is off if a replica
-    /// stays cut off or down, because a relaying replica repeats its gossip until all have its records, and
-    /// the run would have no end.
+    /// Returns whether the replicas relay their timestamp tables, which a ring always needs. Relaying is off
+    /// if a replica stays partitioned or down: its peers would retransmit gossip until it had their records,
+    /// so the run would never end.
     pub fn has_relays(&self) -> bool {
         let is_cut_off = matches!(self.links, Links::Only(_)) || !self.outage.is_empty();
         self.links == Links::Ring || self.relays && !is_cut_off
@@ -336,11 +345,12 @@ impl Model {
             || !self.crashes.is_empty()
             || self.retries + self.restarts > 0
             || self.copies > 1;
+
         match self.service {
             _ if self.states_max.is_some() => Family::Pairs,
             ServiceKind::Store(_) => Family::Store,
-            _ if !self.changes.is_empty() => Family::Changes,
-            _ if self.has_reader => Family::Readers,
+            _ if !self.changes.is_empty() => Family::Reconfiguration,
+            _ if self.has_read_replica => Family::ReadReplicas,
             _ if is_observed => Family::Observed,
             _ if !self.outage.is_empty() => Family::Outage,
             _ if self.restart != Restart::AtOnce => Family::Handshake,
@@ -351,12 +361,13 @@ impl Model {
         }
     }
 
-    /// Returns the model with one client for each text. The letters are those of [`Model::scripts`], with `f`
-    /// for a forced update and `m` for an immediate one. With these, the service is the bank.
+    /// Returns the model with one client for each script. Besides the letters of [`Model::scripts`], `f` is a
+    /// forced update and `m` an immediate one. Either makes the service a bank account, unless it is
+    /// [`ServiceKind::Settling`].
     ///
     /// # Errors
     ///
-    /// Names the first mistake in the texts.
+    /// If a script has an unknown letter or receiver, or there are more than [`TAGS_MAX`] updates.
     pub fn with_requests(self, clients: &[&str]) -> Result<Self, String> {
         let mut orders = String::new();
         for client in clients {
@@ -378,9 +389,11 @@ impl Model {
                 }
             }
         }
+
         if orders.len() > TAGS_MAX {
             return Err(format!("there are {} updates, and {TAGS_MAX} are allowed", orders.len()));
         }
+
         let service = match self.service {
             ServiceKind::Settling(_) => ServiceKind::Settling(orders.leak()),
             _ if orders.contains(['w', 'i']) => ServiceKind::Bank(orders.leak()),
@@ -396,46 +409,53 @@ impl Model {
         Membership { replicas: self.replicas, absent, lost: 0 }
     }
 
-    /// Returns the replicas that the clients know: the members, the reader, and the new replicas.
-    pub fn membership_with_reader(&self) -> Membership {
+    /// Returns the replicas that the clients know: the members, the read replica, and the replicas that join.
+    pub fn membership_for_clients(&self) -> Membership {
         let membership = self.membership();
-        let replicas = membership.replicas + u16::from(self.has_reader);
+        let replicas = membership.replicas + u16::from(self.has_read_replica);
         match self.changes.joins() {
             0 => Membership { replicas, ..membership },
-            joins => Membership::of(replicas + joins),
+            joins => Membership::new(replicas + joins),
         }
     }
 
     /// Returns the constants for the properties.
     pub fn constants(&self) -> Constants {
-        let updates = self.client_scripts().into_iter().flatten().filter_map(|line| match line {
-            ClientAction::Update(tag) | ClientAction::Independent(tag) => Some(tag),
-            _ => None,
-        });
-        let asked: Tags = updates.collect();
-        let whole = !matches!(self.links, Links::Only(_))
+        let updates =
+            self.client_scripts().into_iter().flatten().filter_map(|action| match action {
+                ClientAction::Update(tag) | ClientAction::Independent(tag) => Some(tag),
+                _ => None,
+            });
+        let updates: Tags = updates.collect();
+
+        let connected = !matches!(self.links, Links::Only(_))
             && self.outage.is_empty()
             && self.restart != Restart::OldCopy;
-        // The updates of the first do not commute, and a value of the second has more than its answers show.
-        let lawful = !matches!(self.service, ServiceKind::NaiveBank | ServiceKind::Settling(_));
+        // The naive bank's updates do not commute, and a `Settling` value holds state that may differ between
+        // replicas with the same updates.
+        let commutative =
+            !matches!(self.service, ServiceKind::NaiveBank | ServiceKind::Settling(_));
+
         Constants {
             membership: self.membership(),
             honest_clients: !self.forges_dependencies,
-            connected: whole,
-            commutative: lawful,
-            updates: asked,
+            connected,
+            commutative,
+            updates,
             step_properties: self.step_properties && self.changes.is_empty(),
             outage: !self.outage.is_empty(),
             durable_fields: self.step_properties,
         }
     }
 
-    /// Returns whether a client repeats an unanswered request forever, beyond its normal repetitions. This
-    /// is unnecessary in models without loss and without refusals: the client waits.
+    /// Returns whether a client keeps retrying after the last fault, beyond its budget of `retries`. Without
+    /// loss and refusals that is unnecessary, because the reply will arrive.
     pub fn retries_forever(&self) -> bool {
         let may_wait_in_vain = self.retries > 0 || self.forges_dependencies || self.restarts > 0;
-        // Requests beyond a limit are refused, and repeated. A reader drops its blocked queries with a copy.
-        let may_be_refused = self.limits != Limits::STANDARD || self.has_reader;
+        // A replica refuses requests beyond a limit, and a read replica drops its blocked queries when it
+        // installs a snapshot.
+        let may_be_refused = self.limits != Limits::STANDARD || self.has_read_replica;
+
         self.network != NetworkModel::Reorders
             || !self.crashes.is_empty()
             || !self.outage.is_empty()
@@ -444,50 +464,59 @@ impl Model {
             || may_be_refused
     }
 
-    /// The nodes: replicas first, then clients.
+    /// Creates the nodes: replicas first, then clients.
     pub fn nodes(&self, variant: Variant) -> Vec<Node> {
-        let places = self.membership_with_reader().places();
-        let replicas = places.map(|id| Node::Replica(self.manager(id, variant)));
+        let places = self.membership_for_clients().entries();
+        let replicas = places.map(|id| Node::Replica(self.replica_node(id, variant)));
         let scripts = self.client_scripts().into_iter().enumerate();
         let clients =
-            scripts.map(|(i, script)| Node::Client(self.client(i, script, variant.driver)));
+            scripts.map(|(i, script)| Node::Client(self.client_node(i, script, variant.driver)));
         replicas.chain(clients).collect()
     }
 
-    fn manager(&self, id: ReplicaId, variant: Variant) -> ReplicaNode {
+    fn replica_node(&self, id: ReplicaId, variant: Variant) -> ModelReplica {
         let role = if self.absent.contains(&id.0) {
-            Role::Removed
-        } else if self.outage.contains(&id.0) || self.changes.contains(GroupChange::Lose(id.0)) {
-            Role::Failing
+            PermanentFault::Removed
+        } else if self.outage.contains(&id.0)
+            || self.changes.contains(ConfigurationChange::Lose(id.0))
+        {
+            PermanentFault::Failing
         } else if self.restart == Restart::OldCopy && id == ReplicaId(0) {
-            Role::OldCopy
+            PermanentFault::OldCopy
         } else {
-            Role::None
+            PermanentFault::None
         };
+
         let membership = self.membership();
-        // The number of a reader is only its address in the model.
-        let is_reader = id.0 >= membership.replicas;
-        let mut node =
-            ReplicaManager::new(if is_reader { ReplicaId::READER } else { id }, membership)
-                .with_rules(variant.rules);
-        if self.links == Links::Ring && !is_reader {
+        // A read replica has no timestamp entry, so `id` is only its address in the model.
+        let is_read_replica = id.0 >= membership.replicas;
+        let mut node = ReplicaNode::new(
+            if is_read_replica { ReplicaId::READ_REPLICA } else { id },
+            membership,
+        )
+        .with_rules(variant.rules);
+
+        if self.links == Links::Ring && !is_read_replica {
             node.partners = vec![ReplicaId((id.0 + 1) % self.replicas)];
         }
         if let Links::Only(links) = self.links {
             let own = links.iter().filter(|(from, _)| *from == id.0);
             node.partners = own.map(|(_, to)| ReplicaId(*to)).collect();
         }
+
         node.batch = self.batch;
         node.limits = self.limits;
         if !self.outage.is_empty() && !self.outage.contains(&id.0) {
-            // After the last fault, all timers fire equally often. So followers would replace a leader that
-            // waits for the barrier of a stopped replica, before it has asked a second time.
+            // After the last fault, all timers fire equally often. A leader that waits for a stopped replica
+            // to raise its barrier would be replaced before its second attempt, so it must give up after the
+            // first.
             node.limits.barrier_tries = 1;
         }
         node.pulls &= self.pulls;
         node.reports_leaves = self.ack_replicas > 1;
         node.relays &= self.has_relays();
-        ReplicaNode {
+
+        ModelReplica {
             node,
             crashes: self.crashes.get(id.index()).copied().unwrap_or(0),
             clock: (!self.clock_steps.is_empty()).then(|| Clock {
@@ -497,47 +526,50 @@ impl Model {
             records_per_gossip_max: self.records_per_gossip_max,
             tracks_late_duplicates: self.tracks_late_duplicates,
             driver: variant.driver,
-            role,
+            fault: role,
             trials: self.step_properties && self.trials,
             ack_replicas: self.ack_replicas,
             subscribers: self.subscribers,
-            handshakes: self.restart != Restart::AtOnce && !is_reader,
-            has_reader: self.has_reader || self.changes.joins() > 0,
+            handshakes: self.restart != Restart::AtOnce && !is_read_replica,
+            has_read_replica: self.has_read_replica || self.changes.joins() > 0,
             changes: (!self.changes.is_empty()).then(|| ChangeRole {
                 changes: self.changes,
-                place: id.0,
-                places: self.membership_with_reader().replicas,
+                node_index: id.0,
+                node_count: self.membership_for_clients().replicas,
             }),
             step_properties: self.step_properties,
         }
     }
 
-    fn client(
+    fn client_node(
         &self,
         index: usize,
         script: Vec<ClientAction>,
-        driver: DriverMutation,
-    ) -> ClientNode {
+        driver: DriverBug,
+    ) -> ModelClient {
         let routing = match self.replica_choice {
             ReplicaChoice::Any | ReplicaChoice::Route(_) => Routing::Any,
             ReplicaChoice::Home(homes) => Routing::Home(ReplicaId(homes[index])),
         };
         let mut node =
-            FrontEnd::new(ClientId(index as u64), 0, self.membership_with_reader(), routing);
+            FrontEnd::new(ClientId(index as u64), 0, self.membership_for_clients(), routing);
         node.copies = self.copies;
         node.limits = self.limits;
-        let lies = self.forges_dependencies && index + 1 == self.scripts.len();
-        let seen = if lies {
+
+        let forges = self.forges_dependencies && index + 1 == self.scripts.len();
+        let seen = if forges {
             self.membership().zero().with(ReplicaId(0), 1)
         } else {
             Timestamp::zero(self.replicas.into())
         };
+
         let route = match self.replica_choice {
             ReplicaChoice::Route(routes) => Some(routes[index]),
             ReplicaChoice::Any | ReplicaChoice::Home(_) => None,
         };
-        let bug = if let DriverMutation::Store(bug) = driver { Some(bug) } else { None };
-        ClientNode {
+        let bug = if let DriverBug::Store(bug) = driver { Some(bug) } else { None };
+
+        ModelClient {
             node,
             script,
             route,
@@ -553,33 +585,34 @@ impl Model {
         }
     }
 
-    /// May replies that are waited for be delivered at once? Only where a request has one copy: else the
-    /// order of two replies matters, and the reduction hides violations (`tests/reductions.rs` shows one).
+    /// Returns whether it is sound to deliver awaited replies at once. Each request must be sent only once.
+    /// Otherwise the order of two replies matters, and the reduction hides violations, as
+    /// `tests/reductions.rs` shows.
     pub fn may_be_eager(&self) -> bool {
         let one_copy = self.copies == 1 && self.retries == 0 && self.restarts == 0;
         one_copy
-            && !self.has_reader
+            && !self.has_read_replica
             && self.changes.is_empty()
             && self.network == NetworkModel::Reorders
             && self.crashes.is_empty()
     }
 
-    /// The scripts, with the updates tagged in order.
+    /// Parses the scripts, and gives the updates consecutive tags.
     pub fn client_scripts(&self) -> Vec<Vec<ClientAction>> {
         let mut tag = 0;
         let mut next = || {
             tag += 1;
             tag - 1
         };
-        self.scripts.iter().map(|script| read_script(script, &mut next)).collect()
+        self.scripts.iter().map(|script| parse_script(script, &mut next)).collect()
     }
 }
 
-fn read_script(script: &str, next: &mut impl FnMut() -> Tag) -> Vec<ClientAction> {
-    let mut lines = Vec::new();
+fn parse_script(script: &str, next: &mut impl FnMut() -> Tag) -> Vec<ClientAction> {
+    let mut actions = Vec::new();
     let mut letters = script.chars();
     while let Some(letter) = letters.next() {
-        lines.push(match letter {
+        actions.push(match letter {
             'u' => ClientAction::Update(next()),
             'i' => ClientAction::Independent(next()),
             'q' => ClientAction::Query,
@@ -592,5 +625,5 @@ fn read_script(script: &str, next: &mut impl FnMut() -> Tag) -> Vec<ClientAction
             other => panic!("a script has no letter {other:?}"),
         });
     }
-    lines
+    actions
 }

@@ -1,10 +1,11 @@
 //! Small models for pairs of features, because mistakes often hide where two features meet.
 //!
-//! A feature is a kind of request, a fault, a setting or a low limit. The models of the catalogue are written
-//! by hand, and are larger.
+//! A feature is a kind of request, a fault, a setting or a low limit. For example, the generated model
+//! `immediate+outage` has an immediate update while one replica stays down. The handwritten models in
+//! `catalogue.rs` are larger.
 
 use crate::{
-    changes::{ChangeRequest, GroupChange},
+    changes::{ChangeRequest, ConfigurationChange},
     model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind},
 };
 use std::sync::LazyLock;
@@ -19,19 +20,21 @@ const EXHAUSTIVE: &str = include_str!("exhaustive_pairs.txt");
 /// One way in which a model can differ from two replicas without faults.
 #[derive(Clone, Copy, Debug)]
 pub struct Feature {
-    /// The name, which is a half of the names of its models.
+    /// The name of the feature. The model of the features `a` and `b` is called `a+b`.
     pub name: &'static str,
     /// The requests of each client: see [`Model::with_requests`].
     requests: &'static [&'static str],
-    /// The change of the model. A kind of request has none, and its requests replace those of a feature
-    /// that has one.
+    /// Applies a fault, a setting or a limit to a model. It is `None` if the feature is a kind of request,
+    /// whose requests then take precedence in a pair.
     change: Option<fn(&mut Model)>,
 }
 
 impl Feature {
     /// Adds a fault, a setting or a limit to a model. Returns `false` for a kind of request.
     pub fn add_to(&self, model: &mut Model) -> bool {
-        self.change.map(|change| change(model)).is_some()
+        let Some(change) = self.change else { return false };
+        change(model);
+        true
     }
 }
 
@@ -47,10 +50,11 @@ const fn setting(
     Feature { name, requests, change: Some(change) }
 }
 
-const RENEWAL: [ChangeRequest; 1] = [GroupChange::Renew.at(0)];
+const RENEWAL: [ChangeRequest; 1] = [ConfigurationChange::Renew.at(0)];
 
-/// The first period expires with the third renewal. The last fault is followed by that one.
-const TWO_PERIODS: [ChangeRequest; 2] = [GroupChange::EndPeriod.at(0); 2];
+/// Two renewals that each end a period. The identifiers of the first period expire with a third renewal,
+/// which happens after the last fault.
+const TWO_PERIODS: [ChangeRequest; 2] = [ConfigurationChange::EndPeriod.at(0); 2];
 
 /// All features. `tell` is the first one, because its requests name the second client.
 #[rustfmt::skip]
@@ -67,12 +71,12 @@ pub const FEATURES: &[Feature] = &[
     setting("one-replica", &["uq"], |m| m.replicas = 1),
     setting("three-replicas", &["u"], |m| m.replicas = 3),
     setting("ring", &["u"], |m| { m.replicas = 3; m.links = Links::Ring }),
-    setting("reader", &["uq"], |m| m.has_reader = true),
-    setting("join", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Join.at(0)])),
-    setting("leave", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Leave(0).at(0)])),
-    setting("remove", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Expel(0).at(1)])),
-    setting("restore", &["uq"], |m| m.changes = m.changes.and(&[GroupChange::Restore(1).at(1)])),
-    setting("copy", &["uq"], |m| m.changes = m.changes.and(&RENEWAL).with_trims(&[0]).with_repairs(&[(1, 0)])),
+    setting("read-replica", &["uq"], |m| m.has_read_replica = true),
+    setting("join", &["uq"], |m| m.changes = m.changes.and(&[ConfigurationChange::Join.at(0)])),
+    setting("leave", &["uq"], |m| m.changes = m.changes.and(&[ConfigurationChange::Leave(0).at(0)])),
+    setting("remove", &["uq"], |m| m.changes = m.changes.and(&[ConfigurationChange::Expel(0).at(1)])),
+    setting("restore", &["uq"], |m| m.changes = m.changes.and(&[ConfigurationChange::Restore(1).at(1)])),
+    setting("snapshot", &["uq"], |m| m.changes = m.changes.and(&RENEWAL).with_trims(&[0]).with_repairs(&[(1, 0)])),
     setting("periods", &["uu"], |m| m.changes = m.changes.and(&TWO_PERIODS)),
     setting("outage", &["f"], |m| { m.replicas = 3; m.outage = &[0]; m.late_gossip = true }),
     setting("loss", &["uq"], |m| m.network = NetworkModel::Lossy),
@@ -101,27 +105,28 @@ pub const FEATURES: &[Feature] = &[
 ];
 
 /// The features that have no effect without gossip.
-const OF_GOSSIP: &[&str] =
-    &["ring", "reader", "batch", "fragments", "limit-gossip", "settled", "held-replies"];
+const GOSSIP_FEATURES: &[&str] =
+    &["ring", "read-replica", "batch", "fragments", "limit-gossip", "settled", "held-replies"];
 
-/// The features that need a group record.
-const OF_GROUPS: &[&str] = &["join", "leave", "remove", "restore", "copy", "periods"];
+/// The features that reconfigure the cluster.
+const RECONFIGURATION_FEATURES: &[&str] =
+    &["join", "leave", "remove", "restore", "snapshot", "periods"];
 
-/// The features that exclude all of [`OF_GROUPS`], with the reason.
-const WITHOUT_GROUPS: &[(&str, &str)] = &[
-    ("outage", "an outage is not combined with group records"),
-    ("handshake", "the questions after a start know no group records"),
-    ("old-copy", "the questions after a start know no group records"),
+/// The features that exclude all of [`RECONFIGURATION_FEATURES`], with the reason.
+const EXCLUDES_RECONFIGURATION: &[(&str, &str)] = &[
+    ("outage", "an outage is not combined with reconfigurations"),
+    ("handshake", "the startup handshake is not modelled with reconfigurations"),
+    ("old-copy", "the startup handshake is not modelled with reconfigurations"),
     ("forged", "the properties cannot tell a lost update from an invented one"),
 ];
 
 /// Groups of features that exclude each other, with the reason.
 const EXCLUSIVE: &[(&[&str], &str)] = &[
     (&["one-replica", "three-replicas", "ring", "outage"], "both set the number of replicas"),
-    (&["handshake", "old-copy"], "both set the questions after a start"),
+    (&["handshake", "old-copy"], "both set the startup handshake"),
     (&["leave", "remove", "restore"], "both set the members"),
     (&["join", "restore"], "a join must follow the restore: see the model restore-and-join"),
-    (&["copy", "one-replica"], "a copy needs a second member"),
+    (&["snapshot", "one-replica"], "a snapshot needs a second member"),
     (&["leave", "remove", "restore", "one-replica"], "a cluster needs one member at least"),
     (
         &["leave", "remove", "restore", "held-replies"],
@@ -129,7 +134,7 @@ const EXCLUSIVE: &[(&[&str], &str)] = &[
     ),
     (&["old-copy", "outage"], "both stop the first replica"),
     (&["loss", "duplicates"], "both set the network"),
-    (&["old-copy", "reader"], "only the runtime compares the digests of a reader"),
+    (&["old-copy", "read-replica"], "only the runtime compares the digests of a read replica"),
     (&["one-replica", "held-replies"], "a single replica cannot wait for a second one"),
 ];
 
@@ -150,10 +155,14 @@ pub static PAIRS: LazyLock<Vec<Model>> = LazyLock::new(|| {
 pub fn conflict(features: &[&str]) -> Option<&'static str> {
     let count = |names: &[&str]| names.iter().filter(|name| features.contains(name)).count();
     let exclusive = EXCLUSIVE.iter().find(|(names, _)| count(names) > 1).map(|(_, reason)| *reason);
-    if exclusive.is_some() || count(OF_GROUPS) == 0 {
+    if exclusive.is_some() || count(RECONFIGURATION_FEATURES) == 0 {
         return exclusive;
     }
-    WITHOUT_GROUPS.iter().find(|(name, _)| features.contains(name)).map(|(_, reason)| *reason)
+
+    EXCLUDES_RECONFIGURATION
+        .iter()
+        .find(|(name, _)| features.contains(name))
+        .map(|(_, reason)| *reason)
 }
 
 fn feature(name: &str) -> &'static Feature {
@@ -164,6 +173,7 @@ fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
     if let Some(reason) = conflict(&[a.name, b.name]) {
         return Err(reason);
     }
+
     let mut model = Model {
         name: format!("{}+{}", a.name, b.name).leak(),
         purpose: "a pair of features",
@@ -172,15 +182,21 @@ fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
     };
     a.add_to(&mut model);
     b.add_to(&mut model);
-    let requests = requests_of(a, b);
+
+    let requests = combined_requests(a, b);
     let model = model.with_requests(&requests).expect("the features have valid requests");
-    let competes = requests.iter().filter(|client| client.contains(['f', 'm'])).count() > 1;
-    if competes && !OF_GOSSIP.contains(&a.name) && !OF_GOSSIP.contains(&b.name) {
-        // Gossip and the choice of replicas would use up the states before a second vote ends. Pairs with one
-        // ordered update have both.
-        return complete(Model { replica_choice: homes(&model), late_gossip: true, ..model });
+
+    let has_competing_clients =
+        requests.iter().filter(|client| client.contains(['f', 'm'])).count() > 1;
+    if has_competing_clients
+        && !GOSSIP_FEATURES.contains(&a.name)
+        && !GOSSIP_FEATURES.contains(&b.name)
+    {
+        // With early gossip and a free choice of replicas, the search would reach its limit before a second
+        // consensus round ends. The pairs with a single ordered update cover both.
+        return adapt_clients(Model { replica_choice: homes(&model), late_gossip: true, ..model });
     }
-    complete(model)
+    adapt_clients(model)
 }
 
 /// Adapts the clients of a model to its features.
@@ -188,11 +204,12 @@ fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
 /// # Errors
 ///
 /// Gives the reason if the models cannot combine these features.
-pub fn complete(model: Model) -> Result<Model, &'static str> {
+pub fn adapt_clients(model: Model) -> Result<Model, &'static str> {
     if model.restart != Restart::AtOnce && !model.outage.is_empty() && model.crashes.len() > 1 {
         return Err("the questions to a replica that stays down would never end");
     }
-    // Only a client with a home sends its copies and repetitions to different replicas for certain.
+
+    // Only a client with a home replica is certain to send its copies and retries to different replicas.
     let needs_homes = model.copies > 1 || !model.outage.is_empty();
     if !needs_homes {
         return Ok(model);
@@ -200,15 +217,16 @@ pub fn complete(model: Model) -> Result<Model, &'static str> {
     Ok(Model { replica_choice: homes(&model), ..model })
 }
 
-/// Lets the clients begin at the first two replicas in turn.
+/// Assigns rm0 and rm1 alternately as the home replicas of the clients.
 fn homes(model: &Model) -> ReplicaChoice {
     let homes = (0..model.scripts.len() as u16).map(|client| client % model.replicas.min(2));
     ReplicaChoice::Home(homes.collect::<Vec<_>>().leak())
 }
 
-/// Returns the requests of the kinds of requests in a pair. Two settings get the requests of the one that
-/// needs ordered updates, or else more requests.
-fn requests_of(a: &Feature, b: &Feature) -> Vec<&'static str> {
+/// Returns the client scripts for a pair. Two kinds of requests contribute both of their scripts. Otherwise
+/// one feature wins: a kind of request before a setting, then the one with immediate updates, then the one
+/// with forced updates, then the one with more requests.
+fn combined_requests(a: &Feature, b: &Feature) -> Vec<&'static str> {
     let demand = |feature: &&Feature| {
         let letters = feature.requests.concat();
         (feature.change.is_none(), letters.contains('m'), letters.contains('f'), letters.len())

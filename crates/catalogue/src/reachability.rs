@@ -1,9 +1,9 @@
-//! The reachability checks that each model must fulfil.
+//! The *witnesses* of each model: situations that its search must reach, such as "a query waits".
 //!
 //! Without them, a model could pass although the situation that it should test never occurs. `check-all`
 //! fails if a complete search misses one.
 
-/// The witnesses that a model must show.
+/// Returns the names of the witnesses that the search of this model must reach.
 pub fn required_witnesses(model: &str) -> &'static [&'static str] {
     REQUIRED
         .iter()
@@ -20,19 +20,19 @@ const QUERY_WAITS: &str = "a query waits";
 const ORDERS_DIFFER: &str = "replicas apply concurrent updates in different orders";
 const RECORDED_TWICE: &str = "one update is recorded twice";
 const DISCARDED: &str = "a log record is discarded";
-const IDENTIFIER_DROPPED: &str = "an identifier leaves the deduplication table";
+const IDENTIFIER_DROPPED: &str = "an identifier leaves the executed operation table";
 const LATE_DUPLICATE: &str = "a late duplicate arrives";
 const OUT_OF_ORDER: &str = "a value timestamp covers an update that is not applied yet";
 const APPLIED_EVERYWHERE: &str = "two updates are applied everywhere";
 
-const COPIED: &str = "a reader takes a copy";
+const SNAPSHOT: &str = "a read replica takes a snapshot";
 const ORDERED: &str = "an ordered update is applied at two replicas";
 const IMMEDIATE: &str = "an immediate update is applied at two replicas";
 const COMPETE: &str = "two proposals compete for one position";
 const NEW_MEMBER: &str = "a new member records an update";
 const REMOVED: &str = "a member is removed";
 const TRIMMED: &str = "a log is trimmed";
-const MEMBER_COPIED: &str = "a member takes a copy";
+const MEMBER_SNAPSHOT: &str = "a member takes a snapshot";
 const EXPIRED: &str = "the identifiers of a period expire";
 const INHERITED: &str = "a new leader completes the proposal of another one";
 const KEY_EXPIRES: &str = "a key expires";
@@ -82,7 +82,7 @@ pub const REQUIRED: &[(&[&str], &[&str])] = &[
     ),
     (&["blocked-query"], &[QUERY_WAITS]),
     (&["client-message-race"], &[CLIENT_MESSAGE]),
-    (&["join"], &[OWN_WRITES, COPIED]),
+    (&["join"], &[OWN_WRITES, SNAPSHOT]),
     (&["join-two"], &[DISCARDED]),
     (&["join-duplicates"], &[NEW_MEMBER, RECORDED_TWICE]),
     (&["join-immediate"], &[NEW_MEMBER, IMMEDIATE]),
@@ -111,17 +111,17 @@ pub const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["replace"], &[NEW_MEMBER, "a new member takes the entry of an earlier one"]),
     (&["trim"], &[TRIMMED]),
     (&["trim-duplicates"], &[TRIMMED, RECORDED_TWICE]),
-    (&["absence"], &[TRIMMED, MEMBER_COPIED]),
-    (&["repair"], &[MEMBER_COPIED, DISCARDED]),
-    (&["repair-immediate"], &[MEMBER_COPIED, UPDATE_WAITS]),
-    (&["repair-leave"], &[MEMBER_COPIED, REMOVED]),
+    (&["absence"], &[TRIMMED, MEMBER_SNAPSHOT]),
+    (&["repair"], &[MEMBER_SNAPSHOT, DISCARDED]),
+    (&["repair-immediate"], &[MEMBER_SNAPSHOT, UPDATE_WAITS]),
+    (&["repair-leave"], &[MEMBER_SNAPSHOT, REMOVED]),
     (&["periods"], &[EXPIRED, "an update of a later period is recorded"]),
     (&["periods-forced"], &[EXPIRED, ORDERED]),
     (&["periods-duplicates"], &[EXPIRED, RECORDED_TWICE]),
-    (&["reader", "reader-crash"], &[COPIED, OWN_WRITES, QUERY_WAITS]),
-    (&["reader-refusal"], &[DISCARDED]),
-    (&["reader-sent-twice"], &[COPIED, RECORDED_TWICE]),
-    (&["reader-vote"], &[COPIED, ORDERED]),
+    (&["read-replica", "read-replica-crash"], &[SNAPSHOT, OWN_WRITES, QUERY_WAITS]),
+    (&["read-replica-refusal"], &[DISCARDED]),
+    (&["read-replica-twice"], &[SNAPSHOT, RECORDED_TWICE]),
+    (&["read-replica-forced"], &[SNAPSHOT, ORDERED]),
     (&["handshake"], &[OWN_WRITES, DISCARDED]),
     (&["old-copy"], &["an update is applied at two replicas"]),
     (&["old-copy-votes"], &[IMMEDIATE]),

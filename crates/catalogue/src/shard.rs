@@ -1,4 +1,4 @@
-//! Splits work over machines.
+//! Splits a list of work items, such as models, evenly among several machines.
 
 use std::{fmt, str::FromStr};
 
@@ -18,9 +18,9 @@ impl Shard {
     /// All of the work.
     pub const ALL: Self = Self { number: 1, total: 1 };
 
-    /// Whether the item at this place, from 0, belongs to this share.
-    pub fn contains(self, place: u64) -> bool {
-        place % self.total == self.number - 1
+    /// Returns whether the item with this zero-based index belongs to the shard.
+    pub fn contains(self, index: u64) -> bool {
+        index % self.total == self.number - 1
     }
 }
 
@@ -34,10 +34,12 @@ impl FromStr for Shard {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text.split_once('/').map(|(number, of)| (number.parse(), of.parse()));
+        let parts = text.split_once('/').map(|(number, total)| (number.parse(), total.parse()));
         match parts {
-            Some((Ok(number), Ok(of))) if (1..=of).contains(&number) && of <= SHARDS_MAX => {
-                Ok(Self { number, total: of })
+            Some((Ok(number), Ok(total)))
+                if (1..=total).contains(&number) && total <= SHARDS_MAX =>
+            {
+                Ok(Self { number, total })
             }
             _ => Err(format!("use I/N with 1 to {SHARDS_MAX} shards, such as 2/8")),
         }

@@ -1,5 +1,6 @@
-//! The operations of the models of the store: keys that expire, leases, conditions and batches.
-//! `node/clock.rs` lets time pass, and `properties/store.rs` judges the results.
+//! The store operations that the models use, and the seeded bugs that distort them. They cover keys that
+//! expire, leases, conditions and batches. `node/clock.rs` lets time pass, and `properties/store.rs` checks
+//! the results.
 
 pub(crate) mod plain;
 pub mod sequences;
@@ -13,10 +14,12 @@ use serde::{Deserialize, Serialize};
 /// The duration of every lease and of every key that expires, in milliseconds.
 pub const TTL_MS: u16 = 2_000;
 
-/// The tag of the first tick, whose name is `t`. Clients have the tags before it.
+/// The tag of the first *tick*, an update with which the leader ends a lease. It prints as `t`. The lower
+/// tags belong to the updates of clients.
 pub const FIRST_TICK: Tag = 19;
 
-/// The tag of the first expiry. The two replicas of a model take every second tag from here on.
+/// The tag of the first *expiry*, an update with which a replica removes overdue values. From here on, the
+/// tags alternate between the two replicas of a model.
 pub const FIRST_EXPIRY: Tag = 24;
 
 /// A key that causal updates write, with or without a duration.
@@ -42,7 +45,7 @@ pub struct StoreUpdate {
 
 impl StoreUpdate {
     /// Returns the operation for a letter of [`ServiceKind::Store`](crate::application::ServiceKind::Store).
-    pub(crate) fn of(letter: u8, tag: Tag, bug: Option<StoreBug>) -> Self {
+    pub(crate) fn from_letter(letter: u8, tag: Tag, bug: Option<StoreBug>) -> Self {
         let ttl_ms = Some(TTL_MS.into());
         let lock = |holder: &str, fence| StoreOp::Lock {
             key: LOCK.into(),
@@ -52,6 +55,7 @@ impl StoreUpdate {
         };
         let batch = |conditions, changes| StoreOp::Batch { conditions, changes };
         let both = || PAIR.map(|key| write(key, &name(tag), None)).to_vec();
+
         let op = match letter {
             b'e' => write(PRESENCE, &name(tag), ttl_ms),
             b'p' => write(PRESENCE, &name(tag), None),
@@ -71,17 +75,18 @@ impl StoreUpdate {
                 batch(vec![Condition::Absent(SETTING.into())], vec![write(SETTING, "on", None)])
             }
             b'v' => {
-                let any_of = vec![Version::of_write(RequestId::in_model(0, 0))];
+                let any_of = vec![Version::from_write(RequestId::in_model(0, 0))];
                 let is_first = Condition::Version { key: SETTING.into(), any_of };
                 batch(vec![is_first], vec![write(SETTING, "on", None)])
             }
-            b'm' => sequences::import(),
+            b'm' => sequences::large_expiring_batch(),
             b'w' => batch(Vec::new(), both()),
             b'W' => batch(vec![Condition::Absent(PAIR[0].into())], both()),
             b'P' => batch(vec![Condition::Present(PAIR[0].into())], both()),
             b'd' => StoreOp::DeletePrefix("pair/".into()),
             _ => panic!("the store has no operation {:?}", char::from(letter)),
         };
+
         Self { op, bug }
     }
 
@@ -92,7 +97,8 @@ impl StoreUpdate {
         }
     }
 
-    /// Returns the decision of a leader with this value.
+    /// Returns the operation that a leader with the value `store` decides on. `so_far` has the earlier
+    /// operations of the same proposal.
     pub(crate) fn decide(&self, store: &Store, so_far: &[StoreOp]) -> Self {
         if self.bug == Some(StoreBug::IgnoresHolder)
             && let StoreOp::Lock { key, fence: Some(_), .. } = &self.op
@@ -118,6 +124,7 @@ impl StoreUpdate {
                 };
             }
         }
+
         let so_far = if self.bug == Some(StoreBug::IgnoresEarlierBatches) { &[] } else { so_far };
         let decided = store.decide(so_far, &tested);
         Self { op: if decided == tested { self.op.clone() } else { decided }, bug: self.bug }
@@ -125,12 +132,13 @@ impl StoreUpdate {
 
     /// Returns the operation that a replica applies.
     pub(crate) fn applied(&self) -> StoreOp {
-        let mut op = self.cut_by(StoreBug::AppliesFirstChange);
+        let mut op = self.truncated_if(StoreBug::AppliesFirstChange);
         if let StoreOp::Write { ttl_ms, .. } = &mut op
             && self.bug == Some(StoreBug::DropsDuration)
         {
             *ttl_ms = None;
         }
+
         match op {
             StoreOp::WithContext { changes, .. } if self.bug == Some(StoreBug::DropsContext) => {
                 StoreOp::Batch { conditions: Vec::new(), changes }
@@ -139,13 +147,13 @@ impl StoreUpdate {
         }
     }
 
-    /// Returns the operation that a replica gets with a further record of the update.
-    pub(crate) fn repeated(&self) -> StoreOp {
-        self.cut_by(StoreBug::MergesFirstChange)
+    /// Returns the operation that a replica merges when it gets a duplicate record of the update.
+    pub(crate) fn for_duplicate(&self) -> StoreOp {
+        self.truncated_if(StoreBug::MergesFirstChange)
     }
 
-    /// Returns the operation. With this seeded bug, a batch has only its first change.
-    fn cut_by(&self, bug: StoreBug) -> StoreOp {
+    /// Returns the operation, but only the first change of a batch if `bug` is the active seeded bug.
+    fn truncated_if(&self, bug: StoreBug) -> StoreOp {
         let mut op = self.op.clone();
         if let StoreOp::Batch { changes, .. } = &mut op
             && self.bug == Some(bug)

@@ -1,26 +1,32 @@
-//! A model as a system for the engine: nodes with messages and internal steps, and their evaluation.
+//! Connects a [`Model`] to the model checker: tells it which messages and events each node can handle, and
+//! evaluates the properties.
+//!
+//! A run has two phases. Until the faults end, the search tries every event within the bounds of the model.
+//! From each state it then follows a *fair continuation*, in which messages arrive and timers fire until
+//! nothing is left to do.
 
 use crate::{
     application::Application,
     dead_messages::{is_answered, is_dead_at_client, is_dead_at_replica},
     engine::{
-        self, End, Evaluation, Expectation, Options, Progress, PropertyInfo, Receivers, Report,
-        Tables, Target, Trace, Transition,
+        self, Evaluation, Expectation, Options, Progress, PropertyInfo, Receivers, Report,
+        SearchEnd, Tables, Target, Trace, Transition,
     },
     model::{ExpectedVerdict, Model, NetworkModel, Restart},
     node::{
-        ClientNode, ClientNodeState, Header, MemberState, MembershipEvent, Node, NodeState,
-        Outgoing, ReplicaNode, ReplicaNodeState,
+        Header, LifeStage, MembershipEvent, ModelClient, ModelClientState, ModelReplica,
+        ModelReplicaState, Node, NodeState, Outgoing,
     },
-    properties::{Kind, MAJORITY_PROGRESS, PROPERTIES, Property, Scope},
+    properties::{Kind, PROPERTIES, Property, QUORUM_PROGRESS, Scope},
     view::{Constants, View},
 };
 use chinwag_models::mutants::Variant;
 use chinwag_proto::{
-    ClientId, Destination, Input, Message, Phase, Refusal, ReplicaId, Sender, Sequencing, Timer,
+    ClientId, ConsensusMessage, Destination, Input, Message, Phase, Refusal, ReplicaId, Sender,
+    Timer,
 };
 
-/// A model's system.
+/// The nodes and properties of a model, in the form that the model checker searches.
 #[derive(Debug)]
 pub struct System {
     /// The model.
@@ -28,7 +34,7 @@ pub struct System {
     /// Replicas first, then clients.
     pub nodes: Vec<Node>,
     constants: Constants,
-    infos: Vec<PropertyInfo>,
+    property_infos: Vec<PropertyInfo>,
 }
 
 /// An internal step of a node.
@@ -36,15 +42,16 @@ pub struct System {
 pub enum NodeEvent {
     /// A timer fires.
     Timer(Timer),
-    /// A replica crashes and starts again; or a client does, without its state.
+    /// The node crashes and restarts. A replica keeps its disk, and a client loses all its state.
     Crash,
-    /// An event in the life of a replica.
+    /// An event that a replica's runtime or operator would cause, such as a poll or a reconfiguration
+    /// command.
     Membership(MembershipEvent),
 }
 
-/// The bit of each property in a verdict. Properties and reachability checks are numbered apart, because a
-/// verdict has a word for each.
-fn bits() -> impl Iterator<Item = u32> {
+/// Returns the bit of each property in an [`Evaluation`]. Invariants and witnesses are numbered separately,
+/// because each kind has its own bit set.
+fn property_bits() -> impl Iterator<Item = u32> {
     PROPERTIES.iter().scan((0, 0), |(invariants, witnesses), property| {
         let next = match property.kind {
             Kind::Always => invariants,
@@ -56,10 +63,10 @@ fn bits() -> impl Iterator<Item = u32> {
 }
 
 impl System {
-    /// The system of a model, with this variant of the protocol.
+    /// Creates the system of a model. `variant` is the correct protocol, or one with a seeded bug.
     pub fn new(model: &Model, variant: Variant) -> Self {
         let nodes = model.nodes(variant);
-        let infos = PROPERTIES.iter().zip(bits()).map(|(p, bit)| PropertyInfo {
+        let property_infos = PROPERTIES.iter().zip(property_bits()).map(|(p, bit)| PropertyInfo {
             name: p.name,
             expectation: match (p.kind, p.scope) {
                 (Kind::Sometimes, _) => Expectation::Sometimes,
@@ -68,12 +75,13 @@ impl System {
             },
             bit,
         });
-        let infos = infos.collect();
-        Self { model: model.clone(), nodes, constants: model.constants(), infos }
+        let property_infos = property_infos.collect();
+
+        Self { model: model.clone(), nodes, constants: model.constants(), property_infos }
     }
 
-    /// How the network and the reductions are set for this model.
-    pub fn rules(&self) -> engine::ModelOptions {
+    /// Returns the network semantics and the state-space reductions for this model.
+    pub fn model_options(&self) -> engine::ModelOptions {
         engine::ModelOptions {
             network: match self.model.network {
                 NetworkModel::CountsCopies => engine::Network::Bag,
@@ -81,15 +89,15 @@ impl System {
             },
             lossy: self.model.network == NetworkModel::Lossy,
             drop_dead: true,
-            eager: self.model.eager || self.model.changes.prompt_votes,
+            eager: self.model.eager || self.model.changes.instant_consensus,
         }
     }
 
     fn replicas(&self) -> usize {
-        self.model.membership_with_reader().replicas.into()
+        self.model.membership_for_clients().replicas.into()
     }
 
-    /// Returns the node as its receivers see it.
+    /// Returns the sender's identity that the receivers of this node's messages see.
     pub fn sender(&self, node: usize) -> Sender {
         match node.checked_sub(self.replicas()) {
             None => Sender::Replica(ReplicaId(node as u16)),
@@ -97,7 +105,8 @@ impl System {
         }
     }
 
-    fn outcome(
+    /// Turns the result of a node's step into a transition, without the messages that the model always loses.
+    fn transition(
         &self,
         node: usize,
         (local, mut sends): (NodeState, Vec<Outgoing>),
@@ -106,11 +115,13 @@ impl System {
         {
             sends.retain(|sent| sent.0 != Destination::Replica(ReplicaId(*to)));
         }
-        // A member has no address for the number of the readers. Only a seeded bug makes it send there.
-        sends.retain(|sent| sent.0 != Destination::Replica(ReplicaId::READER));
+        // All read replicas share this identifier, so it is not an address. Only a seeded bug sends to it.
+        sends.retain(|sent| sent.0 != Destination::Replica(ReplicaId::READ_REPLICA));
         if self.model.loses_forwards {
-            sends.retain(|sent| !matches!(sent.1, Message::Sequencing(Sequencing::Forward(_))));
+            sends
+                .retain(|sent| !matches!(sent.1, Message::Consensus(ConsensusMessage::Forward(_))));
         }
+
         let to = |destination| match destination {
             Destination::Replica(id) => Receivers::Node(id.index()),
             Destination::FrontEnd(id) => Receivers::Node(self.replicas() + id.0 as usize),
@@ -124,15 +135,18 @@ impl System {
         Transition { local, sends: sends.into_iter().map(|(d, m)| (to(d), m)).collect() }
     }
 
+    /// Evaluates the properties with one of these scopes on the given nodes.
     fn check(&self, scope: &[Scope], nodes: &[(usize, &NodeState)]) -> Evaluation {
-        let view = View::of(&self.constants, nodes.iter().copied());
+        let view = View::new(&self.constants, nodes.iter().copied());
         let mut verdict = Evaluation::NOTHING;
-        let is_judged = |property: &Property| {
+        let is_checked = |property: &Property| {
             let needs_all = matches!(property.scope, Scope::Idle | Scope::End);
             scope.contains(&property.scope)
-                && (self.constants.connected || !needs_all || property.name == MAJORITY_PROGRESS)
+                && (self.constants.connected || !needs_all || property.name == QUORUM_PROGRESS)
         };
-        for (property, bit) in PROPERTIES.iter().zip(bits()).filter(|(p, _)| is_judged(p)) {
+
+        for (property, bit) in PROPERTIES.iter().zip(property_bits()).filter(|(p, _)| is_checked(p))
+        {
             let holds = (property.holds)(&view);
             verdict = match property.kind {
                 Kind::Always => verdict.always(bit, holds),
@@ -159,7 +173,7 @@ impl engine::System for System {
     }
 
     fn start(&self, node: usize) -> Transition<Self> {
-        self.outcome(node, self.nodes[node].start())
+        self.transition(node, self.nodes[node].start())
     }
 
     fn deliver(
@@ -171,47 +185,51 @@ impl engine::System for System {
     ) -> Option<Transition<Self>> {
         let input = Input::Message(self.sender(src), message.clone());
         let (next, sends) = self.nodes[node].step(local, input);
-        // A client would repeat a refused update at once, and without end while its replicas leave or join.
+
+        // Ignore this delivery, because the client would retry the refused update at once, and keep doing so
+        // for as long as its replicas are leaving or joining.
         let is_refusal =
             matches!(sends[..], [(_, Message::Refused { reason: Refusal::ReadOnly, .. })]);
         if is_refusal && next == *local && !self.model.changes.is_empty() {
             return None;
         }
-        // A request for updates and a question are consumed even without a result, unless the receiver is
-        // gone.
-        let is_there = match local {
-            NodeState::Replica(m) => m.member_state != MemberState::Lost,
+
+        // A running node consumes a pull or a query even if nothing comes of it.
+        let is_running = match local {
+            NodeState::Replica(m) => m.life_stage != LifeStage::Lost,
             NodeState::Client(_) => true,
         };
-        let acts = next != *local
+        let has_effect = next != *local
             || !sends.is_empty()
-            || is_there && matches!(message, Message::Pull { .. } | Message::Query { .. });
-        acts.then(|| self.outcome(node, (next, sends)))
+            || is_running && matches!(message, Message::Pull { .. } | Message::Query { .. });
+        has_effect.then(|| self.transition(node, (next, sends)))
     }
 
     fn events(&self, node: usize, local: &NodeState) -> Vec<NodeEvent> {
         match local {
-            NodeState::Replica(manager) => {
-                let (gossip, vote): (Vec<_>, Vec<_>) = self
-                    .enabled_timers(node, manager)
+            NodeState::Replica(replica) => {
+                let (gossip, consensus): (Vec<_>, Vec<_>) = self
+                    .enabled_timers(node, replica)
                     .into_iter()
                     .partition(|event| *event != NodeEvent::Timer(Timer::Order));
+
                 let mut events = gossip;
-                if manager.crashes > 0 && manager.is_active() {
+                if replica.crashes > 0 && replica.is_active() {
                     events.push(NodeEvent::Crash);
                 }
-                events.extend(vote);
+                events.extend(consensus);
                 events.extend(self.membership_events(
                     node,
-                    manager,
-                    ReplicaNode::membership_events,
+                    replica,
+                    ModelReplica::membership_events,
                 ));
                 events
             }
             NodeState::Client(client) => {
                 let mut events = if client.retries > 0 { retry_timers(client) } else { Vec::new() };
-                let restarts = client.restarts < self.model.restarts;
-                events.extend(restarts.then_some(NodeEvent::Crash));
+                if client.restarts < self.model.restarts {
+                    events.push(NodeEvent::Crash);
+                }
                 events
             }
         }
@@ -224,22 +242,22 @@ impl engine::System for System {
             }
             (NodeEvent::Crash, Node::Client(actor), NodeState::Client(local)) => {
                 let (next, sends) = actor.restart(local);
-                self.outcome(node, (NodeState::Client(next), sends))
+                self.transition(node, (NodeState::Client(next), sends))
             }
             (NodeEvent::Membership(change), Node::Replica(actor), NodeState::Replica(local)) => {
                 let (next, sends) = actor.apply_event(local, *change);
-                self.outcome(node, (NodeState::Replica(next), sends))
+                self.transition(node, (NodeState::Replica(next), sends))
             }
-            // The replica on the route can be gone.
+            // The replica on the client's fixed route may have been removed, so a retry can go anywhere.
             (NodeEvent::Timer(timer), Node::Client(actor), NodeState::Client(local))
                 if !self.model.changes.is_empty() =>
             {
                 let (next, sends) =
-                    ClientNode { route: None, ..actor.clone() }.step(local, Input::Timer(*timer));
-                self.outcome(node, (NodeState::Client(next), sends))
+                    ModelClient { route: None, ..actor.clone() }.step(local, Input::Timer(*timer));
+                self.transition(node, (NodeState::Client(next), sends))
             }
             (NodeEvent::Timer(timer), actor, local) => {
-                self.outcome(node, actor.step(local, Input::Timer(*timer)))
+                self.transition(node, actor.step(local, Input::Timer(*timer)))
             }
             (NodeEvent::Crash | NodeEvent::Membership(_), ..) => {
                 unreachable!("only replicas have these events")
@@ -247,26 +265,29 @@ impl engine::System for System {
         }
     }
 
-    /// This follows from monotonicity: logged, learnt, finished and reported updates stay so. Data that a
-    /// crash can take is checked when it leaves a replica. `check_dead` tests this for every step.
+    /// A message stays dead because a node's knowledge only grows. The rules in `dead_messages.rs` allow for
+    /// knowledge that a crash can erase, and `check_dead` tests them against every step.
     fn is_dead(&self, node: usize, local: &NodeState, src: usize, message: &Self::Message) -> bool {
         let (_, inner) = Header::split(message);
-        let spent = match (&self.nodes[node], local) {
+        let looks_dead = match (&self.nodes[node], local) {
             (Node::Replica(actor), NodeState::Replica(local)) => {
                 is_dead_at_replica(actor, local, src, &inner)
             }
             (_, NodeState::Client(local)) => {
-                is_dead_at_client(local, src - src.min(self.replicas()), &inner)
+                is_dead_at_client(local, src.saturating_sub(self.replicas()), &inner)
             }
-            _ => unreachable!("a party's state has the party's kind"),
+            _ => unreachable!("a node and its state are of the same kind"),
         };
-        spent && self.deliver(node, local, src, message).is_none()
+
+        looks_dead && self.deliver(node, local, src, message).is_none()
     }
 
     fn is_eager(&self, _: usize, local: &NodeState, _: usize, message: &Self::Message) -> bool {
         let NodeState::Client(client) = local else {
-            return self.model.changes.prompt_votes && matches!(message, Message::Sequencing(_));
+            return self.model.changes.instant_consensus
+                && matches!(message, Message::Consensus(_));
         };
+
         let (_, inner) = Header::split(message);
         match &*inner {
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
@@ -279,33 +300,35 @@ impl engine::System for System {
     fn fair(&self, node: usize, local: &NodeState) -> Vec<NodeEvent> {
         let may_stop_forever = self.model.restart == Restart::OldCopy;
         match local {
-            // Repetitions to a replica that has stopped would never end.
+            // Retries and retransmissions to a replica that has stopped would never end.
             _ if may_stop_forever => Vec::new(),
-            NodeState::Replica(manager) => {
-                let round = round_in_epoch(manager);
-                let may_go_on = round < u64::from(self.model.views) + FAIR_VIEWS_MAX;
+            NodeState::Replica(replica) => {
+                let round = round_in_epoch(replica);
+                let has_views_left = round < u64::from(self.model.views) + FAIR_VIEWS_MAX;
                 let is_useful = |timer: &Timer| match timer {
                     // Gossip to a stopped replica would never end.
                     Timer::Gossip { to } => !self.model.outage.contains(&to.0),
                     Timer::Order | Timer::Retry { .. } => {
-                        // The last member votes alone, without a message.
-                        let acts = |step: Transition<Self>| {
+                        // A single member reaches consensus without sending a message.
+                        let has_effect = |step: Transition<Self>| {
                             !step.sends.is_empty()
-                                || manager.changes.is_some() && step.local != *local
+                                || replica.changes.is_some() && step.local != *local
                         };
-                        may_go_on && acts(self.fire(node, local, &NodeEvent::Timer(*timer)))
+                        has_views_left
+                            && has_effect(self.fire(node, local, &NodeEvent::Timer(*timer)))
                     }
                 };
-                let timers = self.replica(node).due_timers(manager).filter(is_useful);
+
+                let timers = self.replica(node).due_timers(replica).filter(is_useful);
                 let mut events: Vec<_> = timers.map(NodeEvent::Timer).collect();
                 events.extend(self.membership_events(
                     node,
-                    manager,
-                    ReplicaNode::fair_membership_events,
+                    replica,
+                    ModelReplica::fair_membership_events,
                 ));
-                if may_go_on {
+                if has_views_left {
                     events.extend(
-                        self.replica(node).fair_clock_event(manager).map(NodeEvent::Membership),
+                        self.replica(node).fair_clock_event(replica).map(NodeEvent::Membership),
                     );
                 }
                 events
@@ -318,7 +341,7 @@ impl engine::System for System {
         }
     }
 
-    fn repeats(&self, message: &Self::Message) -> bool {
+    fn may_be_duplicated(&self, message: &Self::Message) -> bool {
         match self.model.network {
             NetworkModel::Reorders | NetworkModel::CountsCopies | NetworkModel::Lossy => false,
             NetworkModel::DuplicatesRequests | NetworkModel::DuplicatesToSameReplica => {
@@ -332,12 +355,13 @@ impl engine::System for System {
         self.model.network == NetworkModel::DuplicatesToSameReplica
     }
 
-    fn loses(&self) -> bool {
+    fn may_lose_messages(&self) -> bool {
         self.model.network != NetworkModel::Reorders || !self.model.changes.is_empty()
     }
 
-    /// A voter pulls again after a last fragment with a gap, and the answer would overtake the first one
-    /// again.
+    /// Delivers the earlier fragments of gossip before the last one. If the last one came first, an acceptor
+    /// would pull the missing records, and the fragments of each answer could be reordered in the same way
+    /// forever.
     fn is_urgent(&self, message: &Self::Message) -> bool {
         matches!(message, Message::Gossip(gossip) if !gossip.complete)
     }
@@ -369,7 +393,8 @@ impl engine::System for System {
     fn check_final(&self, locals: &[&NodeState]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
         let mut verdict = self.check(&[Scope::End], &nodes);
-        // An expected violation keeps the depth at which the search itself finds it.
+        // Skip this if the model expects a violation, so that it is reported at the depth where the search
+        // itself finds it.
         if self.model.final_invariants && self.model.expected == ExpectedVerdict::Holds {
             verdict.violated |= self.check_whole(locals).violated;
         }
@@ -377,7 +402,7 @@ impl engine::System for System {
     }
 
     fn properties(&self) -> &[PropertyInfo] {
-        &self.infos
+        &self.property_infos
     }
 
     fn message_kind(&self, message: &Self::Message) -> &'static str {
@@ -389,7 +414,7 @@ impl engine::System for System {
         match event {
             NodeEvent::Timer(Timer::Gossip { .. }) => "gossip timer",
             NodeEvent::Timer(Timer::Retry { .. }) => "retry",
-            NodeEvent::Timer(Timer::Order) => "vote timer",
+            NodeEvent::Timer(Timer::Order) => "consensus timer",
             NodeEvent::Crash => "crash",
             NodeEvent::Membership(MembershipEvent::BackedUp) => "backup",
             NodeEvent::Membership(MembershipEvent::Restored) => "restored",
@@ -420,37 +445,43 @@ impl System {
     fn membership_events(
         &self,
         node: usize,
-        local: &ReplicaNodeState,
-        which: fn(&ReplicaNode, &ReplicaNodeState) -> Vec<MembershipEvent>,
+        local: &ModelReplicaState,
+        which: fn(&ModelReplica, &ModelReplicaState) -> Vec<MembershipEvent>,
     ) -> Vec<NodeEvent> {
         which(self.replica(node), local).into_iter().map(NodeEvent::Membership).collect()
     }
 
-    fn replica(&self, node: usize) -> &ReplicaNode {
+    fn replica(&self, node: usize) -> &ModelReplica {
         let Node::Replica(actor) = &self.nodes[node] else { unreachable!("replicas come first") };
         actor
     }
 
     /// Returns the timers that may fire before the faults end.
     ///
-    /// The search leaves out timers without a reason, and those beyond the bounds of the model. Each of them
-    /// is still tried in every state of a replica, and becomes a step if it does something wrong.
-    fn enabled_timers(&self, node: usize, local: &ReplicaNodeState) -> Vec<NodeEvent> {
+    /// The search leaves out timers that have no work to do, and those beyond the bounds of the model. Each
+    /// of them is still tried in every state, and becomes a step if it violates a property or has an
+    /// unexpected effect.
+    fn enabled_timers(&self, node: usize, local: &ModelReplicaState) -> Vec<NodeEvent> {
         let actor = self.replica(node);
         let is_within_bounds = |timer| match timer {
             Timer::Gossip { to } => {
-                let is_repetition = local.gossiped_to >> to.0 & 1 == 1;
+                let is_retransmission = local.gossiped_to >> to.0 & 1 == 1;
                 !self.model.late_gossip
-                    && self.model.changes.gossips_early(node as u16, actor.place_of(local, to).0)
-                    && (!is_repetition || self.model.network == NetworkModel::Lossy)
+                    && self
+                        .model
+                        .changes
+                        .gossips_early(node as u16, actor.node_for_entry(local, to).0)
+                    && (!is_retransmission || self.model.network == NetworkModel::Lossy)
             }
             Timer::Order | Timer::Retry { .. } => self.may_time_out(local),
         };
+
         let misbehaves = |timer, is_due: bool| {
             let (next, sends) = actor.step(local, Input::Timer(timer));
             next.violations != local.violations
                 || !is_due && (next.state != local.state || !sends.is_empty())
         };
+
         let enabled = actor.timers(local).into_iter().filter(|&(timer, is_due)| {
             is_due && is_within_bounds(timer)
                 || self.model.step_properties && misbehaves(timer, is_due)
@@ -458,13 +489,13 @@ impl System {
         enabled.map(|(timer, _)| NodeEvent::Timer(timer)).collect()
     }
 
-    /// Returns whether the timer of the vote may fire before the faults end.
-    fn may_time_out(&self, local: &ReplicaNodeState) -> bool {
-        let sequencer = &local.state.sequencer;
-        let has_reason = self.model.takeovers || !sequencer.requests.is_empty();
-        match sequencer.phase {
+    /// Returns whether the consensus timer may fire before the faults end.
+    fn may_time_out(&self, local: &ModelReplicaState) -> bool {
+        let consensus = &local.state.consensus;
+        let has_reason = self.model.takeovers || !consensus.requests.is_empty();
+        match consensus.phase {
             Phase::Follower => has_reason && round_in_epoch(local) < self.model.views.into(),
-            // Without loss, a repetition adds nothing to a message that is late.
+            // If the network loses nothing, a retransmission has the same effect as a late original.
             Phase::Candidate { .. } | Phase::Leader { .. } => {
                 self.model.network != NetworkModel::Reorders
             }
@@ -490,22 +521,23 @@ pub fn shortest(
     tables: &Tables<System>,
     target: Target,
     options: &Options,
-) -> Result<Option<Trace<System>>, End> {
+) -> Result<Option<Trace<System>>, SearchEnd> {
     engine::shortest(tables, target, options)
 }
 
-/// Further views after the last fault. The limit ends the continuation if a bug makes leaders change forever.
+/// Maximum number of additional views after the last fault. It ends the fair continuation if a bug makes
+/// leaders change forever.
 const FAIR_VIEWS_MAX: u64 = 8;
 
-/// Number of unanswered repetitions after which a client gives up, if its dependencies may be lost.
+/// Number of unanswered retries after which a client gives up, if its dependencies may be lost.
 pub const UNANSWERED_RETRIES_MAX: u8 = 4;
 
-/// Returns the number of the replica's view, which begins at zero in each epoch.
-fn round_in_epoch(local: &ReplicaNodeState) -> u64 {
-    local.state.replica.votes().view.round & u64::from(u32::MAX)
+/// Returns the round of the replica's view within its epoch, which is in the lower 32 bits.
+fn round_in_epoch(local: &ModelReplicaState) -> u64 {
+    local.state.durable.acceptor().view.round & u64::from(u32::MAX)
 }
 
-fn retry_timers(client: &ClientNodeState) -> Vec<NodeEvent> {
+fn retry_timers(client: &ModelClientState) -> Vec<NodeEvent> {
     let numbers = client.state.in_flight.keys();
     numbers.map(|number| NodeEvent::Timer(Timer::Retry { number: *number })).collect()
 }

@@ -1,12 +1,13 @@
-//! The part of a system that a property can read: replicas and clients, from a checker or a simulator.
+//! The input of a property: the states of some replicas and clients at one moment, taken from the model
+//! checker or from a simulator. This kind of view is unrelated to the views of consensus.
 
 use crate::{
     application::{Tag, Tags},
-    node::{ClientNodeState, NodeState, ReplicaNodeState},
+    node::{ModelClientState, ModelReplicaState, NodeState},
 };
 use chinwag_proto::{LogRecord, Membership, ReplicaId, Timestamp};
 
-/// The constants of the system.
+/// The facts about a model that its properties need, and that never change during a run.
 #[derive(Clone, Debug)]
 pub struct Constants {
     /// The members of the cluster.
@@ -15,11 +16,13 @@ pub struct Constants {
     pub honest_clients: bool,
     /// Whether gossip eventually connects all replicas.
     pub connected: bool,
-    /// Whether the service obeys its law. Otherwise only answers are compared, to show that they differ.
+    /// Whether concurrent updates commute, so that replicas with the same updates must have equal values.
+    /// Otherwise only their answers are compared.
     pub commutative: bool,
-    /// The updates that the clients ask for in all.
+    /// All updates in the scripts of the clients.
     pub updates: Tags,
-    /// Whether the step properties are judged, and with them the other invariants that need exact disks.
+    /// Whether the stricter invariants of consensus are checked. They are on if the model checks single steps
+    /// and has no reconfiguration.
     pub step_properties: bool,
     /// Whether a minority of the replicas stops forever, while the others reach each other.
     pub outage: bool,
@@ -27,43 +30,44 @@ pub struct Constants {
     pub durable_fields: bool,
 }
 
-/// Some or all nodes at one moment. A property over nodes or pairs holds of a view if it holds of each node
-/// or pair in it, so that the checker may check small views and remember the verdicts.
+/// The states of some or all nodes at one moment.
+///
+/// Most properties are about one node or one pair of nodes. The model checker evaluates them on views of just
+/// these nodes, and caches the results.
 #[derive(Clone, Debug)]
 pub struct View<'a> {
     /// The constants.
     pub constants: &'a Constants,
     /// The serving replicas, each with its number.
-    pub replicas: Vec<(ReplicaId, &'a ReplicaNodeState)>,
+    pub replicas: Vec<(ReplicaId, &'a ModelReplicaState)>,
     /// Replicas that have lost their state. Only the updates that they had received are relevant.
-    pub lost: Vec<(ReplicaId, &'a ReplicaNodeState)>,
-    /// Clients.
-    pub clients: Vec<&'a ClientNodeState>,
+    pub lost: Vec<(ReplicaId, &'a ModelReplicaState)>,
+    /// The clients.
+    pub clients: Vec<&'a ModelClientState>,
 }
 
 /// A log record of a model.
 pub type Record = LogRecord<crate::application::Application>;
 
 impl<'a> View<'a> {
-    /// The view of these nodes; replicas come first in the numbering of nodes.
-    pub fn of(
-        setting: &'a Constants,
+    /// Creates the view of these nodes, each with its node number. Replicas have the lowest numbers.
+    pub fn new(
+        constants: &'a Constants,
         nodes: impl IntoIterator<Item = (usize, &'a NodeState)>,
     ) -> Self {
-        let replicas = Vec::new();
-        let lost = Vec::new();
-        let clients = Vec::new();
-        let mut view = Self { constants: setting, replicas, lost, clients };
+        let mut view =
+            Self { constants, replicas: Vec::new(), lost: Vec::new(), clients: Vec::new() };
+
         for (node, local) in nodes {
-            // In a model with changes, the entry of a replica can differ from the number of its node.
-            let id = |m: &ReplicaNodeState| {
-                m.changes.as_ref().map_or(ReplicaId(node as u16), |state| state.id)
+            // With reconfiguration, a replica's timestamp entry can differ from its node number.
+            let id = |replica: &ModelReplicaState| {
+                replica.changes.as_ref().map_or(ReplicaId(node as u16), |state| state.id)
             };
             match local {
-                NodeState::Replica(manager) if manager.is_lost() => {
-                    view.lost.push((id(manager), manager))
+                NodeState::Replica(replica) if replica.is_lost() => {
+                    view.lost.push((id(replica), replica))
                 }
-                NodeState::Replica(manager) => view.replicas.push((id(manager), manager)),
+                NodeState::Replica(replica) => view.replicas.push((id(replica), replica)),
                 NodeState::Client(client) => view.clients.push(client),
             }
         }
@@ -71,15 +75,16 @@ impl<'a> View<'a> {
     }
 
     /// Returns all replicas, including those that are lost.
-    pub fn every_replica(&self) -> impl Iterator<Item = (ReplicaId, &'a ReplicaNodeState)> + '_ {
+    pub fn every_replica(&self) -> impl Iterator<Item = (ReplicaId, &'a ModelReplicaState)> + '_ {
         self.replicas.iter().chain(&self.lost).copied()
     }
 
-    /// Every ordered pair of different replicas.
+    /// Returns all ordered pairs of different serving replicas.
     pub fn replica_pairs(
         &self,
-    ) -> impl Iterator<Item = ((ReplicaId, &'a ReplicaNodeState), (ReplicaId, &'a ReplicaNodeState))> + '_
-    {
+    ) -> impl Iterator<
+        Item = ((ReplicaId, &'a ModelReplicaState), (ReplicaId, &'a ModelReplicaState)),
+    > + '_ {
         let all = || self.replicas.iter().copied();
         all().flat_map(move |a| all().filter(move |b| are_different(a, *b)).map(move |b| (a, b)))
     }
@@ -87,7 +92,7 @@ impl<'a> View<'a> {
     /// Returns all ordered pairs of different replicas, including lost ones.
     pub fn all_pairs(
         &self,
-    ) -> impl Iterator<Item = (&'a ReplicaNodeState, &'a ReplicaNodeState)> + '_ {
+    ) -> impl Iterator<Item = (&'a ModelReplicaState, &'a ModelReplicaState)> + '_ {
         let all = || self.replicas.iter().chain(&self.lost).copied();
         all()
             .flat_map(move |a| all().filter(move |b| are_different(a, *b)).map(move |b| (a.1, b.1)))
@@ -95,72 +100,82 @@ impl<'a> View<'a> {
 
     /// Returns whether the members of these replicas can change.
     pub fn has_changes(&self) -> bool {
-        self.every_replica().any(|(_, m)| m.changes.is_some())
+        self.every_replica().any(|(_, replica)| replica.changes.is_some())
     }
 
-    /// Returns the lost replica, and the last of its updates that another replica has, if it recorded more.
+    /// Finds a lost replica that recorded updates which no serving replica has. Returns it with the number of
+    /// its updates that survive.
     pub fn lost_beyond(&self) -> Option<(ReplicaId, u64)> {
         self.lost.iter().find_map(|(lost, ghost)| {
-            let made = ghost.records().filter(|r| r.origin == *lost).count() as u64;
-            let held = self.replicas.iter().map(|(_, m)| m.state.replica.replica_ts().get(*lost));
+            let recorded = ghost.records().filter(|r| r.origin == *lost).count() as u64;
+            let held = self
+                .replicas
+                .iter()
+                .map(|(_, replica)| replica.state.durable.replica_ts().get(*lost));
             let held = held.max().unwrap_or(0);
-            (made > held).then_some((*lost, held))
+            (recorded > held).then_some((*lost, held))
         })
     }
 
     /// Returns whether this timestamp contains a permanently lost update, or one that a client has invented.
     pub fn waits_for_lost(&self, ts: &Timestamp) -> bool {
         if self.has_changes() {
-            return self.replicas.iter().any(|(_, m)| m.state.replica.has_lost(ts));
+            return self.replicas.iter().any(|(_, replica)| replica.state.durable.has_lost(ts));
         }
-        let is_unmade =
-            |(id, m): &(ReplicaId, &ReplicaNodeState)| ts.get(*id) > m.state.replica.count_of(*id);
+
+        let is_ahead_of_origin = |(id, replica): &(ReplicaId, &ModelReplicaState)| {
+            ts.get(*id) > replica.state.durable.count_of(*id)
+        };
         let mut origins =
             self.replicas.iter().filter(|(id, _)| self.constants.membership.has_entry(*id));
-        let is_invented = !self.constants.honest_clients && origins.any(is_unmade);
+        let is_invented = !self.constants.honest_clients && origins.any(is_ahead_of_origin);
         is_invented || self.lost_beyond().is_some_and(|(lost, held)| ts.get(lost) > held)
     }
 
     /// Returns whether the replicas discard a record only after `peer` has it.
     pub fn waits_for(&self, peer: ReplicaId) -> bool {
         if self.has_changes() {
-            return peer != ReplicaId::READER;
+            return peer != ReplicaId::READ_REPLICA;
         }
         self.constants.membership.has_entry(peer)
     }
 
-    /// Every client with every replica.
+    /// Returns all pairs of a client and a serving replica.
     pub fn client_replica_pairs(
         &self,
-    ) -> impl Iterator<Item = (&'a ClientNodeState, ReplicaId, &'a ReplicaNodeState)> + '_ {
+    ) -> impl Iterator<Item = (&'a ModelClientState, ReplicaId, &'a ModelReplicaState)> + '_ {
         let clients = self.clients.iter().copied();
-        clients.flat_map(|c| self.replicas.iter().map(move |(i, m)| (c, *i, *m)))
+        clients.flat_map(|client| {
+            self.replicas.iter().map(move |(id, replica)| (client, *id, *replica))
+        })
     }
 }
 
-/// In a model with changes, two replicas can have the same entry, or none.
-fn are_different(a: (ReplicaId, &ReplicaNodeState), b: (ReplicaId, &ReplicaNodeState)) -> bool {
+/// Returns whether two replicas are different nodes. With reconfiguration, identifiers do not suffice,
+/// because a new member can reuse an entry and read replicas have none.
+fn are_different(a: (ReplicaId, &ModelReplicaState), b: (ReplicaId, &ModelReplicaState)) -> bool {
     a.0 != b.0 || a.1.changes.is_some() && !std::ptr::eq(a.1, b.1)
 }
 
-impl ReplicaNodeState {
-    /// Returns whether this replica has passed a gap that contains the number of a record.
+impl ModelReplicaState {
+    /// Returns whether this replica has given the record up as lost, by skipping a range of sequence numbers
+    /// (a *gap*) that includes it.
     pub fn has_skipped(&self, record: &Record) -> bool {
-        let mut gaps = self.state.replica.gaps().iter();
+        let mut gaps = self.state.durable.gaps().iter();
         gaps.any(|gap| gap.origin == record.origin && gap.has_lost(&record.ts))
     }
 
-    /// The operations that ran here, in order.
+    /// Returns the updates that this replica has applied, in order.
     pub fn order(&self) -> &[Tag] {
-        &self.state.replica.value().order
+        &self.state.durable.value().order
     }
 
-    /// The operations that ran here.
+    /// Returns the set of updates that this replica has applied.
     pub fn applied(&self) -> Tags {
         self.order().iter().copied().collect()
     }
 
-    /// Every record that ever came here.
+    /// Returns every record that this replica has ever received, including discarded ones.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.received.values().map(|r| &**r)
     }

@@ -1,15 +1,17 @@
-//! Histories with valid timestamps for the tests of this workspace, from a stand-in for the protocol that is
-//! too simple to be wrong: it discards nothing, loses nothing and sends whole logs. It shares only the
-//! timestamps with the protocol.
+//! Generates histories of concurrent updates with valid timestamps, for testing services.
+//!
+//! A minimal stand-in replaces the protocol: it discards nothing, loses nothing and gossips whole logs. It
+//! shares only the timestamps with the real protocol, so a failed test points to the service.
 
 use chinwag_proto::{AppliedUpdate, ClientId, ReplicaId, RequestId, Serial, Service, Timestamp};
 use quickcheck::{Arbitrary, Gen};
 use std::{collections::BTreeSet, fmt, rc::Rc};
 
-/// Lists the operations of a client that sees a value.
+/// A function that lists the operations which a client may send after it has read a value.
 pub type Operations<S> = Rc<dyn Fn(&S) -> Vec<<S as Service>::Op>>;
 
-/// One step of a history. Numbers beyond the limits of a [`World`] wrap around.
+/// One step of a history. The numbers of sessions, replicas and operations wrap around, so every value is
+/// valid.
 #[derive(Clone, Debug)]
 pub enum Move {
     /// A session asks for an update.
@@ -20,7 +22,8 @@ pub enum Move {
         at: u8,
         /// Another replica that records the update. Its reply is lost.
         also: Option<u8>,
-        /// Whether the session reads at `at` before, if `at` can answer it.
+        /// Whether the session first reads from replica `at`. The read is skipped if that replica is behind
+        /// the session.
         reads: bool,
         /// The index of the operation in the list.
         choice: u16,
@@ -40,6 +43,7 @@ impl Arbitrary for Move {
         if u8::arbitrary(g) % 3 == 0 {
             return Self::Gossip { from: small(g), to: small(g) };
         }
+
         let also = bool::arbitrary(g).then(|| small(g));
         let reads = bool::arbitrary(g);
         let choice = u16::arbitrary(g);
@@ -50,6 +54,7 @@ impl Arbitrary for Move {
         let Self::Update { session, at, also, reads, choice } = self.clone() else {
             return quickcheck::empty_shrinker();
         };
+
         let with = move |(also, reads, choice)| Self::Update { session, at, also, reads, choice };
         Box::new(
             (also.map(|_| ()), reads, choice)
@@ -81,26 +86,26 @@ impl<Op: fmt::Debug> fmt::Debug for Record<Op> {
     }
 }
 
-/// A value and the records, by number, whose execution in this order led to it.
+/// An order of execution, and the value that results from it.
 #[derive(Clone)]
 pub struct Replay<S> {
-    /// Indices into [`World::records`].
+    /// Indices into [`HistoryGenerator::records`].
     pub order: Vec<usize>,
     /// The value after these records.
     pub value: S,
 }
 
 /// The replicas and sessions of a history.
-pub struct World<S: Service> {
+pub struct HistoryGenerator<S: Service> {
     operations: Operations<S>,
     /// All records made, in the order of acceptance.
     pub records: Vec<Record<S::Op>>,
-    managers: Vec<Manager<S>>,
+    replicas: Vec<Replica<S>>,
     sessions: Vec<Session<S>>,
 }
 
 #[derive(Clone)]
-struct Manager<S> {
+struct Replica<S> {
     accepted: u64,
     received: BTreeSet<usize>,
     order: Vec<usize>,
@@ -116,11 +121,11 @@ struct Session<S> {
     shown: S,
 }
 
-impl<S: Service> World<S> {
+impl<S: Service> HistoryGenerator<S> {
     /// Creates replicas and sessions without any updates.
-    pub fn of(managers: usize, sessions: usize, operations: Operations<S>) -> Self {
-        let ts = Timestamp::zero(managers);
-        let manager = Manager {
+    pub fn new(replicas: usize, sessions: usize, operations: Operations<S>) -> Self {
+        let ts = Timestamp::zero(replicas);
+        let replica = Replica {
             accepted: 0,
             received: BTreeSet::new(),
             order: Vec::new(),
@@ -129,95 +134,101 @@ impl<S: Service> World<S> {
             value: S::default(),
         };
         let session = Session { ts, updates: 0, shown: S::default() };
-        let managers = vec![manager; managers];
+
+        let replicas = vec![replica; replicas];
         let sessions = vec![session; sessions];
-        Self { operations, records: Vec::new(), managers, sessions }
+        Self { operations, records: Vec::new(), replicas, sessions }
     }
 
     /// Takes one step. Returns the value that a session saw, if any.
     pub fn step(&mut self, step: &Move) -> Option<S> {
-        let manager = |number: u8| usize::from(number) % self.managers.len();
+        let replica_index = |number: u8| usize::from(number) % self.replicas.len();
         match *step {
             Move::Update { session, at, also, reads, choice } => {
                 let session = usize::from(session) % self.sessions.len();
-                let at = manager(at);
-                let also = also.map(manager).filter(|m| *m != at);
+                let at = replica_index(at);
+                let also = also.map(replica_index).filter(|m| *m != at);
                 let shown = reads.then(|| self.read(session, at)).flatten();
                 self.update(session, at, also, choice);
                 shown
             }
             Move::Gossip { from, to } => {
-                let from = manager(from);
-                let to = manager(to);
-                let received = self.managers[from].received.clone();
-                self.managers[to].received.extend(received);
-                self.managers[to].execute_all(&self.records);
+                let from = replica_index(from);
+                let to = replica_index(to);
+                let received = self.replicas[from].received.clone();
+                self.replicas[to].received.extend(received);
+                self.replicas[to].execute_all(&self.records);
                 None
             }
         }
     }
 
     fn read(&mut self, session: usize, at: usize) -> Option<S> {
-        let asking = &mut self.sessions[session];
-        let manager = &self.managers[at];
-        if !manager.value_ts.covers(&asking.ts) {
+        let client = &mut self.sessions[session];
+        let replica = &self.replicas[at];
+        if !replica.value_ts.covers(&client.ts) {
             return None; // The session would wait, and meanwhile read elsewhere.
         }
-        asking.ts = manager.value_ts.clone();
-        asking.shown = manager.value.clone();
-        Some(manager.value.clone())
+
+        client.ts = replica.value_ts.clone();
+        client.shown = replica.value.clone();
+        Some(replica.value.clone())
     }
 
     fn update(&mut self, session: usize, at: usize, also: Option<usize>, choice: u16) {
-        let asking = &mut self.sessions[session];
-        let mut operations = (self.operations)(&asking.shown);
+        let client = &mut self.sessions[session];
+        let mut operations = (self.operations)(&client.shown);
         operations.retain(|op| S::validate(op).is_ok());
         if operations.is_empty() {
             return;
         }
         let op = operations.swap_remove(usize::from(choice) % operations.len());
-        asking.updates += 1;
-        let serial = Serial { incarnation: 0, number: asking.updates };
+
+        client.updates += 1;
+        let serial = Serial { incarnation: 0, number: client.updates };
         let id = RequestId { client: ClientId(session as u64), serial };
-        let prev = asking.ts.clone();
+        let prev = client.ts.clone();
+
         for recorder in [Some(at), also].into_iter().flatten() {
-            let manager = &mut self.managers[recorder];
-            manager.accepted += 1;
-            let ts = prev.with(ReplicaId(recorder as u16), manager.accepted);
+            let replica = &mut self.replicas[recorder];
+            replica.accepted += 1;
+            let ts = prev.with(ReplicaId(recorder as u16), replica.accepted);
             if recorder == at {
                 self.sessions[session].ts.merge(&ts);
             }
-            manager.received.insert(self.records.len());
+
+            replica.received.insert(self.records.len());
             self.records.push(Record { id, op: op.clone(), prev: prev.clone(), ts });
-            self.managers[recorder].execute_all(&self.records);
+            self.replicas[recorder].execute_all(&self.records);
         }
     }
 
     /// Delivers all records to all replicas. Returns the order of execution and the value of each replica.
     pub fn finish(&mut self) -> Vec<Replay<S>> {
-        for manager in &mut self.managers {
-            manager.received.extend(0..self.records.len());
-            manager.execute_all(&self.records);
-            assert_eq!(manager.order.len(), self.records.len(), "a dependency is missing");
+        for replica in &mut self.replicas {
+            replica.received.extend(0..self.records.len());
+            replica.execute_all(&self.records);
+            assert_eq!(replica.order.len(), self.records.len(), "a dependency is missing");
         }
+
         let done =
-            self.managers.iter().map(|manager| (manager.order.clone(), manager.value.clone()));
+            self.replicas.iter().map(|replica| (replica.order.clone(), replica.value.clone()));
         done.map(|(order, value)| Replay { order, value }).collect()
     }
 
-    /// Executes all records in a causal order. `pick` gets the number of ready records and chooses one.
+    /// Executes all records in a causal order. `pick` gets the number of stable records and chooses one.
     pub fn replay(&self, mut pick: impl FnMut(usize) -> usize) -> Replay<S> {
         let mut order = Vec::new();
         while order.len() < self.records.len() {
-            let ready = self.ready(&order);
-            order.push(ready[pick(ready.len())]);
+            let stable = self.stable(&order);
+            order.push(stable[pick(stable.len())]);
         }
         self.executed(order)
     }
 
     /// Returns the records that are not in `order` and whose dependencies are. The `prev` of a record
     /// covers its dependencies.
-    fn ready(&self, order: &[usize]) -> Vec<usize> {
+    fn stable(&self, order: &[usize]) -> Vec<usize> {
         let missing = |k: &usize| !order.contains(k);
         let waits = |k: usize| {
             let prev = &self.records[k].prev;
@@ -227,12 +238,12 @@ impl<S: Service> World<S> {
     }
 
     fn executed(&self, order: Vec<usize>) -> Replay<S> {
-        let value = value_of(order.iter().map(|k| &self.records[*k]));
+        let value = execute_in_order(order.iter().map(|k| &self.records[*k]));
         Replay { order, value }
     }
 
-    /// Returns the value after these records, if a replacement adds an entry to the timestamps of the second
-    /// half.
+    /// Returns the value after these records, with one more timestamp entry in the second half of them, as if
+    /// a new replica had joined midway.
     pub fn value_with_replacement(&self, order: &[usize]) -> S {
         let mut records: Vec<_> = order.iter().map(|k| self.records[*k].clone()).collect();
         for record in &mut records[order.len() / 2..] {
@@ -240,7 +251,7 @@ impl<S: Service> World<S> {
             record.prev = record.prev.widened(entries);
             record.ts = record.ts.widened(entries);
         }
-        value_of(&records)
+        execute_in_order(&records)
     }
 }
 
@@ -250,7 +261,7 @@ fn execute<S: Service>(value: &mut S, executed: &mut BTreeSet<RequestId>, record
     if executed.insert(update.id) { value.apply(update) } else { value.merge_duplicate(update) }
 }
 
-fn value_of<'a, S: Service>(records: impl IntoIterator<Item = &'a Record<S::Op>>) -> S
+fn execute_in_order<'a, S: Service>(records: impl IntoIterator<Item = &'a Record<S::Op>>) -> S
 where
     S::Op: 'a,
 {
@@ -262,15 +273,16 @@ where
     value
 }
 
-impl<S: Service> Manager<S> {
-    /// Applies all ready updates in causal order, which follows from ascending weight.
+impl<S: Service> Replica<S> {
+    /// Applies all stable records. Taking the one with the fewest dependencies first gives a causal order.
     fn execute_all(&mut self, records: &[Record<S::Op>]) {
-        let stable = |manager: &Self| {
-            let waiting = manager.received.iter().filter(|k| !manager.order.contains(k));
-            let stable = waiting.filter(|k| manager.value_ts.covers(&records[**k].prev));
+        let next_stable = |replica: &Self| {
+            let waiting = replica.received.iter().filter(|k| !replica.order.contains(k));
+            let stable = waiting.filter(|k| replica.value_ts.covers(&records[**k].prev));
             stable.min_by_key(|k| records[**k].prev.weight()).copied()
         };
-        while let Some(next) = stable(self) {
+
+        while let Some(next) = next_stable(self) {
             execute(&mut self.value, &mut self.executed, &records[next]);
             self.value_ts.merge(&records[next].ts);
             self.order.push(next);

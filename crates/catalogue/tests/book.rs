@@ -1,4 +1,4 @@
-//! The book names the properties that exist.
+//! Checks that the book and the code list the same properties.
 
 use chinwag_catalogue::properties;
 use std::{fs, path::Path};
@@ -8,11 +8,13 @@ fn every_property_has_a_heading_in_the_book() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/properties.md");
     let page = fs::read_to_string(path).expect("docs/properties.md can be read");
     let headings: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
+
     let mut listed = headings.clone();
-    let mut judged: Vec<_> = properties::invariants().map(|property| property.name).collect();
+    let mut checked: Vec<_> = properties::invariants().map(|property| property.name).collect();
     listed.sort_unstable();
-    judged.sort_unstable();
-    assert_eq!(listed, judged);
+    checked.sort_unstable();
+
+    assert_eq!(listed, checked);
 }
 
 #[test]

@@ -19,6 +19,7 @@ fn checking_nodes_and_pairs_equals_checking_the_whole() {
         "forged-timestamp",
         "bank-naive",
     ];
+
     for model in SMALL.iter().filter(|model| names.contains(&model.name)) {
         for name in [
             "no bug",
@@ -28,9 +29,10 @@ fn checking_nodes_and_pairs_equals_checking_the_whole() {
         ] {
             let (_, variant) = bug(name);
             let system = System::new(model, variant);
-            let plain = UnreducedModel::new(model, variant);
-            explore(&plain, |state| {
-                let locals = plain.locals(state);
+            let unreduced = UnreducedModel::new(model, variant);
+
+            explore(&unreduced, |state| {
+                let locals = unreduced.locals(state);
                 let mut parts = Evaluation::NOTHING;
                 for (b, local) in locals.iter().enumerate() {
                     parts = parts.and(system.check_node(b, local));
@@ -38,6 +40,7 @@ fn checking_nodes_and_pairs_equals_checking_the_whole() {
                         parts = parts.and(system.check_pair(a, other, b, local));
                     }
                 }
+
                 assert_eq!(parts, system.check_whole(&locals), "{} / {name}", model.name);
             });
         }

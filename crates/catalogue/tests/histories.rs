@@ -22,18 +22,20 @@ const HISTORY_MODELS: &[Model] = &[
     Model { name: "retries", scripts: &["uq"], retries: 1, histories: true, ..super::small::PLAIN },
 ];
 
-/// How many different histories there are, and how many of them are refuted.
+/// Returns the number of distinct histories with the seeded bug `name`, and how many of them are not causal.
 fn count_histories(model: &Model, name: &str) -> (usize, usize) {
     let (_, variant) = bug(name);
-    let plain = UnreducedModel::new(model, variant);
-    let setting = model.constants();
+    let unreduced = UnreducedModel::new(model, variant);
+    let constants = model.constants();
+
     let mut verdicts: HashMap<History<Tag, ClientMessage>, bool> = HashMap::new();
-    explore(&plain, |state| {
-        let locals = plain.locals(state);
-        let view = View::of(&setting, locals.iter().copied().enumerate());
+    explore(&unreduced, |state| {
+        let locals = unreduced.locals(state);
+        let view = View::new(&constants, locals.iter().copied().enumerate());
         let history = history(&view);
         verdicts.entry(history).or_insert_with(|| histories_are_causal(&view));
     });
+
     (verdicts.len(), verdicts.values().filter(|is_causal| !**is_causal).count())
 }
 
@@ -43,6 +45,7 @@ fn all_that_clients_see_is_causal() {
     for model in HISTORY_MODELS {
         let (all, refuted) = count_histories(model, "no bug");
         println!("{:10} {all:4} histories", model.name);
+
         assert_eq!(refuted, 0, "{}", model.name);
         assert!(all > 1, "{}: {all}", model.name);
     }
@@ -59,9 +62,10 @@ fn session_violations_are_detected() {
         ("answers too early", "roams"),
         ("applies duplicates", "retries"),
     ] {
-        let model = HISTORY_MODELS.iter().find(|m| m.name == model).expect("it is there");
+        let model = HISTORY_MODELS.iter().find(|m| m.name == model).expect("the model exists");
         let (all, refuted) = count_histories(model, name);
         println!("{name}: {refuted} of {all} histories are refuted");
+
         assert!(refuted > 0, "{name} on {}", model.name);
     }
 }

@@ -1,35 +1,36 @@
-//! A reduction changes no verdict: with and without reductions, the search finds the same violations and
-//! witnesses, for the protocol and for every seeded bug.
+//! Checks that the state-space reductions are sound. With and without them, the search must find the same
+//! violations and witnesses, for the correct protocol and for every seeded bug.
 
 use super::small;
 use chinwag_catalogue::{
     engine::check_dead,
     model::{Model, NetworkModel},
 };
-use small::{Bug, SMALL, bug, bugs_of, complete, tables, verdicts};
+use small::{Bug, SMALL, bug, bugs_for, search_all, tables, verdicts};
 use std::collections::BTreeSet;
 
-/// States beyond which an unreduced model is left out.
+/// A model is skipped if it has more states than this without reductions.
 const STATES_MAX: u64 = 2_000;
 
-/// Bugs with which fair continuations are followed. With other bugs they can continue forever, through node
-/// states that grow forever: ten thousand steps of those take gigabytes.
+/// The seeded bugs for which liveness is compared too. With other bugs, a run may never end while its states
+/// keep growing, which takes gigabytes of memory.
 #[rustfmt::skip]
-const FAIR: &[&str] = &[
+const LIVENESS_BUGS: &[&str] = &[
     "no bug", "drops queries that must wait", "scans blocked updates only once", "drops an update's second record",
     "sends only its own records", "sends no gossip without records", "assumes that sent messages arrive", "never acknowledges gossip",
     "counts records that gossip omitted", "accepts records beyond a gap", "never drops identifiers",
 ];
 
-/// The findings with and without reductions, or nothing if the complete search is too large.
+/// Returns the findings without and with reductions, or `None` if the unreduced search is too large.
 fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static str>; 2]> {
-    let whole = complete(&tables(model, bug, false), false, Some(STATES_MAX));
+    let whole = search_all(&tables(model, bug, false), false, Some(STATES_MAX));
     if !whole.is_exhaustive() {
         return None;
     }
-    let liveness = FAIR.contains(&bug.0);
+
+    let liveness = LIVENESS_BUGS.contains(&bug.0);
     let found = |model: &Model, reduce| {
-        let report = complete(&tables(model, bug, reduce), liveness, Some(STATES_MAX));
+        let report = search_all(&tables(model, bug, reduce), liveness, Some(STATES_MAX));
         assert!(report.is_exhaustive(), "{} {}", model.name, bug.0);
         verdicts(&report).into_keys().collect()
     };
@@ -44,9 +45,9 @@ const WITHOUT_MONOTONICITY: &[&str] = &["overwrites its timestamp with a reply's
 
 #[test]
 #[ignore = "slow"]
-fn dropping_dead_or_moot_messages_hides_nothing() {
+fn dropping_dead_or_obsolete_messages_hides_nothing() {
     let mut compared = 0;
-    for (model, bug) in SMALL.iter().flat_map(|m| bugs_of(m).map(move |b| (m, b))) {
+    for (model, bug) in SMALL.iter().flat_map(|m| bugs_for(m).map(move |b| (m, b))) {
         if WITHOUT_MONOTONICITY.contains(&bug.0) {
             continue;
         }
@@ -54,29 +55,32 @@ fn dropping_dead_or_moot_messages_hides_nothing() {
         compared += 1;
         assert_eq!(whole, reduced, "{} / {}", model.name, bug.0);
     }
+
     println!("{compared} compared");
     assert!(compared > 300, "{compared}");
 }
 
-/// Where a client waits as long as it takes, no request gets lost and no replica forgets, it makes no
-/// difference when a reply comes: nothing else can happen to its client before.
+/// Without timeouts, loss and crashes, the delay of a reply does not matter, because its client does nothing
+/// until it arrives.
 #[test]
 #[ignore = "slow"]
 fn late_replies_do_not_matter_without_timeouts() {
     let mut compared = 0;
-    let patient = |m: &&Model| {
+    let never_times_out = |m: &&Model| {
         m.retries == 0
             && m.network == NetworkModel::Reorders
             && m.crashes.is_empty()
             && m.copies == 1
     };
-    for model in SMALL.iter().filter(patient) {
-        for bug in bugs_of(model) {
+
+    for model in SMALL.iter().filter(never_times_out) {
+        for bug in bugs_for(model) {
             let Some([whole, reduced]) = compare(model, bug, true) else { continue };
             compared += 1;
             assert_eq!(whole, reduced, "{} / {}", model.name, bug.0);
         }
     }
+
     println!("{compared} compared");
     assert!(compared > 200, "{compared}");
 }
@@ -86,16 +90,19 @@ fn late_replies_do_not_matter_without_timeouts() {
 #[test]
 fn eager_replies_hide_the_effects_of_timeouts() {
     let model = SMALL.iter().find(|model| model.name == "retry").expect("it is there");
+
     let [whole, reduced] = compare(model, bug("applies duplicates"), true).expect("it is small");
+
     let hidden = "an update is applied at most once";
     assert!(whole.contains(hidden) && !reduced.contains(hidden));
 }
 
 #[test]
-fn the_dead_stay_dead() {
+fn dead_messages_stay_dead() {
     for model in SMALL.iter() {
         let tables = tables(model, bug("no bug"), false);
-        assert!(complete(&tables, false, None).is_exhaustive());
+        assert!(search_all(&tables, false, None).is_exhaustive());
+
         let checked =
             check_dead(&tables).unwrap_or_else(|flaw| panic!("{}: {flaw:#?}", model.name));
         assert!(checked.dead > 0 && checked.kept > 0, "{}: {checked:?}", model.name);

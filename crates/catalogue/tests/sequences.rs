@@ -1,10 +1,10 @@
-//! Compares the store with a plain one, on all short sequences of operations.
+//! Compares the store with its reference implementation, on all short sequences of operations.
 
 use chinwag_catalogue::store::sequences;
-use chinwag_models::mutants::{DriverMutation, Variant};
+use chinwag_models::mutants::{DriverBug, Variant};
 
 #[test]
-fn store_agrees_with_the_plain_store() {
+fn store_agrees_with_the_reference_store() {
     if let Err(difference) = sequences::check(None) {
         panic!("the store {difference}");
     }
@@ -17,7 +17,7 @@ fn sequences_find_their_seeded_bugs() {
         "replaces values that the context lacks",
         "takes the guarded write of a waiter",
     ] {
-        let DriverMutation::Store(bug) = Variant::with_bug(name).driver else {
+        let DriverBug::Store(bug) = Variant::with_bug(name).driver else {
             panic!("{name:?} is not a bug of the store");
         };
 

@@ -1,4 +1,5 @@
-//! The session guarantees on histories whose verdict is known.
+//! Tests the checker of session guarantees on handwritten histories. `u(1)` is an update, and `q([1, 2])` is
+//! a query whose answer reflects the updates 1 and 2 in this order.
 
 use chinwag_catalogue::consistency::sessions::{self, History, SessionEvent};
 
@@ -10,7 +11,8 @@ fn q<const N: usize>(answer: [u8; N]) -> SessionEvent<u8> {
     SessionEvent::Query(answer.to_vec())
 }
 
-/// Which of the four guarantees a history breaks; it must be causal if and only if that is none.
+/// Returns the session guarantees that a history violates. Asserts that it is causal exactly if there are
+/// none.
 fn broken(history: History<u8>) -> Vec<&'static str> {
     let four = [
         sessions::read_your_writes,
@@ -20,6 +22,7 @@ fn broken(history: History<u8>) -> Vec<&'static str> {
     ];
     let broken = four.iter().filter_map(|guarantee| guarantee(&history).err());
     let broken: Vec<_> = broken.map(|violation| violation.guarantee).collect();
+
     assert_eq!(sessions::causal(&history).is_ok(), broken.is_empty());
     assert_eq!(sessions::all(&history).is_ok(), broken.is_empty());
     broken

@@ -1,4 +1,5 @@
-//! Small models of every kind that the catalogue has, and verdicts that can be compared.
+//! Helpers for the tests of the model checker: small models of every kind, and searches with comparable
+//! results.
 
 use chinwag_catalogue::{
     catalogue,
@@ -13,10 +14,11 @@ use std::{
     sync::Arc,
 };
 
-/// Without pulls and relayed tables, the slow engines of these tests have far fewer states.
+/// Defaults without pulls and relayed tables, which keeps the models small enough for the slow reference
+/// checkers.
 pub const PLAIN: Model = Model { pulls: false, relays: false, ..DEFAULTS };
 
-/// The models.
+/// Models that are small enough to search without reductions.
 #[rustfmt::skip]
 pub const SMALL: &[Model] = &[
     Model { name: "two-clients", scripts: &["uq", "uq"], ..PLAIN },
@@ -54,41 +56,43 @@ pub const SMALL: &[Model] = &[
 /// A seeded bug.
 pub type Bug = (&'static str, Variant);
 
-/// No bug, and all seeded bugs.
+/// Returns the correct protocol, under the name "no bug", and all seeded bugs.
 pub fn bugs() -> Vec<Bug> {
     let mutants = MUTANTS.iter().map(|mutant| (mutant.name, mutant.variant));
     [("no bug", Variant::CORRECT)].into_iter().chain(mutants).collect()
 }
 
-/// No bug, and the bugs that can show in a model: those of the vote if it has ordered updates, and
-/// otherwise those of causal updates.
-pub fn bugs_of(small: &Model) -> impl Iterator<Item = Bug> {
+/// Returns the correct protocol and the seeded bugs that can show in a model: consensus bugs if it has
+/// ordered updates, and otherwise bugs of the causal protocol.
+pub fn bugs_for(small: &Model) -> impl Iterator<Item = Bug> {
     let can_show = |mutant: &Mutant| match mutant.expected {
         Expected::Killed { model, .. } => catalogue::find(model).is_some_and(|model| {
-            model.service.has_order() == small.service.has_order()
+            model.service.has_ordered_updates() == small.service.has_ordered_updates()
                 && !matches!(
                     model.family(),
                     Family::Observed
                         | Family::Handshake
-                        | Family::Readers
-                        | Family::Changes
+                        | Family::ReadReplicas
+                        | Family::Reconfiguration
                         | Family::Store
                 )
         }),
         Expected::Equivalent(_) => true,
     };
+
     bugs().into_iter().filter(move |bug| mutants::find(bug.0).is_none_or(can_show))
 }
 
-/// The bug of this name.
+/// Returns the seeded bug with this name. Panics if there is none.
 pub fn bug(name: &str) -> Bug {
     bugs().into_iter().find(|bug| bug.0 == name).expect("a bug of the list")
 }
 
-/// The tables of a model with a bug, with all that the model reduces, or nothing.
+/// Creates the model checker's transition tables for a model with a bug. `reduce` enables the model's
+/// reductions.
 pub fn tables(model: &Model, (_, variant): Bug, reduce: bool) -> Arc<Tables<System>> {
     let system = Arc::new(System::new(model, variant));
-    let mut network = system.rules();
+    let mut network = system.model_options();
     if !reduce {
         network = engine::ModelOptions {
             lossy: network.lossy,
@@ -98,8 +102,8 @@ pub fn tables(model: &Model, (_, variant): Bug, reduce: bool) -> Arc<Tables<Syst
     Arc::new(Tables::new(system, network))
 }
 
-/// The packed search, to the end.
-pub fn complete(tables: &Tables<System>, liveness: bool, states_max: Option<u64>) -> Report {
+/// Runs our model checker, and continues after violations.
+pub fn search_all(tables: &Tables<System>, liveness: bool, states_max: Option<u64>) -> Report {
     let options =
         Options { threads: 1, keep_going: true, liveness, states_max, ..Options::default() };
     search(tables, &options, &mut |_| {})
@@ -108,13 +112,13 @@ pub fn complete(tables: &Tables<System>, liveness: bool, states_max: Option<u64>
 /// The violated properties and the reached witnesses, with their depths.
 pub type Verdicts = BTreeMap<&'static str, usize>;
 
-/// The result of a packed search.
+/// Returns the verdicts in a report of our model checker.
 pub fn verdicts(report: &Report) -> Verdicts {
     let found = report.findings.iter().filter_map(|f| Some((f.property.name, f.depth?)));
     found.collect()
 }
 
-/// The result of an engine: unique states, generated states, depth, and verdicts.
+/// The result of a search, in a form that can be compared between model checkers.
 #[derive(Debug, PartialEq)]
 pub struct SearchResult {
     pub unique: u64,
@@ -123,45 +127,47 @@ pub struct SearchResult {
     pub verdicts: Verdicts,
 }
 
-/// A breadth-first search as it is in the textbook: level by level, states compared by value and kept in
-/// `seen`.
+/// Runs a textbook breadth-first search, which compares whole states, and calls `visit` for each state.
 ///
 /// Stateright's search is unsuitable, because it reports the last violating state instead of the first (see
 /// its `checker/bfs.rs`). So its paths are not the shortest, even with one thread.
-pub fn explore<M: stateright::Model>(model: &M, mut look: impl FnMut(&M::State)) -> SearchResult
+pub fn explore<M: stateright::Model>(model: &M, mut visit: impl FnMut(&M::State)) -> SearchResult
 where
     M::State: Eq + Hash + Clone,
 {
     let mut level = model.init_states();
     let mut undecided = model.properties();
     let mut seen: HashSet<M::State, ahash::RandomState> = level.iter().cloned().collect();
-    let mut opinion = SearchResult { unique: 0, generated: 1, depth: 0, verdicts: Verdicts::new() };
+    let mut result = SearchResult { unique: 0, generated: 1, depth: 0, verdicts: Verdicts::new() };
+
     for depth in 0.. {
-        opinion.unique += level.len() as u64;
-        opinion.depth = depth;
+        result.unique += level.len() as u64;
+        result.depth = depth;
         let mut next = Vec::new();
         for state in level {
-            look(&state);
+            visit(&state);
             let is_decided = |property: &mut stateright::Property<M>| {
                 (property.condition)(model, &state)
                     == (property.expectation == stateright::Expectation::Sometimes)
             };
-            opinion
+            result
                 .verdicts
                 .extend(undecided.extract_if(.., is_decided).map(|found| (found.name, depth)));
+
             let mut actions = Vec::new();
             model.actions(&state, &mut actions);
             for after in actions.into_iter().filter_map(|a| model.next_state(&state, a)) {
-                opinion.generated += 1;
+                result.generated += 1;
                 if seen.insert(after.clone()) {
                     next.push(after);
                 }
             }
         }
+
         if next.is_empty() {
             break;
         }
         level = next;
     }
-    opinion
+    result
 }

@@ -7,7 +7,7 @@ use chinwag_catalogue::{
     properties::{Kind, PREMISES, PROPERTIES, Premise, fields::checked_paths},
     reachability::REQUIRED,
 };
-use chinwag_proto::{Replica, RequestId, Service, Timestamp, Update};
+use chinwag_proto::{DurableState, RequestId, Service, Timestamp, Update};
 
 #[test]
 fn pair_has_both_features() {
@@ -17,7 +17,7 @@ fn pair_has_both_features() {
 }
 
 #[test]
-fn only_unrepeated_requests_get_eager_replies() {
+fn only_requests_sent_once_get_eager_replies() {
     for model in CATALOGUE.iter().filter(|model| model.eager) {
         assert!(model.may_be_eager(), "{}: the reduction may hide violations", model.name);
     }
@@ -29,6 +29,7 @@ fn every_model_has_one_row_of_reachability_checks() {
         let rows = REQUIRED.iter().filter(|(models, _)| models.contains(&model.name)).count();
         assert_eq!(rows, 1, "rows of {}", model.name);
     }
+
     let is_witness =
         |name: &str| PROPERTIES.iter().any(|p| p.kind == Kind::Sometimes && p.name == name);
     for (models, witnesses) in REQUIRED {
@@ -37,15 +38,19 @@ fn every_model_has_one_row_of_reachability_checks() {
     }
 }
 
-/// Every property that is not in the table, or more than once, and every premise that is no witness.
+/// Returns the invariants that do not occur exactly once in [`PREMISES`], and the premises that name no
+/// witness.
 fn misplaced() -> Vec<&'static str> {
     let times = |invariant: &str| {
         PREMISES.iter().flat_map(|(_, invariants)| *invariants).filter(|p| **p == invariant).count()
     };
-    let of = |kind| PROPERTIES.iter().filter(move |p| p.kind == kind).map(|p| p.name);
-    let unplaced = of(Kind::Always).filter(|invariant| times(invariant) != 1);
+    let names_with_kind = |kind| PROPERTIES.iter().filter(move |p| p.kind == kind).map(|p| p.name);
+
+    let unplaced = names_with_kind(Kind::Always).filter(|invariant| times(invariant) != 1);
     let unknown = PREMISES.iter().filter_map(|(premise, _)| match premise {
-        Premise::Witness(witness) if of(Kind::Sometimes).all(|known| known != *witness) => {
+        Premise::Witness(witness)
+            if names_with_kind(Kind::Sometimes).all(|known| known != *witness) =>
+        {
             Some(*witness)
         }
         _ => None,
@@ -60,23 +65,23 @@ fn every_property_has_one_reachability_check_as_premise() {
 
 #[test]
 fn each_field_of_a_replica_has_a_row() {
-    let mut replica = Replica::<Application>::empty(1);
+    let mut replica = DurableState::<Application>::empty(1);
     let id = RequestId::in_model(0, 0);
     let op = Application::fence().unwrap();
     let update =
         Update { id, period: 0, time_ms: 0, acknowledged: id.serial, prev: Timestamp::zero(1), op };
     replica.causal.executed.note_acknowledgement(&update);
 
-    // Each field is a line `name: value`, and its indentation shows the fields around it.
+    // Each field is a line `name: value`, and its indentation shows the fields that enclose it.
     let mut paths = Vec::new();
-    let mut around: Vec<(usize, String)> = Vec::new();
+    let mut parents: Vec<(usize, String)> = Vec::new();
     for line in format!("{replica:#?}").lines() {
         let Some((name, _)) = line.trim_start().split_once(": ") else { continue };
         if name.chars().all(|c| c.is_ascii_lowercase() || c == '_') {
             let depth = line.len() - line.trim_start().len();
-            around.retain(|(outer, _)| *outer < depth);
-            let path = format!("{}{name}.", around.last().map_or("", |(_, path)| path));
-            around.push((depth, path.clone()));
+            parents.retain(|(outer, _)| *outer < depth);
+            let path = format!("{}{name}.", parents.last().map_or("", |(_, path)| path));
+            parents.push((depth, path.clone()));
             paths.push(path);
         }
     }

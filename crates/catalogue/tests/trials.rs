@@ -1,5 +1,5 @@
-//! Runs the trials of `src/node/trials/`. These tests search small models, because each trial starts from a
-//! reachable state.
+//! Runs the *trials* of `src/node/trials/`: extra inputs that are tried on a clone of a replica. These tests
+//! search small models, because each trial starts from a reachable state.
 
 use chinwag_catalogue::{
     catalogue::{self, CATALOGUE},
@@ -37,7 +37,7 @@ fn models_with_trials_find_their_seeded_bugs() {
 
 fn first_violation(model: &Model, variant: Variant) -> Option<&'static str> {
     let system = System::new(model, variant);
-    let rules = system.rules();
+    let rules = system.model_options();
     let options = Options { threads: 1, liveness: true, ..Options::default() };
 
     let report = search(&Tables::new(Arc::new(system), rules), &options, &mut |_| {});

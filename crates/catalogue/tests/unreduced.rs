@@ -1,9 +1,9 @@
-//! A model with whole states and a plain network, to test the engine. It shares only the nodes, the
-//! properties and the bounds of the models with the engine, and has no reductions.
+//! A straightforward stateright model, against which our own model checker is tested. It stores whole states
+//! and has no reductions. The two share only the nodes, the properties and the bounds.
 
 use chinwag_catalogue::{
     application::Application,
-    engine::{Expectation, Judge, System as _, stateright_properties},
+    engine::{EvaluatedModel, Expectation, System as _, stateright_properties},
     model::{Model, NetworkModel},
     node::{Node, NodeState, Outgoing},
     properties::{Kind, PROPERTIES, Scope},
@@ -22,7 +22,7 @@ use std::{
 /// A message with the number of its sender, and its destination.
 type Envelope = (usize, Destination, Sortable<Application>);
 
-/// A state.
+/// The states of all nodes, and the network.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct UnreducedState {
     locals: Vec<Arc<NodeState>>,
@@ -40,7 +40,7 @@ pub enum UnreducedAction {
 
 type Events = HashMap<(usize, Arc<NodeState>), Vec<NodeEvent>, ahash::RandomState>;
 
-/// A model, unreduced.
+/// A model of the catalogue as a stateright model without reductions.
 #[derive(Clone)]
 pub struct UnreducedModel {
     constants: Constants,
@@ -51,7 +51,7 @@ pub struct UnreducedModel {
 }
 
 impl UnreducedModel {
-    /// The model with this variant of the protocol.
+    /// Creates the model for the correct protocol, or for a variant with a seeded bug.
     pub fn new(model: &Model, variant: Variant) -> Self {
         let system = Arc::new(System::new(model, variant));
         Self { constants: model.constants(), system, events: Arc::default() }
@@ -71,8 +71,8 @@ impl UnreducedModel {
         }
     }
 
-    /// Adds messages. One of several equal ones stays, as if the others were lost, unless the model counts
-    /// copies. This is the engine's `Network::Once`.
+    /// Adds messages to the network. Unless the model counts copies, equal messages collapse into one, as in
+    /// the model checker's `Network::Once`.
     fn send(&self, state: &mut UnreducedState, from: usize, sends: Vec<Outgoing>) {
         let counts_copies = self.system.model.network == NetworkModel::CountsCopies;
         for (to, message) in sends {
@@ -81,7 +81,8 @@ impl UnreducedModel {
         }
     }
 
-    /// Delivers a message, unless the node ignores it. A message that repeats is put back.
+    /// Delivers a message, unless the node ignores it. A message that the network may duplicate stays in
+    /// flight.
     fn deliver(
         &self,
         last: &UnreducedState,
@@ -91,19 +92,21 @@ impl UnreducedModel {
         let (from, to, Sortable(message)) = envelope.clone();
         let input = Input::Message(self.system.sender(from), message.clone());
         let (local, sends) = self.system.nodes[node].step(&last.locals[node], input);
-        // A pull that finds nothing is used up all the same.
-        let is_used_up = matches!(message, Message::Pull { .. } | Message::Query { .. });
-        if local == *last.locals[node] && sends.is_empty() && !is_used_up {
+        // A pull or a query is consumed even if it has no effect.
+        let is_consumed = matches!(message, Message::Pull { .. } | Message::Query { .. });
+        if local == *last.locals[node] && sends.is_empty() && !is_consumed {
             return None;
         }
+
         let mut next = last.clone();
         next.locals[node] = Arc::new(local);
-        take(&mut next, &envelope);
-        let is_of_client = !matches!(message, Message::Gossip(_) | Message::Pull { .. });
-        let again = match (self.system.model.network, self.system.sender(node)) {
+        remove_message(&mut next, &envelope);
+
+        let is_client_traffic = !matches!(message, Message::Gossip(_) | Message::Pull { .. });
+        let duplicate_to = match (self.system.model.network, self.system.sender(node)) {
             (NetworkModel::DuplicatesAll, _) => Some(to),
-            (NetworkModel::DuplicatesRequests, _) if is_of_client => Some(to),
-            (NetworkModel::DuplicatesToSameReplica, receiver) if is_of_client => {
+            (NetworkModel::DuplicatesRequests, _) if is_client_traffic => Some(to),
+            (NetworkModel::DuplicatesToSameReplica, receiver) if is_client_traffic => {
                 Some(match receiver {
                     Sender::Replica(id) => Destination::Replica(id),
                     Sender::FrontEnd(id) => Destination::FrontEnd(id),
@@ -111,17 +114,18 @@ impl UnreducedModel {
             }
             _ => None,
         };
-        self.send(&mut next, from, Vec::from_iter(again.map(|to| (to, message))));
+        self.send(&mut next, from, Vec::from_iter(duplicate_to.map(|to| (to, message))));
         self.send(&mut next, node, sends);
         Some(next)
     }
 
     /// Returns whether no delivery changes anything, and no node has a reason to send a message.
     fn is_idle(&self, state: &UnreducedState) -> bool {
-        let speaks = |node: usize| !self.system.fair(node, &state.locals[node]).is_empty();
-        if (0..state.locals.len()).any(speaks) {
+        let has_work = |node: usize| !self.system.fair(node, &state.locals[node]).is_empty();
+        if (0..state.locals.len()).any(has_work) {
             return false;
         }
+
         let mut actions = Vec::new();
         self.actions(state, &mut actions);
         let deliveries = actions.into_iter().filter(|a| matches!(a, UnreducedAction::Deliver(..)));
@@ -147,11 +151,13 @@ impl stateright::Model for UnreducedModel {
         for envelope in state.network.keys() {
             let deliver = |node| UnreducedAction::Deliver(node, envelope.clone());
             actions.extend(self.receivers(envelope.1).map(deliver));
-            // Elsewhere, a message that is never delivered is as good as lost.
+            // The other networks need no such step, because never delivering a message is the same as losing
+            // it.
             if self.system.model.network == NetworkModel::Lossy {
                 actions.push(UnreducedAction::Lose(envelope.clone()));
             }
         }
+
         let mut known = self.events.lock().expect("no other thread panicked");
         for (node, local) in state.locals.iter().enumerate() {
             let events = known.entry((node, Arc::clone(local)));
@@ -164,7 +170,7 @@ impl stateright::Model for UnreducedModel {
         let mut next = last.clone();
         match action {
             UnreducedAction::Deliver(node, envelope) => return self.deliver(last, node, envelope),
-            UnreducedAction::Lose(envelope) => take(&mut next, &envelope),
+            UnreducedAction::Lose(envelope) => remove_message(&mut next, &envelope),
             UnreducedAction::Fire(node, event) => {
                 let (local, sends) = match (event, &self.system.nodes[node], &*last.locals[node]) {
                     (NodeEvent::Timer(timer), actor, local) => {
@@ -184,28 +190,29 @@ impl stateright::Model for UnreducedModel {
 
     /// Returns all properties except those about fair continuations.
     fn properties(&self) -> Vec<stateright::Property<Self>> {
-        let judged = self.system.properties().iter().copied();
+        let properties = self.system.properties().iter().copied();
         stateright_properties(
-            judged.filter(|property| property.expectation != Expectation::Finally),
+            properties.filter(|property| property.expectation != Expectation::Finally),
         )
     }
 }
 
-impl Judge for UnreducedModel {
+impl EvaluatedModel for UnreducedModel {
     fn is_found(&self, state: &UnreducedState, is_witness: bool, bit: u32) -> bool {
         let mut all = PROPERTIES.iter().zip(self.system.properties());
         let found =
             all.find(|(p, info)| info.bit == bit && (p.kind == Kind::Sometimes) == is_witness);
         let (property, _) = found.expect("a property has this bit");
-        let view = View::of(&self.constants, self.locals(state).into_iter().enumerate());
-        let is_judged =
+
+        let view = View::new(&self.constants, self.locals(state).into_iter().enumerate());
+        let is_checked =
             || property.scope != Scope::Idle || self.constants.connected && self.is_idle(state);
-        (property.holds)(&view) == is_witness && is_judged()
+        (property.holds)(&view) == is_witness && is_checked()
     }
 }
 
 /// Removes a copy of a message.
-fn take(state: &mut UnreducedState, envelope: &Envelope) {
+fn remove_message(state: &mut UnreducedState, envelope: &Envelope) {
     match state.network.get_mut(envelope) {
         Some(copies) if *copies > 1 => *copies -= 1,
         _ => drop(state.network.remove(envelope)),

@@ -1,25 +1,29 @@
-//! Texts of the steps of a model, and the steps that follow by themselves.
+//! Describes a model's actions in one line each, and recognises eager deliveries.
+//!
+//! A delivery is *eager* if the model performs it immediately instead of interleaving it with other actions.
+//! This reduction keeps the state space small.
 
 use chinwag_catalogue::{
     engine::{Envelope, Receivers, System as _},
     system::{NodeEvent, System},
 };
 use chinwag_proto::Timer;
-use chinwag_runs::explain::{self, Action, Snapshot};
+use chinwag_runs::explain::{self, Action, ModelState};
 
 /// Describes an action in one line.
 pub fn describe(system: &System, action: &Action) -> String {
     let names: Vec<_> = (0..system.nodes()).map(|node| system.node_name(node)).collect();
-    let way = |envelope: &Envelope<_>| explain::describe_envelope(envelope, &names);
+    let describe_message = |envelope: &Envelope<_>| explain::describe_envelope(envelope, &names);
+
     match action {
         Action::Deliver { envelope, node } => {
-            way(&Envelope { to: Receivers::Node(*node), ..envelope.clone() })
+            describe_message(&Envelope { to: Receivers::Node(*node), ..envelope.clone() })
         }
         Action::Fire { node, event: NodeEvent::Timer(Timer::Gossip { to }) } => {
             format!("{} gossips to {to:?}", names[*node])
         }
         Action::Fire { node, event: NodeEvent::Timer(Timer::Retry { number }) } => {
-            format!("{} repeats #{number}", names[*node])
+            format!("{} retries #{number}", names[*node])
         }
         Action::Fire { node, event: NodeEvent::Crash } => format!("{} crashes", names[*node]),
         Action::Fire {
@@ -28,15 +32,15 @@ pub fn describe(system: &System, action: &Action) -> String {
         } => {
             format!("{} {}", names[*node], explain::describe_event(event))
         }
-        Action::Drop(envelope) => format!("lost: {}", way(envelope)),
+        Action::Drop(envelope) => format!("lost: {}", describe_message(envelope)),
         Action::LoseAll => "everything under way is lost".to_owned(),
     }
 }
 
-/// Returns whether this is the delivery of a message that arrives at once in this state.
-pub fn is_eager(system: &System, state: &Snapshot, action: &Action) -> bool {
+/// Returns whether `action` is an eager delivery in `state`.
+pub fn is_eager(system: &System, state: &ModelState, action: &Action) -> bool {
     match action {
-        Action::Deliver { envelope, node } if system.rules().eager => {
+        Action::Deliver { envelope, node } if system.model_options().eager => {
             system.is_eager(*node, &state.locals[*node], envelope.src, &envelope.message)
         }
         _ => false,

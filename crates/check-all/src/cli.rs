@@ -1,4 +1,4 @@
-//! The command line.
+//! The options and subcommands of `check-all`. Clap turns most doc comments here into help texts.
 
 use crate::{
     explore::FIRST_MODEL,
@@ -29,7 +29,7 @@ Exit codes:
   1  failed                 4  internal error, or output not written
   2  wrong command or file  130  interrupted twice";
 
-/// Verifies all models of the protocol and the store, with the engine of chinwag.
+/// Verifies all models of the protocol and the store, with the model checker of chinwag.
 #[derive(Debug, Parser)]
 #[command(name = "check-all", no_binary_name = true, version, max_term_width = 110)]
 #[command(allow_negative_numbers = true)]
@@ -177,7 +177,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// The word on the command line.
+    /// Returns the subcommand's name, as the user types it.
     pub fn name(&self) -> &'static str {
         match self {
             Command::Mutants { .. } => "mutants",
@@ -205,9 +205,10 @@ pub struct ExploreArgs {
 const EXPLORER_OPTIONS: [&str; 4] = ["threads", "memory_limit", "no_color", "help"];
 
 impl Cli {
-    /// Parses the words after the name of the program; ends the process with help, or with exit code 2 and
-    /// the mistake.
-    pub fn read(words: impl IntoIterator<Item = OsString>) -> Self {
+    /// Parses the arguments that follow the program's name.
+    ///
+    /// Exits the process after printing the help, or with exit code 2 if an argument is invalid.
+    pub fn parse_or_exit(args: impl IntoIterator<Item = OsString>) -> Self {
         // `--help` is as short as `-h`, so that it fits on one screen.
         let help = clap::Arg::new("help")
             .short('h')
@@ -226,14 +227,15 @@ impl Cli {
         let ignored: Vec<_> = ignored.map(|option| option.clone().hide(true)).collect();
         let mut command = command.mut_subcommand("explore", |explore| explore.args(&ignored));
 
-        let parsed = command.try_get_matches_from_mut(words).and_then(|matches| {
+        let parsed = command.try_get_matches_from_mut(args).and_then(|matches| {
             reject_for_explorer(&matches, &ignored)?;
             Cli::from_arg_matches(&matches)
         });
         parsed.unwrap_or_else(|error| error.format(&mut command).exit())
     }
 
-    /// Returns the tier that the command line selects, unless it names or defines models.
+    /// Returns the selected tier, which is the size class of the largest models to verify. Returns `None` if
+    /// the command line names or defines the models itself.
     pub fn tier(&self) -> Option<Tier> {
         if !self.models.is_empty() || self.custom != Custom::default() {
             None
@@ -246,7 +248,8 @@ impl Cli {
         }
     }
 
-    /// A combination of options that has no effect, or a file that cannot be written in the end.
+    /// Returns an error message for mistakes that clap cannot detect: an option that would have no effect, or
+    /// an output path that would turn out to be unusable only after the search.
     pub fn usage_error(&self) -> Option<String> {
         let options = [
             ("--list", self.list),
@@ -265,9 +268,11 @@ impl Cli {
         {
             return Some(format!("{option} cannot be used with a command"));
         }
+
         if self.common.trace_dir.as_deref() == Some(Path::new("-")) {
             return Some("--trace-dir needs a directory, and `-` is standard output".to_owned());
         }
+
         let file = self.common.json.as_deref()?;
         let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
         match parent {
@@ -282,11 +287,12 @@ impl Cli {
     }
 }
 
-/// Fails if the command `explore` got one of these options.
+/// Fails if the subcommand is `explore` and the user passed one of the `ignored` options.
 fn reject_for_explorer(matches: &ArgMatches, ignored: &[clap::Arg]) -> Result<(), clap::Error> {
     if matches.subcommand_name() != Some("explore") {
         return Ok(());
     }
+
     let is_given = |option: &&clap::Arg| {
         matches.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine)
     };

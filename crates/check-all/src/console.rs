@@ -8,52 +8,53 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// The first error of stdout: nothing is written there after it.
+/// The first error in writing a result. Once it is set, nothing more is written to standard output.
 static WRITE_ERROR: Mutex<Option<Error>> = Mutex::new(None);
 
-/// Where text goes, and whether in colours.
+/// Prints text for the user, with the width and colours that the options and the terminal allow.
 #[derive(Debug)]
 pub struct Console {
-    /// No progress and no diagrams.
+    /// True if progress lines and diagrams are suppressed.
     pub quiet: bool,
     colour: bool,
     ascii: bool,
     width: usize,
-    /// Standard output is for JSON, and text goes to standard error.
+    /// True if text goes to standard error, because standard output carries the JSON result.
     uses_stderr: bool,
 }
 
-/// Emphasis.
+/// The emphasis of a piece of text.
 #[derive(Clone, Copy, Debug)]
 pub enum Style {
-    /// As expected.
+    /// An expected result, in green.
     Good,
-    /// Not as expected.
+    /// An unexpected result, in red.
     Bad,
-    /// Worth a look.
+    /// A warning or an inconclusive result, in yellow.
     Warn,
     /// Headings.
     Bold,
-    /// Background.
+    /// Secondary information.
     Dim,
 }
 
 /// The number of columns if the output is not a terminal.
-const WIDTH: usize = 100;
+const DEFAULT_WIDTH: usize = 100;
 
 impl Console {
     /// Returns the console for these options and this terminal.
-    pub fn of(common: &Common) -> Self {
+    pub fn new(common: &Common) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let columns = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
         let uses_stderr = common.json.as_deref().is_some_and(is_standard_output);
         let is_terminal = if uses_stderr { stderr().is_terminal() } else { stdout().is_terminal() };
+
         Console {
             quiet: common.quiet,
             uses_stderr,
             colour: is_terminal && !no_color && !common.no_color,
             ascii: common.ascii,
-            width: common.width.or_else(columns).unwrap_or(WIDTH).clamp(60, 200),
+            width: common.width.or_else(columns).unwrap_or(DEFAULT_WIDTH).clamp(60, 200),
         }
     }
 
@@ -71,12 +72,13 @@ impl Console {
 
     /// Returns the reason why output was lost, unless the reader closed the pipe.
     pub fn write_error(&self) -> Option<String> {
-        let lost = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
-        let lost = lost.as_ref().filter(|error| error.kind() != ErrorKind::BrokenPipe);
-        lost.map(|error| format!("the output is incomplete: {error}"))
+        let first_error = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
+        let first_error =
+            first_error.as_ref().filter(|error| error.kind() != ErrorKind::BrokenPipe);
+        first_error.map(|error| format!("the output is incomplete: {error}"))
     }
 
-    /// A paragraph, wrapped.
+    /// Prints a paragraph, wrapped to the console's width.
     pub fn paragraph(&self, words: &str) {
         let mut line = String::new();
         for word in words.split_whitespace() {
@@ -89,12 +91,12 @@ impl Console {
         self.print_line(&line);
     }
 
-    /// A warning on stderr.
+    /// Prints a warning to standard error.
     pub fn warn(&self, line: &str) {
         let _ = writeln!(stderr(), "warning: {line}"); // Without a stderr there is nobody to warn.
     }
 
-    /// An error on stderr.
+    /// Prints an error to standard error.
     pub fn error(&self, line: &str) {
         let _ = writeln!(stderr(), "error: {line}"); // As above.
     }
@@ -111,7 +113,7 @@ impl Console {
         if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
     }
 
-    /// The run as a diagram.
+    /// Prints a run as a sequence diagram.
     pub fn draw(&self, run: &Run) {
         let style = TextStyle { width: self.width, colour: self.colour, ascii: self.ascii };
         self.print_line(text(run, &style).trim_end());
@@ -120,24 +122,24 @@ impl Console {
 
 /// Writes a line to standard output, unless an earlier one could not be written.
 pub fn print(line: &str) {
-    let mut lost = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
-    if lost.is_none() {
-        *lost = writeln!(stdout(), "{line}").err();
+    let mut first_error = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
+    if first_error.is_none() {
+        *first_error = writeln!(stdout(), "{line}").err();
     }
 }
 
 /// Notes that a result could not be written, so that the exit code says so.
-pub fn note_write_error(reason: String) {
-    let mut lost = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
-    lost.get_or_insert_with(|| Error::other(reason));
+pub fn record_write_error(reason: String) {
+    let mut first_error = WRITE_ERROR.lock().unwrap_or_else(PoisonError::into_inner);
+    first_error.get_or_insert_with(|| Error::other(reason));
 }
 
-/// Does an option that takes a file mean standard output?
+/// Returns whether a path from the command line stands for standard output.
 pub fn is_standard_output(file: &Path) -> bool {
     file == Path::new("-") || file == Path::new("/dev/stdout")
 }
 
-/// `1,234,567`.
+/// Formats a number with thousands separators: `1,234,567`.
 pub fn count(n: u64) -> String {
     let digits = n.to_string();
     let mut grouped = String::new();
@@ -150,12 +152,12 @@ pub fn count(n: u64) -> String {
     grouped
 }
 
-/// `1 model`, `2 models`.
-pub fn plural(n: usize, thing: &str) -> String {
-    if n == 1 { format!("1 {thing}") } else { format!("{} {thing}s", count(n as u64)) }
+/// Formats a number with its noun: `1 model`, `2 models`.
+pub fn plural(n: usize, noun: &str) -> String {
+    if n == 1 { format!("1 {noun}") } else { format!("{} {noun}s", count(n as u64)) }
 }
 
-/// `12 ms`, `3.4 s`, `5m08s`.
+/// Formats a duration given in seconds: `12 ms`, `3.4 s`, `5m08s`.
 pub fn seconds(s: f64) -> String {
     match s {
         s if s < 1.0 => format!("{:.0} ms", s * 1000.0),
@@ -164,7 +166,7 @@ pub fn seconds(s: f64) -> String {
     }
 }
 
-/// `1.5 GiB`.
+/// Formats a size in binary units: `512 MiB`, `12.5 GiB`.
 pub fn bytes(n: u64) -> String {
     match n {
         n if n < 10 << 20 => format!("{} KiB", n >> 10),

@@ -10,7 +10,7 @@ use crate::{
     verify::ModelResult,
 };
 use chinwag_catalogue::{
-    engine::{End, Expectation, Finding, Report},
+    engine::{Expectation, Finding, Report, SearchEnd},
     model::ExpectedVerdict,
     properties::{Kind, PROPERTIES},
 };
@@ -23,23 +23,24 @@ const FORMAT: &str = "chinwag-check/1";
 
 static IS_WRITTEN: AtomicBool = AtomicBool::new(false);
 
-/// Writes the file, if one was asked for.
+/// Writes `content` to the destination of `--json`, if that option was given.
 pub fn write(common: &Common, content: impl FnOnce() -> Value) -> Result<(), CliError> {
     let Some(path) = &common.json else { return Ok(()) };
     IS_WRITTEN.store(true, Ordering::Relaxed);
+
     let text = format!("{:#}", content());
     if is_standard_output(path) {
         console::print(&text);
         return Ok(());
     }
     if let Err(error) = std::fs::write(path, text + "\n") {
-        console::note_write_error(format!("{}: {error}", path.display()));
+        console::record_write_error(format!("{}: {error}", path.display()));
     }
     Ok(())
 }
 
-/// Writes how a command ended that had nothing else to tell, such as a search that was cut off.
-pub fn write_end(common: &Common, command: &str, exit: Exit) -> Result<(), CliError> {
+/// Writes a result with only the exit code, unless the command has already written a full one.
+pub fn write_exit_code(common: &Common, command: &str, exit: Exit) -> Result<(), CliError> {
     if IS_WRITTEN.load(Ordering::Relaxed) {
         Ok(())
     } else {
@@ -47,11 +48,11 @@ pub fn write_end(common: &Common, command: &str, exit: Exit) -> Result<(), CliEr
     }
 }
 
-/// A verification.
-pub fn verified(runner: &SearchRunner, all: &[ModelResult], exit: Exit) -> Value {
-    let reports = || all.iter().filter_map(|one| one.report.as_ref());
+/// Returns the JSON result of verifying models.
+pub fn verify_result(runner: &SearchRunner, results: &[ModelResult], exit: Exit) -> Value {
+    let reports = || results.iter().filter_map(|result| result.report.as_ref());
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
-        let seen = summary::first_seen(all, p.name);
+        let seen = summary::first_seen(results, p.name);
         json!({
             "property": p.name,
             "model": seen.map(|(model, _)| model.name),
@@ -62,74 +63,78 @@ pub fn verified(runner: &SearchRunner, all: &[ModelResult], exit: Exit) -> Value
         "format": FORMAT,
         "command": "verify",
         "exit": exit as u8,
-        "exhaustive": !all.is_empty()
-            && all.iter().all(|one| one.report.as_ref().is_some_and(Report::is_exhaustive)),
+        "exhaustive": !results.is_empty()
+            && results.iter().all(|result| result.report.as_ref().is_some_and(Report::is_exhaustive)),
         "seconds": runner.seconds(),
-        "peak_bytes": reports().map(|r| r.peak_rss).max(),
-        "collision_probability": reports().map(|r| r.collision_probability).sum::<f64>(),
-        "models": all.iter().map(model).collect::<Vec<_>>(),
+        "peak_bytes": reports().map(|report| report.peak_rss).max(),
+        "collision_probability": reports().map(|report| report.collision_probability).sum::<f64>(),
+        "models": results.iter().map(model).collect::<Vec<_>>(),
         "witnesses": witnesses.collect::<Vec<_>>(),
     })
 }
 
-fn model(one: &ModelResult) -> Value {
-    let (expected, refutes) = match one.model.expected {
+fn model(result: &ModelResult) -> Value {
+    let (expected, refutes) = match result.model.expected {
         ExpectedVerdict::Holds => ("holds", None),
         ExpectedVerdict::Violated(property_name) => ("refuted", Some(property_name)),
     };
-    let pinned = (one.model.expected_size != (0, 0)).then(
-        || json!({ "unique": one.model.expected_size.0, "depth": one.model.expected_size.1 }),
+    let pinned = (result.model.expected_size != (0, 0)).then(
+        || json!({ "unique": result.model.expected_size.0, "depth": result.model.expected_size.1 }),
     );
-    let mut told = json!({
-        "name": one.model.name,
-        "purpose": one.model.purpose,
-        "family": one.model.family().name(),
-        "tier": one.model.tier().name(),
+
+    let mut object = json!({
+        "name": result.model.name,
+        "purpose": result.model.purpose,
+        "family": result.model.family().name(),
+        "tier": result.model.tier().name(),
         "expected": expected,
         "refutes": refutes,
         "pinned": pinned,
-        "problems": one.problems,
-        "never_happened": vacuity::unused_actions(one),
+        "problems": result.problems,
+        "never_happened": vacuity::unused_actions(result),
         "exhaustive": false,
-        "end": if one.panicked { "panic" } else { "not begun" },
+        "end": if result.panicked { "panic" } else { "not begun" },
     });
-    if let Some(report) = &one.report {
-        let more = numbers(report);
-        let more = more.as_object().expect("the numbers are an object");
-        for (key, value) in more.iter() {
-            told[key] = value.clone();
+
+    if let Some(report) = &result.report {
+        let statistics = search_statistics(report);
+        let statistics = statistics.as_object().expect("the numbers are an object");
+        for (key, value) in statistics.iter() {
+            object[key] = value.clone();
         }
     }
-    told
+    object
 }
 
-fn numbers(r: &Report) -> Value {
-    let end = match r.end {
-        End::Exhaustive => "exhaustive",
-        End::Violation => "violation",
-        End::States => "states",
-        End::Depth => "depth",
-        End::Time => "time",
-        End::Memory => "memory",
-        End::Stopped => "interrupted",
+fn search_statistics(report: &Report) -> Value {
+    let end = match report.end {
+        SearchEnd::Exhaustive => "exhaustive",
+        SearchEnd::Violation => "violation",
+        SearchEnd::States => "states",
+        SearchEnd::Depth => "depth",
+        SearchEnd::Time => "time",
+        SearchEnd::Memory => "memory",
+        SearchEnd::Stopped => "interrupted",
     };
+
     let is_witness = |f: &&Finding| f.property.expectation == Expectation::Sometimes;
-    let seen = r.findings.iter().filter(is_witness).filter(|f| f.depth.is_some());
-    let kinds: Map<_, _> = r.kinds.iter().map(|(kind, n)| ((*kind).to_owned(), json!(n))).collect();
+    let seen = report.findings.iter().filter(is_witness).filter(|f| f.depth.is_some());
+    let kinds: Map<_, _> =
+        report.kinds.iter().map(|(kind, n)| ((*kind).to_owned(), json!(n))).collect();
     json!({
         "end": end,
-        "exhaustive": r.is_exhaustive(),
-        "unique": r.unique,
-        "generated": r.generated,
-        "depth": r.depth,
-        "widest": r.widest(),
-        "levels": r.levels,
-        "idle": r.idle,
-        "seconds": r.seconds,
-        "states_per_second": r.unique as f64 / r.seconds.max(1e-3),
-        "bytes_per_state": r.bytes_per_state,
-        "collision_probability": r.collision_probability,
-        "violations": r.violations().map(finding).collect::<Vec<_>>(),
+        "exhaustive": report.is_exhaustive(),
+        "unique": report.unique,
+        "generated": report.generated,
+        "depth": report.depth,
+        "widest": report.widest(),
+        "levels": report.levels,
+        "idle": report.idle,
+        "seconds": report.seconds,
+        "states_per_second": report.unique as f64 / report.seconds.max(1e-3),
+        "bytes_per_state": report.bytes_per_state,
+        "collision_probability": report.collision_probability,
+        "violations": report.violations().map(finding).collect::<Vec<_>>(),
         "witnesses": seen.map(finding).collect::<Vec<_>>(),
         "actions": kinds,
     })
@@ -139,20 +144,20 @@ fn finding(found: &Finding) -> Value {
     json!({ "property": found.property.name, "depth": found.depth })
 }
 
-/// The results for all seeded bugs.
-pub fn mutant_results(runner: &SearchRunner, all: &[MutantResult], exit: Exit) -> Value {
-    let mutants = all.iter().map(|one| {
-        let killers = one.killers.iter();
-        let killers = killers.map(|(p, depth)| json!({ "property": p, "depth": depth }));
+/// Returns the JSON result of checking all seeded bugs.
+pub fn mutant_results(runner: &SearchRunner, results: &[MutantResult], exit: Exit) -> Value {
+    let mutants = results.iter().map(|result| {
+        let violations = result.violations.iter();
+        let violations = violations.map(|(p, depth)| json!({ "property": p, "depth": depth }));
         json!({
-            "name": one.mutant.name,
-            "assumption": one.mutant.assumption,
-            "model": one.model,
-            "expected": one.expected_property.unwrap_or("survives"),
-            "problem": one.problem,
-            "killed_by": killers.collect::<Vec<_>>(),
-            "states": one.states,
-            "seconds": one.seconds,
+            "name": result.mutant.name,
+            "assumption": result.mutant.assumption,
+            "model": result.model,
+            "expected": result.expected_property.unwrap_or("survives"),
+            "problem": result.problem,
+            "killed_by": violations.collect::<Vec<_>>(),
+            "states": result.states,
+            "seconds": result.seconds,
         })
     });
     json!({
@@ -164,7 +169,7 @@ pub fn mutant_results(runner: &SearchRunner, all: &[MutantResult], exit: Exit) -
     })
 }
 
-/// One run.
-pub fn shown(run: &Run, exit: Exit) -> Value {
+/// Returns the JSON result of `check-all show`.
+pub fn show_result(run: &Run, exit: Exit) -> Value {
     json!({ "format": FORMAT, "command": "show", "exit": exit as u8, "run": run })
 }

@@ -1,7 +1,11 @@
 //! `check-all`: verifies the models of chinwag and the seeded bugs, and shows the results.
 //!
-//! The program starts searches in the engine, compares the results with the expectations in the catalogue,
-//! and reports them. `--help` lists the exit codes.
+//! The program runs chinwag's model checker, compares the results with the expectations in the catalogue of
+//! models, and reports them. `--help` lists the exit codes.
+//!
+//! A *seeded bug* is a deliberate mistake in the protocol, which shows that a property can fail. A
+//! *reachability check*, or *witness*, is a situation that must occur in some state, such as "a query waits".
+//! It shows that the properties about that situation do not hold vacuously.
 
 mod actions;
 mod cli;
@@ -26,13 +30,13 @@ use cli::{Cli, Command};
 use console::Console;
 use std::{env, panic, process::ExitCode};
 
-/// The words that start this program, for the commands that it recommends.
+/// The shell command that runs this program. It prefixes the commands that the output suggests.
 const COMMAND: &str = "cargo run -p chinwag-check-all --";
 
 /// How a command ended: the exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// All as the catalogue expects, within the bounds and exhaustively.
+    /// Every search was exhaustive within its model's bounds, and had the expected result.
     Passed = 0,
     /// A property is violated, or something else is not as expected.
     Violation = 1,
@@ -44,7 +48,7 @@ pub enum Exit {
     Internal = 4,
 }
 
-/// Why a command could not begin: said on stderr, exit code 2.
+/// A usage error. It is printed to standard error, and the exit code is 2.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct CliError(pub String);
@@ -54,22 +58,24 @@ pub type CommandResult = Result<Exit, CliError>;
 
 /// Runs the program `check-all`, and returns the exit code of the process.
 pub fn main() -> ExitCode {
-    let cli = Cli::read(env::args_os().skip(1));
-    let console = Console::of(&cli.common);
+    let cli = Cli::parse_or_exit(env::args_os().skip(1));
+    let console = Console::new(&cli.common);
     progress::handle_interrupts();
     runner::capture_panics();
-    let ended = panic::catch_unwind(panic::AssertUnwindSafe(|| run(&cli, &console)));
-    let exit = match ended {
+
+    let outcome = panic::catch_unwind(panic::AssertUnwindSafe(|| run(&cli, &console)));
+    let exit = match outcome {
         Ok(Ok(exit)) => exit,
         Ok(Err(CliError(text))) => {
             console.error(&text);
             Exit::Usage
         }
         Err(_) => {
-            console.error(&format!("internal: {}", runner::last_panic()));
+            console.error(&format!("internal: {}", runner::take_panic_message()));
             Exit::Internal
         }
     };
+
     match (exit, console.write_error()) {
         (Exit::Passed, Some(reason)) => {
             console.error(&reason);
@@ -89,20 +95,23 @@ fn run(cli: &Cli, console: &Console) -> CommandResult {
         let cannot = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
         std::fs::create_dir_all(dir).map_err(cannot)?;
     }
-    let exit = command(cli, console)?;
-    json::write_end(common, cli.command.as_ref().map_or("verify", Command::name), exit)?;
+
+    let exit = dispatch(cli, console)?;
+    json::write_exit_code(common, cli.command.as_ref().map_or("verify", Command::name), exit)?;
     Ok(exit)
 }
 
-fn command(cli: &Cli, console: &Console) -> CommandResult {
+fn dispatch(cli: &Cli, console: &Console) -> CommandResult {
     let common = &cli.common;
     match &cli.command {
         None if cli.list => list::list(cli, console),
         None => verify::verify(cli, console),
         Some(Command::Mutants { name: None, states_max }) => {
-            mutants::all(*states_max, common, console)
+            mutants::check_all(*states_max, common, console)
         }
-        Some(Command::Mutants { name: Some(name), .. }) => mutants::one(name, common, console),
+        Some(Command::Mutants { name: Some(name), .. }) => {
+            mutants::check_one(name, common, console)
+        }
         Some(Command::Show { model, property, mutant }) => {
             show::show(model, property.as_deref(), mutant.as_deref(), common, console)
         }

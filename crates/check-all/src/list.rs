@@ -19,13 +19,13 @@ use chinwag_runs::explain;
 /// Lists the names of the models and the features. `--verbose` adds all details.
 pub fn list(cli: &Cli, console: &Console) -> CommandResult {
     if cli.verbose {
-        models(console);
-        features(console);
-        properties(console);
-        seeded_bugs(console);
+        print_models(console);
+        print_features(console);
+        print_properties(console);
+        print_seeded_bugs(console);
     } else {
-        model_names(console);
-        features(console);
+        print_model_names(console);
+        print_features(console);
         console.print_line("");
         console.paragraph(
             "Add --verbose to see the bounds of each model, the properties and the seeded bugs.",
@@ -34,7 +34,7 @@ pub fn list(cli: &Cli, console: &Console) -> CommandResult {
     Ok(Exit::Passed)
 }
 
-fn model_names(console: &Console) {
+fn print_model_names(console: &Console) {
     let mut models: Vec<_> = CATALOGUE.iter().collect();
     models.sort_by_key(|model| model.family());
 
@@ -53,7 +53,7 @@ fn name_and_tier(model: &Model) -> String {
     }
 }
 
-fn models(console: &Console) {
+fn print_models(console: &Console) {
     console.print_line(&console.style(Style::Bold, "Models"));
     for model in CATALOGUE {
         console.print_line(&format!("  {}: {}", name_and_tier(model), model.purpose));
@@ -72,22 +72,24 @@ fn models(console: &Console) {
     }
 }
 
-fn features(console: &Console) {
+fn print_features(console: &Console) {
     console.print_line("");
     console.print_line(&console.style(Style::Bold, "Features"));
     console.paragraph(&format!(
         "{} further models combine two features, such as query+crash. To define your own model, pass any of \
          these to --with: {}.",
         PAIRS.len(),
-        custom::settings().join(", ")
+        custom::feature_names().join(", ")
     ));
 }
 
-fn properties(console: &Console) {
+fn print_properties(console: &Console) {
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes);
     let witnesses = witnesses.map(|p| p.name).collect();
-    let promised: Vec<_> = invariants().map(|p| p.name).collect();
-    for (heading, property_names) in [("Properties", promised), ("Reachability checks", witnesses)]
+    let invariant_names: Vec<_> = invariants().map(|p| p.name).collect();
+
+    for (heading, property_names) in
+        [("Properties", invariant_names), ("Reachability checks", witnesses)]
     {
         console.print_line("");
         console.print_line(&console.style(Style::Bold, heading));
@@ -97,7 +99,7 @@ fn properties(console: &Console) {
     }
 }
 
-fn seeded_bugs(console: &Console) {
+fn print_seeded_bugs(console: &Console) {
     console.print_line("");
     console.print_line(&console.style(Style::Bold, "Seeded bugs"));
     for bug in BUGS {

@@ -1,4 +1,7 @@
-//! Studies the seeded bugs: each must be found by the property that its row names.
+//! Tests the properties themselves, by checking that they find deliberate bugs in the protocol.
+//!
+//! Each seeded bug names a model and the property that must fail there. A few changes are declared harmless
+//! instead, and must *survive*: no property may fail in any small model.
 
 use crate::{
     CliError, CommandResult, Exit,
@@ -11,7 +14,7 @@ use crate::{
 };
 use chinwag_catalogue::{
     catalogue::{self, CATALOGUE},
-    engine::{End, Finding, Report},
+    engine::{Finding, Report, SearchEnd},
     model::{ExpectedVerdict, Model},
     properties,
 };
@@ -21,21 +24,21 @@ use std::time::Instant;
 /// The result for one seeded bug.
 #[derive(Debug)]
 pub struct MutantResult {
-    /// The mutant.
+    /// The seeded bug.
     pub mutant: &'static Mutant,
-    /// The model in which the bug was studied, or all models if it should survive.
+    /// The name of the searched model, or "every model" for a harmless change.
     pub model: &'static str,
     /// The property that should find the bug, or `None` if it should survive.
     pub expected_property: Option<&'static str>,
     /// The properties that found the bug, each with the length of its shortest counterexample.
-    pub killers: Vec<(&'static str, usize)>,
+    pub violations: Vec<(&'static str, usize)>,
     /// The difference from the expected result.
     pub problem: Option<String>,
-    /// A bound on time or memory was met.
+    /// True if the search ran out of time or memory, or was interrupted.
     pub is_cut_off: bool,
-    /// States visited.
+    /// The number of distinct states, summed over the searched models.
     pub states: u64,
-    /// Time taken.
+    /// The duration of all searches for this bug.
     pub seconds: f64,
 }
 
@@ -49,108 +52,121 @@ impl MutantResult {
         }
     }
 
+    /// Adds the states and violations of one search. Reaching the limit on states is not a cut-off.
     pub fn add_report(&mut self, report: &Report) {
         self.states += report.unique;
-        let bounded = !report.is_exhaustive() && report.violations().next().is_none();
-        self.is_cut_off |= bounded && report.end != End::States;
+        let is_inconclusive = !report.is_exhaustive() && report.violations().next().is_none();
+        self.is_cut_off |= is_inconclusive && report.end != SearchEnd::States;
         let killers = report.violations();
-        self.killers.extend(killers.map(|f: &Finding| (f.property.name, f.depth.unwrap_or(0))));
+        self.violations.extend(killers.map(|f: &Finding| (f.property.name, f.depth.unwrap_or(0))));
     }
 }
 
-/// Models with more states than this are not tried on mutants that should survive.
+/// Harmless changes are checked only in models with at most this many states.
 const SURVIVAL_STATES_MAX: u64 = 50_000;
 
 /// Searches for all seeded bugs, and prints a line for each.
-pub fn all(states_max: u64, common: &Common, console: &Console) -> CommandResult {
+pub fn check_all(states_max: u64, common: &Common, console: &Console) -> CommandResult {
     let runner = SearchRunner::new(common);
     let limits = SearchLimits { keep_going: false, states_max: Some(states_max) };
     console.print_line(&console.style(Style::Bold, &row("seeded bug", "model", "found by")));
 
-    let mut all = Vec::new();
+    let mut results = Vec::new();
     let mut traces = Vec::new();
     let mutants: Vec<_> = MUTANTS.iter().collect();
-    runner.side_by_side(
+    runner.run_parallel(
         &mutants,
         |runner, mutant| run_mutant(runner, mutant, limits),
-        |one| {
-            print_result(console, &one);
+        |result| {
+            print_result(console, &result);
             if common.trace_dir.is_some() {
-                traces.push(trace(&runner, &one, common));
+                traces.push(write_counterexample(&runner, &result, common));
             }
-            all.push(one);
+            results.push(result);
         },
     );
+
     let written = traces.into_iter().sum::<Result<usize, CliError>>()?;
     if let Some(dir) = &common.trace_dir {
         console.print_line(&format!("\nwrote {} to {}", plural(written, "file"), dir.display()));
     }
 
-    let (exit, verdict) = verdict(&runner, &all);
+    let (exit, verdict) = verdict(&runner, &results);
     console.print_line("");
     verdict.print(console);
-    json::write(common, || json::mutant_results(&runner, &all, exit))?;
+    json::write(common, || json::mutant_results(&runner, &results, exit))?;
     Ok(exit)
 }
 
-fn print_result(console: &Console, one: &MutantResult) {
-    let result = match &one.problem {
+fn print_result(console: &Console, result: &MutantResult) {
+    let outcome = match &result.problem {
         Some(problem) => console.style(Style::Bad, problem),
-        None if one.is_cut_off => console.style(Style::Warn, "CUT OFF"),
-        None => console.style(Style::Good, one.expected_property.unwrap_or("nothing: harmless")),
+        None if result.is_cut_off => console.style(Style::Warn, "CUT OFF"),
+        None => console.style(Style::Good, result.expected_property.unwrap_or("nothing: harmless")),
     };
-    console.print_line(&row(one.mutant.name, one.model, &result));
+    console.print_line(&row(result.mutant.name, result.model, &outcome));
 }
 
-fn row(name: &str, model: &str, result: &str) -> String {
-    format!("{name:<45} {model:<20} {result}")
+fn row(name: &str, model: &str, outcome: &str) -> String {
+    format!("{name:<45} {model:<20} {outcome}")
 }
 
 /// Demands that every bug is found, and that every property finds a bug, which shows that it can fail.
-fn verdict(runner: &SearchRunner, all: &[MutantResult]) -> (Exit, Conclusion) {
-    let wrong = all.iter().filter(|one| one.problem.is_some()).count();
-    let cut_off = all.iter().filter(|one| one.is_cut_off).count();
-    let finders: Vec<_> = all.iter().flat_map(|one| &one.killers).map(|(name, _)| *name).collect();
+fn verdict(runner: &SearchRunner, results: &[MutantResult]) -> (Exit, Conclusion) {
+    let unexpected = results.iter().filter(|result| result.problem.is_some()).count();
+    let cut_off = results.iter().filter(|result| result.is_cut_off).count();
+    let violated: Vec<_> =
+        results.iter().flat_map(|result| &result.violations).map(|(name, _)| *name).collect();
     let names = properties::invariants().map(|property| property.name);
-    let idle: Vec<_> = names.filter(|name| !finders.contains(name)).collect();
+    let never_violated: Vec<_> = names.filter(|name| !violated.contains(name)).collect();
 
-    let (exit, words) = if wrong > 0 {
-        (Exit::Violation, format!("{} had an unexpected result.", plural(wrong, "seeded bug")))
+    let (exit, text) = if unexpected > 0 {
+        (Exit::Violation, format!("{} had an unexpected result.", plural(unexpected, "seeded bug")))
     } else if cut_off > 0 {
         (Exit::CutOff, format!("The search met a limit for {}.", plural(cut_off, "seeded bug")))
-    } else if !idle.is_empty() {
-        (Exit::Violation, format!("No seeded bug violates these properties: {}.", idle.join("; ")))
+    } else if !never_violated.is_empty() {
+        (
+            Exit::Violation,
+            format!("No seeded bug violates these properties: {}.", never_violated.join("; ")),
+        )
     } else {
-        let found = all.iter().filter(|one| one.expected_property.is_some()).count();
-        let words = format!(
+        let found = results.iter().filter(|result| result.expected_property.is_some()).count();
+        let text = format!(
             "{found} seeded bugs were found by the expected property, and {} are harmless. Every property \
              finds at least one bug ({}). `check-all mutants NAME` shows a counterexample.",
-            all.len() - found,
+            results.len() - found,
             seconds(runner.seconds())
         );
-        (Exit::Passed, words)
+        (Exit::Passed, text)
     };
-    (exit, Conclusion::new(exit, vec![words]))
+    (exit, Conclusion::new(exit, vec![text]))
 }
 
 /// Writes the counterexample for the property that finds a seeded bug. Returns the number of files.
-fn trace(runner: &SearchRunner, one: &MutantResult, common: &Common) -> Result<usize, CliError> {
-    let killer =
-        one.killers.iter().find(|(property_name, _)| Some(*property_name) == one.expected_property);
-    let killer = killer.or(one.killers.first());
-    let (Some((property_name, _)), Some(model)) = (killer, catalogue::find(one.model)) else {
+fn write_counterexample(
+    runner: &SearchRunner,
+    result: &MutantResult,
+    common: &Common,
+) -> Result<usize, CliError> {
+    let violation = result
+        .violations
+        .iter()
+        .find(|(property_name, _)| Some(*property_name) == result.expected_property);
+    let violation = violation.or(result.violations.first());
+    let (Some((property_name, _)), Some(model)) = (violation, catalogue::find(result.model)) else {
         return Ok(0);
     };
-    let tables = runner::tables(model, Some(one.mutant));
+
+    let tables = runner::tables(model, Some(result.mutant));
     let property = names::property(tables.system(), property_name)?;
-    match show::counterexample(runner, &tables, Some(one.mutant), &property)? {
+    match show::counterexample(runner, &tables, Some(result.mutant), &property)? {
         PathResult::Found(shown) => Ok(shown.write(common)?.1.len()),
         PathResult::None | PathResult::CutOff(_) => Ok(0),
     }
 }
 
 /// Shows how one seeded bug is found, or that it survives.
-pub fn one(name: &str, common: &Common, console: &Console) -> CommandResult {
+pub fn check_one(name: &str, common: &Common, console: &Console) -> CommandResult {
     let mutant = names::mutant(name)?;
     match mutant.expected {
         Expected::Killed { model, by } => {
@@ -163,21 +179,23 @@ pub fn one(name: &str, common: &Common, console: &Console) -> CommandResult {
         }
         Expected::Equivalent(argument) => {
             let runner = SearchRunner::new(common);
-            let one = run_mutant(&runner, mutant, SearchLimits::default());
+            let result = run_mutant(&runner, mutant, SearchLimits::default());
+
             console.paragraph(&format!("\"{}\" ({})", mutant.name, mutant.assumption));
             console.paragraph(&format!("This change is harmless: {argument}"));
-            let found = format!("{} states in {}", count(one.states), seconds(one.seconds));
-            let (style, words) = match (&one.problem, one.is_cut_off) {
+
+            let found = format!("{} states in {}", count(result.states), seconds(result.seconds));
+            let (style, text) = match (&result.problem, result.is_cut_off) {
                 (Some(problem), _) => (Style::Bad, problem.as_str()),
                 (None, true) => (Style::Warn, "CUT OFF before it was studied in every model"),
                 (None, false) => (Style::Good, "survives, as expected"),
             };
             console.print_line(&format!(
                 "{}: {found} ({})",
-                console.style(style, words),
-                one.model
+                console.style(style, text),
+                result.model
             ));
-            Ok(one.exit())
+            Ok(result.exit())
         }
     }
 }
@@ -192,83 +210,90 @@ fn run_mutant(
         mutant,
         model: "every model",
         expected_property: None,
-        killers: Vec::new(),
+        violations: Vec::new(),
         problem: None,
         is_cut_off: runner.is_out_of_time(),
         states: 0,
         seconds: 0.0,
     };
-    let mut one = match mutant.expected {
+
+    let mut result = match mutant.expected {
         _ if blank.is_cut_off => blank,
         Expected::Killed { model, by } => {
-            let one = MutantResult { model, expected_property: Some(by), ..blank };
+            let result = MutantResult { model, expected_property: Some(by), ..blank };
             match catalogue::find(model) {
-                Some(model) => expect_killed(runner, one, model, by, limits),
-                None => {
-                    MutantResult { problem: Some(format!("there is no model \"{model}\"")), ..one }
-                }
+                Some(model) => expect_found(runner, result, model, by, limits),
+                None => MutantResult {
+                    problem: Some(format!("there is no model \"{model}\"")),
+                    ..result
+                },
             }
         }
         Expected::Equivalent(_) => expect_survival(runner, blank),
     };
-    one.seconds = started.elapsed().as_secs_f64();
-    one
+
+    result.seconds = started.elapsed().as_secs_f64();
+    result
 }
 
-fn expect_killed(
+/// Checks that the property named `by` finds the bug in `model`.
+fn expect_found(
     runner: &SearchRunner,
-    mut one: MutantResult,
+    mut result: MutantResult,
     model: &Model,
     by: &str,
     limits: SearchLimits,
 ) -> MutantResult {
-    let tables = runner::tables(model, Some(one.mutant));
-    match runner.search(&tables, one.mutant.name, limits) {
+    let tables = runner::tables(model, Some(result.mutant));
+    match runner.search(&tables, result.mutant.name, limits) {
         Ok(report) => {
-            one.add_report(&report);
-            if one.is_cut_off || one.killers.iter().any(|(property_name, _)| *property_name == by) {
-                return one;
+            result.add_report(&report);
+            if result.is_cut_off
+                || result.violations.iter().any(|(property_name, _)| *property_name == by)
+            {
+                return result;
             }
         }
-        Err(Panicked(text)) => return MutantResult { problem: Some(text), ..one },
+        Err(Panicked(text)) => return MutantResult { problem: Some(text), ..result },
     }
+
     // Another property was violated first. The expected one may be violated at a greater depth.
     let Ok(property) = names::property(tables.system(), by) else {
-        return MutantResult { problem: Some(format!("there is no property \"{by}\"")), ..one };
+        return MutantResult { problem: Some(format!("there is no property \"{by}\"")), ..result };
     };
     match runner.shortest(&tables, &property, limits.states_max) {
-        Ok(PathResult::Found(trace)) => one.killers.push((property.name, trace.depth())),
-        Ok(PathResult::None) => one.problem = Some(format!("SURVIVES \"{by}\"")),
-        Ok(PathResult::CutOff(End::States)) => {
+        Ok(PathResult::Found(trace)) => result.violations.push((property.name, trace.depth())),
+        Ok(PathResult::None) => result.problem = Some(format!("SURVIVES \"{by}\"")),
+        Ok(PathResult::CutOff(SearchEnd::States)) => {
             let states = count(limits.states_max.unwrap_or_default());
-            one.problem = Some(format!("SURVIVES \"{by}\" in the first {states} states"));
+            result.problem = Some(format!("SURVIVES \"{by}\" in the first {states} states"));
         }
-        Ok(PathResult::CutOff(_)) => one.is_cut_off = true,
-        Err(Panicked(text)) => one.problem = Some(text),
+        Ok(PathResult::CutOff(_)) => result.is_cut_off = true,
+        Err(Panicked(text)) => result.problem = Some(text),
     }
-    one
+    result
 }
 
 /// Checks that no property finds the bug in any small model that is expected to hold.
-fn expect_survival(runner: &SearchRunner, mut one: MutantResult) -> MutantResult {
+fn expect_survival(runner: &SearchRunner, mut result: MutantResult) -> MutantResult {
     let small = |m: &&Model| m.expected_size.0 <= SURVIVAL_STATES_MAX;
     for model in CATALOGUE.iter().filter(small).filter(|m| m.expected == ExpectedVerdict::Holds) {
-        let tables = runner::tables(model, Some(one.mutant));
+        let tables = runner::tables(model, Some(result.mutant));
         let limits = SearchLimits { keep_going: false, states_max: Some(2 * SURVIVAL_STATES_MAX) };
-        match runner.search(&tables, one.mutant.name, limits) {
+        match runner.search(&tables, result.mutant.name, limits) {
             Ok(report) => {
-                one.add_report(&report);
-                if let Some((property_name, depth)) = one.killers.first() {
+                result.add_report(&report);
+                if let Some((property_name, depth)) = result.violations.first() {
                     let problem =
                         format!("DIES by \"{property_name}\" in {}, {depth} steps", model.name);
-                    return MutantResult { problem: Some(problem), ..one };
+                    return MutantResult { problem: Some(problem), ..result };
                 }
-                if one.is_cut_off {
-                    return one;
+                if result.is_cut_off {
+                    return result;
                 }
             }
-            Err(Panicked(text)) => return MutantResult { problem: Some(text), ..one },
+            Err(Panicked(text)) => return MutantResult { problem: Some(text), ..result },
         }
     }
-    one
+    result
 }

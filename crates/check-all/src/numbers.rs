@@ -54,6 +54,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     if text.starts_with('-') {
         return Err(format!("`{text}` is negative: try 12GiB"));
     }
+
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let scale: u64 = match unit.trim().to_ascii_lowercase().as_str() {
@@ -66,6 +67,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         "g" | "gib" => 1 << 30,
         other => return Err(format!("`{other}` is not a unit of memory: try 12GiB")),
     };
+
     let number: f64 = number.parse().map_err(|_| format!("`{text}` is not a size: try 12GiB"))?;
     let bytes = (number * scale as f64) as u64;
     if bytes < 1 << 20 {

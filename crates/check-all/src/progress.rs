@@ -44,16 +44,16 @@ impl ProgressLine {
     }
 
     /// Shows the progress.
-    pub fn update(&self, p: &Progress) {
+    pub fn update(&self, progress: &Progress) {
         self.bar.set_message(format!(
             "{}  {} states, {}/s, queue {}, depth {}, {}, {:.0} s",
             self.name,
-            count(p.unique),
-            count(p.states_per_second as u64),
-            count(p.frontier),
-            p.depth,
-            bytes(p.memory),
-            p.seconds
+            count(progress.unique),
+            count(progress.states_per_second as u64),
+            count(progress.frontier),
+            progress.depth,
+            bytes(progress.memory),
+            progress.seconds
         ));
     }
 
@@ -94,6 +94,6 @@ pub fn handle_interrupts() {
 }
 
 /// Makes the first interrupt exit at once, because there are no partial results to print.
-pub fn end_on_interrupt() {
+pub fn exit_on_interrupt() {
     STOP.store(true, Relaxed);
 }

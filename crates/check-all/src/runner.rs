@@ -1,11 +1,11 @@
-//! Runs searches within the remaining bounds, alone or side by side, and survives a panic in one.
+//! Runs the model checker within the user's limits on time and memory, and turns its panics into errors.
 
 use crate::{
     cli::Common,
     progress::{self, ProgressLine},
 };
 use chinwag_catalogue::{
-    engine::{End, Expectation, Options, PropertyInfo, Report, Tables, Target, Trace},
+    engine::{Expectation, Options, PropertyInfo, Report, SearchEnd, Tables, Target, Trace},
     model::Model,
     node::is_panic_judged,
     system::{System, search, shortest},
@@ -24,7 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The overall bounds.
+/// Runs searches that share one deadline, one memory limit and one budget of threads.
 #[derive(Clone, Debug)]
 pub struct SearchRunner {
     threads: usize,
@@ -34,7 +34,7 @@ pub struct SearchRunner {
     memory_max: u64,
 }
 
-/// The goal and the bounds of a search.
+/// The conditions under which a single search stops.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SearchLimits {
     /// Continue after a violation.
@@ -51,7 +51,7 @@ pub enum PathResult<T> {
     /// The complete search found no path.
     None,
     /// The search reached a bound before it found a path.
-    CutOff(End),
+    CutOff(SearchEnd),
 }
 
 impl<T> PathResult<T> {
@@ -70,10 +70,11 @@ impl<T> PathResult<T> {
 pub struct Panicked(pub String);
 
 impl SearchRunner {
-    /// The bounds of the command line; time runs from now on.
+    /// Creates a runner with the limits of the command line. The timeout starts now.
     pub fn new(common: &Common) -> Self {
         let started = Instant::now();
         let timeout = common.timeout.and_then(|s| Duration::try_from_secs_f64(s.max(0.0)).ok());
+
         SearchRunner {
             threads: match common.threads {
                 0 => thread::available_parallelism().map_or(1, |n| n.get()),
@@ -111,11 +112,11 @@ impl SearchRunner {
         self.threads
     }
 
-    /// Runs `work` for each item on one thread, and passes the results to `on_result` in the order of the
-    /// items. A single item gets all threads.
+    /// Runs `work` on the items in parallel, with one thread per item, and passes the results to `on_result`
+    /// in the order of the items. If there is only one item, its search gets all threads.
     ///
     /// The limit on memory applies to the process, so the searches share it.
-    pub fn side_by_side<T: Sync, R: Send>(
+    pub fn run_parallel<T: Sync, R: Send>(
         &self,
         items: &[T],
         work: impl Fn(&SearchRunner, &T) -> R + Sync,
@@ -124,39 +125,42 @@ impl SearchRunner {
         if let [item] = items {
             return on_result(work(self, item));
         }
-        let single = &SearchRunner { threads: 1, quiet: true, ..self.clone() };
+
+        let single_threaded = &SearchRunner { threads: 1, quiet: true, ..self.clone() };
         let line = ProgressLine::begin("searching", self.quiet);
         let next = &AtomicUsize::new(0);
         let work = &work;
         let (sender, results) = mpsc::channel();
+
         thread::scope(|scope| {
             for _ in 0..self.threads.min(items.len()) {
                 let sender = sender.clone();
                 scope.spawn(move || {
                     loop {
-                        let place = next.fetch_add(1, Relaxed);
-                        let Some(item) = items.get(place) else { return };
-                        if sender.send((place, work(single, item))).is_err() {
+                        let index = next.fetch_add(1, Relaxed);
+                        let Some(item) = items.get(index) else { return };
+                        if sender.send((index, work(single_threaded, item))).is_err() {
                             return;
                         }
                     }
                 });
             }
             drop(sender);
-            let mut early = BTreeMap::new();
-            let mut passed = 0;
-            for (place, result) in results {
-                early.insert(place, result);
-                while let Some(result) = early.remove(&passed) {
+
+            let mut out_of_order = BTreeMap::new();
+            let mut delivered = 0;
+            for (index, result) in results {
+                out_of_order.insert(index, result);
+                while let Some(result) = out_of_order.remove(&delivered) {
                     line.suspend(|| on_result(result));
-                    passed += 1;
+                    delivered += 1;
                 }
-                line.count(passed + early.len(), items.len());
+                line.count(delivered + out_of_order.len(), items.len());
             }
         });
     }
 
-    /// Searches a system.
+    /// Checks all properties of a model, including liveness. `name` labels the progress line.
     pub fn search(
         &self,
         tables: &Tables<System>,
@@ -168,16 +172,18 @@ impl SearchRunner {
             liveness: true,
             ..self.options(limits.states_max)
         };
-        // One thread always meets the bound of a generated model at the same state.
+        // A generated model has its own limit on states. With a single thread, the search reaches that limit
+        // at the same state every time.
         let options = match tables.system().model.states_max {
             Some(max) => Options { threads: 1, states_max: Some(max), ..options },
             None => options,
         };
+
         let line = ProgressLine::begin(name, self.quiet);
         catch_panic(|| search(tables, &options, &mut |progress| line.update(progress)))
     }
 
-    /// Returns the remaining bounds.
+    /// Returns the model checker's options, with the time that is left until the deadline.
     fn options(&self, states_max: Option<u64>) -> Options {
         Options {
             threads: self.threads,
@@ -189,7 +195,7 @@ impl SearchRunner {
         }
     }
 
-    /// The shortest way to a violation, or to a witness.
+    /// Finds the shortest path that violates a property, or that satisfies a reachability check.
     pub fn shortest(
         &self,
         tables: &Tables<System>,
@@ -198,17 +204,23 @@ impl SearchRunner {
     ) -> Result<PathResult<Trace<System>>, Panicked> {
         let model = &tables.system().model;
         let liveness = property.expectation == Expectation::Finally;
-        // This search counts states in another way, so it needs more room to get as far.
+        // The search for a path counts states differently, so it needs a higher limit to reach the same
+        // depth.
         let states_max = states_max.or(model.states_max.map(|max| 100 * max));
         let options = Options { liveness, ..self.options(states_max) };
-        let is_final_too = model.final_invariants && property.expectation == Expectation::Always;
-        let find = |options: &Options| shortest(tables, Target::of(property), options);
+
+        // Some models also check invariants after the fault-free continuation of each state. Only a search
+        // with liveness finds such a violation, so that is the fallback.
+        let applies_to_final_states =
+            model.final_invariants && property.expectation == Expectation::Always;
+        let find = |options: &Options| shortest(tables, Target::from_property(property), options);
         let path = || match find(&options) {
-            Ok(None) | Err(End::States) if is_final_too => {
+            Ok(None) | Err(SearchEnd::States) if applies_to_final_states => {
                 find(&Options { liveness: true, ..options.clone() })
             }
             found => found,
         };
+
         let name = format!("looking for the shortest way to: {}", property.name);
         let _line = ProgressLine::begin(&name, self.quiet);
         catch_panic(|| match path() {
@@ -223,43 +235,45 @@ impl SearchRunner {
 /// it. Without the files of Linux, it returns 4 GiB.
 fn default_memory_limit() -> u64 {
     let read = |path| fs::read_to_string(path).ok();
-    let of_machine = read("/proc/meminfo").and_then(|text| {
+    let machine_bytes = read("/proc/meminfo").and_then(|text| {
         let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
         Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
     });
-    let of_container = read("/sys/fs/cgroup/memory.max").and_then(|text| text.trim().parse().ok());
-    of_machine.into_iter().chain(of_container).min().map_or(4 << 30, |bytes| bytes / 4 * 3)
+    let container_bytes =
+        read("/sys/fs/cgroup/memory.max").and_then(|text| text.trim().parse().ok());
+
+    machine_bytes.into_iter().chain(container_bytes).min().map_or(4 << 30, |bytes| bytes / 4 * 3)
 }
 
-/// The tables of a model, with a bug in it or not.
+/// Creates the tables in which the model checker caches a model's transitions, with an optional seeded bug.
 pub fn tables(model: &Model, mutant: Option<&Mutant>) -> Arc<Tables<System>> {
     let variant = mutant.map_or(Variant::CORRECT, |mutant| mutant.variant);
     let model = mutant.map_or_else(|| model.clone(), |mutant| model.for_mutant(mutant));
     let system = System::new(&model, variant);
-    let rules = system.rules();
+    let rules = system.model_options();
     Arc::new(Tables::new(Arc::new(system), rules))
 }
 
-static PANIC: Mutex<Option<String>> = Mutex::new(None);
+static FIRST_PANIC: Mutex<Option<String>> = Mutex::new(None);
 
-/// From now on a panic is remembered, not printed.
+/// Installs a panic hook that stores the first panic's message instead of printing it.
 pub fn capture_panics() {
     panic::set_hook(Box::new(|info| {
         if is_panic_judged() {
             return;
         }
-        let mut first = PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut first = FIRST_PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         first.get_or_insert_with(|| info.to_string().replace('\n', " "));
     }));
 }
 
 /// Returns the message of the first panic since the last call.
-pub fn last_panic() -> String {
-    let mut first = PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+pub fn take_panic_message() -> String {
+    let mut first = FIRST_PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     first.take().unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 /// Runs `work` and catches a panic. Tables must not be used again after a panic.
 pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, Panicked> {
-    panic::catch_unwind(AssertUnwindSafe(work)).map_err(|_| Panicked(last_panic()))
+    panic::catch_unwind(AssertUnwindSafe(work)).map_err(|_| Panicked(take_panic_message()))
 }

@@ -1,4 +1,4 @@
-//! Shows the shortest way to a violation or to a witness.
+//! `check-all show`: draws the shortest run that violates a property or satisfies a reachability check.
 
 use crate::{
     COMMAND, CliError, CommandResult, Exit,
@@ -9,26 +9,27 @@ use crate::{
     table,
 };
 use chinwag_catalogue::{
-    engine::{End, Expectation, PropertyInfo, Tables, Trace},
+    engine::{Expectation, PropertyInfo, SearchEnd, Tables, Trace},
     model::{ExpectedVerdict, Model},
     system::System,
 };
 use chinwag_models::mutants::Mutant;
 use chinwag_render::{self as render, Run};
-use chinwag_runs::explain::{self, Context};
+use chinwag_runs::explain::{self, RunContext};
 use std::path::PathBuf;
 
-/// A run, and the name of its files.
+/// A run that is ready to be drawn or exported.
 #[derive(Debug)]
 pub struct Counterexample {
     /// The run.
     pub run: Run,
+    /// The name of the exported files, without the extension.
     stem: String,
 }
 
 impl Counterexample {
-    /// Describes a trace. `command` finds the same trace again.
-    pub fn of(
+    /// Explains a trace. `command` is the shell command with which the reader can reproduce it.
+    pub fn new(
         system: &System,
         trace: &Trace<System>,
         mutant: Option<&'static Mutant>,
@@ -36,14 +37,15 @@ impl Counterexample {
         command: &str,
     ) -> Self {
         let model = &system.model;
-        let run = explain::build_run(system, trace, &Context { mutant, property, replay: command });
+        let run =
+            explain::build_run(system, trace, &RunContext { mutant, property, replay: command });
         let parts = [Some(model.name), mutant.map(|m| m.name), property.map(|p| p.name)];
         let stem = slug(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "));
         Counterexample { run, stem }
     }
 
     /// Returns the name and the text of the run's file in a format.
-    pub fn exported(&self, format: &str) -> Result<(String, String), CliError> {
+    pub fn export(&self, format: &str) -> Result<(String, String), CliError> {
         let text = render::file(&self.run, format).ok_or_else(|| {
             CliError(format!("no format \"{format}\"; there are {}", render::FORMATS.join(", ")))
         })?;
@@ -53,39 +55,40 @@ impl Counterexample {
     /// Writes the run in every format, if `--trace-dir` asks for it. Returns the run and its files.
     pub fn write(self, common: &Common) -> Result<(Run, Vec<PathBuf>), CliError> {
         let Some(dir) = &common.trace_dir else { return Ok((self.run, Vec::new())) };
-        let in_dir = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
-        let written = render::write_all(dir, &self.stem, &self.run).map_err(in_dir)?;
+        let dir_error = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
+        let written = render::write_all(dir, &self.stem, &self.run).map_err(dir_error)?;
         Ok((self.run, written))
     }
 }
 
-/// The command that finds the same trace again.
-fn recompute(model: &Model, mutant: Option<&Mutant>, property: &PropertyInfo) -> String {
-    let mut command = format!("{COMMAND} show {} {}", model.name, quoted(property.name));
+/// Returns the shell command that reproduces a counterexample.
+fn replay_command(model: &Model, mutant: Option<&Mutant>, property: &PropertyInfo) -> String {
+    let mut command = format!("{COMMAND} show {} {}", model.name, shell_quote(property.name));
     if let Some(mutant) = mutant {
-        command += &format!(" --mutant {}", quoted(mutant.name));
+        command += &format!(" --mutant {}", shell_quote(mutant.name));
     }
     command
 }
 
 /// Quotes the text for a shell.
-pub fn quoted(text: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-    if text.chars().all(plain) {
+pub fn shell_quote(text: &str) -> String {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
+    if text.chars().all(is_safe) {
         text.to_owned()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 
-/// The text as part of a file's name.
+/// Converts text to lowercase words joined by hyphens, for use in a file name.
 fn slug(text: &str) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let text: String = text.chars().map(letter).collect();
     text.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-")
 }
 
-/// The shortest counterexample to a property, or witness, as a run.
+/// Finds and explains the shortest run that violates `property`, or satisfies it if it is a reachability
+/// check. Panics if the search panics.
 pub fn counterexample(
     runner: &SearchRunner,
     tables: &Tables<System>,
@@ -94,15 +97,17 @@ pub fn counterexample(
 ) -> Result<PathResult<Counterexample>, CliError> {
     let found = runner.shortest(tables, property, None);
     let trace = found.unwrap_or_else(|Panicked(text)| panic!("{text}"));
-    let command = recompute(&tables.system().model, mutant, property);
-    Ok(trace
-        .map(|trace| Counterexample::of(tables.system(), &trace, mutant, Some(property), &command)))
+    let command = replay_command(&tables.system().model, mutant, property);
+    Ok(trace.map(|trace| {
+        Counterexample::new(tables.system(), &trace, mutant, Some(property), &command)
+    }))
 }
 
-/// Shows a run.
+/// Runs `check-all show`. Without the name of a property, it shows the violation that the model expects, or
+/// else the first one that a search finds.
 pub fn show(
     model: &str,
-    words: Option<&str>,
+    property_name: Option<&str>,
     mutant: Option<&str>,
     common: &Common,
     console: &Console,
@@ -111,10 +116,13 @@ pub fn show(
     let mutant = names::optional_mutant(mutant)?;
     let runner = SearchRunner::new(common);
     let tables = runner::tables(model, mutant);
-    let property = match (words, model.expected) {
-        (Some(words), _) => PathResult::Found(names::property(tables.system(), words)?),
-        (None, ExpectedVerdict::Violated(words)) => {
-            PathResult::Found(names::property(tables.system(), words)?)
+
+    let property = match (property_name, model.expected) {
+        (Some(property_name), _) => {
+            PathResult::Found(names::property(tables.system(), property_name)?)
+        }
+        (None, ExpectedVerdict::Violated(property_name)) => {
+            PathResult::Found(names::property(tables.system(), property_name)?)
         }
         (None, ExpectedVerdict::Holds) => first_violated(&runner, model, mutant)?,
     };
@@ -124,9 +132,10 @@ pub fn show(
             console.print_line(&format!("Nothing is violated in model {}.", model.name));
             return Ok(Exit::Passed);
         }
-        PathResult::CutOff(end) => return Ok(cut_off(console, "nothing was violated", end)),
+        PathResult::CutOff(end) => return Ok(report_cut_off(console, "nothing was violated", end)),
     };
-    let words = match property.expectation {
+
+    let verb = match property.expectation {
         Expectation::Sometimes => "seen",
         Expectation::Always | Expectation::Finally => "violated",
     };
@@ -134,32 +143,33 @@ pub fn show(
         PathResult::Found(shown) => shown,
         PathResult::None => {
             console.print_line(&format!(
-                "\"{}\" is never {words} in model {}.",
+                "\"{}\" is never {verb} in model {}.",
                 property.name, model.name
             ));
             return Ok(Exit::Passed);
         }
         PathResult::CutOff(end) => {
-            let so_far = format!("\"{}\" was not {words}", property.name);
-            return Ok(cut_off(console, &so_far, end));
+            let so_far = format!("\"{}\" was not {verb}", property.name);
+            return Ok(report_cut_off(console, &so_far, end));
         }
     };
+
     let (run, written) = shown.write(common)?;
-    present(console, &run, &written);
-    let exit = exit_of(&run, model, &property);
-    json::write(common, || json::shown(&run, exit))?;
+    print_run(console, &run, &written);
+    let exit = exit_code(&run, model, &property);
+    json::write(common, || json::show_result(&run, exit))?;
     Ok(exit)
 }
 
 /// Reports that the search reached a bound before it had a result.
-fn cut_off(console: &Console, so_far: &str, end: End) -> Exit {
+fn report_cut_off(console: &Console, so_far: &str, end: SearchEnd) -> Exit {
     let cut = console.style(Style::Warn, "CUT OFF:");
-    console.print_line(&format!("{cut} {so_far} before that ({}).", table::bound(end)));
+    console.print_line(&format!("{cut} {so_far} before that ({}).", table::describe_limit(end)));
     Exit::CutOff
 }
 
 /// Draws a run, and lists the written files.
-fn present(console: &Console, run: &Run, written: &[PathBuf]) {
+fn print_run(console: &Console, run: &Run, written: &[PathBuf]) {
     if console.quiet {
         console.print_line(&format!("{}: {}", run.title, run.verdict));
     } else {
@@ -171,7 +181,7 @@ fn present(console: &Console, run: &Run, written: &[PathBuf]) {
 }
 
 /// Returns the exit code for a run. A violation is a failure unless the model expects it.
-fn exit_of(run: &Run, model: &Model, property: &PropertyInfo) -> Exit {
+fn exit_code(run: &Run, model: &Model, property: &PropertyInfo) -> Exit {
     let expected = model.expected == ExpectedVerdict::Violated(property.name);
     if run.is_counterexample() && !expected { Exit::Violation } else { Exit::Passed }
 }
@@ -184,6 +194,7 @@ fn first_violated(
     let tables = runner::tables(model, mutant);
     let report = runner.search(&tables, model.name, SearchLimits::default());
     let report = report.unwrap_or_else(|Panicked(text)| panic!("{text}"));
+
     let first = report.violations().min_by_key(|found| found.depth);
     Ok(match first {
         Some(found) => PathResult::Found(found.property),

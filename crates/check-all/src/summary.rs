@@ -1,4 +1,7 @@
-//! The summary of a run. It claims only checked facts.
+//! Prints the summary after a verification: the totals, the verdict, and what was not checked.
+//!
+//! A property holds *vacuously* if its premise never occurs. The summary names such properties, and the
+//! reachability checks (*witnesses*) that no model satisfied, so that it claims no more than was tested.
 
 use crate::{
     Exit,
@@ -17,10 +20,13 @@ use chinwag_catalogue::{
 use chinwag_models::mutants::Mutant;
 
 /// Returns the first model that reached a situation, and the depth at which that was.
-pub fn first_seen<'a>(all: &'a [ModelResult], property_name: &str) -> Option<(&'a Model, usize)> {
-    all.iter().find_map(|one| {
-        let found = one.report.as_ref()?.finding(property_name)?;
-        Some((one.model, found.depth?))
+pub fn first_seen<'a>(
+    results: &'a [ModelResult],
+    property_name: &str,
+) -> Option<(&'a Model, usize)> {
+    results.iter().find_map(|result| {
+        let found = result.report.as_ref()?.finding(property_name)?;
+        Some((result.model, found.depth?))
     })
 }
 
@@ -28,23 +34,23 @@ pub fn first_seen<'a>(all: &'a [ModelResult], property_name: &str) -> Option<(&'
 ///
 /// Returns nothing for a model in which replies arrive at once: the search does not count these steps, but a
 /// drawn counterexample shows them with their numbers.
-pub fn length(model: &Model, depth: usize) -> Option<String> {
+pub fn describe_length(model: &Model, depth: usize) -> Option<String> {
     (!model.eager).then(|| plural(depth, "step"))
 }
 
 /// Situations that never occurred, and properties that no model tested.
 #[derive(Debug, Default)]
 pub struct Vacuous {
-    /// The witnesses that no model shows.
+    /// The reachability checks that no model satisfied.
     pub unseen: Vec<&'static str>,
     /// The properties whose premise never occurred.
     pub untested: Vec<&'static str>,
 }
 
 impl Vacuous {
-    /// Looks through a run of the whole catalogue.
-    pub fn find(all: &[ModelResult]) -> Self {
-        Self { unseen: unseen_anywhere(all), untested: untested_anywhere(all) }
+    /// Collects the situations and premises that occurred in none of the results.
+    pub fn find(results: &[ModelResult]) -> Self {
+        Self { unseen: unseen_anywhere(results), untested: untested_anywhere(results) }
     }
 
     /// Returns whether all situations occurred and all properties were tested.
@@ -53,26 +59,26 @@ impl Vacuous {
     }
 }
 
-fn unseen_anywhere(all: &[ModelResult]) -> Vec<&'static str> {
+fn unseen_anywhere(results: &[ModelResult]) -> Vec<&'static str> {
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| p.name);
-    witnesses.filter(|property_name| first_seen(all, property_name).is_none()).collect()
+    witnesses.filter(|property_name| first_seen(results, property_name).is_none()).collect()
 }
 
-fn untested_anywhere(all: &[ModelResult]) -> Vec<&'static str> {
-    let reports = || all.iter().filter_map(|one| one.report.as_ref());
+fn untested_anywhere(results: &[ModelResult]) -> Vec<&'static str> {
+    let reports = || results.iter().filter_map(|result| result.report.as_ref());
     let tested = |invariant: &str| {
-        let judged = |r: &&Report| r.finding(invariant).is_some_and(|found| found.checked);
-        reports().filter(judged).any(|report| vacuity::is_premise_met(report, invariant))
+        let was_checked = |r: &&Report| r.finding(invariant).is_some_and(|found| found.checked);
+        reports().filter(was_checked).any(|report| vacuity::is_premise_met(report, invariant))
     };
     let invariants = PROPERTIES.iter().filter(|p| p.kind == Kind::Always).map(|p| p.name);
     invariants.filter(|invariant| !tested(invariant)).collect()
 }
 
 /// Prints the summary.
-pub fn summary(
+pub fn print_summary(
     console: &Console,
     runner: &SearchRunner,
-    all: &[ModelResult],
+    results: &[ModelResult],
     vacuous: &Vacuous,
     cli: &Cli,
     is_brief: bool,
@@ -80,17 +86,17 @@ pub fn summary(
 ) {
     console.print_line("");
     if !is_brief {
-        witnesses(console, all, &vacuous.unseen, cli);
+        print_witnesses(console, results, &vacuous.unseen, cli);
     }
-    numbers(console, runner, all);
+    print_totals(console, runner, results);
     console.print_line("");
-    unused_actions(console, all);
+    warn_of_unused_actions(console, results);
     verdict.print(console);
 }
 
-fn unused_actions(console: &Console, all: &[ModelResult]) {
-    let idle = all.iter().map(|one| (one.model.name, vacuity::unused_actions(one)));
-    for (model, kinds) in idle.filter(|(_, kinds)| !kinds.is_empty()) {
+fn warn_of_unused_actions(console: &Console, results: &[ModelResult]) {
+    let unused = results.iter().map(|result| (result.model.name, vacuity::unused_actions(result)));
+    for (model, kinds) in unused.filter(|(_, kinds)| !kinds.is_empty()) {
         let words = format!(
             "WARNING: model {model} allows {}, and it never happened there: this case was not \
              checked.",
@@ -100,21 +106,22 @@ fn unused_actions(console: &Console, all: &[ModelResult]) {
     }
 }
 
-/// Where a witness was first seen, or why it was not, in words.
+/// Describes in which model a situation first occurred, or why it did not occur.
 fn where_seen(
-    all: &[ModelResult],
+    results: &[ModelResult],
     property_name: &str,
     unseen: &[&str],
 ) -> (Option<Style>, String) {
-    match first_seen(all, property_name) {
+    match first_seen(results, property_name) {
         Some((model, depth)) => {
-            let after = length(model, depth).map_or_else(String::new, |n| format!(", after {n}"));
+            let after =
+                describe_length(model, depth).map_or_else(String::new, |n| format!(", after {n}"));
             (None, format!("{}{after}", model.name))
         }
-        None if all.iter().any(ModelResult::is_cut_off) => {
+        None if results.iter().any(ModelResult::is_cut_off) => {
             (Some(Style::Dim), "not before the cut".into())
         }
-        None if all.iter().any(ModelResult::ended_early) => {
+        None if results.iter().any(ModelResult::ended_early) => {
             (Some(Style::Dim), "not before the violation".into())
         }
         None if unseen.contains(&property_name) => (Some(Style::Bad), "NOT REACHED".into()),
@@ -122,55 +129,65 @@ fn where_seen(
     }
 }
 
-fn witnesses(console: &Console, all: &[ModelResult], unseen: &[&str], cli: &Cli) {
+fn print_witnesses(console: &Console, results: &[ModelResult], unseen: &[&str], cli: &Cli) {
     console.print_line(&console.style(
         Style::Bold,
         "Reachability checks: situations that must occur, and where each occurred first",
     ));
     for property in PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes) {
         let property_name = property.name;
-        let seen = match where_seen(all, property_name, unseen) {
+        let seen = match where_seen(results, property_name, unseen) {
             (Some(style), words) => console.style(style, &words),
             (None, words) => words,
         };
         console.print_line(&format!("  {property_name:<66} {seen}"));
     }
+
     if !cli.models.is_empty() || cli.custom != Custom::default() {
-        let all = "(in single models, a situation that does not occur is not a failure)";
-        console.print_line(&console.style(Style::Dim, &format!("  {all}")));
+        let note = "(in single models, a situation that does not occur is not a failure)";
+        console.print_line(&console.style(Style::Dim, &format!("  {note}")));
     }
     console.print_line("");
 }
 
-fn numbers(console: &Console, runner: &SearchRunner, all: &[ModelResult]) {
-    let reports = || all.iter().filter_map(|one| one.report.as_ref());
+fn print_totals(console: &Console, runner: &SearchRunner, results: &[ModelResult]) {
+    let reports = || results.iter().filter_map(|result| result.report.as_ref());
     let invariants = |r: &Report| {
         let checked = r.findings.iter().filter(|f| f.checked);
         checked.filter(|f| f.property.expectation != Expectation::Sometimes).count()
     };
-    let most = reports().map(invariants).max().unwrap_or(0);
+    let property_count = reports().map(invariants).max().unwrap_or(0);
     let states: u64 = reports().map(|r| r.unique).sum();
-    let fair: u64 = reports().map(|r| r.fair_states).sum();
+    let fair_states: u64 = reports().map(|r| r.fair_states).sum();
     let collision: f64 = reports().map(|r| r.collision_probability).fold(0.0, |a, b| a + b);
     let peak = reports().map(|r| r.peak_rss).max().unwrap_or(0);
-    let field = |name: &str, text: String| {
+
+    let print_field = |name: &str, text: String| {
         console
             .print_line(&format!("{} {text}", console.style(Style::Dim, &format!("{name:<11}"))));
     };
     if reports().next().is_none() {
         return;
     }
+
     let models = plural(reports().count(), "model");
-    let tested = match untested_anywhere(all).len() {
-        0 => format!("{most}, in {models}, each one tested"),
-        some => format!(
-            "{most}, in {models}. For {some} of them, the tested situation never occurs there"
+    let tested = match untested_anywhere(results).len() {
+        0 => format!("{property_count}, in {models}, each one tested"),
+        untested_count => format!(
+            "{property_count}, in {models}. For {untested_count} of them, the tested situation \
+             never occurs there"
         ),
     };
-    field("Properties", tested);
-    field("States", format!("{}, and {} more after the last fault", count(states), count(fair)));
-    field("Collisions", format!("probability that two states were confused < {collision:.1e}"));
-    field("Time", format!("{}, peak memory {}", seconds(runner.seconds()), bytes(peak)));
+    print_field("Properties", tested);
+    print_field(
+        "States",
+        format!("{}, and {} more after the last fault", count(states), count(fair_states)),
+    );
+    print_field(
+        "Collisions",
+        format!("probability that two states were confused < {collision:.1e}"),
+    );
+    print_field("Time", format!("{}, peak memory {}", seconds(runner.seconds()), bytes(peak)));
 }
 
 /// The verdict for a run.
@@ -206,17 +223,18 @@ impl Conclusion {
 
 /// Returns the verdict of a run.
 pub fn verdict(
-    all: &[ModelResult],
+    results: &[ModelResult],
     vacuous: &Vacuous,
     mutant: Option<&Mutant>,
     exit: Exit,
 ) -> Conclusion {
     let paragraphs = match exit {
-        Exit::Passed => vec![as_expected(all)],
-        Exit::CutOff => vec![cut_off(all)],
-        Exit::Violation | Exit::Internal | Exit::Usage => not_as_expected(all, vacuous),
+        Exit::Passed => vec![describe_success(results)],
+        Exit::CutOff => vec![describe_cut_off(results)],
+        Exit::Violation | Exit::Internal | Exit::Usage => describe_failure(results, vacuous),
     };
     let mut verdict = Conclusion::new(exit, paragraphs);
+
     if let Some(Mutant { name, assumption, .. }) = mutant {
         verdict.head = match exit {
             Exit::Passed => "NOT FOUND.",
@@ -231,27 +249,27 @@ pub fn verdict(
     verdict
 }
 
-/// Models that a verdict names in one list.
+/// Maximum number of models that a verdict lists by name.
 const NAMES_MAX: usize = 10;
 
-fn names(all: &[ModelResult], which: impl Fn(&ModelResult) -> bool) -> String {
-    let those = all.iter().filter(|one| which(one)).map(|one| one.model.name);
-    let those: Vec<_> = those.collect();
-    match those.split_at_checked(NAMES_MAX) {
+fn model_names(results: &[ModelResult], include: impl Fn(&ModelResult) -> bool) -> String {
+    let matching = results.iter().filter(|result| include(result)).map(|result| result.model.name);
+    let matching: Vec<_> = matching.collect();
+    match matching.split_at_checked(NAMES_MAX) {
         Some((first, rest)) if !rest.is_empty() => {
             format!("{} and {} more", first.join(", "), rest.len())
         }
-        _ => those.join(", "),
+        _ => matching.join(", "),
     }
 }
 
-fn cut_off(all: &[ModelResult]) -> String {
+fn describe_cut_off(results: &[ModelResult]) -> String {
     let what = if progress::is_interrupted() {
         "The search was interrupted"
     } else {
         "The search met a limit"
     };
-    let cut = names(all, ModelResult::is_cut_off);
+    let cut = model_names(results, ModelResult::is_cut_off);
     format!(
         "{what} before it had visited every state of {cut}. The visited states are as expected. The \
          others are \
@@ -259,28 +277,31 @@ fn cut_off(all: &[ModelResult]) -> String {
     )
 }
 
-fn not_as_expected(all: &[ModelResult], vacuous: &Vacuous) -> Vec<String> {
-    let bad = names(all, |one| !one.problems.is_empty());
-    let bad = (!bad.is_empty()).then(|| format!("See the lines of {bad}."));
-    let promised_of_nothing = [
-        (
-            "These situations occur in no model, so the properties about them were not tested",
-            &vacuous.unseen,
-        ),
-        (
-            "These properties were tested by no model, because their situation never occurred",
-            &vacuous.untested,
-        ),
-    ];
-    let idle = promised_of_nothing.into_iter().filter(|(_, which)| !which.is_empty());
-    bad.into_iter()
-        .chain(idle.map(|(what, which)| format!("{what}: {}.", which.join("; "))))
-        .collect()
+fn describe_failure(results: &[ModelResult], vacuous: &Vacuous) -> Vec<String> {
+    let mut paragraphs = Vec::new();
+    let failed = model_names(results, |result| !result.problems.is_empty());
+    if !failed.is_empty() {
+        paragraphs.push(format!("See the lines of {failed}."));
+    }
+
+    if !vacuous.unseen.is_empty() {
+        let reason =
+            "These situations occur in no model, so the properties about them were not tested";
+        paragraphs.push(format!("{reason}: {}.", vacuous.unseen.join("; ")));
+    }
+    if !vacuous.untested.is_empty() {
+        let reason =
+            "These properties were tested by no model, because their situation never occurred";
+        paragraphs.push(format!("{reason}: {}.", vacuous.untested.join("; ")));
+    }
+    paragraphs
 }
 
-fn as_expected(all: &[ModelResult]) -> String {
-    let refuted = all.iter().filter(|one| one.model.expected != ExpectedVerdict::Holds).count();
-    let held = all.len() - refuted;
+fn describe_success(results: &[ModelResult]) -> String {
+    let refuted =
+        results.iter().filter(|result| result.model.expected != ExpectedVerdict::Holds).count();
+    let held = results.len() - refuted;
+
     let mut sentences = Vec::new();
     if held > 0 {
         let models = plural(held, "model");
@@ -299,9 +320,9 @@ fn as_expected(all: &[ModelResult]) -> String {
 }
 
 /// Names the bounds that only some of these models have.
-pub fn further_bounds(all: &[ModelResult]) -> Option<String> {
+pub fn further_bounds(results: &[ModelResult]) -> Option<String> {
     let bounds = FURTHER_BOUNDS.iter().filter_map(|bound| {
-        let models = all.iter().filter(|one| (bound.applies)(one.model)).count();
+        let models = results.iter().filter(|result| (bound.applies)(result.model)).count();
         (models > 0).then(|| format!("in {}, {}", plural(models, "model"), bound.words))
     });
     let bounds: Vec<_> = bounds.collect();
@@ -310,13 +331,13 @@ pub fn further_bounds(all: &[ModelResult]) -> Option<String> {
 }
 
 /// Says in one sentence what [`further_bounds`] and [`left_out`] list.
-pub fn brief_limits(all: &[ModelResult]) -> String {
+pub fn brief_limits(results: &[ModelResult]) -> String {
     let is_bounded =
-        |one: &&ModelResult| FURTHER_BOUNDS.iter().any(|bound| (bound.applies)(one.model));
+        |result: &&ModelResult| FURTHER_BOUNDS.iter().any(|bound| (bound.applies)(result.model));
     format!(
         "{} of the models have further bounds, and {} larger ones are left out: --verbose names them.",
-        all.iter().filter(is_bounded).count(),
-        crate::names::models().count() - all.len()
+        results.iter().filter(is_bounded).count(),
+        crate::names::models().count() - results.len()
     )
 }
 
@@ -341,8 +362,8 @@ const FURTHER_BOUNDS: [Bound; 7] = [
         words: "timers send gossip only after the last fault",
     },
     Bound {
-        applies: |model| model.changes.early_gossip.is_some() || model.changes.prompt_votes,
-        words: "early gossip uses only some links, or votes arrive at once",
+        applies: |model| model.changes.early_gossip.is_some() || model.changes.instant_consensus,
+        words: "early gossip uses only some links, or consensus messages arrive at once",
     },
     Bound {
         applies: |model| !model.outage.is_empty(),
@@ -352,8 +373,8 @@ const FURTHER_BOUNDS: [Bound; 7] = [
 ];
 
 /// Names the properties and situations that the default tier does not exercise, if there are any.
-pub fn not_exercised(all: &[ModelResult]) -> Option<String> {
-    let Vacuous { unseen, untested } = Vacuous::find(all);
+pub fn not_exercised(results: &[ModelResult]) -> Option<String> {
+    let Vacuous { unseen, untested } = Vacuous::find(results);
     let mut sentences = Vec::new();
     if !untested.is_empty() {
         sentences.push(format!("Not tested without --deep: {}.", untested.join("; ")));
@@ -369,6 +390,7 @@ pub fn left_out(tier: Tier) -> Option<String> {
     if tier == Tier::All {
         return None;
     }
+
     let number = |tier| crate::names::models().filter(|model| model.tier() == tier).count();
     let mut parts = Vec::new();
     if tier < Tier::Deep {

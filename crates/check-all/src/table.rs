@@ -7,13 +7,13 @@ use crate::{
 };
 use chinwag_catalogue::{
     catalogue,
-    engine::{End, Report},
+    engine::{Report, SearchEnd},
     model::{ExpectedVerdict, Model},
 };
 use chinwag_models::mutants::Mutant;
 
 /// Prints the names of the columns.
-pub fn heading(
+pub fn print_heading(
     console: &Console,
     models: &[&'static Model],
     mutant: Option<&Mutant>,
@@ -21,13 +21,14 @@ pub fn heading(
     is_brief: bool,
 ) {
     console.print_line(&format!(
-        "The engine of chinwag {} searches {}, on {}{}",
+        "The model checker of chinwag {} searches {}, on {}{}",
         env!("CARGO_PKG_VERSION"),
         plural(models.len(), "model"),
         plural(threads, "thread"),
         mutant.map_or_else(String::new, |m| format!(", with the seeded bug \"{}\"", m.name)),
     ));
     console.print_line("");
+
     if is_brief {
         let names = family_row(["family", "models", "states", "time", "verdict"]);
         return console.print_line(&console.style(Style::Bold, &names));
@@ -48,32 +49,34 @@ pub fn heading(
     ));
 }
 
-/// Models with problems that are listed for one family.
+/// Maximum number of failed models that are listed for one family.
 const PROBLEMS_MAX: usize = 10;
 
 /// Prints the line of one family, and the first of its models that differ from the expected result.
-pub fn family_line(console: &Console, family: &[ModelResult]) {
-    let reports = || family.iter().filter_map(|one| one.report.as_ref());
-    let failed: Vec<_> = family.iter().filter(|one| !one.problems.is_empty()).collect();
-    let cut = family.iter().filter(|one| one.is_cut_off()).count();
-    let (style, words) = if !failed.is_empty() {
+pub fn print_family(console: &Console, family: &[ModelResult]) {
+    let reports = || family.iter().filter_map(|result| result.report.as_ref());
+    let failed: Vec<_> = family.iter().filter(|result| !result.problems.is_empty()).collect();
+    let cut_off = family.iter().filter(|result| result.is_cut_off()).count();
+    let (style, text) = if !failed.is_empty() {
         (Style::Bad, format!("FAILED in {}", failed.len()))
-    } else if cut > 0 {
-        (Style::Warn, format!("CUT OFF in {cut}"))
+    } else if cut_off > 0 {
+        (Style::Warn, format!("CUT OFF in {cut_off}"))
     } else {
         (Style::Good, "passed, exhaustive".into())
     };
+
     console.print_line(&family_row([
-        family.first().map_or("", |one| one.model.family().name()),
+        family.first().map_or("", |result| result.model.family().name()),
         &family.len().to_string(),
         &count(reports().map(|report| report.unique).sum()),
         &seconds(reports().map(|report| report.seconds).sum()),
-        &console.style(style, &words),
+        &console.style(style, &text),
     ]));
-    for one in failed.into_iter().take(PROBLEMS_MAX) {
-        for problem in &one.problems {
+
+    for result in failed.into_iter().take(PROBLEMS_MAX) {
+        for problem in &result.problems {
             let problem = console.style(Style::Bad, problem);
-            console.print_line(&format!("    {}: {problem}", one.model.name));
+            console.print_line(&format!("    {}: {problem}", result.model.name));
         }
     }
 }
@@ -83,17 +86,18 @@ fn family_row([family, models, states, time, verdict]: [&str; 5]) -> String {
 }
 
 /// Prints the line of one model, and differences from the expected result.
-pub fn line(console: &Console, one: &ModelResult) {
-    let name = one.model.name;
-    let Some(report) = &one.report else {
-        let (end, verdict) = if one.panicked {
+pub fn print_model(console: &Console, result: &ModelResult) {
+    let name = result.model.name;
+    let Some(report) = &result.report else {
+        let (end, verdict) = if result.panicked {
             ("-", console.style(Style::Bad, "PANICKED"))
         } else {
             ("CUT OFF", console.style(Style::Warn, &format!("not begun: {}", stop_reason())))
         };
         console.print_line(&row([name, "", "", "", "", "", "", end, &verdict]));
-        return problems(console, one);
+        return print_problems(console, result);
     };
+
     let numbers = [
         count(report.unique),
         count(report.generated),
@@ -103,8 +107,8 @@ pub fn line(console: &Console, one: &ModelResult) {
         format!("{:.0}", report.bytes_per_state),
     ];
     let [unique, generated, depth, time, rate, size] = numbers.each_ref().map(String::as_str);
-    let (style, words) = outcome(one, report);
-    let verdict = console.style(style, &words);
+    let (style, text) = outcome(result, report);
+    let verdict = console.style(style, &text);
     console.print_line(&row([
         name,
         unique,
@@ -113,11 +117,12 @@ pub fn line(console: &Console, one: &ModelResult) {
         time,
         rate,
         size,
-        end(report.end),
+        end_label(report.end),
         &verdict,
     ]));
-    problems(console, one);
-    if let ExpectedVerdict::Violated(property_name) = one.model.expected
+
+    print_problems(console, result);
+    if let ExpectedVerdict::Violated(property_name) = result.model.expected
         && let Some(depth) = report.finding(property_name).and_then(|found| found.depth)
     {
         let how =
@@ -128,50 +133,57 @@ pub fn line(console: &Console, one: &ModelResult) {
 
 /// Returns the reason why no further search starts.
 fn stop_reason() -> &'static str {
-    bound(if progress::is_interrupted() { End::Stopped } else { End::Time })
+    describe_limit(if progress::is_interrupted() { SearchEnd::Stopped } else { SearchEnd::Time })
 }
 
-/// How a search ended, in a word.
-fn end(end: End) -> &'static str {
+/// Returns the entry of the column "search", which says how the search ended.
+fn end_label(end: SearchEnd) -> &'static str {
     match end {
-        End::Exhaustive => "exhaustive",
-        End::Violation => "stopped",
-        End::States | End::Depth | End::Time | End::Memory | End::Stopped => "CUT OFF",
+        SearchEnd::Exhaustive => "exhaustive",
+        SearchEnd::Violation => "stopped",
+        SearchEnd::States
+        | SearchEnd::Depth
+        | SearchEnd::Time
+        | SearchEnd::Memory
+        | SearchEnd::Stopped => "CUT OFF",
     }
 }
 
-/// The bound that was met.
-pub fn bound(end: End) -> &'static str {
+/// Describes the limit that cut a search off.
+pub fn describe_limit(end: SearchEnd) -> &'static str {
     match end {
-        End::Time => "no time left",
-        End::Memory => "no memory left",
-        End::Stopped => "interrupted",
-        End::States | End::Depth | End::Exhaustive | End::Violation => "bound met",
+        SearchEnd::Time => "no time left",
+        SearchEnd::Memory => "no memory left",
+        SearchEnd::Stopped => "interrupted",
+        SearchEnd::States | SearchEnd::Depth | SearchEnd::Exhaustive | SearchEnd::Violation => {
+            "bound met"
+        }
     }
 }
 
 /// Describes the result of a search.
-fn outcome(one: &ModelResult, report: &Report) -> (Style, String) {
-    if !one.problems.is_empty() {
+fn outcome(result: &ModelResult, report: &Report) -> (Style, String) {
+    if !result.problems.is_empty() {
         return (Style::Bad, "FAILED".into());
     }
-    if one.is_cut_off() {
-        return (Style::Warn, format!("nothing found before: {}", bound(report.end)));
+    if result.is_cut_off() {
+        return (Style::Warn, format!("nothing found before: {}", describe_limit(report.end)));
     }
-    let words = match one.model.expected {
+
+    let text = match result.model.expected {
         ExpectedVerdict::Holds => "holds",
         ExpectedVerdict::Violated(_) => "refuted, as expected",
     };
-    match one.model.expected_size {
-        (0, 0) if catalogue::find(one.model.name).is_some() => {
-            (Style::Warn, format!("{words} (no expected count)"))
+    match result.model.expected_size {
+        (0, 0) if catalogue::find(result.model.name).is_some() => {
+            (Style::Warn, format!("{text} (no expected count)"))
         }
-        _ => (Style::Good, words.into()),
+        _ => (Style::Good, text.into()),
     }
 }
 
-fn problems(console: &Console, one: &ModelResult) {
-    for problem in &one.problems {
+fn print_problems(console: &Console, result: &ModelResult) {
+    for problem in &result.problems {
         console.print_line(&format!("    {}", console.style(Style::Bad, problem)));
     }
 }
@@ -182,17 +194,19 @@ fn row(cells: [&str; 9]) -> String {
     format!("{counts} {time:>7} {rate:>9} {size:>7}  {end:<10}  {verdict}")
 }
 
-/// The counts to paste into the catalogue.
-pub fn print_expected_sizes(console: &Console, all: &[ModelResult]) {
+/// Prints each model's number of states and depth, for updating the expectations in the catalogue.
+pub fn print_expected_sizes(console: &Console, results: &[ModelResult]) {
     console.print_line("");
-    for one in all.iter().filter(|one| one.model.states_max.is_none()) {
-        match one.report.as_ref().filter(|report| report.is_exhaustive()) {
+    for result in results.iter().filter(|result| result.model.states_max.is_none()) {
+        match result.report.as_ref().filter(|report| report.is_exhaustive()) {
             Some(r) => console.print_line(&format!(
                 "        name: \"{}\",  pinned: ({}, {}),",
-                one.model.name, r.unique, r.depth
+                result.model.name, r.unique, r.depth
             )),
-            None => console
-                .print_line(&format!("        name: \"{}\",  // not exhaustive", one.model.name)),
+            None => console.print_line(&format!(
+                "        name: \"{}\",  // not exhaustive",
+                result.model.name
+            )),
         }
     }
 }

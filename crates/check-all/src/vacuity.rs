@@ -1,4 +1,5 @@
-//! Finds steps that a model allows and that never occurred. They were not checked.
+//! Detects checks that passed vacuously. For example, a model that allows retries says nothing about them if
+//! no client ever retried during the search.
 
 use crate::verify::ModelResult;
 use chinwag_catalogue::{
@@ -15,7 +16,7 @@ pub fn is_premise_met(report: &Report, invariant: &str) -> bool {
             report.finding(witness).is_some_and(|w| w.depth.is_some())
         }
         Some(Premise::Action(kind)) => happened(report, kind),
-        // Every search that checks it follows fair continuations.
+        // Termination needs no premise, because every liveness search exercises it.
         None => invariant == TERMINATION.name,
     }
 }
@@ -24,12 +25,13 @@ fn happened(report: &Report, kind: &str) -> bool {
     report.kinds.iter().any(|(name, times)| *name == kind && *times > 0)
 }
 
-/// The kinds of actions that the model of a complete search allows, and that it never took.
-pub fn unused_actions(one: &ModelResult) -> Vec<&'static str> {
-    match &one.report {
+/// Returns the kinds of actions that a model allows but that never occurred. The list is empty unless the
+/// search was exhaustive.
+pub fn unused_actions(result: &ModelResult) -> Vec<&'static str> {
+    match &result.report {
         // A generated model does not promise that each of its features takes effect.
-        Some(report) if report.is_exhaustive() && one.model.states_max.is_none() => {
-            unused(one.model, report)
+        Some(report) if report.is_exhaustive() && result.model.states_max.is_none() => {
+            unused(result.model, report)
         }
         _ => Vec::new(),
     }
@@ -39,22 +41,25 @@ fn unused(model: &Model, report: &Report) -> Vec<&'static str> {
     allowed(model).into_iter().filter(|kind| !happened(report, kind)).collect()
 }
 
-/// Lists the kinds of actions that a model allows, by the names of the engine's counters.
+/// Lists the kinds of actions that a model allows, under the names by which the model checker counts them.
 fn allowed(model: &Model) -> Vec<&'static str> {
-    let lines: Vec<ClientAction> = model.client_scripts().into_iter().flatten().collect();
-    let says = |what: fn(&ClientAction) -> bool| lines.iter().any(what);
-    let updates =
-        says(|line| matches!(line, ClientAction::Update(_) | ClientAction::Independent(_)));
-    let queries = says(|line| matches!(line, ClientAction::Query | ClientAction::AsyncQuery));
-    let has_partners = model.replicas > 1 && model.links != Links::Only(&[]);
+    let actions: Vec<ClientAction> = model.client_scripts().into_iter().flatten().collect();
+    let scripts_contain = |predicate: fn(&ClientAction) -> bool| actions.iter().any(predicate);
+    let updates = scripts_contain(|action| {
+        matches!(action, ClientAction::Update(_) | ClientAction::Independent(_))
+    });
+    let queries =
+        scripts_contain(|action| matches!(action, ClientAction::Query | ClientAction::AsyncQuery));
+    let has_peers = model.replicas > 1 && model.links != Links::Only(&[]);
     let gossips =
-        updates && has_partners && !model.late_gossip && model.changes.early_gossip.is_none();
+        updates && has_peers && !model.late_gossip && model.changes.early_gossip.is_none();
+
     let kinds = [
         ("update", updates),
         ("update reply", updates),
         ("query", queries),
         ("query reply", queries),
-        ("tell", says(|line| matches!(line, ClientAction::Tell(_)))),
+        ("tell", scripts_contain(|action| matches!(action, ClientAction::Tell(_)))),
         ("gossip timer", gossips),
         ("gossip", gossips),
         ("retry", model.retries > 0),

@@ -11,7 +11,7 @@ use crate::{
     table, with_stateright,
 };
 use chinwag_catalogue::{
-    engine::{End, Finding, Report},
+    engine::{Finding, Report, SearchEnd},
     model::{ExpectedVerdict, Family, Model, Tier},
     reachability::required_witnesses,
     shard::Shard,
@@ -27,22 +27,23 @@ pub struct ModelResult {
     pub report: Option<Report>,
     /// Differences from the expected result.
     pub problems: Vec<String>,
-    /// A panic.
+    /// True if the search panicked. `problems` then holds the message.
     pub panicked: bool,
 }
 
 impl ModelResult {
     /// Returns whether the search was skipped or cut off by a bound.
     pub fn is_cut_off(&self) -> bool {
-        let cut = |r: &Report| !matches!(r.end, End::Exhaustive | End::Violation);
+        let cut = |r: &Report| !matches!(r.end, SearchEnd::Exhaustive | SearchEnd::Violation);
         !self.panicked && self.report.as_ref().is_none_or(cut)
     }
 
     /// Returns whether the search stopped at a violation, and so left states unvisited.
     pub fn ended_early(&self) -> bool {
-        self.report.as_ref().is_some_and(|report| report.end == End::Violation)
+        self.report.as_ref().is_some_and(|report| report.end == SearchEnd::Violation)
     }
 
+    /// Returns the exit code for this result.
     pub fn exit(&self) -> Exit {
         if self.panicked {
             Exit::Internal
@@ -58,52 +59,61 @@ impl ModelResult {
 
 /// Verifies the models that the command line selects.
 pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
-    let chosen = chosen(cli)?;
+    let selected = selected_models(cli)?;
     let mutant = names::optional_mutant(cli.mutant.as_deref())?;
     let runner = SearchRunner::new(&cli.common);
     let shard = cli.shard.unwrap_or(Shard::ALL);
-    let models = (0..).zip(chosen).filter(|(place, _)| shard.contains(*place));
+    let models = (0..).zip(selected).filter(|(index, _)| shard.contains(*index));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
     if cli.engine == Some(Engine::Stateright) {
         return with_stateright::verify(&models, mutant, &runner, cli, console);
     }
-    let is_whole = cli.tier().is_some();
-    let is_brief = is_whole && !cli.verbose;
-    table::heading(console, &models, mutant, runner.threads(), is_brief);
+
+    let is_full_run = cli.tier().is_some();
+    let is_brief = is_full_run && !cli.verbose;
+    table::print_heading(console, &models, mutant, runner.threads(), is_brief);
+
     let mut all: Vec<ModelResult> = Vec::new();
     let mut family_start = 0;
-    let mut on_result = |one: ModelResult| {
-        let family = one.model.family();
+    let mut on_result = |result: ModelResult| {
+        let family = result.model.family();
         if !is_brief {
-            table::line(console, &one);
+            table::print_model(console, &result);
         }
-        all.push(one);
+        all.push(result);
         if is_brief && models.get(all.len()).is_none_or(|next| next.family() != family) {
-            table::family_line(console, &all[family_start..]);
+            table::print_family(console, &all[family_start..]);
             family_start = all.len();
         }
     };
-    // The levels of a small model are too narrow for several threads. A large model runs alone.
-    for group in models.chunk_by(|a, b| a.is_small() && b.is_small()) {
-        runner.side_by_side(
-            group,
+
+    // A small model has too few states at each depth to keep several threads busy, so small models run in
+    // parallel with each other. A large model runs alone, on all threads.
+    for batch in models.chunk_by(|a, b| a.is_small() && b.is_small()) {
+        runner.run_parallel(
+            batch,
             |runner, model| verify_model(runner, model, mutant),
             &mut on_result,
         );
     }
-    // One mistake usually shows in hundreds of pairs.
-    let is_pair = |one: &&ModelResult| one.model.family() == Family::Pairs;
-    let failed_pairs = all.iter().filter(is_pair).filter(|one| !one.problems.is_empty());
-    let pairs = failed_pairs.take(if is_whole { 1 } else { usize::MAX });
-    for one in all.iter().filter(|one| !is_pair(one)).chain(pairs) {
-        counterexamples(cli, console, &runner, one, mutant)?;
+
+    // One bug usually fails hundreds of the models that pair two features, so a full run draws only the
+    // first.
+    let is_pair = |result: &&ModelResult| result.model.family() == Family::Pairs;
+    let failed_pairs = all.iter().filter(is_pair).filter(|result| !result.problems.is_empty());
+    let pairs = failed_pairs.take(if is_full_run { 1 } else { usize::MAX });
+    for result in all.iter().filter(|result| !is_pair(result)).chain(pairs) {
+        report_counterexamples(cli, console, &runner, result, mutant)?;
     }
-    // The test for vacuity needs the large models too, without a bug.
+
+    // Some situations occur only in large models. So a vacuous property is a failure only if all of these
+    // models ran, without a seeded bug.
     let has_large_models = matches!(cli.tier(), Some(Tier::Deep | Tier::All));
     let must_reach = has_large_models && mutant.is_none();
     let vacuous =
         if must_reach && shard == Shard::ALL { Vacuous::find(&all) } else { Vacuous::default() };
-    let exit = overall(&all, &vacuous);
+    let exit = overall_exit(&all, &vacuous);
+
     let mut verdict = summary::verdict(&all, &vacuous, mutant, exit);
     if exit == Exit::Passed {
         if cli.tier() == Some(Tier::Default) && shard == Shard::ALL && mutant.is_none() {
@@ -116,15 +126,16 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
             verdict.paragraphs.extend(cli.tier().and_then(summary::left_out));
         }
     }
-    summary::summary(console, &runner, &all, &vacuous, cli, is_brief, &verdict);
+
+    summary::print_summary(console, &runner, &all, &vacuous, cli, is_brief, &verdict);
     if cli.print_expected {
         table::print_expected_sizes(console, &all);
     }
-    json::write(&cli.common, || json::verified(&runner, &all, exit))?;
+    json::write(&cli.common, || json::verify_result(&runner, &all, exit))?;
     Ok(exit)
 }
 
-fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
+fn selected_models(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
     if cli.custom != Custom::default() {
         return Ok(vec![custom::model(&cli.custom)?]);
     }
@@ -133,17 +144,21 @@ fn chosen(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
             cli.models.iter().enumerate().filter(|(at, name)| !cli.models[..*at].contains(name));
         return named.map(|(_, name)| names::model(name)).collect();
     };
+
     let mut all: Vec<_> = names::models().filter(|model| model.tier() <= tier).collect();
     all.sort_by_key(|model| model.family());
     Ok(all)
 }
 
-fn overall(all: &[ModelResult], vacuous: &Vacuous) -> Exit {
+/// Returns the most severe exit code of all results. Vacuity counts only if every model has passed.
+fn overall_exit(all: &[ModelResult], vacuous: &Vacuous) -> Exit {
     let exits: Vec<_> = all.iter().map(ModelResult::exit).collect();
-    let first = |exit| exits.contains(&exit).then_some(exit);
-    let vacuous = (!vacuous.is_empty()).then_some(Exit::Violation);
-    let worst = first(Exit::Violation).or(first(Exit::Internal));
-    worst.or(first(Exit::CutOff)).or(vacuous).unwrap_or(Exit::Passed)
+    for exit in [Exit::Violation, Exit::Internal, Exit::CutOff] {
+        if exits.contains(&exit) {
+            return exit;
+        }
+    }
+    if vacuous.is_empty() { Exit::Passed } else { Exit::Violation }
 }
 
 fn verify_model(
@@ -156,13 +171,14 @@ fn verify_model(
     if runner.is_out_of_time() {
         return ModelResult { model, report: None, problems, panicked };
     }
-    // A refuted model is searched to its end all the same: its counts are pinned like any other's.
+
+    // Continue after an expected violation, because the number of states is compared for such models too.
     let keep_going = model.expected != ExpectedVerdict::Holds;
     let tables = runner::tables(model, mutant);
     match runner.search(&tables, model.name, SearchLimits { keep_going, states_max: None }) {
         Ok(report) => {
             let problems = match mutant {
-                None => problems_of(model, &report),
+                None => find_problems(model, &report),
                 Some(_) => violations(model, &report), // Counts apply only without a bug.
             };
             ModelResult { model, report: Some(report), problems, panicked }
@@ -179,19 +195,20 @@ fn unseen<'a>(witnesses: &'a [&str], report: &'a Report) -> impl Iterator<Item =
     unseen.map(|name| format!("NOT REACHED, although expected: {name}"))
 }
 
-/// Returns the violated properties.
+/// Returns a message for each violation that the model does not expect.
 pub fn violations(model: &Model, report: &Report) -> Vec<String> {
-    let refutes = refuted(model);
-    let bad = report.violations().filter(|found| Some(found.property.name) != refutes);
+    let refutes = expected_violation(model);
+    let unexpected = report.violations().filter(|found| Some(found.property.name) != refutes);
     let line = |found: &Finding| {
-        let length = summary::length(model, found.depth.unwrap_or_default());
+        let length = summary::describe_length(model, found.depth.unwrap_or_default());
         let length = length.map_or_else(String::new, |steps| format!(" ({steps})"));
         format!("VIOLATED: {}{length}", found.property.name)
     };
-    bad.map(line).collect()
+    unexpected.map(line).collect()
 }
 
-fn refuted(model: &Model) -> Option<&'static str> {
+/// Returns the property that the model is expected to violate, if any.
+fn expected_violation(model: &Model) -> Option<&'static str> {
     match model.expected {
         ExpectedVerdict::Holds => None,
         ExpectedVerdict::Violated(property_name) => Some(property_name),
@@ -199,10 +216,10 @@ fn refuted(model: &Model) -> Option<&'static str> {
 }
 
 /// Returns the differences from the catalogue.
-fn problems_of(model: &Model, report: &Report) -> Vec<String> {
+fn find_problems(model: &Model, report: &Report) -> Vec<String> {
     let mut problems = violations(model, report);
-    let refutes = refuted(model);
-    if report.end == End::States && model.states_max.is_some() {
+    let refutes = expected_violation(model);
+    if report.end == SearchEnd::States && model.states_max.is_some() {
         problems.push(
             "NOT EXHAUSTIVE, although expected: the pair has more states than before. If this is intended, \
              raise PAIR_STATES_MAX, or remove the pair from crates/catalogue/src/exhaustive_pairs.txt"
@@ -212,24 +229,27 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     if !report.is_exhaustive() {
         return problems; // Witnesses and counts need a complete search.
     }
+
     if let Some(property_name) =
         refutes.filter(|s| report.violations().all(|f| f.property.name != *s))
     {
         problems.push(format!("NOT VIOLATED, although expected: {property_name}"));
     }
     problems.extend(unseen(required_witnesses(model.name), report));
-    // Prompt votes are a bound of the model, and promise no other orders.
-    if report.eager_conflicts > 0 && !model.changes.prompt_votes {
+
+    // A model with `instant_consensus` deliberately skips other orders of the consensus messages.
+    if report.eager_conflicts > 0 && !model.changes.instant_consensus {
         problems.push(format!(
             "the reduction `eager` chose between two messages {} times: the other orders are not \
              checked",
             report.eager_conflicts
         ));
     }
-    let now = (report.unique, report.depth);
-    if model.expected_size != (0, 0) && model.expected_size != now {
+
+    let size = (report.unique, report.depth);
+    if model.expected_size != (0, 0) && model.expected_size != size {
         problems.push(format!(
-            "COUNTS CHANGED: expected {:?}, found {now:?}. The protocol or the model behaves differently. \
+            "COUNTS CHANGED: expected {:?}, found {size:?}. The protocol or the model behaves differently. \
              If this is intended, explain it in the commit and copy the output of --print-expected into the \
              catalogue",
             model.expected_size
@@ -238,32 +258,34 @@ fn problems_of(model: &Model, report: &Report) -> Vec<String> {
     problems
 }
 
-fn no_path_message(model: &Model, found: &Finding, end: End) -> String {
+fn no_path_message(model: &Model, found: &Finding, end: SearchEnd) -> String {
     let name = model.name;
-    let property = show::quoted(found.property.name);
-    let bound = table::bound(end);
+    let property = show::shell_quote(found.property.name);
+    let bound = table::describe_limit(end);
     format!(
         "no shortest counterexample was found ({bound}); `check-all show {name} {property}` searches for it"
     )
 }
 
-/// Draws the first counterexample, and writes all of them where that was asked for.
-fn counterexamples(
+/// Draws a model's first unexpected counterexample. With `--trace-dir`, also writes all of them to files.
+fn report_counterexamples(
     cli: &Cli,
     console: &Console,
     runner: &SearchRunner,
-    one: &ModelResult,
+    result: &ModelResult,
     mutant: Option<&'static Mutant>,
 ) -> Result<(), CliError> {
-    let Some(report) = &one.report else { return Ok(()) };
-    let refutes = refuted(one.model);
+    let Some(report) = &result.report else { return Ok(()) };
+    let refutes = expected_violation(result.model);
     let mut may_draw = !console.quiet;
+
     for found in report.violations() {
-        let is_news = Some(found.property.name) != refutes && may_draw;
-        if !is_news && cli.common.trace_dir.is_none() {
+        let should_draw = Some(found.property.name) != refutes && may_draw;
+        if !should_draw && cli.common.trace_dir.is_none() {
             continue;
         }
-        let tables = runner::tables(one.model, mutant);
+
+        let tables = runner::tables(result.model, mutant);
         let shown = match show::counterexample(runner, &tables, mutant, &found.property)? {
             PathResult::Found(shown) => shown,
             PathResult::None => {
@@ -271,12 +293,13 @@ fn counterexamples(
                 continue;
             }
             PathResult::CutOff(end) => {
-                console.warn(&no_path_message(one.model, found, end));
+                console.warn(&no_path_message(result.model, found, end));
                 continue;
             }
         };
+
         let (run, written) = shown.write(&cli.common)?;
-        if is_news {
+        if should_draw {
             console.print_line("");
             console.draw(&run);
             may_draw = false;
@@ -301,7 +324,7 @@ mod tests {
         let report = search(&runner::tables(model, None), options, &mut |_| {});
         ModelResult {
             model,
-            problems: problems_of(model, &report),
+            problems: find_problems(model, &report),
             report: Some(report),
             panicked: false,
         }
@@ -315,9 +338,9 @@ mod tests {
 
         assert!(unseen.contains(&"a late duplicate arrives"), "{unseen:?}");
         assert!(!unseen.contains(&"a query waits"), "{unseen:?}");
-        assert_eq!(overall(&all, &Vacuous::default()), Exit::Passed);
+        assert_eq!(overall_exit(&all, &Vacuous::default()), Exit::Passed);
         let vacuous = Vacuous { unseen, untested: Vec::new() };
-        assert_eq!(overall(&all, &vacuous), Exit::Violation);
+        assert_eq!(overall_exit(&all, &vacuous), Exit::Violation);
     }
 
     #[test]
@@ -326,24 +349,26 @@ mod tests {
 
         let Vacuous { untested, .. } = Vacuous::find(&all);
 
-        assert!(untested.contains(&"a reader records no updates"), "{untested:?}");
+        assert!(untested.contains(&"a read replica records no updates"), "{untested:?}");
         assert!(!untested.contains(&"every query is eventually answered"), "{untested:?}");
         let vacuous = Vacuous { unseen: Vec::new(), untested };
-        assert_eq!(overall(&all, &vacuous), Exit::Violation);
+        assert_eq!(overall_exit(&all, &vacuous), Exit::Violation);
     }
 
     #[test]
     fn model_must_reach_its_expected_situations() {
-        let one = verified("monotonic-reads", &Options { liveness: true, ..Options::default() });
-        let report = one.report.expect("it was searched");
+        let result = verified("monotonic-reads", &Options { liveness: true, ..Options::default() });
+        let report = result.report.expect("it was searched");
 
-        let found: Vec<_> =
-            unseen(&["a query waits", "an identifier leaves the deduplication table"], &report)
-                .collect();
+        let found: Vec<_> = unseen(
+            &["a query waits", "an identifier leaves the executed operation table"],
+            &report,
+        )
+        .collect();
 
         assert_eq!(
             found,
-            ["NOT REACHED, although expected: an identifier leaves the deduplication table"]
+            ["NOT REACHED, although expected: an identifier leaves the executed operation table"]
         );
     }
 
@@ -354,7 +379,7 @@ mod tests {
 
         let report = search(&runner::tables(pair, None), &options, &mut |_| {});
 
-        assert!(problems_of(pair, &report)[0].starts_with("NOT EXHAUSTIVE"));
+        assert!(find_problems(pair, &report)[0].starts_with("NOT EXHAUSTIVE"));
     }
 
     #[test]
@@ -371,6 +396,6 @@ mod tests {
         let all =
             [verified("two-clients", &Options { states_max: Some(10), ..Options::default() })];
 
-        assert_eq!(overall(&all, &Vacuous::find(&all)), Exit::CutOff);
+        assert_eq!(overall_exit(&all, &Vacuous::find(&all)), Exit::CutOff);
     }
 }

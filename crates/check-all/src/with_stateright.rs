@@ -1,5 +1,5 @@
-//! Searches the small models with the checker of stateright, and compares its verdicts with those of the
-//! engine.
+//! Cross-checks chinwag's model checker: searches the small models with stateright too, and compares the
+//! verdicts and the numbers of states.
 
 use crate::{
     CliError, CommandResult, Exit,
@@ -10,7 +10,7 @@ use crate::{
     summary::Conclusion,
 };
 use chinwag_catalogue::{
-    engine::{Interned, Report, Tables},
+    engine::{InternedModel, Report, Tables},
     model::{Family, Model},
     system::System,
 };
@@ -33,43 +33,48 @@ pub fn verify(
         let reason = "--engine stateright has no --json or --trace-dir";
         return Err(CliError(reason.into()));
     }
+
     let is_small =
         |model: &Model| model.family() != Family::Pairs && model.expected_size.0 <= STATES_MAX;
     console.print_line(&console.style(Style::Bold, &row("model", "unique", "verdict")));
     let mut exits = Vec::new();
     let chosen: Vec<_> =
         models.iter().copied().filter(|model| !cli.models.is_empty() || is_small(model)).collect();
+
     let search = |runner: &SearchRunner, model: &&Model| {
-        // The engine does not count the states before an immediate reply, and stateright would.
+        // Disable eager delivery, because stateright counts the intermediate states that our checker skips.
         let model = Model { eager: false, final_invariants: false, ..(*model).clone() };
-        // A seeded bug can make a model endless.
+        // A seeded bug can make the state space infinite.
         let limits = SearchLimits { keep_going: true, states_max: mutant.map(|_| 10 * STATES_MAX) };
         let tables = runner::tables(&model, mutant);
         let report = runner.search(&tables, model.name, limits);
-        let (exit, style, words) = match &report {
+
+        let (exit, style, text) = match &report {
             Ok(report) if report.is_exhaustive() => compare(runner, &model, tables, report),
             Ok(_) => (Exit::CutOff, Style::Warn, "CUT OFF".into()),
             Err(Panicked(text)) => (Exit::Internal, Style::Bad, text.clone()),
         };
         let unique = report.map_or_else(|_| String::new(), |report| count(report.unique));
-        (exit, row(model.name, &unique, &console.style(style, &words)))
+        (exit, row(model.name, &unique, &console.style(style, &text)))
     };
-    runner.side_by_side(&chosen, search, |(exit, line)| {
+
+    runner.run_parallel(&chosen, search, |(exit, line)| {
         console.print_line(&line);
         exits.push(exit);
     });
+
     let worst =
         [Exit::Violation, Exit::Internal, Exit::CutOff].into_iter().find(|e| exits.contains(e));
     let exit = worst.unwrap_or(Exit::Passed);
     let agreed = exits.iter().filter(|exit| **exit == Exit::Passed).count();
-    let words = format!(
+    let text = format!(
         "In {agreed} of {}, stateright found the same number of states, the same violations and the \
-         same situations as chinwag's engine ({}). It judged every property, also convergence. \
-         Where votes arrive at once, the numbers of states are not compared.",
+         same situations as chinwag's model checker ({}). It judged every property, also convergence. \
+         Where consensus messages arrive at once, the numbers of states are not compared.",
         plural(exits.len(), "model"),
         seconds(runner.seconds())
     );
-    let mut paragraphs = vec![words];
+    let mut paragraphs = vec![text];
     if models.len() > exits.len() {
         paragraphs.push(format!(
             "Left out: {}, which are pairs of features or have more than {} states. \
@@ -78,12 +83,15 @@ pub fn verify(
             count(STATES_MAX)
         ));
     }
+
     console.print_line("");
     Conclusion::new(exit, paragraphs).print(console);
     Ok(exit)
 }
 
-/// `tables` have the steps of single nodes from the search of the engine, so no handler runs a second time.
+/// Searches a model with stateright, and compares the result with `report` from our own checker.
+///
+/// `tables` already cache every node's transitions from that search, so no handler runs a second time.
 fn compare(
     runner: &SearchRunner,
     model: &Model,
@@ -91,7 +99,7 @@ fn compare(
     report: &Report,
 ) -> (Exit, Style, String) {
     let properties = names::properties(tables.system());
-    let mut builder = Interned::over(tables).judging(properties).checker();
+    let mut builder = InternedModel::from_tables(tables).with_properties(properties).checker();
     if let Some(left) = runner.time_left() {
         builder = builder.timeout(left);
     }
@@ -99,22 +107,25 @@ fn compare(
     if runner.is_out_of_time() {
         return (Exit::CutOff, Style::Warn, "CUT OFF".into());
     }
+
     let theirs: BTreeSet<_> = checker.discoveries().into_keys().collect();
     let found = report.findings.iter().filter(|finding| finding.depth.is_some());
     let ours: BTreeSet<_> = found.map(|finding| finding.property.name).collect();
     let unique = checker.unique_state_count() as u64;
-    // Stateright also counts the states before a prompt vote, and without this bound the model is too large.
-    let is_counted = !model.changes.prompt_votes;
-    if (is_counted && unique != report.unique) || ours != theirs {
+    // With `instant_consensus`, consensus messages arrive immediately, and only stateright counts the states
+    // in between. Such a model is too large without that bound, so we compare only its verdicts.
+    let compares_counts = !model.changes.instant_consensus;
+    if (compares_counts && unique != report.unique) || ours != theirs {
         let differing: Vec<_> = ours.symmetric_difference(&theirs).collect();
-        let words =
+        let text =
             format!("DIFFERENT: stateright has {unique} states; other verdicts: {differing:?}");
-        return (Exit::Violation, Style::Bad, words);
+        return (Exit::Violation, Style::Bad, text);
     }
+
     match (crate::verify::violations(model, report).first(), report.violations().next()) {
         (Some(problem), _) => (Exit::Violation, Style::Bad, problem.clone()),
         (None, Some(_)) => (Exit::Passed, Style::Good, "refuted by both, as expected".into()),
-        (None, None) if is_counted => (Exit::Passed, Style::Good, "holds in both".into()),
+        (None, None) if compares_counts => (Exit::Passed, Style::Good, "holds in both".into()),
         (None, None) => (Exit::Passed, Style::Good, "holds in both, counts not compared".into()),
     }
 }

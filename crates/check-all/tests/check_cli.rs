@@ -1,4 +1,4 @@
-//! The program `check-all` as its users meet it: exit codes, output, files.
+//! Runs the `check-all` binary, and tests its exit codes, output and files.
 
 use serde_json::Value;
 use std::{
@@ -31,7 +31,7 @@ pub fn assert_exit(output: &Output, code: i32) {
     assert_eq!(output.status.code(), Some(code), "{}\n{}", stdout(output), stderr(output));
 }
 
-/// A new directory of this test's own.
+/// Creates an empty directory for one test.
 fn directory(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let _ = fs::remove_dir_all(&path); // It may not exist.
@@ -143,7 +143,7 @@ fn timed_out_search_is_not_called_exhaustive() {
 }
 
 #[test]
-fn a_search_for_the_shortest_way_obeys_the_timeout() {
+fn shortest_path_search_obeys_the_timeout() {
     let never = "a late duplicate is never applied again";
     let output = check(&["show", "mesh", never, "--timeout", "0.5"]);
 
@@ -151,32 +151,34 @@ fn a_search_for_the_shortest_way_obeys_the_timeout() {
     assert!(stdout(&output).contains("CUT OFF"), "{}", stdout(&output));
 }
 
-/// Starts the program. Returns it and the output after the first line that begins with these words.
-fn begun(args: &[&str], words: &str) -> (Child, BufReader<impl Read + use<>>) {
+/// Starts the program and waits for a line that begins with `prefix`. Returns the process and its remaining
+/// output.
+fn spawn_until(args: &[&str], prefix: &str) -> (Child, BufReader<impl Read + use<>>) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
     command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().expect("the program was built for this test");
-    let mut said = BufReader::new(child.stdout.take().expect("it is piped"));
+    let mut printed = BufReader::new(child.stdout.take().expect("it is piped"));
+
     let mut line = String::new();
-    while !line.starts_with(words) {
+    while !line.starts_with(prefix) {
         line.clear();
-        let read = said.read_line(&mut line).expect("the program writes UTF-8");
-        assert!(read > 0, "it ended and never said \"{words}\"");
+        let read = printed.read_line(&mut line).expect("the program writes UTF-8");
+        assert!(read > 0, "it ended and never said \"{prefix}\"");
     }
-    (child, said)
+    (child, printed)
 }
 
 #[cfg(unix)]
 #[test]
 fn interrupt_prints_a_summary() {
-    let (mut child, mut said) =
-        begun(&["--model", "client-messages", "--model", "mesh"], "client-messages");
+    let (mut child, mut printed) =
+        spawn_until(&["--model", "client-messages", "--model", "mesh"], "client-messages");
 
     let kill = Command::new("kill").args(["-INT", &child.id().to_string()]).status();
     assert!(kill.expect("there is a kill").success());
 
     let mut rest = String::new();
-    said.read_to_string(&mut rest).expect("the program writes UTF-8");
+    printed.read_to_string(&mut rest).expect("the program writes UTF-8");
     assert_eq!(child.wait().expect("it ends").code(), Some(3), "{rest}");
     assert!(rest.contains("CUT OFF.") && rest.contains("interrupted"), "{rest}");
     assert!(
@@ -193,7 +195,7 @@ fn explorer_prints_its_address() {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
     let port = free.expect("there is a loopback").port().to_string();
 
-    let (mut child, _) = begun(
+    let (mut child, _) = spawn_until(
         &["explore", "monotonic-reads", "--port", &port],
         &format!("http://127.0.0.1:{port}/"),
     );
@@ -229,15 +231,16 @@ fn help_lists_the_accepted_options_only() {
         ("--trace-dir", "-"),
         ("--width", "100"),
     ];
+
     for command in ["show", "explore"] {
         let help = stdout(&check(&[command, "--help"]));
         for (option, value) in common {
-            let said = stderr(&check(&[command, "no such model", option, value]));
-            let is_rejected = said.contains(&format!("has no option {option}"));
+            let printed = stderr(&check(&[command, "no such model", option, value]));
+            let is_rejected = printed.contains(&format!("has no option {option}"));
             assert_ne!(
                 is_rejected,
                 help.contains(&format!("{option} ")),
-                "{command} {option}: {said}"
+                "{command} {option}: {printed}"
             );
         }
     }
@@ -257,16 +260,16 @@ fn mutants_write_their_counterexamples_when_asked() {
 }
 
 #[test]
-fn json_on_standard_output_is_alone_there() {
+fn json_on_stdout_is_not_mixed_with_text() {
     for (args, command) in [
         (&["--model", "monotonic-reads", "--json", "-"][..], "verify"),
         (&["show", "bank-naive", "--json", "-"], "show"),
         (&["show", "monotonic-reads", "--json=-"], "show"),
     ] {
         let output = check(args);
-        let told: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
-        assert_eq!(told["command"], command);
-        assert_eq!(told["exit"], output.status.code().unwrap_or(-1));
+        let report: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");
+        assert_eq!(report["command"], command);
+        assert_eq!(report["exit"], output.status.code().unwrap_or(-1));
         assert!(!Path::new("-").exists());
     }
 }
@@ -370,7 +373,7 @@ fn json_report_matches_the_table() {
 }
 
 #[test]
-fn a_mutants_counterexample_reads_as_it_always_did() {
+fn counterexample_matches_the_golden_file() {
     let output = check(&["mutants", MUTANT]);
 
     assert_exit(&output, 0);

@@ -1,4 +1,4 @@
-//! The explorer over HTTP, without a browser: its requests and replies. `scripts/browser.sh` uses a browser.
+//! Tests the explorer's HTTP API. `scripts/browser.sh` tests the page itself in a browser.
 
 use serde_json::{Value, json};
 use std::{
@@ -25,21 +25,24 @@ fn explorer(args: &[&str]) -> Explorer {
     command.arg("explore").args(args).args(["--port", "0"]);
     let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let mut child = child.expect("the program was built for this test");
+
     let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
     let address = lines.find_map(|line| line.ok().filter(|line| line.starts_with("http")));
-    let address = address.expect("it says where it is");
-    let (place, _) = address.split_once("/#").expect("the address has a fragment");
-    let port = place.rsplit(':').next().and_then(|port| port.parse().ok());
+    let address = address.expect("the explorer prints its URL");
+    let (origin, _) = address.split_once("/#").expect("the address has a fragment");
+    let port = origin.rsplit(':').next().and_then(|port| port.parse().ok());
+
     // Keep reading, so that the program does not get a broken pipe.
     std::thread::spawn(move || lines.count());
     Explorer { child, port: port.expect("the address has a port") }
 }
 
 impl Explorer {
-    /// The status and the body of the answer to these lines.
+    /// Sends a raw HTTP request, and returns the status and body of the response.
     fn send(&self, request: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).expect("it listens");
         stream.write_all(request.as_bytes()).expect("it reads");
+
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("it answers in UTF-8");
         let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
@@ -47,9 +50,9 @@ impl Explorer {
         (status.expect("the answer has a status"), body.to_owned())
     }
 
-    fn ask(&self, host: &str, kind: &str, path: &str, body: &str) -> (u16, String) {
+    fn post_raw(&self, host: &str, content_type: &str, path: &str, body: &str) -> (u16, String) {
         self.send(&format!(
-            "POST {path} HTTP/1.0\r\nHost: {host}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\
+            "POST {path} HTTP/1.0\r\nHost: {host}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\n\
              Connection: close\r\n\r\n{body}",
             body.len()
         ))
@@ -59,13 +62,13 @@ impl Explorer {
         format!("127.0.0.1:{}", self.port)
     }
 
-    fn state(&self, place: &Value) -> Value {
-        self.post("/api/state", place)
+    fn state(&self, location: &Value) -> Value {
+        self.post("/api/state", location)
     }
 
-    fn post(&self, path: &str, question: &Value) -> Value {
+    fn post(&self, path: &str, request: &Value) -> Value {
         let (status, body) =
-            self.ask(&self.host(), "application/json", path, &question.to_string());
+            self.post_raw(&self.host(), "application/json", path, &request.to_string());
         assert_eq!(status, 200, "{body}");
         serde_json::from_str(&body).expect("the answer is JSON")
     }
@@ -76,15 +79,19 @@ fn the_explorer_answers_only_pages_of_this_host() {
     let explorer = explorer(&["monotonic-reads"]);
     let good = explorer.host();
     let body = r#"{"model":"monotonic-reads"}"#;
-    let status = |host: &str, kind: &str| explorer.ask(host, kind, "/api/state", body).0;
+    let status = |host: &str, content_type: &str| {
+        explorer.post_raw(host, content_type, "/api/state", body).0
+    };
 
     assert_eq!(status(&good, "application/json"), 200);
     assert_eq!(status(&good.replace("127.0.0.1", "localhost"), "application/json"), 200);
     for host in ["evil.example", "127.0.0.1", &format!("{good}.evil.example"), ""] {
         assert_eq!(status(host, "application/json"), 403, "{host}");
     }
-    let two = format!("GET / HTTP/1.1\r\nHost: {good}\r\nHost: evil\r\nConnection: close\r\n\r\n");
-    assert_eq!(explorer.send(&two).0, 403);
+
+    let two_hosts =
+        format!("GET / HTTP/1.1\r\nHost: {good}\r\nHost: evil\r\nConnection: close\r\n\r\n");
+    assert_eq!(explorer.send(&two_hosts).0, 403);
     assert_eq!(status(&good, "text/plain"), 415);
     assert_eq!(status(&good, "application/x-www-form-urlencoded"), 415);
 }
@@ -101,14 +108,16 @@ fn explorer_survives_invalid_requests() {
         r#"{"model":"monotonic-reads","on":1}"#,
         &long,
     ]);
+
     for body in bad {
-        let (status, said) = explorer.ask(&host, "application/json", "/api/state", body);
-        assert_eq!(status, 400, "{body}: {said}");
-        assert!(!said.trim().is_empty(), "{body}");
+        let (status, message) = explorer.post_raw(&host, "application/json", "/api/state", body);
+        assert_eq!(status, 400, "{body}: {message}");
+        assert!(!message.trim().is_empty(), "{body}");
     }
+
     let large = " ".repeat(70_000);
-    assert_eq!(explorer.ask(&host, "application/json", "/api/state", &large).0, 413);
-    assert_eq!(explorer.ask(&host, "application/json", "/api/none", "{}").0, 400);
+    assert_eq!(explorer.post_raw(&host, "application/json", "/api/state", &large).0, 413);
+    assert_eq!(explorer.post_raw(&host, "application/json", "/api/none", "{}").0, 400);
 
     let start = explorer.state(&json!({ "model": "monotonic-reads" }));
     assert_eq!(start["at"], 0);
@@ -116,28 +125,28 @@ fn explorer_survives_invalid_requests() {
 
 #[test]
 fn path_reaches_the_same_state_in_every_process() {
-    let place = json!({ "model": "two-clients", "path": [3, 0, 2, 1, 0, 2] });
-    let state = explorer(&["two-clients"]).state(&place);
+    let location = json!({ "model": "two-clients", "path": [3, 0, 2, 1, 0, 2] });
+    let state = explorer(&["two-clients"]).state(&location);
 
     assert_eq!(state["length"], 6);
-    assert_eq!(explorer(&["loss"]).state(&place), state);
+    assert_eq!(explorer(&["loss"]).state(&location), state);
 }
 
 #[test]
 fn card_shows_that_a_replica_is_lost() {
     let explorer = explorer(&["bank-outage"]);
     let mut path = Vec::new();
-    let mut goes = |words: &str| {
+    let mut take_step = |words: &str| {
         let here = explorer.state(&json!({ "model": "bank-outage", "path": path }));
         let choices = here["choices"].as_array().expect("there are some");
-        let says = |choice: &&Value| choice["text"].as_str().is_some_and(|t| t.contains(words));
-        let choice = choices.iter().find(says);
+        let is_match = |choice: &&Value| choice["text"].as_str().is_some_and(|t| t.contains(words));
+        let choice = choices.iter().find(is_match);
         path.push(choice.unwrap_or_else(|| panic!("{words}: {choices:?}"))["number"].clone());
         explorer.state(&json!({ "model": "bank-outage", "path": path }))
     };
     let notes = |state: &Value, at: usize| state["parties"][at]["after"]["notes"].to_string();
 
-    let lost = goes("rm0 is lost permanently");
+    let lost = take_step("rm0 is lost permanently");
     assert!(notes(&lost, 0).contains("is lost: it sends"));
 }
 
@@ -145,13 +154,14 @@ fn card_shows_that_a_replica_is_lost() {
 fn link_to_an_absent_event_is_reported() {
     let explorer = explorer(&["two-clients"]);
     let note = |until: &str| {
-        let place = json!({ "model": "two-clients", "path": [3, 0], "until": until });
-        explorer.state(&place)["note"].clone()
+        let location = json!({ "model": "two-clients", "path": [3, 0], "until": until });
+        explorer.state(&location)["note"].clone()
     };
+
     let holds = "The address says that the path leads to “an update is applied at most once”; but that \
                  holds all along this path.";
     assert_eq!(note("an update is applied at most once"), holds);
     let unseen = note("a query waits");
-    assert!(unseen.as_str().is_some_and(|said| said.ends_with("is not seen on this path.")));
+    assert!(unseen.as_str().is_some_and(|message| message.ends_with("is not seen on this path.")));
     assert_eq!(note("an update is applied"), Value::Null);
 }

@@ -42,12 +42,12 @@ impl Drop for Process {
 // ---- the checker ----
 
 #[test]
-fn stateright_judges_the_ends_of_runs() {
+fn stateright_checks_liveness() {
     for bug in ["never discards records", "never acknowledges gossip"] {
         let output =
             check(&["--engine", "stateright", "--model", "monotonic-reads", "--mutant", bug]);
 
-        // A difference between the two checkers would have another text.
+        // If the two checkers disagreed, the output would say DIFFERENT instead.
         assert_exit(&output, 1);
         assert!(stdout(&output).contains("VIOLATED"), "{bug}: {}", stdout(&output));
     }
@@ -111,6 +111,7 @@ impl Explorer {
         let Some(row) = self.properties().iter().position(|name| name == property) else {
             return false;
         };
+
         self.ask("POST /.runtocompletion");
         loop {
             let status = self.get("/.status");
@@ -136,7 +137,7 @@ fn explorer_has_a_counterexample_for_every_seeded_bug() {
     assert_eq!(missed.map(|mutant| mutant.name).collect::<Vec<_>>(), [""; 0]);
 }
 
-/// The properties of these bugs are the last ones in the table.
+/// These bugs violate the last properties in the catalogue, so they show that the list is not truncated.
 #[test]
 fn explorer_has_the_last_properties() {
     for name in ["renews the lease of another holder", "keeps its value before a gap"] {

@@ -1,8 +1,10 @@
-//! The mail service of Ladin, Liskov, Shrira and Ghemawat (1992), which uses all three orders.
+//! The mail service of Ladin, Liskov, Shrira and Ghemawat (1992), which uses all three orders of updates:
+//! causal, forced and immediate.
 //!
-//! Letters are causal updates, so any replica takes them. A new user is a forced update, because two people
-//! must not get the same name. The deletion of a user is immediate, so that every replica deletes the same
-//! letters. Beyond the paper, a user can leave a notice of absence that expires.
+//! Sending a letter is a causal update, so any replica accepts it on its own. Adding a user is a forced
+//! update, which goes through consensus, because two people must not get the same name. Deleting a user is an
+//! immediate update, which is also ordered against all causal updates, so that every replica deletes the same
+//! letters. In addition to the paper's features, a user can leave an out-of-office notice that expires.
 
 use chinwag::{
     AppliedUpdate, Order, Service, Table,
@@ -15,12 +17,12 @@ use std::process::ExitCode;
 /// Maximum length of the name of a user, in bytes.
 const NAME_BYTES_MAX: usize = 100;
 
-/// The number of letters in an answer.
+/// The maximum number of letters in an answer.
 const PAGE_LETTERS: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Mail {
-    /// Whether each user still exists. A name is never given again, or its letters could reach a stranger.
+    /// Whether each user still exists. A name is never reused, because its letters could reach a stranger.
     users: Table<String, bool>,
     /// A letter can arrive before its user is added, so the table also has letters to unknown names.
     letters: DataTable<(String, Place), Register<String>>,
@@ -84,6 +86,7 @@ impl Service for Mail {
                 for key in keys {
                     self.letters.remove(update, key);
                 }
+
                 self.notices.remove(update, &user);
                 self.users.insert(user, false);
             }
@@ -104,11 +107,13 @@ impl Service for Mail {
     fn answer(&self, user: &String) -> Option<Mailbox> {
         self.users.get(user).filter(|exists| **exists)?;
         let rows = self.letters.with_prefix(user).rev().take(PAGE_LETTERS);
+
         let letters = rows.filter_map(|(key, row)| Some((key.1.clone(), row.latest()?.clone())));
         Some(Mailbox { letters: letters.collect(), notice: self.notices.get(user) })
     }
 
-    // The next methods connect the parts.
+    // The macro tells chinwag which fields are tables and CRDTs. The methods after it declare the order of
+    // each operation, and which operations only a replica may create.
     chinwag::data_fields!(users, letters, notices);
 
     fn order(op: &Op) -> Order {
@@ -148,6 +153,7 @@ impl Service for Mail {
             operations.extend(first.map(|letter| Op::Discard { user: user(), letter }));
             operations
         };
+
         Samples::new().operations(operations).queries(["ann".into()]).finally(
             "a letter stays until an update that has seen it removes it",
             |mail, updates| {
@@ -160,6 +166,7 @@ impl Service for Mail {
                         _ => false,
                     })
                 };
+
                 let sent = updates.iter().filter(|update| matches!(update.op, Op::Send { .. }));
                 sent.filter(is_kept).count() == mail.letters.len()
             },

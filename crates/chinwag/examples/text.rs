@@ -11,7 +11,7 @@ use yrs::{
 /// The name of the text in the document.
 const TEXT: &str = "text";
 
-/// A document of `yrs`, which is stored as one edit that makes all of it.
+/// A `yrs` document. It is serialized as a single edit that recreates the whole document.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(into = "Edit", try_from = "Edit")]
 struct Text(Doc);
@@ -55,7 +55,7 @@ impl Service for Text {
         }
     }
 
-    // Equal documents can have different encodings.
+    // Replicas compare only their texts, because equal documents can have different encodings.
     fn comparable(&self, _: &Timestamp) -> Option<impl Serialize> {
         Some(self.text())
     }
@@ -73,6 +73,7 @@ impl Service for Text {
             );
             edits
         };
+
         // Equal documents can have different encodings, so only their texts are compared.
         Samples::new()
             .operations_of(edits)
@@ -83,10 +84,12 @@ impl Service for Text {
 }
 
 impl Text {
-    /// Returns the edit that an author makes of this text. No two editors may have the same number.
+    /// Runs `change` on a private copy of the document, and returns the resulting edit. Each editor must use
+    /// a different `author` number.
     fn edit(&self, author: u64, change: impl FnOnce(&TextRef, &mut TransactionMut)) -> Edit {
         let own = Self(Doc::with_client_id(author));
         own.merge(&self.whole()).expect("a document can be copied");
+
         let text = own.0.get_or_insert_text(TEXT);
         let mut transaction = own.0.transact_mut();
         change(&text, &mut transaction);
@@ -123,7 +126,7 @@ impl TryFrom<Edit> for Text {
     }
 }
 
-/// The clone of a `Doc` shares its data, but replicas need a copy that stays as it is.
+/// Makes a deep copy. `Doc::clone` would share the data, but later edits must not affect a replica's clone.
 impl Clone for Text {
     fn clone(&self) -> Self {
         Self::try_from(self.whole()).expect("a document can be copied")

@@ -18,8 +18,8 @@ use std::{collections::BTreeMap, process::ExitCode};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Todo {
     items: BTreeMap<RequestId, Item>,
-    /// The texts of renamed items. They always win over the first text, because version 1 has stored no
-    /// timestamp with which that text could compete.
+    /// The new texts of renamed items. A rename always wins over `Item::first_text`, because version 1 stored
+    /// no timestamp that could order the two.
     renamed: Map<RequestId, Register<String>>,
 }
 
@@ -79,7 +79,8 @@ impl Service for Todo {
         lines.collect()
     }
 
-    // Replicas that migrate at different moments store the same items in different ways.
+    // Replicas compare only their answers, because those that migrate at different moments may store the same
+    // items in different ways.
     fn comparable(&self, _: &chinwag::Timestamp) -> Option<impl Serialize> {
         Some(self.answer(&()))
     }
@@ -96,12 +97,14 @@ impl Service for Todo {
             };
             todo.items.keys().flat_map(changes).chain([Op::Add("milk".into())]).collect()
         };
+
         let update = Request::Update;
         let read = || Request::Query(());
         let milk = RequestId::in_model(0, 0);
         let two_editors = model("two-editors")
             .client([update(Op::Add("milk".into())), update(rename(milk, "oat milk")), read()])
             .client([update(rename(milk, "soy milk")), read()]);
+
         Samples::new()
             .operations(operations)
             .queries([()])

@@ -48,7 +48,7 @@
 //! their bounds, and `docs/guarantees.md` states them exactly.
 //!
 //! A service can ask for a total order for some operations, and refuse them because of the current value:
-//! see [`Service::order`] and [`services::BankAccount`]. These need a majority of the replicas.
+//! see [`Service::order`] and [`services::BankAccount`]. These need a quorum.
 
 pub mod testing;
 
@@ -92,7 +92,7 @@ pub use chinwag_services::{self as services, data, data_fields, impl_data};
 /// ```
 pub mod subscription {
     pub use chinwag_node::wire::{
-        Notification, NotificationKind, Position, SeenUpdate, Since, SubscribeError,
+        Notification, NotificationKind, SeenUpdate, Since, SubscribeError, WatchCursor,
     };
     pub use chinwag_runtime::server::{Subscription, Subscriptions};
 }

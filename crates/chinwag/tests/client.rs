@@ -1,4 +1,6 @@
-//! The client with real sockets: clones, dropped futures, posted updates, errors, and its runtime.
+//! Tests the async client over real sockets: clones that share a session, cancelled futures, errors, and the
+//! shutdown of its runtime. A *posted* update is one that the client sends in the background, without waiting
+//! for the acknowledgement.
 
 use crate::common::hosts;
 use chinwag::{
@@ -8,11 +10,11 @@ use chinwag::{
 use chinwag_node::{
     config::ClientConfig,
     host::{Counters, Host, HostConfig, Input},
-    protocol::{ErasedOp, ServiceTable},
+    protocol::{ErasedOp, ServiceVTable},
     session::{IdempotencyKey, MissingUpdates},
     transport::Transport,
 };
-use chinwag_proto::{ClientId, ReplicaManager};
+use chinwag_proto::{ClientId, ReplicaNode};
 use chinwag_runtime::net::{ReplicaOptions, ReplicaTransport};
 use std::{
     cell::Cell,
@@ -31,14 +33,16 @@ use tokio::{
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Replicas in this thread that do not know each other. A test can stop the replies of each.
+/// Two replicas that run on the test's thread and never gossip with each other.
 #[derive(Clone)]
 struct Site {
     config: Config,
+    /// Whether each replica handles its messages. While a flag is `false`, they queue up in the socket.
     open: Rc<[Cell<bool>; 2]>,
     is_stopping: Rc<Cell<bool>>,
 }
 
+/// Starts both replicas, and runs `test` with them on a single-threaded runtime.
 fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let sockets = [0, 1].map(|id| {
@@ -48,12 +52,13 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
             ReplicaOptions { id, keys: None, congestion_control, request_bytes_max: 1 << 20 };
         ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap()
     });
+
     let config = Config {
         cluster: "test".into(),
         service: "counter".into(),
         replicas: sockets.iter().map(|s| s.address().to_string()).collect(),
-        readers: Vec::new(),
-        group: None,
+        read_replicas: Vec::new(),
+        configuration: None,
         value_bytes_max: None,
         described_by: None,
         network: None,
@@ -65,6 +70,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
     };
     let open = Rc::new([Cell::new(true), Cell::new(true)]);
     let site = Site { config, open, is_stopping: Rc::default() };
+
     LocalSet::new().block_on(&runtime, async {
         for (id, socket) in (0..).zip(sockets) {
             spawn_local(serve(site.clone(), id, socket));
@@ -73,21 +79,24 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
     });
 }
 
+/// Runs the event loop of one replica.
 async fn serve(site: Site, id: u16, mut socket: ReplicaTransport) {
-    let manager = ReplicaManager::new(ReplicaId(id), site.config.membership());
+    let node = ReplicaNode::new(ReplicaId(id), site.config.membership());
     let config = HostConfig {
         gossip_interval: TIMEOUT,
         grace: Duration::ZERO,
-        ..HostConfig::new(manager, site.config.codec(ServiceTable::of::<Counter>()))
+        ..HostConfig::new(node, site.config.codec(ServiceVTable::for_service::<Counter>()))
     };
-    let storage = hosts::founded::<Counter>(site.config.membership());
+    let storage = hosts::founded_storage::<Counter>(site.config.membership());
     let counters = Counters::default();
     let mut host = Host::open(config, storage, counters, Duration::ZERO).unwrap();
+
     let start = Instant::now();
     loop {
         if site.is_stopping.get() {
             host.begin_stop(start.elapsed());
         }
+
         while site.open[usize::from(id)].get() {
             let Some((from, bytes)) = socket.receive(Duration::ZERO).unwrap() else { break };
             let input = Input::Message { from, bytes: &bytes };
@@ -95,6 +104,7 @@ async fn serve(site: Site, id: u16, mut socket: ReplicaTransport) {
                 socket.send(to, bytes).unwrap();
             }
         }
+
         socket.flush().unwrap();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -145,6 +155,7 @@ fn many_sessions_share_one_thread() {
         for session in sessions {
             session.await.unwrap();
         }
+
         assert_eq!(site.client_of(0, 99).await.query(()).await.unwrap(), 250);
     });
 }
@@ -153,14 +164,15 @@ fn many_sessions_share_one_thread() {
 fn dropped_futures_leave_the_session_consistent() {
     run(async |site| {
         let client = site.client_of(0, 1).await;
-        // So the first update is sent at once.
+        // Skip the initial catch-up with the replicas, so that the first update is sent at once.
         client.connection().with_session(|session| session.build_on_latest(false));
         client.query(()).await.unwrap(); // Without a connection, a dropped update would never leave.
+
         let mut total = 0;
         for _ in 0..20 {
             site.open[0].set(false);
             poll_once(client.query(()));
-            poll_once(client.update(1)); // It was sent, so the session repeats it.
+            poll_once(client.update(1)); // This update was sent, so the session retries it.
             // This update is never sent, because its future is dropped while it waits for the first one.
             poll_once(client.update(100));
             poll_once(client.query(()));
@@ -177,14 +189,15 @@ fn dropped_futures_leave_the_session_consistent() {
 fn update_of_a_dropped_future_is_applied_once() {
     run(async |site| {
         let client = site.client_of(0, 1).await;
-        // So the first update is sent at once.
+        // Skip the initial catch-up with the replicas, so that the first update is sent at once.
         client.connection().with_session(|session| session.build_on_latest(false));
         // An update that is dropped during the handshake is never sent.
         client.query(()).await.unwrap();
+
         for total in 1..=30 {
             // The future is dropped before, while or after the answer arrives.
-            let cut = Duration::from_micros(300 * total);
-            let _ = tokio::time::timeout(cut, client.update(1)).await;
+            let timeout = Duration::from_micros(300 * total);
+            let _ = tokio::time::timeout(timeout, client.update(1)).await;
             assert_eq!(client.query(()).await.unwrap(), i128::from(total));
         }
     });
@@ -194,8 +207,9 @@ fn update_of_a_dropped_future_is_applied_once() {
 fn flush_waits_for_all_posted_updates() {
     run(async |site| {
         let client = site.client_of(0, 1).await;
-        // So the first update is sent at once.
+        // Skip the initial catch-up with the replicas, so that the first update is sent at once.
         client.connection().with_session(|session| session.build_on_latest(false));
+
         site.open[0].set(false);
         for _ in 0..100 {
             client.post(1).await.unwrap();
@@ -253,10 +267,10 @@ fn flush_reports_a_failure_that_a_clone_has_seen() {
         let clone = client.clone();
         client.post(1).await.unwrap();
 
-        let of_clone = clone.query(()).await.map(drop);
-        let of_poster = client.flush().await;
+        let clone_result = clone.query(()).await.map(drop);
+        let poster_result = client.flush().await;
 
-        for result in [of_clone, of_poster] {
+        for result in [clone_result, poster_result] {
             assert!(matches!(result, Err(ClientError::PostFailed { .. })), "{result:?}");
         }
         for informed in [&client, &clone, &client.clone()] {
@@ -307,12 +321,12 @@ fn identifier_of_a_key_covers_the_dependencies() {
         let original =
             first.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)).await.unwrap();
         first.connection().restart();
-        let repeated =
+        let retried =
             first.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)).await.unwrap();
         let changed =
             later.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)).await.unwrap();
 
-        assert_eq!(repeated, original);
+        assert_eq!(retried, original);
         assert_ne!(changed.id, original.id);
     });
 }
@@ -341,12 +355,14 @@ fn errors_tell_the_cause_and_the_effect() {
         site.open[0].set(false);
 
         let reader = site.client(3, Duration::from_secs(1)).await;
-        assert_eq!(reader.query(()).await.unwrap(), 0, "another one answers");
+        assert_eq!(reader.query(()).await.unwrap(), 0, "the other replica answers");
+
         reader.merge_token(&token).unwrap();
         let error = reader.query(()).await.unwrap_err();
         let ClientError::DependencyUnavailable(past) = error else { panic!("{error}") };
         assert_eq!(past.missing, [MissingUpdates { origin: ReplicaId(0), from: 1, to: 1 }]);
         assert_eq!(past.answered, [ReplicaId(1)]);
+
         let statuses = reader.connection().statuses(Duration::from_millis(200)).await;
         assert!(statuses[0].is_none() && statuses[1].is_some());
 
@@ -381,6 +397,7 @@ fn client_and_its_futures_may_move_between_threads() {
     fn is_send<T: Send>(_: &T) {}
     run(async |site| {
         let client = site.client(1, TIMEOUT).await;
+
         is_shareable(&client);
         is_send(&Client::<Counter>::connect(&site.config));
         is_send(&client.update(1));
@@ -505,7 +522,7 @@ fn blocking_client_works_and_drops_inside_a_runtime() {
             let client =
                 blocking::Client::<Counter>::builder(&config).timeout(TIMEOUT).connect().unwrap();
             client.set_route(Route::Only(ReplicaId(0)));
-            // More calls than tokio allows a task without yielding.
+            // Make more calls than tokio's cooperative budget allows a task without yielding.
             for _ in 0..150 {
                 client.clone().post(1).unwrap();
             }

@@ -1,4 +1,5 @@
-//! The cluster in memory, as an application uses it: partitions, crashes, outcomes and the times of updates.
+//! Tests `chinwag::testing::Cluster`, the in-memory cluster with virtual time, in the way that an
+//! application's tests use it: partitions, crashes, concurrent writes, leases and rolling upgrades.
 
 use crate::{
     conversions::todo::{self, Todo, v1},
@@ -16,6 +17,7 @@ use tokio::task::JoinSet;
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Writes the feature flag that [`flag`] reads.
 fn set(client: &Client<Store>, value: &str) {
     client
         .update(StoreOp::SetField {
@@ -77,7 +79,7 @@ fn client_fails_over_and_a_restart_loses_nothing() {
     assert_eq!(cluster.value(0), cluster.value(2));
 }
 
-/// Lets rm0 crash with an update of this client that no peer has.
+/// Crashes rm0 while it is the only replica that has the client's latest update.
 fn crash_with_update(cluster: &Cluster<Store>, client: &Client<Store>) {
     cluster.assert_converged();
     cluster.isolate(0);
@@ -120,6 +122,7 @@ fn client_that_only_posts_begins_again() {
         losses += u32::from(is_lost(post("early")));
         cluster.advance(SECOND / 10);
     }
+
     let before = cluster.value(1);
     post("late").unwrap();
     client.flush().unwrap();
@@ -193,6 +196,7 @@ fn later_ordered_write_wins() {
     cluster.isolate(2);
     set(&cluster.client_at(2), "on");
     cluster.advance(SECOND);
+
     let change = StoreOp::SetField {
         key: "flags".into(),
         field: "beta".into(),
@@ -225,16 +229,19 @@ fn later_write_of_an_old_session_wins() {
 }
 
 #[test]
-fn repetition_at_another_replica_keeps_its_time() {
+fn retry_at_another_replica_keeps_its_time() {
     let cluster = Cluster::<Store>::new(2);
     let client = cluster.client_at(0);
     set(&client, "first");
     cluster.assert_converged();
     cluster.isolate(0);
-    // After the catch-up, the request reaches rm0, but its reply comes too late.
+
+    // The timeout is just long enough for the client to catch up and for the update to reach rm0, but it
+    // expires before the reply arrives.
     client.set_timeout(Duration::from_millis(3));
     let update = StoreOp::Put { key: "door".into(), value: "open".into() };
     assert!(matches!(client.update(update), Err(ClientError::OutcomeUnknown { .. })));
+
     client.set_route(Route::Only(ReplicaId(1)));
     client.set_timeout(SECOND * 10);
     cluster.advance(SECOND * 2);
@@ -254,6 +261,7 @@ fn write_replaces_all_that_its_replica_has_without_asking_others() {
         client.update(put("old")).unwrap();
         cluster.assert_converged();
     }
+
     cluster.isolate(0);
     eve.update(put("eve")).unwrap();
 
@@ -294,9 +302,11 @@ fn posted_updates_outlast_an_outage_in_the_same_way_in_each_run() {
         client.post(todo::Op::Add("milk".into())).unwrap();
         cluster.advance(SECOND);
         assert_eq!(texts(&cluster.value(0)), ["milk"]);
+
         cluster.crash(0);
         client.post(todo::Op::Add("tea".into())).unwrap();
         assert!(matches!(client.flush(), Err(ClientError::OutcomeUnknown { .. })));
+
         cluster.restart(0);
         drop(client);
         (cluster.value(0), cluster.now())
@@ -309,7 +319,7 @@ fn posted_updates_outlast_an_outage_in_the_same_way_in_each_run() {
 }
 
 #[test]
-fn lease_lasts_in_virtual_time_until_the_majority_is_lost() {
+fn lease_lasts_in_virtual_time_until_the_quorum_is_lost() {
     let cluster = Cluster::<Store>::new(3);
     let client = cluster.client();
     let acquire =
@@ -318,6 +328,7 @@ fn lease_lasts_in_virtual_time_until_the_majority_is_lost() {
 
     assert!(matches!(acquire(), Err(LeaseError::Taken(_))));
     assert!(lease.is_held());
+
     cluster.crash(0);
     cluster.crash(1);
     cluster.advance(SECOND * 5);
@@ -371,6 +382,7 @@ async fn async_clients_follow_the_paused_clock_of_tokio() {
     lease.release(&client).await.unwrap();
     let read = || client.query(StoreQuery::Lookup("door".into()));
     assert_eq!(read().await.unwrap().texts(), ["open"]);
+
     (0..3).for_each(|replica| cluster.crash(replica));
     assert!(matches!(read().await, Err(ClientError::TimedOut { .. })));
 }
@@ -404,7 +416,8 @@ fn lease_is_lost_with_its_key() {
     assert!(matches!(lease.release(&client), Err(LeaseError::Lost(_))));
 }
 
-/// A round trip takes 2 ms. All writes but the first fail their check, and need a second one.
+/// A round trip takes 2 ms. The replica checks that each write has seen the key's latest value. Only the
+/// first write passes this check, so the others need a second round trip.
 #[tokio::test(start_paused = true)]
 async fn calls_of_clones_run_concurrently() {
     let cluster = Cluster::<Store>::new(1);
@@ -450,9 +463,11 @@ fn replicas_are_upgraded_while_both_versions_write() {
     new.client_at(0).update(todo::Op::Rename { item, text: "oat milk".into() }).unwrap();
     early.update(v1::Op::Add("tea".into())).unwrap();
     old.assert_converged();
+
     let during = [0, 1].map(|replica| texts(&new.value(replica)));
     assert_eq!(during, [["oat milk", "tea"], ["milk", "tea"]]);
     assert_eq!(old.value(1), old.value(2));
+
     for replica in 1..3 {
         old.upgrade::<Todo>(replica).assert_converged();
     }

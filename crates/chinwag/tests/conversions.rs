@@ -1,11 +1,12 @@
-//! Migrations give the same answers, at whichever point of a history a replica is upgraded.
+//! Tests that a replica ends up with the same answers, no matter at which point of a random history it
+//! migrates to a new version of its service.
 
 use crate::data_types::a_history;
 use chinwag::{
     AppliedUpdate, MigrateFrom, Service,
     services::data::{Data, Map, Register},
 };
-use chinwag_catalogue::world::{Move, World};
+use chinwag_catalogue::world::{HistoryGenerator, Move};
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, rc::Rc};
@@ -14,36 +15,42 @@ use std::{collections::BTreeSet, rc::Rc};
 #[path = "../examples/todo.rs"]
 pub mod todo;
 
-/// Runs a history in which clients of both versions take part. Each replica applies old updates in the old
-/// version up to some point, migrates, and applies the rest. `as_old` tells which operations are old.
+/// Runs a history with clients of both versions, and replays each replica's updates once for every possible
+/// point of migration. The old version applies the updates before that point, and the new version applies the
+/// rest. `as_old` returns an operation in its old form, or `None` if only the new version has it.
 fn check<Old: Service, New: MigrateFrom<Old, Query = ()>>(
     moves: &[Move],
     operations: fn(&New) -> Vec<New::Op>,
     as_old: fn(&New::Op) -> Option<Old::Op>,
 ) {
-    let mut world = World::of(3, 3, Rc::new(operations));
+    let mut world = HistoryGenerator::new(3, 3, Rc::new(operations));
     for step in moves {
         world.step(step);
     }
+
     for replica in world.finish() {
         let updates: Vec<_> = replica.order.iter().map(|k| world.records[*k].applied()).collect();
         let old_ops: Vec<_> = updates.iter().map_while(|update| as_old(update.op)).collect();
+
         for point in 0..=old_ops.len() {
             let mut old = Old::default();
             let mut applied = BTreeSet::new();
             for (update, op) in updates.iter().zip(&old_ops[..point]) {
                 execute(&mut old, &mut applied, *update, op);
             }
+
             let mut new = New::migrate_value(old);
             for update in &updates[point..] {
                 let op = as_old(update.op).map_or(update.op.clone(), New::migrate_op);
                 execute(&mut new, &mut applied, *update, &op);
             }
+
             assert_eq!(new.answer(&()), replica.value.answer(&()), "after {point} of {updates:?}");
         }
     }
 }
 
+/// Applies an update with the operation `op`, or merges it as a duplicate if it was applied before.
 fn execute<S: Service, Op>(
     value: &mut S,
     applied: &mut BTreeSet<chinwag::RequestId>,

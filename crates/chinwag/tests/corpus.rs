@@ -1,4 +1,5 @@
-//! Runs the checks of the fuzzer on their seeds, and on damaged copies of them.
+//! Runs each fuzz target of `fuzz/mod.rs` on its seed inputs and on randomly corrupted copies of them, so
+//! that an ordinary test run exercises the targets without a fuzzer.
 
 use crate::fuzz::{
     TARGETS,
@@ -15,6 +16,7 @@ fn each_decoder_accepts_a_seed_and_withstands_damage() {
             catch_unwind(|| (target.check)(bytes))
                 .unwrap_or_else(|_| panic!("{} fails for {}", target.name, bytes.escape_ascii()))
         };
+
         let seeds = (target.seeds)();
         assert!(
             seeds.iter().filter(|seed| check(seed)).count() > 0,
@@ -83,12 +85,13 @@ fn damaged(seeds: &[Vec<u8>], rng: &mut impl RngExt) -> Vec<u8> {
                 other[rng.random_range(0..=other.len())..].to_vec()
             }
         };
+
         bytes.splice(at..end, new);
     }
     bytes
 }
 
-/// An answer of empty texts, which take many times as much in memory as on the wire.
+/// Returns an encoded answer full of empty strings, which need far more space in memory than on the wire.
 fn many_strings() -> Vec<u8> {
     let answer = named("answer");
     let strings = [&answer[..answer.len() - 13], &[0xfa, 0x03], &[0; 1_012][..]].concat();

@@ -1,5 +1,5 @@
-//! The types of `chinwag::services::data` behave like the standard collections, also if one
-//! update makes many changes.
+//! Tests that the CRDTs of `chinwag::services::data` behave like the standard collections and converge, even
+//! if a single update makes many changes. A `Place` identifies an element of a list and defines its order.
 
 use crate::common::hosts::request;
 use chinwag::{
@@ -10,7 +10,7 @@ use chinwag::{
     },
     testing::{Check, Samples},
 };
-use chinwag_catalogue::world::{Move, World};
+use chinwag_catalogue::world::{HistoryGenerator, Move};
 use chinwag_proto::ClientId;
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use std::{
     rc::Rc,
 };
 
-/// All data types, nested.
+/// A service that nests all the CRDTs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Tree(Map<u8, Map<u8, Leaf>>);
 
@@ -33,7 +33,7 @@ struct Leaf {
 
 chinwag::impl_data!(Leaf { register, sum, set, list });
 
-/// The same data in standard collections.
+/// The reference model of a [`Tree`], built from standard collections.
 type PlainTree = BTreeMap<u8, BTreeMap<u8, PlainLeaf>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -172,7 +172,8 @@ fn plain_edit(leaf: &mut PlainLeaf, edit: Edit) {
     }
 }
 
-/// Several steps, with the value that the client saw. So indexes mean the same places at every replica.
+/// Several steps in one update. It carries the value that the client saw, so that an index refers to the same
+/// element at every replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Batch {
     view: Tree,
@@ -203,6 +204,7 @@ impl Service for Tree {
             set: leaf.set.iter().map(|(element, ())| *element).collect(),
             list: leaf.list.iter().flat_map(|(_, element)| element.values()).copied().collect(),
         };
+
         let inner =
             |map: &Map<u8, Leaf>| map.iter().map(|(key, leaf)| (*key, plain(leaf))).collect();
         self.0.iter().map(|(key, leaves)| (*key, inner(leaves))).collect()
@@ -210,7 +212,7 @@ impl Service for Tree {
 }
 
 fn a_step() -> impl Strategy<Value = Step> {
-    // Most steps meet in one leaf.
+    // The keys are biased, so that most steps change the same leaf.
     let key = || select(&[0_u8, 0, 0, 0, 1][..]);
     let value = any::<u8>;
     let index = || 0..60_usize;
@@ -227,6 +229,7 @@ fn a_step() -> impl Strategy<Value = Step> {
         3 => (index(), index()).prop_map(|(from, to)| Edit::Move(from, to)),
         1 => select(&[Edit::ClearList, Edit::Clear][..]),
     ];
+
     prop_oneof![
         1 => Just(Step::Clear),
         1 => key().prop_map(Step::Remove),
@@ -236,7 +239,7 @@ fn a_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Returns steps of three sessions and three replicas, in which two replicas can record one update.
+/// Generates a history of three sessions and three replicas, in which an update may be sent to two replicas.
 pub fn a_history() -> impl Strategy<Value = Vec<Move>> {
     let update =
         any::<(u8, u8, Option<u8>, bool, u16)>().prop_map(|(session, at, also, reads, choice)| {
@@ -246,7 +249,8 @@ pub fn a_history() -> impl Strategy<Value = Vec<Move>> {
     vec(prop_oneof![2 => update, 1 => gossip], 1..16)
 }
 
-/// Runs `apply` as the update with this number, which has seen all earlier ones.
+/// Calls `apply` with update `number` of a sequential history, in which each update has seen all earlier
+/// ones.
 fn in_update<Op>(number: u64, op: &Op, apply: impl FnOnce(AppliedUpdate<'_, Op>)) {
     // Neighbouring updates come from different clients, so that identifiers do not ascend.
     let id = RequestId { client: ClientId(number * 2 % 3), ..request(number) };
@@ -312,7 +316,7 @@ proptest! {
         let operations = move |view: &Tree| {
             batches.iter().map(|steps| Batch { view: view.clone(), steps: steps.clone() }).collect()
         };
-        let mut world = World::of(3, 3, Rc::new(operations));
+        let mut world = HistoryGenerator::new(3, 3, Rc::new(operations));
 
         for step in &moves {
             world.step(step);
@@ -393,6 +397,7 @@ fn updates_with_many_changes_obey_the_law() {
         .check();
 }
 
+/// A *run* is a sequence of elements that one update pushes. Concurrent runs must not interleave.
 #[test]
 fn concurrent_runs_stay_whole_and_have_short_places() {
     const LENGTH: u64 = 20_000;
@@ -413,7 +418,8 @@ fn concurrent_runs_stay_whole_and_have_short_places() {
     assert!(elements.iter().all(|(place, _)| place.to_string().matches('/').count() <= 2));
 }
 
-/// A client can name a place that it has not seen, so its element can arrive before the update of that place.
+/// A client can insert next to a place without depending on the update that created it, so the insertion may
+/// arrive first.
 #[test]
 fn early_element_inside_a_run_moves_no_other_place() {
     let [nothing, ts0, ts1] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
@@ -424,6 +430,7 @@ fn early_element_inside_a_run_moves_no_other_place() {
             list.push(pushing, value);
         }
     };
+
     let mut one = List::default();
     let mut other = List::default();
     push(&mut one);

@@ -1,7 +1,8 @@
-//! Descriptions and errors offer only the operations that a client can send.
+//! Tests that schemas and error messages list only the operations that a client can send. They must omit
+//! *decisions*: operations that only a replica creates, such as the outcome of a reservation.
 
 use chinwag::{AppliedUpdate, Schema, Service};
-use chinwag_node::protocol::{ErasedOp, ServiceTable};
+use chinwag_node::protocol::{ErasedOp, ServiceVTable};
 use chinwag_reflect::json::parse_data;
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +49,7 @@ impl Service for Hall {
 
 #[test]
 fn description_omits_decisions() {
-    let lines = Schema::request_lines(ServiceTable::of::<Hall>(), "operation");
+    let lines = Schema::request_lines(ServiceVTable::for_service::<Hall>(), "operation");
 
     let expected = [
         "operation: enum Cancel, Light, Move, Fence",
@@ -66,7 +67,7 @@ fn description_omits_decisions() {
 #[test]
 fn error_for_an_unknown_variant_omits_decisions() {
     let parse = |json: &str| -> Result<ErasedOp, _> {
-        parse_data(ServiceTable::of::<Hall>(), json.as_bytes())
+        parse_data(ServiceVTable::for_service::<Hall>(), json.as_bytes())
     };
 
     let errors = [r#""Off""#, r#"{"Light":"Off"}"#].map(|json| parse(json).unwrap_err());

@@ -1,4 +1,6 @@
-//! The meaning of an acknowledgement, and full and failing disks.
+//! Tests that a replica acknowledges or gossips an update only once it is durable, even if its disk fails.
+//! The tests feed inputs by hand to a single `Host`, which combines a replica's protocol state with its
+//! storage.
 
 mod socket;
 mod space;
@@ -15,16 +17,16 @@ use chinwag_node::{
 use chinwag_proto::{Membership, Sender, Setting};
 use std::{net::SocketAddr, time::Duration};
 
-const GROUP: Membership = Membership::of(3);
+const MEMBERSHIP: Membership = Membership::new(3);
 
 type OnDisk = FileStorage<FaultyDisk>;
 
 fn codec() -> Codec {
-    hosts::codec(GROUP)
+    hosts::codec(MEMBERSHIP)
 }
 
 fn config(id: u16) -> HostConfig {
-    hosts::config(id, GROUP)
+    hosts::config(id, MEMBERSHIP)
 }
 
 fn identity() -> Identity {
@@ -36,29 +38,29 @@ fn identity() -> Identity {
 }
 
 fn on_disk() -> Host {
-    let storage = FileStorage::on(FaultyDisk::default(), &identity(), Some(1)).unwrap();
+    let storage = FileStorage::open_on(FaultyDisk::default(), &identity(), Some(1)).unwrap();
     let mut host = open(config(0), storage.with_extent(4_096), Duration::ZERO);
-    // The first messages of the host to its peers.
+    // Discard the messages that the host sends to its peers at startup.
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host
 }
 
-/// The state of rm0 after power loss at this moment.
+/// Returns the replica timestamp that rm0 would recover if the power failed now.
 fn durable(host: &mut Host) -> Timestamp {
     let disk = host.storage_mut::<OnDisk>().disk().lose_power(8, || false);
-    let storage = FileStorage::on(disk, &identity(), None).unwrap();
-    open(config(0), storage, Duration::ZERO).state().replica.replica_ts().clone()
+    let storage = FileStorage::open_on(disk, &identity(), None).unwrap();
+    open(config(0), storage, Duration::ZERO).state().durable.replica_ts().clone()
 }
 
 fn update(number: u64) -> Vec<u8> {
-    hosts::update(GROUP, request(number), GROUP.zero(), 1)
+    hosts::update(MEMBERSHIP, request(number), MEMBERSHIP.zero(), 1)
 }
 
 fn query(number: u64) -> Vec<u8> {
     let id = request(number);
     let packet = Packet::Message(Message::Query {
         id,
-        prev: GROUP.zero(),
+        prev: MEMBERSHIP.zero(),
         query: ErasedQuery::new::<Counter>(()),
     });
     codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
@@ -104,11 +106,12 @@ fn acknowledged_update_survives_a_power_failure() {
     assert_eq!(durable(&mut host).get(ReplicaId(0)), 1);
 }
 
-/// Otherwise, peers would know an update that its sender can lose, and the sender would give its number to
-/// another update.
+/// If peers learned of an unsynced update, its origin could lose it in a crash and then assign the same
+/// sequence number to a different update.
 #[test]
 fn peers_learn_only_of_synced_updates() {
     let mut host = on_disk();
+
     let mut heard = 0;
     for number in 1..20u32 {
         let now = number * 30 * MS;
@@ -119,14 +122,16 @@ fn peers_learn_only_of_synced_updates() {
             heard += 1;
         }
     }
-    assert!(heard >= 6, "{heard} times is not often enough to tell");
+
+    assert!(heard >= 6, "only {heard} gossip messages were checked");
 }
 
 #[test]
 fn reply_waits_until_enough_replicas_hold_the_update() {
     let mut config = config(0);
-    config.manager.settings.values.insert(Setting::AckReplicas, 2.try_into().unwrap());
+    config.node.settings.values.insert(Setting::AckReplicas, 2.try_into().unwrap());
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+
     let sent = send(&mut host, MS, &update(1)).unwrap();
     assert!(!sent.iter().any(|(_, packet)| is_reply(packet)), "no peer has the update");
 
@@ -139,23 +144,26 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
         complete: true,
         asks: false,
         table,
-        group: Default::default(),
+        configuration: Default::default(),
     };
     let packet = Packet::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
+
     let sent = send(&mut host, MS, &bytes).unwrap();
     assert_eq!(sent.iter().filter(|(_, packet)| is_reply(packet)).count(), 1);
 
     let again = send(&mut host, MS, &update(1)).unwrap();
-    assert_eq!(again.iter().filter(|(_, packet)| is_reply(packet)).count(), 1, "at once by now");
+    assert_eq!(again.iter().filter(|(_, packet)| is_reply(packet)).count(), 1, "a retry succeeds");
 }
 
 #[test]
 fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
     let mut host = on_disk();
     assert!(is_reply(&send(&mut host, MS, &update(1)).unwrap()[0].1));
+
     host.storage_mut::<OnDisk>().disk().sync_fails = true;
     let failed = send(&mut host, MS, &update(2));
+
     assert!(matches!(failed, Err(HostError::Storage(StorageError::Io { .. }))));
     for number in 3..6 {
         let failed = send(&mut host, MS, &update(number));

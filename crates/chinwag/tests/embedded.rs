@@ -1,4 +1,4 @@
-//! A replica and a client inside another program. Each takes one call.
+//! Tests that another program can embed a replica and a client, and start each of them with a single call.
 
 use crate::mistakes::{Inventory, Op};
 use chinwag::{Config, Server, blocking::Client};
@@ -15,6 +15,7 @@ fn a_replica_and_a_client_take_one_call_each() {
          [replica]\nid = 0\ndata_dir = 'rm0'"
     );
     fs::write(&path, text).unwrap();
+
     assert!(Server::<Inventory>::open(&path).is_err(), "it has no data directory yet");
     let server = Server::<Inventory>::create(&path).unwrap();
     let stop = server.stop_flag();
@@ -26,6 +27,7 @@ fn a_replica_and_a_client_take_one_call_each() {
     assert!(posted.is_sorted_by(|a, b| a < b));
     client.flush().unwrap();
     assert_eq!(client.query(()).unwrap().0[0], 101);
+
     let before_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
     client.post(Op::Touch).unwrap();
     client.flush().unwrap();
@@ -33,6 +35,8 @@ fn a_replica_and_a_client_take_one_call_each() {
         client.query(()).unwrap().0[4] >= before_ms,
         "a posted update has the time of its call"
     );
+
+    // Dropping the client flushes its posted updates.
     for _ in 0..100 {
         client.post(Op::Restock(1)).unwrap();
     }

@@ -1,6 +1,8 @@
-//! Ordinary serde types in a service, changes of these types, and data that cannot be stored.
+//! Tests that a service can use ordinary serde types, that changes to these types are detected, and that data
+//! which would not survive encoding is rejected. A part of a type is *opaque* if the schema cannot describe
+//! its structure, as with `serde_json::Value`.
 
-use crate::common::{blocking::Shared, hosts};
+use crate::common::{blocking::SharedCluster, hosts};
 use chinwag::{
     AppliedUpdate, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Timestamp,
     services::data::{List, Map, Register, Set, Sum},
@@ -14,7 +16,7 @@ use chinwag_node::{
     wire::Schema,
 };
 use chinwag_proto::{
-    Effects, Membership, Message, Refusal, Replica, ReplicaManager, Serial, Update, WaitingQuery,
+    DurableState, Effects, Membership, Message, Refusal, ReplicaNode, Serial, Update, WaitingQuery,
     encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
 };
 use chinwag_simulator::{cluster::clients::RETRY_AFTER, disk::SimStorage};
@@ -68,9 +70,9 @@ data! {
         Numbers(u128, i128, f32, f64),
         Json(Value),
         Price(Decimal),
-        /// Adds an item that looks like another one when it is decoded.
+        /// Adds an item that decodes as a different variant of an untagged enum.
         Ambiguous,
-        /// Adds an item with this nesting.
+        /// Adds an item that is nested this many levels deep.
         Deep(usize),
         Clear,
     }
@@ -128,12 +130,12 @@ fn with_note() -> Item {
     Item::Flat { details: Details { note: Some("text".into()), ..details() } }
 }
 
-const GROUP: Membership = Membership::of(2);
+const MEMBERSHIP: Membership = Membership::new(2);
 const CLIENT: u16 = 2;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Renames the field `note` in the messages to a replica or to clients, as if the sender had other types.
-fn rename_for(pair: &Shared<Shelf>, receiver: u16) {
+fn rename_for(pair: &SharedCluster<Shelf>, receiver: u16) {
     pair.cluster().filter = Box::new(move |(_, to), parcel| {
         if to == receiver
             && let Some(at) = parcel.bytes.windows(4).position(|name| name == b"note")
@@ -145,12 +147,12 @@ fn rename_for(pair: &Shared<Shelf>, receiver: u16) {
 }
 
 /// Restarts a replica, and returns its items.
-fn stored(pair: &Shared<Shelf>, id: u16) -> Vec<Item> {
+fn stored(pair: &SharedCluster<Shelf>, id: u16) -> Vec<Item> {
     pair.restart(id);
     pair.value(id).0
 }
 
-fn problem(pair: &Shared<Shelf>, id: u16) -> String {
+fn problem(pair: &SharedCluster<Shelf>, id: u16) -> String {
     pair.host(id).status().data_problem.unwrap_or_default()
 }
 
@@ -166,7 +168,8 @@ fn ordinary_types_survive_requests_gossip_and_storage() {
         Item::Numbers(1, i128::from(i64::MIN) - 1, 0.0, 0.1),
         nested(REQUEST_DEPTH_MAX - 1),
     ];
-    let pair = Shared::<Shelf>::new(2);
+
+    let pair = SharedCluster::<Shelf>::new(2);
     let mut client = pair.client_of(0, TIMEOUT);
     client.subscribe(&None, Since::Now).unwrap();
     client.next_notification(Duration::MAX).unwrap().unwrap();
@@ -175,11 +178,11 @@ fn ordinary_types_survive_requests_gossip_and_storage() {
         client.update(item.clone()).unwrap();
         assert_eq!(client.query(Some(item.clone())).unwrap(), std::slice::from_ref(item));
     }
-    let news = client.next_notification(Duration::MAX).unwrap().unwrap();
+    let notification = client.next_notification(Duration::MAX).unwrap().unwrap();
     pair.host(0).checkpoint().unwrap();
     pair.pass(2 * hosts::GOSSIP_INTERVAL);
 
-    assert!(news.updates.iter().map(|update| &*update.op).eq(&items));
+    assert!(notification.updates.iter().map(|update| &*update.op).eq(&items));
     assert_eq!(stored(&pair, 0), items);
     assert_eq!(stored(&pair, 1), items);
 }
@@ -188,7 +191,7 @@ fn ordinary_types_survive_requests_gossip_and_storage() {
 #[test]
 fn negative_zero_is_an_ordinary_decimal() {
     let refund = -Decimal::new(0, 2);
-    let pair = Shared::<Shelf>::new(2);
+    let pair = SharedCluster::<Shelf>::new(2);
 
     pair.client_of(0, TIMEOUT).update(Item::Price(refund)).unwrap();
 
@@ -224,6 +227,7 @@ fn ready_made<T: Datum>(value: T) -> ReadyMade<T> {
     let update = AppliedUpdate { op: &(), id: hosts::request(1), prev: &prev, ts: &ts, time_ms: 0 };
     let (map, list, set, sum) = Default::default();
     let mut all = ReadyMade { map, list, set, sum };
+
     all.map.entry(update, Uuid::nil()).set(update, value.clone());
     all.list.push(update, value);
     all.set.entry(update, Decimal::TEN);
@@ -242,6 +246,7 @@ fn ready_made_types_hold_and_fit_into_ordinary_types() {
 
         struct Flat { #[serde(flatten)] all: ReadyMade<Item> }
     }
+
     let tagged = Tagged::All { all: ready_made(details()) };
     let bare = Bare::All(ready_made(Some(Value::Null)));
     let flat = Flat { all: ready_made(with_note()) };
@@ -249,8 +254,8 @@ fn ready_made_types_hold_and_fit_into_ordinary_types() {
     encoding::encode_checked::<Shelf, _>(&(tagged, bare, flat)).unwrap();
 }
 
-/// A change that the schema shows is refused at the start. Any other change must be refused when the data are
-/// read, or keep their meaning.
+/// If the schema reveals a change of a type, the replica refuses to start. Any other change must either fail
+/// when the data is read, or preserve its meaning.
 #[test]
 fn changes_inside_and_behind_ready_made_types_are_noticed() {
     data! {
@@ -260,12 +265,14 @@ fn changes_inside_and_behind_ready_made_types_are_noticed() {
         #[serde(tag = "kind")]
         enum Hidden<T> { Is { value: T } }
     }
+
     macro_rules! shown {
         ($($wrapper:ty),*) => {$({
             type Wrapper<T> = $wrapper;
-            assert_ne!(Schema::of::<With<Wrapper<Old>>>(), Schema::of::<With<Wrapper<New>>>());
+            assert_ne!(Schema::for_service::<With<Wrapper<Old>>>(), Schema::for_service::<With<Wrapper<New>>>());
         })*};
     }
+
     fn read<A: Datum, B: Datum>(old: A) -> Option<Hidden<ReadyMade<B>>> {
         let bytes = encoding::encode::<Shelf, _>(&Hidden::Is { value: ready_made(old) }).unwrap();
         encoding::decode::<Shelf, _>(&bytes).ok()
@@ -273,6 +280,7 @@ fn changes_inside_and_behind_ready_made_types_are_noticed() {
 
     shown!(Register<T>, List<T>, Map<Decimal, Map<Uuid, Register<(Decimal, Value, T)>>>);
     shown!((Register<Decimal>, T), (List<Value>, T), (Set<Uuid>, T), (Sum, T));
+
     assert_eq!(read(Old::Paid), Some(Hidden::Is { value: ready_made(New::Paid) }));
     assert_eq!(read::<_, Old>(New::Cancelled), None);
     assert_eq!(read::<_, Decimal>(1990_u32), None);
@@ -303,21 +311,23 @@ fn ordinary_types_survive_the_command_line() {
     }
 }
 
-/// `postcard` cannot measure a flattened field.
+/// A protocol step limits the total size of its answers. The limit must also hold for answers with a
+/// flattened field, whose size `postcard` cannot measure.
 #[test]
 fn flattened_answers_count_towards_the_limit_of_a_step() {
-    let manager = ReplicaManager::new(ReplicaId(0), GROUP);
+    let node = ReplicaNode::new(ReplicaId(0), MEMBERSHIP);
     let mut fx = Effects::<Shelf>::default();
-    let mut state = manager.start(Replica::empty(2), &mut fx);
+    let mut state = node.start(DurableState::empty(2), &mut fx);
     for number in 1..100 {
         let query = WaitingQuery { prev: Timestamp::from_iter([1, 0]), query: None };
-        manager.on_query(&mut state, hosts::request(number), query, &mut fx);
+        node.on_query(&mut state, hosts::request(number), query, &mut fx);
     }
+
     let op = Item::Flat { details: Details { note: Some("a".repeat(1 << 20)), ..details() } };
     let id = hosts::request(0);
     let prev = Timestamp::zero(2);
 
-    manager.on_update(
+    node.on_update(
         &mut state,
         Update { id, period: 0, acknowledged: Serial::default(), prev, op, time_ms: 0 },
         &mut fx,
@@ -329,7 +339,7 @@ fn flattened_answers_count_towards_the_limit_of_a_step() {
 
 #[test]
 fn checkpoint_holds_nan_and_deep_values() {
-    let pair = Shared::<Shelf>::new(2);
+    let pair = SharedCluster::<Shelf>::new(2);
     let mut client = pair.client_of(0, TIMEOUT);
     client.update(Item::Numbers(0, 0, 0.0, f64::NAN)).unwrap();
     client.update(Item::Deep(DEPTH_MAX - 2)).unwrap();
@@ -339,10 +349,10 @@ fn checkpoint_holds_nan_and_deep_values() {
     assert!(matches!(stored(&pair, 0)[..], [Item::Numbers(.., last), _] if last.is_nan()));
 }
 
-/// An answer inside a notification takes the way through `erased-serde`, which needs more stack.
+/// An answer inside a notification is encoded through `erased-serde`, which needs more stack.
 #[test]
 fn notification_holds_a_deep_answer() {
-    let pair = Shared::<Shelf>::new(2);
+    let pair = SharedCluster::<Shelf>::new(2);
     let mut client = pair.client_of(0, TIMEOUT);
     client.update(Item::Deep(DEPTH_MAX - 4)).unwrap();
     client.subscribe(&None, Since::Now).unwrap();
@@ -354,7 +364,7 @@ fn notification_holds_a_deep_answer() {
 
 #[test]
 fn unreadable_checkpoint_keeps_the_journal() {
-    let pair = Shared::<Shelf>::new(2);
+    let pair = SharedCluster::<Shelf>::new(2);
     let mut client = pair.client_of(0, TIMEOUT);
     let long = Item::Json("a".repeat(CHECKPOINT_BYTES_MIN / 8).into());
 
@@ -366,17 +376,18 @@ fn unreadable_checkpoint_keeps_the_journal() {
     let failed = pair.disk(0);
 
     client.update(Item::Clear).unwrap();
-    // The pause grows with the size of the data.
+    // The backoff after a failed checkpoint grows with the size of the data.
     pair.pass(10 * CHECKPOINT_RETRY_INTERVAL);
     assert_eq!(problem(&pair, 0), "");
-    assert!(pair.host(0).storage_mut::<SimStorage>().load().unwrap().snapshot.is_some());
+    assert!(pair.host(0).storage_mut::<SimStorage>().load().unwrap().root.is_some());
+
     pair.restart_on(0, failed);
     assert_eq!(pair.value(0).0[0], Item::Untagged(Untagged::Large(1)));
 }
 
 #[test]
 fn request_that_would_change_is_not_sent() {
-    let pair = Shared::<Shelf>::new(2);
+    let pair = SharedCluster::<Shelf>::new(2);
     let mut client = pair.client_of(0, TIMEOUT);
 
     for item in [Item::Untagged(Untagged::Large(1)), nested(REQUEST_DEPTH_MAX + 1)] {
@@ -387,7 +398,7 @@ fn request_that_would_change_is_not_sent() {
 
 #[test]
 fn unreadable_requests_and_answers_fail_at_once() {
-    let pair = Shared::<Shelf>::new(2);
+    let pair = SharedCluster::<Shelf>::new(2);
     let mut client = pair.client_of(0, TIMEOUT);
     client.update(with_note()).unwrap();
     let start = pair.now();
@@ -395,6 +406,7 @@ fn unreadable_requests_and_answers_fail_at_once() {
     rename_for(&pair, 0);
     let update = client.update(with_note()).unwrap_err();
     let query = client.query(Some(with_note())).unwrap_err();
+
     rename_for(&pair, CLIENT);
     let answer = client.query(None).unwrap_err().to_string();
     client.update(Item::Deep(DEPTH_MAX)).unwrap();
@@ -409,7 +421,7 @@ fn unreadable_requests_and_answers_fail_at_once() {
 
 #[test]
 fn unreadable_gossip_is_refused_and_reported() {
-    let pair = Shared::<Shelf>::new(2);
+    let pair = SharedCluster::<Shelf>::new(2);
     rename_for(&pair, 1);
 
     pair.client_of(0, TIMEOUT).update(with_note()).unwrap();
@@ -457,7 +469,7 @@ fn schema_lists_names_order_and_number_types() {
         enum Tree { Pair(Box<Tree>, i8), Leaf { any: Value, note: Option<u16> }, Empty }
     }
 
-    let schema = Schema::of::<With<Tree>>().to_string();
+    let schema = Schema::for_service::<With<Tree>>().to_string();
 
     let expected = "
 operation: enum Pair, Leaf, Empty
@@ -478,8 +490,9 @@ fn schema_reaches_inside_and_behind_validating_types() {
     type Inside = Map<Uuid, Map<DateTime<Utc>, List<BTreeMap<RequestId, Register<f32>>>>>;
     type Behind = (Uuid, DateTime<Utc>, IpAddr, Timestamp, Inside, Register<u8>, List<u8>, char);
 
-    let schemas = [Schema::of::<With<Behind>>(), Schema::of::<With<Behind, true>>()]
-        .map(|schema| schema.to_string());
+    let schemas =
+        [Schema::for_service::<With<Behind>>(), Schema::for_service::<With<Behind, true>>()]
+            .map(|schema| schema.to_string());
 
     for schema in &schemas {
         assert!(schema.contains(": f32\n") && schema.contains("operation.7: char\n"), "{schema}");
@@ -495,6 +508,7 @@ fn change_in_an_opaque_place_is_refused() {
         #[serde(tag = "kind")]
         enum New { Order { state: State, count: u8, price: f32, note: Option<String> } }
     }
+
     let read = |change: fn(&mut Value)| {
         let mut old =
             json!({ "kind": "Order", "state": "Paid", "count": 1, "price": 0.1, "note": null });
@@ -514,7 +528,7 @@ fn change_in_an_opaque_place_is_refused() {
 
 #[test]
 fn compact_service_with_an_opaque_type_never_starts() {
-    let config = hosts::config_of::<With<(u8, Value), true>>(0, GROUP);
+    let config = hosts::config_for::<With<(u8, Value), true>>(0, MEMBERSHIP);
 
     let host = Host::open(config, MemoryStorage::default(), (), Duration::ZERO);
 

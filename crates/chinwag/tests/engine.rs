@@ -1,13 +1,13 @@
-//! The contract of a storage engine, for the deployed one and for that of the simulator, and the deployed one
-//! with damaged files.
+//! Tests that the real storage engine (an LSM tree) and the simulator's engine obey the same contract, and
+//! how the real one handles corrupted files. An *ingestion* writes a sorted set of changed rows atomically.
 
 use crate::journal::identity;
 use chinwag_node::storage::{
     Disk, Engine, FaultyDisk, FileStorage, StorageError, catch_read_failure, no_progress,
-    remains::Remains,
+    remains::SurvivingRows,
 };
 use chinwag_proto::Rows;
-use chinwag_runtime::files::{DirectoryDisk, read_remains};
+use chinwag_runtime::files::{DirectoryDisk, salvage_directory};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
     collections::BTreeMap,
@@ -19,10 +19,10 @@ use std::{
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// A row of this size is in a file of its own kind.
+/// A row of this many bytes is stored in a separate blob file.
 const LARGE: usize = 5_000;
 
-/// Writes changes. With `fails`, the ingestion ends with an error after the last one.
+/// Ingests changes, and returns whether that succeeded. If `fails` is set, an error follows the last change.
 fn ingest(engine: &mut dyn Engine, disk: &mut dyn Disk, changes: Changes, fails: bool) -> bool {
     engine.begin(Box::new(move |_, out| {
         for (key, row) in changes {
@@ -50,12 +50,14 @@ fn size(directory: &Path) -> u64 {
     files(directory).iter().filter_map(|path| Some(path.metadata().ok()?.len())).sum()
 }
 
-/// The deployed engine compacts many times during these ingestions, while the old snapshots are in use.
+/// Compares an engine with a `BTreeMap` during random ingestions. The real engine compacts many times
+/// meanwhile, which must not affect the older snapshots that are still in use.
 fn keeps_the_contract(mut disk: impl Disk) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(1);
     let mut engine = disk.engine(true).unwrap();
     let mut expected = Map::new();
     let mut snapshots = Vec::new();
+
     for round in 1..=60u8 {
         let change = |_| {
             let row = [None, Some(0), Some(20), Some(LARGE)][random.random_range(0..4)];
@@ -77,6 +79,7 @@ fn keeps_the_contract(mut disk: impl Disk) {
         if round % 4 == 0 {
             snapshots.push((engine.rows(), expected.clone()));
         }
+
         for (rows, expected) in snapshots.iter().chain([&(engine.rows(), expected.clone())]) {
             let part = vec![1, 5]..vec![1, 20];
             let backwards =
@@ -89,6 +92,7 @@ fn keeps_the_contract(mut disk: impl Disk) {
             );
             assert!((0..30).all(|key| rows.get(&[1, key]).as_ref() == expected.get(&vec![1, key])));
         }
+
         if round % 25 == 0 {
             snapshots.clear();
             drop(engine);
@@ -151,7 +155,7 @@ fn space_returns_after_all_rows_are_removed() {
     }
 }
 
-/// Each file is removed, cut, and changed at bytes all over it.
+/// Each file in turn gets bit flips at many offsets, is removed, and is truncated.
 #[test]
 fn small_damage_to_any_file_changes_nothing() {
     let original = tempfile::tempdir().unwrap();
@@ -162,9 +166,11 @@ fn small_damage_to_any_file_changes_nothing() {
     let expected = content(&*engine.rows());
     drop(engine);
     drop(disk.engine(false).unwrap());
+
     let tables = disk.path("tables");
     let intact: Vec<_> =
         files(&tables).into_iter().map(|path| (fs::read(&path).unwrap(), path)).collect();
+
     for (bytes, path) in &intact {
         let flip = |at: usize| Some([&bytes[..at], &[bytes[at] ^ 4], &bytes[at + 1..]].concat());
         let flipped = (0..bytes.len()).rev().step_by(bytes.len() / 30 + 1).map(flip);
@@ -179,6 +185,7 @@ fn small_damage_to_any_file_changes_nothing() {
             });
 
             assert!(matches!(read, Ok(true)), "{path:?}: {read:?}");
+
             for file in files(&tables) {
                 fs::remove_file(file).unwrap();
             }
@@ -233,7 +240,8 @@ fn file_of_another_tree_is_damage_but_a_stray_file_is_not() {
     assert!(disk.path("tables/stray/tables.0.bak").exists());
 }
 
-/// A folder in the place of a file causes an error that is no sign of damage, as a lack of descriptors does.
+/// Replacing a file by a folder causes a read error that doesn't indicate corruption. It stands in for
+/// transient errors such as running out of file descriptors.
 #[test]
 fn transient_read_error_stops_no_writes() {
     let (_directory, mut disk) = directory_with(rows(0..1, LARGE));
@@ -248,14 +256,16 @@ fn transient_read_error_stops_no_writes() {
     assert!(engine.check().is_ok() && ingest(&mut *engine, &mut disk, rows(1..2, 1), false));
 }
 
-/// A damaged block can have had a newer row or a removal, so the older rows in its range count as lost too.
+/// The *remains* are the rows that can be salvaged from a corrupted directory. A corrupted block may have
+/// held a newer row or a tombstone, so the older rows in its key range count as lost too.
 #[test]
 fn remains_name_each_row_that_can_be_wrong() {
     let directory = tempfile::tempdir().unwrap();
     let open = || DirectoryDisk::open(directory.path(), true).unwrap();
-    FileStorage::on(open(), &identity(), Some(9)).unwrap();
+    FileStorage::open_on(open(), &identity(), Some(9)).unwrap();
     let mut disk = open();
     let mut engine = disk.engine(false).unwrap();
+
     ingest(&mut *engine, &mut disk, rows(0..200, 3_000), false);
     let mut newer: Changes =
         rows(20..180, 2_000).into_iter().chain(rows(180..200, LARGE)).collect();
@@ -263,6 +273,7 @@ fn remains_name_each_row_that_can_be_wrong() {
     ingest(&mut *engine, &mut disk, newer, false);
     let expected = content(&*engine.rows());
     drop(engine);
+
     let blob = files(&disk.path("tables/blobs")).remove(0).display().to_string();
     for (name, part) in [("tables/tables/1", 100_000..200_000), (&*blob, 0..60_000)] {
         let mut bytes = fs::read(disk.path(name)).unwrap();
@@ -271,9 +282,9 @@ fn remains_name_each_row_that_can_be_wrong() {
     }
     drop(disk);
 
-    let (remains, _guard) = read_remains(directory.path(), &no_progress()).unwrap();
+    let (remains, _guard) = salvage_directory(directory.path(), &no_progress()).unwrap();
 
-    let Remains { rows, lost } = remains.tables;
+    let SurvivingRows { rows, lost } = remains.tables;
     let is_lost = |key: &Vec<u8>| lost.iter().any(|range| range.contains(key));
     let [found, expected] = [content(&*rows), expected].map(|mut rows| {
         rows.retain(|key, _| !is_lost(key));
@@ -282,13 +293,13 @@ fn remains_name_each_row_that_can_be_wrong() {
     assert!(found == expected && lost.len() == 2 && found.len() > 125, "{lost:?}");
 }
 
-/// The new tree has files of the same names.
+/// The tree that replaces the old one reuses its file names.
 #[test]
 fn old_rows_never_read_the_files_of_a_replacement() {
     let (_directory, mut disk) = directory_with(rows(0..2, LARGE));
     let mut engine = disk.engine(false).unwrap();
     let old = engine.rows();
-    // With the place of the row in the cache, only the name of its file can go wrong.
+    // This read caches the row's location, so the next read goes straight to the blob file of that name.
     assert!(old.get(&[1, 0]).is_some());
 
     engine.begin_replacement(Box::new(|_, out| out(vec![1, 0], Some(vec![9; LARGE]))));
@@ -314,7 +325,7 @@ fn small_checkpoints_do_not_rewrite_the_other_rows() {
     assert!(files(&directory.path().join("tables/parity")).len() < 20);
 }
 
-/// Later scans jump over the removed rows that an earlier one has passed.
+/// A scan skips the ranges of tombstones that earlier scans have found. This must not change its result.
 #[test]
 fn scans_agree_after_many_removals() {
     let key = |number: u16| number.to_be_bytes().to_vec();
@@ -337,6 +348,7 @@ fn scans_agree_after_many_removals() {
             "{start}"
         );
     }
+
     ingest(&mut *engine, &mut disk, [(key(700), Some(Vec::new()))].into(), false);
     assert!(engine.rows().keys(key(1)..key(1_001)).eq([700, 1_000].map(key)));
 }

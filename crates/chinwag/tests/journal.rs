@@ -1,11 +1,15 @@
-//! Storage: acknowledged data survives power loss, and damaged data is detected.
+//! Tests that acknowledged data in the journal survives a power loss, and that corruption is detected.
+//!
+//! The journal is a replica's write-ahead log. Each of its *frames* holds one batch of changes, with
+//! checksums. A *summary* holds the state that a replica must not forget even if its data is corrupted, such
+//! as its votes in consensus. The *remains* are whatever can still be read from a corrupted directory.
 
 use crate::common::hosts::{self, address};
 use chinwag::{ReplicaId, RequestId, Timestamp};
 use chinwag_node::{
     host::{Host, HostError, Input},
     storage::{
-        Checkpoint, Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, Saved, Storage,
+        Checkpoint, Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, SavedState, Storage,
         StorageError, with_checksum, without_checksum,
     },
     wire::ClusterId,
@@ -16,13 +20,14 @@ use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 mod copies;
 
-const HEADER: usize = 36;
+/// The size of a journal file's header, in bytes.
+const HEADER_BYTES: usize = 36;
 
-/// Bytes of a frame that are not its batch.
-const OVERHEAD: usize = 24;
+/// The number of bytes that a frame adds to its batch.
+const FRAME_OVERHEAD: usize = 24;
 
 /// The offset of the first batch in a file of the journal.
-const FIRST: usize = HEADER;
+const FIRST_FRAME: usize = HEADER_BYTES;
 
 pub fn identity() -> Identity {
     let cluster = "test".into();
@@ -36,7 +41,7 @@ pub fn identity() -> Identity {
     }
 }
 
-fn open(directory: &Path) -> Result<(DirectoryStorage, Saved), StorageError> {
+fn open(directory: &Path) -> Result<(DirectoryStorage, SavedState), StorageError> {
     let mut storage = files::open_storage(directory, &identity(), false)?;
     let saved = storage.load()?;
     Ok((storage, saved))
@@ -45,16 +50,17 @@ fn open(directory: &Path) -> Result<(DirectoryStorage, Saved), StorageError> {
 /// Creates a directory with these batches. Also returns the end of each frame in the journal.
 fn directory_with(batches: &[&[u8]]) -> (tempfile::TempDir, Vec<usize>) {
     let directory = tempfile::tempdir().unwrap();
-    // The number of the directory is the seed of the checksums. With a random one, a frame could end in a
-    // zero, and would survive the loss of its last byte.
+    // The directory's number seeds the checksums, so the test fixes it. With a random number, a frame could
+    // happen to end in a zero byte, and zeroing that byte would not tear it.
     let disk = DirectoryDisk::open(directory.path(), true).unwrap();
-    let mut storage = FileStorage::on(disk, &identity(), Some(9)).unwrap().with_extent(4_096);
+    let mut storage = FileStorage::open_on(disk, &identity(), Some(9)).unwrap().with_extent(4_096);
     storage.load().unwrap();
-    let mut end = FIRST;
+
+    let mut end = FIRST_FRAME;
     let append = |batch: &&[u8]| {
         storage.append(batch).unwrap();
         storage.sync().unwrap();
-        end += OVERHEAD + batch.len();
+        end += FRAME_OVERHEAD + batch.len();
         end
     };
     let ends = batches.iter().map(append).collect();
@@ -89,7 +95,7 @@ fn journal_that_is_cut_off_is_refused() {
     let journal = directory.path().join("journal.1");
     let whole = fs::read(&journal).unwrap();
 
-    for length in FIRST..ends[1] + OVERHEAD {
+    for length in FIRST_FRAME..ends[1] + FRAME_OVERHEAD {
         fs::write(&journal, &whole[..length]).unwrap();
 
         let reason = open(directory.path()).map(drop).unwrap_err().to_string();
@@ -124,16 +130,17 @@ fn flipped_bit_is_reported_with_its_offset() {
         let mut damaged = whole.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
         fs::write(&journal, damaged).unwrap();
+
         let start = match bit / 8 {
-            at if at < HEADER => 0,
-            at if at < ends[0] => FIRST,
+            at if at < HEADER_BYTES => 0,
+            at if at < ends[0] => FIRST_FRAME,
             _ => ends[0],
         };
         match open(directory.path()) {
             Err(StorageError::Corrupt { path, offset, .. }) => {
                 assert_eq!((path, offset), (journal.clone(), start as u64), "bit {bit}");
             }
-            other => panic!("bit {bit} was believed: {other:?}"),
+            other => panic!("the flip of bit {bit} went unnoticed: {other:?}"),
         }
     }
 }
@@ -147,7 +154,8 @@ fn a_batch_that_is_missing_is_noticed() {
     fs::write(&journal, [&whole[..ends[0]], &whole[ends[1]..]].concat()).unwrap();
     assert!(matches!(open(directory.path()), Err(StorageError::Corrupt { offset, .. })
         if offset == ends[0] as u64));
-    fs::write(&journal, [&whole[..FIRST], &whole[ends[0]..]].concat()).unwrap();
+
+    fs::write(&journal, [&whole[..FIRST_FRAME], &whole[ends[0]..]].concat()).unwrap();
     assert!(matches!(open(directory.path()), Err(StorageError::Corrupt { .. })));
 }
 
@@ -160,6 +168,7 @@ fn directory_admits_one_process_of_its_owner() {
 
     let serving = open(&identity(), false).unwrap();
     assert!(matches!(open(&identity(), false), Err(StorageError::Locked { .. })));
+
     drop(serving);
     assert!(matches!(open(&other, false), Err(StorageError::Foreign { .. })));
     assert!(matches!(open(&identity(), true), Err(StorageError::Initialised { .. })));
@@ -184,26 +193,29 @@ fn lost_identity_file_is_no_first_start() {
     for name in ["identity", "identity.copy"] {
         fs::remove_file(directory.path().join(name)).unwrap();
     }
+
     for init in [false, true] {
         assert!(files::open_storage(directory.path(), &identity(), init).is_err());
     }
 }
 
-/// After a change here, the directory needs a new version number.
+/// If this test fails, the format on disk has changed and needs a new version number.
 #[test]
 fn format_of_version_16_is_unchanged() {
     let mut disk = FaultyDisk::default();
-    let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
+    let mut storage = FileStorage::open_on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
     storage.append(b"batch").unwrap();
+
     let journal = disk.read("journal.1").unwrap().unwrap();
-    let hex: String = journal[..FIRST + OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
+    let hex: String =
+        journal[..FIRST_FRAME + FRAME_OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
         "43574a0a100001000700000000000000090000000000000000000000000000000fde254c\
          050000000100000000000000000000000f8f30c06261746368ad8f9ade"
     );
-    assert!(journal[FIRST + OVERHEAD + 5..].iter().all(|byte| *byte == 0));
+    assert!(journal[FIRST_FRAME + FRAME_OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }
 
 /// This happens when an operator goes back to an earlier version of the program.
@@ -218,6 +230,7 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
+
     let both =
         "written in format 17, and this program reads format 16 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
@@ -228,16 +241,18 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
 #[test]
 fn any_flipped_bit_of_the_identity_is_repaired_or_reported() {
     let mut intact = FaultyDisk::default();
-    FileStorage::on(&mut intact, &identity(), Some(9)).unwrap();
+    FileStorage::open_on(&mut intact, &identity(), Some(9)).unwrap();
+
     for at in 0..intact.read("identity").unwrap().unwrap().len() {
         let mut disk = intact.clone();
         disk.damage("identity", at, 1);
-        FileStorage::on(&mut disk, &identity(), None).unwrap();
+        FileStorage::open_on(&mut disk, &identity(), None).unwrap();
         assert_eq!(disk.read("identity").unwrap(), intact.read("identity").unwrap());
+
         disk.damage("identity", at, 1);
         disk.damage("identity.copy", at, 1);
 
-        let opened = FileStorage::on(disk, &identity(), None);
+        let opened = FileStorage::open_on(disk, &identity(), None);
 
         assert!(matches!(opened, Err(StorageError::Corrupt { .. })), "{at}: {opened:?}");
     }
@@ -246,50 +261,61 @@ fn any_flipped_bit_of_the_identity_is_repaired_or_reported() {
 #[test]
 fn any_flipped_bit_of_a_closed_journal_is_noticed() {
     let mut intact = FaultyDisk::default();
-    FileStorage::on(&mut intact, &identity(), Some(9)).unwrap().checkpoint(b"root".into()).unwrap();
+    FileStorage::open_on(&mut intact, &identity(), Some(9))
+        .unwrap()
+        .checkpoint(b"root".into())
+        .unwrap();
     for batch in [b"1", b"2"] {
-        let mut storage = FileStorage::on(&mut intact, &identity(), None).unwrap().with_extent(64);
+        let mut storage =
+            FileStorage::open_on(&mut intact, &identity(), None).unwrap().with_extent(64);
         storage.load().and_then(|_| storage.append(batch)).unwrap();
         storage.close(b"summary").unwrap();
     }
-    for at in 0..FIRST + 2 * (OVERHEAD + 1) {
+
+    for at in 0..FIRST_FRAME + 2 * (FRAME_OVERHEAD + 1) {
         let mut disk = intact.clone();
         disk.damage("journal.1", at, 1);
 
-        let mut storage = FileStorage::on(disk, &identity(), None).unwrap();
+        let mut storage = FileStorage::open_on(disk, &identity(), None).unwrap();
 
         assert!(matches!(storage.load(), Err(StorageError::Corrupt { .. })), "{at}");
-        assert_eq!(storage.load_remains().unwrap().unwrap().snapshot.unwrap(), b"summary", "{at}");
+        assert_eq!(
+            storage.load_after_corruption().unwrap().unwrap().root.unwrap(),
+            b"summary",
+            "{at}"
+        );
     }
 }
 
-/// After a further start, the mark of the stop would lack the newest votes.
+/// A clean stop leaves a marker with a summary. The next start must invalidate that marker, because it would
+/// lack the votes that the replica casts afterwards.
 #[test]
 fn lost_end_is_damage_only_directly_after_a_clean_stop() {
     let remains = [false, true].map(|starts_again| {
         let mut disk = FaultyDisk::default();
-        let mut storage = FileStorage::on(&mut disk, &identity(), Some(9)).unwrap();
+        let mut storage = FileStorage::open_on(&mut disk, &identity(), Some(9)).unwrap();
         storage.checkpoint(b"root".into()).unwrap();
         storage.append(b"batch").and_then(|()| storage.sync()).unwrap();
         storage.close(b"summary").unwrap();
         if starts_again {
-            FileStorage::on(&mut disk, &identity(), None).unwrap().load().unwrap();
+            FileStorage::open_on(&mut disk, &identity(), None).unwrap().load().unwrap();
         }
-        let mut disk = disk.lose_power(1, || false);
-        disk.damage("journal.1", FIRST, 1);
 
-        let mut storage = FileStorage::on(disk, &identity(), None).unwrap();
-        (storage.load().is_ok(), storage.load_remains().unwrap().unwrap().snapshot.unwrap())
+        let mut disk = disk.lose_power(1, || false);
+        disk.damage("journal.1", FIRST_FRAME, 1);
+
+        let mut storage = FileStorage::open_on(disk, &identity(), None).unwrap();
+        (storage.load().is_ok(), storage.load_after_corruption().unwrap().unwrap().root.unwrap())
     });
 
     assert_eq!(remains, [(false, b"summary".to_vec()), (true, b"root".to_vec())]);
 }
 
-/// The batches after the last summary can have votes.
+/// Any batch may contain votes, so the remains are usable only if an intact summary follows the corruption.
 #[test]
 fn damage_after_a_crash_leaves_the_first_later_summary() {
     let mut intact = FaultyDisk::default();
-    let mut storage = FileStorage::on(&mut intact, &identity(), Some(9)).unwrap();
+    let mut storage = FileStorage::open_on(&mut intact, &identity(), Some(9)).unwrap();
     storage.checkpoint(b"root".into()).unwrap();
     for frame in [b"1", b"s", b"2", b"t", b"3", b"4"] {
         if frame[0].is_ascii_digit() {
@@ -300,13 +326,14 @@ fn damage_after_a_crash_leaves_the_first_later_summary() {
         .unwrap();
         storage.sync().unwrap();
     }
-    let payload = |frame: usize| FIRST + frame * (OVERHEAD + 1) + 20;
+    let payload = |frame: usize| FIRST_FRAME + frame * (FRAME_OVERHEAD + 1) + 20;
 
     let remains = [0, payload(0), payload(1), payload(2), payload(3), payload(4)].map(|at| {
         let mut disk = intact.clone();
         disk.damage("journal.1", at, 1);
-        let saved = FileStorage::on(disk, &identity(), None).unwrap().load_remains().unwrap();
-        saved.map_or(Vec::new(), |saved| [saved.snapshot.unwrap(), saved.batches.concat()].concat())
+        let saved =
+            FileStorage::open_on(disk, &identity(), None).unwrap().load_after_corruption().unwrap();
+        saved.map_or(Vec::new(), |saved| [saved.root.unwrap(), saved.batches.concat()].concat())
     });
 
     assert_eq!(remains, ["s234", "s234", "t34", "t34", "", ""].map(Vec::from));
@@ -316,25 +343,25 @@ fn damage_after_a_crash_leaves_the_first_later_summary() {
 fn journal_outlasts_the_tables_of_another_directory() {
     let [mut own, mut other] = [8, 9].map(|number| {
         let mut disk = FaultyDisk::default();
-        let mut storage = FileStorage::on(&mut disk, &identity(), Some(number)).unwrap();
+        let mut storage = FileStorage::open_on(&mut disk, &identity(), Some(number)).unwrap();
         storage.checkpoint(b"root".into()).unwrap();
         storage.append(b"batch").unwrap();
         disk
     });
     own.write_at("tables", 0, &other.read("tables").unwrap().unwrap()).unwrap();
 
-    let mut storage = FileStorage::on(own, &identity(), None).unwrap();
+    let mut storage = FileStorage::open_on(own, &identity(), None).unwrap();
 
     assert!(storage.load().is_err());
-    assert_eq!(storage.load_remains().unwrap().unwrap().batches, [b"batch"]);
+    assert_eq!(storage.load_after_corruption().unwrap().unwrap().batches, [b"batch"]);
 }
 
 // ---- storage with a host ----
 
-const GROUP: Membership = Membership::of(3);
+const MEMBERSHIP: Membership = Membership::new(3);
 
 fn open_host(id: u16, storage: impl Storage + Send + 'static) -> Host {
-    let mut host = hosts::open(hosts::config(id, GROUP), storage, Duration::ZERO);
+    let mut host = hosts::open(hosts::config(id, MEMBERSHIP), storage, Duration::ZERO);
     let asks_its_peers = host.commit(Duration::ZERO).unwrap();
     assert_eq!(asks_its_peers.messages.len(), 2);
     host
@@ -346,16 +373,16 @@ fn update(number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
 
 fn update_of(client: ClientId, number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
     let id = RequestId { client, serial: Serial { incarnation: 0, number } };
-    hosts::update(GROUP, id, prev, amount)
+    hosts::update(MEMBERSHIP, id, prev, amount)
 }
 
-/// A disk whose syncs fail after some time.
+/// A storage whose syncs fail after this many have succeeded.
 #[derive(Debug)]
-struct Failing(u32);
+struct FailingStorage(u32);
 
-impl Storage for Failing {
-    fn load(&mut self) -> Result<Saved, StorageError> {
-        Ok(Saved::default())
+impl Storage for FailingStorage {
+    fn load(&mut self) -> Result<SavedState, StorageError> {
+        Ok(SavedState::default())
     }
 
     fn reserve(&mut self, _: usize) -> Result<(), StorageError> {
@@ -387,9 +414,9 @@ impl Storage for Failing {
 
 #[test]
 fn only_durable_updates_are_acknowledged() {
-    let mut host = open_host(0, Failing(1));
+    let mut host = open_host(0, FailingStorage(1));
     let mut send = |number| {
-        let bytes = update(number, GROUP.zero(), 1);
+        let bytes = update(number, MEMBERSHIP.zero(), 1);
         host.handle(Duration::ZERO, Input::Message { from: address(9).into(), bytes: &bytes })
     };
 
@@ -401,7 +428,7 @@ fn only_durable_updates_are_acknowledged() {
 fn replies_wait_for_the_common_append() {
     let mut host = open_host(0, MemoryStorage::default());
     for number in 1..=5 {
-        let bytes = update(number, GROUP.zero(), 1);
+        let bytes = update(number, MEMBERSHIP.zero(), 1);
         host.handle_input(
             Duration::ZERO,
             Input::Message { from: address(9).into(), bytes: &bytes },

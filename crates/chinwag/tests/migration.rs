@@ -1,13 +1,13 @@
-//! Types that change while their data is on disk. Each change works, or the program rejects it before it
-//! modifies any data.
+//! Tests changes to a service's types while older data is on disk or older clients are running. Each change
+//! must either work, or be rejected before any data is modified.
 
 use chinwag::{
     AppliedUpdate, ClientError, Config, MigrateFrom, ReplicaId, RequestId, Service, migrations_from,
 };
 use chinwag_node::{
     config::ReplicaConfig,
-    host::{Host, HostConfig, HostError, Input, replica_manager},
-    protocol::{ErasedOp, ErasedQuery, Message, ServiceTable, Update},
+    host::{Host, HostConfig, HostError, Input, replica_node},
+    protocol::{ErasedOp, ErasedQuery, Message, ServiceVTable, Update},
     session::{ClientSetup, Operation, Session},
     storage::{Backup, StorageError, no_progress},
     wire::{Codec, DecodeError, LinkError, Packet},
@@ -115,7 +115,7 @@ fn config(directory: &Path) -> Config {
 
 /// Returns a codec whose messages have no fingerprint of the types.
 fn codec_of<S: Service>() -> Codec {
-    config(Path::new("unused")).codec(ServiceTable::of::<S>())
+    config(Path::new("unused")).codec(ServiceVTable::for_service::<S>())
 }
 
 fn session_of<S: Service>() -> Session {
@@ -128,24 +128,25 @@ fn session_of<S: Service>() -> Session {
         give_up_after: Duration::from_secs(1),
         update_copies: 1,
     };
-    Session::new(setup, Membership::of(1).zero())
+    Session::new(setup, Membership::new(1).zero())
 }
 
 fn value<S: Service>(host: &Host) -> &S {
-    host.state().replica.value().get::<S>()
+    host.state().durable.value().get::<S>()
 }
 
 fn open<S: Service>(directory: &Path, init: bool) -> Result<Host, HostError> {
     let config = config(directory);
-    migration::migrate(ServiceTable::of::<S>(), &config)?;
-    let storage =
-        open_storage(directory, &config.identity(ServiceTable::of::<S>(), ReplicaId(0)), init)?;
+    migration::migrate(ServiceVTable::for_service::<S>(), &config)?;
+    let storage = open_storage(
+        directory,
+        &config.identity(ServiceVTable::for_service::<S>(), ReplicaId(0)),
+        init,
+    )?;
+
     let host = HostConfig {
         grace: Duration::ZERO,
-        ..HostConfig::new(
-            replica_manager(&config, config.replica.as_ref().unwrap()),
-            codec_of::<S>(),
-        )
+        ..HostConfig::new(replica_node(&config, config.replica.as_ref().unwrap()), codec_of::<S>())
     };
     Host::open(host, storage, (), Duration::ZERO)
 }
@@ -158,10 +159,11 @@ fn send<S: Service>(host: &mut Host, number: u64, op: S::Op) {
         id,
         period: 0,
         acknowledged: serial,
-        prev: Membership::of(1).zero(),
+        prev: Membership::new(1).zero(),
         op: ErasedOp::new::<S>(op),
         time_ms: 0,
     };
+
     let packet = Packet::Message(Message::Update(update));
     let bytes = codec_of::<S>().encode(Sender::FrontEnd(client), &packet).unwrap();
     let from = SocketAddr::from(([127, 0, 0, 1], 9));
@@ -182,6 +184,7 @@ fn written(checkpoint: bool) -> tempfile::TempDir {
     directory
 }
 
+/// Asserts that the service `S` refuses the directory because of its types, and returns the error message.
 fn refused<S: Service>(directory: &Path) -> String {
     let error = open::<S>(directory, false).map(|_| ()).expect_err("the data have other types");
     assert!(matches!(error, HostError::Storage(StorageError::Types { .. })), "{error}");
@@ -193,6 +196,7 @@ fn unversioned_type_change_is_refused_without_data_loss() {
     for checkpoint in [false, true] {
         let directory = written(checkpoint);
         let path = directory.path();
+
         let all = [
             refused::<variant_in_the_middle::List>(path),
             refused::<variants_sorted::List>(path),
@@ -200,6 +204,7 @@ fn unversioned_type_change_is_refused_without_data_loss() {
             refused::<field_in_the_value::List>(path),
             refused::<variant_at_the_end::List>(path),
         ];
+
         for reason in all {
             assert!(
                 reason.contains("written by list 1")
@@ -207,6 +212,7 @@ fn unversioned_type_change_is_refused_without_data_loss() {
                 "{reason}"
             );
         }
+
         let host = open::<first::List>(path, false).unwrap();
         assert_eq!(value::<first::List>(&host).ops.len(), 2);
     }
@@ -218,17 +224,18 @@ fn every_reader_of_stored_data_names_the_change() {
     let directory = written(true);
     let path = directory.path();
     let found = inspect(path, &no_progress()).unwrap();
-    let replica = found.replica(ServiceTable::of::<first::List>(), &no_progress()).unwrap();
-    let file = crate::common::hosts::backup_of(replica, found.identity.clone());
+    let replica =
+        found.replica(ServiceVTable::for_service::<first::List>(), &no_progress()).unwrap();
+    let file = crate::common::hosts::backup_file(replica, found.identity.clone());
     drop(found);
     let backup = Backup::parse(path, &file).unwrap();
 
     let errors = [
         refused::<Changed>(path),
-        backup.replica(ServiceTable::of::<Changed>()).unwrap_err().to_string(),
+        backup.replica(ServiceVTable::for_service::<Changed>()).unwrap_err().to_string(),
         inspect(path, &no_progress())
             .unwrap()
-            .replica(ServiceTable::of::<Changed>(), &no_progress())
+            .replica(ServiceVTable::for_service::<Changed>(), &no_progress())
             .unwrap_err()
             .to_string(),
     ];
@@ -237,7 +244,7 @@ fn every_reader_of_stored_data_names_the_change() {
     assert!(errors.iter().all(|reason| reason.contains(change)), "{errors:#?}");
     assert_eq!(
         backup
-            .replica(ServiceTable::of::<third::List>())
+            .replica(ServiceVTable::for_service::<third::List>())
             .unwrap()
             .value()
             .get::<third::List>()
@@ -250,10 +257,11 @@ fn every_reader_of_stored_data_names_the_change() {
 #[test]
 fn interrupted_migration_is_repeated() {
     let directory = written(true);
-    let link_error = directory.path().join("identity.next.new");
-    std::fs::create_dir(&link_error).unwrap();
+    // A folder in the place of this temporary file makes the first migration fail.
+    let obstacle = directory.path().join("identity.next.new");
+    std::fs::create_dir(&obstacle).unwrap();
     assert!(open::<second::List>(directory.path(), false).is_err());
-    std::fs::remove_dir(link_error).unwrap();
+    std::fs::remove_dir(obstacle).unwrap();
 
     let host = open::<second::List>(directory.path(), false).unwrap();
 
@@ -272,7 +280,7 @@ fn earlier_version_with_other_types_is_refused() {
         time_ms: 0,
         id,
         acknowledged: id.serial,
-        prev: Membership::of(1).zero(),
+        prev: Membership::new(1).zero(),
         op: ErasedOp::new::<variants_sorted::List>(op),
     };
     let bytes = codec_of::<variants_sorted::List>()
@@ -296,11 +304,13 @@ fn older_data_migrate_once_and_newer_are_refused() {
         let expected = [second::Op::Add("milk".into()), second::Op::Check(7)];
         assert_eq!(value::<second::List>(&host).ops, expected);
         drop(host);
+
         let reason = refused::<first::List>(path);
         assert!(
             reason.contains("written by list 2, and this is list 1. Use the newer program"),
             "{reason}"
         );
+
         let host = open::<third::List>(path, false).unwrap();
         assert_eq!(value::<third::List>(&host).ops[0], third::Op::Put("milk".into()));
 
@@ -316,7 +326,8 @@ fn updates_of_other_versions_are_converted_or_rejected() {
     let client = ClientId(5);
     let serial = Serial::default();
     let id = RequestId { client, serial };
-    let prev = Membership::of(1).zero();
+    let prev = Membership::new(1).zero();
+
     let old = Update {
         period: 3,
         time_ms: 1_000,
@@ -330,9 +341,10 @@ fn updates_of_other_versions_are_converted_or_rejected() {
         .unwrap();
     let Ok((_, Packet::Message(Message::Update(read)))) = codec_of::<second::List>().decode(&bytes)
     else {
-        panic!("it is not read");
+        panic!("the new version cannot read the old update");
     };
     assert_eq!(read.op.into_typed::<second::List>(), second::Op::Check(7));
+
     let types = ServiceTypes { version: 2, fingerprint: 0 };
     let new = Update {
         id,
@@ -355,15 +367,16 @@ fn updates_of_other_versions_are_converted_or_rejected() {
 fn changed_types_without_a_new_version_are_rejected() {
     let ours = codec_of::<first::List>().with_types();
     let theirs = codec_of::<field_in_the_value::List>().with_types();
-    let types = chinwag::Schema::of::<field_in_the_value::List>().types();
-    let both = [types, chinwag::Schema::of::<first::List>().types()].map(|types| types.to_string());
+    let types = chinwag::Schema::for_service::<field_in_the_value::List>().types();
+    let both = [types, chinwag::Schema::for_service::<first::List>().types()]
+        .map(|types| types.to_string());
 
     let joining =
-        Packet::Heartbeat { replica_ts: Membership::of(1).zero(), sent_at: Duration::ZERO };
+        Packet::Heartbeat { replica_ts: Membership::new(1).zero(), sent_at: Duration::ZERO };
     let bytes = theirs.encode(Sender::Replica(ReplicaId(0)), &joining).unwrap();
     assert!(codec_of::<first::List>().decode(&bytes).is_ok(), "programs without types take part");
     let Err(DecodeError::Types { theirs: found, ours: own }) = ours.decode(&bytes) else {
-        panic!("it is accepted");
+        panic!("a message with other types was accepted");
     };
     let text = LinkError::OtherTypes { theirs: found, ours: own }.to_string();
     assert!(both.iter().all(|name| text.contains(name)), "{text}");
@@ -371,7 +384,7 @@ fn changed_types_without_a_new_version_are_rejected() {
     let client = ClientId(5);
     let serial = Serial::default();
     let id = RequestId { client, serial };
-    let prev = Membership::of(1).zero();
+    let prev = Membership::new(1).zero();
     let query = Packet::Message(Message::Query {
         id,
         prev,
@@ -380,6 +393,7 @@ fn changed_types_without_a_new_version_are_rejected() {
     let bytes = theirs.encode(Sender::FrontEnd(client), &query).unwrap();
     let read = ours.decode(&bytes).unwrap().1;
     assert_eq!(read, Packet::OtherVersion { id, types });
+
     let reason = Refusal::OtherVersion { client: types, replica: own };
     let text = ClientError::Refused(reason).to_string();
     assert!(both.iter().all(|name| text.contains(name)), "{text}");
@@ -418,6 +432,7 @@ fn old_client_learns_the_decision_of_a_new_replica() {
                 Operation::Update(ErasedOp::new::<first::List>(first::Op::Check(item))),
             )
             .unwrap();
+
         let serial = Serial { incarnation: 0, number: session.state().next - 1 };
         let id = RequestId { client: ClientId(5), serial };
         let decided = Some(ErasedOp::new::<second::List>(second::Op::Check(item.into())));
@@ -426,6 +441,7 @@ fn old_client_learns_the_decision_of_a_new_replica() {
             .for_service_version(1)
             .encode_message(Sender::Replica(ReplicaId(0)), &reply);
         session.handle_message(Duration::ZERO, &sent.unwrap());
+
         let end = session.poll_completion().expect("the client can read the reply");
         end.result.map(drop).map_err(|error| error.to_string())
     });

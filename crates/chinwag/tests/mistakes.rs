@@ -1,6 +1,9 @@
-//! The check of a service finds ordinary mistakes, and passes the correct service.
+//! Tests that the service checker (`chinwag::testing`) finds typical mistakes in a user's service, and passes
+//! a correct one. From the service's sample operations, the checker builds short *scripts* that it explores
+//! exhaustively, and longer *random histories*.
 //!
-//! One inventory has all mistakes behind a switch, because each further service takes seconds to compile.
+//! Most mistakes are seeded into a single service, [`Inventory`], and selected by a thread-local switch,
+//! because each additional service takes seconds to compile.
 
 use chinwag::{
     AppliedUpdate, Keys, MigrateFrom, Migrations, Order, ReplicaId, Service,
@@ -69,6 +72,7 @@ thread_local! {
     static BUG: Cell<Bug> = const { Cell::new(Bug::None) };
 }
 
+/// Returns whether this seeded bug is switched on.
 fn has(bug: Bug) -> bool {
     BUG.get() == bug
 }
@@ -227,6 +231,7 @@ impl Service for Inventory {
         if has(Bug::CausalSale) && matches!(op, Op::Restock(pieces) if self.stock + pieces < 0) {
             return Op::SoldOut;
         }
+
         let Op::Reserve(guest) = op else { return op.clone() };
         let skipped = if has(Bug::ReadsLastOfSoFar) { so_far.len().saturating_sub(1) } else { 0 };
         let so_far = &so_far[skipped..];
@@ -234,6 +239,7 @@ impl Service for Inventory {
             let is_given = |op: &Op| matches!(op, Op::Reserved(given, _) if given == seat);
             self.seats.contains_key(seat) || so_far.iter().any(is_given) && !has(Bug::IgnoresSoFar)
         };
+
         let free = if has(Bug::DeclinesEverything) {
             None
         } else {
@@ -270,10 +276,12 @@ impl Service for Inventory {
         let mut numbers = vec![self.stock, average, self.orders.into(), self.plain_price.1.into()];
         numbers.extend([self.touched as i64, self.small.into(), self.refusals.into()]);
         numbers.extend(self.price.values().map(|price| i64::from(*price)));
+
         let mut items: Vec<_> = self.items.clone().into_iter().collect();
         if !has(Bug::HashOrderInAnswer) {
             items.sort();
         }
+
         (numbers, self.weight, items, self.tags.iter().cloned().collect(), self.seats.clone())
     }
 
@@ -287,7 +295,7 @@ impl Service for Inventory {
     }
 }
 
-/// The first version, which counts the dozens in stock and the orders.
+/// Version 1 of [`Inventory`]. It counts the stock in dozens, and the number of orders.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Dozens(i64, u32);
 
@@ -367,6 +375,7 @@ fn samples(operations: Operations) -> Samples<Inventory> {
     Inventory::samples().operations(operations).updates(3).random_histories(3)
 }
 
+/// Returns the kind of mistake that the checker finds, and asserts that its report fits on a screen.
 fn mistake_in(samples: Samples<Inventory>) -> Mistake {
     let began = Instant::now();
     let Err(Failure::Mistake(found)) = samples.find_mistake() else {
@@ -389,7 +398,7 @@ fn each_mistake_is_found_and_named() {
         (Bug::Overflow, numbers, Mistake::Panic),
         (Bug::ExpectAfterRemoval, items, Mistake::Panic),
         (Bug::AnswerOnInitialValue, numbers, Mistake::Panic),
-        (Bug::NoMergeDuplicate, prices, Mistake::Repetition),
+        (Bug::NoMergeDuplicate, prices, Mistake::Duplicate),
         (Bug::IgnoresSoFar, seats, Mistake::EarlierDecisions),
         (Bug::ForcedReset, numbers, Mistake::ForcedCommutativity),
         (Bug::HashOrderInOperation, tags, Mistake::Determinism),
@@ -496,7 +505,8 @@ fn variant_without_a_run_fails_unless_it_is_excluded() {
     assert_eq!(excluded.untried[0], "the variants Tag");
 }
 
-/// The inventory never creates a removed item again, unlike a plain set.
+/// The reference is a plain sequential implementation. It agrees about prices, but not about items, because
+/// only the reference lets a removed item be created again.
 #[test]
 fn reference_judges_only_histories_without_concurrency() {
     let with_reference = |operations| {
@@ -510,11 +520,13 @@ fn reference_judges_only_histories_without_concurrency() {
             }
             _ => {}
         };
+
         let answer = |plain: &Inventory, (): &()| {
             let mut answer = Inventory { plain_price: (0, 0), ..plain.clone() }.answer(&());
             answer.0.extend(Some(i64::from(plain.plain_price.1)).filter(|price| *price > 0));
             answer
         };
+
         samples(operations).reference(apply, answer)
     };
 
@@ -566,7 +578,8 @@ fn difference_that_no_query_shows_is_a_mistake() {
     BUG.set(Bug::HiddenAssignment);
     let samples = || samples(|_| vec![Op::SetPrice(1), Op::SetPrice(2), Op::Touch]);
 
-    // With scripts of one update, only a random history has the two orders.
+    // Scripts of one update cannot reorder anything, so in the second case a random history must find the
+    // bug.
     for samples in [samples().updates(2), samples().updates(1).random_histories(20)] {
         let report = samples.find_mistake().unwrap_err().to_string();
 
@@ -595,7 +608,7 @@ fn cluster_reports_replicas_that_differ() {
     }
 }
 
-/// The first client of each replica has the number of this replica.
+/// The first client of replica `n` has the number `n`, so the prices show where the writes were made.
 #[test]
 fn scripts_have_clients_at_three_replicas() {
     samples(prices)
@@ -654,6 +667,7 @@ fn random_histories_find_a_longer_mistake() {
             _ => true,
         })
     };
+
     let mut samples =
         samples(operations).updates(2).finally("no seat is given twice", is_free_when_given);
     samples.settings.random_histories = None;
@@ -666,7 +680,7 @@ fn random_histories_find_a_longer_mistake() {
     assert_eq!((found.mistake, found.updates.len()), (Mistake::Finally, 4), "{found}");
 }
 
-/// `ExpectAfterRemoval` needs operations that the scripts of one update never meet.
+/// Scripts of one update are too short for these bugs, so each counterexample comes from a random history.
 #[test]
 fn random_history_shrinks_to_the_shortest_script() {
     let operations = |inventory: &Inventory| {
@@ -745,7 +759,8 @@ fn description_with_nothing_to_compare_is_refused() {
     }
 }
 
-/// The person in a room, until the report expires. Version 2 adds 100 to the numbers of version 1.
+/// A service that stores who is in a room, until that report expires. The migration to version 2 adds 100 to
+/// each person's number.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Room<const VERSION: u32 = 1>(Expiring<u8>);
 
@@ -858,8 +873,8 @@ fn mistakes_with_expiries_are_found() {
     assert!(reason.contains(Mistake::Commutativity.title()), "{reason}");
 }
 
-/// Remembers the order of its updates, but shows it only when a particular order is complete. That order
-/// differs from the one in which rm0 has recorded them, which the search always tries first.
+/// A service whose answer depends on the order of its updates, but for only one order of five updates. The
+/// search always begins with the order in which rm0 recorded them, so it has to try others to find the bug.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Keypad(Vec<(u8, u64)>);
 
@@ -890,7 +905,7 @@ impl Service for Keypad {
     }
 }
 
-/// Returns the report on one client for each of these digits.
+/// Checks a model with one client for each digit, and returns the report of the mistake.
 fn report_on_keypad(digits: &[u8]) -> String {
     let clients = digits.iter().map(|digit| [Request::Update(*digit), Request::Query(())]);
     let model = clients.fold(model("digits"), |model, client| model.client(client));

@@ -1,4 +1,5 @@
-//! A host in memory serves the polls of subscribers in other processes.
+//! Tests how a replica serves remote subscribers, which use long polling: the replica holds each poll until
+//! the answer changes or a timeout expires.
 
 use crate::common::hosts::{MS, address, codec, config, open, request, update};
 use chinwag::testing::Cluster;
@@ -8,17 +9,17 @@ use chinwag_node::{
     wire::{Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, Since},
 };
 use chinwag_proto::{Membership, Refusal, Sender, Service, ServiceTypes};
-use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService, ServiceTable};
+use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService, ServiceVTable};
 use chinwag_services::Counter;
 use std::time::Duration;
 
-const GROUP: Membership = Membership::of(1);
+const MEMBERSHIP: Membership = Membership::new(1);
 
 fn host() -> Host {
-    open(config(0, GROUP), MemoryStorage::default(), Duration::ZERO)
+    open(config(0, MEMBERSHIP), MemoryStorage::default(), Duration::ZERO)
 }
 
-fn give(host: &mut Host, bytes: &[u8]) {
+fn deliver(host: &mut Host, bytes: &[u8]) {
     host.handle_input(MS, Input::Message { from: address(9).into(), bytes }).unwrap();
 }
 
@@ -29,13 +30,13 @@ fn poll(client: usize, version: u32) -> Vec<u8> {
     let poll = Poll {
         id,
         types,
-        ts: GROUP.zero(),
+        ts: MEMBERSHIP.zero(),
         answer: Some(0),
         proof: 0,
         query: Vec::new(),
         last_key: None,
     };
-    codec(GROUP).encode(Sender::FrontEnd(id.client), &Packet::Poll(poll)).unwrap()
+    codec(MEMBERSHIP).encode(Sender::FrontEnd(id.client), &Packet::Poll(poll)).unwrap()
 }
 
 /// Returns all replies to polls that are due at this time.
@@ -44,12 +45,16 @@ fn replies(host: &mut Host, now: Duration) -> Vec<Result<NotificationKind, Refus
     loop {
         let output = host.handle(now, Input::Tick).unwrap();
         for (_, bytes) in output.messages {
-            if let (_, Packet::PollReply { result, .. }) = codec(GROUP).decode(&bytes).unwrap() {
+            if let (_, Packet::PollReply { result, .. }) = codec(MEMBERSHIP).decode(&bytes).unwrap()
+            {
                 let result: Result<Notification, (u8, Refusal)> =
                     host.service().scope(|| postcard::from_bytes(&result)).unwrap();
-                all.push(result.map(|news| news.kind).map_err(|(_, reason)| reason));
+                all.push(
+                    result.map(|notification| notification.kind).map_err(|(_, reason)| reason),
+                );
             }
         }
+
         if output.wake_at > now {
             return all;
         }
@@ -61,11 +66,11 @@ fn full_replica_refuses_only_new_subscribers() {
     let mut host = host();
 
     for client in (0..=POLLS_MAX).chain([0]) {
-        give(&mut host, &poll(client, Counter::VERSION));
+        deliver(&mut host, &poll(client, Counter::VERSION));
     }
     assert_eq!(replies(&mut host, MS), [Err(Refusal::Overloaded)]);
 
-    give(&mut host, &update(GROUP, request(1), GROUP.zero(), 5));
+    deliver(&mut host, &update(MEMBERSHIP, request(1), MEMBERSHIP.zero(), 5));
     assert!(replies(&mut host, MS) == vec![Ok(NotificationKind::Changed); POLLS_MAX]);
 }
 
@@ -73,7 +78,7 @@ fn full_replica_refuses_only_new_subscribers() {
 fn quiet_replica_replies_after_holding_the_poll() {
     let mut host = host();
 
-    give(&mut host, &poll(1, Counter::VERSION));
+    deliver(&mut host, &poll(1, Counter::VERSION));
 
     assert_eq!(replies(&mut host, MS), []);
     assert_eq!(replies(&mut host, MS + POLL_HELD_FOR), [Ok(NotificationKind::Progress)]);
@@ -84,7 +89,7 @@ fn quiet_replica_replies_after_holding_the_poll() {
 fn subscriber_of_another_version_is_refused() {
     let mut host = host();
 
-    give(&mut host, &poll(1, Counter::VERSION + 1));
+    deliver(&mut host, &poll(1, Counter::VERSION + 1));
 
     assert!(matches!(replies(&mut host, MS)[..], [Err(Refusal::OtherVersion { .. })]));
 }
@@ -94,7 +99,7 @@ fn service_of_a_user_selects_its_updates() {
     let concerns =
         || ErasedService::concerns(&ErasedOp::new::<Counter>(0), &ErasedQuery::new::<Counter>(()));
 
-    assert_eq!(ServiceTable::of::<Counter>().scope(concerns), Some(true));
+    assert_eq!(ServiceVTable::for_service::<Counter>().scope(concerns), Some(true));
 }
 
 #[test]
@@ -106,6 +111,7 @@ fn only_subscriber_in_the_minority_is_told_of_isolation() {
     for subscriber in &mut subscribers {
         subscriber.subscribe(&(), Since::Now).unwrap();
     }
+
     let mut kinds = || {
         subscribers.each_mut().map(|subscriber| {
             let next = || subscriber.next_notification(Duration::from_secs(15)).unwrap();

@@ -1,12 +1,15 @@
-//! Mistakes from public bug reports of CRDT libraries, each written anew as a service. The check must find
-//! the mistake with plain samples, and must pass the corrected twin.
+//! Tests the service checker against bugs from public reports about replicated data. Each bug is reproduced
+//! as a small service. The checker must find it with ordinary sample operations, and must pass the corrected
+//! version.
+//!
+//! The checker explores short *scripts* of updates exhaustively, and then tries longer *random histories*.
 
 use chinwag::{
     AppliedUpdate, Order, RequestId, Service,
     data::Register,
     testing::{Check, Completed, Samples, model},
 };
-use chinwag_reflect::erased::ServiceTable;
+use chinwag_reflect::erased::ServiceVTable;
 use chinwag_search::{Counterexample, Failure, Mistake, Options};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -18,17 +21,20 @@ use std::{
 };
 
 thread_local! {
-    /// Whether the services of this thread are the corrected twins.
+    /// Whether the services on this thread run their corrected versions.
     static IS_CORRECT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Returns the report on the mistake, after the twin has passed.
+/// Asserts that the corrected service passes and that the faulty one has the expected mistake. Returns the
+/// report.
 fn report<S: Service>(samples: Samples<S>, expected: Mistake) -> String {
     IS_CORRECT.set(true);
     samples.clone().updates(3).random_histories(200).check();
+
     IS_CORRECT.set(false);
     let began = Instant::now();
     let result = samples.find_mistake();
+
     let Err(Failure::Mistake(found)) = result else { panic!("it is not found: {result:?}") };
     println!("{} after {:?}: {found}", S::name(), began.elapsed());
     assert_eq!(found.mistake, expected, "{found}");
@@ -114,8 +120,8 @@ fn model_computes_operations_from_the_value() {
     report(Samples::new().queries([()]).model(model), Mistake::Commutativity);
 }
 
-/// <https://github.com/prometheus/alertmanager/issues/1624>: a peer brings back entries that were collected.
-/// Here, a silence lasts ten days, but the tombstone of a lifted one only one day.
+/// <https://github.com/prometheus/alertmanager/issues/1624>: a peer resurrects garbage-collected entries.
+/// Here, a silence lasts ten days, but the tombstone of a lifted silence is kept for only one day.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Silences {
     now_ms: u64,
@@ -145,6 +151,7 @@ impl Service for Silences {
         self.now_ms = self.now_ms.max(update.time_ms);
         let entry = self.all.entry(key).or_default();
         *entry = (*entry).max((update.time_ms, matches!(update.op, SilenceOp::Lift(_))));
+
         let life_ms = |is_lifted| {
             if is_lifted && !IS_CORRECT.get() { WRONG_TOMBSTONE_MS.get() } else { 10 * DAY_MS }
         };
@@ -173,7 +180,7 @@ fn scripts_find_a_tombstone_that_goes_early() {
     }
 }
 
-/// Scripts of one update reveal no time limits.
+/// Scripts of one update cannot reveal the time limit, so the pauses in random histories must find it.
 #[test]
 fn random_pauses_find_a_tombstone_that_goes_early() {
     let result = Silences::samples().updates(1).find_mistake();
@@ -201,8 +208,8 @@ fn seed_selects_the_random_histories() {
     assert!(reports[0] == reports[1] && reports[1] != reports[2], "{reports:#?}");
 }
 
-/// <https://github.com/cortexproject/cortex/issues/4461>: nobody can remove a member whose last heartbeat had
-/// a time in the future. All replicas agree on that.
+/// <https://github.com/cortexproject/cortex/issues/4461>: a member cannot be removed if its last heartbeat
+/// has a time in the future. The replicas still converge, so only a property reveals the bug.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Member {
     time_ms: u64,
@@ -267,8 +274,8 @@ fn dependency_on_clocks_is_noted_without_a_property() {
     assert!(coverage.untried.concat().contains("whether the answers are right"), "{coverage}");
 }
 
-/// <https://github.com/automerge/automerge-swift/issues/64>: an increment is sent as the new total, so that
-/// concurrent ones are lost. All replicas agree on that.
+/// <https://github.com/automerge/automerge-swift/issues/64>: an increment is sent as the new total, so
+/// concurrent increments are lost. The replicas still converge, so only a property reveals the bug.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Likes(Register<usize>, usize);
 
@@ -301,8 +308,9 @@ fn property_finds_lost_increments() {
     assert!(!report.contains("Remedy"), "{report}");
 }
 
-/// <https://github.com/akka/akka/issues/30753>: two concurrent moves make a cycle of folders. All replicas
-/// agree on that. The twin gives the moves one order, and skips a move that would close a cycle.
+/// <https://github.com/akka/akka/issues/30753>: two concurrent moves create a cycle of folders, although the
+/// replicas converge. The corrected version orders the moves by consensus, and skips a move that would close
+/// a cycle.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Folders(BTreeMap<char, (u128, RequestId, char)>);
 
@@ -325,6 +333,7 @@ impl Service for Folders {
         if IS_CORRECT.get() && self.is_inside(parent, folder) {
             return;
         }
+
         let new = (update.prev.weight(), update.id, parent);
         let entry = self.0.entry(folder).or_insert(new);
         *entry = new.max(*entry);
@@ -406,7 +415,8 @@ type Position = Vec<(u8, u64)>;
 
 const BASE: u8 = 4;
 
-/// The report of the watchdog, which also ends the loop, so that the test can go on.
+/// The report of the checker's watchdog. Once it is set, the endless loop panics, so that the test can
+/// continue.
 static HANG: OnceLock<Counterexample> = OnceLock::new();
 
 impl Service for Sequence {
@@ -428,8 +438,10 @@ impl Service for Sequence {
                 self.0.insert(new);
                 return;
             }
+
             new.push(low);
             right = right.filter(|_| if IS_CORRECT.get() { low == high } else { low.0 == high.0 });
+
             if new.len() > 100 {
                 assert!(HANG.get().is_none(), "the watchdog has seen the loop");
                 thread::sleep(Duration::from_millis(10));
@@ -454,8 +466,9 @@ impl Service for Sequence {
 fn endless_loop_is_reported() {
     IS_CORRECT.set(true);
     Sequence::samples().random_histories(200).check();
+
     IS_CORRECT.set(false);
-    let service = ServiceTable::of::<Sequence>();
+    let service = ServiceVTable::for_service::<Sequence>();
     let options = Options { on_hang: Some(&|found| _ = HANG.set(found)), ..Options::default() };
 
     service.scope(|| chinwag_search::check(service.samples(), options)).unwrap_err();

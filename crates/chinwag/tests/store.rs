@@ -1,4 +1,5 @@
-//! Expiry, versions, conditions and batches of the store, on a cluster in virtual time.
+//! Tests the built-in key-value store: expiry, versions, conditions, batches and subscriptions. The tests
+//! either apply updates directly to a `Store`, or use an in-memory cluster with virtual time.
 
 use chinwag::{
     AppliedUpdate, ClientError, Keys, ReplicaId, RequestId, Route, Service, Timestamp,
@@ -8,7 +9,7 @@ use chinwag::{
         BATCH_LEN_MAX, Blob, Condition, Eviction, Item, Page, Store, StoreAnswer, StoreOp,
         StoreQuery, StoreValue, TTL_MS_MAX, Version,
     },
-    subscription::{Position, Since, SubscribeError},
+    subscription::{Since, SubscribeError, WatchCursor},
     testing::{Check, Cluster, Samples},
 };
 use chinwag_proto::validate;
@@ -22,7 +23,7 @@ fn put(key: &str, value: &str) -> StoreOp {
     StoreOp::Put { key: key.into(), value: value.into() }
 }
 
-fn put_for(key: &str, value: &str, ttl_ms: u64) -> StoreOp {
+fn put_with_ttl(key: &str, value: &str, ttl_ms: u64) -> StoreOp {
     StoreOp::Write { key: key.into(), value: Blob::Text(value.into()), ttl_ms: Some(ttl_ms) }
 }
 
@@ -57,7 +58,7 @@ fn item(client: &Client<Store>, key: &str) -> Item {
     items.pop().unwrap()
 }
 
-/// Applies the updates of one client, each after the one before.
+/// Returns the store that results when one client applies these operations in sequence.
 fn after(ops: &[StoreOp]) -> Store {
     let mut store = Store::default();
     for (number, op) in (0..).zip(ops) {
@@ -66,6 +67,7 @@ fn after(ops: &[StoreOp]) -> Store {
     store
 }
 
+/// Applies an update with the dependencies `prev` and the timestamp `ts`.
 fn apply(store: &mut Store, op: &StoreOp, prev: [u64; 2], ts: [u64; 2]) {
     let id = RequestId::in_model(ts[1], ts[0]);
     let [prev, ts] = [prev, ts].map(Timestamp::from_iter);
@@ -88,7 +90,7 @@ fn key_expires_after_its_time_and_soon() {
         let cluster = Cluster::<Store>::new(replicas);
         cluster.set_delay(Duration::from_millis(delay_ms));
 
-        cluster.client_at(0).update(put_for("ann", "here", 20_000)).unwrap();
+        cluster.client_at(0).update(put_with_ttl("ann", "here", 20_000)).unwrap();
 
         cluster.advance(SECOND * 19);
         let lifetime = 19.0 + time_until_empty(&cluster, replicas).as_secs_f64();
@@ -101,9 +103,10 @@ fn last_member_expires_every_kind_of_value() {
     let cluster = Cluster::<Store>::new(3);
     cluster.crash(0);
     cluster.crash(1);
+
     let ttl_ms = Some(5_000);
     let writes = batch([
-        put_for("text", "", 5_000),
+        put_with_ttl("text", "", 5_000),
         StoreOp::Add { key: "counter".into(), amount: 1, ttl_ms },
         StoreOp::Insert { key: "set".into(), element: "x".into(), ttl_ms },
         StoreOp::SetField { key: "map".into(), field: "x".into(), value: "y".into(), ttl_ms },
@@ -124,7 +127,7 @@ fn value_that_expired_during_a_stop_is_not_served() {
     for replicas in [1, 2] {
         let cluster = Cluster::<Store>::new(replicas);
         let client = cluster.client_at(0);
-        client.update(put_for("token", "ann", 5_000)).unwrap();
+        client.update(put_with_ttl("token", "ann", 5_000)).unwrap();
         (0..replicas).for_each(|replica| cluster.crash(replica));
         cluster.advance(SECOND * 6);
 
@@ -141,7 +144,7 @@ fn value_that_expired_during_a_stop_is_not_served() {
 fn write_without_a_time_to_live_ends_the_expiry() {
     let cluster = Cluster::<Store>::new(3);
     let client = cluster.client();
-    client.update(put_for("ann", "here", 5_000)).unwrap();
+    client.update(put_with_ttl("ann", "here", 5_000)).unwrap();
     cluster.advance(SECOND * 3);
 
     client.update(put("ann", "always")).unwrap();
@@ -155,8 +158,8 @@ fn write_without_a_time_to_live_ends_the_expiry() {
 fn concurrent_write_survives_the_expiry() {
     let cluster = Cluster::<Store>::new(3);
     cluster.isolate(2);
-    cluster.client_at(0).update(put_for("door", "open", 1_000)).unwrap();
-    cluster.client_at(2).update(put_for("door", "shut", 90_000)).unwrap();
+    cluster.client_at(0).update(put_with_ttl("door", "open", 1_000)).unwrap();
+    cluster.client_at(2).update(put_with_ttl("door", "shut", 90_000)).unwrap();
 
     cluster.advance(SECOND * 40);
     cluster.heal();
@@ -183,7 +186,8 @@ fn many_keys_expire_in_small_updates_without_a_pause() {
     let cluster = Cluster::<Store>::new(1);
     let client = cluster.client();
     for part in 0..2 {
-        let changes = (0..BATCH_LEN_MAX).map(|key| put_for(&format!("{part}/{key}"), "", 3_000));
+        let changes =
+            (0..BATCH_LEN_MAX).map(|key| put_with_ttl(&format!("{part}/{key}"), "", 3_000));
         client
             .update(StoreOp::Batch { conditions: Vec::new(), changes: changes.collect() })
             .unwrap();
@@ -196,7 +200,7 @@ fn many_keys_expire_in_small_updates_without_a_pause() {
 
 #[test]
 fn long_keys_make_small_expiries() {
-    let writes: Vec<_> = (0..20).map(|key| put_for(&format!("{key:016000}"), "", 5)).collect();
+    let writes: Vec<_> = (0..20).map(|key| put_with_ttl(&format!("{key:016000}"), "", 5)).collect();
 
     let expiry = after(&writes).expiry(5).unwrap();
 
@@ -205,21 +209,21 @@ fn long_keys_make_small_expiries() {
 
 #[test]
 fn subscriber_gets_only_the_evictions_of_its_keys() {
-    let of = |key: &str| Eviction { key: key.into(), position: 1 };
+    let eviction = |key: &str| Eviction { key: key.into(), position: 1 };
 
     let part = Store::narrow(
-        &StoreOp::Evict(vec![of("own"), of("secret")]),
+        &StoreOp::Evict(vec![eviction("own"), eviction("secret")]),
         &StoreQuery::Get("own".into()),
     );
 
-    assert_eq!(part, Some(StoreOp::Evict(vec![of("own")])));
+    assert_eq!(part, Some(StoreOp::Evict(vec![eviction("own")])));
 }
 
 #[test]
 fn batch_has_the_effect_of_its_changes_in_their_order() {
     let key = || String::from("k");
     let all = [
-        put_for("k", "x", 5),
+        put_with_ttl("k", "x", 5),
         StoreOp::Delete(key()),
         StoreOp::DeletePrefix(key()),
         insert("k", "x"),
@@ -227,7 +231,9 @@ fn batch_has_the_effect_of_its_changes_in_their_order() {
         StoreOp::Add { key: key(), amount: 1, ttl_ms: None },
         StoreOp::Push { key: key(), value: key(), ttl_ms: None },
     ];
-    // The client of the batch has seen three concurrent kinds, but not a further element.
+
+    // The key has three concurrent values of different kinds, which the batch has seen, and one more set
+    // element, which it has not seen.
     let mut start = Store::default();
     for (number, op) in (1..).zip([&all[3], &all[5], &all[0]]) {
         apply(&mut start, op, [0, 0], [number, 0]);
@@ -238,17 +244,19 @@ fn batch_has_the_effect_of_its_changes_in_their_order() {
         let changes =
             [0, 1, 2, 3].map(|place| all[choice / all.len().pow(place) % all.len()].clone());
         let [mut together, mut singly] = [start.clone(), start.clone()];
+
         apply(&mut together, &batch(changes.clone()), [3, 0], [4, 0]);
         for change in &changes {
             apply(&mut singly, change, [3, 0], [4, 0]);
         }
+
         assert_eq!(together, singly, "{changes:?}");
     }
 }
 
 #[test]
 fn client_cannot_send_an_expiry_or_an_invalid_batch() {
-    let expiry = after(&[put_for("a", "", 1)]).expiry(1).unwrap();
+    let expiry = after(&[put_with_ttl("a", "", 1)]).expiry(1).unwrap();
     let swap = StoreOp::CompareAndSet { key: "a".into(), expected: None, value: None };
     let many = vec![put("a", ""); BATCH_LEN_MAX + 1];
     let cases = [
@@ -256,8 +264,8 @@ fn client_cannot_send_an_expiry_or_an_invalid_batch() {
         (batch([expiry]), "change 1 is an expiry"),
         (batch([put("a", ""), batch([])]), "change 2 of the batch is a batch"),
         (batch([swap]), "change 1 of the batch is a batch or an ordered update"),
-        (batch([put_for("a", "", 0)]), "change 1 of the batch: the time to live is 0 ms"),
-        (put_for("a", "", TTL_MS_MAX + 1), "allows 1 ms to ten years"),
+        (batch([put_with_ttl("a", "", 0)]), "change 1 of the batch: the time to live is 0 ms"),
+        (put_with_ttl("a", "", TTL_MS_MAX + 1), "allows 1 ms to ten years"),
         (StoreOp::Batch { conditions: Vec::new(), changes: many }, "has 1001 changes"),
         (batch([(); 17].map(|()| StoreOp::DeletePrefix(String::new()))), "17 deletions by prefix"),
     ];
@@ -273,7 +281,7 @@ fn version_changes_with_each_write_and_guards_an_update() {
     let cluster = Cluster::<Store>::new(3);
     let client = cluster.client();
     let versions =
-        ["a", "b", "a"].map(|text| Version::of_write(client.update(put("k", text)).unwrap().id));
+        ["a", "b", "a"].map(|text| Version::from_write(client.update(put("k", text)).unwrap().id));
     let has = |version| Condition::Version { key: "k".into(), any_of: vec![version] };
 
     let read = item(&client, "k").version;
@@ -282,7 +290,7 @@ fn version_changes_with_each_write_and_guards_an_update() {
 
     assert_eq!(read, versions[2]);
     assert!(matches!(stale, Err(ClientError::Declined(_))), "{stale:?}");
-    assert_eq!(item(&client, "k").version, Version::of_write(current.unwrap().id));
+    assert_eq!(item(&client, "k").version, Version::from_write(current.unwrap().id));
 }
 
 #[test]
@@ -324,7 +332,7 @@ fn unconditional_write_that_the_leader_lacks_survives() {
 fn conditions_see_earlier_updates_of_the_same_proposal() {
     let store = after(&[put("k", "old")]);
     let key = || String::from("k");
-    let any_of = vec![Version::of_write(RequestId::in_model(0, 1))];
+    let any_of = vec![Version::from_write(RequestId::in_model(0, 1))];
     let conditions = [
         Condition::Absent(key()),
         Condition::Present(key()),
@@ -332,6 +340,7 @@ fn conditions_see_earlier_updates_of_the_same_proposal() {
         Condition::Version { key: key(), any_of: any_of.clone() },
         Condition::NotVersion { key: key(), any_of },
     ];
+
     let cases = [
         (put("other", ""), [false, true, true, true, false]),
         (StoreOp::Unexpected(key()), [false, true, true, true, false]),
@@ -369,7 +378,7 @@ fn batch_is_ordered_only_with_conditions_and_needs_all() {
 #[test]
 fn prefix_deletion_removes_only_the_seen_keys_with_the_prefix() {
     let mut store =
-        after(&[put("a", ""), put_for("a/1", "", 9), insert("a/2", "x"), put("a0", "")]);
+        after(&[put("a", ""), put_with_ttl("a/1", "", 9), insert("a/2", "x"), put("a0", "")]);
     apply(&mut store, &put("a/3", ""), [0, 0], [0, 1]);
 
     apply(&mut store, &StoreOp::DeletePrefix("a/".into()), [4, 0], [5, 0]);
@@ -382,7 +391,7 @@ fn prefix_deletion_removes_only_the_seen_keys_with_the_prefix() {
 fn batches_and_prefix_deletions_commute() {
     let push = |value: &str| StoreOp::Push { key: "a/l".into(), value: value.into(), ttl_ms: None };
     let operations = vec![
-        batch([put_for("a/1", "x", 5), insert("a/2", "x"), push("x"), push("y")]),
+        batch([put_with_ttl("a/1", "x", 5), insert("a/2", "x"), push("x"), push("y")]),
         batch([StoreOp::DeletePrefix("a/".into()), put("a/1", "y")]),
         only_if(Condition::Absent("a/1".into()), put("b", "z")),
     ];
@@ -405,8 +414,8 @@ fn pushes_of_a_batch_take_linear_work() {
         let op = StoreOp::Batch { conditions: Vec::new(), changes };
         let [prev, ts] = [[0, 0], [0, 1]].map(Timestamp::from_iter);
         let id = RequestId::in_model(0, 1);
-        let repeated = AppliedUpdate { op: &op, id, prev: &prev, ts: &ts, time_ms: 0 };
-        let work = || after(std::slice::from_ref(&op)).merge_duplicate(repeated);
+        let duplicate = AppliedUpdate { op: &op, id, prev: &prev, ts: &ts, time_ms: 0 };
+        let work = || after(std::slice::from_ref(&op)).merge_duplicate(duplicate);
         allocation_counter::measure(work).count_total
     };
 
@@ -421,25 +430,27 @@ fn subscriber_gets_only_its_part_of_each_update() {
     watcher.subscribe(&StoreQuery::Lookup("own/deep/a".into()), Since::Now).unwrap();
     watcher.next_notification(SECOND).unwrap().unwrap();
     let next = || {
-        let news = watcher.next_notification(SECOND * 9).unwrap().unwrap();
-        news.updates.iter().map(|update| StoreOp::clone(&update.op)).collect::<Vec<_>>()
+        let notification = watcher.next_notification(SECOND * 9).unwrap().unwrap();
+        notification.updates.iter().map(|update| StoreOp::clone(&update.op)).collect::<Vec<_>>()
     };
 
-    writer.update(batch([put_for("own/deep/a", "", 1), put_for("secret", "", 1)])).unwrap();
+    writer
+        .update(batch([put_with_ttl("own/deep/a", "", 1), put_with_ttl("secret", "", 1)]))
+        .unwrap();
     let [written, expired] = [next(), next()];
     writer.update(StoreOp::DeletePrefix("own".into())).unwrap();
 
-    assert_eq!(written, [batch([put_for("own/deep/a", "", 1)])]);
+    assert_eq!(written, [batch([put_with_ttl("own/deep/a", "", 1)])]);
     let [expiry @ StoreOp::Expire(_)] = &expired[..] else { panic!("{expired:?}") };
     assert_eq!(Store::keys_of_update(expiry), [Keys::One("own/deep/a")]);
     assert_eq!(next(), [StoreOp::Delete("own/deep/a".into())]);
 }
 
-/// A subscriber with its copy of the prefix `p/`.
+/// A subscriber that maintains a local copy of all keys with the prefix `p/`.
 struct Watcher {
     client: Client<Store>,
     copy: BTreeMap<String, Item>,
-    position: Option<Position>,
+    position: Option<WatchCursor>,
 }
 
 impl Watcher {
@@ -456,11 +467,11 @@ impl Watcher {
     /// Applies at most this number of notifications, and returns how many have arrived.
     fn read(&mut self, count_max: usize) -> usize {
         let all = std::iter::from_fn(|| self.client.next_notification(SECOND / 4).unwrap());
-        let apply = |news: chinwag::subscription::Notification<Store>| {
-            if let Some(StoreAnswer::Changes(changes)) = news.answer {
+        let apply = |notification: chinwag::subscription::Notification<Store>| {
+            if let Some(StoreAnswer::Changes(changes)) = notification.answer {
                 changes.apply_to(&mut self.copy);
             }
-            self.position = Some(news.position);
+            self.position = Some(notification.position);
         };
         all.take(count_max).map(apply).count()
     }
@@ -486,19 +497,21 @@ fn scan(store: &Store) -> BTreeMap<String, Item> {
     all
 }
 
-/// Three large keys fill a page, and their names do not fit into the query of a poll.
+/// Returns a random write or deletion. Three of the large entries fill a page, and their keys are too long to
+/// fit into the query of a poll.
 fn random_change(random: &mut Xoshiro256PlusPlus) -> StoreOp {
     let large = |number: u8| format!("p/{}/{number}{}", number % 3, "k".repeat(2_000));
     let small = ["p/0/a", "p/2/z", "q"][random.random_range(0..3)];
     match random.random_range(0..16) {
-        0..5 => put_for(small, "here", 600_000),
+        0..5 => put_with_ttl(small, "here", 600_000),
         5..8 => StoreOp::Delete(small.into()),
-        8 => put_for(small, "soon gone", 1),
+        8 => put_with_ttl(small, "soon gone", 1),
         9 => insert(small, "element"),
         10 => StoreOp::Delete(large(random.random_range(0..9))),
         11 | 12 => StoreOp::DeletePrefix(["p", "p/0/", "p/2"][random.random_range(0..3)].into()),
         _ => {
-            let changes = (0..9).map(|number| put_for(&large(number), &"v".repeat(9_000), 600_000));
+            let changes =
+                (0..9).map(|number| put_with_ttl(&large(number), &"v".repeat(9_000), 600_000));
             StoreOp::Batch { conditions: Vec::new(), changes: changes.collect() }
         }
     }
@@ -513,6 +526,7 @@ fn copy_of_a_prefix_equals_the_replica() {
         let writers = [0, 1, 2].map(|replica| cluster.client_at(replica));
         let mut watcher = Watcher::new(&cluster);
         watcher.move_to(0);
+
         for round in 0..40 {
             cluster.isolate(random.random_range(0..3));
             for _ in 0..3 {
@@ -523,6 +537,7 @@ fn copy_of_a_prefix_equals_the_replica() {
             }
             cluster.heal();
             cluster.advance(SECOND);
+
             if random.random_ratio(1, 5) {
                 watcher.position = None;
             }
@@ -533,7 +548,7 @@ fn copy_of_a_prefix_equals_the_replica() {
             let count_max = if random.random_ratio(1, 3) { 1 } else { usize::MAX };
             let is_quiet = watcher.read(count_max) < count_max;
 
-            let is_complete = watcher.position.as_ref().is_some_and(Position::is_complete);
+            let is_complete = watcher.position.as_ref().is_some_and(WatchCursor::is_complete);
             incomplete += u32::from(!is_complete);
             if is_quiet && before == scan(&cluster.value(replica)) {
                 assert_eq!(watcher.versions(), versions(&before), "seed {seed}, round {round}");
@@ -542,6 +557,7 @@ fn copy_of_a_prefix_equals_the_replica() {
             }
         }
     }
+
     assert!(
         compared > 50 && incomplete > 3,
         "{compared} comparisons, {incomplete} incomplete copies"
@@ -552,12 +568,14 @@ fn copy_of_a_prefix_equals_the_replica() {
 fn renewal_is_reported_after_a_concurrent_deletion() {
     let cluster = Cluster::<Store>::new(3);
     let [deleter, renewer] = [0, 1].map(|replica| cluster.client_at(replica));
-    renewer.update(put_for("p/a", "here", 600_000)).unwrap();
+    renewer.update(put_with_ttl("p/a", "here", 600_000)).unwrap();
     deleter.merge_token(&renewer.token()).unwrap();
     item(&deleter, "p/a");
+
     cluster.isolate(1);
-    renewer.update(put_for("p/a", "here", 600_000)).unwrap();
+    renewer.update(put_with_ttl("p/a", "here", 600_000)).unwrap();
     deleter.update(StoreOp::Delete("p/a".into())).unwrap();
+
     let mut watcher = Watcher::new(&cluster);
     watcher.move_to(0);
     watcher.read(1);
@@ -574,7 +592,8 @@ fn renewal_is_reported_after_a_concurrent_deletion() {
 fn renewal_keeps_the_version_and_tells_no_subscriber() {
     let cluster = Cluster::<Store>::new(1);
     let writer = cluster.client();
-    writer.update(put_for("p/a", "here", 60_000)).unwrap();
+    writer.update(put_with_ttl("p/a", "here", 60_000)).unwrap();
+
     let queries = [
         StoreQuery::Changes("p/".into()),
         StoreQuery::Lookup("p/a".into()),
@@ -586,6 +605,7 @@ fn renewal_keeps_the_version_and_tells_no_subscriber() {
         watcher.next_notification(SECOND).unwrap().unwrap();
         watcher
     });
+
     let mut after = |op| {
         let before = item(&writer, "p/a").version;
         writer.update(op).unwrap();
@@ -595,10 +615,14 @@ fn renewal_keeps_the_version_and_tells_no_subscriber() {
         (item(&writer, "p/a").version != before, told)
     };
 
-    assert_eq!(after(put_for("p/a", "here", 60_000)), (false, [false; 3]));
-    assert_eq!(after(batch([put_for("p/a", "here", 60_000), put("q", "")])), (false, [false; 3]));
-    assert_eq!(after(put_for("p/a", "here", 70_000)), (true, [true; 3]));
-    assert_eq!(after(put_for("p/a", "away", 70_000)), (true, [true; 3]));
+    assert_eq!(after(put_with_ttl("p/a", "here", 60_000)), (false, [false; 3]));
+    assert_eq!(
+        after(batch([put_with_ttl("p/a", "here", 60_000), put("q", "")])),
+        (false, [false; 3])
+    );
+    assert_eq!(after(put_with_ttl("p/a", "here", 70_000)), (true, [true; 3]));
+    assert_eq!(after(put_with_ttl("p/a", "away", 70_000)), (true, [true; 3]));
+
     let lock =
         || StoreOp::Lock { key: "p/a".into(), holder: "ann".into(), ttl_ms: 60_000, fence: None };
     assert_eq!([after(lock()), after(lock())], [(true, [true; 3]), (false, [false; 3])]);
@@ -628,6 +652,7 @@ fn next_page_brings_the_changes_of_earlier_pages() {
     writer
         .update(batch([put("p/a", ""), put("p/b", &large), put("p/c", &large), put("p/d", "")]))
         .unwrap();
+
     let mut watcher = Watcher::new(&cluster);
     watcher.move_to(0);
     watcher.read(1);
@@ -691,7 +716,8 @@ fn read_of_too_many_keys_is_not_sent() {
     assert!(matches!(read(BATCH_LEN_MAX + 1), Err(ClientError::UnencodableRequest(_))));
 }
 
-/// A service that is not ours, with signed numbers as keys.
+/// A user-defined service with expiring entries, keyed by floor. Its `expiry` panics while floor 13 is
+/// called.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Lifts(Expiring<bool, i32>);
 

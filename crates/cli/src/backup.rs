@@ -6,7 +6,7 @@ use crate::{
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    protocol::{Replica, ServiceTable},
+    protocol::{DurableState, ServiceVTable},
     session::KnownReplica,
     storage::{Backup, BackupError, BackupHeader, BackupWriter, FirstMember},
     wire::{Description, Readiness, Status},
@@ -36,7 +36,7 @@ pub const ABOUT_INIT: &str =
 The first replica in `replicas` gets the new cluster, and the others join it when they start.";
 
 /// The end of the help of `restore`.
-pub const STEPS: &str = "To restore a cluster whose majority is lost:
+pub const STEPS: &str = "To restore a cluster that has lost its quorum:
   1  stop its clients. `chinwag doctor` then names the best data directory
   2  stop its remaining members, and move their data directories away
   3  restore this directory or a backup for one replica, and start it
@@ -45,9 +45,9 @@ The command needs the operator's key ring. The old members must stay stopped.
 To replace one replica of a cluster that still works, use `chinwag remove` and `chinwag serve --join`.";
 
 /// Warns about the risks of a restore that the command cannot detect by itself.
-const RESTORE_WARNING: &str = "warning: all updates that these data lack are lost, even acknowledged ones, \
-    and locks can be granted again. The old members must stay stopped: if a majority of them runs, there are \
-    two clusters. Revoke the keys of lost machines with `chinwag keys revoke`";
+const RESTORE_WARNING: &str = "warning: all updates that are missing from the restored data are lost, even \
+    acknowledged ones, and locks can be granted again. The old members must stay stopped: if a quorum of \
+    them runs, there are two clusters. Revoke the keys of lost machines with `chinwag keys revoke`";
 
 /// Options of `chinwag backup`.
 #[derive(Args)]
@@ -177,7 +177,7 @@ fn save(
 
 /// Returns the ready member that holds the most updates.
 fn most_advanced(statuses: &[(KnownReplica, Option<Status>)]) -> Result<ReplicaId, CliError> {
-    let members = statuses.iter().filter(|(replica, _)| !replica.is_reader);
+    let members = statuses.iter().filter(|(replica, _)| !replica.is_read_replica);
     let reachable =
         members.filter_map(|(replica, status)| Some((replica.name.id, status.as_ref()?)));
     let ready = reachable.filter(|(_, status)| {
@@ -191,7 +191,7 @@ fn most_advanced(statuses: &[(KnownReplica, Option<Status>)]) -> Result<ReplicaI
 
 fn to_cli_error(error: &BackupError) -> CliError {
     let code = match error {
-        BackupError::Silent(_) | BackupError::BrokenOff(_) | BackupError::State(_) => exit::FAILED,
+        BackupError::TimedOut(_) | BackupError::Aborted(_) | BackupError::State(_) => exit::FAILED,
         _ => exit::USAGE,
     };
     CliError::new(code, error)
@@ -203,8 +203,8 @@ pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
     let configs = args.configs()?;
     let service = services::select_for(&configs[0], &args.config[0])?.table;
 
-    let replicas = creation::empty_replicas(&configs).map_err(failed)?;
-    if configs.iter().any(creation::is_first) {
+    let replicas = creation::check_new_replicas(&configs).map_err(failed)?;
+    if configs.iter().any(creation::creates_cluster) {
         creation::check_stopped(&configs[0]).map_err(failed)?;
     }
 
@@ -232,7 +232,7 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
     let configs = args.configs()?;
     let config = &configs[0];
     terminal::check_keys(config)?;
-    let replicas = creation::empty_replicas(&configs).map_err(failed)?;
+    let replicas = creation::check_new_replicas(&configs).map_err(failed)?;
     let (replica, others) = replicas.split_first().expect("one file is required");
     let service = services::select_for(config, &args.config[0])?.table;
 
@@ -289,25 +289,29 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
     Ok(())
 }
 
-/// Returns a warning for each loss that is evident from the restored data or from the running readers.
-fn known_losses(saved: &Replica, running: &[(String, Description)]) -> Vec<String> {
+/// Returns a warning for each loss that is evident from the restored data or from the running read replicas.
+fn known_losses(saved: &DurableState, running: &[(String, Description)]) -> Vec<String> {
     let mut losses = Vec::new();
-    for (address, reader) in running {
-        let held = &reader.replica_ts;
-        if !saved.replica_ts().covers(held) || !saved.keeps(reader.group.timeline(), held) {
+    for (address, read_replica) in running {
+        let held = &read_replica.replica_ts;
+        if !saved.replica_ts().covers(held)
+            || !saved.keeps(read_replica.configuration.timeline(), held)
+        {
             losses.push(format!(
-                "the reader at {address} has further updates: {held:?}. It will stop, and keep its data \
-                 directory. To continue with these updates, restore that directory instead"
+                "the read replica at {address} has further updates: {held:?}. It will stop, and keep its \
+                 data directory. To continue with these updates, restore that directory instead"
             ));
         }
     }
 
     let blocked = saved.pending_count();
     if blocked > 0 {
-        losses.push(format!("{blocked} updates depend on lost ones, and take effect without them"));
+        losses.push(format!(
+            "{blocked} updates depend on lost ones, and will be applied without them"
+        ));
     }
     if !saved.history.outvoted_by.is_empty() {
-        losses.push("an audit has outvoted this value, and all members will get it".into());
+        losses.push("an audit has outvoted this value, and all members will receive it".into());
     }
     losses
 }
@@ -321,7 +325,7 @@ impl FirstMemberArgs {
             if self.id.is_some() || self.data_dir.is_some() {
                 // Default to replica 0 only if it is the only one. Otherwise, every machine would consider
                 // itself the first replica and create a cluster of its own.
-                let id = if config.replicas.len() == 1 { 0 } else { ReplicaId::READER.0 };
+                let id = if config.replicas.len() == 1 { 0 } else { ReplicaId::READ_REPLICA.0 };
                 let replica = config.replica.get_or_insert(ReplicaConfig::new(id, PathBuf::new()));
                 replica.id = self.id.unwrap_or(replica.id);
                 replica.data_dir = self.data_dir.as_ref().unwrap_or(&replica.data_dir).clone();
@@ -334,10 +338,14 @@ impl FirstMemberArgs {
 }
 
 /// Reads a backup file, or builds a backup from a data directory.
-fn load_backup(service: &'static ServiceTable, path: &Path, bar: &Bar) -> Result<Backup, CliError> {
+fn load_backup(
+    service: &'static ServiceVTable,
+    path: &Path,
+    bar: &Bar,
+) -> Result<Backup, CliError> {
     let backup = if path.is_dir() {
         bar.begin_without_end("verifying the files");
-        files::backup_of_directory(service, path, &bar.progress())
+        files::backup_from_directory(service, path, &bar.progress())
     } else {
         read_file(path, bar)
     };

@@ -14,9 +14,9 @@ use crate::{
 };
 use chinwag_node::{
     config::Config,
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     session::{Acknowledged, ClientError, REQUEST_TIMEOUT, Route, Scope},
-    wire::{Codec, MESSAGE_BYTES_MAX, NotificationKind, Position, Schema, SessionToken, Since},
+    wire::{Codec, MESSAGE_BYTES_MAX, NotificationKind, Schema, SessionToken, Since, WatchCursor},
 };
 use chinwag_proto::{Order, Refusal, ReplicaId, Service};
 use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService};
@@ -25,7 +25,7 @@ use chinwag_runtime::{
     http::PrefixEvent,
     net::STOP_POLL,
 };
-use chinwag_services::{Context, Store, StoreAnswer, StoreQuery, StoreValue, Version};
+use chinwag_services::{ReadContext, Store, StoreAnswer, StoreQuery, StoreValue, Version};
 use clap::Args;
 use serde_json::json;
 use std::{
@@ -98,7 +98,7 @@ struct StoreUpdateArgs {
     if_version: Option<Version>,
     /// Replace only the values of the store that an earlier read has seen. `query --json` prints its context.
     #[arg(long, conflicts_with = "if_version")]
-    context: Option<Context>,
+    context: Option<ReadContext>,
 }
 
 impl ServiceArgs for StoreUpdateArgs {}
@@ -116,7 +116,7 @@ pub struct QueryArgs {
 
 #[derive(Args, Default)]
 struct FenceArgs {
-    /// Read every ordered update that was acknowledged before. This needs a majority of the replicas.
+    /// Read every ordered update that was acknowledged before. This needs a quorum.
     #[arg(long)]
     fresh: bool,
 }
@@ -152,7 +152,7 @@ pub struct WatchArgs {
     query: QueryArgs,
     /// Continue after the notification with this position, which --json prints.
     #[arg(long, value_name = "POSITION")]
-    since: Option<Position>,
+    since: Option<WatchCursor>,
 }
 
 /// Sends an update, and prints its timestamp.
@@ -179,13 +179,13 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
 
     let result = send_update(service, &mut client, op, args.json)
         .map_err(|error| lock::explain(&error, &guards));
-    // A script must not repeat an update that has taken effect.
+    // A script must not retry an update that has taken effect.
     with_saved_session(result, save_session(&mut client, session), exit::OUTCOME_UNKNOWN)
 }
 
 /// Applies `--ttl`, `--if-version` and `--context` to an update. Only the store accepts them.
 fn with_store_options(
-    service: &ServiceTable,
+    service: &ServiceVTable,
     mut op: ErasedOp,
     options: &StoreUpdateArgs,
 ) -> Result<ErasedOp, CliError> {
@@ -252,7 +252,7 @@ fn requests_help(heading: &str, own: &str, other: &str, part: &str) -> String {
 }
 
 /// Returns the structure of the operations or the queries of a service, and its samples.
-fn json_forms(service: &ServiceTable, part: &str) -> Vec<String> {
+fn json_forms(service: &ServiceVTable, part: &str) -> Vec<String> {
     let mut lines = Schema::request_lines(service, part);
     let samples = service.samples();
     let examples: Vec<_> = if part == "query" {
@@ -287,7 +287,7 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
 
     let (mut client, session) = connect(service.table, args, &config)?;
     if fence.fresh {
-        // The selected replica may be a reader, so any replica can take the fence.
+        // The selected replica may be a read replica, so any replica can take the fence.
         client.set_route(Route::Fastest);
         client.synchronize().map_err(|error| to_cli_error(&error))?;
         client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
@@ -307,7 +307,7 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
     with_saved_session(result, save_session(&mut client, session), exit::FAILED)
 }
 
-fn only_for_store(service: &ServiceTable, option: &str) -> Result<(), CliError> {
+fn only_for_store(service: &ServiceVTable, option: &str) -> Result<(), CliError> {
     if service.is::<Store>() {
         return Ok(());
     }
@@ -442,7 +442,7 @@ fn print_answer(
                 .or_else(|_| serde_json::to_string(&answer))
                 .map_err(|error| CliError::failed(format!("--json: {error}")))?;
             let context = if service.table.is::<Store>() {
-                format!(r#","context":"{}""#, Context::of(ts))
+                format!(r#","context":"{}""#, ReadContext::from_timestamp(ts))
             } else {
                 String::new()
             };
@@ -483,7 +483,7 @@ fn print_changes(
                 let begins_again = matches!(error, ClientError::SessionLost { .. });
                 if !is_interrupted || begins_again {
                     eprintln!(
-                        "{}: the watch is interrupted, and keeps trying: {error}",
+                        "{}: the watch is interrupted, and is reconnecting: {error}",
                         program_name()
                     );
                 }
@@ -501,7 +501,7 @@ fn print_changes(
             matches!(notification.kind, NotificationKind::Isolated | NotificationKind::Connected);
         if as_json && !(is_prefix && is_connectivity) {
             let line = if is_prefix {
-                serde_json::to_string(&PrefixEvent::of(&notification))
+                serde_json::to_string(&PrefixEvent::from_notification(&notification))
             } else {
                 serde_json::to_string(&notification)
             };
@@ -509,7 +509,7 @@ fn print_changes(
         } else if let Some(answer) = &notification.answer {
             if notification.kind == NotificationKind::TooOld {
                 eprintln!(
-                    "{}: some changes are skipped; this is the current answer",
+                    "{}: some changes were skipped; this is the current answer",
                     program_name()
                 );
             }
@@ -518,11 +518,11 @@ fn print_changes(
             }
         } else if notification.kind == NotificationKind::Isolated {
             eprintln!(
-                "{}: the replica has no contact with a majority, so changes can arrive late",
+                "{}: the replica has no contact with a quorum, so changes can arrive late",
                 program_name()
             );
         } else if notification.kind == NotificationKind::Connected {
-            eprintln!("{}: the replica has contact with a majority again", program_name());
+            eprintln!("{}: the replica has contact with a quorum again", program_name());
         }
     }
     Ok(())
@@ -560,7 +560,7 @@ pub fn to_cli_error(error: &ClientError) -> CliError {
 
 /// Connects a client that continues the sessions of `--session` and `--token`, and obeys `--replica`.
 fn connect(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     args: &CallArgs,
     config: &Config,
 ) -> Result<(QuicConnection, Option<SessionFile>), CliError> {

@@ -2,7 +2,7 @@
 
 use crate::{CliError, progress::Bar};
 use chinwag_node::{
-    protocol::Replica,
+    protocol::DurableState,
     storage::{catch_read_failure, verify_tables},
 };
 use chinwag_proto::Datum;
@@ -17,7 +17,7 @@ use std::{
 ///
 /// `bytes` is the approximate size of the rows, for the progress bar.
 pub fn verify_and_print(
-    mut replica: Replica,
+    mut replica: DurableState,
     bar: &Bar,
     bytes: u64,
     json: bool,
@@ -40,10 +40,10 @@ pub fn verify_and_print(
     }
 }
 
-fn write_text(out: &mut impl Write, replica: &Replica, all: bool) -> io::Result<()> {
+fn write_text(out: &mut impl Write, replica: &DurableState, all: bool) -> io::Result<()> {
     writeln!(
         out,
-        "intact: received {:?}, applied {:?}, log records {}, deduplication entries {}",
+        "intact: received {:?}, applied {:?}, log records {}, executed operations {}",
         replica.replica_ts(),
         replica.value_ts(),
         replica.log_len(),
@@ -52,7 +52,7 @@ fn write_text(out: &mut impl Write, replica: &Replica, all: bool) -> io::Result<
     if all { writeln!(out, "value {:?}", replica.value()) } else { Ok(()) }
 }
 
-fn write_json(out: &mut impl Write, replica: &Replica, all: bool) -> io::Result<()> {
+fn write_json(out: &mut impl Write, replica: &DurableState, all: bool) -> io::Result<()> {
     let [replica_ts, value_ts, discarded] =
         [replica.replica_ts(), replica.value_ts(), replica.discarded()].map(|ts| json!(ts));
     write!(
@@ -62,13 +62,13 @@ fn write_json(out: &mut impl Write, replica: &Replica, all: bool) -> io::Result<
 
     if all {
         write_list(out, "log", replica.log())?;
-        write_list(out, "dedup_entries", replica.executed())?;
+        write_list(out, "executed_operations", replica.executed())?;
         out.write_all(br#","value":"#)?;
         write_json_or_text(out, replica.value())?;
     } else {
         write!(
             out,
-            r#","log":{},"dedup_entries":{}"#,
+            r#","log":{},"executed_operations":{}"#,
             replica.log_len(),
             replica.executed_count()
         )?;

@@ -8,7 +8,7 @@ use crate::{
     services,
 };
 use chinwag_node::{
-    protocol::{Change, ServiceTable},
+    protocol::{Change, ServiceVTable},
     storage::{StorageError, journal_name},
 };
 use chinwag_runtime::files::{Inspection, inspect};
@@ -81,7 +81,7 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
 }
 
 fn dump_journal(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     inspection: &Inspection,
     json: bool,
 ) -> Result<(), CliError> {
@@ -108,12 +108,12 @@ fn describe(change: &Change) -> Vec<String> {
         Change::Log { replica_ts, records } => (format!("log up to {replica_ts:?}"), &records[..]),
         Change::Trim { upto } => (format!("trim up to {upto:?}"), &[][..]),
         Change::Discard { upto } => (format!("discard up to {upto:?}"), &[][..]),
-        Change::Join { view } => (format!("join {view:?}"), &[][..]),
+        Change::JoinView { view } => (format!("join {view:?}"), &[][..]),
         Change::RaiseBarrier { position } => (format!("barrier at {position}"), &[][..]),
         Change::PassGap { gap } => {
             (format!("{:?} skips from {} to {}", gap.origin, gap.last, gap.end), &[][..])
         }
-        Change::Enter { group, .. } => (format!("enter {group}"), &[][..]),
+        Change::EnterEpoch { configuration, .. } => (format!("enter {configuration}"), &[][..]),
         Change::Leave { .. } => ("stop recording, in order to leave".into(), &[][..]),
         Change::Accept { proposal } => {
             (format!("accept under {:?}", proposal.ballot), &proposal.records[..])
@@ -155,5 +155,8 @@ fn summary_text(inspection: &Inspection) -> String {
     };
 
     let torn = inspection.torn_bytes;
-    format!("{}\n{snapshot}, {batches}, {torn} bytes of a torn end", inspection.identity.describe())
+    format!(
+        "{}\n{snapshot}, {batches}, {torn} bytes of a torn write",
+        inspection.identity.describe()
+    )
 }

@@ -6,8 +6,8 @@ use std::fmt;
 pub const EXIT_CODES: &str = "Exit codes:
   0  success
   1  failed, without effect. A replica can succeed at the next start
-  2  error in the command line, the configuration or the data directory
-  3  no reply to an update, a release or a change of the cluster: it may or may not take effect
+  2  error in the command line, the config file or the data directory
+  3  no reply to an update, a release or a reconfiguration: it may or may not take effect
   4  the replica stopped: error of the disk or the system, or a bug in the program
   5  the replica stopped: it has lost data, or was removed as lost
   6  no effect: some updates that the session has seen are not available";
@@ -15,7 +15,7 @@ pub const EXIT_CODES: &str = "Exit codes:
 /// The further exit codes of a program with the store.
 pub const LOCK_EXIT_CODES: &str = "
   7  `lock` has lost its lease
-  75 `lock` has not got the lock in time";
+  75 `lock` did not acquire the lock in time";
 
 /// Names for the codes that [`EXIT_CODES`] and [`LOCK_EXIT_CODES`] explain.
 pub mod exit {

@@ -10,7 +10,7 @@ use crate::{
 use chinwag_node::{
     config::Config,
     host::Verdict,
-    operator::{RestoreAdvice, Survey},
+    operator::{ClusterView, RestoreAdvice},
     session::KnownReplica,
     storage::REMEDY,
     transport::CongestionControl,
@@ -28,11 +28,12 @@ const LOSSY_PERMILLE_MIN: u16 = 10;
 const LOSSY_ROUND_TRIP_MIN: Duration = Duration::from_millis(20);
 
 /// The end of the report about different values.
-const CAUSES_AND_REMEDY: &str = "Likely causes are updates that do not commute, a clock, chance or the order \
-    of a hash table in `apply`, a field with `serde(skip)`, or a wrong migration. Correct the service, and \
-    run `chinwag remove NAME` for each wrong member. Then start it, and each wrong reader, with an empty \
-    directory. If no majority is right, stop all members, and `chinwag restore` a right directory. If the \
-    replicas only store the same answers in other ways, implement `Service::comparable` instead";
+const CAUSES_AND_REMEDY: &str = "Likely causes are updates that do not commute, a clock, randomness or the \
+    order of a hash table in `apply`, a field with `serde(skip)`, or a wrong migration. Correct the \
+    service, and run `chinwag remove NAME` for each wrong member. Then start it, and each wrong read \
+    replica, with an empty directory. If no majority is right, stop all members, and `chinwag restore` a \
+    right directory. If the replicas only store the same answers in other ways, implement \
+    `Service::comparable` instead";
 
 /// Options of `chinwag doctor`.
 #[derive(Args)]
@@ -58,8 +59,8 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let known = client.known_replicas();
     let names = status::names(&client);
     let mut terminal = Terminal::open(args, false)?;
-    let survey = Survey::of_all(&mut terminal);
-    let is_displaced = |name| survey.as_ref().is_ok_and(|survey| survey.is_displaced(name));
+    let view = ClusterView::fetch_from_all(&mut terminal);
+    let is_displaced = |name| view.as_ref().is_ok_and(|view| view.is_displaced(name));
 
     let probes = known.iter().map(|KnownReplica { name, address, .. }| {
         let start = Instant::now();
@@ -95,8 +96,8 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
 
     let statuses = probes.iter().filter_map(|probe| Some((probe.replica, probe.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
-    if let Ok(survey) = survey {
-        let found = cluster_problems(&config, &mut terminal, &survey);
+    if let Ok(view) = view {
+        let found = cluster_problems(&config, &mut terminal, &view);
         problems.extend(found.into_iter().map(|problem| (None, problem)));
     }
     problems
@@ -126,16 +127,16 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
 }
 
 /// Finds the problems that concern the whole cluster: missed revocations, a split, or a lost quorum.
-fn cluster_problems(config: &Config, terminal: &mut Terminal, survey: &Survey) -> Vec<String> {
-    let mut found = missed_revocations(config, survey);
-    if let Err(error) = survey.check_one_cluster() {
+fn cluster_problems(config: &Config, terminal: &mut Terminal, view: &ClusterView) -> Vec<String> {
+    let mut found = missed_revocations(config, view);
+    if let Err(error) = view.check_one_cluster() {
         found.push(error.message);
         return found;
     }
 
-    found.extend(survey.second_clusters());
-    if let Some(advice) = RestoreAdvice::find(terminal, survey.clone()) {
-        found.push(restore_steps::explain(config, survey, &advice));
+    found.extend(view.split_brain_warnings());
+    if let Some(advice) = RestoreAdvice::find(terminal, view.clone()) {
+        found.push(restore_steps::explain(config, view, &advice));
     }
     found
 }
@@ -241,7 +242,7 @@ impl Probe<'_> {
                  restart is not necessary"
             ));
         }
-        if status.needs_copy {
+        if status.needs_snapshot {
             found.push(format!("{}. {REMEDY}", Readiness::Behind));
         }
         if status.cannot_acknowledge {
@@ -249,8 +250,9 @@ impl Probe<'_> {
         }
         if status.has_wrong_clock {
             found.push(format!(
-                "its clock differs by more than {} s from those of most peers that it hears, so values can \
-                 expire late, or early while it is cut off. Synchronize the clocks, for example with NTP",
+                "its clock differs by more than {} s from those of most of its reachable peers, so values \
+                 can expire late, or early while it is cut off. Synchronize the clocks, for example with \
+                 NTP",
                 chinwag_proto::CLOCK_TOLERANCE_MS / 1_000
             ));
         }
@@ -264,8 +266,8 @@ impl Probe<'_> {
         // If all peers answer, recovering takes only a moment and is no problem.
         if status.recovering && all.iter().any(|probe| probe.status.is_none()) {
             found.push(
-                "it takes no updates yet, because it waits until its peers have said which updates they know \
-                 from it. Start the peers that do not run"
+                "it accepts no updates yet, because it is waiting for its peers to report which of its \
+                 updates they hold. Start the peers that are down"
                     .into(),
             );
         }
@@ -306,8 +308,8 @@ impl Probe<'_> {
         } else if status.pending > 0 || status.waiting > 0 {
             let Status { pending, waiting, .. } = status;
             found.push(format!(
-                "{pending} updates and {waiting} queries wait for updates that have not arrived; \
-                 if that lasts, check its contact to its peers"
+                "{pending} updates and {waiting} queries wait for updates that have not arrived; if this \
+                 persists, check its connections to its peers"
             ));
         }
         found
@@ -322,7 +324,7 @@ impl Probe<'_> {
             );
         }
 
-        let name = net::with_addresses(name);
+        let name = net::describe_with_addresses(name);
         let statuses = all.iter().filter_map(|probe| Some((probe.member, probe.status.as_ref()?)));
         let reports =
             statuses.flat_map(|(by, status)| status.lost.iter().map(move |lost| (by, lost)));
@@ -341,7 +343,7 @@ impl Probe<'_> {
             format!(", and has not answered {by:?} for {} s", lost.seconds)
         });
         let remedy = if all.iter().any(|probe| probe.status.is_some()) {
-            "If a member is gone for good and a majority is left, run `chinwag remove`"
+            "If a member is gone for good and a quorum is left, run `chinwag remove`"
         } else {
             "If all members are gone for good, run `chinwag restore` with a data directory or a backup"
         };
@@ -354,9 +356,9 @@ impl Probe<'_> {
 }
 
 /// Finds the keys that are revoked in the operator's ring, but not in the cluster.
-fn missed_revocations(config: &Config, survey: &Survey) -> Vec<String> {
+fn missed_revocations(config: &Config, view: &ClusterView) -> Vec<String> {
     let mut missed = keys::revoked_in(config);
-    missed.retain(|key| !survey.group.settings.revoked.contains(&key.id));
+    missed.retain(|key| !view.configuration.settings.revoked.contains(&key.id));
     let report = |key: &net::NamedKey| {
         format!("a revoked key still works. Run `chinwag keys revoke RING {} --again`", key.name)
     };

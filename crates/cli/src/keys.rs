@@ -3,7 +3,7 @@
 use crate::{CliError, config_with, terminal::Terminal};
 use chinwag_node::{
     config::Config,
-    operator::{Configure, Survey},
+    operator::{ClusterView, Configure},
     transport::KeyRole,
 };
 use chinwag_runtime::net::{Key, KeyRing, NamedKey};
@@ -86,7 +86,7 @@ enum KeysCommand {
         /// The file to write.
         file: PathBuf,
     },
-    /// Write a key for one client, reader or member to a file. It works at once.
+    /// Write a key for one client, read replica or member to a file. It works at once.
     Issue {
         /// The key ring.
         ring: PathBuf,
@@ -118,7 +118,8 @@ enum Role {
     /// Reads and changes the data.
     Client,
     /// Follows the members, and answers queries.
-    Reader,
+    #[value(alias = "reader")]
+    ReadReplica,
     /// Joins, and serves until it is removed.
     Member,
 }
@@ -189,7 +190,7 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
             check_replaceable(file)?;
             let role = match role {
                 Role::Client => KeyRole::Client,
-                Role::Reader => KeyRole::Reader,
+                Role::ReadReplica => KeyRole::ReadReplica,
                 Role::Member => KeyRole::Member,
             };
             let own = ring.issue(name, role).map_err(problem)?;
@@ -232,25 +233,25 @@ fn revoke(
 ) -> Result<(), CliError> {
     let config = config_with(config, Some(&path.to_owned()))?;
     let mut terminal = Terminal::new(config, REPLY_TIMEOUT, false);
-    let mut survey = Survey::take(&mut terminal)?;
+    let mut view = ClusterView::fetch(&mut terminal)?;
 
     let mut ids: BTreeSet<_> = keys.iter().map(|key| key.id).collect();
-    if let Some(member) = ids.iter().find_map(|id| survey.group.holder_of(*id)) {
-        ids.retain(|id| survey.group.holder_of(*id).is_none());
-        if ids.is_subset(&survey.group.settings.revoked) {
+    if let Some(member) = ids.iter().find_map(|id| view.configuration.holder_of(*id)) {
+        ids.retain(|id| view.configuration.holder_of(*id).is_none());
+        if ids.is_subset(&view.configuration.settings.revoked) {
             let reason = format!(
                 "this is the key of {member}. Run `chinwag remove {member}`, or give it another key"
             );
             return Err(CliError::failed(reason));
         }
-        eprintln!("{member} keeps its present key, which ends with its removal");
+        eprintln!("{member} keeps its current key, which is revoked when the member is removed");
     }
 
     // Update the ring first, so that `doctor` can report a revocation that never reached the cluster.
-    ring.note_revoked(&ids);
+    ring.mark_revoked(&ids);
     ring.write(path).map_err(CliError::usage)?;
     for id in ids {
-        survey = Configure::Revoke(id).run(&mut terminal, survey, REVOCATION_TIMEOUT)?;
+        view = Configure::Revoke(id).run(&mut terminal, view, REVOCATION_TIMEOUT)?;
     }
     Ok(())
 }
@@ -260,7 +261,7 @@ fn check_replaceable(file: &Path) -> Result<(), CliError> {
     let problem = match KeyRing::read(file) {
         Ok(old) if old.check_operator().is_ok() => "is an operator's ring; name another file",
         Err(_) if file.metadata().is_ok_and(|old| old.len() > 0) => {
-            "exists, and is no readable key; delete it, or name another file"
+            "exists, and is not a readable key; delete it, or name another file"
         }
         _ => return Ok(()),
     };

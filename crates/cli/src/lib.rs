@@ -54,7 +54,7 @@ pub use syntax::Syntax;
 
 use chinwag_node::config::Config;
 use chinwag_proto::Service;
-use chinwag_reflect::erased::ServiceTable;
+use chinwag_reflect::erased::ServiceVTable;
 use error::CliError;
 use services::ErasedSyntax;
 use std::{
@@ -73,12 +73,12 @@ use std::{
 /// }
 /// ```
 pub fn run<S: Service>() -> ExitCode {
-    run_program(vec![ErasedSyntax::json(ServiceTable::of::<S>())])
+    run_program(vec![ErasedSyntax::json(ServiceVTable::for_service::<S>())])
 }
 
 /// Runs the program of a service that has its own [`Syntax`] on the command line.
 pub fn run_with_syntax<S: Syntax>() -> ExitCode {
-    run_program(vec![ErasedSyntax::of::<S>()])
+    run_program(vec![ErasedSyntax::new::<S>()])
 }
 
 /// Runs the program `chinwag`, which has the ready-made services. Only its `main.rs` calls this function.

@@ -216,7 +216,8 @@ fn fetch_state(path: &Path) -> Result<Value, String> {
     let answer = request(at, "GET /state", "");
     let (code, body) = answer.map_err(|_| "does not answer".to_string())?;
     match code {
-        200 => serde_json::from_str(&body).map_err(|_| format!("{at}: no answer of this program")),
+        200 => serde_json::from_str(&body)
+            .map_err(|_| format!("{at}: the response is not from this program")),
         _ => Err(format!("{at}: {code}: {}", body.trim())),
     }
 }

@@ -27,10 +27,10 @@ use std::{
 };
 
 /// The end of the help of `chinwag lock`.
-pub const ABOUT: &str = "\
-Waiting clients get the lock in the order of their arrival. Each `chinwag update` of the command is \
-guarded: it needs a majority, and takes effect only while the lock is held. For other resources, the command \
-gets the fencing number in CHINWAG_FENCE. It is greater than that of every earlier holder.
+pub const ABOUT: &str = "Waiting clients get the lock in the order of their arrival. Each `chinwag update` \
+of the command is guarded: it needs a quorum, and takes effect only while the lock is held. For other \
+resources, the command gets the fencing token in CHINWAG_FENCE. It is greater than that of every earlier \
+holder.
 
 If the lease cannot be renewed, or this process dies, the command's process group gets SIGTERM. SIGKILL \
 follows after two seconds or a fifth of --ttl, before the lease ends, or at once under an outer lock.
@@ -289,7 +289,7 @@ fn lease_error(error: LeaseError) -> CliError {
         LeaseError::Request(error) => to_cli_error(&error),
         LeaseError::Lost(_) => CliError::new(exit::LEASE_LOST, error),
         LeaseError::Unconfirmed(..) => CliError::new(exit::OUTCOME_UNKNOWN, error),
-        LeaseError::Taken(_) | LeaseError::NoMajority(_) => {
+        LeaseError::Taken(_) | LeaseError::NoQuorum(_) => {
             CliError::new(exit::LOCK_NOT_TAKEN, error)
         }
         _ => CliError::failed(error),

@@ -5,7 +5,7 @@ use crate::{
     status::StatusArgs,
     terminal::{Terminal, check_keys},
 };
-use chinwag_node::operator::{Remove, Survey, texts};
+use chinwag_node::operator::{ClusterView, Remove, to_strings};
 use chinwag_proto::{MemberName, MemberState};
 use chinwag_runtime::net::KeyRing;
 use clap::Args;
@@ -16,8 +16,8 @@ use std::time::Duration;
 pub const ABOUT: &str =
     "A member that answers stops taking updates, hands over its records, and exits. Nothing is lost.
 The others remove a member that does not answer. Updates that only this member had are lost,
-so the command names the readers that have some, and asks first. The member's own key ends.
-The command needs the operator's key ring. It can be interrupted and repeated.";
+so the command names the read replicas that have some, and asks first. The member's own key is revoked.
+The command needs the operator's key ring. It can be interrupted and run again.";
 
 /// Options of `chinwag remove`.
 #[derive(Args)]
@@ -36,49 +36,51 @@ pub struct RemoveArgs {
 
 /// Prints the members of a cluster, and the unfinished changes.
 pub fn members(args: &StatusArgs) -> Result<(), CliError> {
-    let survey = Survey::take(&mut Terminal::open(args, false)?)?;
-    survey.check_one_cluster()?;
+    let view = ClusterView::fetch(&mut Terminal::open(args, false)?)?;
+    view.check_one_cluster()?;
 
-    let group = &survey.group;
+    let configuration = &view.configuration;
     if !args.json {
-        println!("epoch {}", group.epoch);
+        println!("epoch {}", configuration.epoch);
     }
-    for (id, member) in group.places().filter(|(_, member)| member.state != MemberState::Free) {
+    for (id, member) in
+        configuration.entries_by_id().filter(|(_, member)| member.state != MemberState::Free)
+    {
         let name = MemberName { id, generation: member.generation };
-        let address = survey.address_of(name);
-        let answer = survey.answer_of(name);
+        let address = view.address_of(name);
+        let answer = view.answer_of(name);
         let is_lost = member.state == MemberState::Lost;
-        let waits_for = if is_lost { survey.unconfirmed() } else { Vec::new() };
+        let waits_for = if is_lost { view.unconfirmed() } else { Vec::new() };
         let (state, text) = match answer {
             _ if is_lost => {
                 ("lost", format!("was removed as lost; {}", explain_open_entry(&waits_for)))
             }
             None => ("member", "does not answer".into()),
             Some(own) if own.is_leaving => ("leaving", "answers, and leaves".into()),
-            Some(own) if own.group.epoch < group.epoch => {
-                ("member", format!("answers, and is still in epoch {}", own.group.epoch))
+            Some(own) if own.configuration.epoch < configuration.epoch => {
+                ("member", format!("answers, and is still in epoch {}", own.configuration.epoch))
             }
             Some(_) => ("member", "answers".into()),
         };
 
         let object = json!({
             "name": name.to_string(), "replica": id.0, "address": address, "state": state,
-            "answers": answer.is_some(), "epoch": group.epoch, "waits_for": texts(&waits_for),
+            "answers": answer.is_some(), "epoch": configuration.epoch, "waits_for": to_strings(&waits_for),
         });
         if args.json { println!("{object}") } else { println!("{name} {address} {text}") }
     }
     Ok(())
 }
 
-/// Removes a member, and waits until a majority of the others knows it.
+/// Removes a member, and waits until a quorum of the others knows it.
 pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, args.yes)?;
-    let survey = Survey::of_all(&mut terminal)?;
-    check_keys(&survey.settings)?;
+    let view = ClusterView::fetch_from_all(&mut terminal)?;
+    check_keys(&view.settings)?;
 
-    let name = survey.find(&args.member)?;
-    let is_gone = !survey.members().contains(&name);
-    let is_lost = survey.answer_of(name).is_none();
+    let name = view.find(&args.member)?;
+    let is_gone = !view.members().contains(&name);
+    let is_lost = view.answer_of(name).is_none();
     // If the command is retried, the address of a lost member may already belong to its replacement.
     if args.yes && !is_lost && !is_gone && args.member != name.to_string() {
         return Err(CliError::failed(format!(
@@ -86,14 +88,14 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
         )));
     }
 
-    let key = survey.group.entries[name.id.index()].key;
-    let patience = Duration::from_secs(args.wait_s.into());
-    let survey = Remove { name, patience }.run(&mut terminal, survey)?;
-    after_removal(&survey);
+    let key = view.configuration.entries[name.id.index()].key;
+    let timeout = Duration::from_secs(args.wait_s.into());
+    let view = Remove { name, timeout }.run(&mut terminal, view)?;
+    after_removal(&view);
 
-    let group = &survey.group;
-    let is_key_revoked = key.is_some_and(|key| group.settings.revoked.contains(&key));
-    if !is_gone && !is_key_revoked && survey.settings.key_file.is_some() {
+    let configuration = &view.configuration;
+    let is_key_revoked = key.is_some_and(|key| configuration.settings.revoked.contains(&key));
+    if !is_gone && !is_key_revoked && view.settings.key_file.is_some() {
         eprintln!(
             "{name} never announced a key of its own, so its key still works. Use `chinwag keys revoke`. \
              If it had the operator's ring, delete that copy, or rotate the keys"
@@ -102,23 +104,23 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
 
     if args.cluster.json {
         let object = json!({
-            "removed": name.to_string(), "already": is_gone, "epoch": group.epoch,
-            "members": texts(&survey.members()),
+            "removed": name.to_string(), "already": is_gone, "epoch": configuration.epoch,
+            "members": to_strings(&view.members()),
         });
         println!("{object}");
         return Ok(());
     }
 
     let outcome = if is_gone {
-        "is no member any more"
+        "is no longer a member"
     } else if is_lost {
         "is removed"
     } else {
         "has left"
     };
-    println!("{name} {outcome}. The members are {}", texts(&survey.members()).join(", "));
-    let unconfirmed = survey.unconfirmed();
-    if group.membership().is_lost(name.id) && !unconfirmed.is_empty() {
+    println!("{name} {outcome}. The members are {}", to_strings(&view.members()).join(", "));
+    let unconfirmed = view.unconfirmed();
+    if configuration.membership().is_lost(name.id) && !unconfirmed.is_empty() {
         println!("{name}: {}", explain_open_entry(&unconfirmed));
     }
     Ok(())
@@ -126,17 +128,17 @@ pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
 
 /// Records the revoked keys in the operator's ring, so that restoring an earlier backup does not make them
 /// valid again. Warns if too few members remain to acknowledge an update.
-fn after_removal(survey: &Survey) {
-    let settings = &survey.group.settings;
-    if let Some(path) = &survey.settings.key_file
+fn after_removal(view: &ClusterView) {
+    let settings = &view.configuration.settings;
+    if let Some(path) = &view.settings.key_file
         && let Ok(mut ring) = KeyRing::read(path)
-        && ring.note_revoked(&settings.revoked)
+        && ring.mark_revoked(&settings.revoked)
         && let Err(error) = ring.write(path)
     {
         eprintln!("{error}. A restore of an earlier backup would accept the removed keys again");
     }
 
-    let members = survey.members().len();
+    let members = view.members().len();
     if members < settings.ack_replicas().into() {
         eprintln!(
             "No update succeeds until you add members, or run `chinwag set ack_replicas {members}`"
@@ -148,6 +150,8 @@ fn after_removal(survey: &Survey) {
 fn explain_open_entry(waits_for: &[MemberName]) -> String {
     match waits_for {
         [] => "the members are closing its entry".into(),
-        names => format!("its entry stays open until {} confirms this", texts(names).join(" and ")),
+        names => {
+            format!("its entry stays open until {} confirms this", to_strings(names).join(" and "))
+        }
     }
 }

@@ -1,17 +1,17 @@
-//! The commands that `chinwag doctor` prints for a cluster without a majority.
+//! The commands that `chinwag doctor` prints for a cluster without a quorum.
 
 use chinwag_node::{
     config::Config,
-    operator::{RestoreAdvice, Survey},
+    operator::{ClusterView, RestoreAdvice},
 };
 
 /// Describes the problem, the best data directory, and the steps that restore it.
-pub fn explain(config: &Config, survey: &Survey, advice: &RestoreAdvice) -> String {
-    let members = survey.members();
-    let answering = survey.answering();
+pub fn explain(config: &Config, view: &ClusterView, advice: &RestoreAdvice) -> String {
+    let members = view.members();
+    let answering = view.answering();
     let mut lines = vec![format!(
-        "ordered updates, fresh reads and changes of the members need {} of the {} members, and have only \
-         {}. Start the others. Only if they are lost for good, restore the cluster:",
+        "ordered updates, fresh reads and reconfigurations need {} of the {} members, and have only {}. \
+         Start the others. Only if they are lost for good, restore the cluster:",
         members.len() / 2 + 1,
         members.len(),
         answering.len()
@@ -23,17 +23,17 @@ pub fn explain(config: &Config, survey: &Survey, advice: &RestoreAdvice) -> Stri
     };
 
     // The suffix includes the epoch, so that a later restore does not overwrite this old directory.
-    let suffix = format!("old{}", survey.group.epoch);
-    let address = if let Some(name) = best.group.name_of(best.replica) {
+    let suffix = format!("old{}", view.configuration.epoch);
+    let address = if let Some(name) = best.configuration.name_of(best.replica) {
         lines.push(format!("The best data directory is that of {name} at {source}."));
         source
     } else {
         lines.push(format!(
-            "The best data directory is that of the reader at {source}. Stop it after the members, and \
-             restore a copy of it in the place of the directory .{suffix} below. If it has no --data-dir, \
-             first save it with `chinwag backup FILE --replica NUMBER`."
+            "The best data directory is that of the read replica at {source}. Stop it after the members, \
+             and restore a copy of it in the place of the directory .{suffix} below. If it has no \
+             --data-dir, first save it with `chinwag backup FILE --replica NUMBER`."
         ));
-        survey.address_of(*answering.first().unwrap_or(&members[0]))
+        view.address_of(*answering.first().unwrap_or(&members[0]))
     };
     if !advice.ahead.is_empty() {
         lines.push(format!(

@@ -51,7 +51,7 @@ pub fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
     let mut guards = Vec::new();
     for directory in &args.directories {
         let (remains, guard) =
-            files::read_remains(directory, &bar.progress()).map_err(CliError::usage)?;
+            files::salvage_directory(directory, &bar.progress()).map_err(CliError::usage)?;
         directories.push(remains);
         guards.push(guard);
     }

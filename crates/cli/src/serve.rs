@@ -4,7 +4,7 @@ use crate::{CliError, error::exit, logs, read_config, reload_flag, services, sto
 use chinwag_node::{
     config::{Config, ReplicaConfig, advertise_problem},
     host::HostError,
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     storage::StorageError,
     wire::StateError,
 };
@@ -33,11 +33,12 @@ pub struct ReplicaArgs {
     /// The configuration file. --join and --follow need none.
     #[arg(long, env = "CHINWAG_CONFIG", required_unless_present_any = ["follow", "join"])]
     config: Option<PathBuf>,
-    /// Serve as a reader: copy the data of the member at this address, keep them up to date, and answer
-    /// queries. No member waits for a reader. It needs --listen, and the key of a reader.
+    /// Serve as a read replica: fetch a snapshot from the member at this address, keep it up to date, and
+    /// answer queries. No member waits for a read replica. It needs --listen, and the key of a read replica.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "id")]
     follow: Option<String>,
-    /// Become a member of a running cluster: copy the data of the member at this address, and join. It needs
+    /// Become a member of a running cluster: fetch a snapshot from the member at this address, and join. It
+    /// needs
     /// --listen, --data-dir, and the key of a member. Later starts can use the same command line.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "follow")]
     join: Option<String>,
@@ -47,7 +48,7 @@ pub struct ReplicaArgs {
     /// The place of this replica's address in `replicas`, instead of `id` in the file.
     #[arg(long, value_name = "NUMBER")]
     id: Option<u16>,
-    /// The data directory, instead of `data_dir` in the file. A reader can do without one.
+    /// The data directory, instead of `data_dir` in the file. A read replica can do without one.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// The address for UDP, instead of `listen` in the file.
@@ -139,7 +140,7 @@ impl ReplicaArgs {
         let source = PathBuf::from(format!("{option} {address}"));
         let stored = self.data_dir.as_deref().map_or(Ok(None), settings::stored_config);
         let found = stored.and_then(|stored| match stored {
-            // A reader prefers the current configuration, because its cluster may have been recreated.
+            // A read replica prefers the current configuration, because its cluster may have been recreated.
             Some(stored) if self.follow.is_some() => Ok(Some(
                 settings::fetch_config(address, self.keys.as_deref(), settings::FETCH_TIMEOUT)
                     .unwrap_or(stored),
@@ -160,7 +161,7 @@ impl ReplicaArgs {
             config.replica = Some(ReplicaConfig::new(id, data_dir.clone()));
         }
         if let (None, Some(member)) = (&config.replica, &self.follow) {
-            config.replica = Some(ReplicaConfig::reader(member.clone()));
+            config.replica = Some(ReplicaConfig::read_replica(member.clone()));
         }
         if let (None, Some(member)) = (&config.replica, &self.join) {
             config.replica = Some(ReplicaConfig::joining(member.clone(), PathBuf::new()));
@@ -198,7 +199,7 @@ fn override_setting(setting: &mut Option<String>, option: &Option<String>) {
 }
 
 fn run_server(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     config: Config,
     options: ServerOptions,
 ) -> Result<(), ServerError> {

@@ -8,7 +8,7 @@ use crate::{
     syntax::{JSON_USAGE, parse_json, render_json},
 };
 use chinwag_node::config::Config;
-use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable};
+use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable};
 use chinwag_services::{BankAccount, BulletinBoard, Counter, OrSet, Store};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use std::{path::Path, sync::OnceLock};
@@ -17,7 +17,7 @@ static SERVICES: OnceLock<Vec<ErasedSyntax>> = OnceLock::new();
 
 /// A service and the methods of its [`Syntax`], with the service's types erased.
 pub struct ErasedSyntax {
-    pub table: &'static ServiceTable,
+    pub table: &'static ServiceVTable,
     pub usage: &'static str,
     parse_update: fn(&[&str]) -> Result<ErasedOp, String>,
     parse_query: fn(&[&str]) -> Result<ErasedQuery, String>,
@@ -31,7 +31,7 @@ pub struct ErasedSyntax {
 impl ErasedSyntax {
     /// Returns a service whose operations, queries and answers are JSON.
     #[inline(never)] // Otherwise the crate of the service would compile the JSON functions.
-    pub fn json(table: &'static ServiceTable) -> Self {
+    pub fn json(table: &'static ServiceVTable) -> Self {
         Self {
             table,
             usage: JSON_USAGE,
@@ -57,9 +57,9 @@ impl ErasedSyntax {
     }
 
     /// Returns a service with its own syntax.
-    pub fn of<S: Syntax>() -> Self {
+    pub fn new<S: Syntax>() -> Self {
         Self {
-            table: ServiceTable::of::<S>(),
+            table: ServiceVTable::for_service::<S>(),
             usage: S::USAGE,
             parse_update: |words| S::parse_update(words).map(ErasedOp::new::<S>),
             parse_query: |words| S::parse_query(words).map(ErasedQuery::new::<S>),
@@ -109,11 +109,11 @@ impl<T: ServiceArgs> FromArgMatches for IfOffered<T> {
 /// Returns the services of the program `chinwag`.
 pub fn ready_made() -> Vec<ErasedSyntax> {
     vec![
-        ErasedSyntax::of::<Store>(),
-        ErasedSyntax::of::<Counter>(),
-        ErasedSyntax::of::<OrSet>(),
-        ErasedSyntax::of::<BulletinBoard>(),
-        ErasedSyntax::of::<BankAccount>(),
+        ErasedSyntax::new::<Store>(),
+        ErasedSyntax::new::<Counter>(),
+        ErasedSyntax::new::<OrSet>(),
+        ErasedSyntax::new::<BulletinBoard>(),
+        ErasedSyntax::new::<BankAccount>(),
     ]
 }
 

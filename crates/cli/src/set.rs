@@ -1,7 +1,7 @@
 //! `chinwag set`: shows or changes the settings that all members share.
 
 use crate::{CliError, status::StatusArgs, terminal::Terminal};
-use chinwag_node::operator::{Configure, Survey};
+use chinwag_node::operator::{ClusterView, Configure};
 use chinwag_proto::Setting;
 use clap::Args;
 use serde_json::json;
@@ -31,14 +31,14 @@ fn parse_setting(name: &str) -> Result<Setting, String> {
 /// Changes a setting and waits until all members use it, or prints all settings if none is named.
 pub fn set(args: &SetArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, false)?;
-    let mut survey = Survey::take(&mut terminal)?;
+    let mut view = ClusterView::fetch(&mut terminal)?;
     if let (Some(setting), Some(value)) = (args.setting, args.value) {
         let timeout = Duration::from_secs(args.wait_s.into());
-        survey = Configure::Set(setting, value).run(&mut terminal, survey, timeout)?;
+        view = Configure::Set(setting, value).run(&mut terminal, view, timeout)?;
     }
 
     for setting in args.setting.map_or(Setting::ALL.to_vec(), |changed| vec![changed]) {
-        let value = survey.group.settings.get(setting);
+        let value = view.configuration.settings.get(setting);
         if args.cluster.json {
             println!("{}", json!({ "setting": setting, "value": value }));
         } else {

@@ -3,7 +3,7 @@
 use crate::{CliError, config_with};
 use chinwag_node::{
     config::Config,
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     session::KnownReplica,
     wire::{Names, Status},
 };
@@ -84,8 +84,8 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
     let statuses = ask_all(&mut client, wait);
     let members = with_replicas(&mut client, &statuses);
 
-    for (KnownReplica { name, address, is_reader }, status) in &members {
-        let reader = if *is_reader { " (reader)" } else { "" };
+    for (KnownReplica { name, address, is_read_replica }, status) in &members {
+        let role = if *is_read_replica { " (read replica)" } else { "" };
         match status {
             status if json => {
                 let line = serde_json::json!({
@@ -94,12 +94,15 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                 println!("{line}");
             }
             None => match client.explain_refusal(name.id) {
-                Some(reason) => println!("{name} {address}{reader} does not answer: {reason}"),
+                Some(reason) => println!("{name} {address}{role} does not answer: {reason}"),
                 None => {
-                    println!("{name} {}{reader} does not answer", client.with_addresses(address))
+                    println!(
+                        "{name} {}{role} does not answer",
+                        client.describe_with_addresses(address)
+                    )
                 }
             },
-            Some(status) => println!("{name} {address}{reader} {}", summary(status)),
+            Some(status) => println!("{name} {address}{role} {}", summary(status)),
         }
         if let Some(status) = &status
             && !json
@@ -111,7 +114,9 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
     let lost: usize = statuses.iter().flatten().map(|status| status.lost.len()).sum();
     match members.iter().filter(|(_, status)| status.is_none()).count() {
         0 if lost == 0 => Ok(()),
-        0 => Err(CliError::failed("some replicas have no contact; `chinwag doctor` says more")),
+        0 => {
+            Err(CliError::failed("some replicas have no contact; see `chinwag doctor` for details"))
+        }
         n => Err(CliError::failed(format!("{n} of {} do not answer", members.len()))),
     }
 }
@@ -120,14 +125,14 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
 fn summary(status: &Status) -> String {
     let mut line = format!(
         "received {:?} applied {:?} on all replicas {:?} log {} blocked updates {} blocked queries {} \
-         known requests {} dropped {} ack_replicas {}",
+         executed operations {} dropped {} ack_replicas {}",
         status.replica_ts,
         status.value_ts,
         status.discarded,
         status.log,
         status.pending,
         status.waiting,
-        status.dedup_entries,
+        status.executed_operations,
         status.dropped,
         status.ack_replicas,
     );
@@ -165,18 +170,18 @@ fn print_links(status: &Status, names: &Names) {
             link.in_flight_bytes
         );
     }
-    println!("  changes of the leader: {}", status.leader_changes);
+    println!("  leader changes: {}", status.leader_changes);
 }
 
 /// Returns a client for status requests, which works whichever service the cluster runs.
 pub fn client(config: &Config, wait: Duration) -> Result<QuicConnection, CliError> {
     // The status is the same for every service, so any one will do.
-    data_client(ServiceTable::of::<Counter>(), config, wait)
+    data_client(ServiceVTable::for_service::<Counter>(), config, wait)
 }
 
 /// Returns a client with a new session, for the data of a service.
 pub fn data_client(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     config: &Config,
     wait: Duration,
 ) -> Result<QuicConnection, CliError> {

@@ -3,10 +3,10 @@
 use crate::{CliError, config_with, error::exit, status::StatusArgs};
 use chinwag_node::{
     config::Config,
-    operator::{CommandError, Environment, Survey, Surveyor},
-    protocol::ServiceTable,
+    operator::{ClusterView, ClusterViewBuilder, CommandError, Environment},
+    protocol::ServiceVTable,
     transport::Transport,
-    wire::{Codec, GroupReply, GroupRequest, Packet},
+    wire::{Codec, ConfigurationReply, ConfigurationRequest, Packet},
 };
 use chinwag_proto::{MemberName, ReplicaId, Sender};
 use chinwag_runtime::{
@@ -34,8 +34,8 @@ pub struct Terminal {
 }
 
 /// Asks the cluster for its current members. `wait` is the timeout for each address.
-pub fn survey(config: &Config, wait: Duration) -> Result<Survey, CliError> {
-    Ok(Survey::take(&mut Terminal::new(config.clone(), wait, false))?)
+pub fn fetch_cluster_view(config: &Config, wait: Duration) -> Result<ClusterView, CliError> {
+    Ok(ClusterView::fetch(&mut Terminal::new(config.clone(), wait, false))?)
 }
 
 /// Checks that the key ring is the operator's, so that a command fails before it asks or does anything.
@@ -72,23 +72,25 @@ impl Environment for Terminal {
         thread::sleep(time);
     }
 
-    fn describe(&mut self, surveyor: &mut Surveyor) {
-        settings::survey(surveyor, self.config.key_file.as_deref(), self.wait);
-        if let (Some(file), Some(group)) = (&mut self.members_file, surveyor.group()) {
-            file.remember(group);
+    fn describe(&mut self, view_builder: &mut ClusterViewBuilder) {
+        settings::build_cluster_view(view_builder, self.config.key_file.as_deref(), self.wait);
+        if let (Some(file), Some(configuration)) =
+            (&mut self.members_file, view_builder.configuration())
+        {
+            file.remember(configuration);
         }
     }
 
     fn ask(
         &mut self,
-        survey: &Survey,
+        view: &ClusterView,
         to: MemberName,
-        request: GroupRequest,
-    ) -> Result<Option<GroupReply>, CommandError> {
-        let Some(address) = locate(survey.address_of(to)) else { return Ok(None) };
+        request: ConfigurationRequest,
+    ) -> Result<Option<ConfigurationReply>, CommandError> {
+        let Some(address) = locate(view.address_of(to)) else { return Ok(None) };
         let link = match self.link.take() {
             Some(link) if link.reaches(address) => link,
-            _ => Link::open(&survey.settings, address)?,
+            _ => Link::open(&view.settings, address)?,
         };
         Ok(self.link.insert(link).ask(address, request, self.wait))
     }
@@ -136,12 +138,12 @@ impl Link {
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
-        let transport = replica_options(settings, ReplicaId::READER)
+        let transport = replica_options(settings, ReplicaId::READ_REPLICA)
             .and_then(|options| ReplicaTransport::bind((own, 0).into(), options))
             .map_err(setup_error)?;
 
         // The messages are the same for every service, so any one will do.
-        Ok(Self { transport, codec: settings.codec(ServiceTable::of::<Counter>()) })
+        Ok(Self { transport, codec: settings.codec(ServiceVTable::for_service::<Counter>()) })
     }
 
     /// Returns whether this socket is bound to the right kind of address to send to `to`.
@@ -151,15 +153,20 @@ impl Link {
     }
 
     /// Sends a request. Returns `None` if that fails, or if no reply arrives within `wait`.
-    fn ask(&mut self, to: SocketAddr, request: GroupRequest, wait: Duration) -> Option<GroupReply> {
-        let request = Packet::GroupRequest(request);
-        let bytes = self.codec.encode(Sender::Replica(ReplicaId::READER), &request);
+    fn ask(
+        &mut self,
+        to: SocketAddr,
+        request: ConfigurationRequest,
+        wait: Duration,
+    ) -> Option<ConfigurationReply> {
+        let request = Packet::ConfigurationRequest(request);
+        let bytes = self.codec.encode(Sender::Replica(ReplicaId::READ_REPLICA), &request);
         self.transport.send(to.into(), bytes.expect("the request is short")).ok()?;
 
         let deadline = Instant::now() + wait;
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             if let Ok(Some((_, bytes))) = self.transport.receive(left)
-                && let Ok((_, Packet::GroupReply(reply))) = self.codec.decode(&bytes)
+                && let Ok((_, Packet::ConfigurationReply(reply))) = self.codec.decode(&bytes)
             {
                 return Some(reply);
             }
@@ -169,5 +176,5 @@ impl Link {
 }
 
 fn setup_error(error: io::Error) -> CommandError {
-    CommandError::new(exit::USAGE, format!("cannot ask the members for a change: {error}"))
+    CommandError::new(exit::USAGE, format!("cannot request a reconfiguration: {error}"))
 }

@@ -1,4 +1,5 @@
-//! Real processes: a member returns after the others have trimmed their logs, and old sessions expire.
+//! Tests long absences with real processes: a member returns after the others have trimmed their logs, and
+//! idle sessions expire.
 
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
 use chinwag_node::{config::ReplicaConfig, session::Route};
@@ -29,10 +30,11 @@ fn put(key: &str, value: &str) -> StoreOp {
     StoreOp::Put { key: key.into(), value: value.into() }
 }
 
-/// scylladb/scylladb#4277 and #3560: a deleted key stays deleted, and an unsent addition counts once.
+/// A key that was deleted during the absence stays deleted, and an addition that the member had not yet
+/// gossiped counts once. Compare scylladb/scylladb#4277 and #3560.
 #[test]
-fn member_returns_by_a_copy_and_keeps_its_updates() {
-    let mut cluster = Cluster::of::<Store>(3).with_keys().launch::<Store>(forget_soon);
+fn member_returns_by_a_snapshot_and_keeps_its_updates() {
+    let mut cluster = Cluster::on_free_ports::<Store>(3).with_keys().launch::<Store>(forget_soon);
     let writer = client_at(&cluster, 0);
     writer.update(put("old", "text")).unwrap();
     cluster.wait_until_all_agree::<Store>();
@@ -95,11 +97,12 @@ fn http(api: &str, request: &str, headers: &str) -> (u16, String, String) {
     (response[9..12].parse().unwrap(), token.unwrap_or_default().into(), response)
 }
 
-/// tigerbeetle/tigerbeetle#781.
+/// The replicas discard what they know about old sessions, but an idle client can still continue its own.
+/// Compare tigerbeetle/tigerbeetle#781.
 #[test]
 fn sessions_are_forgotten_and_an_idle_one_continues() {
     let api = net::free_addresses(1).unwrap()[0].to_string();
-    let cluster = Cluster::of::<Counter>(1).launch::<Counter>(|replica| {
+    let cluster = Cluster::on_free_ports::<Counter>(1).launch::<Counter>(|replica| {
         forget_soon(replica);
         replica.api = Some(api.clone());
     });
@@ -118,14 +121,14 @@ fn sessions_are_forgotten_and_an_idle_one_continues() {
     let old = add("first", "").1;
     let mut added = 2;
 
-    // Until its period is over, the repetition is answered and has no effect.
+    // Until the idempotency key expires, the replica answers each retry without applying it again.
     wait_until("the first key has expired", || {
         cluster.client::<Counter>(TIMEOUT).update(1).unwrap();
         added += 1;
         add("first", &old).0 != 200
     });
     let (status, _, response) = add("first", &old);
-    let remembered = || cluster.status::<Counter>(0).unwrap().dedup_entries;
+    let remembered = || cluster.status::<Counter>(0).unwrap().executed_operations;
     wait_until("the first sessions are forgotten", || {
         cluster.client::<Counter>(TIMEOUT).update(1).unwrap();
         added += 1;

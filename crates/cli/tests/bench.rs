@@ -1,5 +1,5 @@
-//! The output and the files of `chinwag bench`. The tests do not judge the measurements, because these depend
-//! on the machine.
+//! Tests the output and the files of `chinwag bench`. The measurements themselves are not checked, because
+//! they depend on the machine.
 
 use crate::common::processes::{Cluster, chinwag, text};
 use chinwag_services::Counter;

@@ -1,11 +1,12 @@
-//! Real processes: replicas that join, replace a lost member, or are restored after the loss of a majority.
-//! `members.rs` has the commands `remove` and `members`, and the clients.
+//! Tests reconfiguration with real processes: replicas join, replace a lost member, or are restored after the
+//! loss of a quorum. `members.rs` tests the commands `remove` and `members`, and how clients follow the
+//! members.
 
 use crate::common::processes::{
     Cluster, Process, TIMEOUT, chinwag, copy_directory, text, toml_of, wait_until,
 };
 use chinwag_node::config::DurabilityConfig;
-use chinwag_proto::Group;
+use chinwag_proto::Configuration;
 use chinwag_runtime::{net, server::Server, settings};
 use chinwag_services::{OrSet, Store};
 use std::{
@@ -25,7 +26,7 @@ fn said(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(all).unwrap())
 }
 
-/// Returns a command in the directory with the configuration files.
+/// Returns a command in the directory with the config files.
 fn command(cluster: &Cluster, words: &[&str]) -> Command {
     let mut command = cluster.command(words);
     command.current_dir(cluster.directory.path());
@@ -49,7 +50,7 @@ fn set<const N: usize>(elements: [&str; N]) -> BTreeSet<String> {
     elements.map(String::from).into()
 }
 
-/// Returns the command of a new replica with the data directory `new`, and without a configuration file.
+/// Returns the command of a new replica with the data directory `new`, and without a config file.
 fn joining(cluster: &Cluster, through: u16, address: &str) -> Command {
     let mut command = chinwag();
     command.current_dir(cluster.directory.path());
@@ -69,17 +70,17 @@ fn free_address() -> String {
     net::free_addresses(1).unwrap()[0].to_string()
 }
 
-/// Returns the group of the member at this address, if one answers.
-fn group_at(cluster: &Cluster, address: &str) -> Option<Group> {
+/// Returns the cluster configuration that the member at this address reports, if it answers.
+fn configuration_at(cluster: &Cluster, address: &str) -> Option<Configuration> {
     settings::fetch_config(address, cluster.config.key_file.as_deref(), Duration::from_millis(500))
         .ok()?
-        .group
+        .configuration
 }
 
-/// Waits until the member at this address has these members, and no open entry.
+/// Waits until the member at this address reports these members, and no removal is still in progress.
 fn wait_for_members(cluster: &Cluster, address: &str, names: &[&str]) {
     wait_until(&format!("{address} has the members {names:?}"), || {
-        group_at(cluster, address).is_some_and(|group| {
+        configuration_at(cluster, address).is_some_and(|group| {
             let found: Vec<_> = group.members().map(|(name, _)| name.to_string()).collect();
             found == names && group.membership().lost == 0
         })
@@ -150,7 +151,7 @@ fn all_members_obey_a_shared_setting_or_refuse_their_file() {
 /// The third replica joins before the second one, so their numbers differ from their places in the list.
 #[test]
 fn init_on_each_machine_creates_one_cluster() {
-    let mut cluster = Cluster::of::<OrSet>(3);
+    let mut cluster = Cluster::on_free_ports::<OrSet>(3);
     cluster.configure(|_| {});
     fs::write(cluster.file("shared.toml"), toml_of(&cluster.config)).unwrap();
     let (code, reason) =
@@ -184,7 +185,7 @@ fn commands_refuse_two_clusters_with_one_name() {
     });
 }
 
-/// rqlite/rqlite#1066: each member knows only its own new address, and that of the first one.
+/// Each member knows only its own new address and that of the first member. Compare rqlite/rqlite#1066.
 #[test]
 fn members_are_followed_when_all_move_at_once() {
     let mut cluster = Cluster::start::<Store>(5, 0);
@@ -205,7 +206,7 @@ fn members_are_followed_when_all_move_at_once() {
     });
 
     wait_until("the group has the new addresses", || {
-        group_at(&cluster, &new[1])
+        configuration_at(&cluster, &new[1])
             .is_some_and(|group| group.entries.iter().map(|member| &member.address).eq(&new))
     });
     text(&run(&cluster, &["update", "replace", "door", "ann", "bob"]));
@@ -230,7 +231,7 @@ fn running_client_follows_a_member_that_moves() {
     }
 }
 
-/// A container has its own name in its own `/etc/hosts`.
+/// A container finds its own host name in its `/etc/hosts`, even if no other member can resolve that name.
 #[test]
 #[cfg(target_os = "linux")]
 fn name_that_only_its_owner_knows_never_joins() {
@@ -241,7 +242,7 @@ fn name_that_only_its_owner_knows_never_joins() {
 
     let cluster = Cluster::start::<Store>(1, 0);
     let address = net::free_addresses(1).unwrap()[0];
-    // No resolver sends a label of this length to a name server.
+    // This label is too long for DNS, so the lookup fails without contacting a name server.
     let name = "x".repeat(64);
     fs::write(cluster.file("hosts"), format!("{} {name}\n", address.ip())).unwrap();
     let mount =
@@ -262,7 +263,7 @@ fn name_that_only_its_owner_knows_never_joins() {
         let log = fs::read_to_string(cluster.file("new.log")).unwrap();
         log.contains("can resolve this name") || log.contains("has joined")
     });
-    assert_eq!(group_at(&cluster, &cluster.config.replicas[0]).unwrap().epoch, 0);
+    assert_eq!(configuration_at(&cluster, &cluster.config.replicas[0]).unwrap().epoch, 0);
 }
 
 #[test]
@@ -275,7 +276,7 @@ fn replica_joins_under_a_host_name() {
     let _new = spawn(joining(&cluster, 0, &address).args(["--advertise", &name]));
 
     wait_until("the name is that of a member", || {
-        group_at(&cluster, &cluster.config.replicas[0])
+        configuration_at(&cluster, &cluster.config.replicas[0])
             .is_some_and(|group| group.find(&name).is_some())
     });
 }
@@ -301,14 +302,14 @@ fn lost_member_is_replaced_with_one_command() {
     add(&cluster, "ann", "0", "late");
     cluster.wait_until_all_agree::<OrSet>();
     assert_eq!(elements(&cluster, "bob", "2"), set(["early", "late"]));
-    // etcd-io/etcd#2676: the old directory returns.
+    // The replaced member starts again from its old directory, as in etcd-io/etcd#2676.
     let (code, reason) =
         said(&run(&cluster, &["serve", "--data-dir", "old", "--listen", &free_address()]));
     assert!(code == Some(5) && reason.contains("was removed as lost"), "{reason}");
 }
 
 #[test]
-fn commands_of_doctor_restore_a_lost_majority() {
+fn commands_of_doctor_restore_a_lost_quorum() {
     let mut cluster = Cluster::start_with_keys::<Store>(2);
     cluster.kill(0);
     text(&run(&cluster, &["update", "--session", "bob", "put", "window", "open"]));
@@ -341,9 +342,9 @@ fn commands_of_doctor_restore_a_lost_majority() {
     assert_eq!(text(&run(&cluster, &["query", "--session", "bob", "get", "window"])), "open");
 }
 
-/// etcd-io/etcd#7540. The restored machine does not reach the others during the command.
+/// The restored machine cannot reach the others while the command runs. Compare etcd-io/etcd#7540.
 #[test]
-fn restore_of_one_machine_leaves_the_majority_running() {
+fn restore_of_one_machine_leaves_the_quorum_running() {
     let mut cluster = Cluster::start_with_keys::<OrSet>(3);
     text(&run(&cluster, &["backup", "monday"]));
     add(&cluster, "ann", "0", "late");

@@ -1,4 +1,4 @@
-//! The command that checks a service, in the programs of `examples/`.
+//! Tests the command `check`, which model-checks a user's service, with the programs in `examples/`.
 
 use crate::{
     common::processes::{chinwag, text},

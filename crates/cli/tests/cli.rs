@@ -1,7 +1,7 @@
-//! Commands, messages and exit codes of the program, for people and for scripts.
+//! Tests the program's commands, messages and exit codes, including the JSON output for scripts.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT};
-use chinwag_node::{config::Config, protocol::ServiceTable, transport::Transport, wire::Packet};
+use chinwag_node::{config::Config, protocol::ServiceVTable, transport::Transport, wire::Packet};
 use chinwag_proto::{ReplicaId, Service};
 use chinwag_runtime::{
     net::{ClientOptions, ClientTransport, ReplicaTransport},
@@ -22,9 +22,9 @@ use std::{
 struct One(Cluster);
 
 impl One {
-    /// Writes the configuration without starting the replica.
+    /// Writes the config file without starting the replica.
     fn absent<S: Service>() -> Self {
-        let cluster = Cluster::of::<S>(1);
+        let cluster = Cluster::on_free_ports::<S>(1);
         cluster.configure(|_| {});
         Self(cluster)
     }
@@ -33,13 +33,15 @@ impl One {
         Self(Cluster::start::<S>(1, 0))
     }
 
-    /// Returns a configuration for a path to the counter's replica that loses every update.
-    fn behind_loss_of_updates(&self) -> String {
+    /// Starts a relay in front of the replica that forwards status requests but drops every update. Returns
+    /// the path of a config file that points to the relay.
+    fn config_with_lossy_relay(&self) -> String {
         let config = Config::read(self.0.path(0)).unwrap();
         let replica: SocketAddr = config.replicas[0].parse().unwrap();
         let options = settings::replica_options(&config, ReplicaId(0)).unwrap();
         let mut relay = ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).unwrap();
-        let mut onward = ClientTransport::open_alone(ClientOptions::default()).unwrap();
+        let mut onward = ClientTransport::open_unshared(ClientOptions::default()).unwrap();
+
         let path = self.path("lossy.toml");
         let address = relay.address();
         fs::write(
@@ -47,8 +49,9 @@ impl One {
             format!("cluster = 'test'\nservice = 'counter'\nreplicas = ['{address}']"),
         )
         .unwrap();
+
         thread::spawn(move || {
-            let codec = config.codec(ServiceTable::of::<Counter>()).with_types();
+            let codec = config.codec(ServiceVTable::for_service::<Counter>()).with_types();
             while let Ok(Some((client, bytes))) = relay.receive(TIMEOUT) {
                 if let Ok((_, Packet::StatusRequest { .. })) = codec.decode(&bytes) {
                     onward.send(replica.into(), bytes).unwrap();
@@ -171,7 +174,7 @@ fn exit_code_distinguishes_failure_from_unknown_outcome() {
     let mut one = One::serving::<Counter>();
     let session = one.path("ann");
     assert_eq!(one.says(&["update", "add", "1", "--session", &session]).0, 0);
-    let lossy = one.behind_loss_of_updates();
+    let lossy = one.config_with_lossy_relay();
 
     let again = ["update", "add", "1", "--timeout-ms", "3000", "--session", &session];
     let (code, _, said) = one.says(&[&again[..], &["--config", &lossy]].concat());
@@ -197,7 +200,7 @@ fn exit_code_distinguishes_failure_from_unknown_outcome() {
 #[test]
 fn name_without_address_is_named_at_once() {
     let one = One::absent::<Store>();
-    // No resolver sends a label of this length to a name server.
+    // This label is too long for DNS, so the lookup fails without contacting a name server.
     let name = format!("{}.invalid:7400", "x".repeat(64));
     let text = format!("cluster = 'cli'\nservice = 'kv'\nreplicas = ['{name}']\n");
     fs::write(one.0.path(0), text).unwrap();

@@ -1,4 +1,5 @@
-//! `doctor` compares the values of running replicas of a service that can make the usual mistakes.
+//! Tests that `doctor` finds replicas whose values have diverged. The service in this file can make the usual
+//! mistakes, such as reading the clock or having updates that do not commute.
 
 use crate::common::processes::{self, chinwag, wait_until};
 use chinwag_node::{config::Config, host::CHECKPOINT_BYTES_MIN, session::Route};
@@ -30,7 +31,7 @@ struct Stock<const VERSION: u32> {
     deliveries: i64,
 }
 
-/// Without `deliveries`, because the replica would otherwise refuse every checkpoint.
+/// Equality ignores `deliveries`, because the replica would otherwise refuse every checkpoint.
 impl<const VERSION: u32> PartialEq for Stock<VERSION> {
     fn eq(&self, other: &Self) -> bool {
         (self.level, &self.list, &self.tags) == (other.level, &other.list, &other.tags)
@@ -42,7 +43,7 @@ enum Op {
     Add(i64),
     Tag(u32),
     Bury(u32),
-    // The others are mistakes.
+    // The remaining operations are deliberate mistakes.
     Assign(i64),
     Append(u128),
     AppendTime,
@@ -88,7 +89,7 @@ impl<const VERSION: u32> Service for Stock<VERSION> {
     }
 }
 
-/// The operations lack the factor of the value.
+/// This migration is deliberately wrong: it scales the value, but not the operations.
 impl MigrateFrom<Stock<1>> for Stock<2> {
     fn migrate_value(old: Stock<1>) -> Self {
         Self { level: old.level * 100, ..Self::default() }
@@ -117,10 +118,12 @@ impl Site {
             );
             fs::write(site.config(id), text).unwrap();
         }
+
         crate::common::processes::create::<Stock<1>>((0..3).map(|id| site.config(id)));
         for id in 0..3 {
             site.run(id, Server::<Stock<1>>::open(site.config(id)).unwrap());
         }
+
         for id in 0..3 {
             site.update(id, Op::Add(0));
         }
@@ -321,7 +324,7 @@ fn wrong_migration_is_found_after_the_upgrade() {
 }
 
 #[test]
-fn store_is_compared_with_keys_and_with_readers() {
+fn store_is_compared_with_keys_and_with_read_replicas() {
     let cluster = processes::Cluster::start_with_keys::<Store>(2);
     let with_reader = processes::Cluster::start::<Store>(2, 1);
 

@@ -1,4 +1,4 @@
-//! Connections to the HTTP API of a replica process that can open few files.
+//! Tests that connections to the HTTP API cannot use up the file descriptors of a replica process.
 
 use crate::common::processes::{Process, TIMEOUT, program};
 use chinwag_node::host::CHECKPOINT_BYTES_MIN;

@@ -1,14 +1,15 @@
-//! `chinwag verify` and `chinwag dump` with intact and damaged directories. Also a real disk that is full.
+//! Tests `chinwag verify` and `chinwag dump` on intact and damaged data directories, and a replica on a real
+//! disk that fills up.
 
 use crate::common::processes;
 use chinwag_node::{
     host::{Host, HostConfig, Input, SPACE_RETRY_INTERVAL},
-    protocol::{ErasedOp, Message, ServiceTable, Update},
+    protocol::{ErasedOp, Message, ServiceVTable, Update},
     storage::Identity,
     wire::{ClusterId, Codec, Packet},
 };
 use chinwag_proto::{
-    ClientId, Membership, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Serial,
+    ClientId, Membership, Refusal, ReplicaId, ReplicaNode, RequestId, Sender, Serial,
 };
 use chinwag_runtime::files::{self, DirectoryDisk};
 use chinwag_services::Counter;
@@ -20,13 +21,13 @@ use std::{
     time::Duration,
 };
 
-const GROUP: Membership = Membership::of(1);
+const GROUP: Membership = Membership::new(1);
 const HEADER: usize = 36;
 
 type DiskHost = Host;
 
 fn codec() -> Codec {
-    Codec::new(ClusterId::of("test", "counter"), GROUP, ServiceTable::of::<Counter>())
+    Codec::new(ClusterId::new("test", "counter"), GROUP, ServiceVTable::for_service::<Counter>())
 }
 
 fn open(directory: &Path, init: bool) -> DiskHost {
@@ -42,7 +43,7 @@ fn open(directory: &Path, init: bool) -> DiskHost {
     };
     let config = HostConfig {
         grace: Duration::ZERO,
-        ..HostConfig::new(ReplicaManager::new(ReplicaId(0), GROUP), codec())
+        ..HostConfig::new(ReplicaNode::new(ReplicaId(0), GROUP), codec())
     };
     let storage = files::open_storage(directory, &identity, init).unwrap();
     Host::open(config, storage, (), Duration::ZERO).unwrap()
@@ -60,10 +61,12 @@ fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message {
         op: ErasedOp::new::<Counter>(7),
         time_ms: 0,
     };
+
     let packet = Packet::Message(Message::Update(update));
     let bytes = codec().encode(Sender::FrontEnd(client), &packet).unwrap();
     let from: SocketAddr = ([127, 0, 0, 1], 9).into();
     let output = host.handle(now, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+
     match codec().decode(&output.messages[0].1).unwrap().1 {
         Packet::Message(message) => message,
         other => panic!("{other:?}"),
@@ -99,7 +102,7 @@ fn verify_and_dump_do_not_change_a_directory() {
     let (code, out, _) = chinwag(&["verify"], directory.path());
     assert_eq!(code, 0);
     assert!(out.contains("rm0 of cluster \"test\"") && out.contains("checkpoint 3 of"), "{out}");
-    assert!(out.contains("batches 4 to 6 in the journal, 0 bytes of a torn end"), "{out}");
+    assert!(out.contains("batches 4 to 6 in the journal, 0 bytes of a torn write"), "{out}");
     assert!(out.contains("intact: received [5], applied [5]"), "{out}");
 
     let (code, out, _) = chinwag(&["dump"], directory.path());
@@ -225,7 +228,7 @@ fn real_full_disk_refuses_updates_until_space_returns() {
     let taken = add(&mut host, SPACE_RETRY_INTERVAL, 1);
     assert!(matches!(taken, Message::UpdateReply { .. }), "{taken:?}");
     drop(host);
-    assert_eq!(open(&directory, false).state().replica.replica_ts().weight(), 1);
+    assert_eq!(open(&directory, false).state().durable.replica_ts().weight(), 1);
 }
 
 #[test]

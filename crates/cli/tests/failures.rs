@@ -1,5 +1,5 @@
-//! Real processes that are flooded, partitioned by the kernel, or short of resources. `end_to_end/` has
-//! crashes, pauses and lossy networks.
+//! Tests real processes that are flooded, partitioned by the kernel, or short of resources. `end_to_end/`
+//! covers crashes, pauses and lossy networks.
 #![cfg(target_os = "linux")]
 
 mod namespaces;
@@ -7,7 +7,7 @@ mod system;
 
 use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag_node::{
-    protocol::{ErasedQuery, Message, ServiceTable},
+    protocol::{ErasedQuery, Message, ServiceVTable},
     session::Route,
     transport::Transport,
     wire::{Packet, Status},
@@ -41,14 +41,14 @@ fn garbage_flood_stops_neither_timers_nor_clients() {
     flooded(send, || assert_rm0_continues(&cluster, |status| status.dropped));
 }
 
-/// More queries than the replica can process: the excess is lost, and clients repeat their requests.
+/// The replica gets more queries than it can process. It drops the excess, and clients retry their requests.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn query_flood_stops_neither_timers_nor_clients() {
     let cluster = Cluster::start::<Counter>(2, 0);
-    let mut transport = ClientTransport::open_alone(ClientOptions::default()).unwrap();
+    let mut transport = ClientTransport::open_unshared(ClientOptions::default()).unwrap();
     let target: SocketAddr = cluster.config.replicas[0].parse().unwrap();
-    let codec = cluster.config.codec(ServiceTable::of::<Counter>());
+    let codec = cluster.config.codec(ServiceVTable::for_service::<Counter>());
     let prev = cluster.config.membership().zero();
 
     let send = move |number| {

@@ -1,4 +1,5 @@
-//! The program of a user's service offers nothing that belongs to the ready-made services.
+//! Tests that the program of a user's service offers no command, option or help text of the ready-made
+//! services.
 
 use crate::{common::processes::text, upgrade::program};
 

@@ -1,4 +1,4 @@
-//! The live view of real processes, over HTTP. `scripts/browser.sh` tests the page itself.
+//! Tests the live view of real processes over HTTP. `scripts/browser.sh` tests the page itself.
 
 use crate::common::processes::{Process, TIMEOUT, chinwag, text, wait_until};
 use chinwag_runtime::net;
@@ -154,7 +154,7 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
         for (field, value) in fields.iter() {
             assert_eq!(&state(&all, i)[field], value, "{field}");
         }
-        assert_eq!(state(&all, i)["dedup_entries"][0]["ts"], json!([1, 0, 0]));
+        assert_eq!(state(&all, i)["executed_operations"][0]["ts"], json!([1, 0, 0]));
     }
 
     // Ann writes to rm0 while rm1 is down, so the others know that rm1 lacks the update.
@@ -247,7 +247,8 @@ fn live_page_is_served_only_to_this_machine() {
     }
 }
 
-/// The README's example, which the gate runs, shows the effects of a cut.
+/// This test checks only which links change. The README's example, which CI runs, shows the effects of
+/// cutting a link.
 #[test]
 fn commands_change_only_the_named_links() {
     let cluster = Watched::start();

@@ -1,4 +1,5 @@
-//! Real processes: the commands `remove` and `members`, and clients that follow the members.
+//! Tests the commands `remove` and `members` with real processes, and that clients keep working through
+//! reconfigurations.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
 use chinwag_node::{config::Config, wire::Since};
@@ -26,7 +27,7 @@ fn free_address() -> String {
     net::free_addresses(1).unwrap()[0].to_string()
 }
 
-/// Returns a command whose configuration has only these addresses.
+/// Returns a command whose config file lists only these addresses.
 fn command(cluster: &Cluster, addresses: &[&str], words: &[&str]) -> Command {
     let replicas = addresses.iter().map(ToString::to_string).collect();
     let path = cluster.file(&format!("{}.toml", addresses.join("-")));
@@ -141,7 +142,7 @@ fn clients_follow_from_one_to_five_to_three() {
     });
 
     assert!(cluster.exit(0).success() && members.remove(0).process.wait().success());
-    // The configuration still names only the first member.
+    // The config file still names only the first member.
     assert_eq!(
         fields(&call(&cluster, &first, &["members", "--json"]), "name"),
         ["rm2", "rm3", "rm4"]
@@ -169,7 +170,7 @@ fn commands_need_only_one_address_of_a_member() {
     );
     assert_eq!(
         text(&run(&["remove", "rm0"])),
-        "rm0 is no member any more. The members are rm0.1, rm1"
+        "rm0 is no longer a member. The members are rm0.1, rm1"
     );
     assert_eq!(run(&["remove", "rm0.2"]).status.code(), Some(2));
 }
@@ -240,7 +241,7 @@ fn lost_member_is_removed_only_after_consent() {
 
 /// After its restart, rm0 does not know whether rm1 has the removal.
 #[test]
-fn removal_succeeds_only_when_a_majority_confirms_it() {
+fn removal_succeeds_only_when_a_quorum_confirms_it() {
     let mut cluster = Cluster::start::<Counter>(3, 0);
     text(&cluster.call(&["remove", "rm2"]));
     cluster.exit(2);
@@ -275,11 +276,19 @@ fn one_of_two_concurrent_operators_is_refused() {
 }
 
 #[test]
-fn local_cluster_has_readers_and_lets_members_leave() {
+fn local_cluster_has_read_replicas_and_lets_members_leave() {
     let directory = tempfile::tempdir().unwrap();
     let start = || {
-        let words =
-            ["cluster", "--replicas", "2", "--readers", "1", "--service", "counter", "--json"];
+        let words = [
+            "cluster",
+            "--replicas",
+            "2",
+            "--read-replicas",
+            "1",
+            "--service",
+            "counter",
+            "--json",
+        ];
         Process::spawn_json(chinwag().args(words).arg("--dir").arg(directory.path()))
     };
     let config = directory.path().join("cluster.toml");

@@ -1,16 +1,17 @@
-//! Metrics count the right events, the pages show them, and idle HTTP connections are closed.
+//! Tests that metrics count the right events, that the monitoring pages show them, and that idle HTTP
+//! connections are closed.
 
 use crate::common::openmetrics;
 use chinwag_node::{
     config::Config,
     host::{Host, HostConfig, Input},
-    protocol::{ErasedOp, ErasedQuery, Message, ServiceTable, Update},
+    protocol::{ErasedOp, ErasedQuery, Message, ServiceVTable, Update},
     storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
     transport::{Address, Clock, Transport},
     wire::{ClusterId, Codec, Packet, PeerReport},
 };
 use chinwag_proto::{
-    ClientId, Membership, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timestamp,
+    ClientId, Membership, ReplicaId, ReplicaNode, RequestId, Sender, Serial, Timestamp,
 };
 use chinwag_runtime::{
     http::pages::{
@@ -33,7 +34,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const GROUP: Membership = Membership::of(3);
+const GROUP: Membership = Membership::new(3);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A clock that the test sets.
@@ -55,7 +56,7 @@ struct Bench {
 }
 
 fn codec() -> Codec {
-    Codec::new(ClusterId(7), GROUP, ServiceTable::of::<Counter>())
+    Codec::new(ClusterId(7), GROUP, ServiceVTable::for_service::<Counter>())
 }
 
 fn address(id: u16) -> SocketAddr {
@@ -70,15 +71,17 @@ impl Bench {
         let me = ReplicaId(id);
         let watch = Telemetry::new(me, clock.clone(), metrics.clone(), Arc::clone(&health));
         let storage = TimedStorage::new(storage, clock.clone(), &metrics);
+
         let config = HostConfig {
             gossip_interval: SECOND / 10,
             grace,
-            ..HostConfig::new(ReplicaManager::new(me, GROUP), codec())
+            ..HostConfig::new(ReplicaNode::new(me, GROUP), codec())
         };
         let mut host = Host::open(config, storage, watch, clock.now()).unwrap();
         for peer in GROUP.members() {
             host.set_peer(peer, address(peer.0));
         }
+
         let mut bench = Self { clock, metrics, health, host, sent: Vec::new() };
         bench.pass(Duration::ZERO);
         bench
@@ -94,7 +97,8 @@ impl Bench {
         self.take_from(address(9), bytes);
     }
 
-    /// A host with a data directory accepts a peer at once only at its configured address.
+    /// Delivers a datagram from this address. The address matters, because a host with a data directory
+    /// accepts a peer immediately only from its configured address.
     fn take_from(&mut self, from: SocketAddr, bytes: &[u8]) {
         let input = Input::Message { from: from.into(), bytes };
         let output = self.host.handle(self.clock.now(), input).unwrap();
@@ -161,7 +165,7 @@ fn on_disk() -> Bench {
     let cluster_id = ClusterId(7);
     let replica = ReplicaId(0);
     let identity = Identity { cluster, service, cluster_id, replica, types: Default::default() };
-    let storage = FileStorage::on(FaultyDisk::default(), &identity, Some(1)).unwrap();
+    let storage = FileStorage::open_on(FaultyDisk::default(), &identity, Some(1)).unwrap();
     Bench::new(0, storage.with_extent(4_096), Duration::ZERO)
 }
 
@@ -175,7 +179,7 @@ fn update_changes_the_update_metrics() {
     let names = [
         "chinwag_updates",
         "chinwag_log",
-        "chinwag_dedup_entries",
+        "chinwag_executed_operations",
         "chinwag_replication_lag",
         "chinwag_fsync_seconds_count",
         "chinwag_batch_records_sum",
@@ -185,12 +189,14 @@ fn update_changes_the_update_metrics() {
         "chinwag_messages_sent_total{kind=\"up",
     ];
     let bytes = update(1).len() as f64;
+
     let moved = bench.moved(&names, |bench| bench.take(&update(1)));
+
     let expected = [
         ("chinwag_batch_bytes_count", 1.0),
         ("chinwag_batch_records_sum", 1.0),
         ("chinwag_bytes_received_total{kind=\"update\"}", bytes),
-        ("chinwag_dedup_entries", 1.0),
+        ("chinwag_executed_operations", 1.0),
         ("chinwag_fsync_seconds_count", 1.0),
         ("chinwag_log_records", 1.0),
         ("chinwag_messages_received_total{kind=\"update\"}", 1.0),
@@ -262,7 +268,7 @@ fn metrics_show_drops_full_disks_and_checkpoints() {
         bench
             .host
             .storage_mut::<TimedStorage<FileStorage<FaultyDisk>, ManualClock>>()
-            .timed()
+            .inner_mut()
             .disk()
             .space = Some(0);
         (1..).map(update).find(|update| {
@@ -276,7 +282,7 @@ fn metrics_show_drops_full_disks_and_checkpoints() {
         ("chinwag_replica_state{state=\"ready\"}", -1.0),
     ];
     assert_eq!(named(&moved), expected);
-    assert_eq!(bench.health.readiness().word(), "full");
+    assert_eq!(bench.health.readiness().label(), "full");
 }
 
 #[test]
@@ -300,12 +306,13 @@ fn sent_messages_and_bytes_are_counted() {
 fn replica_reports_whether_it_is_ready_or_hangs() {
     let mut bench = Bench::new(0, MemoryStorage::default(), SECOND / 4);
     bench.pass(SECOND / 10);
-    assert_eq!(bench.health.readiness().word(), "recovering", "its peers can still object");
+    assert_eq!(bench.health.readiness().label(), "recovering", "its peers can still object");
     assert_eq!(bench.figures()["chinwag_replica_state{state=\"recovering\"}"], 1.0);
+
     for peer in 1..3 {
         let packet = Packet::HeartbeatReply(PeerReport {
             clock: None,
-            has_majority: true,
+            has_quorum: true,
             moved: Vec::new(),
             overdue: Vec::new(),
             replica_ts: GROUP.zero(),
@@ -314,10 +321,12 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
         });
         bench.take(&codec().encode(Sender::Replica(ReplicaId(peer)), &packet).unwrap());
     }
-    assert_eq!(bench.health.readiness().word(), "ready");
+
+    assert_eq!(bench.health.readiness().label(), "ready");
     let figures = bench.figures();
     assert_eq!(figures["chinwag_replica_state{state=\"recovering\"}"], 0.0);
     assert_eq!(figures["chinwag_replica_state{state=\"ready\"}"], 1.0);
+
     let now = bench.clock.now();
     assert!(bench.health.is_alive(now) && !bench.health.is_alive(now + HEALTHY_WITHIN));
 }
@@ -401,7 +410,7 @@ fn pages_support_common_http_1_clients() {
     }
 }
 
-/// The monotonic clock of a system never jumps. It could do so if a running machine is frozen and copied.
+/// A monotonic clock normally never jumps, but it can if a running virtual machine is frozen and copied.
 #[test]
 fn clock_jumps_cause_only_delays() {
     let mut bench = on_disk();
@@ -412,7 +421,7 @@ fn clock_jumps_cause_only_delays() {
     bench.take(&update(3));
     let seen = |bench: &Bench| {
         let status = bench.host.status();
-        (status.log, status.dedup_entries, status.pending)
+        (status.log, status.executed_operations, status.pending)
     };
     assert_eq!(seen(&bench), (2, 2, 0), "nothing is collected because time has passed");
 

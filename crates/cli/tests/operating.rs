@@ -1,4 +1,4 @@
-//! Real processes from an operator's point of view: logs, pages, signals, and pipes without a reader.
+//! Tests real processes from an operator's point of view: logs, monitoring pages, signals and closed pipes.
 
 use crate::common::{
     openmetrics,
@@ -21,7 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The time limit for a replica under load to end after SIGTERM. It needs 50 ms until it checks the signal,
+/// The timeout for a replica under load to end after SIGTERM. It needs 50 ms until it checks the signal,
 /// and one sync. The rest is for a machine under load.
 const STOPS_WITHIN: Duration = Duration::from_secs(5);
 
@@ -35,7 +35,7 @@ impl Site {
     /// Writes the files without starting the replicas.
     fn new() -> Self {
         let http = net::free_addresses(3).unwrap();
-        let cluster = Cluster::of::<Store>(3);
+        let cluster = Cluster::on_free_ports::<Store>(3);
         cluster.configure(|replica| {
             replica.http_listen = Some(http[usize::from(replica.id)].to_string());
         });
@@ -168,6 +168,7 @@ fn commands_tolerate_a_closed_pipe() {
     let config = site.path("rm0.toml").to_str().unwrap().to_string();
     let session = site.path("session").to_str().unwrap().to_string();
     let data = site.path("rm2").to_str().unwrap().to_string();
+
     let with_config = |words: &str| -> Vec<String> {
         let mut all: Vec<_> = words.split(' ').map(str::to_string).collect();
         all.splice(1..1, ["--config".to_string(), config.clone()]);
@@ -176,6 +177,7 @@ fn commands_tolerate_a_closed_pipe() {
     let update = with_config(&format!("update --session {session} put a b"));
     let query = with_config(&format!("query --session {session} get a"));
     site.cluster.terminate(2);
+
     let commands = [
         (update, 0),
         (query, 0),
@@ -185,6 +187,7 @@ fn commands_tolerate_a_closed_pipe() {
         (vec!["dump".into(), "--json".into(), data], 0),
         (vec!["--help".into()], 0),
     ];
+
     for (words, expected) in commands {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -196,7 +199,7 @@ fn commands_tolerate_a_closed_pipe() {
 
 #[test]
 fn cluster_without_replicas_reports_cause_and_remedy() {
-    let cluster = Cluster::of::<Store>(1);
+    let cluster = Cluster::on_free_ports::<Store>(1);
     cluster.configure(|_| {});
     cluster.create::<Store>();
     fs::copy(cluster.path(0), cluster.file("cluster.toml")).unwrap();
@@ -272,7 +275,7 @@ fn only_permanent_errors_prevent_a_systemd_restart() {
         (&["--data-dir", &none], 1, "no replica is here"),
         (&["--config", &none], 1, "No such file"),
         (&["--data-dir", &file], 4, "Not a directory"),
-        (&["--keys", &bad], 2, "this is no key ring"),
+        (&["--keys", &bad], 2, "this is not a key ring"),
         (&["--id", "9"], 2, "replica.id: use 0 to 2"),
         (&["--listen", "192.0.2.1:9"], 2, "without keys"),
     ];

@@ -1,4 +1,4 @@
-//! Ordered updates of real replicas, whose leader is killed again and again.
+//! Tests ordered updates, which go through consensus, with real replicas whose leader is killed repeatedly.
 
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
 use chinwag_node::{
@@ -18,10 +18,10 @@ fn kills() -> usize {
     if crate::common::processes::is_program_optimised() { 100 } else { 4 }
 }
 
-/// The ordered updates of each client for each kill.
+/// The number of ordered updates that each client sends per killed leader.
 const TURNS: usize = 12;
 
-/// The specification: one number without replication, and the count of its operations.
+/// The sequential specification: an unreplicated balance, and the number of operations on it.
 #[derive(Clone, Copy, Debug, Default)]
 struct Number {
     value: u32,
@@ -60,12 +60,14 @@ impl Load {
     fn round(&mut self, round: usize) {
         let history = Mutex::new(LinearizabilityTester::new(self.expected));
         let cluster = Mutex::new(&mut self.cluster);
+
         let work = |number: usize, client: &Client<BankAccount>| {
             for turn in 0..TURNS {
                 if (number, turn) == (round % CLIENTS, 1 + round % 4) {
                     kill_leader(&mut cluster.lock().unwrap(), round);
                 }
                 assert!(client.query(()).unwrap() >= 0, "the account is overdrawn");
+
                 let amount = 3 + number as u32;
                 history.lock().unwrap().on_invoke(number, amount).unwrap();
                 let result = client.update(BankOp::Withdraw(amount));
@@ -74,11 +76,13 @@ impl Load {
                 history.lock().unwrap().on_return(number, reply).unwrap();
             }
         };
+
         thread::scope(|scope| {
             for (number, client) in self.clients.iter().enumerate() {
                 scope.spawn(move || work(number, client));
             }
         });
+
         let history = history.into_inner().unwrap();
         let Some(order) = history.serialized_history() else {
             panic!("not linearizable: {history:?}")
@@ -167,7 +171,7 @@ fn exactly_one_client_gets_a_lock() {
 }
 
 #[test]
-fn reader_reads_fresh_and_blocks_no_immediate_update() {
+fn read_replica_reads_fresh_and_blocks_no_immediate_update() {
     let mut cluster = Cluster::start::<BankAccount>(1, 1);
     let client = cluster.client::<BankAccount>(TIMEOUT);
     client.update(BankOp::Deposit(100)).unwrap();
@@ -180,7 +184,7 @@ fn reader_reads_fresh_and_blocks_no_immediate_update() {
 }
 
 #[test]
-fn fresh_read_and_doctor_name_the_missing_majority() {
+fn fresh_read_and_doctor_name_the_missing_quorum() {
     let mut cluster = Cluster::start::<BankAccount>(2, 0);
     cluster.client::<BankAccount>(TIMEOUT).synchronize().unwrap();
     cluster.wait_until_all_agree::<BankAccount>();
@@ -189,11 +193,12 @@ fn fresh_read_and_doctor_name_the_missing_majority() {
 
     let says = |words: &[&str], text| format!("{:?}", cluster.call(words)).contains(text);
     let fresh = ["query", "--fresh", "--timeout-ms", "500", "balance"];
-    wait_until("the read names the cause", || says(&fresh, "no majority"));
+    wait_until("the read names the cause", || says(&fresh, "quorum"));
     wait_until("doctor names the cause", || says(&["doctor"], "need 2 of the 2 members"));
 }
 
-/// A service with ordered operations whose fence is causal, and therefore useless.
+/// A faulty service whose fence, the no-op that a fresh read sends through consensus, is a causal update and
+/// so orders nothing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Unfenced;
 

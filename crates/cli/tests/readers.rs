@@ -1,4 +1,4 @@
-//! Real processes: readers (`serve --follow`) beside a cluster.
+//! Tests read replicas (`serve --follow`) with real processes.
 
 use crate::common::processes::{
     Cluster, Process, TIMEOUT, chinwag, connect, text, toml_of, wait_until,
@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-/// A cluster of three members, and the address of one reader.
+/// A cluster of three members, and the address of one read replica.
 struct Site {
     cluster: Cluster,
     address: SocketAddr,
@@ -39,7 +39,7 @@ impl Site {
         self.program().args(words).output().unwrap()
     }
 
-    /// Starts the reader, which follows rm1.
+    /// Starts the read replica, which follows rm1.
     fn follow(&self, options: &[&str]) -> Process {
         let mut command = self.program();
         command.args(["serve", "--follow", &self.cluster.config.replicas[1]]);
@@ -47,9 +47,9 @@ impl Site {
         Process::spawn(command.stderr(Stdio::null()))
     }
 
-    /// Returns the configuration of clients that know the reader.
+    /// Returns the settings of clients that know the read replica.
     fn config(&self) -> Config {
-        Config { readers: vec![self.address.to_string()], ..self.cluster.config.clone() }
+        Config { read_replicas: vec![self.address.to_string()], ..self.cluster.config.clone() }
     }
 
     fn reader(&self) -> Route {
@@ -60,8 +60,8 @@ impl Site {
         connect(&self.config(), TIMEOUT)
     }
 
-    /// Writes at a member, and reads at the reader in the same session.
-    fn assert_reader_shows_update_of(&self, member: u16, key: &str) {
+    /// Writes at a member, and reads at the read replica in the same session.
+    fn assert_read_replica_shows_update_of(&self, member: u16, key: &str) {
         let client = self.client();
         client.set_route(Route::Only(ReplicaId(member)));
         put(&client, key, "new").unwrap();
@@ -69,7 +69,7 @@ impl Site {
         assert_eq!(get(&client, key).unwrap(), ["new"]);
     }
 
-    /// Reads at the reader without a session.
+    /// Queries the read replica without a session.
     fn read(&self, key: &str) -> Result<Vec<String>, ClientError> {
         let client = connect(&self.config(), Duration::from_secs(1));
         client.set_route(self.reader());
@@ -87,7 +87,7 @@ fn get(client: &Client<Store>, key: &str) -> Result<Vec<String>, ClientError> {
 }
 
 #[test]
-fn reader_needs_only_an_address_and_the_key_ring() {
+fn read_replica_needs_only_an_address_and_the_key_ring() {
     let site = Site::new(Cluster::start_with_keys::<Store>(3));
     let large = "x".repeat(30_000);
     let client = site.cluster.client::<Store>(TIMEOUT);
@@ -98,7 +98,7 @@ fn reader_needs_only_an_address_and_the_key_ring() {
 
     let reader = site.follow(&["--keys", "ring"]);
 
-    site.assert_reader_shows_update_of(2, "a");
+    site.assert_read_replica_shows_update_of(2, "a");
     assert_eq!(site.read("old99").unwrap(), [large]);
     fs::write(site.cluster.file("clients.toml"), toml_of(&site.config())).unwrap();
     let status = text(&site.run(&["status", "--config", "clients.toml"]));
@@ -107,7 +107,9 @@ fn reader_needs_only_an_address_and_the_key_ring() {
     assert!(!backup.contains("rm3"), "a reader can have old data: {backup}");
     assert!(reader.terminate().success());
     let mut files = fs::read_dir(site.cluster.directory.path()).unwrap();
-    assert!(!files.any(|file| file.unwrap().file_name().to_string_lossy().contains("reader")));
+    assert!(
+        !files.any(|file| file.unwrap().file_name().to_string_lossy().contains("read-replica"))
+    );
 }
 
 #[test]
@@ -116,10 +118,10 @@ fn reader_outlives_its_members() {
     let options = ["--config", "clients.toml", "--data-dir", "copy"];
     fs::write(site.cluster.file("clients.toml"), toml_of(&site.cluster.config)).unwrap();
     let reader = site.follow(&options);
-    site.assert_reader_shows_update_of(1, "a");
+    site.assert_read_replica_shows_update_of(1, "a");
 
     site.cluster.kill(1);
-    site.assert_reader_shows_update_of(0, "b");
+    site.assert_read_replica_shows_update_of(0, "b");
     site.cluster.kill(0);
     site.cluster.kill(2);
     drop(reader);
@@ -130,11 +132,11 @@ fn reader_outlives_its_members() {
 }
 
 #[test]
-fn update_that_only_a_reader_has_costs_one_session() {
+fn update_that_only_a_read_replica_has_costs_one_session() {
     let mut site = Site::new(Cluster::start::<Store>(2, 0));
     let _reader = site.follow(&[]);
     site.cluster.kill(0);
-    site.assert_reader_shows_update_of(1, "stranded");
+    site.assert_read_replica_shows_update_of(1, "stranded");
     site.cluster.kill(1);
     site.cluster.run(0);
     site.cluster.wait_until_ready::<Store>(0);
@@ -155,12 +157,12 @@ fn update_that_only_a_reader_has_costs_one_session() {
 }
 
 #[test]
-fn reader_keeps_an_update_that_a_restore_has_lost() {
+fn read_replica_keeps_an_update_that_a_restore_has_lost() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
     let reader = site.follow(&["--data-dir", "copy"]);
-    site.assert_reader_shows_update_of(0, "kept");
+    site.assert_read_replica_shows_update_of(0, "kept");
     text(&site.run(&["backup", "monday", "--config", "rm0.toml", "--replica", "0"]));
-    site.assert_reader_shows_update_of(0, "lost");
+    site.assert_read_replica_shows_update_of(0, "lost");
 
     for id in site.cluster.ids() {
         site.cluster.kill(id);
@@ -168,7 +170,7 @@ fn reader_keeps_an_update_that_a_restore_has_lost() {
             .unwrap();
     }
     let first = Config::read(site.cluster.path(0)).unwrap();
-    let first = Config { readers: site.config().readers, ..first };
+    let first = Config { read_replicas: site.config().read_replicas, ..first };
     fs::write(site.cluster.file("first.toml"), toml_of(&first)).unwrap();
     wait_until("the restore hears the reader, and reports its update", || {
         let _ = fs::remove_dir_all(site.cluster.file("trial"));
@@ -196,23 +198,23 @@ fn reader_keeps_an_update_that_a_restore_has_lost() {
 }
 
 #[test]
-fn reader_continues_after_the_removal_of_its_member() {
+fn read_replica_continues_after_the_removal_of_its_member() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
     let _reader = site.follow(&["--data-dir", "copy"]);
-    site.assert_reader_shows_update_of(1, "a");
+    site.assert_read_replica_shows_update_of(1, "a");
 
     site.cluster.kill(1);
     text(&site.run(&["remove", "rm1", "--yes", "--config", "rm0.toml"]));
 
-    site.assert_reader_shows_update_of(2, "b");
+    site.assert_read_replica_shows_update_of(2, "b");
     assert_eq!(site.read("a").unwrap(), ["new"]);
 }
 
 #[test]
-fn wrong_arguments_of_a_reader_are_explained() {
+fn wrong_arguments_of_a_read_replica_are_explained() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
     let _reader = site.follow(&[]);
-    site.assert_reader_shows_update_of(0, "a");
+    site.assert_read_replica_shows_update_of(0, "a");
     site.cluster.kill(0);
     let member = &site.cluster.config.replicas[1];
     let reader = &site.address.to_string();
@@ -220,10 +222,10 @@ fn wrong_arguments_of_a_reader_are_explained() {
 
     for (words, expected) in [
         (&[member.as_str()][..], "--listen: missing"),
-        (&[reader, listen], "it is a reader. Name one of the members"),
+        (&[reader, listen], "it is a read replica. Name one of the members"),
         (&["192.0.2.1:7000", listen], "--keys"),
         (&["nowhere", listen], "port"),
-        (&[member, listen, "--config", "rm0.toml"], "a reader has no number"),
+        (&[member, listen, "--config", "rm0.toml"], "a read replica has no number"),
         (&[member, listen, "--data-dir", "rm0"], "rm0"),
     ] {
         let output = site.run(&[&["serve", "--follow"], words].concat());

@@ -1,4 +1,4 @@
-//! SIGHUP changes the key ring of every process that serves the HTTP API.
+//! Tests that SIGHUP reloads the key ring in every process that serves the HTTP API.
 
 use crate::common::processes::{Process, TIMEOUT, chinwag, wait_until};
 use chinwag_node::transport::KeyRole;

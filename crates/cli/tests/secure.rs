@@ -1,4 +1,5 @@
-//! Replica processes with keys: they reject other processes that have wrong keys or none.
+//! Tests that replica processes with keys reject processes that have wrong keys or none, also across key
+//! rotation and revocation.
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, text, wait_until};
 use chinwag_node::{config::Config, session::ClientError, transport::KeyRole, wire::Status};
@@ -52,7 +53,7 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     stranger.update(100).unwrap_err();
     assert!(status(&cluster, 0).dropped > before || status(&cluster, 1).dropped > 0);
 
-    // There are three rounds. Clients that started before the last one have both keys.
+    // A rotation has three steps. Clients that started before the last step have both keys.
     text(&keys(&cluster, &["keys", "add"], &[]));
     reload(&cluster);
     let early = cluster.client::<Counter>(TIMEOUT);
@@ -68,7 +69,7 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     client.set_timeout(Duration::from_millis(300));
     client.query(()).unwrap_err();
 
-    // The number of records can be higher, because a client repeats a slow update at another replica.
+    // The number of records can be higher, because a client retries a slow update at another replica.
     wait_until("all updates are applied", || cluster.answers::<Counter>(&()) == [5; 3]);
     assert_eq!(late.query(()).unwrap(), 5);
 }
@@ -103,12 +104,12 @@ fn revoking_a_name_excludes_only_that_client() {
 
 #[test]
 fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
-    let mut cluster = Cluster::of::<Counter>(4);
-    cluster.config.readers = cluster.config.replicas.split_off(3);
+    let mut cluster = Cluster::on_free_ports::<Counter>(4);
+    cluster.config.read_replicas = cluster.config.replicas.split_off(3);
     cluster.config.key_file = Some(cluster.file("ring"));
     let own = [0, 1, 2, 3].map(|id| cluster.file(&format!("ring.{id}")).display().to_string());
     text(&keys(&cluster, &["keygen"], &["--members", "0,1,2"]));
-    text(&keys(&cluster, &["keys", "issue"], &["3", &own[3], "--role", "reader"]));
+    text(&keys(&cluster, &["keys", "issue"], &["3", &own[3], "--role", "read-replica"]));
     cluster.configure(|_| {});
     cluster.create::<Counter>();
     let start = |cluster: &mut Cluster, id: u16| {
@@ -151,12 +152,12 @@ fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
 /// As after the restore of an older backup, only the ring knows that the first keys are revoked.
 #[test]
 fn old_key_is_revoked_although_its_name_is_reused() {
-    let mut cluster = Cluster::of::<Counter>(1).with_keys();
+    let mut cluster = Cluster::on_free_ports::<Counter>(1).with_keys();
     let mut ring = net::KeyRing::read(&cluster.file("ring")).unwrap();
     for (name, role) in [("tokyo", KeyRole::Member), ("shop", KeyRole::Client)] {
         let old = ring.issue(name, role).unwrap();
         old.write(&cluster.file(&format!("old-{name}"))).unwrap();
-        ring.note_revoked(&[old.sender_key().id].into());
+        ring.mark_revoked(&[old.sender_key().id].into());
         ring.issue(name, role).unwrap().write(&cluster.file(name)).unwrap();
     }
     ring.write(&cluster.file("ring")).unwrap();
@@ -244,8 +245,8 @@ fn private_key_ring_is_accepted() {
     assert!(chinwag().arg("keygen").arg(&ring).status().unwrap().success());
     let is_roots = fs::metadata(&ring).unwrap().uid() == 0;
     let elsewhere = tempfile::tempdir().unwrap();
-    // Each case has a mode, and whether it is accepted: in general, if root owns the file, and as a
-    // credential of systemd.
+    // Each case gives a file mode and says whether it is accepted in three situations: normally, when root
+    // owns the file, and when the file is a systemd credential.
     let cases = [
         (0o600, [true, true, true]),
         (0o400, [true, true, true]),

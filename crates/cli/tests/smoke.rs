@@ -1,5 +1,5 @@
-//! The product in `cargo test --workspace`: one cluster of real processes. The test program `deployed` has
-//! the others.
+//! A quick test of the product for `cargo test --workspace`, with one cluster of real processes. The slower
+//! tests are in the test program `deployed`.
 
 #[expect(dead_code, reason = "the test program `deployed` uses the rest")]
 #[path = "common/processes.rs"]

@@ -1,4 +1,4 @@
-//! The commands that only the store has, with real processes: locks, expiry, versions, export and import.
+//! Tests the store's own commands with real processes: locks, expiry, versions, export and import.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, text, wait_until};
 use chinwag_node::session::Route;
@@ -25,7 +25,7 @@ fn error(output: &Output) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// Starts a holder of the lock `printer`, and returns it with its fencing number.
+/// Starts a holder of the lock `printer`, and returns it with its fencing token.
 fn holder(cluster: &Cluster, ttl: &str) -> (Process, u64) {
     let script = "echo $CHINWAG_FENCE; exec sleep 600";
     let words = ["lock", "--ttl", ttl, "printer", "--", "sh", "-c", script];
@@ -86,7 +86,8 @@ fn child_that_ignores_sigterm_ends_before_the_next_holder_begins() {
         let mut command = cluster.command(&["lock", "--ttl", "4s", key, "--"]);
         command.args(wrapper).args(["sh", "-c", child]).arg(cluster.file(key));
         let (first, _) = Process::spawn_json(&mut command);
-        // The holder sleeps only after it has told its guardian of the command.
+        // Wait until the holder sleeps. By then it has registered the command with its guardian, the process
+        // that stops the command if the holder dies.
         let state = || std::fs::read_to_string(format!("/proc/{}/stat", first.id())).unwrap();
         wait_until("the holder sleeps", || state().contains(") S "));
 
@@ -133,7 +134,8 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Starts replicas without regular gossip, so that the leader learns of a write only as a dependency.
 fn quiet_cluster() -> Cluster {
-    Cluster::of::<Store>(3).launch::<Store>(|replica| replica.gossip_interval_ms = 3_600_000)
+    Cluster::on_free_ports::<Store>(3)
+        .launch::<Store>(|replica| replica.gossip_interval_ms = 3_600_000)
 }
 
 /// Writes at each replica, because any of them can lead. Returns a client that has seen the writes.
@@ -244,7 +246,7 @@ fn bytes_of_a_file_come_back_unchanged() {
 
 /// Starts a replica with the smallest limit for values, so that short lines exceed updates and answers.
 fn cluster_with_small_values() -> Cluster {
-    let mut cluster = Cluster::of::<Store>(1);
+    let mut cluster = Cluster::on_free_ports::<Store>(1);
     cluster.config.value_bytes_max = Some(16 << 10);
     cluster.launch::<Store>(|_| {})
 }

@@ -1,5 +1,5 @@
-//! Subscriptions at replicas in this process: a subscriber gets every later change once, even if it moves to
-//! another replica.
+//! Tests subscriptions at replicas in this process: a subscriber gets every later change once, even if it
+//! moves to another replica.
 
 mod remote;
 
@@ -32,8 +32,8 @@ struct Site {
 }
 
 impl Site {
-    fn of<S: Service>(replicas: u16) -> (Self, Vec<Subscriptions<S>>) {
-        let files = Cluster::of::<S>(replicas);
+    fn new<S: Service>(replicas: u16) -> (Self, Vec<Subscriptions<S>>) {
+        let files = Cluster::on_free_ports::<S>(replicas);
         files.configure(|_| {});
         files.create::<S>();
         let mut site = Self { files, running: Vec::new() };
@@ -94,7 +94,7 @@ fn operations<S: Service>(subscription: &mut Subscription<S>, count: usize) -> V
 
 #[test]
 fn subscriber_gets_every_change_of_its_key_once() {
-    let (site, handles) = Site::of::<Store>(1);
+    let (site, handles) = Site::new::<Store>(1);
     let client = site.client::<Store>();
     let put = |key: &str, value: &str| StoreOp::Put { key: key.into(), value: value.into() };
     client.update(put("door", "open")).unwrap();
@@ -115,7 +115,7 @@ fn subscriber_gets_every_change_of_its_key_once() {
 
 #[test]
 fn ten_thousand_subscribers_get_every_update() {
-    let (site, handles) = Site::of::<Counter>(1);
+    let (site, handles) = Site::new::<Counter>(1);
     let client = site.client::<Counter>();
     let mut subscriptions: Vec<_> =
         (0..10_000).map(|_| handles[0].subscribe((), Since::Now).unwrap()).collect();
@@ -134,7 +134,7 @@ fn ten_thousand_subscribers_get_every_update() {
 
 #[test]
 fn subscribers_of_one_query_share_a_notification() {
-    let (site, handles) = Site::of::<Counter>(1);
+    let (site, handles) = Site::new::<Counter>(1);
     let mut both = [(); 2].map(|()| handles[0].subscribe((), Since::Now).unwrap());
     for subscription in &mut both {
         next(subscription);
@@ -147,12 +147,12 @@ fn subscribers_of_one_query_share_a_notification() {
 }
 
 #[test]
-fn position_is_valid_at_every_replica() {
-    let (site, handles) = Site::of::<Counter>(3);
+fn cursor_is_valid_at_every_replica() {
+    let (site, handles) = Site::new::<Counter>(3);
     let client = site.client::<Counter>();
     let mut totals = handles[0].subscribe((), Since::Now).unwrap();
     let mut position = next(&mut totals).position.clone();
-    // A replica that lacks the secret of the cluster cannot verify a position yet.
+    // A replica cannot verify a watch cursor until it has learned the cluster's secret.
     for handle in &handles {
         let subscribe = || handle.subscribe((), Since::Position(position.clone()));
         wait_until("the replica has the secret", || subscribe().is_ok());
@@ -178,7 +178,7 @@ fn position_is_valid_at_every_replica() {
 
 #[test]
 fn subscriber_without_room_gets_the_rest_together() {
-    let (site, handles) = Site::of::<Counter>(1);
+    let (site, handles) = Site::new::<Counter>(1);
     let client = site.client::<Counter>();
     let mut totals = handles[0].subscribe((), Since::Now).unwrap();
     assert_eq!(next(&mut totals).kind, NotificationKind::Started);
@@ -191,8 +191,8 @@ fn subscriber_without_room_gets_the_rest_together() {
 }
 
 #[test]
-fn old_position_gets_the_current_state() {
-    let (mut site, handles) = Site::of::<Store>(1);
+fn old_cursor_gets_the_current_state() {
+    let (mut site, handles) = Site::new::<Store>(1);
     let client = site.client::<Store>();
     let query = StoreQuery::Lookup("key".into());
     let put = |value: usize| StoreOp::Put { key: "key".into(), value: format!("{value:050000}") };
@@ -217,7 +217,7 @@ fn old_position_gets_the_current_state() {
 
 #[test]
 fn subscription_ends_with_its_replica() {
-    let (mut site, handles) = Site::of::<Counter>(1);
+    let (mut site, handles) = Site::new::<Counter>(1);
     let mut totals = handles[0].subscribe((), Since::Now).unwrap();
     next(&mut totals);
 

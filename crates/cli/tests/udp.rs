@@ -1,8 +1,8 @@
-//! Real processes on loopback: session files, starts that must fail, and exit codes.
+//! Tests session files, starts that must fail, and exit codes, with real processes on loopback.
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, text, wait_until};
 use chinwag_node::{
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     session::Route,
     wire::{ClusterId, Codec, Conflict, SessionError},
 };
@@ -18,8 +18,9 @@ use std::{fs, path::Path, process::Command};
 fn session_file_is_exclusive() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("session");
-    let membership = Membership::of(2);
-    let codec = Codec::new(ClusterId::of("test", "kv"), membership, ServiceTable::of::<Store>());
+    let membership = Membership::new(2);
+    let codec =
+        Codec::new(ClusterId::new("test", "kv"), membership, ServiceVTable::for_service::<Store>());
     let open = || SessionFile::open(&path, codec);
     // A process that another test has just started holds a copy of our file lock for a moment.
     let open_again = || {
@@ -39,7 +40,11 @@ fn session_file_is_exclusive() {
     let (_one, _) = SessionFile::open(&directory.path().join("s.1"), codec).unwrap();
     let (_two, _) = SessionFile::open(&directory.path().join("s.2"), codec).unwrap();
 
-    let other = Codec::new(ClusterId::of("other", "kv"), membership, ServiceTable::of::<Store>());
+    let other = Codec::new(
+        ClusterId::new("other", "kv"),
+        membership,
+        ServiceVTable::for_service::<Store>(),
+    );
     let foreign = || SessionFile::open(&path, other);
     wait_until("a foreign session is refused", || {
         matches!(foreign(), Err(SessionFileError::Token(SessionError::Foreign)))
@@ -161,8 +166,8 @@ fn copied_directory_does_not_serve_beside_the_original() {
     assert!(noticed.concat().contains(&(ReplicaId(1), Conflict::SecondProcess)), "{noticed:?}");
 }
 
-/// Staging has the name, the service and the size of production, and one of its files an address of
-/// production.
+/// A staging cluster has the same name, service and size as production, and one of its config files lists a
+/// production address by mistake.
 #[test]
 fn address_of_another_cluster_harms_neither() {
     let production = Cluster::start::<Counter>(2, 0);

@@ -1,4 +1,4 @@
-//! The to-do list of `examples/`: its replicas are upgraded one after the other while clients write.
+//! Tests a rolling upgrade of the to-do list in `examples/`, while clients keep writing.
 
 use crate::common::processes::{Process, wait_until};
 use chinwag_node::config::Config;

@@ -1,10 +1,11 @@
-//! Replica processes find a wrong value by themselves, and the operator replaces its member.
+//! Tests that replica processes detect a diverged value by themselves, and that the operator can replace the
+//! affected member.
 
 use crate::common::processes::{Cluster, wait_until};
 use chinwag_node::{
     config::Config,
     host::{Host, HostConfig, Input},
-    protocol::{ErasedOp, Message, ServiceTable, Update},
+    protocol::{ErasedOp, Message, ServiceVTable, Update},
     wire::Packet,
 };
 use chinwag_proto::{ClientId, ReplicaId, RequestId, Sender, Serial, Timestamp};
@@ -17,10 +18,10 @@ use std::{
     time::Duration,
 };
 
-/// Starts three members with keys, each of which has applied its own amount under one identifier. Returns
-/// them with the address of the pages of rm1.
+/// Starts three members that have each applied their own amount under the same request identifier. Returns
+/// the cluster and the address of rm1's monitoring pages.
 fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
-    let mut cluster = Cluster::of::<Counter>(4);
+    let mut cluster = Cluster::on_free_ports::<Counter>(4);
     let pages = cluster.config.replicas.pop().unwrap();
     let mut cluster = cluster.with_keys().launch::<Counter>(|replica| {
         replica.audit_interval_s = 1;
@@ -29,16 +30,18 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
     for id in 0..3 {
         cluster.terminate(id);
     }
+
     for (id, op) in (0..).zip(amounts) {
         let config = Config::read(cluster.path(id)).unwrap();
-        let identity = config.identity(ServiceTable::of::<Counter>(), ReplicaId(id));
+        let identity = config.identity(ServiceVTable::for_service::<Counter>(), ReplicaId(id));
         let storage =
             files::open_storage(&cluster.file(&format!("rm{id}")), &identity, false).unwrap();
         let alone = HostConfig {
             grace: Duration::ZERO,
-            ..HostConfig::of(&config, ServiceTable::of::<Counter>(), 1)
+            ..HostConfig::from_config(&config, ServiceVTable::for_service::<Counter>(), 1)
         };
         let mut host = Host::open(alone, storage, (), Duration::ZERO).unwrap();
+
         let id = RequestId { client: ClientId(1), serial: Serial::default() };
         let update = Update {
             id,
@@ -48,15 +51,17 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
             op: ErasedOp::new::<Counter>(op),
             time_ms: 0,
         };
+
         let packet = Packet::Message(Message::Update(update));
         let bytes = &config
-            .codec(ServiceTable::of::<Counter>())
+            .codec(ServiceVTable::for_service::<Counter>())
             .encode(Sender::FrontEnd(id.client), &packet)
             .unwrap();
         let from = net::lookup("127.0.0.1:9").unwrap().into();
         host.handle(Duration::ZERO, Input::Message { from, bytes }).unwrap();
         assert_eq!(host.status().value_ts.weight(), 1);
     }
+
     for id in 0..3 {
         let log = fs::File::create(cluster.file(&format!("rm{id}.log"))).unwrap();
         cluster.run_with(id, |command| {

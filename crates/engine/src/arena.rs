@@ -1,4 +1,5 @@
-//! A list that only grows and is read without locks, and an interner on top of it.
+//! An append-only list that threads read without locks, and an interner that uses it to give each distinct
+//! value an integer id.
 
 use hashbrown::HashTable;
 use std::sync::{
@@ -6,18 +7,19 @@ use std::sync::{
     atomic::{AtomicU32, Ordering::Relaxed},
 };
 
-/// Slots of the first chunk; each further chunk doubles.
+/// The number of slots in the first chunk. Each further chunk is twice as large as the previous one.
 const FIRST_CHUNK: usize = 256;
-/// Chunks of an arena.
+/// The maximum number of chunks in an arena.
 const CHUNKS: usize = 22;
-/// Entries of an arena: 2^30 - 256. Numbers stay below the two flag bits of a fact.
+/// The capacity of an arena, 2^30 - 256 entries. An id must fit into 30 bits, because `Delivery` packs it
+/// with two flags.
 const ARENA_MAX: usize = FIRST_CHUNK * ((1 << CHUNKS) - 1);
-/// Shards of an interner.
+/// The number of separately locked hash tables in an interner.
 const SHARDS: usize = 64;
 
 type Chunk<T> = Box<[OnceLock<T>]>;
 
-/// A list that only grows; entries have a number and never move.
+/// An append-only list. Entries never move, and their indexes serve as ids.
 pub(super) struct Arena<T> {
     chunks: [OnceLock<Chunk<T>>; CHUNKS],
     next: AtomicU32,
@@ -28,24 +30,25 @@ impl<T> Arena<T> {
         Arena { chunks: [const { OnceLock::new() }; CHUNKS], next: AtomicU32::new(0) }
     }
 
-    /// Adds an entry and returns its number.
+    /// Adds an entry and returns its id.
     pub fn push(&self, value: T) -> u32 {
         let id = self.next.fetch_add(1, Relaxed);
         assert!((id as usize) < ARENA_MAX, "an arena is full: more than {ARENA_MAX} entries");
-        let (chunk, slot) = position(id);
+
+        let (chunk, slot) = locate(id);
         let slots = self.chunks[chunk]
             .get_or_init(|| (0..FIRST_CHUNK << chunk).map(|_| OnceLock::new()).collect());
-        assert!(slots[slot].set(value).is_ok(), "an arena number was given out twice");
+        assert!(slots[slot].set(value).is_ok(), "an arena id was given out twice");
         id
     }
 
-    /// The entry with this number, which `push` returned.
+    /// The entry with this id, which `push` returned.
     pub fn get(&self, id: u32) -> &T {
-        let (chunk, slot) = position(id);
+        let (chunk, slot) = locate(id);
         self.chunks[chunk]
             .get()
             .and_then(|slots| slots[slot].get())
-            .expect("numbers come from push, which fills the slot before it returns")
+            .expect("ids come from push, which fills the slot before it returns")
     }
 
     /// How many entries there are. Exact when no thread is pushing.
@@ -53,7 +56,7 @@ impl<T> Arena<T> {
         self.next.load(Relaxed) as usize
     }
 
-    /// The numbers given out so far.
+    /// The ids given out so far.
     pub fn ids(&self) -> std::ops::Range<u32> {
         0..self.next.load(Relaxed)
     }
@@ -65,9 +68,9 @@ impl<T> Arena<T> {
     }
 }
 
-/// Chunk and slot of a number.
+/// Returns the chunk that holds an id, and the slot within that chunk.
 #[inline]
-fn position(id: u32) -> (usize, usize) {
+fn locate(id: u32) -> (usize, usize) {
     let shifted = id as usize + FIRST_CHUNK;
     let chunk = (shifted.ilog2() - FIRST_CHUNK.ilog2()) as usize;
     (chunk, shifted - (FIRST_CHUNK << chunk))
@@ -75,11 +78,11 @@ fn position(id: u32) -> (usize, usize) {
 
 /// An entry that knows its stable fingerprint.
 pub(super) trait Fingerprinted {
-    /// Returns the fingerprint. It is the same in every run, independent of the entry's number.
+    /// Returns the fingerprint. It is the same in every run, independent of the entry's id.
     fn fingerprint(&self) -> u64;
 }
 
-/// Gives every distinct value one number.
+/// Gives every distinct value one id.
 pub(super) struct Interner<T> {
     shards: Vec<Mutex<HashTable<u32>>>,
     arena: Arena<T>,
@@ -93,7 +96,7 @@ impl<T: Fingerprinted> Interner<T> {
         }
     }
 
-    /// Returns the number of the value that has this fingerprint and satisfies `is_same`. Adds the value if
+    /// Returns the id of the value that has this fingerprint and satisfies `is_same`. Adds the value if
     /// it is new.
     pub fn intern(
         &self,
@@ -103,10 +106,11 @@ impl<T: Fingerprinted> Interner<T> {
     ) -> u32 {
         let mut shard = self.shards[(fingerprint >> 32) as usize % SHARDS]
             .lock()
-            .expect("a thread panicked while it numbered a value");
+            .expect("a thread panicked while it interned a value");
         if let Some(id) = shard.find(fingerprint, |id| is_same(self.arena.get(*id))) {
             return *id;
         }
+
         let id = self.arena.push(make());
         shard.insert_unique(fingerprint, id, |id| self.arena.get(*id).fingerprint());
         id
@@ -126,7 +130,8 @@ impl<T: Fingerprinted> Interner<T> {
 
     /// Returns the size of the tables in bytes, without data that the values own elsewhere.
     pub fn bytes(&self) -> usize {
-        // A hash table of numbers takes 4 + 1 bytes a bucket, at most two buckets an entry.
+        // The hash tables take 5 bytes per bucket (an id and a control byte), and about two buckets per
+        // entry.
         self.arena.bytes() + self.len() * 10
     }
 }

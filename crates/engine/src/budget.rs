@@ -2,7 +2,7 @@
 
 use super::{
     options::Options,
-    report::{End, resident_bytes},
+    report::{SearchEnd, resident_bytes},
 };
 use std::{
     sync::atomic::Ordering::Relaxed,
@@ -12,7 +12,7 @@ use std::{
 /// How often bounds are checked and progress is reported.
 const TICK: Duration = Duration::from_millis(200);
 
-/// When a search began, and when it last looked at its bounds.
+/// Tracks the time and memory of a search against its bounds.
 pub(super) struct Budget<'a> {
     options: &'a Options,
     started: Instant,
@@ -38,15 +38,16 @@ impl<'a> Budget<'a> {
         is_due
     }
 
-    /// Returns the bound that a search with tables of this size, in bytes, has reached, if any.
-    pub fn bound_met(&self, own_bytes: u64) -> Option<End> {
-        let over =
-            |limit: Option<u64>| limit.is_some_and(|max| own_bytes.max(resident_bytes()) > max);
-        match self.options {
-            _ if self.is_stopped() => Some(End::Stopped),
-            options if options.time_max.is_some_and(|max| self.elapsed() >= max) => Some(End::Time),
-            options if over(options.memory_max) => Some(End::Memory),
-            _ => None,
+    /// Returns the bound that the search has reached, if any. `own_bytes` is the current size of its tables.
+    pub fn bound_met(&self, own_bytes: u64) -> Option<SearchEnd> {
+        if self.is_stopped() {
+            Some(SearchEnd::Stopped)
+        } else if self.options.time_max.is_some_and(|max| self.elapsed() >= max) {
+            Some(SearchEnd::Time)
+        } else if self.options.memory_max.is_some_and(|max| own_bytes.max(resident_bytes()) > max) {
+            Some(SearchEnd::Memory)
+        } else {
+            None
         }
     }
 

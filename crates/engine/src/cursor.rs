@@ -1,4 +1,6 @@
-//! One thread's view of the tables: small caches in front of them, and the steps of a whole state.
+//! Computes the transitions of a global state: which steps are enabled, and where they lead. Each thread has
+//! its own [`Stepper`], with caches that avoid the locks of the shared tables. The [crate
+//! documentation](crate) defines *dead* and *eager* messages.
 
 use super::{
     options::Network,
@@ -7,17 +9,18 @@ use super::{
     tables::{Delivery, KeyHasher, MessageEntry, Tables, delivery_key},
 };
 
-/// log2 of the entries of a thread's cache of facts (16 MiB).
+/// The maximum number of entries in a thread's cache of deliveries, as a power of two (16 MiB).
 const DELIVERY_CACHE_BITS: u32 = 20;
-/// log2 of the entries of a thread's cache of checked pairs (12 MiB). Pairs are remembered nowhere else:
-/// there can be as many of them as states.
+/// The maximum number of entries in a thread's cache of [`System::check_pair`] results, as a power of two.
+/// The shared tables do not store these results, because there can be as many pairs as global states.
 const PAIR_CACHE_BITS: u32 = 19;
 
-/// log2 of the entries of a new cache: a small search does not pay for a large one.
+/// The initial number of entries in a cache, as a power of two. Caches grow on demand, so that small searches
+/// stay cheap.
 const FIRST_CACHE_BITS: u32 = 8;
 
-/// One thread's view of the tables.
-pub(super) struct Cursor<'t, S: System> {
+/// Lists and takes the steps of global states, with one thread's caches in front of the shared tables.
+pub(super) struct Stepper<'t, S: System> {
     pub tables: &'t Tables<S>,
     /// How often two eager messages waited for the same node.
     pub eager_conflicts: u64,
@@ -25,23 +28,24 @@ pub(super) struct Cursor<'t, S: System> {
     pairs: Cache<Evaluation>,
 }
 
-/// A step of a whole state.
+/// A transition of a global state. `step` is the id of the memoised local step, and `kind` selects its
+/// counter in the report.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub(super) enum GlobalStep {
     /// A node takes a message.
     Deliver { message_id: u32, node: usize, step: u32, kind: u16 },
-    /// A node takes an internal step, the `index`-th of its node state.
+    /// A node takes the internal step with this `index` among the enabled events of its state.
     Fire { node: usize, index: usize, step: u32, kind: u16 },
     /// The network loses a message.
     Drop { message_id: u32 },
 }
 
-/// The part of a state that a step changed. The other parts need no second look.
+/// The part of a state that a step has changed. Only this part needs to be checked again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Changed {
     /// The nodes whose state changed, as a bit set.
     pub nodes: u32,
-    /// The local step whose messages are new.
+    /// The local step that was taken, which identifies the newly sent messages.
     step: Option<u32>,
 }
 
@@ -49,24 +53,24 @@ impl Changed {
     pub const ALL: Changed = Changed { nodes: u32::MAX, step: None };
 }
 
-impl<'t, S: System> Cursor<'t, S> {
-    /// A view with large caches, for a search.
+impl<'t, S: System> Stepper<'t, S> {
+    /// Creates a stepper with large caches, for a whole search.
     pub fn new(tables: &'t Tables<S>) -> Self {
-        Cursor::with_caches(tables, DELIVERY_CACHE_BITS, PAIR_CACHE_BITS)
+        Stepper::with_caches(tables, DELIVERY_CACHE_BITS, PAIR_CACHE_BITS)
     }
 
-    /// A view that costs nothing to make, for a single question.
+    /// Creates a stepper with minimal caches, which is cheap enough for a single use.
     pub fn with_small_caches(tables: &'t Tables<S>) -> Self {
-        Cursor::with_caches(tables, 0, 0)
+        Stepper::with_caches(tables, 0, 0)
     }
 
-    fn with_caches(tables: &'t Tables<S>, fact_bits: u32, pair_bits: u32) -> Self {
-        let deliveries = Cache::new(fact_bits, Delivery::NONE);
+    fn with_caches(tables: &'t Tables<S>, delivery_bits: u32, pair_bits: u32) -> Self {
+        let deliveries = Cache::new(delivery_bits, Delivery::NONE);
         let pairs = Cache::new(pair_bits, Evaluation::NOTHING);
-        Cursor { tables, eager_conflicts: 0, deliveries, pairs }
+        Stepper { tables, eager_conflicts: 0, deliveries, pairs }
     }
 
-    /// The initial state, without dead messages. Eager ones are still there.
+    /// Returns the initial state. Dead messages are removed, but eager messages are not delivered yet.
     pub fn start(&mut self) -> PackedState {
         let mut state = PackedState::default();
         for step in self.tables.start() {
@@ -75,6 +79,7 @@ impl<'t, S: System> Cursor<'t, S> {
             state.fingerprint = state.fingerprint.wrapping_add(fingerprint);
             self.send(&mut state, &step.sends);
         }
+
         self.remove_dead(&mut state, Changed::ALL);
         state
     }
@@ -84,14 +89,16 @@ impl<'t, S: System> Cursor<'t, S> {
         self.deliveries.get(delivery_key(state_id, message_id), |key| tables.delivery(key))
     }
 
-    /// All steps of a state, in a fixed order: messages by number, then nodes.
+    /// Fills `out` with the enabled steps of a state: first deliveries and losses by message id, then
+    /// internal steps by node.
     pub fn global_steps(&mut self, state: &PackedState, out: &mut Vec<GlobalStep>) {
         out.clear();
         let rules = self.tables.rules;
+
         let mut last = None;
         for &message_id in &state.net {
             if last.replace(message_id) == Some(message_id) {
-                continue; // Another copy.
+                continue; // A duplicate enables the same steps.
             }
             let entry = self.tables.messages.get(message_id);
             for node in bits(entry.receivers) {
@@ -103,6 +110,7 @@ impl<'t, S: System> Cursor<'t, S> {
                 out.push(GlobalStep::Drop { message_id });
             }
         }
+
         for (node, &state_id) in state.nodes.iter().enumerate() {
             for (index, fired) in self.tables.events(state_id).iter().enumerate() {
                 out.push(GlobalStep::Fire { node, index, step: fired.step, kind: fired.kind });
@@ -112,25 +120,28 @@ impl<'t, S: System> Cursor<'t, S> {
 
     /// Returns the next eager message in the changed part, if any.
     ///
-    /// Chooses the message with the lowest stamp, because numbers depend on the order in which threads found
-    /// the messages.
-    pub fn eager(&mut self, state: &PackedState, touched: Changed) -> Option<GlobalStep> {
+    /// Chooses the message with the lowest fingerprint. Choosing by id would be nondeterministic, because ids
+    /// depend on thread scheduling.
+    pub fn next_eager_step(&mut self, state: &PackedState, touched: Changed) -> Option<GlobalStep> {
         if !self.tables.rules.eager {
             return None;
         }
+
         let mut best: Option<(u64, GlobalStep)> = None;
         let mut nodes: u32 = 0;
         for &message_id in &state.net {
             let entry = self.tables.messages.get(message_id);
-            if !entry.receivers.is_power_of_two() || !self.concerns(message_id, touched) {
+            if !entry.receivers.is_power_of_two() || !self.is_affected(message_id, touched) {
                 continue;
             }
+
             let node = entry.receivers.trailing_zeros() as usize;
             let delivery = self.delivery(state.nodes[node], message_id);
             let Some(step) = delivery.step() else { continue };
             if !delivery.is_eager() {
                 continue;
             }
+
             self.eager_conflicts += u64::from(nodes & entry.receivers != 0);
             nodes |= entry.receivers;
             if best.is_none_or(|(fingerprint, _)| entry.fingerprint < fingerprint) {
@@ -140,23 +151,30 @@ impl<'t, S: System> Cursor<'t, S> {
                 ));
             }
         }
+
         best.map(|(_, global_step)| global_step)
     }
 
-    /// Takes a step by the rules of the network, and removes dead messages.
+    /// Takes a step. A delivered message leaves the network, unless it can be delivered again.
     pub fn take(&mut self, state: &mut PackedState, global_step: GlobalStep) -> Changed {
         if let GlobalStep::Deliver { message_id, node, .. } = global_step {
             let stays = self.tables.messages.get(message_id).stays;
-            let left = if stays { Some(self.tables.remainder(message_id, node)) } else { None };
-            if left != Some(message_id) {
+            let remaining = if stays {
+                Some(self.tables.message_after_delivery(message_id, node))
+            } else {
+                None
+            };
+            if remaining != Some(message_id) {
                 self.remove(state, message_id);
-                self.send(state, left.as_slice());
+                self.send(state, remaining.as_slice());
             }
         }
+
         self.advance(state, global_step)
     }
 
-    /// Takes a step; a message that it delivers has left the network before, or stays.
+    /// Updates the node's state, sends its messages, and removes dead messages. Unlike `take`, this leaves it
+    /// to the caller to remove a delivered message.
     pub fn advance(&mut self, state: &mut PackedState, global_step: GlobalStep) -> Changed {
         let (node, step) = match global_step {
             GlobalStep::Deliver { node, step, .. } | GlobalStep::Fire { node, step, .. } => {
@@ -167,13 +185,15 @@ impl<'t, S: System> Cursor<'t, S> {
                 return Changed { nodes: 0, step: None };
             }
         };
+
         let states = &self.tables.states;
         let local_step = self.tables.steps.get(step);
         let old = state.nodes[node];
-        let old_stamp = states.get(old).fingerprint;
-        let new_stamp = states.get(local_step.next).fingerprint;
-        let changed = state.set_node(node, local_step.next, old_stamp, new_stamp);
+        let old_fingerprint = states.get(old).fingerprint;
+        let new_fingerprint = states.get(local_step.next).fingerprint;
+        let changed = state.set_node(node, local_step.next, old_fingerprint, new_fingerprint);
         self.send(state, &local_step.sends);
+
         let touched = Changed { nodes: u32::from(changed) << node, step: Some(step) };
         self.remove_dead(state, touched);
         touched
@@ -199,10 +219,11 @@ impl<'t, S: System> Cursor<'t, S> {
         if !self.tables.rules.drop_dead {
             return;
         }
+
         let mut kept = 0;
         for at in 0..state.net.len() {
             let message_id = state.net[at];
-            if self.concerns(message_id, touched) && self.is_dead(state, message_id) {
+            if self.is_affected(message_id, touched) && self.is_dead(state, message_id) {
                 let fingerprint = self.tables.messages.get(message_id).fingerprint;
                 state.fingerprint = state.fingerprint.wrapping_sub(fingerprint);
                 continue;
@@ -213,8 +234,10 @@ impl<'t, S: System> Cursor<'t, S> {
         state.net.truncate(kept);
     }
 
+    /// Returns whether a change can have made this message dead or eager: it was just sent, or a node that it
+    /// depends on has changed.
     #[inline]
-    fn concerns(&self, message_id: u32, touched: Changed) -> bool {
+    fn is_affected(&self, message_id: u32, touched: Changed) -> bool {
         let entry = self.tables.messages.get(message_id);
         (entry.receivers | entry.obsoleted_by) & touched.nodes != 0
             || touched
@@ -225,16 +248,16 @@ impl<'t, S: System> Cursor<'t, S> {
     /// Whether a message is dead at all its receivers, or obsolete.
     pub fn is_dead(&mut self, state: &PackedState, message_id: u32) -> bool {
         let entry = self.tables.messages.get(message_id);
-        let is_moot = bits(entry.obsoleted_by)
+        let is_obsolete = bits(entry.obsoleted_by)
             .any(|node| self.delivery(state.nodes[node], message_id).is_dead());
-        is_moot
+        is_obsolete
             || bits(entry.receivers)
                 .all(|node| self.delivery(state.nodes[node], message_id).is_dead())
     }
 
-    /// Whether all is quiet: no node has a fair event, and no delivery changes anything.
+    /// Returns whether the state is quiescent: no node has a fair event, and no delivery changes anything.
     pub fn is_idle(&mut self, state: &PackedState) -> bool {
-        state.nodes.iter().all(|state_id| self.tables.fair(*state_id).is_empty())
+        state.nodes.iter().all(|state_id| self.tables.fair_events(*state_id).is_empty())
             && state.net.iter().all(|message_id| self.has_no_effect_anywhere(state, *message_id))
     }
 
@@ -245,15 +268,18 @@ impl<'t, S: System> Cursor<'t, S> {
             let Some(step) = self.delivery(state.nodes[node], message_id).step() else {
                 return true;
             };
-            stays && {
-                let mut next = state.clone();
-                self.take(&mut next, GlobalStep::Deliver { message_id, node, step, kind });
-                next.fingerprint == state.fingerprint
+            if !stays {
+                return false;
             }
+
+            let mut next = state.clone();
+            self.take(&mut next, GlobalStep::Deliver { message_id, node, step, kind });
+            next.fingerprint == state.fingerprint
         })
     }
 
-    /// The evaluation of the changed nodes and of all pairs with a changed node.
+    /// Evaluates the properties of each node in the bit set `changed`, and of each pair that contains such a
+    /// node.
     pub fn check(&mut self, state: &PackedState, changed: u32) -> Evaluation {
         let mut verdict = Evaluation::NOTHING;
         for b in 0..state.nodes.len() {
@@ -303,7 +329,7 @@ struct Cache<V> {
 }
 
 impl<V: Copy> Cache<V> {
-    /// No key is all ones: that would be the 2^32-th node state.
+    /// Marks an empty slot. No real key has this value, because ids have only 30 bits.
     const EMPTY: u64 = u64::MAX;
 
     fn new(bits_max: u32, filler: V) -> Self {
@@ -317,6 +343,7 @@ impl<V: Copy> Cache<V> {
         if found == key {
             return value;
         }
+
         let value = compute(key);
         self.slots[slot] = (key, value);
         self.misses += 1;

@@ -1,17 +1,20 @@
-//! The system as a `stateright::Model`, for stateright's own checkers and its explorer.
+//! Adapts a [`System`] to `stateright::Model`, so that stateright's checkers and its explorer can run it. The
+//! [crate documentation](crate) defines *eager* and *fair continuation*.
 //!
-//! The states are the packed search's, with one difference: with [`super::ModelOptions::eager`] an eager
-//! delivery is the only step of a state, so that the explorer shows it. Counts agree when that reduction is
-//! off, verdicts always. "The fair continuation of this state ends well" is a property of each state, so
-//! stateright can judge the ends of runs too: see [`Interned::judging`].
+//! The states are those of our own search, with one difference. Our search folds eager deliveries into the
+//! preceding step. Here each is a separate step, and the only one enabled, so that the explorer shows it.
+//! State counts therefore agree only if [`super::ModelOptions::eager`] is off. Verdicts always agree.
+//!
+//! Stateright can check liveness too, because "the fair continuation of this state ends correctly" is an
+//! invariant of each state. See [`InternedModel::with_properties`].
 
 use super::{
-    cursor::{Changed, Cursor, GlobalStep},
+    cursor::{Changed, GlobalStep, Stepper},
     options::ModelOptions,
     packed::PackedState,
     system::{Evaluation, Expectation, PropertyInfo, System, TERMINATION},
     tables::Tables,
-    trace::{Action, Snapshot, action_of, snapshot},
+    trace::{Action, SystemState, resolve_action, snapshot},
     visited::Visited,
     worker::Evaluator,
 };
@@ -22,61 +25,61 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// A system and its tables as a model.
-pub struct Interned<S: System> {
+/// A `stateright::Model` for a [`System`], whose states consist of interned ids.
+pub struct InternedModel<S: System> {
     tables: Arc<Tables<S>>,
     /// The properties that stateright gets.
     properties: Vec<PropertyInfo>,
-    /// The bits of those of them that are about the ends of runs.
-    of_ends: u128,
+    /// The bits of the `Finally` properties among `properties`.
+    liveness_bits: u128,
     /// The states on the fair continuations that were followed. Each end is reported only once.
     followed: Visited,
 }
 
 /// A clone follows all continuations again, so that a second search finds the same violations.
-impl<S: System> Clone for Interned<S> {
+impl<S: System> Clone for InternedModel<S> {
     fn clone(&self) -> Self {
-        Interned::over(self.tables.clone()).judging(self.properties.clone())
+        InternedModel::from_tables(self.tables.clone()).with_properties(self.properties.clone())
     }
 }
 
-impl<S: System> Interned<S> {
-    /// The model of a system under these rules.
+impl<S: System> InternedModel<S> {
+    /// Creates the model of a system, with the given network and reductions.
     pub fn new(system: Arc<S>, rules: ModelOptions) -> Self {
-        Interned::over(Arc::new(Tables::new(system, rules)))
+        InternedModel::from_tables(Arc::new(Tables::new(system, rules)))
     }
 
-    /// The model over tables that may be in use elsewhere. It has the properties that need no fair
-    /// continuation.
-    pub fn over(tables: Arc<Tables<S>>) -> Self {
+    /// Creates a model from tables that other searches may share. It checks all of the system's properties
+    /// except the `Finally` ones.
+    pub fn from_tables(tables: Arc<Tables<S>>) -> Self {
         let mut properties = tables.system().properties().to_vec();
         properties.retain(|property| property.expectation != Expectation::Finally);
-        Interned { tables, properties, of_ends: 0, followed: Visited::new() }
+        InternedModel { tables, properties, liveness_bits: 0, followed: Visited::new() }
     }
 
-    /// Returns the model with exactly these properties, which can be about the ends of runs.
-    pub fn judging(self, properties: Vec<PropertyInfo>) -> Self {
+    /// Replaces the properties that stateright checks. They may include `Finally` properties.
+    pub fn with_properties(self, properties: Vec<PropertyInfo>) -> Self {
         let finally = properties.iter().filter(|one| one.expectation == Expectation::Finally);
-        let of_ends = finally.fold(0, |bits, property| bits | 1 << property.bit);
-        Interned { properties, of_ends, ..self }
+        let liveness_bits = finally.fold(0, |bits, property| bits | 1 << property.bit);
+        InternedModel { properties, liveness_bits, ..self }
     }
 
     /// Returns the properties that stateright gets.
-    pub fn judged(&self) -> impl Iterator<Item = PropertyInfo> {
+    pub fn checked_properties(&self) -> impl Iterator<Item = PropertyInfo> {
         self.properties.iter().copied()
     }
 
-    /// The tables.
+    /// Returns the tables of interned states and messages.
     pub fn tables(&self) -> &Arc<Tables<S>> {
         &self.tables
     }
 
-    /// Checks a state, including idle states, but without fair continuations.
+    /// Evaluates the safety properties and witnesses in a state. This does not follow its fair continuation.
     pub fn check(&self, state: &InternedState<S>) -> Evaluation {
         let examine = || {
-            Evaluator::new(Cursor::with_small_caches(&self.tables)).evaluate(
+            Evaluator::new(Stepper::with_small_caches(&self.tables)).evaluate(
                 &state.packed,
-                ALL,
+                ALL_NODES,
                 None,
             )
         };
@@ -86,7 +89,7 @@ impl<S: System> Interned<S> {
     /// Checks the ends of the fair continuations of a state, unless an earlier call has reached them.
     fn check_end(&self, state: &InternedState<S>) -> Evaluation {
         let examine = || {
-            let mut evaluator = Evaluator::new(Cursor::with_small_caches(&self.tables));
+            let mut evaluator = Evaluator::new(Stepper::with_small_caches(&self.tables));
             evaluator.follow(&state.packed, &self.followed)
         };
         *state.end.get_or_init(examine)
@@ -102,15 +105,16 @@ impl<S: System> Interned<S> {
     }
 }
 
-/// All nodes.
-const ALL: u32 = u32::MAX;
+/// The bit set that contains every node.
+const ALL_NODES: u32 = u32::MAX;
 
-/// A state of the model: numbers, and the tables that explain them.
+/// A state of an [`InternedModel`]: interned ids, and the tables that resolve them.
 pub struct InternedState<S: System> {
     packed: PackedState,
     tables: Arc<Tables<S>>,
-    /// Computed when first asked for: stateright asks once for each property.
+    /// Caches the evaluation of this state, because stateright asks once for each property.
     verdict: OnceLock<Evaluation>,
+    /// Caches the evaluation of this state's fair continuations.
     end: OnceLock<Evaluation>,
 }
 
@@ -120,8 +124,8 @@ impl<S: System> InternedState<S> {
         self.packed.fingerprint
     }
 
-    /// The state as people read it.
-    pub fn snapshot(&self) -> Snapshot<S> {
+    /// Returns the actual node states and messages.
+    pub fn snapshot(&self) -> SystemState<S> {
         snapshot(&self.tables, &self.packed)
     }
 }
@@ -144,7 +148,8 @@ impl<S: System> PartialEq for InternedState<S> {
 impl<S: System> Eq for InternedState<S> {}
 
 impl<S: System> Hash for InternedState<S> {
-    /// The fingerprint alone: it does not depend on numbers, so neither do the explorer's addresses.
+    /// Hashes only the fingerprint. Unlike the ids, it is the same in every run, which keeps the explorer's
+    /// URLs stable.
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.packed.fingerprint.hash(state);
     }
@@ -157,54 +162,59 @@ impl<S: System> fmt::Debug for InternedState<S> {
 }
 
 /// An action of the model.
-pub struct Move<S: System> {
+pub struct InternedAction<S: System> {
     global_step: GlobalStep,
-    /// The node state that fires, for `Debug`.
+    /// The state of the node that takes an internal step, which is needed to look up the event.
     state_id: u32,
     tables: Arc<Tables<S>>,
 }
 
-impl<S: System> Move<S> {
-    /// The action as people read it.
+impl<S: System> InternedAction<S> {
+    /// Returns the action with its actual message or event.
     pub fn action(&self) -> Action<S::Message, S::Event> {
-        action_of(&self.tables, self.state_id, self.global_step)
+        resolve_action(&self.tables, self.state_id, self.global_step)
     }
 }
 
-impl<S: System> Clone for Move<S> {
+impl<S: System> Clone for InternedAction<S> {
     fn clone(&self) -> Self {
-        Move { global_step: self.global_step, state_id: self.state_id, tables: self.tables.clone() }
+        InternedAction {
+            global_step: self.global_step,
+            state_id: self.state_id,
+            tables: self.tables.clone(),
+        }
     }
 }
 
-impl<S: System> PartialEq for Move<S> {
+impl<S: System> PartialEq for InternedAction<S> {
     fn eq(&self, other: &Self) -> bool {
         self.global_step == other.global_step && self.state_id == other.state_id
     }
 }
 
-impl<S: System> fmt::Debug for Move<S> {
+impl<S: System> fmt::Debug for InternedAction<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.action().describe(&*self.tables.system))
     }
 }
 
-impl<S: System> Model for Interned<S> {
+impl<S: System> Model for InternedModel<S> {
     type State = InternedState<S>;
-    type Action = Move<S>;
+    type Action = InternedAction<S>;
 
     fn init_states(&self) -> Vec<Self::State> {
-        vec![self.state(Cursor::with_small_caches(&self.tables).start())]
+        vec![self.state(Stepper::with_small_caches(&self.tables).start())]
     }
 
     fn actions(&self, state: &Self::State, actions: &mut Vec<Self::Action>) {
-        let mut cursor = Cursor::with_small_caches(&self.tables);
+        let mut stepper = Stepper::with_small_caches(&self.tables);
         let mut global_steps = Vec::new();
-        match cursor.eager(&state.packed, Changed::ALL) {
+        match stepper.next_eager_step(&state.packed, Changed::ALL) {
             Some(eager) => global_steps.push(eager),
-            None => cursor.global_steps(&state.packed, &mut global_steps),
+            None => stepper.global_steps(&state.packed, &mut global_steps),
         }
-        actions.extend(global_steps.into_iter().map(|global_step| Move {
+
+        actions.extend(global_steps.into_iter().map(|global_step| InternedAction {
             global_step,
             state_id: match global_step {
                 GlobalStep::Fire { node, .. } => state.packed.nodes[node],
@@ -216,7 +226,7 @@ impl<S: System> Model for Interned<S> {
 
     fn next_state(&self, last: &Self::State, action: Self::Action) -> Option<Self::State> {
         let mut packed = last.packed.clone();
-        Cursor::with_small_caches(&self.tables).take(&mut packed, action.global_step);
+        Stepper::with_small_caches(&self.tables).take(&mut packed, action.global_step);
         Some(self.state(packed))
     }
 
@@ -230,33 +240,37 @@ impl<S: System> Model for Interned<S> {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        stateright_properties(self.judged())
+        stateright_properties(self.checked_properties())
     }
 }
 
-impl<S: System> Judge for Interned<S> {
+impl<S: System> EvaluatedModel for InternedModel<S> {
     fn is_found(&self, state: &InternedState<S>, is_witness: bool, bit: u32) -> bool {
         if is_witness {
             return self.check(state).seen >> bit & 1 == 1;
         }
-        let verdict =
-            if self.of_ends >> bit & 1 == 1 { self.check_end(state) } else { self.check(state) };
+        let verdict = if self.liveness_bits >> bit & 1 == 1 {
+            self.check_end(state)
+        } else {
+            self.check(state)
+        };
         verdict.violated >> bit & 1 == 1
     }
 }
 
 /// A stateright model whose properties are the bits of an [`Evaluation`].
-pub trait Judge: Model {
-    /// Returns whether a state shows the witness with this bit, or else violates the property with this bit.
+pub trait EvaluatedModel: Model {
+    /// If `is_witness`, returns whether the witness with this bit holds in the state. Otherwise returns
+    /// whether the state violates the property with this bit.
     fn is_found(&self, state: &Self::State, is_witness: bool, bit: u32) -> bool;
 }
 
-/// Returns the same properties for stateright.
-pub fn stateright_properties<M: Judge>(
+/// Converts our properties into stateright's.
+pub fn stateright_properties<M: EvaluatedModel>(
     properties: impl Iterator<Item = PropertyInfo>,
 ) -> Vec<Property<M>> {
-    // Stateright's conditions capture nothing, so each bit needs a function of its own. The lengths of the
-    // arrays ensure that none is missing.
+    // Stateright takes conditions as function pointers, which cannot capture the bit. So each bit gets its
+    // own instance of a generic function. The array lengths ensure that none is missing.
     macro_rules! for_each_bit {
         ($function:ident, $($high:literal)*) => {
             [$([
@@ -267,9 +281,11 @@ pub fn stateright_properties<M: Judge>(
             ]),*]
         };
     }
+
     let holds: [[Condition<M>; 8]; (TERMINATION as usize + 1) / 8] =
         for_each_bit!(holds, 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
     let seen: [[Condition<M>; 8]; u64::BITS as usize / 8] = for_each_bit!(seen, 0 1 2 3 4 5 6 7);
+
     let convert = |PropertyInfo { name, expectation, bit }| match expectation {
         Expectation::Always | Expectation::Finally => {
             Property::always(name, holds.as_flattened()[bit as usize])
@@ -281,10 +297,10 @@ pub fn stateright_properties<M: Judge>(
 
 type Condition<M> = fn(&M, &<M as Model>::State) -> bool;
 
-fn holds<M: Judge, const BIT: u32>(model: &M, state: &M::State) -> bool {
+fn holds<M: EvaluatedModel, const BIT: u32>(model: &M, state: &M::State) -> bool {
     !model.is_found(state, false, BIT)
 }
 
-fn seen<M: Judge, const BIT: u32>(model: &M, state: &M::State) -> bool {
+fn seen<M: EvaluatedModel, const BIT: u32>(model: &M, state: &M::State) -> bool {
     model.is_found(state, true, BIT)
 }

@@ -1,4 +1,5 @@
-//! The frontier of a search, and the shared data of its threads.
+//! The data that the threads of a breadth-first search share: the visited set, the counters, and the
+//! frontier, which consists of the current level and the next one.
 
 use super::visited::Visited;
 use std::sync::{
@@ -6,7 +7,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
-/// Encoded states, the unit in which work is shared.
+/// A batch of encoded states, which one thread expands as a unit.
 #[derive(Default)]
 pub(super) struct Block {
     pub bytes: Vec<u8>,
@@ -14,18 +15,19 @@ pub(super) struct Block {
 }
 
 /// The shared data of the threads.
-pub(super) struct Shared {
+pub(super) struct SharedSearchState {
     pub visited: Visited,
-    /// The states that fair continuations passed; none when liveness is not checked.
-    pub known: Option<Visited>,
+    /// The states that the liveness check has already passed through, or `None` if liveness is not checked.
+    pub fair_visited: Option<Visited>,
     /// Blocks leave the current level as they are expanded, so the two levels together are never much
     /// larger than the larger one.
     current: Mutex<Vec<Block>>,
     next: Mutex<Vec<Block>>,
-    /// States in the current level that nobody has taken, and states in the next one.
+    /// The number of states in the current level that no thread has taken yet.
     pub waiting: AtomicU64,
+    /// The number of states in the next level so far.
     pub found: AtomicU64,
-    /// Bytes of both levels.
+    /// The total size of both levels, in bytes.
     pub frontier_bytes: AtomicU64,
     pub unique: AtomicU64,
     pub generated: AtomicU64,
@@ -35,11 +37,11 @@ pub(super) struct Shared {
 
 const POISONED: &str = "a thread panicked while it held the frontier";
 
-impl Shared {
+impl SharedSearchState {
     pub fn new(liveness: bool, states_max: Option<u64>) -> Self {
-        Shared {
+        SharedSearchState {
             visited: Visited::new(),
-            known: liveness.then(Visited::new),
+            fair_visited: liveness.then(Visited::new),
             current: Mutex::default(),
             next: Mutex::default(),
             waiting: AtomicU64::new(0),
@@ -52,11 +54,12 @@ impl Shared {
         }
     }
 
-    /// A block to expand; none when the level is done, or the search is to stop.
+    /// Takes the next block to expand. Returns `None` if the level is exhausted or the search must stop.
     pub fn next_block(&self) -> Option<Block> {
         if self.stop.load(Relaxed) || self.is_full() {
             return None;
         }
+
         let block = self.current.lock().expect(POISONED).pop()?;
         self.waiting.fetch_sub(block.states as u64, Relaxed);
         self.frontier_bytes.fetch_sub(block.bytes.len() as u64, Relaxed);
@@ -74,11 +77,12 @@ impl Shared {
         self.unique.load(Relaxed) >= self.states_max
     }
 
-    /// Makes the next level the current one; returns its blocks and states.
+    /// Makes the next level the current one, and returns how many blocks and states it has.
     pub fn advance_level(&self) -> (usize, u64) {
         let next = std::mem::take(&mut *self.next.lock().expect(POISONED));
         let states = self.found.swap(0, Relaxed);
         self.waiting.store(states, Relaxed);
+
         let blocks = next.len();
         *self.current.lock().expect(POISONED) = next;
         (blocks, states)
@@ -86,7 +90,7 @@ impl Shared {
 
     /// Bytes of the visited sets and the frontier.
     pub fn bytes(&self) -> u64 {
-        let known = self.known.as_ref().map_or(0, Visited::bytes);
+        let known = self.fair_visited.as_ref().map_or(0, Visited::bytes);
         self.visited.bytes() + known + self.frontier_bytes.load(Relaxed)
     }
 }

@@ -1,12 +1,13 @@
-//! A small explicit-state engine for systems of communicating nodes; it knows nothing of the protocol.
+//! A small explicit-state model checker for systems of communicating nodes. It knows nothing about chinwag's
+//! protocol.
 //!
-//! A [`System`] defines the behaviour of one node. [`Tables`] numbers every distinct node state and
-//! message, and computes each local step once. A state of the whole system is then a few integers. Two
-//! engines use the same tables:
+//! A [`System`] defines how each node behaves. [`Tables`] interns every distinct node state and message as a
+//! small integer id, and memoises each *local step*: one call of a node's handler. A global state then
+//! consists of a few integers. There are two ways to explore the global states:
 //!
-//! - [`search`]: a parallel breadth-first search, level by level, over packed states. It checks the
-//!   properties, counts, and can check that every fair continuation ends well ([`Options::liveness`]).
-//! - [`Interned`]: a `stateright::Model`, for stateright's own checkers and its explorer.
+//! - [`search`]: a parallel breadth-first search. It counts states, checks safety properties, and can also
+//!   check liveness ([`Options::liveness`]).
+//! - [`InternedModel`]: a `stateright::Model`, for stateright's own checkers and its explorer.
 //!
 //! | task | function |
 //! |---|---|
@@ -15,8 +16,22 @@
 //! | effects of given actions | [`replay`], [`replay_to`] |
 //! | check of `is_dead` | [`check_dead`] |
 //!
-//! The identity of a state is a 64-bit fingerprint: the sum of the mixed fingerprints of its parts. It does
-//! not depend on numbers, so counts, depths and verdicts do not depend on the number of threads.
+//! A global state is identified by a 64-bit fingerprint, the sum of the fingerprints of its node states and
+//! messages. Ids depend on thread scheduling but fingerprints do not, so counts, depths and verdicts are the
+//! same for any number of threads.
+//!
+//! # Terms
+//!
+//! A *witness* is a property that must hold in at least one state. It shows that a model really reaches an
+//! interesting situation.
+//!
+//! The *fair continuation* of a state is the deterministic run that follows if no more faults occur: all
+//! messages are delivered, and the nodes take their [fair](System::fair) steps. Liveness means that this run
+//! terminates, in a state that passes [`System::check_final`].
+//!
+//! Two reductions shrink the state space. A *dead* message can never have an effect again, so it is removed
+//! from the network. An *eager* message is delivered immediately, instead of being interleaved with all other
+//! steps.
 
 mod arena;
 mod budget;
@@ -39,13 +54,15 @@ mod trace;
 mod visited;
 mod worker;
 
-pub use dead_messages::{Checked, DeadMessageError, DeadReason, check_dead};
+pub use dead_messages::{DeadMessageCounts, DeadMessageError, DeadReason, check_dead};
 pub use fair::FAIR_STEPS_MAX;
-pub use interned::{Interned, InternedState, Judge, Move, stateright_properties};
+pub use interned::{
+    EvaluatedModel, InternedAction, InternedModel, InternedState, stateright_properties,
+};
 pub use local_transitions::{LocalTransition, Trigger};
 pub use options::{ModelOptions, Network, Options};
 pub use replay::{replay, replay_to};
-pub use report::{End, Finding, Progress, Report, resident_bytes};
+pub use report::{Finding, Progress, Report, SearchEnd, resident_bytes};
 pub use search::search;
 pub use shortest::shortest;
 pub use system::{
@@ -53,4 +70,4 @@ pub use system::{
     Transition,
 };
 pub use tables::Tables;
-pub use trace::{Action, PathStep, ReplayError, Snapshot, Stage, Target, Trace};
+pub use trace::{Action, PathStep, ReplayError, Stage, SystemState, Target, Trace};

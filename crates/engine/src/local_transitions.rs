@@ -1,4 +1,5 @@
-//! Access to all local steps that a search computed.
+//! Lists the *local steps* that a search has memoised. A local step is one call of a node's handler, for a
+//! message or an internal event.
 
 use super::{
     system::{Envelope, System},
@@ -13,7 +14,7 @@ pub struct LocalTransition<'a, S: System> {
     pub before: &'a S::NodeState,
     /// The cause.
     pub cause: Trigger<'a, S>,
-    /// The state of the node after the step; nothing if a message was ignored.
+    /// The state of the node after the step, or `None` if it ignored the message.
     pub after: Option<&'a S::NodeState>,
 }
 
@@ -26,29 +27,29 @@ pub enum Trigger<'a, S: System> {
 }
 
 impl<S: System> Tables<S> {
-    /// Calls `show` for every computed local step: each combination of a node state with a message or an
-    /// internal step, also if it changed nothing.
-    pub fn each_step(&self, mut show: impl FnMut(LocalTransition<'_, S>)) {
+    /// Calls `visit` for every local step that was computed, including those that changed nothing.
+    pub fn for_each_step(&self, mut visit: impl FnMut(LocalTransition<'_, S>)) {
         for map in self.delivery_maps() {
             for (key, delivery) in map.iter() {
-                let state_id = self.states.get((key >> 32) as u32);
-                let message_id = self.messages.get(*key as u32);
-                if message_id.receivers >> state_id.node & 1 == 1 {
-                    let cause = Trigger::Message(&message_id.envelope);
-                    show(self.taken(state_id, cause, delivery.step()));
+                let state = self.states.get((key >> 32) as u32);
+                let message = self.messages.get(*key as u32);
+                if message.receivers >> state.node & 1 == 1 {
+                    let cause = Trigger::Message(&message.envelope);
+                    visit(self.transition(state, cause, delivery.step()));
                 }
             }
         }
-        for state_id in self.states.ids().map(|id| self.states.get(id)) {
-            let fired = state_id.events.get().into_iter().flat_map(|events| events.iter());
-            let fair = state_id.fair.get().into_iter().flat_map(|events| events.iter());
+
+        for state in self.states.ids().map(|id| self.states.get(id)) {
+            let fired = state.events.get().into_iter().flat_map(|events| events.iter());
+            let fair = state.fair.get().into_iter().flat_map(|events| events.iter());
             for fired in fired.chain(fair) {
-                show(self.taken(state_id, Trigger::Event(&fired.event), Some(fired.step)));
+                visit(self.transition(state, Trigger::Event(&fired.event), Some(fired.step)));
             }
         }
     }
 
-    fn taken<'a>(
+    fn transition<'a>(
         &'a self,
         before: &'a StateEntry<S>,
         cause: Trigger<'a, S>,
@@ -58,7 +59,8 @@ impl<S: System> Tables<S> {
         LocalTransition { node: before.node, before: &before.local, cause, after }
     }
 
-    /// Every memoised local step as (node state before, node state after), each once.
+    /// Returns the distinct pairs of node state ids (before, after) of all memoised steps that change the
+    /// node's state.
     pub(super) fn edges(&self) -> Vec<(u32, u32)> {
         let mut edges = Vec::new();
         for map in self.delivery_maps() {
@@ -67,12 +69,14 @@ impl<S: System> Tables<S> {
             };
             edges.extend(map.iter().filter_map(delivered));
         }
+
         for id in self.states.ids() {
-            let state_id = self.states.get(id);
-            let fired = state_id.events.get().into_iter().flat_map(|events| events.iter());
-            let fair = state_id.fair.get().into_iter().flat_map(|events| events.iter());
+            let state = self.states.get(id);
+            let fired = state.events.get().into_iter().flat_map(|events| events.iter());
+            let fair = state.fair.get().into_iter().flat_map(|events| events.iter());
             edges.extend(fired.chain(fair).map(|fired| (id, self.steps.get(fired.step).next)));
         }
+
         edges.retain(|(before, after)| before != after);
         edges.sort_unstable();
         edges.dedup();

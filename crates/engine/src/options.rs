@@ -5,8 +5,9 @@ use std::{sync::atomic::AtomicBool, time::Duration};
 /// The behaviour of the network.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Network {
-    /// Once sent, a message may be delivered any number of times, at any time, or never: loss, duplication,
-    /// delay, any order. It leaves only when it is dead.
+    /// Once sent, a message may be delivered at any time, any number of times, or never. This models loss,
+    /// duplication, delay and reordering. The message leaves the network only when it is
+    /// [dead](super::System::is_dead).
     Set,
     /// A message is delivered at most once, at any time. To send it again while it is in flight has no
     /// effect, as if the second copy were lost.
@@ -24,19 +25,21 @@ pub struct ModelOptions {
     /// Whether the loss of a message is a separate action. It has no effect with `Network::Set`, where a
     /// message can stay forever. Eager messages are never lost.
     pub lossy: bool,
-    /// Reduction: dead messages leave the network at once.
+    /// Whether to shrink the state space by removing [dead](super::System::is_dead) messages from the
+    /// network.
     pub drop_dead: bool,
-    /// Reduction: eager messages are delivered at once and alone.
+    /// Whether to shrink the state space by delivering [eager](super::System::is_eager) messages before any
+    /// other step.
     pub eager: bool,
 }
 
 impl ModelOptions {
-    /// No loss action and no reduction.
+    /// Returns options without reductions, and without a separate action for message loss.
     pub fn plain(network: Network) -> Self {
         ModelOptions { network, lossy: false, drop_dead: false, eager: false }
     }
 
-    /// Both reductions, no loss action.
+    /// Returns options with both reductions, and without a separate action for message loss.
     pub fn reduced(network: Network) -> Self {
         ModelOptions { network, lossy: false, drop_dead: true, eager: true }
     }
@@ -45,11 +48,11 @@ impl ModelOptions {
 /// The bounds of a search.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Threads that expand states; 0 for as many as there are processors.
+    /// The number of worker threads, or 0 for one per processor.
     pub threads: usize,
-    /// Whether to continue after a violation, until every property has its shortest depth.
+    /// Whether to continue after the first violation, to find the smallest depth for every property.
     pub keep_going: bool,
-    /// Whether to check that the fair continuation of every state becomes silent and ends well.
+    /// Whether to check that, from every state, the system comes to rest in a correct state once faults stop.
     pub liveness: bool,
     /// Stop soon after this many unique states.
     pub states_max: Option<u64>,
@@ -57,14 +60,14 @@ pub struct Options {
     pub depth_max: Option<usize>,
     /// Stop after this time.
     pub time_max: Option<Duration>,
-    /// Stop when the engine's tables or the process's resident memory exceed this many bytes.
+    /// Stop when the model checker's tables or the process's resident memory exceed this many bytes.
     pub memory_max: Option<u64>,
     /// Stop soon after this becomes true.
     pub stop: Option<&'static AtomicBool>,
 }
 
 impl Default for Options {
-    /// All processors, stop at the first violation, no liveness, no bound.
+    /// Uses all processors, has no bounds, does not check liveness, and stops at the first violation.
     fn default() -> Self {
         Options {
             threads: 0,

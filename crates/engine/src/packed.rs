@@ -1,37 +1,46 @@
-//! A state of the whole system as integers, and its encoding in a frontier.
+//! A compact form of a global state, and its byte encoding for the frontier of a search. `tables.rs` assigns
+//! the ids.
 
-/// The numbers of the node states, the numbers of the messages in flight, and the fingerprint.
+/// A global state: the ids of all node states and of the messages in flight.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PackedState {
-    /// `nodes[i]` is the number of node i's state.
+    /// The id of each node's state, indexed by node.
     pub nodes: Vec<u32>,
-    /// Sorted; with repetitions only on `Network::Bag`.
+    /// The ids of the messages in flight, in ascending order. Duplicates occur only with `Network::Bag`.
     pub net: Vec<u32>,
-    /// Invariant: the wrapping sum of the stamps of all entries of `nodes` and `net`.
+    /// Invariant: the wrapping sum of the fingerprints of all entries of `nodes` and `net`.
     pub fingerprint: u64,
 }
 
 impl PackedState {
     /// Replaces the state of a node. Returns whether it changed.
-    pub fn set_node(&mut self, node: usize, id: u32, old_stamp: u64, new_stamp: u64) -> bool {
+    pub fn set_node(
+        &mut self,
+        node: usize,
+        id: u32,
+        old_fingerprint: u64,
+        new_fingerprint: u64,
+    ) -> bool {
         let changed = self.nodes[node] != id;
         self.nodes[node] = id;
-        self.fingerprint = self.fingerprint.wrapping_sub(old_stamp).wrapping_add(new_stamp);
+        self.fingerprint =
+            self.fingerprint.wrapping_sub(old_fingerprint).wrapping_add(new_fingerprint);
         changed
     }
 
-    /// Puts a message in flight; `counts_copies` as on `Network::Bag`.
-    pub fn insert(&mut self, envelope: u32, fingerprint: u64, counts_copies: bool) {
-        match self.net.binary_search(&envelope) {
+    /// Adds a message to the network. A duplicate is added only if `counts_copies` is true, as for
+    /// `Network::Bag`.
+    pub fn insert(&mut self, message_id: u32, fingerprint: u64, counts_copies: bool) {
+        match self.net.binary_search(&message_id) {
             Ok(_) if !counts_copies => return,
-            Ok(at) | Err(at) => self.net.insert(at, envelope),
+            Ok(at) | Err(at) => self.net.insert(at, message_id),
         }
         self.fingerprint = self.fingerprint.wrapping_add(fingerprint);
     }
 
-    /// Takes one copy of a message out of flight.
-    pub fn remove(&mut self, envelope: u32, fingerprint: u64) {
-        if let Ok(at) = self.net.binary_search(&envelope) {
+    /// Removes one copy of a message from the network.
+    pub fn remove(&mut self, message_id: u32, fingerprint: u64) {
+        if let Ok(at) = self.net.binary_search(&message_id) {
             self.net.remove(at);
             self.fingerprint = self.fingerprint.wrapping_sub(fingerprint);
         }
@@ -52,17 +61,19 @@ impl PackedState {
         changed
     }
 
-    /// Appends the state: fingerprint, node numbers, message count, differences of message numbers.
+    /// Appends the encoded state to `out`: the fingerprint, the ids of the node states, the number of
+    /// messages, and their delta-encoded ids.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.fingerprint.to_le_bytes());
         for id in &self.nodes {
-            put(out, *id);
+            put_varint(out, *id);
         }
-        put(out, self.net.len() as u32);
+
+        put_varint(out, self.net.len() as u32);
         let mut last = 0;
-        for envelope in &self.net {
-            put(out, envelope - last);
-            last = *envelope;
+        for message_id in &self.net {
+            put_varint(out, message_id - last);
+            last = *message_id;
         }
     }
 
@@ -72,20 +83,22 @@ impl PackedState {
             bytes.split_first_chunk().expect("a block holds whole states as encode wrote them");
         self.fingerprint = u64::from_le_bytes(*fingerprint);
         *bytes = rest;
+
         self.nodes.clear();
-        self.nodes.extend((0..nodes).map(|_| take(bytes)));
-        let len = take(bytes);
+        self.nodes.extend((0..nodes).map(|_| take_varint(bytes)));
+
+        let len = take_varint(bytes);
         self.net.clear();
         let mut last = 0;
         for _ in 0..len {
-            last += take(bytes);
+            last += take_varint(bytes);
             self.net.push(last);
         }
     }
 }
 
-/// Seven bits a byte, low ones first; the top bit says that more follow.
-fn put(out: &mut Vec<u8>, mut value: u32) {
+/// Appends a LEB128 varint: seven bits per byte, lowest first. The top bit is set if more bytes follow.
+fn put_varint(out: &mut Vec<u8>, mut value: u32) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -93,7 +106,7 @@ fn put(out: &mut Vec<u8>, mut value: u32) {
     out.push(value as u8);
 }
 
-fn take(bytes: &mut &[u8]) -> u32 {
+fn take_varint(bytes: &mut &[u8]) -> u32 {
     let mut value = 0;
     let mut shift = 0;
     loop {

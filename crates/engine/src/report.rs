@@ -1,4 +1,5 @@
-//! The report of a search, during the search and at its end.
+//! The progress and the final result of a search. The [crate documentation](crate) defines *witness*, *eager*
+//! and *fair continuation*.
 
 use super::system::{Expectation, PropertyInfo, TERMINATION};
 
@@ -13,20 +14,20 @@ pub struct Progress {
     pub frontier: u64,
     /// Steps from the start to the level that is being expanded.
     pub depth: usize,
-    /// Since the start of the search.
+    /// The time since the start of the search, in seconds.
     pub seconds: f64,
-    /// Bytes of the engine's own tables.
+    /// The size of the model checker's own tables, in bytes.
     pub memory: u64,
-    /// Distinct states a second, since the start.
+    /// The average number of distinct states found per second.
     pub states_per_second: f64,
 }
 
 /// Why a search ended.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum End {
+pub enum SearchEnd {
     /// Every reachable state was visited.
     Exhaustive,
-    /// A level held a violation, and the search was not asked to continue.
+    /// A property was violated, and [`super::Options::keep_going`] was off.
     Violation,
     /// The bound on states was met.
     States,
@@ -45,20 +46,21 @@ pub enum End {
 pub struct Finding {
     /// The property.
     pub property: PropertyInfo,
-    /// Steps from the start to the nearest state that violates it, or for a witness, that shows it. For a
-    /// state on a fair continuation, steps to where the continuation begins. Eager deliveries do not count.
+    /// The number of steps to the nearest state that violates the property, or that satisfies it if it is a
+    /// witness. `None` if no such state was found. Eager deliveries and the steps of a fair continuation do
+    /// not count.
     pub depth: Option<usize>,
-    /// Whether this search could have found it: liveness properties need [`super::Options::liveness`].
+    /// Whether the search has checked the property. Liveness properties need [`super::Options::liveness`].
     pub checked: bool,
 }
 
 impl Finding {
-    /// Whether it is an always-property or a liveness property that was found false.
+    /// Returns whether a safety or liveness property was violated.
     pub fn is_violation(&self) -> bool {
         self.property.expectation != Expectation::Sometimes && self.depth.is_some()
     }
 
-    /// The engine's own liveness property.
+    /// The built-in liveness property: every fair continuation terminates.
     pub(super) const TERMINATION: PropertyInfo = PropertyInfo {
         name: "gossip terminates",
         expectation: Expectation::Finally,
@@ -70,7 +72,7 @@ impl Finding {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
     /// Why the search ended.
-    pub end: End,
+    pub end: SearchEnd,
     /// Distinct states.
     pub unique: u64,
     /// Steps taken, plus one for the initial state.
@@ -84,8 +86,9 @@ pub struct Report {
     pub idle: u64,
     /// States without any step.
     pub terminal: u64,
-    /// How often two eager messages waited for the same node. Of each such pair only one was delivered first:
-    /// unless they commute, `eager` hides behaviours of this system, and its verdicts are not to be trusted.
+    /// How often two eager messages were waiting for the same node. The search tries only one order of such a
+    /// pair. Unless the two commute, the `eager` reduction hides behaviours, and the verdicts cannot be
+    /// trusted.
     pub eager_conflicts: u64,
     /// States that fair continuations passed.
     pub fair_states: u64,
@@ -93,28 +96,29 @@ pub struct Report {
     pub seconds: f64,
     /// Bytes of the visited set.
     pub visited_bytes: u64,
-    /// The most resident memory of the process during this search, divided by the distinct states. It
+    /// The peak resident memory of the process during this search, divided by the distinct states. It
     /// includes the program, and memory that earlier searches have not returned to the system.
     pub bytes_per_state: f64,
-    /// The most bytes that the engine's own tables took: visited sets, frontier, numbers, memo.
+    /// The peak size of the model checker's own data in bytes: the visited sets, the frontier and the tables.
     pub own_bytes: u64,
-    /// The most resident memory the process ever had, in bytes; 0 where it cannot be read.
+    /// The peak resident memory over the lifetime of the process, in bytes; 0 where it cannot be read.
     pub peak_rss: u64,
     /// An upper bound of the probability that two states had the same fingerprint: n^2 / 2^65.
     pub collision_probability: f64,
     /// How often each kind of action was taken, eager deliveries included.
     pub kinds: Vec<(&'static str, u64)>,
-    /// The properties in their order, then the engine's own.
+    /// One finding for each property of the system, in order, followed by one for the built-in termination
+    /// property.
     pub findings: Vec<Finding>,
 }
 
 impl Report {
     /// Whether every reachable state was visited.
     pub fn is_exhaustive(&self) -> bool {
-        self.end == End::Exhaustive
+        self.end == SearchEnd::Exhaustive
     }
 
-    /// States in the widest level.
+    /// Returns the number of states in the largest level.
     pub fn widest(&self) -> u64 {
         self.levels.iter().copied().max().unwrap_or(0)
     }
@@ -125,7 +129,7 @@ impl Report {
     }
 
     /// The witnesses that were not seen.
-    pub fn unseen(&self) -> impl Iterator<Item = &Finding> {
+    pub fn unseen_witnesses(&self) -> impl Iterator<Item = &Finding> {
         let is_witness = |f: &&Finding| f.property.expectation == Expectation::Sometimes;
         self.findings.iter().filter(is_witness).filter(|finding| finding.depth.is_none())
     }
@@ -139,12 +143,12 @@ impl Report {
     pub fn is_proof(&self) -> bool {
         self.is_exhaustive()
             && self.violations().next().is_none()
-            && self.unseen().next().is_none()
+            && self.unseen_witnesses().next().is_none()
             && self.findings.iter().all(|finding| finding.checked)
     }
 }
 
-/// n^2 / 2^65.
+/// Returns the birthday bound for a collision among `unique` 64-bit fingerprints: n^2 / 2^65.
 pub(super) fn collision_probability(unique: u64) -> f64 {
     let n = unique as f64;
     n * n / 2f64.powi(65)
@@ -155,10 +159,10 @@ pub fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm")
         .ok()
         .and_then(|text| text.split_whitespace().nth(1)?.parse::<u64>().ok());
-    pages.unwrap_or(0) * 4096 // Linux on x86-64 and most of aarch64.
+    pages.unwrap_or(0) * 4096 // The page size of Linux on x86-64 and on most aarch64 systems.
 }
 
-/// The most resident memory this process ever had, in bytes; 0 where it cannot be read.
+/// The peak resident memory over the lifetime of this process, in bytes; 0 where it cannot be read.
 pub(super) fn peak_resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"));

@@ -1,12 +1,14 @@
-//! The packed search: breadth first, level by level, with several threads.
+//! The main search: a parallel breadth-first search that finishes each level before it starts the next. This
+//! file coordinates the levels and builds the report. `worker.rs` expands the states.
 
 use super::{
     budget::Budget,
-    cursor::Cursor,
-    level::Shared,
+    cursor::Stepper,
+    level::SharedSearchState,
     options::Options,
     report::{
-        End, Finding, Progress, Report, collision_probability, peak_resident_bytes, resident_bytes,
+        Finding, Progress, Report, SearchEnd, collision_probability, peak_resident_bytes,
+        resident_bytes,
     },
     system::{Evaluation, Expectation, PropertyInfo, System},
     tables::Tables,
@@ -19,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-/// How long the thread that waits for a level sleeps at a time.
+/// How long the coordinating thread sleeps at most while the workers expand a level.
 const PARKED_MAX: Duration = Duration::from_millis(50);
 
 /// Visits every state within the bounds, breadth first, and checks it.
@@ -31,28 +33,30 @@ pub fn search<S: System>(
     options: &Options,
     progress: &mut dyn FnMut(&Progress),
 ) -> Report {
-    let shared = Shared::new(options.liveness, options.states_max);
+    let shared = SharedSearchState::new(options.liveness, options.states_max);
     let mut workers: Vec<_> =
-        (0..options.thread_count()).map(|_| Worker::new(Cursor::new(tables))).collect();
+        (0..options.thread_count()).map(|_| Worker::new(Stepper::new(tables))).collect();
     let mut run = Run::new(tables, options, &shared, progress);
+
     workers[0].begin(&shared);
-    run.note_findings(&workers, 0);
-    let end = run.levels(&mut workers);
+    run.record_findings(&workers, 0);
+    let end = run.expand_levels(&mut workers);
     run.report(&workers, end)
 }
 
+/// The state of the thread that coordinates a search.
 struct Run<'a, S: System> {
     tables: &'a Tables<S>,
     options: &'a Options,
-    shared: &'a Shared,
+    shared: &'a SharedSearchState,
     progress: &'a mut dyn FnMut(&Progress),
     budget: Budget<'a>,
-    /// The bound that was met, if one was.
-    cut: Option<End>,
+    /// The bound that has stopped the search, if any.
+    bound_reached: Option<SearchEnd>,
     depth: usize,
     levels: Vec<u64>,
     own_bytes: u64,
-    /// The most resident memory at the checks of the bounds.
+    /// The peak resident memory, as sampled whenever the bounds are checked.
     resident_bytes: u64,
     findings: Vec<Finding>,
 }
@@ -61,7 +65,7 @@ impl<'a, S: System> Run<'a, S> {
     fn new(
         tables: &'a Tables<S>,
         options: &'a Options,
-        shared: &'a Shared,
+        shared: &'a SharedSearchState,
         progress: &'a mut dyn FnMut(&Progress),
     ) -> Self {
         let properties = tables.system.properties().iter().chain([&Finding::TERMINATION]);
@@ -70,13 +74,14 @@ impl<'a, S: System> Run<'a, S> {
             depth: None,
             checked: options.liveness || property.expectation != Expectation::Finally,
         };
+
         Run {
             tables,
             options,
             shared,
             progress,
             budget: Budget::start(options),
-            cut: None,
+            bound_reached: None,
             depth: 0,
             levels: Vec::new(),
             own_bytes: 0,
@@ -85,30 +90,34 @@ impl<'a, S: System> Run<'a, S> {
         }
     }
 
-    /// Expands level after level; returns why that ended.
-    fn levels(&mut self, workers: &mut [Worker<'a, S>]) -> End {
+    /// Expands one level after another, and returns why the search ended.
+    fn expand_levels(&mut self, workers: &mut [Worker<'a, S>]) -> SearchEnd {
         loop {
             let (blocks, states) = self.shared.advance_level();
             if states == 0 {
-                return End::Exhaustive;
+                return SearchEnd::Exhaustive;
             }
+
             self.levels.push(states);
             if self.findings.iter().any(Finding::is_violation) && !self.options.keep_going {
-                return End::Violation;
+                return SearchEnd::Violation;
             }
             if self.options.depth_max.is_some_and(|max| self.depth >= max) {
-                return End::Depth;
+                return SearchEnd::Depth;
             }
+
             self.tick();
             self.expand_level(workers, blocks);
             self.own_bytes = self.own_bytes.max(self.own_bytes_now());
-            self.note_findings(workers, self.depth + 1);
+            self.record_findings(workers, self.depth + 1);
             let found = self.shared.found.load(Relaxed);
             self.depth += usize::from(found > 0);
-            // A bound that was met while the last block was being expanded cut nothing off.
+
+            // The search is incomplete only if states of this level were left unexpanded. Reaching a bound
+            // during the last block loses nothing.
             if self.shared.waiting.load(Relaxed) > 0 {
                 self.levels.extend((found > 0).then_some(found));
-                return self.cut.unwrap_or(End::States);
+                return self.bound_reached.unwrap_or(SearchEnd::States);
             }
         }
     }
@@ -118,9 +127,10 @@ impl<'a, S: System> Run<'a, S> {
         if blocks == 1 {
             return workers[0].run(shared); // A thread would cost more than it saves.
         }
+
         let this_thread = thread::current();
-        // A thread that has just woken this one does not count as finished yet, and one that panics never
-        // lowers this number.
+        // The loop below needs both this counter and `is_finished`. A worker that has just unparked us is not
+        // finished yet, and a worker that panics never decrements the counter.
         let running = &AtomicUsize::new(workers.len().min(blocks));
         thread::scope(|scope| {
             let mut handles = Vec::new();
@@ -132,6 +142,7 @@ impl<'a, S: System> Run<'a, S> {
                     this_thread.unpark();
                 }));
             }
+
             while running.load(Relaxed) > 0 && !handles.iter().all(|handle| handle.is_finished()) {
                 thread::park_timeout(PARKED_MAX);
                 self.tick();
@@ -144,13 +155,15 @@ impl<'a, S: System> Run<'a, S> {
         if !self.budget.is_due() {
             return;
         }
+
         let memory = self.own_bytes_now();
         self.own_bytes = self.own_bytes.max(memory);
         self.resident_bytes = self.resident_bytes.max(resident_bytes());
         if let Some(bound) = self.budget.bound_met(memory) {
-            self.cut.get_or_insert(bound);
+            self.bound_reached.get_or_insert(bound);
             self.shared.stop.store(true, Relaxed);
         }
+
         let elapsed = self.budget.elapsed();
         let unique = self.shared.unique.load(Relaxed);
         let waiting = self.shared.waiting.load(Relaxed) + self.shared.found.load(Relaxed);
@@ -170,7 +183,7 @@ impl<'a, S: System> Run<'a, S> {
     }
 
     /// Records the findings that occurred first at this depth.
-    fn note_findings(&mut self, workers: &[Worker<'a, S>], depth: usize) {
+    fn record_findings(&mut self, workers: &[Worker<'a, S>], depth: usize) {
         let verdict =
             workers.iter().fold(Evaluation::NOTHING, |sum, worker| sum.and(worker.counts.verdict));
         for finding in &mut self.findings {
@@ -180,11 +193,14 @@ impl<'a, S: System> Run<'a, S> {
         }
     }
 
-    fn report(self, workers: &[Worker<'a, S>], end: End) -> Report {
-        let sum = |of: fn(&Counts) -> u64| workers.iter().map(|worker| of(&worker.counts)).sum();
+    fn report(self, workers: &[Worker<'a, S>], end: SearchEnd) -> Report {
+        let sum = |counter: fn(&Counts) -> u64| {
+            workers.iter().map(|worker| counter(&worker.counts)).sum()
+        };
         let unique = self.shared.visited.len();
         let own_bytes = self.own_bytes.max(self.own_bytes_now());
         let peak_bytes = self.resident_bytes.max(resident_bytes()).max(own_bytes);
+
         let mut kinds: Vec<_> = self.tables.kinds().into_iter().map(|name| (name, 0)).collect();
         for worker in workers {
             for (total, count) in kinds.iter_mut().zip(&worker.counts.kinds) {
@@ -194,6 +210,7 @@ impl<'a, S: System> Run<'a, S> {
         kinds.push(("lose", sum(|counts| counts.drops)));
         kinds.retain(|(_, count)| *count > 0);
         kinds.sort_unstable();
+
         Report {
             end,
             unique,
@@ -203,7 +220,7 @@ impl<'a, S: System> Run<'a, S> {
             idle: sum(|counts| counts.idle),
             terminal: sum(|counts| counts.terminal),
             eager_conflicts: workers.iter().map(Worker::eager_conflicts).sum(),
-            fair_states: self.shared.known.as_ref().map_or(0, Visited::len),
+            fair_states: self.shared.fair_visited.as_ref().map_or(0, Visited::len),
             seconds: self.budget.elapsed().as_secs_f64(),
             visited_bytes: self.shared.visited.bytes(),
             bytes_per_state: peak_bytes as f64 / unique as f64,

@@ -1,12 +1,13 @@
-//! The shortest way to a violation or a witness.
+//! Finds the shortest path to a violation or a witness. The main search stores no parent pointers, to save
+//! memory, so this second search produces the trace.
 
 use super::{
     budget::Budget,
-    cursor::{Changed, Cursor},
+    cursor::{Changed, Stepper},
     options::Options,
     packed::PackedState,
     replay::replay_choices,
-    report::End,
+    report::SearchEnd,
     system::{Evaluation, System},
     tables::Tables,
     trace::{Target, Trace},
@@ -17,16 +18,17 @@ use super::{
 /// Returns the shortest path to a target, or `None` if no state meets it. The error is the bound that ended
 /// the search early.
 ///
-/// A breadth-first search with one thread and fresh tables: the result is the same every time. With
-/// `options.liveness`, fair continuations are checked too, and a trace that needs one ends with it.
+/// The search is breadth-first, single-threaded and uses fresh tables, so its result is deterministic. With
+/// `options.liveness`, it also checks the fair continuation of each state (its run without further faults).
+/// If the target is met there, the trace includes that run.
 pub fn shortest<S: System>(
     tables: &Tables<S>,
     target: Target,
     options: &Options,
-) -> Result<Option<Trace<S>>, End> {
+) -> Result<Option<Trace<S>>, SearchEnd> {
     let tables = tables.fresh();
     let mut finder = Finder {
-        evaluator: Evaluator::new(Cursor::new(&tables)),
+        evaluator: Evaluator::new(Stepper::new(&tables)),
         visited: Visited::new(),
         known: options.liveness.then(Visited::new),
         target,
@@ -41,77 +43,87 @@ pub fn shortest<S: System>(
 struct Finder<'t, S: System> {
     evaluator: Evaluator<'t, S>,
     visited: Visited,
+    /// The states that fair continuations have passed, or `None` if liveness is not checked.
     known: Option<Visited>,
     target: Target,
-    /// For each state in the order of discovery, the state before it and the number of the step.
+    /// For each state in the order of discovery: the index of its parent, and the index of the step among the
+    /// parent's steps.
     parents: Vec<(u32, u16)>,
     budget: Budget<'t>,
 }
 
 impl<S: System> Finder<'_, S> {
-    /// The numbers of the steps to the target.
-    fn find(&mut self, options: &Options) -> Result<Option<Vec<u16>>, End> {
+    /// Returns the path to the target, as the index of the chosen step in each state.
+    fn find(&mut self, options: &Options) -> Result<Option<Vec<u16>>, SearchEnd> {
         let states_max = options.states_max.unwrap_or(u64::MAX).min(u64::from(u32::MAX)) as usize;
         let mut level = Vec::new();
-        let mut state = self.evaluator.cursor.start();
-        let between = self.evaluator.settle(&mut state, Changed::ALL, |_| {});
-        if self.is_target(&state, u32::MAX, between) {
+
+        let mut state = self.evaluator.stepper.start();
+        let intermediate = self.evaluator.deliver_eager(&mut state, Changed::ALL, |_| {});
+        if self.is_target(&state, u32::MAX, intermediate) {
             return Ok(Some(Vec::new()));
         }
         self.discover(&state, (0, 0), &mut level);
+
         let nodes = state.nodes.len();
         let mut global_steps = Vec::new();
         let mut index = 0;
         let mut next = PackedState::default();
         let mut depth = 0;
         while !level.is_empty() && options.depth_max.is_none_or(|max| depth < max) {
-            let mut found = Vec::new();
+            let mut next_level = Vec::new();
             let mut bytes = &level[..];
             while !bytes.is_empty() {
                 state.decode(&mut bytes, nodes);
-                self.evaluator.cursor.global_steps(&state, &mut global_steps);
+                self.evaluator.stepper.global_steps(&state, &mut global_steps);
+
                 for (choice, global_step) in global_steps.iter().enumerate() {
                     next.copy_from(&state);
-                    let between = self.evaluator.step(&mut next, *global_step, |_| {});
+                    let intermediate = self.evaluator.step(&mut next, *global_step, |_| {});
                     let changed = next.changed_since(&state);
                     let parent = (index, u16::try_from(choice).expect("less than 65536 steps"));
-                    if self.is_target(&next, changed, between) {
+                    if self.is_target(&next, changed, intermediate) {
                         return Ok(Some(self.choices(parent)));
                     }
-                    self.discover(&next, parent, &mut found);
+                    self.discover(&next, parent, &mut next_level);
                 }
                 index += 1;
+
                 if self.parents.len() >= states_max {
-                    return Err(End::States);
+                    return Err(SearchEnd::States);
                 }
                 if self.budget.is_due()
                     && let Some(bound) =
-                        self.budget.bound_met(self.bytes(level.len() + found.len()))
+                        self.budget.bound_met(self.bytes(level.len() + next_level.len()))
                 {
                     return Err(bound);
                 }
             }
-            level = found;
+
+            level = next_level;
             depth += 1;
         }
-        if level.is_empty() { Ok(None) } else { Err(End::Depth) }
+
+        if level.is_empty() { Ok(None) } else { Err(SearchEnd::Depth) }
     }
 
     /// Returns the size of all tables in bytes, with a frontier of this length.
     fn bytes(&self, frontier: usize) -> u64 {
         let own = self.parents.capacity() * size_of::<(u32, u16)>() + frontier;
         let known = self.known.as_ref().map_or(0, Visited::bytes);
-        self.visited.bytes() + known + self.evaluator.cursor.tables.bytes() + own as u64
+        self.visited.bytes() + known + self.evaluator.stepper.tables.bytes() + own as u64
     }
 
-    /// Whether this state, or one on the way to it from its parent, is the target.
-    fn is_target(&mut self, state: &PackedState, changed: u32, between: Evaluation) -> bool {
-        if self.target.is_met_by(between) {
+    /// Returns whether this state meets the target, or one of the intermediate states between eager
+    /// deliveries did.
+    fn is_target(&mut self, state: &PackedState, changed: u32, intermediate: Evaluation) -> bool {
+        if self.target.is_met_by(intermediate) {
             return true;
         }
         if self.visited.contains(state.fingerprint) {
             return false; // It was examined when it was discovered.
         }
+
         let examined = self.evaluator.evaluate(state, changed, self.known.as_ref());
         self.target.is_met_by(examined.verdict)
     }
@@ -123,7 +135,8 @@ impl<S: System> Finder<'_, S> {
         }
     }
 
-    /// The steps from the start to the state that this step leads to.
+    /// Follows the parent pointers back from the step `last`, and returns the step indexes from the initial
+    /// state on.
     fn choices(&self, last: (u32, u16)) -> Vec<u16> {
         let mut choices = vec![last.1];
         let mut index = last.0;

@@ -2,7 +2,7 @@
 
 use super::{
     system::{Envelope, Receivers, System},
-    trace::{Action, Snapshot, Stage, Trace},
+    trace::{Action, Stage, SystemState, Trace},
 };
 use std::fmt::{self, Write};
 
@@ -32,8 +32,8 @@ impl<M: fmt::Debug, E: fmt::Debug> Action<M, E> {
         match self {
             Action::Deliver { envelope, node } => {
                 let src = system.node_name(envelope.src);
-                let taker = system.node_name(*node);
-                format!("{src} -> {taker}: {:?}", envelope.message)
+                let receiver = system.node_name(*node);
+                format!("{src} -> {receiver}: {:?}", envelope.message)
             }
             Action::Fire { node, event } => format!("{}: {event:?}", system.node_name(*node)),
             Action::Drop(envelope) => format!("lost: {}", envelope.describe(system)),
@@ -42,7 +42,7 @@ impl<M: fmt::Debug, E: fmt::Debug> Action<M, E> {
     }
 }
 
-impl<S: System> Snapshot<S> {
+impl<S: System> SystemState<S> {
     /// Writes a line for each node and each message in flight.
     pub fn write(&self, system: &S, out: &mut impl Write) -> fmt::Result {
         for (node, local) in self.locals.iter().enumerate() {
@@ -55,7 +55,7 @@ impl<S: System> Snapshot<S> {
     }
 
     /// Describes the differences in `after`, with a line for each node and message.
-    pub fn difference(&self, after: &Snapshot<S>, system: &S) -> String {
+    pub fn difference(&self, after: &SystemState<S>, system: &S) -> String {
         let mut lines = Vec::new();
         for (node, (old, new)) in self.locals.iter().zip(&after.locals).enumerate() {
             if old != new {
@@ -63,14 +63,16 @@ impl<S: System> Snapshot<S> {
                 lines.push(format!("{name} was {old:?}\n{name} is  {new:?}"));
             }
         }
-        let mut news: Vec<_> = after.in_flight.iter().collect();
+
+        let mut sent: Vec<_> = after.in_flight.iter().collect();
         for envelope in &self.in_flight {
-            match news.iter().position(|new| *new == envelope) {
-                Some(at) => drop(news.swap_remove(at)),
+            match sent.iter().position(|new| *new == envelope) {
+                Some(at) => drop(sent.swap_remove(at)),
                 None => lines.push(format!("gone: {}", envelope.describe(system))),
             }
         }
-        lines.extend(news.iter().map(|new| format!("sent: {}", new.describe(system))));
+        lines.extend(sent.iter().map(|new| format!("sent: {}", new.describe(system))));
+
         lines.join("\n")
     }
 }
@@ -82,7 +84,7 @@ impl<S: System> Trace<S> {
         let mut number = 0;
         for step in &self.steps {
             number += usize::from(step.stage == Stage::Chosen);
-            let mark = match step.stage {
+            let label = match step.stage {
                 Stage::Chosen => format!("{number}."),
                 Stage::Eager => "at once:".to_owned(),
                 Stage::Fair => "fair:".to_owned(),
@@ -94,11 +96,13 @@ impl<S: System> Trace<S> {
                 }
                 action => action.describe(system),
             };
-            text.push_str(&format!("{mark} {action}\n"));
+
+            text.push_str(&format!("{label} {action}\n"));
             for line in step.before.difference(&step.after, system).lines() {
                 text.push_str(&format!("     {line}\n"));
             }
         }
+
         if self.is_endless {
             text.push_str("and so on, forever\n");
         }

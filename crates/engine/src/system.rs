@@ -1,19 +1,22 @@
-//! The interface between the engine and a system of communicating nodes.
+//! The trait that a system of communicating nodes implements in order to be model checked. The [crate
+//! documentation](crate) defines *witness*, *dead*, *eager* and *fair continuation*.
 
 use std::{fmt::Debug, hash::Hash, ops::Range};
 
-/// How many nodes a system may have: a set of nodes is a `u32`, and all ordered pairs are checked.
+/// The maximum number of nodes in a system. It is small because sets of nodes are `u32` bit sets, and every
+/// pair of nodes is checked.
 pub const NODES_MAX: usize = 16;
 
-/// The bit of [`Evaluation::violated`] that is the engine's own: "gossip terminates".
+/// The bit of [`Evaluation::violated`] that is reserved for the built-in liveness property, "gossip
+/// terminates".
 pub const TERMINATION: u32 = 127;
 
 /// A system of communicating nodes: their behaviour and their properties.
 ///
-/// All methods must be pure functions. The engine calls each at most a few times for the same arguments and
-/// remembers the results.
+/// All methods must be pure functions, because the model checker memoises their results.
 pub trait System: Debug + Sized + Send + Sync + 'static {
-    /// The whole state of one node, ghost state and state-dependent budgets ("at most two crashes") included.
+    /// The complete state of one node. It includes ghost state, and counters for fault budgets such as "at
+    /// most two crashes".
     type NodeState: Clone + Eq + Hash + Debug + Send + Sync + 'static;
     /// A message between nodes.
     type Message: Clone + Eq + Hash + Debug + Send + Sync + 'static;
@@ -39,13 +42,14 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     /// The internal steps a node may take now.
     fn events(&self, node: usize, local: &Self::NodeState) -> Vec<Self::Event>;
 
-    /// Runs one of these internal steps.
+    /// Takes an internal step that [`System::events`] or [`System::fair`] has returned.
     fn fire(&self, node: usize, local: &Self::NodeState, event: &Self::Event) -> Transition<Self>;
 
-    /// Whether the node ignores this message in this state and in all its later ones.
+    /// Returns whether the message is *dead* at this node: it has no effect in this state, nor in any later
+    /// one.
     ///
-    /// A message that several nodes may take is dead when it is dead at all of them. [`super::check_dead`]
-    /// checks the "all later ones" after a search.
+    /// The search can drop a message that is dead at all of its possible receivers. [`super::check_dead`]
+    /// verifies the claim about later states after a search.
     fn is_dead(
         &self,
         node: usize,
@@ -54,19 +58,21 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         message: &Self::Message,
     ) -> bool;
 
-    /// Whether a message may arrive any number of times although the network delivers others once.
-    fn repeats(&self, _message: &Self::Message) -> bool {
+    /// Returns whether this message can be delivered any number of times, even on a network that delivers
+    /// other messages at most once.
+    fn may_be_duplicated(&self, _message: &Self::Message) -> bool {
         false
     }
 
-    /// May a message that stays, and has several receivers, be taken again only by the one that took it
-    /// first?
+    /// Returns whether all duplicates of this message go to the node that received it first. This matters
+    /// only for a message that has several possible receivers and can be delivered more than once.
     fn keeps_receiver(&self, _message: &Self::Message) -> bool {
         false
     }
 
-    /// Whether messages may never arrive, even where losing one is not an action.
-    fn loses(&self) -> bool {
+    /// Returns whether the liveness check must also consider the loss of all messages in flight, even if the
+    /// network has no action for message loss.
+    fn may_lose_messages(&self) -> bool {
         false
     }
 
@@ -81,16 +87,18 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         false
     }
 
-    /// Whether the effect of this message is useless to its sender from now on, and to all others, such as
-    /// the answer to an answered query. Reduction: such a message leaves the network.
+    /// Returns whether the message no longer matters to any node, judging by its sender's state. An example
+    /// is a query for which the sender already has an answer. The search treats an obsolete message as dead.
     fn is_obsolete(&self, _src: usize, _local: &Self::NodeState, _message: &Self::Message) -> bool {
         false
     }
 
-    /// Whether this message is to be delivered at once and alone: a reply that only advances a script.
+    /// Returns whether the message is *eager*: it is delivered immediately, without being interleaved with
+    /// other steps. An example is a reply that only advances a client's script.
     ///
-    /// Asked only when [`super::ModelOptions::eager`] is on, and only of messages with one receiver that does
-    /// not ignore them. Once delivered, a message may not be eager at the same node again.
+    /// This is called only if [`super::ModelOptions::eager`] is on, and only for a message with a single
+    /// receiver that does not ignore it. After its delivery, a message must not be eager at the same node
+    /// again.
     fn is_eager(
         &self,
         node: usize,
@@ -99,23 +107,23 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         message: &Self::Message,
     ) -> bool;
 
-    /// The internal steps a fair continuation takes when nothing is in flight; no faults. Empty at every node
-    /// means that the system is silent.
+    /// Returns the internal steps that the node takes by itself when no message is in flight, such as gossip
+    /// or a retry, but no faults. The liveness check runs them until no node has any.
     ///
     /// Every node takes all of its steps before the next message is delivered. So a node that repeats a
     /// step forever does not block the others.
     fn fair(&self, node: usize, local: &Self::NodeState) -> Vec<Self::Event>;
 
-    /// Checks one node.
+    /// Evaluates the properties that depend on a single node.
     fn check_node(&self, node: usize, local: &Self::NodeState) -> Evaluation;
 
-    /// Checks two nodes, `a < b`.
+    /// Evaluates the properties that relate two nodes. It is called with `a < b`.
     fn check_pair(
         &self,
         a: usize,
-        la: &Self::NodeState,
+        state_a: &Self::NodeState,
         b: usize,
-        lb: &Self::NodeState,
+        state_b: &Self::NodeState,
     ) -> Evaluation;
 
     /// Checks an idle state: no message in flight changes anything, and `fair` is empty for every node.
@@ -124,15 +132,17 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
     /// Checks the state in which a fair continuation ends.
     fn check_final(&self, locals: &[&Self::NodeState]) -> Evaluation;
 
-    /// The properties and the bits of [`Evaluation`] they use. Constant.
+    /// Returns the properties, with the bits that they use in an [`Evaluation`]. The result must never
+    /// change.
     fn properties(&self) -> &[PropertyInfo];
 
-    /// The kind of a message, for counts: at most a few dozen different ones.
+    /// Returns the label under which the report counts deliveries of this message. Use at most a few dozen
+    /// labels.
     fn message_kind(&self, _message: &Self::Message) -> &'static str {
         "deliver"
     }
 
-    /// The kind of an internal step, for counts: at most a few dozen different ones.
+    /// Returns the label under which the report counts this internal step. Use at most a few dozen labels.
     fn event_kind(&self, _event: &Self::Event) -> &'static str {
         "fire"
     }
@@ -194,32 +204,33 @@ pub struct Envelope<M> {
     pub message: M,
 }
 
-/// The result of a evaluation.
+/// The verdict on a state: which properties it violates, and which witnesses it satisfies.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Evaluation {
-    /// Bit i is set when the always-property with bit i is false. Bit [`TERMINATION`] is the engine's own.
+    /// Bit i is set if the `Always` or `Finally` property with bit i is violated. Bit [`TERMINATION`] is
+    /// reserved.
     pub violated: u128,
     /// Bit i is set when the witness with bit i is true.
     pub seen: u64,
 }
 
 impl Evaluation {
-    /// Nothing violated, nothing seen.
+    /// The verdict without violations and without witnesses.
     pub const NOTHING: Evaluation = Evaluation { violated: 0, seen: 0 };
 
-    /// This verdict, with a property violated unless `holds`.
+    /// Marks the property with this bit as violated, unless `holds` is true.
     pub fn always(mut self, bit: u32, holds: bool) -> Self {
         self.violated |= u128::from(!holds) << bit;
         self
     }
 
-    /// This verdict, with a witness seen if `seen`.
+    /// Marks the witness with this bit as seen, if `seen` is true.
     pub fn sometimes(mut self, bit: u32, seen: bool) -> Self {
         self.seen |= u64::from(seen) << bit;
         self
     }
 
-    /// Combines two results.
+    /// Returns the union of the violations and witnesses of both verdicts.
     pub fn and(self, other: Evaluation) -> Self {
         Evaluation { violated: self.violated | other.violated, seen: self.seen | other.seen }
     }
@@ -230,7 +241,7 @@ impl Evaluation {
 pub struct PropertyInfo {
     /// A sentence: "an acknowledged update survives".
     pub name: &'static str,
-    /// The expectation.
+    /// In which states the property must hold.
     pub expectation: Expectation,
     /// The bit of `violated` for `Always` and `Finally`, of `seen` for `Sometimes`. It is below 64 for
     /// `Sometimes`, and below [`TERMINATION`] otherwise.
@@ -255,7 +266,7 @@ pub enum Expectation {
     Always,
     /// The property holds in at least one state.
     Sometimes,
-    /// No end of a fair continuation violates it: only `check_final` sets its bit, so it is checked only with
-    /// [`super::Options::liveness`] or [`super::Interned::judging`].
+    /// The property holds at the end of every fair continuation. Only [`System::check_final`] evaluates it,
+    /// so it is checked only with [`super::Options::liveness`] or [`super::InternedModel::with_properties`].
     Finally,
 }

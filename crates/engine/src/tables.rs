@@ -1,6 +1,8 @@
-//! Numbers for node states and messages, and a memo of every local step.
+//! Interns node states and messages as integer ids, and memoises every *local step*: one call of a node's
+//! handler.
 //!
-//! Each local step is computed once by the system's own handler and looked up ever after.
+//! Many global states share the same node state, so most steps of a search are table lookups instead of calls
+//! of the system. The [crate documentation](crate) defines *dead*, *eager* and *fair continuation*.
 
 use super::{
     arena::{Arena, Fingerprinted, Interner},
@@ -18,12 +20,12 @@ use std::{
 
 /// Maximum number of kinds of actions with a counter of their own. Further kinds share the last counter.
 const KINDS_MAX: usize = 64;
-/// Shards of the memo of facts.
+/// The number of separately locked maps that memoise deliveries.
 const DELIVERY_SHARDS: usize = 64;
 
-/// The numbers of all node states and messages met so far, and all local steps taken so far.
+/// The interned node states and messages of a system, and its memoised local steps.
 ///
-/// Several searches of the same system under the same rules may share them.
+/// Several searches can share the tables if they use the same system and the same [`ModelOptions`].
 pub struct Tables<S: System> {
     pub(super) system: Arc<S>,
     pub(super) rules: ModelOptions,
@@ -37,7 +39,7 @@ pub struct Tables<S: System> {
 
 pub(super) type DeliveryMap = HashMap<u64, Delivery, BuildHasherDefault<KeyHasher>>;
 
-/// A node state, with the node it is a state of.
+/// An interned node state, with lazily computed results for it.
 pub(super) struct StateEntry<S: System> {
     pub node: usize,
     pub local: S::NodeState,
@@ -53,7 +55,7 @@ impl<S: System> Fingerprinted for StateEntry<S> {
     }
 }
 
-/// A message in its envelope.
+/// An interned message, with the attributes that the search needs at every step.
 pub(super) struct MessageEntry<S: System> {
     pub envelope: Envelope<S::Message>,
     pub fingerprint: u64,
@@ -64,9 +66,10 @@ pub(super) struct MessageEntry<S: System> {
     pub stays: bool,
     /// Whether the fair continuation delivers the message first.
     pub is_urgent: bool,
-    /// The sender as a bit set, if the message can become obsolete.
+    /// A bit set that contains the sender if the message can become obsolete, and is empty otherwise.
     pub obsoleted_by: u32,
-    /// The remaining part of a message that several nodes can take, after one of them has taken it.
+    /// For a message that [keeps its first receiver](System::keeps_receiver): for each node, the id of the
+    /// same message addressed only to that node.
     sticky: Option<Box<[OnceLock<u32>]>>,
 }
 
@@ -76,7 +79,7 @@ impl<S: System> Fingerprinted for MessageEntry<S> {
     }
 }
 
-/// The result of a local step.
+/// The result of a local step: the ids of the node's next state and of the messages that it sends.
 pub(super) struct LocalStep {
     pub next: u32,
     pub sends: Box<[u32]>,
@@ -89,7 +92,8 @@ pub(super) struct EnabledEvent<S: System> {
     pub kind: u16,
 }
 
-/// The effect of a message on a node state: the number of the local step plus one, and two flags.
+/// The memoised effect of a message on a node state. The top two bits flag the message as dead or eager. The
+/// other bits hold the id of the local step plus one, or zero if the node ignores the message.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Delivery(u32);
 
@@ -114,7 +118,7 @@ impl Delivery {
 }
 
 impl<S: System> Tables<S> {
-    /// Empty tables.
+    /// Creates empty tables for a system.
     ///
     /// Panics if the system has no node, more than [`NODES_MAX`], or a property whose bit is too high.
     pub fn new(system: Arc<S>, rules: ModelOptions) -> Self {
@@ -127,6 +131,7 @@ impl<S: System> Tables<S> {
             };
             assert!(property.bit < end, "{}: its bit must be below {end}", property.name);
         }
+
         Tables {
             system,
             rules,
@@ -139,72 +144,77 @@ impl<S: System> Tables<S> {
         }
     }
 
-    /// Empty tables of the same system under the same rules.
+    /// Creates empty tables with the same system and options.
     ///
-    /// A search with one thread on fresh tables numbers everything the same way every time.
+    /// A single-threaded search on fresh tables assigns the same ids in every run.
     pub fn fresh(&self) -> Self {
         Tables::new(self.system.clone(), self.rules)
     }
 
-    /// The system.
+    /// Returns the system that is being checked.
     pub fn system(&self) -> &Arc<S> {
         &self.system
     }
 
-    /// The rules.
+    /// Returns the network and the reductions of the model.
     pub fn rules(&self) -> ModelOptions {
         self.rules
     }
 
     /// Returns the size of the tables in bytes, without data that node states and messages own elsewhere.
     pub fn bytes(&self) -> u64 {
+        // A hash map has 8 buckets per 7 entries of capacity, and a bucket takes 16 bytes and a control byte.
         let deliveries: usize = self.delivery_maps().map(|map| map.capacity() * 8 / 7 * 17).sum();
         (self.states.bytes() + self.messages.bytes() + self.steps.bytes() + deliveries) as u64
     }
 
     /// Returns whether messages can be lost.
     pub(super) fn may_lose(&self) -> bool {
-        self.rules.lossy || self.rules.network == Network::Set || self.system.loses()
+        self.rules.lossy || self.rules.network == Network::Set || self.system.may_lose_messages()
     }
 
-    /// The numbers of the initial node states, and of the first messages.
+    /// Returns the initial state and the first messages of each node.
     pub(super) fn start(&self) -> Vec<LocalStep> {
         (0..self.system.nodes()).map(|node| self.intern(node, self.system.start(node))).collect()
     }
 
-    /// Returns the effect of a message on a node state. The key is `delivery_key` of both.
+    /// Returns the effect of a message on a node state, and computes it on first use. `key` comes from
+    /// [`delivery_key`].
     pub(super) fn delivery(&self, key: u64) -> Delivery {
         let shard = &self.deliveries[KeyHasher::mix(key) as usize % DELIVERY_SHARDS];
-        let lock = || shard.lock().expect("a thread panicked while it stored a fact");
+        let lock = || shard.lock().expect("a thread panicked while it stored a delivery");
         if let Some(delivery) = lock().get(&key) {
             return *delivery;
         }
-        // The handlers run without a lock; the first thread to finish decides the number of the step.
-        let (flags, step) = self.compute((key >> 32) as u32, key as u32);
+
+        // Run the handler without the lock. If two threads race, the first result is kept.
+        let (flags, step) = self.compute_delivery((key >> 32) as u32, key as u32);
         let mut map = lock();
         *map.entry(key)
             .or_insert_with(|| Delivery(flags | step.map_or(0, |step| self.steps.push(step) + 1)))
     }
 
-    fn compute(&self, state_id: u32, message_id: u32) -> (u32, Option<LocalStep>) {
-        let state_id = self.states.get(state_id);
-        let message_id = self.messages.get(message_id);
-        let node = state_id.node;
-        let local = &state_id.local;
-        let src = message_id.envelope.src;
-        let message = &message_id.envelope.message;
-        if message_id.receivers >> node & 1 == 0 {
-            // Asked about the sender: is the message obsolete?
-            let is_moot = self.system.is_obsolete(node, local, message);
-            return (if is_moot { Delivery::DEAD } else { 0 }, None);
+    fn compute_delivery(&self, state_id: u32, message_id: u32) -> (u32, Option<LocalStep>) {
+        let state = self.states.get(state_id);
+        let entry = self.messages.get(message_id);
+        let node = state.node;
+        let local = &state.local;
+        let src = entry.envelope.src;
+        let message = &entry.envelope.message;
+
+        if entry.receivers >> node & 1 == 0 {
+            // The node is not a receiver, so it is the sender, and the caller wants to know whether the
+            // message is obsolete.
+            let is_obsolete = self.system.is_obsolete(node, local, message);
+            return (if is_obsolete { Delivery::DEAD } else { 0 }, None);
         }
+
         let step = self.system.deliver(node, local, src, message).map(|out| self.intern(node, out));
         let mut flags = 0;
         if self.system.is_dead(node, local, src, message) {
             flags |= Delivery::DEAD;
         }
-        let may_be_eager =
-            self.rules.eager && message_id.receivers.is_power_of_two() && step.is_some();
+        let may_be_eager = self.rules.eager && entry.receivers.is_power_of_two() && step.is_some();
         if may_be_eager && self.system.is_eager(node, local, src, message) {
             flags |= Delivery::EAGER;
         }
@@ -213,33 +223,33 @@ impl<S: System> Tables<S> {
 
     /// The internal steps that are enabled in a node state.
     pub(super) fn events(&self, state_id: u32) -> &[EnabledEvent<S>] {
-        let state_id = self.states.get(state_id);
-        state_id.events.get_or_init(|| {
-            let events = self.system.events(state_id.node, &state_id.local);
-            events.into_iter().map(|event| self.fired(state_id, event)).collect()
+        let state = self.states.get(state_id);
+        state.events.get_or_init(|| {
+            let events = self.system.events(state.node, &state.local);
+            events.into_iter().map(|event| self.fire_event(state, event)).collect()
         })
     }
 
     /// The internal steps that a fair continuation takes in a node state.
-    pub(super) fn fair(&self, state_id: u32) -> &[EnabledEvent<S>] {
-        let state_id = self.states.get(state_id);
-        state_id.fair.get_or_init(|| {
-            let events = self.system.fair(state_id.node, &state_id.local);
-            events.into_iter().map(|event| self.fired(state_id, event)).collect()
+    pub(super) fn fair_events(&self, state_id: u32) -> &[EnabledEvent<S>] {
+        let state = self.states.get(state_id);
+        state.fair.get_or_init(|| {
+            let events = self.system.fair(state.node, &state.local);
+            events.into_iter().map(|event| self.fire_event(state, event)).collect()
         })
     }
 
-    fn fired(&self, state_id: &StateEntry<S>, event: S::Event) -> EnabledEvent<S> {
-        let outcome = self.system.fire(state_id.node, &state_id.local, &event);
-        let step = self.steps.push(self.intern(state_id.node, outcome));
+    fn fire_event(&self, state: &StateEntry<S>, event: S::Event) -> EnabledEvent<S> {
+        let outcome = self.system.fire(state.node, &state.local, &event);
+        let step = self.steps.push(self.intern(state.node, outcome));
         let kind = self.kind(self.system.event_kind(&event));
         EnabledEvent { event, step, kind }
     }
 
-    /// The evaluation of one node.
+    /// Returns the memoised result of [`System::check_node`].
     pub(super) fn verdict(&self, state_id: u32) -> Evaluation {
-        let state_id = self.states.get(state_id);
-        *state_id.verdict.get_or_init(|| self.system.check_node(state_id.node, &state_id.local))
+        let state = self.states.get(state_id);
+        *state.verdict.get_or_init(|| self.system.check_node(state.node, &state.local))
     }
 
     fn intern(&self, node: usize, outcome: Transition<S>) -> LocalStep {
@@ -249,12 +259,13 @@ impl<S: System> Tables<S> {
         LocalStep { next, sends: sends.collect() }
     }
 
-    /// The number of a node state.
+    /// Returns the id of a node state, and assigns one if the state is new.
     pub(super) fn intern_state(&self, node: usize, local: S::NodeState) -> u32 {
         let fingerprint = self.fingerprint(&(0u8, node, &local));
+
         self.states.intern(
             fingerprint,
-            |state_id| state_id.node == node && state_id.local == local,
+            |state| state.node == node && state.local == local,
             || StateEntry {
                 node,
                 local: local.clone(),
@@ -266,13 +277,14 @@ impl<S: System> Tables<S> {
         )
     }
 
-    /// The number of a message.
+    /// Returns the id of a message, and assigns one if the message is new.
     pub(super) fn intern_message(&self, src: usize, to: Receivers, message: S::Message) -> u32 {
         let envelope = Envelope { src, to, message };
         let fingerprint = self.fingerprint(&(1u8, &envelope));
+
         self.messages.intern(
             fingerprint,
-            |message_id| message_id.envelope == envelope,
+            |entry| entry.envelope == envelope,
             || {
                 let nodes = self.system.nodes();
                 assert!(to.receivers().end <= nodes, "{to:?}: there are {nodes} nodes");
@@ -281,7 +293,7 @@ impl<S: System> Tables<S> {
                     receivers: to.receivers().fold(0, |set, node| set | 1 << node),
                     kind: self.kind(self.system.message_kind(&envelope.message)),
                     stays: self.rules.network == Network::Set
-                        || self.system.repeats(&envelope.message),
+                        || self.system.may_be_duplicated(&envelope.message),
                     is_urgent: self.system.is_urgent(&envelope.message),
                     obsoleted_by: u32::from(self.system.may_be_obsolete(&envelope.message)) << src,
                     sticky: (to.receivers().len() > 1
@@ -293,8 +305,9 @@ impl<S: System> Tables<S> {
         )
     }
 
-    /// Returns the remaining part of a permanent message, after a node has taken it.
-    pub(super) fn remainder(&self, message_id: u32, node: usize) -> u32 {
+    /// Returns the message that stays in the network after `node` has received this one. It is the same
+    /// message, unless duplicates may go only to the first receiver.
+    pub(super) fn message_after_delivery(&self, message_id: u32, node: usize) -> u32 {
         let entry = self.messages.get(message_id);
         let Some(sticky) = &entry.sticky else { return message_id };
         let Envelope { src, message, .. } = &entry.envelope;
@@ -302,13 +315,14 @@ impl<S: System> Tables<S> {
             .get_or_init(|| self.intern_message(*src, Receivers::Node(node), message.clone()))
     }
 
-    /// The number of a kind of action.
+    /// Returns the id under which actions of this kind are counted.
     pub(super) fn kind(&self, name: &'static str) -> u16 {
         let known = |kinds: &[&str]| kinds.iter().position(|kind| *kind == name);
         let poisoned = "a thread panicked while it named a kind";
         if let Some(kind) = known(&self.kinds.read().expect(poisoned)) {
             return kind as u16;
         }
+
         let mut kinds = self.kinds.write().expect(poisoned);
         let kind = known(&kinds).unwrap_or(kinds.len());
         if kind == kinds.len() && kind < KINDS_MAX {
@@ -323,7 +337,8 @@ impl<S: System> Tables<S> {
 
     /// A 64-bit fingerprint that is the same in every run on this kind of machine.
     ///
-    /// Fingerprints are added up, so the hash is mixed once more: sums of related values must not collide.
+    /// The fingerprint of a global state is a sum of these. The hash goes through `SplitMix64` as well, so
+    /// that sums of related values do not collide.
     fn fingerprint(&self, value: &impl Hash) -> u64 {
         let mut x = self.hasher.hash_one(value).wrapping_add(0x9e37_79b9_7f4a_7c15);
         x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -336,16 +351,16 @@ impl<S: System> Tables<S> {
     ) -> impl Iterator<Item = std::sync::MutexGuard<'_, DeliveryMap>> {
         self.deliveries
             .iter()
-            .map(|map| map.lock().expect("a thread panicked while it stored a fact"))
+            .map(|map| map.lock().expect("a thread panicked while it stored a delivery"))
     }
 }
 
-/// The key of a fact.
+/// Packs the ids of a node state and a message into one key.
 pub(super) fn delivery_key(state_id: u32, message_id: u32) -> u64 {
     u64::from(state_id) << 32 | u64::from(message_id)
 }
 
-/// A hasher of `u64` keys: a multiplication, folded.
+/// A fast hasher for `u64` keys. It multiplies by a constant, and XORs the two halves of the product.
 #[derive(Default)]
 pub(super) struct KeyHasher(u64);
 

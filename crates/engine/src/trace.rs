@@ -1,4 +1,5 @@
-//! Counterexamples and witnesses in real node states and messages.
+//! Traces of counterexamples and witnesses, with the actual node states and messages instead of their
+//! interned ids. The [crate documentation](crate) defines *witness*, *eager* and *fair continuation*.
 
 use super::{
     cursor::GlobalStep,
@@ -8,18 +9,20 @@ use super::{
 };
 use std::sync::Arc;
 
-/// The goal of a trace: a property, as its bit.
+/// What a trace should lead to. A property is identified by its bit in an [`Evaluation`].
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Target {
-    /// A state that violates the property with this bit; [`super::TERMINATION`] for the engine's own.
+    /// A state that violates the property with this bit, which can also be the built-in
+    /// [`super::TERMINATION`].
     Violation(u32),
     /// A state that shows the witness with this bit.
     Witness(u32),
 }
 
 impl Target {
-    /// The state that settles a property: one that violates it, or for a witness, one that shows it.
-    pub fn of(property: &PropertyInfo) -> Self {
+    /// Returns the target that decides a property: an example for a `Sometimes` property, and a violation for
+    /// any other.
+    pub fn from_property(property: &PropertyInfo) -> Self {
         match property.expectation {
             Expectation::Always | Expectation::Finally => Target::Violation(property.bit),
             Expectation::Sometimes => Target::Witness(property.bit),
@@ -51,7 +54,7 @@ pub enum Action<M, E> {
         /// The step.
         event: E,
     },
-    /// The network loses a message; on a fair continuation, no receiver wants it.
+    /// The network loses a message. In a fair continuation, this means instead that all receivers ignored it.
     Drop(Envelope<M>),
     /// The network loses everything in flight, before a fair continuation.
     LoseAll,
@@ -60,7 +63,7 @@ pub enum Action<M, E> {
 /// Why a step was taken.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Stage {
-    /// The step was chosen.
+    /// The search chose this step among the enabled ones.
     Chosen,
     /// An eager delivery, part of the chosen step before it.
     Eager,
@@ -68,22 +71,22 @@ pub enum Stage {
     Fair,
 }
 
-/// A state as people read it.
+/// A global state with its actual node states and messages.
 #[derive(Debug)]
-pub struct Snapshot<S: System> {
+pub struct SystemState<S: System> {
     /// The state of every node.
     pub locals: Vec<S::NodeState>,
-    /// The messages in flight, in the order of the numbers the engine gave them.
+    /// The messages in flight, ordered by their interned ids.
     pub in_flight: Vec<Envelope<S::Message>>,
 }
 
-impl<S: System> PartialEq for Snapshot<S> {
+impl<S: System> PartialEq for SystemState<S> {
     fn eq(&self, other: &Self) -> bool {
         self.locals == other.locals && self.in_flight == other.in_flight
     }
 }
 
-impl<S: System> Eq for Snapshot<S> {}
+impl<S: System> Eq for SystemState<S> {}
 
 /// A step of a trace.
 #[derive(Debug)]
@@ -93,22 +96,23 @@ pub struct PathStep<S: System> {
     /// The reason why the step was taken.
     pub stage: Stage,
     /// The state before.
-    pub before: Arc<Snapshot<S>>,
+    pub before: Arc<SystemState<S>>,
     /// The state after.
-    pub after: Arc<Snapshot<S>>,
+    pub after: Arc<SystemState<S>>,
 }
 
 /// A path from the start to a state, followed by its fair continuation if necessary.
 #[derive(Debug)]
 pub struct Trace<S: System> {
     /// The initial state.
-    pub start: Arc<Snapshot<S>>,
+    pub start: Arc<SystemState<S>>,
     /// The steps, in order.
     pub steps: Vec<PathStep<S>>,
-    /// The violations and situations in the states of the trace and at the end of its fair continuation.
+    /// The violations and witnesses found in the states of the trace, and at the end of its fair
+    /// continuation.
     pub verdict: Evaluation,
-    /// Whether the fair continuation comes back to a state it has passed (or is longer than its limit); the
-    /// steps show it once round.
+    /// True if the fair continuation cycles or exceeds its step limit. The steps show one iteration of the
+    /// cycle.
     pub is_endless: bool,
 }
 
@@ -125,7 +129,7 @@ impl<S: System> Trace<S> {
     }
 
     /// The last state.
-    pub fn end(&self) -> &Snapshot<S> {
+    pub fn end(&self) -> &SystemState<S> {
         self.steps.last().map_or(&self.start, |step| &step.after)
     }
 }
@@ -138,15 +142,15 @@ pub struct ReplayError {
     pub index: usize,
 }
 
-/// A state as people read it.
-pub(super) fn snapshot<S: System>(tables: &Tables<S>, state: &PackedState) -> Snapshot<S> {
-    Snapshot {
+/// Resolves the ids of a packed state to the actual node states and messages.
+pub(super) fn snapshot<S: System>(tables: &Tables<S>, state: &PackedState) -> SystemState<S> {
+    SystemState {
         locals: state.nodes.iter().map(|id| tables.states.get(*id).local.clone()).collect(),
         in_flight: state.net.iter().map(|id| tables.messages.get(*id).envelope.clone()).collect(),
     }
 }
 
-/// A step of this state as people read it.
+/// Converts a step that is enabled in `state` into an [`Action`].
 pub(super) fn action_in<S: System>(
     tables: &Tables<S>,
     state: &PackedState,
@@ -156,11 +160,12 @@ pub(super) fn action_in<S: System>(
         GlobalStep::Deliver { node, .. } | GlobalStep::Fire { node, .. } => node,
         GlobalStep::Drop { .. } => 0,
     };
-    action_of(tables, state.nodes[node], global_step)
+    resolve_action(tables, state.nodes[node], global_step)
 }
 
-/// A step as people read it, `intern_state` being the node state that takes it.
-pub(super) fn action_of<S: System>(
+/// Converts a step into an [`Action`]. For an internal step, `state_id` must be the state of the node that
+/// takes it.
+pub(super) fn resolve_action<S: System>(
     tables: &Tables<S>,
     state_id: u32,
     global_step: GlobalStep,
@@ -172,12 +177,12 @@ pub(super) fn action_of<S: System>(
         }
         GlobalStep::Drop { message_id } => Action::Drop(envelope(message_id)),
         GlobalStep::Fire { node, index, .. } => {
-            // A fair step counts down from the last index.
+            // The steps of a fair continuation have indexes that count down from `usize::MAX`.
             let fired = tables
                 .events(state_id)
                 .get(index)
-                .or_else(|| tables.fair(state_id).get(usize::MAX - index));
-            let event = fired.expect("the jump was made from this state").event.clone();
+                .or_else(|| tables.fair_events(state_id).get(usize::MAX - index));
+            let event = fired.expect("the step is enabled in this node state").event.clone();
             Action::Fire { node, event }
         }
     }

@@ -1,12 +1,13 @@
-//! The set of fingerprints of visited states: 8 bytes a slot, shared by threads.
+//! The set of visited states, which all threads share. It stores only an 8-byte fingerprint of each state.
 
 use std::sync::Mutex;
 
-/// Shards, each with its own lock; the top bits of a fingerprint choose one.
+/// The number of shards. Each has its own lock, and the top byte of a fingerprint selects the shard.
 const SHARDS: usize = 256;
-/// Slots of a new shard.
+/// The initial number of slots in a shard.
 const FIRST_SLOTS: usize = 64;
-/// A shard grows by half when more than three quarters of its slots are taken: 10.7 to 16 bytes an entry.
+/// The maximum load factor is 3/4. Above it, a shard grows by half, so an entry costs between 10.7 and 16
+/// bytes.
 const LOAD_NUMERATOR: usize = 3;
 const LOAD_DENOMINATOR: usize = 4;
 
@@ -15,7 +16,8 @@ pub(super) struct Visited {
     shards: Vec<Mutex<Shard>>,
 }
 
-/// Open addressing with linear probing; 0 is an empty slot. Invariant: at least a quarter is empty.
+/// A hash set with open addressing and linear probing, in which 0 marks an empty slot. At least a quarter of
+/// the slots are always empty, so probing terminates.
 struct Shard {
     slots: Vec<u64>,
     used: usize,
@@ -29,11 +31,11 @@ impl Visited {
 
     /// Adds a fingerprint. Returns whether it is new.
     pub fn insert(&self, fingerprint: u64) -> bool {
-        self.with(fingerprint, |shard, key| shard.insert(key))
+        self.with_shard(fingerprint, |shard, key| shard.insert(key))
     }
 
     pub fn contains(&self, fingerprint: u64) -> bool {
-        self.with(fingerprint, |shard, key| shard.slots[shard.find(key)] == key)
+        self.with_shard(fingerprint, |shard, key| shard.slots[shard.find(key)] == key)
     }
 
     pub fn len(&self) -> u64 {
@@ -44,17 +46,17 @@ impl Visited {
         self.sum(|shard| shard.slots.capacity() * size_of::<u64>())
     }
 
-    fn with<R>(&self, fingerprint: u64, ask: impl FnOnce(&mut Shard, u64) -> R) -> R {
+    fn with_shard<R>(&self, fingerprint: u64, action: impl FnOnce(&mut Shard, u64) -> R) -> R {
         let key = fingerprint.max(1); // 0 is the empty slot.
         let shard = &self.shards[(key >> 56) as usize % SHARDS];
-        ask(&mut shard.lock().expect("a thread panicked while it grew the visited set"), key)
+        action(&mut shard.lock().expect("a thread panicked while it grew the visited set"), key)
     }
 
-    fn sum(&self, of: impl Fn(&Shard) -> usize) -> u64 {
-        let one = |shard: &Mutex<Shard>| {
-            of(&shard.lock().expect("a thread panicked while it grew the visited set")) as u64
+    fn sum(&self, measure: impl Fn(&Shard) -> usize) -> u64 {
+        let measure_locked = |shard: &Mutex<Shard>| {
+            measure(&shard.lock().expect("a thread panicked while it grew the visited set")) as u64
         };
-        self.shards.iter().map(one).sum()
+        self.shards.iter().map(measure_locked).sum()
     }
 }
 
@@ -64,6 +66,7 @@ impl Shard {
         if self.slots[slot] == key {
             return false;
         }
+
         self.slots[slot] = key;
         self.used += 1;
         if self.used * LOAD_DENOMINATOR > self.slots.len() * LOAD_NUMERATOR {
@@ -72,9 +75,9 @@ impl Shard {
         true
     }
 
-    /// The slot that holds the key, or the empty one where it belongs.
+    /// Returns the slot that holds the key, or else the empty slot where it belongs.
     fn find(&self, key: u64) -> usize {
-        // The low 32 bits, scaled to the number of slots: it need not be a power of two.
+        // Scale the low 32 bits to the number of slots. Unlike a bit mask, this works for any table size.
         let mut slot = ((u64::from(key as u32) * self.slots.len() as u64) >> 32) as usize;
         while self.slots[slot] != 0 && self.slots[slot] != key {
             slot += 1;

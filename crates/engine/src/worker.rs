@@ -1,39 +1,42 @@
-//! One thread of a search. It expands states and examines the new ones.
+//! A worker thread of the search. It computes the successors of states, and checks the properties in each new
+//! one. The [crate documentation](crate) defines *eager* and *fair continuation*.
 
 use super::{
-    cursor::{Changed, Cursor, GlobalStep},
+    cursor::{Changed, GlobalStep, Stepper},
     fair::FairRunner,
-    level::{Block, Shared},
+    level::{Block, SharedSearchState},
     packed::PackedState,
     system::{Evaluation, System},
     visited::Visited,
 };
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Eager deliveries in a row; more means that a delivered message stays eager.
+/// The maximum number of consecutive eager deliveries. Exceeding it indicates a bug in the system: a message
+/// stays eager after its delivery.
 const EAGER_STEPS_MAX: usize = 1_000;
-/// States of a block, the unit in which work is shared.
+/// The maximum number of states in a block, the unit of work that threads exchange.
 const BLOCK_STATES_MAX: usize = 512;
-/// Slots of a thread's list of recent states, which saves about half of the lookups in the shared set.
-const RECENT: usize = 1 << 15;
+/// The size of each thread's cache of recently seen fingerprints. It avoids about half of the lookups in the
+/// shared visited set.
+const RECENT_SLOTS: usize = 1 << 15;
 
-/// Checks states, with its own view of the tables.
+/// Takes steps and evaluates properties on behalf of one thread.
 pub(super) struct Evaluator<'t, S: System> {
-    pub cursor: Cursor<'t, S>,
+    pub stepper: Stepper<'t, S>,
     fair_runner: FairRunner,
     may_lose: bool,
 }
 
-/// The result of an examination.
+/// The result of checking one state.
 pub(super) struct StateEvaluation {
     pub verdict: Evaluation,
     pub is_idle: bool,
 }
 
 impl<'t, S: System> Evaluator<'t, S> {
-    pub fn new(cursor: Cursor<'t, S>) -> Self {
-        let may_lose = cursor.tables.may_lose();
-        Evaluator { cursor, fair_runner: FairRunner::default(), may_lose }
+    pub fn new(stepper: Stepper<'t, S>) -> Self {
+        let may_lose = stepper.tables.may_lose();
+        Evaluator { stepper, fair_runner: FairRunner::default(), may_lose }
     }
 
     /// Takes a step and all eager deliveries after it. Returns the verdict on the intermediate states.
@@ -44,44 +47,52 @@ impl<'t, S: System> Evaluator<'t, S> {
         mut count: impl FnMut(GlobalStep),
     ) -> Evaluation {
         count(global_step);
-        let touched = self.cursor.take(state, global_step);
-        self.settle(state, touched, count)
+        let touched = self.stepper.take(state, global_step);
+        self.deliver_eager(state, touched, count)
     }
 
     /// Delivers eager messages one by one. Returns the verdict on the intermediate states.
     ///
-    /// These are checked even if the state they lead to is known: it may have been reached another way.
-    pub fn settle(
+    /// The intermediate states are checked even if the final state was visited before, because it may have
+    /// been reached by another path.
+    pub fn deliver_eager(
         &mut self,
         state: &mut PackedState,
         mut touched: Changed,
         mut count: impl FnMut(GlobalStep),
     ) -> Evaluation {
         let mut verdict = Evaluation::NOTHING;
-        let mut suspects = touched;
+        let mut scan_scope = touched;
         for _ in 0..EAGER_STEPS_MAX {
-            let Some(eager) = self.cursor.eager(state, suspects) else { return verdict };
-            verdict = verdict.and(self.cursor.check(state, touched.nodes));
+            let Some(eager) = self.stepper.next_eager_step(state, scan_scope) else {
+                return verdict;
+            };
+            verdict = verdict.and(self.stepper.check(state, touched.nodes));
             count(eager);
-            touched = self.cursor.take(state, eager);
-            suspects = Changed::ALL; // One step may have made several messages eager.
+            touched = self.stepper.take(state, eager);
+            scan_scope = Changed::ALL; // One step may have made several messages eager.
         }
+
         panic!("{EAGER_STEPS_MAX} eager deliveries in a row: a delivered message stays eager");
     }
 
-    /// Checks a new state: the changed nodes, quiescence, and if `known` is given, its fair continuations.
+    /// Checks the properties in a new state. `changed` is the bit set of the nodes that need to be checked
+    /// again. Liveness is checked only if `known` is given, which holds the states of earlier fair
+    /// continuations.
     pub fn evaluate(
         &mut self,
         state: &PackedState,
         changed: u32,
         known: Option<&Visited>,
     ) -> StateEvaluation {
-        let mut verdict = self.cursor.check(state, changed);
-        let is_idle = self.cursor.is_idle(state);
+        let mut verdict = self.stepper.check(state, changed);
+
+        let is_idle = self.stepper.is_idle(state);
         if is_idle {
-            let locals = self.cursor.locals(state);
-            verdict = verdict.and(self.cursor.tables.system.check_idle(&locals));
+            let locals = self.stepper.locals(state);
+            verdict = verdict.and(self.stepper.tables.system.check_idle(&locals));
         }
+
         if let Some(known) = known {
             verdict = verdict.and(self.follow(state, known));
         }
@@ -90,15 +101,15 @@ impl<'t, S: System> Evaluator<'t, S> {
 
     /// Follows the fair continuations of a state: with its messages, and without them if they can be lost.
     pub fn follow(&mut self, state: &PackedState, known: &Visited) -> Evaluation {
-        let verdict = self.fair_runner.follow(&mut self.cursor, state, known);
+        let verdict = self.fair_runner.follow(&mut self.stepper, state, known);
         if !self.may_lose {
             return verdict;
         }
-        verdict.and(self.fair_runner.follow_without_messages(&mut self.cursor, state, known))
+        verdict.and(self.fair_runner.follow_without_messages(&mut self.stepper, state, known))
     }
 }
 
-/// One thread of a search; it lasts for the whole search.
+/// The buffers, caches and counters of one thread, which are kept from level to level.
 pub(super) struct Worker<'t, S: System> {
     evaluator: Evaluator<'t, S>,
     pub counts: Counts,
@@ -115,7 +126,7 @@ pub(super) struct Counts {
     pub verdict: Evaluation,
     pub idle: u64,
     pub terminal: u64,
-    /// By number of kind.
+    /// The number of steps taken of each kind, indexed by the kind's id.
     pub kinds: Vec<u64>,
     pub drops: u64,
     /// States found since the shared counters were updated.
@@ -124,41 +135,43 @@ pub(super) struct Counts {
 }
 
 impl<'t, S: System> Worker<'t, S> {
-    pub fn new(cursor: Cursor<'t, S>) -> Self {
+    pub fn new(stepper: Stepper<'t, S>) -> Self {
         Worker {
-            evaluator: Evaluator::new(cursor),
+            evaluator: Evaluator::new(stepper),
             counts: Counts::default(),
             state: PackedState::default(),
             next: PackedState::default(),
             global_steps: Vec::new(),
             block: Block::default(),
-            recent: vec![0; RECENT].into(),
+            recent: vec![0; RECENT_SLOTS].into(),
         }
     }
 
     /// How often two eager messages waited for the same node.
     pub fn eager_conflicts(&self) -> u64 {
-        self.evaluator.cursor.eager_conflicts
+        self.evaluator.stepper.eager_conflicts
     }
 
     /// Puts the initial state into the next level.
-    pub fn begin(&mut self, shared: &Shared) {
-        self.next = self.evaluator.cursor.start();
+    pub fn begin(&mut self, shared: &SharedSearchState) {
+        self.next = self.evaluator.stepper.start();
         let counts = &mut self.counts;
-        let between = self
-            .evaluator
-            .settle(&mut self.next, Changed::ALL, |global_step| counts.note(global_step));
-        counts.verdict = counts.verdict.and(between);
+        let intermediate =
+            self.evaluator.deliver_eager(&mut self.next, Changed::ALL, |global_step| {
+                counts.count_step(global_step)
+            });
+        counts.verdict = counts.verdict.and(intermediate);
         counts.generated += 1;
-        self.offer(shared, u32::MAX);
+
+        self.enqueue_if_new(shared, u32::MAX);
         self.submit_block(shared);
     }
 
     /// Expands blocks of the current level until there are none, or the search is to stop.
-    pub fn run(&mut self, shared: &Shared) {
+    pub fn run(&mut self, shared: &SharedSearchState) {
         while let Some(block) = shared.next_block() {
             let mut bytes = &block.bytes[..];
-            let nodes = self.evaluator.cursor.tables.system.nodes();
+            let nodes = self.evaluator.stepper.tables.system.nodes();
             while !bytes.is_empty() {
                 self.state.decode(&mut bytes, nodes);
                 self.expand(shared);
@@ -168,29 +181,32 @@ impl<'t, S: System> Worker<'t, S> {
         self.submit_block(shared);
     }
 
-    fn expand(&mut self, shared: &Shared) {
+    fn expand(&mut self, shared: &SharedSearchState) {
         let mut global_steps = std::mem::take(&mut self.global_steps);
-        self.evaluator.cursor.global_steps(&self.state, &mut global_steps);
+        self.evaluator.stepper.global_steps(&self.state, &mut global_steps);
         self.counts.terminal += u64::from(global_steps.is_empty());
         self.counts.generated += global_steps.len() as u64;
+
         for global_step in &global_steps {
             self.next.copy_from(&self.state);
             let counts = &mut self.counts;
-            let between = self
+            let intermediate = self
                 .evaluator
-                .step(&mut self.next, *global_step, |global_step| counts.note(global_step));
-            counts.verdict = counts.verdict.and(between);
+                .step(&mut self.next, *global_step, |global_step| counts.count_step(global_step));
+            counts.verdict = counts.verdict.and(intermediate);
+
             if self.next.fingerprint != self.state.fingerprint {
-                self.offer(shared, self.next.changed_since(&self.state));
+                self.enqueue_if_new(shared, self.next.changed_since(&self.state));
             }
         }
+
         self.global_steps = global_steps;
     }
 
     /// Adds `self.next` to the next level, if it is new.
-    fn offer(&mut self, shared: &Shared, changed: u32) {
+    fn enqueue_if_new(&mut self, shared: &SharedSearchState, changed: u32) {
         let fingerprint = self.next.fingerprint;
-        let recent = &mut self.recent[fingerprint as usize % RECENT];
+        let recent = &mut self.recent[fingerprint as usize % RECENT_SLOTS];
         if *recent == fingerprint {
             return;
         }
@@ -198,10 +214,12 @@ impl<'t, S: System> Worker<'t, S> {
         if !shared.visited.insert(fingerprint) {
             return;
         }
+
         self.counts.unique += 1;
-        let examined = self.evaluator.evaluate(&self.next, changed, shared.known.as_ref());
+        let examined = self.evaluator.evaluate(&self.next, changed, shared.fair_visited.as_ref());
         self.counts.verdict = self.counts.verdict.and(examined.verdict);
         self.counts.idle += u64::from(examined.is_idle);
+
         self.next.encode(&mut self.block.bytes);
         self.block.states += 1;
         if self.block.states == BLOCK_STATES_MAX {
@@ -210,7 +228,7 @@ impl<'t, S: System> Worker<'t, S> {
     }
 
     /// Hands the block that is being filled to the next level.
-    fn submit_block(&mut self, shared: &Shared) {
+    fn submit_block(&mut self, shared: &SharedSearchState) {
         let mut block = std::mem::take(&mut self.block);
         if block.states > 0 {
             block.bytes.shrink_to_fit();
@@ -220,19 +238,20 @@ impl<'t, S: System> Worker<'t, S> {
         self.flush_counts(shared);
     }
 
-    /// Adds to the shared counters.
-    fn flush_counts(&mut self, shared: &Shared) {
+    /// Moves this thread's state counts to the shared counters.
+    fn flush_counts(&mut self, shared: &SharedSearchState) {
         shared.unique.fetch_add(std::mem::take(&mut self.counts.unique), Relaxed);
         shared.generated.fetch_add(std::mem::take(&mut self.counts.generated), Relaxed);
     }
 }
 
 impl Counts {
-    fn note(&mut self, global_step: GlobalStep) {
+    fn count_step(&mut self, global_step: GlobalStep) {
         let (GlobalStep::Deliver { kind, .. } | GlobalStep::Fire { kind, .. }) = global_step else {
             self.drops += 1;
             return;
         };
+
         let kind = usize::from(kind);
         if kind >= self.kinds.len() {
             self.kinds.resize(kind + 1, 0);

@@ -6,11 +6,12 @@ use chinwag_engine::{
 };
 use std::sync::Arc;
 
-/// Node 0 tells two nodes a number, once; each keeps the first it hears, and hears it at once.
+/// Node 0 sends the numbers 1 and 2 in a single step. Both messages are eager, and a receiver keeps the first
+/// number that it gets.
 #[derive(Clone, Copy, Debug)]
 struct Fan {
     /// The receivers of the numbers 1 and 2.
-    told: [usize; 2],
+    receivers: [usize; 2],
 }
 
 const HEARD_ALONE: u32 = 0;
@@ -37,7 +38,7 @@ impl System for Fan {
     }
 
     fn fire(&self, _: usize, _: &u8, _: &()) -> Transition<Self> {
-        let [first, second] = self.told.map(Receivers::Node);
+        let [first, second] = self.receivers.map(Receivers::Node);
         let sends = vec![(first, 1), (second, 2)];
         Transition { local: 1, sends }
     }
@@ -58,8 +59,8 @@ impl System for Fan {
         Evaluation::NOTHING
     }
 
-    fn check_pair(&self, a: usize, la: &u8, _: usize, lb: &u8) -> Evaluation {
-        Evaluation::NOTHING.sometimes(HEARD_ALONE, a == 1 && (*la == 0) != (*lb == 0))
+    fn check_pair(&self, a: usize, state_a: &u8, _: usize, state_b: &u8) -> Evaluation {
+        Evaluation::NOTHING.sometimes(HEARD_ALONE, a == 1 && (*state_a == 0) != (*state_b == 0))
     }
 
     fn check_idle(&self, _: &[&u8]) -> Evaluation {
@@ -86,10 +87,16 @@ fn eager_messages_are_delivered_and_intermediate_states_checked() {
     for network in [Network::Set, Network::Once, Network::Bag] {
         for drop_dead in [false, true] {
             let rules = ModelOptions { drop_dead, eager: true, ..ModelOptions::plain(network) };
-            let tables = Tables::new(Arc::new(Fan { told: [1, 2] }), rules);
+            let tables = Tables::new(Arc::new(Fan { receivers: [1, 2] }), rules);
+
             let report = search(&tables, &Options::default(), &mut |_| {});
+
             assert_eq!((report.unique, report.depth), (2, 1));
-            assert_eq!(report.unseen().count(), 0, "the state between was not judged");
+            assert_eq!(
+                report.unseen_witnesses().count(),
+                0,
+                "the intermediate state was not checked"
+            );
             assert_eq!(report.eager_conflicts, 0);
             assert_eq!(report.kinds, [("deliver", 2), ("fire", 1)]);
 
@@ -105,7 +112,8 @@ fn eager_messages_are_delivered_and_intermediate_states_checked() {
 
 #[test]
 fn two_eager_messages_for_one_node_are_reported() {
-    let tables = Tables::new(Arc::new(Fan { told: [1, 1] }), ModelOptions::reduced(Network::Once));
+    let tables =
+        Tables::new(Arc::new(Fan { receivers: [1, 1] }), ModelOptions::reduced(Network::Once));
     let report = search(&tables, &Options::default(), &mut |_| {});
     assert_eq!(report.eager_conflicts, 1);
 }

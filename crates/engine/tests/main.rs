@@ -1,13 +1,14 @@
-//! The engines agree with each other and with a search that shares nothing with them.
+//! Tests the model checker on a toy system. Our search, stateright's checkers and an independent naive search
+//! must all agree.
 
 mod fan;
 mod naive;
 mod toy;
 
 use chinwag_engine::{
-    Action, DeadReason, End, Expectation, Interned, InternedState, ModelOptions, Move, Network,
-    Options, ReplayError, Report, Stage, System, TERMINATION, Tables, Target, Trace, check_dead,
-    replay, search, shortest,
+    Action, DeadReason, Expectation, InternedAction, InternedModel, InternedState, ModelOptions,
+    Network, Options, ReplayError, Report, SearchEnd, Stage, System, TERMINATION, Tables, Target,
+    Trace, check_dead, replay, search, shortest,
 };
 use naive::{Counted, explore};
 use stateright::{Checker, Model};
@@ -38,6 +39,7 @@ fn systems() -> Vec<(Toy, ModelOptions)> {
             systems.push((toy.clone(), ModelOptions { lossy: true, ..rules }));
         }
     }
+
     for rules in [Network::Set, Network::Once].map(ModelOptions::plain) {
         systems.push((Toy { answers: true, retries: true, ..Toy::new(2, &[1]) }, rules));
         let crashing = Toy { answers: true, crashes: 2, ..Toy::new(2, &[1]) };
@@ -47,7 +49,7 @@ fn systems() -> Vec<(Toy, ModelOptions)> {
     systems
 }
 
-/// Returns the counts of the naive search, as far as a report contains them.
+/// Converts a report into the form that the naive search returns, for comparison.
 fn counted(report: &Report) -> Counted {
     let mut violated = BTreeMap::new();
     let mut seen = BTreeMap::new();
@@ -58,6 +60,7 @@ fn counted(report: &Report) -> Counted {
         };
         bits.extend(finding.depth.map(|depth| (finding.property.bit, depth)));
     }
+
     Counted {
         unique: report.unique,
         generated: report.generated,
@@ -77,6 +80,7 @@ fn packed_search_matches_naive_search_at_any_thread_count() {
         let naive = explore(&toy, rules);
         for threads in [1, 2, 3] {
             let report = run(&toy, rules, &options(threads));
+
             assert!(report.is_exhaustive());
             assert_eq!(counted(&report), naive, "{threads} threads, {toy:?}, {rules:?}");
             let taken: u64 = report.kinds.iter().map(|(_, count)| count).sum();
@@ -90,13 +94,16 @@ fn packed_search_matches_naive_search_at_any_thread_count() {
 fn the_interned_model_agrees_under_both_checkers_of_stateright() {
     for (toy, rules) in systems() {
         let naive = explore(&toy, rules);
-        let model = Interned::new(Arc::new(toy.clone()), rules);
-        // A last property that is never settled keeps the checkers from stopping early.
-        let bfs = Unsettled(model.clone()).checker().threads(2).spawn_bfs().join();
-        let dfs = Unsettled(model.clone()).checker().spawn_dfs().join();
+        let model = InternedModel::new(Arc::new(toy.clone()), rules);
+
+        // Stateright stops once every property has a discovery, so add one that never gets any.
+        let bfs = RunToCompletion(model.clone()).checker().threads(2).spawn_bfs().join();
+        let dfs = RunToCompletion(model.clone()).checker().spawn_dfs().join();
+
         assert_eq!(bfs.unique_state_count() as u64, naive.unique, "{toy:?}, {rules:?}");
         assert_eq!(dfs.unique_state_count() as u64, naive.unique, "{toy:?}, {rules:?}");
         assert_eq!(bfs.state_count() as u64, naive.generated, "{toy:?}, {rules:?}");
+
         for property in toy.properties() {
             let bit = property.bit;
             let is_found = match property.expectation {
@@ -112,11 +119,11 @@ fn the_interned_model_agrees_under_both_checkers_of_stateright() {
 
 /// The same model with one more property, which always holds.
 #[derive(Clone)]
-struct Unsettled(Interned<Toy>);
+struct RunToCompletion(InternedModel<Toy>);
 
-impl Model for Unsettled {
+impl Model for RunToCompletion {
     type State = InternedState<Toy>;
-    type Action = Move<Toy>;
+    type Action = InternedAction<Toy>;
 
     fn init_states(&self) -> Vec<Self::State> {
         self.0.init_states()
@@ -148,7 +155,7 @@ impl Model for Unsettled {
 #[test]
 fn interned_model_has_the_properties_of_the_system() {
     let toy = Toy { crashes: 1, ..Toy::new(2, &[2]) };
-    let model = Interned::new(Arc::new(toy), ModelOptions::plain(Network::Once));
+    let model = InternedModel::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     let names: Vec<_> = model.properties().iter().map(|property| property.name).collect();
     assert_eq!(names.len(), 5, "the one expected finally is left out: {names:?}");
 
@@ -169,9 +176,11 @@ fn reductions_change_counts_but_no_verdict() {
                 report.findings.iter().map(|f| (f.property.name, f.depth.is_some())).collect()
             };
             assert_eq!(verdicts(&reduced), verdicts(&full), "{toy:?}, {rules:?}");
+
             let again = run(&toy, rules, &Options { threads: 1, ..options.clone() });
             assert_eq!(counted(&again), counted(&reduced), "{toy:?}, {rules:?}");
-            let bfs = Interned::new(Arc::new(toy.clone()), rules).checker().spawn_bfs().join();
+
+            let bfs = InternedModel::new(Arc::new(toy.clone()), rules).checker().spawn_bfs().join();
             for finding in &full.findings {
                 if finding.property.expectation != Expectation::Finally {
                     let name = finding.property.name;
@@ -190,12 +199,14 @@ fn shortest_trace_has_the_reported_length_and_replays() {
             let tables = Tables::new(Arc::new(toy.clone()), rules);
             let options = Options { liveness: true, ..options(2) };
             let report = search(&tables, &options, &mut |_| {});
+
             for finding in &report.findings {
-                let target = Target::of(&finding.property);
+                let target = Target::from_property(&finding.property);
                 let trace = shortest(&tables, target, &options).expect("unbounded");
                 assert_eq!(trace.as_ref().map(Trace::depth), finding.depth, "{finding:?}");
                 let Some(trace) = trace else { continue };
                 assert!(finding.property.is_found_by(trace.verdict), "{finding:?}");
+
                 let again = replay(&tables, &trace.actions()).expect("the trace is possible");
                 let searched = trace.steps.iter().filter(|step| step.stage != Stage::Fair);
                 let after: Vec<_> = searched.map(|step| step.after.locals.clone()).collect();
@@ -208,13 +219,14 @@ fn shortest_trace_has_the_reported_length_and_replays() {
 }
 
 #[test]
-fn an_impossible_action_is_refused_by_its_place() {
+fn replay_reports_index_of_impossible_action() {
     let tables = Tables::new(Arc::new(Toy::new(2, &[2])), ModelOptions::plain(Network::Once));
     let witness = shortest(&tables, Target::Witness(BEHIND), &options(1))
         .expect("unbounded")
         .expect("it exists");
     let mut actions = witness.actions();
     actions.push(actions[0].clone());
+
     assert_eq!(replay(&tables, &actions).map(|_| ()), Err(ReplayError { index: 1 }));
 }
 
@@ -222,25 +234,28 @@ fn an_impossible_action_is_refused_by_its_place() {
 fn a_search_stops_at_the_first_violated_level() {
     let toy = Toy { bug: Bug::Invents, ..Toy::new(2, &[3]) };
     let rules = ModelOptions::plain(Network::Once);
+
     let first = run(&toy, rules, &Options { keep_going: false, ..options(2) });
     let all = run(&toy, rules, &options(2));
-    assert_eq!((first.end, all.end), (End::Violation, End::Exhaustive));
+
+    assert_eq!((first.end, all.end), (SearchEnd::Violation, SearchEnd::Exhaustive));
     assert!(first.unique < all.unique);
     assert_eq!(first.depth, first.violations().next().expect("it was found").depth.unwrap());
 }
 
 #[test]
 fn search_reports_reaching_a_limit() {
-    static ENOUGH: AtomicBool = AtomicBool::new(true);
+    static STOP: AtomicBool = AtomicBool::new(true);
     let toy = Toy { crashes: 2, ..Toy::new(3, &[2, 2]) };
     let rules = ModelOptions::plain(Network::Once);
     let ends = [
-        (Options { depth_max: Some(3), ..options(2) }, End::Depth),
-        (Options { states_max: Some(1000), ..options(2) }, End::States),
-        (Options { time_max: Some(Duration::ZERO), ..options(2) }, End::Time),
-        (Options { memory_max: Some(1), ..options(2) }, End::Memory),
-        (Options { stop: Some(&ENOUGH), ..options(2) }, End::Stopped),
+        (Options { depth_max: Some(3), ..options(2) }, SearchEnd::Depth),
+        (Options { states_max: Some(1000), ..options(2) }, SearchEnd::States),
+        (Options { time_max: Some(Duration::ZERO), ..options(2) }, SearchEnd::Time),
+        (Options { memory_max: Some(1), ..options(2) }, SearchEnd::Memory),
+        (Options { stop: Some(&STOP), ..options(2) }, SearchEnd::Stopped),
     ];
+
     for (options, end) in ends {
         let report = run(&toy, rules, &options);
         assert_eq!(report.end, end);
@@ -250,16 +265,17 @@ fn search_reports_reaching_a_limit() {
 
 #[test]
 fn shortest_path_search_reports_reaching_a_limit() {
-    static ENOUGH: AtomicBool = AtomicBool::new(true);
+    static STOP: AtomicBool = AtomicBool::new(true);
     let toy = Toy { crashes: 2, ..Toy::new(3, &[2, 2]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     let ends = [
-        (Options { depth_max: Some(3), ..options(1) }, End::Depth),
-        (Options { states_max: Some(1000), ..options(1) }, End::States),
-        (Options { time_max: Some(Duration::ZERO), ..options(1) }, End::Time),
-        (Options { memory_max: Some(1), ..options(1) }, End::Memory),
-        (Options { stop: Some(&ENOUGH), ..options(1) }, End::Stopped),
+        (Options { depth_max: Some(3), ..options(1) }, SearchEnd::Depth),
+        (Options { states_max: Some(1000), ..options(1) }, SearchEnd::States),
+        (Options { time_max: Some(Duration::ZERO), ..options(1) }, SearchEnd::Time),
+        (Options { memory_max: Some(1), ..options(1) }, SearchEnd::Memory),
+        (Options { stop: Some(&STOP), ..options(1) }, SearchEnd::Stopped),
     ];
+
     for (options, end) in ends {
         let never = shortest(&tables, Target::Violation(AGREE), &options);
         assert_eq!(never.map(|_| ()), Err(end));
@@ -271,8 +287,10 @@ fn unreached_bound_leaves_a_search_exhaustive() {
     let toy = Toy::new(2, &[1]);
     let rules = ModelOptions::plain(Network::Once);
     let free = run(&toy, rules, &options(1));
+
     let depth_max = Some(free.depth + 1);
     let bound = run(&toy, rules, &Options { depth_max, ..options(1) });
+
     assert!(bound.is_exhaustive());
 }
 
@@ -280,6 +298,7 @@ fn unreached_bound_leaves_a_search_exhaustive() {
 fn correct_system_is_live_on_its_supported_networks() {
     let on_lossless = Toy::new(3, &[1, 1]);
     let on_any = Toy { answers: true, ..Toy::new(2, &[2]) };
+
     for (toy, rules) in [
         (on_lossless, ModelOptions::plain(Network::Once)),
         (on_any.clone(), ModelOptions { lossy: true, ..ModelOptions::plain(Network::Once) }),
@@ -298,6 +317,7 @@ fn message_loss_exposes_a_client_without_retries() {
     for network in [Network::Once, Network::Set] {
         let rules = ModelOptions { lossy: true, ..ModelOptions::plain(network) };
         let tables = Tables::new(Arc::new(toy.clone()), rules);
+
         let report = search(&tables, &options, &mut |_| {});
         let found: Vec<_> = report.violations().map(|f| (f.property.bit, f.depth)).collect();
         assert_eq!(found, [(DONE, Some(0))]);
@@ -315,9 +335,10 @@ fn endless_sending_is_reported_with_its_cycle() {
     let toy = Toy { bug: Bug::Chatters, ..Toy::new(2, &[1]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     let options = Options { liveness: true, ..options(1) };
+
     let report = search(&tables, &options, &mut |_| {});
-    let silence = report.findings.last().expect("the engine's own property is the last");
-    assert_eq!((silence.property.bit, silence.depth), (TERMINATION, Some(0)));
+    let termination = report.findings.last().expect("the built-in property is the last");
+    assert_eq!((termination.property.bit, termination.depth), (TERMINATION, Some(0)));
 
     let trace = shortest(&tables, Target::Violation(TERMINATION), &options)
         .expect("unbounded")
@@ -327,8 +348,9 @@ fn endless_sending_is_reported_with_its_cycle() {
 }
 
 #[test]
-fn liveness_is_not_called_checked_when_it_was_not() {
+fn skipped_liveness_is_reported_as_unchecked() {
     let report = run(&Toy::new(2, &[1]), ModelOptions::plain(Network::Once), &options(1));
+
     let unchecked: Vec<_> = report.findings.iter().filter(|f| !f.checked).collect();
     assert_eq!(unchecked.len(), 2);
     assert!(!report.is_proof());
@@ -339,7 +361,9 @@ fn dead_messages_stay_dead_in_a_sound_system() {
     let toy = Toy { crashes: 1, answers: true, ..Toy::new(2, &[2]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));
     search(&tables, &options(2), &mut |_| {});
+
     let checked = check_dead(&tables).expect("the toy's dead messages are dead");
+
     assert!(checked.dead > 0 && checked.kept > 0);
 }
 
@@ -348,7 +372,9 @@ fn a_dead_message_that_a_crash_revives_is_found() {
     let toy = Toy { crashes: 1, answers: true, bug: Bug::BuriesAnswers, ..Toy::new(2, &[1]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));
     search(&tables, &options(1), &mut |_| {});
+
     let error = check_dead(&tables).expect_err("a crash loses the received messages");
+
     assert!(matches!(error.message, toy::Message::Heard { .. }), "{error:?}");
     assert!(matches!(error.reason, DeadReason::Revives(_)), "{error:?}");
 }
@@ -358,7 +384,9 @@ fn dead_message_with_an_effect_is_detected() {
     let toy = Toy { bug: Bug::BuriesGossip, ..Toy::new(2, &[1]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     search(&tables, &options(1), &mut |_| {});
+
     let error = check_dead(&tables).expect_err("gossip has an effect");
+
     assert!(matches!(error.reason, DeadReason::HasEffect(_)), "{error:?}");
 }
 
@@ -367,25 +395,28 @@ fn dead_message_with_an_effect_is_detected() {
 fn progress_and_memory_use_are_reported() {
     let toy = Toy { crashes: 2, retries: true, answers: true, ..Toy::new(2, &[2, 2]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));
-    let mut told = 0;
+    let mut progress_calls = 0;
     let options = Options { time_max: Some(Duration::from_secs(2)), ..options(2) };
+
     let report = search(&tables, &options, &mut |progress| {
-        told += 1;
+        progress_calls += 1;
         assert!(progress.unique > 0 && progress.memory > 0 && progress.states_per_second > 0.0);
     });
-    assert!(told > 0 || report.seconds < 0.5);
+
+    assert!(progress_calls > 0 || report.seconds < 0.5);
     assert!(report.own_bytes > 0 && report.peak_rss > 0 && report.bytes_per_state > 8.0);
 }
 
 #[test]
 fn interned_model_is_served_with_readable_steps() {
     // Checks only that this compiles, because running the explorer needs a port.
-    let _serve = |model: Interned<Toy>| model.checker().serve("localhost:0");
+    let _serve = |model: InternedModel<Toy>| model.checker().serve("localhost:0");
 
-    let model = Interned::new(Arc::new(Toy::new(2, &[1])), ModelOptions::plain(Network::Once));
+    let model = InternedModel::new(Arc::new(Toy::new(2, &[1])), ModelOptions::plain(Network::Once));
     let start = model.init_states().remove(0);
     let (action, after) = model.next_steps(&start).remove(0);
     assert_eq!(model.format_action(&action), "node 2 -> node 0: Remember { number: 0 }");
+
     let step = model.format_step(&start, action).expect("the action is possible");
     assert!(
         step.contains("node 0 is  Server { known: 1, peers: [0, 0, 0], crashes: 0 }"),

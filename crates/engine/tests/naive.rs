@@ -1,4 +1,5 @@
-//! A breadth-first search that shares nothing with the engine: real states in a hash set. For tests only.
+//! A reference for the tests: a plain breadth-first search that keeps whole states in a hash set, and shares
+//! no logic with the model checker.
 
 use chinwag_engine::{Envelope, Evaluation, ModelOptions, Network, Receivers, System};
 use std::{
@@ -33,6 +34,7 @@ pub fn explore<S: System>(system: &S, rules: ModelOptions) -> Counted {
         world.locals.push(outcome.local);
         send(&mut world.net, node, outcome.sends, rules.network);
     }
+
     let mut counted = Counted { unique: 1, generated: 1, ..Counted::default() };
     let mut visited = HashSet::from([world.clone()]);
     let mut level = vec![world];
@@ -42,12 +44,13 @@ pub fn explore<S: System>(system: &S, rules: ModelOptions) -> Counted {
         counted.levels.push(level.len() as u64);
         let mut next = Vec::new();
         for world in level {
-            note(&mut counted, system, &world, rules, depth);
+            check_world(&mut counted, system, &world, rules, depth);
             let successors = successors(system, &world, rules);
             counted.generated += successors.len() as u64;
             counted.terminal += u64::from(successors.is_empty());
             next.extend(successors.into_iter().filter(|next| visited.insert(next.clone())));
         }
+
         counted.unique += next.len() as u64;
         level = next;
         depth += 1;
@@ -67,6 +70,7 @@ fn send<M: Hash + PartialEq>(
             net.push(envelope);
         }
     }
+
     net.sort_by_cached_key(|envelope| {
         let mut hasher = DefaultHasher::new(); // Always the same keys: the order is canonical.
         envelope.hash(&mut hasher);
@@ -80,6 +84,7 @@ fn successors<S: System>(
     rules: ModelOptions,
 ) -> Vec<World<S::NodeState, S::Message>> {
     let mut out = deliveries(system, world, rules);
+
     if rules.lossy && rules.network != Network::Set {
         for at in first_copies(world) {
             let mut next = world.clone();
@@ -87,6 +92,7 @@ fn successors<S: System>(
             out.push(next);
         }
     }
+
     for (node, local) in world.locals.iter().enumerate() {
         for event in system.events(node, local) {
             let outcome = system.fire(node, local, &event);
@@ -110,6 +116,7 @@ fn deliveries<S: System>(
         for node in envelope.to.receivers() {
             let local = &world.locals[node];
             let outcome = system.deliver(node, local, envelope.src, &envelope.message);
+
             let Some(outcome) = outcome else { continue };
             let mut next = world.clone();
             if rules.network != Network::Set {
@@ -123,12 +130,12 @@ fn deliveries<S: System>(
     out
 }
 
-/// The places of different messages.
+/// Returns the index of the first copy of each distinct message.
 fn first_copies<L, M: PartialEq>(world: &World<L, M>) -> impl Iterator<Item = usize> {
     (0..world.net.len()).filter(|at| *at == 0 || world.net[at - 1] != world.net[*at])
 }
 
-fn note<S: System>(
+fn check_world<S: System>(
     counted: &mut Counted,
     system: &S,
     world: &World<S::NodeState, S::Message>,
@@ -143,12 +150,14 @@ fn note<S: System>(
             verdict = verdict.and(system.check_pair(a, other, b, local));
         }
     }
+
     let is_silent =
         locals.iter().enumerate().all(|(node, local)| system.fair(node, local).is_empty());
     if is_silent && deliveries(system, world, rules).iter().all(|next| next == world) {
         counted.idle += 1;
         verdict = verdict.and(system.check_idle(&locals));
     }
+
     for bit in 0..64 {
         if verdict.violated >> bit & 1 == 1 {
             counted.violated.entry(bit).or_insert(depth);

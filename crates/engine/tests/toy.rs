@@ -1,8 +1,10 @@
-//! A toy system for the tests: clients ask servers to remember numbers, servers tell each other.
+//! A toy system for testing the model checker. Clients ask servers to remember numbers, and the servers
+//! gossip them to each other.
 
 use chinwag_engine::{Evaluation, Expectation, PropertyInfo, Receivers, System, Transition};
 
-/// Numbers of a client: bit `NUMBERS * client + number` of a set stands for one.
+/// The maximum count of numbers per client. In a server's bit set, bit `NUMBERS * client + number` stands for
+/// one number of one client.
 const NUMBERS: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -28,18 +30,19 @@ pub enum Event {
     Retry,
 }
 
+/// The seeded bugs that the model checker must find.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Bug {
     None,
     /// A server that hears of a client's number also invents the next one.
     Invents,
-    /// A fair server gossips without news.
+    /// A server keeps gossiping although it has no news.
     Chatters,
-    /// A fair client does not ask again.
+    /// A client never retries a lost request.
     GivesUp,
-    /// An answer to gossip without news is called dead, although a crash makes it useful again.
+    /// `is_dead` returns true for a gossip reply without news, although a crash makes the reply useful again.
     BuriesAnswers,
-    /// A gossip message is called dead, always.
+    /// `is_dead` returns true for every gossip message.
     BuriesGossip,
 }
 
@@ -51,7 +54,7 @@ pub struct Toy {
     pub crashes: u8,
     /// Whether gossip is answered. If not, a server assumes that its messages arrive.
     pub answers: bool,
-    /// Whether a client may ask again at any time, not only when nothing else happens.
+    /// Whether a client may retry at any time, not only when nothing else happens.
     pub retries: bool,
     pub bug: Bug,
 }
@@ -136,6 +139,7 @@ impl System for Toy {
                 if self.bug == Bug::Invents && heard & 1 == 1 && heard & !known != 0 {
                     all |= 2;
                 }
+
                 let answer = (Receivers::Node(src), Message::Heard { known: all });
                 let next = NodeState::Server { known: all, peers, crashes };
                 let sends: Vec<_> = self.answers.then_some(answer).into_iter().collect();
@@ -228,8 +232,14 @@ impl System for Toy {
         Evaluation::NOTHING.sometimes(CRASHED, crashed)
     }
 
-    fn check_pair(&self, _: usize, la: &NodeState, b: usize, lb: &NodeState) -> Evaluation {
-        match (la, lb) {
+    fn check_pair(
+        &self,
+        _: usize,
+        state_a: &NodeState,
+        b: usize,
+        state_b: &NodeState,
+    ) -> Evaluation {
+        match (state_a, state_b) {
             (NodeState::Server { known, .. }, NodeState::Client { acked }) => {
                 let count = (*acked + 1).min(self.clients[b - self.servers]);
                 let asked = (0..count).fold(0, |set, number| set | self.bit(b, number));
@@ -248,6 +258,7 @@ impl System for Toy {
             NodeState::Server { known, .. } => Some(*known),
             NodeState::Client { .. } => None,
         };
+
         let mut sets: Vec<_> = locals.iter().filter_map(known).collect();
         sets.dedup();
         Evaluation::NOTHING.always(AGREE, sets.len() == 1).sometimes(IDLE, true)

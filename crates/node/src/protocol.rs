@@ -1,12 +1,13 @@
-//! The types of `chinwag-proto` for erased data. All other modules use these, and so are compiled once for
-//! all services. `chinwag_reflect::erased` explains how this works.
+//! Aliases for the generic types of `chinwag-proto`, applied to a type-erased service. The other modules use
+//! these aliases, so they are compiled only once and not once per service. `chinwag_reflect::erased` explains
+//! how the erasure works.
 
 use chinwag_proto::{
     Datum,
     encoding::{self, DataError},
 };
 pub use chinwag_reflect::erased::{
-    ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable,
+    ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable,
 };
 
 /// A replica as it was at one timestamp, for an audit.
@@ -19,7 +20,7 @@ pub type Effects = chinwag_proto::Effects<ErasedService>;
 pub type Event = chinwag_proto::Event<ErasedService>;
 /// The recent updates, for subscribers.
 pub type Feed = chinwag_proto::Feed<ErasedService>;
-/// The state of a front end.
+/// The protocol state of a client.
 pub type FrontEndState = chinwag_proto::FrontEndState<ErasedService>;
 /// A gossip message.
 pub type Gossip = chinwag_proto::Gossip<ErasedService>;
@@ -27,33 +28,34 @@ pub type Gossip = chinwag_proto::Gossip<ErasedService>;
 pub type Input = chinwag_proto::Input<ErasedService>;
 /// A record of the update log.
 pub type LogRecord = chinwag_proto::LogRecord<ErasedService>;
-/// The state of a replica manager.
-pub type ManagerState = chinwag_proto::ManagerState<ErasedService>;
+/// The whole protocol state of a replica, both durable and volatile.
+pub type ReplicaState = chinwag_proto::ReplicaState<ErasedService>;
 /// A message of the protocol.
 pub type Message = chinwag_proto::Message<ErasedService>;
 /// A record that a replica has applied or skipped.
 pub type ProcessedRecord = chinwag_proto::ProcessedRecord<ErasedService>;
-/// A proposal of the sequencer.
+/// A leader's proposal in a consensus round.
 pub type Proposal = chinwag_proto::Proposal<ErasedService>;
-/// The reply of a member to a reader.
-pub type ReaderReply = chinwag_proto::ReaderReply<ErasedService>;
-/// The records that a member keeps for its readers.
+/// A member's reply to the poll of a read replica.
+pub type ReadReplicaReply = chinwag_proto::ReadReplicaReply<ErasedService>;
+/// The recent records that a member keeps for its read replicas.
 pub type RecentRecords = chinwag_proto::RecentRecords<ErasedService>;
-/// The durable state of a replica manager.
-pub type Replica = chinwag_proto::Replica<ErasedService>;
+/// The part of a replica's state that survives a crash.
+pub type DurableState = chinwag_proto::DurableState<ErasedService>;
 /// A request of the program that uses a client.
 pub type Request = chinwag_proto::Request<ErasedService>;
-/// A message about the order of updates.
-pub type Sequencing = chinwag_proto::Sequencing<ErasedService>;
+/// A message of the consensus protocol.
+pub type ConsensusMessage = chinwag_proto::ConsensusMessage<ErasedService>;
 /// An update request.
 pub type Update = chinwag_proto::Update<ErasedService>;
 
 /// Returns a replica without updates, whose timestamps have this number of entries.
-pub fn empty_replica(service: &'static ServiceTable, entries: usize) -> Replica {
-    service.scope(|| Replica::empty(entries))
+pub fn empty_replica(service: &'static ServiceVTable, entries: usize) -> DurableState {
+    service.scope(|| DurableState::empty(entries))
 }
 
-/// Returns the reason for the client, if a decided operation means that its update has no effect.
+/// Returns the explanation for the client if the leader has declined an ordered update. `decided` is the
+/// operation that the leader has put in its place.
 pub fn reason_to_decline(decided: &ErasedOp) -> Option<String> {
     decided.service().scope(|| chinwag_proto::reason_to_decline::<ErasedService>(decided))
 }
@@ -65,7 +67,7 @@ pub fn validate(op: &ErasedOp) -> Result<(), String> {
 
 /// Checks that replicas can read an operation or a query, and that it arrives unchanged.
 pub fn check_request(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     request: &impl Datum,
 ) -> Result<(), DataError> {
     service.scope(|| encoding::check_request::<ErasedService, _>(request))

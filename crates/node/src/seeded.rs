@@ -1,7 +1,8 @@
 //! Switches that put repaired bugs back into the runtime, to show that the simulator finds them.
 //!
-//! A switch holds for one thread, so that runs with different bugs can share a process. A bug of the protocol
-//! is an entry of [`Rules`](chinwag_proto::Rules), or wraps the [`Steps`].
+//! A switch affects only the current thread, so that runs with different bugs can share a process. Bugs in
+//! the protocol are seeded differently: by replacing one of the [`Rules`](chinwag_proto::Rules), or by
+//! wrapping the handlers in [`Steps`].
 
 use crate::protocol::ErasedService;
 use chinwag_proto::Steps;
@@ -13,17 +14,19 @@ use std::{
 /// A bug that the runtime once had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeededBug {
-    /// A pooled session advances its request number by one for each loan, although a loan can use several.
+    /// A pooled session advances its request number by one each time it is borrowed, although the borrower
+    /// can make several requests.
     CountsLoans,
-    /// The identifier of a keyed update omits the dependencies, which each attempt chooses again.
+    /// The identifier of an update with an idempotency key omits the dependencies, which can differ between
+    /// retries.
     KeyOmitsDependencies,
-    /// A session believes every token.
+    /// A session accepts tokens without verifying them.
     TrustsTokens,
     /// Replicas compare only the counts of their records, and no digests.
     ComparesOnlyCounts,
     /// A write replaces only the values that its session has seen, and not all that its replica has.
     SkipsCatchUp,
-    /// A replica accepts a checked update without its check.
+    /// A replica accepts a checked update without checking that its client has seen the values it replaces.
     SkipsCheck,
     /// A session keeps waiting for updates that no reachable replica can get.
     AwaitsUnreachableUpdates,
@@ -50,7 +53,8 @@ impl SeededBug {
     }
 }
 
-/// Lets all hosts and sessions of the current thread take these steps.
+/// Makes all hosts and sessions of the current thread run `steps` instead of the protocol's handlers, until
+/// the guard is dropped.
 pub fn use_steps(steps: impl Steps<ErasedService> + 'static) -> Guard {
     STEPS.set(Some(Rc::new(steps)));
     Guard(())

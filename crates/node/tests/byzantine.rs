@@ -1,4 +1,4 @@
-//! Malicious members of the cluster: their messages are rejected and counted, or have a limited effect.
+//! Tests that a host rejects and counts the messages of malicious clients and peers, or limits their effect.
 
 use crate::common::hosts::{self, config, open};
 use chinwag_node::{
@@ -6,30 +6,30 @@ use chinwag_node::{
     protocol::{ErasedOp, ErasedQuery, Message, Update},
     storage::MemoryStorage,
     transport::{Address, KeyRole, SenderKey},
-    wire::{Codec, GroupRequest, IncomingSnapshot, Packet},
+    wire::{Codec, ConfigurationRequest, IncomingSnapshot, Packet},
 };
 use chinwag_proto::{
-    ClientId, GroupAction, GroupCommand, Membership, Refusal, ReplicaId, RequestId, Sender, Serial,
-    Timeline, Timestamp,
+    ClientId, ConfigurationAction, ConfigurationCommand, Membership, Refusal, ReplicaId, RequestId,
+    Sender, Serial, Timeline, Timestamp,
 };
 use chinwag_services::{Counter, Store, StoreQuery};
 use std::{net::SocketAddr, time::Duration};
 
-const GROUP: Membership = Membership::of(2);
+const MEMBERSHIP: Membership = Membership::new(2);
 
 fn codec() -> Codec {
-    hosts::codec(GROUP)
+    hosts::codec(MEMBERSHIP)
 }
 
-/// The first replica.
+/// Starts replica 0 of a cluster of two.
 fn host() -> Host {
-    let mut host = open(config(0, GROUP), MemoryStorage::default(), Duration::ZERO);
+    let mut host = open(config(0, MEMBERSHIP), MemoryStorage::default(), Duration::ZERO);
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host
 }
 
 /// Delivers a packet, and returns the replies.
-fn give(host: &mut Host, sender: Sender, message: Message) -> Vec<Packet> {
+fn deliver(host: &mut Host, sender: Sender, message: Message) -> Vec<Packet> {
     let bytes = codec().encode(sender, &Packet::Message(message)).unwrap();
     let from = SocketAddr::from(([127, 0, 0, 1], 7));
     let now = Duration::from_secs(1);
@@ -52,28 +52,30 @@ fn update(client: u64, number: u64, prev: [u64; 2]) -> (Sender, Message) {
     (Sender::FrontEnd(client), Message::Update(update))
 }
 
-fn is_refused(said: &[Packet]) -> bool {
+fn is_refused(replies: &[Packet]) -> bool {
     let overloaded = |packet: &Packet| {
         matches!(packet, Packet::Message(Message::Refused { reason: Refusal::Overloaded, .. }))
     };
-    said.iter().any(overloaded)
+    replies.iter().any(overloaded)
 }
 
 #[test]
 fn client_with_false_dependencies_fills_only_its_quota() {
     let mut host = host();
-    let mut say = |client, number, prev| {
+    let mut refuses = |client, number, prev| {
         let (sender, message) = update(client, number, prev);
-        is_refused(&give(&mut host, sender, message))
+        is_refused(&deliver(&mut host, sender, message))
     };
-    let share = WAITING_UPDATES_MAX as u64;
-    assert!((0..share).all(|number| !say(1, number, [0, 1 << 40])));
-    assert!((share..2 * share).all(|number| say(1, number, [0, 1 << 40])));
-    assert!(!say(1, 3 * share, [0, 0]), "an unblocked update is accepted");
-    assert!(!say(1, 0, [0, 1 << 40]), "a recorded update is answered again");
-    assert!(!say(2, 0, [0, 1 << 40]), "others have their own share");
-    assert_eq!(host.status().pending, share + 1);
-    assert_eq!(host.observer::<Counters>().dropped[&DropReason::MissingDependency], share);
+    let quota = WAITING_UPDATES_MAX as u64;
+
+    assert!((0..quota).all(|number| !refuses(1, number, [0, 1 << 40])));
+    assert!((quota..2 * quota).all(|number| refuses(1, number, [0, 1 << 40])));
+    assert!(!refuses(1, 3 * quota, [0, 0]), "an unblocked update is accepted");
+    assert!(!refuses(1, 0, [0, 1 << 40]), "a recorded update is answered again");
+    assert!(!refuses(2, 0, [0, 1 << 40]), "others have their own share");
+
+    assert_eq!(host.status().pending, quota + 1);
+    assert_eq!(host.observer::<Counters>().dropped[&DropReason::MissingDependency], quota);
 }
 
 #[test]
@@ -81,7 +83,8 @@ fn pull_with_nonexistent_updates_changes_nothing() {
     let mut host = host();
     let before = host.state().clone();
     let pull = Message::Pull { replica_ts: Timestamp::from_iter([1, 0]) };
-    assert_eq!(give(&mut host, Sender::Replica(ReplicaId(1)), pull), []);
+
+    assert_eq!(deliver(&mut host, Sender::Replica(ReplicaId(1)), pull), []);
     assert_eq!(*host.state(), before);
     assert_eq!(host.observer::<Counters>().dropped[&DropReason::Impossible], 1);
 }
@@ -92,19 +95,19 @@ fn refusal_for_a_missing_ordered_update_does_not_panic() {
     let limit = WAITING_UPDATES_MAX as u64;
     for number in 0..limit {
         let (sender, message) = update(1, number, [0, 1]);
-        give(&mut host, sender, message);
+        deliver(&mut host, sender, message);
     }
     let (sender, Message::Update(update)) = update(1, limit, [0, 0]) else { unreachable!() };
-    let update = Update { prev: GROUP.zero().with(ReplicaId::SEQUENCER, 1), ..update };
+    let update = Update { prev: MEMBERSHIP.zero().with(ReplicaId::SEQUENCER, 1), ..update };
 
-    assert!(is_refused(&give(&mut host, sender, Message::Update(update))));
+    assert!(is_refused(&deliver(&mut host, sender, Message::Update(update))));
 }
 
 #[test]
 fn large_waiting_queries_have_a_total_limit() {
-    let config = hosts::config_of::<Store>(0, GROUP);
+    let config = hosts::config_for::<Store>(0, MEMBERSHIP);
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
-    let codec = hosts::codec_of::<Store>(GROUP);
+    let codec = hosts::codec_for::<Store>(MEMBERSHIP);
     let query = ErasedQuery::new::<Store>(StoreQuery::Read(vec!["k".repeat(10_000); 100]));
     let waiting_after = |host: &mut Host, clients: std::ops::Range<u64>, seconds| {
         for id in clients.map(hosts::request) {
@@ -118,7 +121,7 @@ fn large_waiting_queries_have_a_total_limit() {
     };
 
     assert_eq!(waiting_after(&mut host, 0..2, 1), 2);
-    assert_eq!(waiting_after(&mut host, 0..70, 1), 67, "64 MiB, and repetitions count once");
+    assert_eq!(waiting_after(&mut host, 0..70, 1), 67, "64 MiB, and retries count once");
 
     for seconds in [100, 200] {
         host.handle(Duration::from_secs(seconds), Input::Tick).unwrap();
@@ -128,48 +131,51 @@ fn large_waiting_queries_have_a_total_limit() {
 
 #[test]
 fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
-    use KeyRole::{Client, Member, Operator, Reader};
-    let [peer, reader] = [ReplicaId(1), ReplicaId::READER].map(Sender::Replica);
+    use KeyRole::{Client, Member, Operator, ReadReplica};
+    let [peer, read_replica] = [ReplicaId(1), ReplicaId::READ_REPLICA].map(Sender::Replica);
     let (client, update) = update(1, 0, [0, 0]);
-    let chunk = IncomingSnapshot::new(1, 1).end();
+    let chunk = IncomingSnapshot::new(1, 1).release_request();
     let submit = |action| {
-        Packet::GroupRequest(GroupRequest::Submit(
+        Packet::ConfigurationRequest(ConfigurationRequest::Submit(
             Timeline::FIRST,
-            GroupCommand { changes: 0, action },
+            ConfigurationCommand { changes: 0, action },
         ))
     };
-    let join = |key| submit(GroupAction::Join { address: "new:1".into(), directory: 1, key });
+    let join =
+        |key| submit(ConfigurationAction::Join { address: "new:1".into(), directory: 1, key });
+
     let cases: [(_, _, &[_]); _] = [
         (
             client,
             Packet::StatusRequest { round: 0, hurries_gossip: true },
-            &[Client, Reader, Member, Operator],
+            &[Client, ReadReplica, Member, Operator],
         ),
         (client, Packet::Message(update), &[Client, Member, Operator]),
         (client, Packet::BackupRequest(chunk), &[Client, Member, Operator]),
-        (reader, Packet::SnapshotRequest(chunk), &[Reader, Member, Operator]),
+        (read_replica, Packet::SnapshotRequest(chunk), &[ReadReplica, Member, Operator]),
         (peer, Packet::SnapshotRequest(chunk), &[Member, Operator]),
         (
             peer,
-            Packet::Heartbeat { replica_ts: GROUP.zero(), sent_at: Duration::ZERO },
+            Packet::Heartbeat { replica_ts: MEMBERSHIP.zero(), sent_at: Duration::ZERO },
             &[Member, Operator],
         ),
-        (reader, join(Some(1)), &[Member, Operator]),
-        (reader, join(None), &[Operator]),
-        (reader, submit(GroupAction::RemoveLost { id: ReplicaId(1) }), &[Operator]),
+        (read_replica, join(Some(1)), &[Member, Operator]),
+        (read_replica, join(None), &[Operator]),
+        (read_replica, submit(ConfigurationAction::RemoveLost { id: ReplicaId(1) }), &[Operator]),
     ];
 
     for (sender, packet, expected) in cases {
         let bytes = codec().encode(sender, &packet).unwrap();
         let is_permitted = |id, role| {
-            let mut config = config(0, GROUP);
-            config.manager.settings.revoked.insert(2);
+            let mut config = config(0, MEMBERSHIP);
+            config.node.settings.revoked.insert(2);
             let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
             let from = Address { key: SenderKey { id, role }, ..hosts::address(1).into() };
             host.handle(Duration::ZERO, Input::Message { from, bytes: &bytes }).unwrap();
             !host.observer::<Counters>().dropped.contains_key(&DropReason::NotPermitted)
         };
-        for role in [Client, Reader, Member, Operator] {
+
+        for role in [Client, ReadReplica, Member, Operator] {
             assert_eq!(
                 [1, 2].map(|id| is_permitted(id, role)),
                 [expected.contains(&role), false],

@@ -1,13 +1,17 @@
-//! Replicas compute equal values at a common timestamp, whenever they have captured their values.
+//! Tests the comparison of values between replicas that keep applying updates.
+//!
+//! Each replica takes a *capture*: a clone of its value, plus the records that it processes afterwards. From
+//! that it computes its value at a common *target* timestamp. The results must be equal, no matter when each
+//! capture was taken.
 
 use chinwag_models::{
-    mutants::{Variant, rules_of},
+    mutants::{Variant, rules_with_bug},
     test_cluster::{Hook, Numbered, Setting, Step, TestCluster, TestReplica},
 };
 use chinwag_proto::{
-    AppliedUpdate, Capture, Change, ClientId, Effects, Gap, Interruption, LogRecord, ManagerState,
-    Reach, Replica, ReplicaId, ReplicaManager, RequestId, Rules, Serial, Service, ServicePanic,
-    Timestamp, Update, rules::STANDARD,
+    AppliedUpdate, Capture, Change, ClientId, DurableState, Effects, Gap, Interruption, LogRecord,
+    ReplicaId, ReplicaNode, ReplicaState, RequestId, Rules, Serial, Service, ServicePanic,
+    TargetStatus, Timestamp, Update, rules::STANDARD,
 };
 use chinwag_reflect::ValueDigest;
 use chinwag_services::{Counter, Store, StoreOp};
@@ -17,7 +21,7 @@ use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
 const SEEDS: u64 = 100;
 
-/// The store, with operations that store timestamps, leave tombstones, and count.
+/// The store, with a mix of operations on registers, counters and sets, including deletions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Mixed(Store);
 
@@ -75,12 +79,12 @@ impl Hook<Mixed> for Captures {
 
     fn after_replica_step(
         &mut self,
-        node: &ReplicaManager,
-        _: &ManagerState<Mixed>,
+        node: &ReplicaNode,
+        _: &ReplicaState<Mixed>,
         fx: &Effects<Mixed>,
     ) -> Result<(), Infallible> {
         if let Some(capture) = self.0.get_mut(&node.id) {
-            capture.note(&fx.processed);
+            capture.append(&fx.processed);
         }
         Ok(())
     }
@@ -107,8 +111,8 @@ fn play(cluster: &mut Cluster, random: &mut Xoshiro256PlusPlus, steps: usize) {
     }
 }
 
-/// Runs three comparisons under load. Returns the number of digests that equal an earlier one, or `None`
-/// after a false alarm.
+/// Runs three comparisons under random load. Returns how many digests matched the first one of their
+/// comparison, or `None` if any differed, which is a false alarm.
 fn compare(seed: u64, rules: &'static Rules) -> Option<usize> {
     let random = &mut Xoshiro256PlusPlus::seed_from_u64(seed);
     let setting = Setting {
@@ -127,30 +131,33 @@ fn compare(seed: u64, rules: &'static Rules) -> Option<usize> {
         Captures::default(),
         |_| (),
     );
+
     let mut equal = 0;
     for _ in 0..3 {
         let mut target = Timestamp::zero(1);
-        let mut open: Vec<_> = setting.membership().members().collect();
-        for id in &open {
+        let mut pending: Vec<_> = setting.membership().members().collect();
+        for id in &pending {
             play(&mut cluster, random, 6);
-            cluster.hook.0.insert(*id, Capture::of(cluster.replica(*id)));
+            cluster.hook.0.insert(*id, Capture::new(cluster.replica(*id)));
             target.merge(cluster.replica(*id).value_ts());
         }
+
         let mut digests = Vec::new();
         for _ in 0..10 {
             play(&mut cluster, random, 6);
-            open.retain(|id| {
+            pending.retain(|id| {
                 let replica = cluster.replicas[id.index()].durable();
                 // A delayed request can cause a new capture after a restart.
-                let capture = cluster.hook.0.entry(*id).or_insert_with(|| Capture::of(replica));
-                let reach = capture.reach(rules, replica, &target);
-                if reach == Reach::Reached {
+                let capture = cluster.hook.0.entry(*id).or_insert_with(|| Capture::new(replica));
+                let reach = capture.target_status(rules, replica, &target);
+                if reach == TargetStatus::Reached {
                     let value = capture.clone().value_at(rules, &target);
-                    digests.push(ValueDigest::of(&value, &target).unwrap());
+                    digests.push(ValueDigest::compute(&value, &target).unwrap());
                 }
-                reach == Reach::NotYet
+                reach == TargetStatus::NotYet
             });
         }
+
         if digests.iter().any(|digest| *digest != digests[0]) {
             return None;
         }
@@ -177,7 +184,7 @@ fn random_runs_find_the_seeded_bugs() {
         "compares without an update whose first record is later",
         "applies each compared record",
     ] {
-        assert!((0..SEEDS).any(|seed| compare(seed, rules_of(bug)).is_none()), "{bug}");
+        assert!((0..SEEDS).any(|seed| compare(seed, rules_with_bug(bug)).is_none()), "{bug}");
     }
 }
 
@@ -200,17 +207,18 @@ fn record() -> LogRecord<Counter> {
 
 /// Captures the value, makes a change, and returns the value at the target if the replica has reached it.
 fn value_after(
-    mut replica: Replica<Counter>,
+    mut replica: DurableState<Counter>,
     change: &Change<Counter>,
     rules: &Rules,
     target: Timestamp,
-) -> Result<Counter, Reach> {
-    let mut capture = Capture::of(&replica);
+) -> Result<Counter, TargetStatus> {
+    let mut capture = Capture::new(&replica);
     let mut processed = Vec::new();
-    replica.commit_noting(rules, change, &mut processed);
-    capture.note(&processed);
-    match capture.reach(rules, &replica, &target) {
-        Reach::Reached => Ok(capture.value_at(rules, &target)),
+    replica.commit_collecting(rules, change, &mut processed);
+    capture.append(&processed);
+
+    match capture.target_status(rules, &replica, &target) {
+        TargetStatus::Reached => Ok(capture.value_at(rules, &target)),
         other => Err(other),
     }
 }
@@ -223,32 +231,37 @@ fn log(record: LogRecord<Counter>) -> Change<Counter> {
 fn void_record_is_not_applied() {
     let change = log(LogRecord { is_void: true, ..record() });
 
-    let value = value_after(Replica::empty(2), &change, &STANDARD, Timestamp::from_iter([1, 0]));
+    let value =
+        value_after(DurableState::empty(2), &change, &STANDARD, Timestamp::from_iter([1, 0]));
 
     assert_eq!(value, Ok(Counter::default()));
 }
 
 #[test]
 fn replica_with_a_failed_record_stays_behind() {
-    let mut replica = Replica::empty(2);
+    let mut replica = DurableState::empty(2);
     let panic = ServicePanic { method: "apply".into(), input: "1".into(), message: "no".into() };
     let failed = Some((record().key(), record().update.id));
     replica.resume(vec![Interruption { record: failed, panic }]);
 
-    let values = [&STANDARD, rules_of("compares when it has received the target")].map(|rules| {
-        value_after(replica.clone(), &log(record()), rules, Timestamp::from_iter([1, 0]))
-    });
+    let values =
+        [&STANDARD, rules_with_bug("compares when it has received the target")].map(|rules| {
+            value_after(replica.clone(), &log(record()), rules, Timestamp::from_iter([1, 0]))
+        });
 
-    assert_eq!(values, [Err(Reach::NotYet), Ok(Counter::default())]);
+    assert_eq!(values, [Err(TargetStatus::NotYet), Ok(Counter::default())]);
 }
 
-/// A reader has reported the lost record `rm0:1`, and would compare a value that contains it.
+/// A read replica has applied `rm0:1`, which the members have lost for good and skip as a *gap*. A member can
+/// never compute a value at a target that includes this record.
 #[test]
 fn target_with_a_lost_update_is_refused() {
     let change = Change::PassGap { gap: Gap { origin: ReplicaId(0), last: 0, end: 100 } };
 
-    let values = [&STANDARD, rules_of("compares at a target with a lost update")]
-        .map(|rules| value_after(Replica::empty(2), &change, rules, Timestamp::from_iter([1, 0])));
+    let values =
+        [&STANDARD, rules_with_bug("compares at a target with a lost update")].map(|rules| {
+            value_after(DurableState::empty(2), &change, rules, Timestamp::from_iter([1, 0]))
+        });
 
-    assert_eq!(values, [Err(Reach::Never), Ok(Counter::default())]);
+    assert_eq!(values, [Err(TargetStatus::Never), Ok(Counter::default())]);
 }

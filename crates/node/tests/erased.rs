@@ -1,14 +1,17 @@
-//! The erased service must give the same results as the service itself, byte for byte.
+//! Tests that type erasure is transparent.
+//!
+//! The host is not generic over the user's service. It uses `ErasedService`, which forwards each call through
+//! a `ServiceVTable`, and must give the same results as the service itself, byte for byte.
 
 use chinwag_node::{
     protocol::empty_replica,
-    storage::{Saved, encode_changes, migration::recover_from, snapshot},
+    storage::{SavedState, encode_changes, migration::recover_from, snapshot},
     wire::Schema,
 };
 use chinwag_proto::{
-    AppliedUpdate, Change, Encoding, Keys, LogRecord, Membership, MigrateFrom, Migrations, Order,
-    Refresh, Replica, ReplicaId, ReplicaManager, RequestId, Service, ServicePanic, StaleCopy,
-    Timeout, Timestamp, Update,
+    AppliedUpdate, Change, DurableState, Encoding, Keys, LogRecord, Membership, MigrateFrom,
+    Migrations, Order, Refresh, ReplicaId, ReplicaNode, RequestId, Service, ServicePanic,
+    StaleCopy, Timeout, Timestamp, Update,
     encoding::{self, Origin},
     model,
     rules::STANDARD,
@@ -16,7 +19,7 @@ use chinwag_proto::{
 };
 use chinwag_reflect::{
     ValueDigest,
-    erased::{Earlier, ErasedOp, ErasedQuery, ErasedService, ServiceTable},
+    erased::{EarlierVersion, ErasedOp, ErasedQuery, ErasedService, ServiceVTable},
     json,
 };
 use chinwag_services::{
@@ -51,11 +54,12 @@ impl Service for Titles {
     }
 }
 
-/// The second version, with another encoding. It has the methods that the ready-made services leave out.
+/// The second version, with another encoding. It overrides the optional methods that the built-in services
+/// omit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Notes {
     notes: BTreeMap<String, Value>,
-    /// The digest ignores the order of a set, and knows a set only by the name of its type.
+    /// Tests that erasure preserves type names, by which the digest recognises a set and ignores its order.
     titles: BTreeSet<String>,
     calls: Vec<String>,
 }
@@ -191,7 +195,7 @@ impl MigrateFrom<Titles> for Notes {
     }
 }
 
-/// Returns the record with this number, from 1, in a cluster of two replicas.
+/// Returns the change that logs rm0's record `number`, counted from 1, in a cluster of two replicas.
 fn record<S: Service>(number: u64, op: &S::Op) -> Change<S> {
     let id = RequestId::in_model(0, number);
     let prev = Timestamp::from_iter([number - 1, 0]);
@@ -221,9 +225,10 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
             note!(serde_json::from_str::<$type>("[[null]]").map_err(|error| error.to_string()));
         };
     }
+
     note!(S::name(), S::encoding(), S::fence());
     let ts = Timestamp::from_iter([9, 9]);
-    let mut replica = Replica::<S>::empty(2);
+    let mut replica = DurableState::<S>::empty(2);
     let mut applied = 0;
     for op in ops {
         note_data!(op, S::Op);
@@ -234,6 +239,7 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
         note!(replica.value().has_left_unchanged(RequestId::in_model(1, 0), "other"));
         note!(replica.value().tick(&[]), replica.value().expiry(7), replica.value().timeouts());
         note!(replica.value().decide(&[], op), replica.value().decide(ops, op));
+
         let update =
             AppliedUpdate { op, id: RequestId::in_model(1, 0), prev: &ts, ts: &ts, time_ms: 0 };
         let mut copy = replica.value().clone();
@@ -243,24 +249,28 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
         copy.reindex();
         note!(copy.collect_garbage());
         note!(result, copy, replica.value());
+
         if result.is_ok() && S::order(op) == Order::Causal {
             applied += 1;
             replica.commit(&STANDARD, &record(applied, op));
         }
     }
+
     for query in queries {
         note_data!(query, S::Query);
         let answer = replica.value().answer(query);
         note_data!(&answer, S::Answer);
         note!(S::shortened(&answer), S::concerns(&ops[0], query), S::keys_of_query(query));
     }
+
     let bytes = encoding::encode_with_value(replica.value(), &replica.with_value(())).unwrap();
-    let (value, rest) = encoding::decode_with_value::<S, Replica<S, ()>>(&bytes).unwrap();
+    let (value, rest) = encoding::decode_with_value::<S, DurableState<S, ()>>(&bytes).unwrap();
     assert_eq!(rest.with_value(value), replica);
-    // Compact operations inside other data have their length in addition.
+    // Skip the bytes of the compact encoding, where erasure adds a length prefix to nested operations.
     let bytes = if S::encoding() == Encoding::Compact { Vec::new() } else { bytes };
     note!(bytes, digest(replica.value(), replica.value_ts()));
     note!(serde_json::to_string(replica.value()).ok());
+
     note!(S::samples().operations.map(|list| list(replica.value(), 0)));
     for model in S::samples().models {
         note!(model, model.replicas);
@@ -273,11 +283,11 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
 }
 
 fn assert_transparent<S: Service>(ops: &[S::Op], queries: &[S::Query]) {
-    let expected = observe::<S>(ops, queries, ValueDigest::of);
+    let expected = observe::<S>(ops, queries, ValueDigest::compute);
 
     let ops: Vec<_> = ops.iter().cloned().map(ErasedOp::new::<S>).collect();
     let queries: Vec<_> = queries.iter().cloned().map(ErasedQuery::new::<S>).collect();
-    let found = ServiceTable::of::<S>()
+    let found = ServiceVTable::for_service::<S>()
         .scope(|| observe::<ErasedService>(&ops, &queries, ErasedService::digest));
 
     assert_eq!(found.len(), expected.len());
@@ -312,7 +322,7 @@ fn other_ready_made_services_are_transparent() {
 
 #[test]
 fn erased_service_counts_each_decision_of_a_proposal_once() {
-    let service = ServiceTable::of::<BankAccount>();
+    let service = ServiceVTable::for_service::<BankAccount>();
     let mut replica = empty_replica(service, 2);
     let op = ErasedOp::new::<BankAccount>;
     service.scope(|| replica.commit(&STANDARD, &record(1, &op(BankOp::Deposit(3)))));
@@ -340,17 +350,18 @@ fn erased_service_of_a_user_is_transparent() {
 
 #[test]
 fn stored_and_sent_data_of_an_earlier_version_are_migrated() {
-    let [old, new] = [ServiceTable::of::<Titles>(), ServiceTable::of::<Notes>()];
+    let [old, new] =
+        [ServiceVTable::for_service::<Titles>(), ServiceVTable::for_service::<Notes>()];
     let title = |text: &str| ErasedOp::new::<Titles>(text.to_owned());
     let mut stored = empty_replica(old, 2);
     old.scope(|| stored.commit(&STANDARD, &record(1, &title("stored"))));
     let snapshot = snapshot::encode(&stored).unwrap();
     let batch = encode_changes(&[record(2, &title("logged"))]).unwrap();
-    let saved = Saved { snapshot: Some(snapshot), batches: vec![batch], ..Saved::default() };
-    let manager = ReplicaManager::new(ReplicaId(0), Membership::of(2));
-    let earlier = Earlier::find(new, 1).unwrap();
+    let saved = SavedState { root: Some(snapshot), batches: vec![batch], ..SavedState::default() };
+    let node = ReplicaNode::new(ReplicaId(0), Membership::new(2));
+    let earlier = EarlierVersion::find(new, 1).unwrap();
 
-    let replica = recover_from(new, &Schema::of::<Titles>(), &manager, &saved).unwrap();
+    let replica = recover_from(new, &Schema::for_service::<Titles>(), &node, &saved).unwrap();
     let sent = title("sent").encode().unwrap();
     let (op, _) = earlier.take_op(&sent, Origin::Client).unwrap();
     let answer = earlier.encode_answer(&json::parse_data(new, b"7").unwrap());
@@ -363,29 +374,33 @@ fn stored_and_sent_data_of_an_earlier_version_are_migrated() {
     assert_eq!(answer, Some(vec![7]));
 }
 
-/// After a change here, the wire, the disk and backups need new version numbers.
+/// If these bytes change, the wire, disk and backup formats need new version numbers.
 #[test]
-fn compact_operation_inside_other_data_has_its_length() {
+fn nested_compact_operation_has_a_length_prefix() {
     let ops = vec![ErasedOp::new::<Counter>(1_000)];
 
     let bytes = postcard::to_allocvec(&ops).unwrap();
 
     assert_eq!(bytes, [1, 2, 0xd0, 0x0f]);
-    assert_eq!(ServiceTable::of::<Counter>().scope(|| postcard::from_bytes(&bytes)), Ok(ops));
+    assert_eq!(
+        ServiceVTable::for_service::<Counter>().scope(|| postcard::from_bytes(&bytes)),
+        Ok(ops)
+    );
 }
 
 #[test]
 fn only_a_self_describing_service_keeps_untyped_integers_as_numbers() {
     let write = |service| json::write_data(service, &json!(1)).unwrap();
 
-    assert_eq!(write(ServiceTable::of::<Notes>()), b"1");
-    assert_eq!(write(ServiceTable::of::<Counter>()), br#""1""#);
+    assert_eq!(write(ServiceVTable::for_service::<Notes>()), b"1");
+    assert_eq!(write(ServiceVTable::for_service::<Counter>()), br#""1""#);
 }
 
 #[test]
 fn scope_ends_with_a_panic_and_excludes_other_threads() {
-    ServiceTable::of::<Notes>().scope(|| {
-        let inner = || ServiceTable::of::<Titles>().scope(|| panic!("{}", ErasedService::name()));
+    ServiceVTable::for_service::<Notes>().scope(|| {
+        let inner =
+            || ServiceVTable::for_service::<Titles>().scope(|| panic!("{}", ErasedService::name()));
 
         let panic = catch_unwind(inner).unwrap_err();
 

@@ -1,5 +1,5 @@
-//! The limit of a frame in the journal. The library's other tests of the journal count allocations, and
-//! their allocator would write all four gibibytes.
+//! Tests the size limit of a journal frame. This is not among the journal's unit tests, because they use a
+//! counting allocator that would really write all 4 GiB.
 
 use chinwag_node::{
     storage::{FRAME_BYTES_MAX, FaultyDisk, FileStorage, Identity, Storage, StorageError},
@@ -7,7 +7,7 @@ use chinwag_node::{
 };
 use chinwag_proto::ReplicaId;
 
-/// The system provides no memory for zeros that nobody touches.
+/// The huge buffer costs no memory, because the operating system maps zeroed pages lazily.
 #[test]
 fn frame_of_four_gibibytes_is_refused_without_loss() {
     let identity = Identity {
@@ -18,7 +18,7 @@ fn frame_of_four_gibibytes_is_refused_without_loss() {
         types: Default::default(),
     };
     let mut disk = FaultyDisk::default();
-    let mut storage = FileStorage::on(&mut disk, &identity, Some(9)).unwrap();
+    let mut storage = FileStorage::open_on(&mut disk, &identity, Some(9)).unwrap();
     storage.load().unwrap();
     storage.append(b"before").unwrap();
     let huge = vec![0; FRAME_BYTES_MAX + 1];
@@ -26,6 +26,6 @@ fn frame_of_four_gibibytes_is_refused_without_loss() {
     assert!(matches!(storage.append(&huge), Err(StorageError::TooLarge { .. })));
 
     storage.append(b"after").unwrap();
-    let saved = FileStorage::on(&mut disk, &identity, None).unwrap().load().unwrap();
+    let saved = FileStorage::open_on(&mut disk, &identity, None).unwrap().load().unwrap();
     assert_eq!(saved.batches, [&b"before"[..], b"after"]);
 }

@@ -1,39 +1,46 @@
-//! The proposals of a leader, step by step.
+//! Drives a consensus leader message by message, and checks what it proposes.
 
 use crate::common::hosts::request;
 use chinwag_proto::{
-    Ballot, Effects, Input, LogRecord, ManagerState, Membership, Message, Phase, Proposal, Replica,
-    ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Service, Timer, Update, View,
+    Ballot, ConsensusMessage, DurableState, Effects, Input, LogRecord, Membership, Message, Phase,
+    Proposal, ReplicaId, ReplicaNode, ReplicaState, RequestId, Sender, Service, Timer, Update,
+    View,
 };
 use chinwag_services::{BankAccount, BankOp, Store, StoreOp};
 use std::sync::Arc;
 
-const GROUP: Membership = Membership::of(3);
+const MEMBERSHIP: Membership = Membership::new(3);
 const VIEW: View = View { round: 1, leader: ReplicaId(0) };
 
-struct Leader<S: Service>(ManagerState<S>);
+struct Leader<S: Service>(ReplicaState<S>);
 
 impl<S: Service> Leader<S> {
-    /// Starts rm0, which gets this first request and wins the election.
+    /// Starts rm0, and makes it the leader by sending it the ordered update `op` and rm1's promise.
     fn elected_for(op: S::Op) -> Self {
-        let mut leader = Self(Self::node().start(Replica::empty(3), &mut Effects::default()));
+        let mut leader = Self(Self::node().start(DurableState::empty(3), &mut Effects::default()));
         leader.update(request(1), op);
-        leader.hears(Sequencing::Joined { view: VIEW, accepted: None });
+        leader.receive(ConsensusMessage::Joined { view: VIEW, accepted: None });
         leader
     }
 
-    fn node() -> ReplicaManager {
-        ReplicaManager::new(VIEW.leader, GROUP)
+    fn node() -> ReplicaNode {
+        ReplicaNode::new(VIEW.leader, MEMBERSHIP)
     }
 
     fn update(&mut self, id: RequestId, op: S::Op) {
-        let update =
-            Update { id, period: 0, acknowledged: id.serial, prev: GROUP.zero(), op, time_ms: 0 };
+        let update = Update {
+            id,
+            period: 0,
+            acknowledged: id.serial,
+            prev: MEMBERSHIP.zero(),
+            op,
+            time_ms: 0,
+        };
         self.step(Input::Message(Sender::FrontEnd(id.client), Message::Update(update)));
     }
 
-    fn hears(&mut self, vote: Sequencing<S>) -> Vec<S::Op> {
-        self.step(Input::Message(Sender::Replica(ReplicaId(1)), Message::Sequencing(vote)))
+    fn receive(&mut self, consensus: ConsensusMessage<S>) -> Vec<S::Op> {
+        self.step(Input::Message(Sender::Replica(ReplicaId(1)), Message::Consensus(consensus)))
     }
 
     /// Returns the operations that the leader proposes in this step.
@@ -41,7 +48,7 @@ impl<S: Service> Leader<S> {
         let mut fx = Effects::default();
         Self::node().handle(&mut self.0, input, &mut fx);
         let proposed = fx.sends.into_iter().find_map(|(_, message)| {
-            let Message::Sequencing(Sequencing::Propose(proposal)) = message else {
+            let Message::Consensus(ConsensusMessage::Propose(proposal)) = message else {
                 return None;
             };
             Some(proposal.records.iter().map(|record| record.update.op.clone()).collect())
@@ -57,14 +64,16 @@ fn waiting_requests_share_proposals() {
         leader.update(request((1 << 60) + client), BankOp::Withdraw(0));
     }
 
-    let accept =
-        |count| leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } }).len();
+    let accept = |count| {
+        leader.receive(ConsensusMessage::Accepted { ballot: Ballot { view: VIEW, count } }).len()
+    };
     let lengths: Vec<_> = (1..=5).map(accept).collect();
 
     assert_eq!(lengths, [3_000, 0, 0, 0, 0]);
 }
 
-/// The keys are so long that each tick ends only one lease.
+/// A *tick* is an update that the leader proposes itself, to expire leases. The keys here are so long that
+/// each tick expires only one lease, so several ticks compete with the clients' requests.
 #[test]
 fn clients_and_ticks_take_turns() {
     let fence = || Store::fence().unwrap();
@@ -77,14 +86,15 @@ fn clients_and_ticks_take_turns() {
         );
     }
 
-    let vote = |count| {
+    let next_is_tick = |count| {
         leader.update(request(2 + count), fence());
         leader.step(Input::Clock(0));
         leader.step(Input::Clock(50));
-        let next = leader.hears(Sequencing::Accepted { ballot: Ballot { view: VIEW, count } });
+        let next =
+            leader.receive(ConsensusMessage::Accepted { ballot: Ballot { view: VIEW, count } });
         matches!(next[0], StoreOp::Evict(_))
     };
-    let is_tick: Vec<_> = (1..=7).map(vote).collect();
+    let is_tick: Vec<_> = (1..=7).map(next_is_tick).collect();
 
     assert_eq!(is_tick, [false, false, true, false, true, false, true]);
 }
@@ -102,15 +112,16 @@ fn abandoned_immediate_update_frees_its_position() {
 /// Only rm1 and the failed leader rm4 hold the dependencies of a proposal. Then rm1 fails, too.
 #[test]
 fn candidate_stops_waiting_for_a_failed_voter() {
-    let membership = Membership::of(5);
-    let node = ReplicaManager::new(ReplicaId(0), membership);
-    let mut state = node.start(Replica::<BankAccount>::empty(5), &mut Effects::default());
+    let membership = Membership::new(5);
+    let node = ReplicaNode::new(ReplicaId(0), membership);
+    let mut state = node.start(DurableState::<BankAccount>::empty(5), &mut Effects::default());
     let mut step = |input| node.handle(&mut state, input, &mut Effects::default());
-    let says =
-        |from, vote| Input::Message(Sender::Replica(ReplicaId(from)), Message::Sequencing(vote));
+    let from_peer = |from, consensus| {
+        Input::Message(Sender::Replica(ReplicaId(from)), Message::Consensus(consensus))
+    };
     let old = View { round: 1, leader: ReplicaId(4) };
     let view = View { round: 2, ..VIEW };
-    let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted });
+    let joins = |from, accepted| from_peer(from, ConsensusMessage::Joined { view, accepted });
     let withdrawal = |id: RequestId, prev| Update {
         id,
         period: 0,
@@ -119,12 +130,14 @@ fn candidate_stops_waiting_for_a_failed_voter() {
         op: BankOp::Withdraw(0),
         time_ms: 0,
     };
+
     let update = withdrawal(request(1), membership.zero().with(old.leader, 1));
     let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
     let records = vec![Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update))];
     let accepted =
-        Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records, group: None });
-    step(says(4, Sequencing::NewView { view: old }));
+        Arc::new(Proposal { ballot: Ballot { view: old, count: 1 }, records, configuration: None });
+
+    step(from_peer(4, ConsensusMessage::NewView { view: old }));
     let update = Message::Update(withdrawal(request(2), membership.zero()));
     step(Input::Message(Sender::FrontEnd(request(2).client), update));
     step(Input::Timer(Timer::Order));
@@ -134,6 +147,6 @@ fn candidate_stops_waiting_for_a_failed_voter() {
     step(joins(3, None));
     step(Input::Timer(Timer::Order));
 
-    let phase = &state.sequencer.phase;
+    let phase = &state.consensus.phase;
     assert!(matches!(phase, Phase::Leader { proposal: Some(_), .. }), "{phase:?}");
 }

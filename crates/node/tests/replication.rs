@@ -1,33 +1,34 @@
-//! Which records a host sends to its peer, and when it sends them again. The simulator has the cases with
-//! more replicas.
+//! Tests which records a host gossips to its peer, and when it retransmits them. A *pull* is a request for
+//! missing records. Cases with more than two replicas run in the simulator.
 
 use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address, codec, config, open, request};
 use chinwag_node::{
     host::{
-        Counters, DropReason, Host, Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL, READERS_MAX,
-        WINDOW_BYTES_MIN,
+        Counters, DropReason, Host, Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL,
+        READ_REPLICAS_MAX, WINDOW_BYTES_MIN,
     },
     protocol::{ErasedQuery, Message},
     storage::MemoryStorage,
     transport::Address,
-    wire::{Pace, Packet, ReaderPoll},
+    wire::{Pace, Packet, ReadReplicaPoll},
 };
 use chinwag_proto::{
-    BACKLOG_RECORDS_MIN, Membership, ReaderProgress, ReplicaId, STEP_RECORDS_MAX, Sender,
+    BACKLOG_RECORDS_MIN, Membership, ReadReplicaProgress, ReplicaId, STEP_RECORDS_MAX, Sender,
 };
 use chinwag_services::Counter;
 use std::time::Duration;
 
-const GROUP: Membership = Membership::of(2);
-/// A time at which the host may repeat the requests of its start.
+const MEMBERSHIP: Membership = Membership::new(2);
+/// A time late enough after the start that the host may send another pull.
 const LATER: Duration = Duration::from_millis(10);
 
 type Messages = Vec<(Address, Vec<u8>)>;
 
-/// Creates a host that gossips after each update and has already sent its first messages.
+/// Creates a host that has already sent its first messages. It gossips after every `batch` updates, or only
+/// on its timer if `batch` is 0.
 fn host(id: u16, batch: u32) -> Host {
-    let mut config = config(id, GROUP);
-    config.manager.batch = batch;
+    let mut config = config(id, MEMBERSHIP);
+    config.node.batch = batch;
     let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
     host.handle(Duration::ZERO, Input::Tick).unwrap();
     host
@@ -35,7 +36,7 @@ fn host(id: u16, batch: u32) -> Host {
 
 /// Delivers an update of a new client. Returns the messages to the peer.
 fn update(host: &mut Host, now: Duration, number: u64) -> Messages {
-    let bytes = hosts::update(GROUP, request(number), GROUP.zero(), 1);
+    let bytes = hosts::update(MEMBERSHIP, request(number), MEMBERSHIP.zero(), 1);
     let output =
         host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap();
     output.messages.into_iter().filter(|(to, _)| *to != address(9).into()).collect()
@@ -47,17 +48,17 @@ fn tick(host: &mut Host, now: Duration) -> Messages {
 
 /// Delivers all messages, and returns the replies.
 fn deliver(host: &mut Host, now: Duration, from: u16, messages: &Messages) -> Messages {
-    let mut back = Vec::new();
+    let mut replies = Vec::new();
     for (_, bytes) in messages {
         let input = Input::Message { from: address(from).into(), bytes };
-        back.extend(host.handle(now, input).unwrap().messages);
+        replies.extend(host.handle(now, input).unwrap().messages);
     }
-    back
+    replies
 }
 
 /// Returns the number of records in these messages.
-fn records(messages: &Messages) -> usize {
-    let count = |(_, bytes): &(Address, Vec<u8>)| match codec(GROUP).decode(bytes) {
+fn count_records(messages: &Messages) -> usize {
+    let count = |(_, bytes): &(Address, Vec<u8>)| match codec(MEMBERSHIP).decode(bytes) {
         Ok((_, Packet::Message(Message::Gossip(gossip)))) => gossip.log.len(),
         _ => 0,
     };
@@ -65,53 +66,56 @@ fn records(messages: &Messages) -> usize {
 }
 
 fn is_heartbeat(bytes: &[u8]) -> bool {
-    matches!(codec(GROUP).decode(bytes), Ok((_, Packet::Heartbeat { .. })))
+    matches!(codec(MEMBERSHIP).decode(bytes), Ok((_, Packet::Heartbeat { .. })))
 }
 
-fn pulls(messages: &Messages) -> usize {
+fn count_pulls(messages: &Messages) -> usize {
     let is_pull = |(_, bytes): &&(Address, Vec<u8>)| {
-        matches!(codec(GROUP).decode(bytes), Ok((_, Packet::Message(Message::Pull { .. }))))
+        matches!(codec(MEMBERSHIP).decode(bytes), Ok((_, Packet::Message(Message::Pull { .. }))))
     };
     messages.iter().filter(is_pull).count()
 }
 
 /// Returns the number of updates of rm0 that this host holds.
 fn held(host: &Host) -> u64 {
-    host.state().replica.replica_ts().get(ReplicaId(0))
+    host.state().durable.replica_ts().get(ReplicaId(0))
 }
 
 #[test]
-fn records_in_flight_are_not_repeated() {
+fn records_in_flight_are_not_retransmitted() {
     let mut rm0 = host(0, 1);
     let mut rm1 = host(1, 1);
 
     let mut sent = 0;
     for number in 1..=50 {
         let gossip = update(&mut rm0, MS, number);
-        sent += records(&gossip);
+        sent += count_records(&gossip);
         deliver(&mut rm1, MS, 0, &gossip);
     }
-    sent += records(&tick(&mut rm0, GOSSIP_INTERVAL));
+    sent += count_records(&tick(&mut rm0, GOSSIP_INTERVAL));
 
     assert_eq!((sent, held(&rm1)), (50, 50));
 }
 
 #[test]
-fn lost_records_are_repeated_after_a_report() {
+fn lost_records_are_retransmitted_after_a_report() {
     let mut rm0 = host(0, 1);
     let mut rm1 = host(1, 1);
     update(&mut rm0, MS, 1);
 
-    let told = tick(&mut rm0, GOSSIP_INTERVAL);
-    let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &told);
+    let announcement = tick(&mut rm0, GOSSIP_INTERVAL);
+    let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &announcement);
     let answer = deliver(&mut rm0, GOSSIP_INTERVAL, 1, &asked);
 
-    assert_eq!((records(&told), pulls(&asked), records(&answer)), (0, 1, 1));
+    assert_eq!(
+        (count_records(&announcement), count_pulls(&asked), count_records(&answer)),
+        (0, 1, 1)
+    );
 }
 
-/// A pull says which records the peer had when it asked, and further ones were on their way by then.
+/// A pull reports what the peer held when it asked. Records that were in flight then must not be sent again.
 #[test]
-fn pull_does_not_repeat_records_in_flight() {
+fn pull_does_not_retransmit_records_in_flight() {
     let mut rm0 = host(0, 1);
     let mut rm1 = host(1, 1);
     update(&mut rm0, LATER, 1);
@@ -119,10 +123,11 @@ fn pull_does_not_repeat_records_in_flight() {
     let asked = query(&mut rm1, LATER, 1, 1);
     let answer = deliver(&mut rm0, LATER, 1, &asked);
 
-    assert_eq!((pulls(&asked), records(&answer)), (1, 0));
+    assert_eq!((count_pulls(&asked), count_records(&answer)), (1, 0));
 }
 
-/// Clients get their turn between two calls, and no step waits for the timer of gossip.
+/// Small steps let the host serve clients in between. The next step is due immediately, without waiting for
+/// the gossip timer.
 #[test]
 fn backlog_is_sent_and_discarded_in_small_steps() {
     let mut rm0 = host(0, 0);
@@ -139,10 +144,10 @@ fn backlog_is_sent_and_discarded_in_small_steps() {
     deliver(&mut rm0, now, 1, &report);
     let logs = [(); 2].map(|()| {
         let wake_at = rm0.handle(now, Input::Tick).unwrap().wake_at;
-        (rm0.state().replica.log_len(), wake_at)
+        (rm0.state().durable.log_len(), wake_at)
     });
 
-    assert_eq!(parts.each_ref().map(records), [STEP_RECORDS_MAX; 4]);
+    assert_eq!(parts.each_ref().map(count_records), [STEP_RECORDS_MAX; 4]);
     assert_eq!(logs, [2, 3].map(|steps| (backlog - steps * STEP_RECORDS_MAX, now)));
 }
 
@@ -158,13 +163,13 @@ fn silent_peer_gets_no_records_until_it_asks() {
     let at_first: Messages = ticks.by_ref().take(100).flatten().collect();
     let later: Messages = ticks.flatten().filter(|(_, bytes)| !is_heartbeat(bytes)).collect();
     let now = GOSSIP_INTERVAL * 200 + QUIET_GOSSIP_INTERVAL;
-    let told = tick(&mut rm0, now);
-    let asked = deliver(&mut rm1, now, 0, &told);
+    let announcement = tick(&mut rm0, now);
+    let asked = deliver(&mut rm1, now, 0, &announcement);
     let answer = deliver(&mut rm0, now, 1, &asked);
     deliver(&mut rm1, now, 0, &answer);
 
-    assert_eq!(records(&at_first), 1_000);
-    assert_eq!((records(&later), later.len()), (0, 10), "one message each second");
+    assert_eq!(count_records(&at_first), 1_000);
+    assert_eq!((count_records(&later), later.len()), (0, 10), "one message each second");
     assert_eq!(held(&rm1), 1_000);
 }
 
@@ -179,7 +184,7 @@ fn gap_is_requested_and_filled_at_once() {
     let answer = deliver(&mut rm0, LATER, 1, &asked);
     deliver(&mut rm1, LATER, 0, &answer);
 
-    assert_eq!((records(&second), pulls(&asked), records(&answer)), (1, 1, 2));
+    assert_eq!((count_records(&second), count_pulls(&asked), count_records(&answer)), (1, 1, 2));
     assert_eq!(held(&rm1), 2);
 }
 
@@ -194,13 +199,13 @@ fn gap_is_not_requested_twice_at_once() {
     let mut asked = 0;
     for number in 2..=20 {
         let gossip = update(&mut rm0, LATER, number);
-        asked += pulls(&deliver(&mut rm1, LATER, 0, &gossip));
+        asked += count_pulls(&deliver(&mut rm1, LATER, 0, &gossip));
     }
 
     assert_eq!(asked, 1);
 }
 
-/// The backlog is longer than the window. The clock stands still, so no timer fires.
+/// The backlog exceeds the flow-control window. The clock stands still, so no timer fires.
 #[test]
 fn long_backlog_needs_no_timer() {
     let mut rm0 = host(0, 0);
@@ -213,7 +218,7 @@ fn long_backlog_needs_no_timer() {
     let at_first: usize = to_rm1.iter().map(|(_, bytes)| bytes.len()).sum();
     let mut sent = 0;
     while !to_rm1.is_empty() {
-        sent += records(&to_rm1);
+        sent += count_records(&to_rm1);
         let asked = deliver(&mut rm1, GOSSIP_INTERVAL, 0, &to_rm1);
         to_rm1 = deliver(&mut rm0, GOSSIP_INTERVAL, 1, &asked);
     }
@@ -223,17 +228,17 @@ fn long_backlog_needs_no_timer() {
 }
 
 /// Sends a query that depends on this many updates of rm0. Returns the messages to rm0.
-fn query(host: &mut Host, now: Duration, number: u64, builds_on: u64) -> Messages {
-    let output = query_beyond(host, now, number, [builds_on, 0]);
+fn query(host: &mut Host, now: Duration, number: u64, depends_on: u64) -> Messages {
+    let output = query_beyond(host, now, number, [depends_on, 0]);
     output.messages.into_iter().filter(|(to, _)| *to == address(0).into()).collect()
 }
 
-fn query_beyond(host: &mut Host, now: Duration, number: u64, builds_on: [u64; 2]) -> Output {
+fn query_beyond(host: &mut Host, now: Duration, number: u64, depends_on: [u64; 2]) -> Output {
     let id = request(number);
-    let prev = builds_on.into_iter().collect();
+    let prev = depends_on.into_iter().collect();
     let packet =
         Packet::Message(Message::Query { id, prev, query: ErasedQuery::new::<Counter>(()) });
-    let bytes = codec(GROUP).encode(Sender::FrontEnd(id.client), &packet).unwrap();
+    let bytes = codec(MEMBERSHIP).encode(Sender::FrontEnd(id.client), &packet).unwrap();
     host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap()
 }
 
@@ -248,7 +253,7 @@ fn each_query_pulls_its_dependencies_at_once() {
         let answer = deliver(&mut rm0, LATER, 1, &asked);
         deliver(&mut rm1, LATER, 0, &answer);
 
-        assert_eq!((pulls(&asked), held(&rm1)), (1, number));
+        assert_eq!((count_pulls(&asked), held(&rm1)), (1, number));
     }
 }
 
@@ -257,11 +262,11 @@ fn each_query_pulls_its_dependencies_at_once() {
 #[test]
 fn pulls_for_impossible_dependencies_are_limited() {
     let mut rm1 = host(1, 0);
-    let mut asked = vec![(LATER, pulls(&query(&mut rm1, LATER, 1, 77)))];
+    let mut asked = vec![(LATER, count_pulls(&query(&mut rm1, LATER, 1, 77)))];
     let mut now = LATER;
     while now < LATER + GOSSIP_INTERVAL * 10 {
         now += MS;
-        asked.push((now, pulls(&tick(&mut rm1, now))));
+        asked.push((now, count_pulls(&tick(&mut rm1, now))));
     }
 
     let at: Vec<_> = asked.iter().filter(|(_, n)| *n > 0).map(|(at, _)| *at - LATER).collect();
@@ -281,16 +286,16 @@ fn replica_never_pulls_from_itself() {
 #[test]
 fn member_holds_a_limited_number_of_polls() {
     let mut member = host(0, 0);
-    let progress = ReaderProgress {
-        replica_ts: GROUP.zero(),
-        discarded: GROUP.zero(),
+    let progress = ReadReplicaProgress {
+        replica_ts: MEMBERSHIP.zero(),
+        discarded: MEMBERSHIP.zero(),
         epoch: 0,
         timeline: Default::default(),
     };
-    let poll = Packet::ReaderPoll(ReaderPoll { progress, pace: Pace::Round });
-    let bytes = codec(GROUP).encode(Sender::Replica(ReplicaId::READER), &poll).unwrap();
+    let poll = Packet::ReadReplicaPoll(ReadReplicaPoll { progress, pace: Pace::Round });
+    let bytes = codec(MEMBERSHIP).encode(Sender::Replica(ReplicaId::READ_REPLICA), &poll).unwrap();
 
-    for node in (100..).take(READERS_MAX + 5).chain([100]) {
+    for node in (100..).take(READ_REPLICAS_MAX + 5).chain([100]) {
         let input = Input::Message { from: address(node).into(), bytes: &bytes };
         member.handle_input(MS, input).unwrap();
     }

@@ -1,10 +1,12 @@
-//! The rows that checkpoints write and delete, and the changes that begin a checkpoint. `engine.rs` tests the
-//! storage engine below them.
+//! Tests which rows a checkpoint writes and deletes, and what triggers one. `engine.rs` tests the storage
+//! engine underneath.
+//!
+//! A checkpoint consists of the rows of the tables and a *root*, which holds the rest of the replica's state.
 
 use crate::common::hosts;
 use chinwag_node::{
     host::{Counters, Host, Input},
-    protocol::{ErasedOp, Message, ServiceTable, Update, empty_replica},
+    protocol::{ErasedOp, Message, ServiceVTable, Update, empty_replica},
     storage::{Checkpoint, MemoryStorage, Storage},
     wire::Packet,
 };
@@ -14,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The second replica is absent, so all records stay in the log.
-const GROUP: Membership = Membership::of(2);
+const MEMBERSHIP: Membership = Membership::new(2);
 
 /// A service whose operations are much shorter than its rows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -38,35 +40,38 @@ impl Service for Blanks {
     }
 }
 
-type BlanksHost = Host;
-
 /// Sends the first update of the client with this number.
-fn send(host: &mut BlanksHost, client: u64, op: (u64, u32)) {
+fn send(host: &mut Host, client: u64, op: (u64, u32)) {
     let id = hosts::request(client);
     let update = Update {
         id,
         period: 0,
         acknowledged: id.serial,
-        prev: GROUP.zero(),
+        prev: MEMBERSHIP.zero(),
         op: ErasedOp::new::<Blanks>(op),
         time_ms: 0,
     };
+
     let packet = Packet::Message(Message::Update(update));
-    let bytes =
-        hosts::codec_of::<Blanks>(GROUP).encode(Sender::FrontEnd(id.client), &packet).unwrap();
+    let bytes = hosts::codec_for::<Blanks>(MEMBERSHIP)
+        .encode(Sender::FrontEnd(id.client), &packet)
+        .unwrap();
     let input = Input::Message { from: hosts::address(9).into(), bytes: &bytes };
     host.handle(hosts::MS, input).unwrap();
 }
 
-/// Returns a host whose checkpoint has this number of rows with this length.
-fn filled(rows: u64, length: u32) -> BlanksHost {
-    let mut host =
-        hosts::open(hosts::config_of::<Blanks>(0, GROUP), MemoryStorage::default(), Duration::ZERO);
+/// Returns a host that has checkpointed `rows` rows of `length` bytes each.
+fn filled(rows: u64, length: u32) -> Host {
+    let mut host = hosts::open(
+        hosts::config_for::<Blanks>(0, MEMBERSHIP),
+        MemoryStorage::default(),
+        Duration::ZERO,
+    );
     for key in 0..rows {
         send(&mut host, key, (key, length));
     }
     host.checkpoint().unwrap();
-    assert_eq!(host.state().replica.log_len() as u64, rows);
+    assert_eq!(host.state().durable.log_len() as u64, rows);
     host
 }
 
@@ -77,36 +82,37 @@ fn short_root_replaces_all_parts_of_a_long_one() {
 
     storage.checkpoint(b"short".into()).unwrap();
 
-    assert_eq!(storage.load().unwrap().snapshot.map(|root| root.len()), Some(5));
+    assert_eq!(storage.load().unwrap().root.map(|root| root.len()), Some(5));
 }
 
-/// A migration can drop a table. Its rows would return in a later table with the same name.
+/// A migration can drop a table. If its rows stayed, they would reappear in a later table of the same name.
 #[test]
 fn checkpoint_deletes_the_rows_of_a_dropped_table() {
     let storages = [filled(3, 1).into_storage::<MemoryStorage>(), MemoryStorage::default()];
 
     let [used, fresh] = storages.map(|mut storage| {
         let checkpoint =
-            Checkpoint::of(&mut empty_replica(ServiceTable::of::<Counter>(), 2)).unwrap();
+            Checkpoint::new(&mut empty_replica(ServiceVTable::for_service::<Counter>(), 2))
+                .unwrap();
         storage.checkpoint(checkpoint).unwrap().range(vec![0]..vec![u8::MAX]).collect::<Vec<_>>()
     });
 
     assert_eq!(used, fresh);
 }
 
-/// A start decodes the whole root, and the rows in it stay in memory.
+/// A replica loads the whole root into memory when it starts, so the log must be stored outside of it.
 #[test]
 fn root_does_not_grow_with_the_backlog() {
     let storages = [50, 60].map(|rows| filled(rows, 1).into_storage::<MemoryStorage>());
 
-    let [shorter, longer] =
-        storages.map(|mut storage| storage.load().unwrap().snapshot.unwrap().len());
+    let [shorter, longer] = storages.map(|mut storage| storage.load().unwrap().root.unwrap().len());
 
     // The digest and the counts are integers of variable length.
     assert!(longer < shorter + 10, "{shorter} and {longer} bytes");
 }
 
-/// The changed rows are in memory until then, although the journal has hardly grown.
+/// Changed rows stay in memory until the next checkpoint, so their size must trigger one even if the journal
+/// has hardly grown.
 #[test]
 fn short_updates_of_large_rows_begin_a_checkpoint() {
     let mut host = filled(3, 12 << 20);

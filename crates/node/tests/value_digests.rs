@@ -1,8 +1,12 @@
-//! The digests of values, and their cost for a replica. `comparison.rs` tests `doctor` with running replicas.
+//! Tests the digests by which replicas compare their values, and the limits on the work that they cause.
+//! `comparison.rs` tests `doctor` with running replicas.
+//!
+//! A comparison takes two requests. The first makes the replica *capture* its value, and the second asks for
+//! the digest at a timestamp.
 
 use crate::common::hosts;
 use chinwag_node::{
-    host::{CAPTURE_IDLE_TIMEOUT, Host, Input, VALUE_DIGEST_REST_FACTOR},
+    host::{CAPTURE_IDLE_TIMEOUT, Host, Input, VALUE_DIGEST_BACKOFF_FACTOR},
     protocol::ErasedOp,
     storage::MemoryStorage,
     wire::{NoDigest, Packet},
@@ -23,12 +27,12 @@ use std::{
     time::Duration,
 };
 
-/// A service with any value.
+/// Wraps any value as a service, so that it has a digest.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
-struct With<T: Datum + Default>(T);
+struct Wrapper<T: Datum + Default>(T);
 
-impl<T: Datum + Default> Service for With<T> {
+impl<T: Datum + Default> Service for Wrapper<T> {
     type Op = ();
     type Query = ();
     type Answer = ();
@@ -39,10 +43,10 @@ impl<T: Datum + Default> Service for With<T> {
 }
 
 fn digest<T: Datum + Default>(value: T) -> ValueDigest {
-    ValueDigest::of(&With(value), &Timestamp::zero(1)).unwrap().unwrap()
+    ValueDigest::compute(&Wrapper(value), &Timestamp::zero(1)).unwrap().unwrap()
 }
 
-fn likeness<T: Datum + Default>(a: T, b: T) -> DigestComparison {
+fn compare_digests<T: Datum + Default>(a: T, b: T) -> DigestComparison {
     digest(a).compare(&digest(b))
 }
 
@@ -104,7 +108,7 @@ fn unordered(numbers: &[u16]) -> Unordered {
     }
 }
 
-/// Few and short items, so that equal and nearly equal values occur.
+/// A type that is generated with few, short items, so that equal and nearly equal values are likely.
 type Small = (Vec<Vec<Vec<()>>>, Option<Option<()>>, BTreeMap<String, String>, BTreeSet<Vec<bool>>);
 
 fn small() -> impl Strategy<Value = Small> {
@@ -132,42 +136,42 @@ proptest! {
         (numbers, shuffled) in vec(any::<u16>(), 0..20)
             .prop_flat_map(|numbers| (Just(numbers.clone()), Just(numbers).prop_shuffle()))
     ) {
-        prop_assert_eq!(likeness(unordered(&numbers), unordered(&shuffled)), DigestComparison::Equal);
+        prop_assert_eq!(compare_digests(unordered(&numbers), unordered(&shuffled)), DigestComparison::Equal);
     }
 
     #[test]
     fn only_equal_values_have_equal_digests(values in vec(small(), 30)) {
         let digests: Vec<_> = values.iter().cloned().map(digest).collect();
-        for (a, of_a) in values.iter().zip(&digests) {
-            for (b, of_b) in values.iter().zip(&digests) {
+        for (a, digest_a) in values.iter().zip(&digests) {
+            for (b, digest_b) in values.iter().zip(&digests) {
                 let expected = if a == b { DigestComparison::Equal } else { DigestComparison::Different };
-                prop_assert_eq!(of_a.compare(of_b), expected, "{:?} {:?}", a, b);
+                prop_assert_eq!(digest_a.compare(digest_b), expected, "{:?} {:?}", a, b);
             }
         }
     }
 }
 
-/// A set of this size contributes the sum of the digests of its elements.
+/// A set this large is hashed differently: as the sum of its elements' digests.
 #[test]
 fn one_element_of_a_large_set_counts() {
     let with = |first: u32| (2..70_000).chain([first]).collect::<BTreeSet<_>>();
 
-    assert_eq!(likeness(with(0), with(1)), DigestComparison::Different);
+    assert_eq!(compare_digests(with(0), with(1)), DigestComparison::Different);
 }
 
 #[test]
 fn order_in_lists_counts() {
     let in_map = |list: [u8; 2]| HashMap::from([(0, Arc::new(Vec::from(list)))]);
     let found = [
-        likeness(vec![1, 2], vec![2, 1]),
-        likeness([1, 2], [2, 1]),
-        likeness(VecDeque::from([1, 2]), VecDeque::from([2, 1])),
-        likeness(LinkedList::from([1, 2]), LinkedList::from([2, 1])),
-        likeness::<Box<[u8]>>([1, 2].into(), [2, 1].into()),
-        likeness(in_map([1, 2]), in_map([2, 1])),
-        likeness(json!({ "a": [1, 2] }), json!({ "a": [2, 1] })),
-        likeness(Some(Timestamp::from_iter([1, 2])), Some(Timestamp::from_iter([2, 1]))),
-        likeness(HashMap::from([(1, 1), (2, 2)]), HashMap::from([(1, 2), (2, 1)])),
+        compare_digests(vec![1, 2], vec![2, 1]),
+        compare_digests([1, 2], [2, 1]),
+        compare_digests(VecDeque::from([1, 2]), VecDeque::from([2, 1])),
+        compare_digests(LinkedList::from([1, 2]), LinkedList::from([2, 1])),
+        compare_digests::<Box<[u8]>>([1, 2].into(), [2, 1].into()),
+        compare_digests(in_map([1, 2]), in_map([2, 1])),
+        compare_digests(json!({ "a": [1, 2] }), json!({ "a": [2, 1] })),
+        compare_digests(Some(Timestamp::from_iter([1, 2])), Some(Timestamp::from_iter([2, 1]))),
+        compare_digests(HashMap::from([(1, 1), (2, 2)]), HashMap::from([(1, 2), (2, 1)])),
     ];
 
     assert_eq!(found, [DigestComparison::Different; 9]);
@@ -182,18 +186,18 @@ fn variants_with_equal_content_differ() {
         Cancelled,
     }
 
-    assert_eq!(likeness(State::Paid, State::Cancelled), DigestComparison::Different);
+    assert_eq!(compare_digests(State::Paid, State::Cancelled), DigestComparison::Different);
 }
 
 #[test]
 fn equal_numbers_and_maps_have_equal_digests() {
-    assert_eq!(likeness(0.0, -0.0), DigestComparison::Equal);
-    assert_eq!(likeness(f64::NAN, -f64::NAN), DigestComparison::Equal);
-    assert_eq!(likeness(0.3, 0.1 + 0.2), DigestComparison::Different);
+    assert_eq!(compare_digests(0.0, -0.0), DigestComparison::Equal);
+    assert_eq!(compare_digests(f64::NAN, -f64::NAN), DigestComparison::Equal);
+    assert_eq!(compare_digests(0.3, 0.1 + 0.2), DigestComparison::Different);
     assert_eq!(digest(HashMap::from([(1, 2), (3, 4)])), digest(BTreeMap::from([(1, 2), (3, 4)])));
 }
 
-/// A set as far as its author is concerned, which serde sees as a temporary `Vec`.
+/// A user's own set type, which serde sees only as a temporary `Vec`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(into = "Vec<u8>")]
 struct Bag(Vec<u8>);
@@ -206,7 +210,8 @@ impl From<Bag> for Vec<u8> {
 
 #[test]
 fn unknown_collection_is_neither_list_nor_set() {
-    let found = [[1, 2], [2, 1], [1, 3]].map(|other| likeness(Bag(vec![1, 2]), Bag(other.into())));
+    let found =
+        [[1, 2], [2, 1], [1, 3]].map(|other| compare_digests(Bag(vec![1, 2]), Bag(other.into())));
 
     assert_eq!(
         found,
@@ -221,9 +226,9 @@ struct Chain(Option<Box<Chain>>);
 fn deep_value_fails_without_a_stack_overflow() {
     let chain = (0..1_000 * DEPTH_MAX).fold(Chain(None), |rest, _| Chain(Some(Box::new(rest))));
     // Dropping the value would overflow the stack too.
-    let value = std::mem::ManuallyDrop::new(With(chain));
+    let value = std::mem::ManuallyDrop::new(Wrapper(chain));
 
-    let error = ValueDigest::of(&*value, &Timestamp::zero(1)).unwrap_err();
+    let error = ValueDigest::compute(&*value, &Timestamp::zero(1)).unwrap_err();
 
     assert!(error.to_string().contains("nested deeper"), "{error}");
 }
@@ -232,7 +237,8 @@ thread_local! {
     static DIGESTS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// A counter that counts its digests. It panics at 13, and opts out at 14.
+/// A counter that records how often its digest is computed. The digest panics if the value is 13, and the
+/// service opts out of the comparison if it is 14.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Watched(i64);
 
@@ -256,19 +262,19 @@ impl Service for Watched {
     }
 }
 
-const GROUP: Membership = Membership::of(1);
+const MEMBERSHIP: Membership = Membership::new(1);
 
-struct Bench {
+struct Fixture {
     host: Host,
     now: Duration,
     updates: u64,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         DIGESTS.set(0);
         let host = hosts::open(
-            hosts::config_of::<Watched>(0, GROUP),
+            hosts::config_for::<Watched>(0, MEMBERSHIP),
             MemoryStorage::default(),
             Duration::ZERO,
         );
@@ -276,7 +282,7 @@ impl Bench {
     }
 
     fn send(&mut self, packet: &Packet) -> Packet {
-        let codec = hosts::codec_of::<Watched>(GROUP);
+        let codec = hosts::codec_for::<Watched>(MEMBERSHIP);
         let bytes = codec.encode(Sender::FrontEnd(ClientId(self.updates)), packet).unwrap();
         let input = Input::Message { from: hosts::address(9).into(), bytes: &bytes };
         let output = self.host.handle(self.now, input).unwrap();
@@ -290,7 +296,7 @@ impl Bench {
             id,
             period: 0,
             acknowledged: id.serial,
-            prev: GROUP.zero(),
+            prev: MEMBERSHIP.zero(),
             op: ErasedOp::new::<Watched>(op),
             time_ms: 0,
         };
@@ -313,42 +319,42 @@ impl Bench {
 
 #[test]
 fn replica_computes_one_digest_for_each_capture() {
-    let mut bench = Bench::new();
-    bench.add(1);
+    let mut fixture = Fixture::new();
+    fixture.add(1);
 
-    assert_eq!(bench.digest_at(Some(1)), Err(NoDigest::NoCapture));
-    assert_eq!(bench.digest_at(None), Err(NoDigest::Captured));
-    assert_eq!(bench.digest_at(Some(2)), Err(NoDigest::Behind));
-    bench.add(2);
-    bench.add(4);
-    let digests = [2, 2, 3].map(|count| bench.digest_at(Some(count)));
+    assert_eq!(fixture.digest_at(Some(1)), Err(NoDigest::NoCapture));
+    assert_eq!(fixture.digest_at(None), Err(NoDigest::Captured));
+    assert_eq!(fixture.digest_at(Some(2)), Err(NoDigest::Behind));
+    fixture.add(2);
+    fixture.add(4);
+    let digests = [2, 2, 3].map(|count| fixture.digest_at(Some(count)));
 
     assert_eq!(DIGESTS.get(), 1);
-    let expected = ValueDigest::of(&Watched(3), &Timestamp::zero(1)).unwrap().unwrap();
+    let expected = ValueDigest::compute(&Watched(3), &Timestamp::zero(1)).unwrap().unwrap();
     assert_eq!(digests, [Ok(expected), Ok(expected), Err(NoDigest::NoCapture)]);
 }
 
 #[test]
-fn replica_rests_in_proportion_to_the_last_digest() {
-    let mut bench = Bench::new();
+fn backoff_is_proportional_to_the_last_digest() {
+    let mut fixture = Fixture::new();
     let took = Duration::from_secs(2);
-    bench.digest_now().unwrap();
-    bench.now += took;
-    bench.add(1);
+    fixture.digest_now().unwrap();
+    fixture.now += took;
+    fixture.add(1);
 
-    bench.now += took * VALUE_DIGEST_REST_FACTOR - hosts::MS;
-    assert_eq!(bench.digest_at(None), Err(NoDigest::RateLimited));
-    bench.now += hosts::MS;
-    assert!(bench.digest_now().is_ok());
+    fixture.now += took * VALUE_DIGEST_BACKOFF_FACTOR - hosts::MS;
+    assert_eq!(fixture.digest_at(None), Err(NoDigest::RateLimited));
+    fixture.now += hosts::MS;
+    assert!(fixture.digest_now().is_ok());
 }
 
 #[test]
 fn capture_is_dropped_without_requests() {
     let results = [CAPTURE_IDLE_TIMEOUT - hosts::MS, CAPTURE_IDLE_TIMEOUT].map(|pause| {
-        let mut bench = Bench::new();
-        bench.digest_at(None).unwrap_err();
-        bench.now += pause;
-        bench.digest_at(Some(0)).err()
+        let mut fixture = Fixture::new();
+        fixture.digest_at(None).unwrap_err();
+        fixture.now += pause;
+        fixture.digest_at(Some(0)).err()
     });
 
     assert_eq!(results, [None, Some(NoDigest::NoCapture)]);
@@ -356,12 +362,12 @@ fn capture_is_dropped_without_requests() {
 
 #[test]
 fn replica_survives_a_panic_in_the_digest() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
 
-    bench.add(13);
-    assert!(matches!(bench.digest_now(), Err(NoDigest::Failed(_))));
-    bench.add(1);
-    assert_eq!(bench.digest_now(), Err(NoDigest::OptedOut));
-    bench.add(1);
-    assert!(bench.digest_now().is_ok());
+    fixture.add(13);
+    assert!(matches!(fixture.digest_now(), Err(NoDigest::Failed(_))));
+    fixture.add(1);
+    assert_eq!(fixture.digest_now(), Err(NoDigest::OptedOut));
+    fixture.add(1);
+    assert!(fixture.digest_now().is_ok());
 }

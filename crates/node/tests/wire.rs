@@ -1,25 +1,28 @@
-//! Encoding and decoding are inverse, and no message from the network can do harm.
+//! Tests that decoding inverts encoding, and that a host rejects or survives malformed messages.
+//!
+//! A packet's *outline* is its encoding without the log records and the service's data, which follow
+//! separately.
 
 use crate::common::{hosts, packets};
 use chinwag_node::{
     host::{Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
     protocol::{
-        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ReaderReply, Sequencing,
-        Update,
+        ConsensusMessage, ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message,
+        ReadReplicaReply, Update,
     },
     storage::MemoryStorage,
     wire::{
         COUNT_MAX, Chunk, ClusterId, DecodeError, Flow, Header, MESSAGE_BYTES_MAX,
-        POLL_QUERY_BYTES_MAX, Packet, Poll, ReaderAnswer, ServiceTypes, TRANSFER_ID_BYTES,
+        POLL_QUERY_BYTES_MAX, Packet, Poll, ReadReplicaAnswer, ServiceTypes, TRANSFER_ID_BYTES,
         payload::Kind,
     },
 };
 use chinwag_proto::{
-    AppliedUpdate, Change, ClientId, Digests, Encoding, ReaderProgress, Refusal, ReplicaId,
+    AppliedUpdate, Change, ClientId, Digests, Encoding, ReadReplicaProgress, Refusal, ReplicaId,
     RequestId, Sender, Serial, Service, Timestamp,
 };
 use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
-use packets::{GROUP, codec, packet};
+use packets::{MEMBERSHIP, codec, packet};
 use proptest::{collection::vec, prelude::*};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -34,12 +37,13 @@ fn damaged() -> impl Strategy<Value = Vec<u8>> {
         |(mut bytes, (flips, cut), extra)| {
             for (at, byte) in flips {
                 let at = at.index(bytes.len());
-                // Most of the damage is after the kind and the cluster, because the decoder
-                // rejects errors there at once.
+                // Move the corruption past the header's kind and cluster id, because the decoder would reject
+                // it there without reading the rest.
                 let at =
                     if at < 12 && bytes.len() > 12 { 12 + at % (bytes.len() - 12) } else { at };
                 bytes[at] = byte;
             }
+
             if cut % 4 == 0 {
                 bytes.truncate(usize::from(cut) % (bytes.len() + 1));
             }
@@ -50,7 +54,7 @@ fn damaged() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn host() -> Host {
-    let config = HostConfig { codec: codec(), ..hosts::config(0, GROUP) };
+    let config = HostConfig { codec: codec(), ..hosts::config(0, MEMBERSHIP) };
     hosts::open(config, MemoryStorage::default(), Duration::ZERO)
 }
 
@@ -102,7 +106,8 @@ proptest! {
     }
 }
 
-fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord>> {
+/// Returns consecutive records of rm0, which put values of these lengths.
+fn records_with_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord>> {
     let record = |(i, length): (usize, &usize)| {
         let seq = i as u64 + 1;
         let op = StoreOp::Put { key: "k".into(), value: "v".repeat(*length) };
@@ -112,7 +117,7 @@ fn record_of_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord>> {
             id,
             period: 0,
             acknowledged: serial,
-            prev: GROUP.zero(),
+            prev: MEMBERSHIP.zero(),
             op: ErasedOp::new::<Store>(op),
             time_ms: 0,
         };
@@ -129,7 +134,7 @@ fn answer_beyond_the_limit_is_reported() {
         let answer = StoreAnswer::Keys(vec!["k".repeat(100_000); count]);
         let reply = Message::QueryReply {
             id: hosts::request(1),
-            ts: GROUP.zero(),
+            ts: MEMBERSHIP.zero(),
             answer: ErasedAnswer::new::<Store>(answer),
         };
         let sent = codec.encode_message(Sender::Replica(ReplicaId(0)), &reply).unwrap();
@@ -143,7 +148,7 @@ fn answer_beyond_the_limit_is_reported() {
 fn request_beyond_the_limit_is_rejected() {
     let codec = codec().with_value_bytes_max(100_000);
     let read = |length| {
-        let update = record_of_lengths(&[length])[0].update.clone();
+        let update = records_with_lengths(&[length])[0].update.clone();
         let bytes = codec.encode_message(Sender::FrontEnd(ClientId(7)), &Message::Update(update));
         codec.decode(&bytes.unwrap()).err()
     };
@@ -163,11 +168,12 @@ fn deeply_nested_request_is_malformed() {
         fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
         fn answer(&self, _: &Self) {}
     }
+
     let id = hosts::request(1);
-    let prev = GROUP.zero();
+    let prev = MEMBERSHIP.zero();
     let query =
         Packet::Message(Message::Query { id, prev, query: ErasedQuery::new::<Nest>(Nest(None)) });
-    let nests = hosts::codec_of::<Nest>(GROUP);
+    let nests = hosts::codec_for::<Nest>(MEMBERSHIP);
     let flat = nests.encode(Sender::FrontEnd(id.client), &query).unwrap();
     let (head, query) = flat.split_at(flat.len() - 1);
 
@@ -178,12 +184,12 @@ fn deeply_nested_request_is_malformed() {
 
 #[test]
 fn invalid_message_is_rejected_with_its_reason() {
-    let pull = Packet::Message(Message::Pull { replica_ts: GROUP.zero() });
+    let pull = Packet::Message(Message::Pull { replica_ts: MEMBERSHIP.zero() });
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &pull).unwrap();
     let changed =
         |change: fn(&mut Header)| codec().decode(&with_header(&good, change)).unwrap_err();
-    let beyond = GROUP.zero().with(ReplicaId(0), COUNT_MAX + 1);
+    let beyond = MEMBERSHIP.zero().with(ReplicaId(0), COUNT_MAX + 1);
     let flow = Flow { number: 0, seen: 0, replica_ts: beyond, wanted: Default::default() };
     let with_flow = with_header(&good, |header| header.flow = Some(flow));
     let padded = |bytes| codec().decode(&[good.clone(), vec![0; bytes]].concat());
@@ -203,21 +209,15 @@ fn invalid_message_is_rejected_with_its_reason() {
 
 #[test]
 fn impossible_records_are_rejected() {
-    let good = record_of_lengths(&[1, 2]);
+    let good = records_with_lengths(&[1, 2]);
     let refused = |log: Vec<Arc<LogRecord>>| {
         let ts = Timestamp::from_iter([2, 0, 0]);
-        let gossip = Gossip {
-            log,
-            ts,
-            complete: true,
-            asks: false,
-            table: Vec::new(),
-            group: Default::default(),
-        };
+        let gossip = Gossip { log, ts, ..empty_gossip() };
         let packet = Packet::Message(Message::Gossip(gossip));
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
         codec().decode(&bytes).unwrap_err()
     };
+
     let mut waits_for_itself = (*good[0]).clone();
     waits_for_itself.update.prev = waits_for_itself.ts.clone();
     let mut huge = (*good[0]).clone();
@@ -228,7 +228,7 @@ fn impossible_records_are_rejected() {
     assert_eq!(refused(vec![Arc::new(huge)]), DecodeError::Count);
     assert_eq!(refused(swapped), DecodeError::Order);
     assert_eq!(refused(vec![good[0].clone(); 2]), DecodeError::Order);
-    let third = record_of_lengths(&[1, 2, 3])[2].clone();
+    let third = records_with_lengths(&[1, 2, 3])[2].clone();
     assert_eq!(refused(vec![third]), DecodeError::Record, "more than the sender claims to hold");
 }
 
@@ -243,12 +243,13 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
             complete: true,
             asks: false,
             table,
-            group: Default::default(),
+            configuration: Default::default(),
         };
         let packet = Packet::Message(Message::Gossip(gossip));
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
         codec().decode(&bytes).map(|_| ())
     };
+
     assert_eq!(read(table.clone()), Ok(()));
     table[2].set(ReplicaId(2), 1);
     assert_eq!(read(table), Err(DecodeError::Table));
@@ -258,11 +259,13 @@ fn table_beyond_the_timestamp_of_its_sender_is_rejected() {
 fn message_of_a_later_version_is_only_counted() {
     let mut host = host();
     let from = SocketAddr::from(([127, 0, 0, 1], 7));
-    let forward = Packet::Message(Message::Sequencing(Sequencing::Forward(update())));
+    let forward = Packet::Message(Message::Consensus(ConsensusMessage::Forward(update())));
     let bytes =
         with_header(&codec().encode(PEER, &forward).unwrap(), |header| header.types.version += 16);
     let before = host.state().clone();
+
     host.handle_input(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
+
     assert_eq!((host.status().other_versions, host.status().dropped), (1, 1));
     assert_eq!(*host.state(), before);
 }
@@ -275,23 +278,18 @@ fn wire_format_is_unchanged() {
         let bytes = codec().encode(sender, packet).unwrap();
         bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()
     };
-    let update = record_of_lengths(&[2])[0].update.clone();
+
+    let update = records_with_lengths(&[2])[0].update.clone();
     let sender = Sender::FrontEnd(update.id.client);
     assert_eq!(
         hex(sender, &Packet::Message(Message::Update(update))),
         "0000de9598d5ebf6b78c7001070700000000000000000000000000000000070001000000000100040000000000016b\
          027676"
     );
-    let log = record_of_lengths(&[2, 0, 1]);
+
+    let log = records_with_lengths(&[2, 0, 1]);
     let ts = Timestamp::from_iter([3, 0, 0]);
-    let gossip = Gossip {
-        log,
-        ts,
-        complete: true,
-        asks: false,
-        table: Vec::new(),
-        group: Default::default(),
-    };
+    let gossip = Gossip { log, ts, ..empty_gossip() };
     assert_eq!(
         hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
         "0700de9598d5ebf6b78c70000107000000000000000000000000000000050004030000000100000000000000000000034001\
@@ -303,8 +301,8 @@ fn wire_format_is_unchanged() {
 /// backups. Otherwise an upgraded replica would seem to have lost its data.
 #[test]
 fn digest_of_records_is_unchanged() {
-    let mut replica = host().state().replica.clone();
-    let records = record_of_lengths(&[2, 0]);
+    let mut replica = host().state().durable.clone();
+    let records = records_with_lengths(&[2, 0]);
     let change = Change::Log { replica_ts: records[1].ts.clone(), records };
 
     Digests::add(&mut replica, &[change]);
@@ -314,26 +312,21 @@ fn digest_of_records_is_unchanged() {
 
 #[test]
 fn record_with_an_invalid_reference_is_rejected() {
-    let log = record_of_lengths(&[1]);
+    let log = records_with_lengths(&[1]);
     let ts = Timestamp::from_iter([1, 0, 0]);
-    let gossip = Gossip {
-        log,
-        ts,
-        complete: true,
-        asks: false,
-        table: Vec::new(),
-        group: Default::default(),
-    };
+    let gossip = Gossip { log, ts, ..empty_gossip() };
     let packet = Packet::Message(Message::Gossip(gossip));
     let sender = Sender::Replica(ReplicaId(1));
     let good = codec().encode(sender, &packet).unwrap();
+
     let first = good.len() - 16;
-    assert_eq!(good[first], 0x40, "its origin, and that its client waits for replies");
+    assert_eq!(good[first], 0x40, "this byte holds the first record's origin and flags");
     let read = |flag| {
         let mut bytes = good.clone();
         bytes[first] |= flag;
         codec().decode(&bytes).map(|_| ())
     };
+
     assert_eq!(read(0), Ok(()));
     for flag in [0x10, 0x20, 0x80] {
         assert_eq!(read(flag), Err(DecodeError::Record), "{flag:x}");
@@ -353,6 +346,7 @@ fn query_with_false_dependencies_expires() {
         query: ErasedQuery::new::<Store>(StoreQuery::Keys(Page::default())),
     });
     let bytes = codec().encode(Sender::FrontEnd(id.client), &packet).unwrap();
+
     host.handle(Duration::ZERO, Input::Message { from: from.into(), bytes: &bytes }).unwrap();
     assert_eq!(host.status().waiting, 1);
 
@@ -372,6 +366,7 @@ fn chunks_outside_of_a_snapshot_are_rejected() {
         let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
         codec().decode(&bytes).map(|_| ())
     };
+
     assert_eq!(read(1 << 40, (1 << 40) - 10), Ok(()));
     assert_eq!(read(20, 11), Err(DecodeError::Count), "its end is beyond");
     assert_eq!(read(20, 21), Err(DecodeError::Count), "its start is beyond");
@@ -380,8 +375,8 @@ fn chunks_outside_of_a_snapshot_are_rejected() {
 #[test]
 fn client_cannot_disguise_a_packet_between_replicas() {
     let client = Sender::FrontEnd(ClientId(7));
-    let of_peer = Packet::GroupReply(chinwag_node::wire::GroupReply::Submitted);
-    let bytes = codec().encode(client, &of_peer).unwrap();
+    let peer_packet = Packet::ConfigurationReply(chinwag_node::wire::ConfigurationReply::Submitted);
+    let bytes = codec().encode(client, &peer_packet).unwrap();
 
     let bytes = with_header(&bytes, |header| header.kind = Kind::ToReplica);
 
@@ -392,7 +387,7 @@ fn client_cannot_disguise_a_packet_between_replicas() {
 fn client_cannot_disguise_gossip_as_a_request() {
     let client = Sender::FrontEnd(CLIENT);
     let read = |rows| {
-        let gossip = Gossip { table: vec![GROUP.zero(); rows], ..empty_gossip() };
+        let gossip = Gossip { table: vec![MEMBERSHIP.zero(); rows], ..empty_gossip() };
         let bytes = codec().encode(client, &Packet::Message(Message::Gossip(gossip))).unwrap();
         codec().decode(&with_header(&bytes, |header| header.kind = Kind::ToReplica)).err()
     };
@@ -403,10 +398,10 @@ fn client_cannot_disguise_gossip_as_a_request() {
 
 #[test]
 fn packet_in_the_wrong_direction_is_rejected() {
-    for (sender, packet) in with_timestamp(&GROUP.zero()) {
+    for (sender, packet) in with_timestamp(&MEMBERSHIP.zero()) {
         let other = if sender == PEER { Sender::FrontEnd(CLIENT) } else { PEER };
 
-        assert_eq!(received(other, &packet), Err(DecodeError::Sender), "{packet:?}");
+        assert_eq!(round_trip(other, &packet), Err(DecodeError::Sender), "{packet:?}");
     }
 }
 
@@ -415,7 +410,7 @@ fn request_for_another_client_is_rejected() {
     let requests = with_serial(serial(1)).into_iter().filter(|(sender, _)| *sender != PEER);
 
     let errors: Vec<_> = requests
-        .map(|(_, packet)| received(Sender::FrontEnd(ClientId(8)), &packet).err())
+        .map(|(_, packet)| round_trip(Sender::FrontEnd(ClientId(8)), &packet).err())
         .collect();
 
     assert_eq!(errors, [Some(DecodeError::Sender); 3]);
@@ -425,7 +420,7 @@ fn request_for_another_client_is_rejected() {
 fn request_numbers_are_bounded() {
     for (number, error) in [(COUNT_MAX, None), (COUNT_MAX + 1, Some(DecodeError::Count))] {
         for (sender, packet) in with_serial(serial(number)) {
-            assert_eq!(received(sender, &packet).err(), error, "{packet:?}");
+            assert_eq!(round_trip(sender, &packet).err(), error, "{packet:?}");
         }
     }
 }
@@ -435,10 +430,10 @@ fn acknowledgement_is_bounded_by_its_update() {
     let errors = |acknowledged| {
         let id = RequestId { client: CLIENT, serial: Serial { incarnation: 1, number: 5 } };
         let update = Update { id, acknowledged, ..update() };
-        let forward = Message::Sequencing(Sequencing::Forward(update.clone()));
+        let forward = Message::Consensus(ConsensusMessage::Forward(update.clone()));
         [Message::Update(update), forward].map(|message| {
-            let (sender, packet) = sent(message);
-            received(sender, &packet).err()
+            let (sender, packet) = with_sender(message);
+            round_trip(sender, &packet).err()
         })
     };
 
@@ -449,26 +444,29 @@ fn acknowledgement_is_bounded_by_its_update() {
 
 #[test]
 fn numbers_of_barriers_are_bounded() {
-    let raised =
-        |position, epoch| Sequencing::BarrierRaised { position, replica_ts: GROUP.zero(), epoch };
+    let raised = |position, epoch| ConsensusMessage::BarrierRaised {
+        position,
+        replica_ts: MEMBERSHIP.zero(),
+        epoch,
+    };
     let beyond = COUNT_MAX + 1;
 
     for step in
-        [Sequencing::RaiseBarrier { position: beyond }, raised(beyond, 0), raised(0, beyond)]
+        [ConsensusMessage::RaiseBarrier { position: beyond }, raised(beyond, 0), raised(0, beyond)]
     {
-        let packet = Packet::Message(Message::Sequencing(step));
-        assert_eq!(received(PEER, &packet), Err(DecodeError::Count), "{packet:?}");
+        let packet = Packet::Message(Message::Consensus(step));
+        assert_eq!(round_trip(PEER, &packet), Err(DecodeError::Count), "{packet:?}");
     }
 }
 
 #[test]
 fn derived_timestamps_are_bounded() {
-    let beyond = |origin| GROUP.zero().with(origin, COUNT_MAX + 1);
+    let beyond = |origin| MEMBERSHIP.zero().with(origin, COUNT_MAX + 1);
     let too_long = [[1; 17], [0; 17]].map(Timestamp::from_iter);
 
     for ts in [ReplicaId(0), ReplicaId::SEQUENCER].map(beyond).iter().chain(&too_long) {
         for (sender, packet) in with_timestamp(ts) {
-            assert_eq!(received(sender, &packet), Err(DecodeError::Count), "{packet:?}");
+            assert_eq!(round_trip(sender, &packet), Err(DecodeError::Count), "{packet:?}");
         }
     }
 }
@@ -482,7 +480,7 @@ fn derived_timestamps_are_widened_and_trimmed() {
             [written, read].map(|ts| with_timestamp(&ts.iter().copied().collect()));
         for ((sender, written), (_, read)) in written.into_iter().zip(read) {
             // Equality ignores the zeros at the end of a timestamp.
-            assert_eq!(format!("{:?}", received(sender, &written).unwrap()), format!("{read:?}"));
+            assert_eq!(format!("{:?}", round_trip(sender, &written).unwrap()), format!("{read:?}"));
         }
     }
 }
@@ -490,8 +488,8 @@ fn derived_timestamps_are_widened_and_trimmed() {
 #[test]
 fn table_has_one_row_for_each_member_at_most() {
     let error = |rows| {
-        let gossip = Gossip { table: vec![GROUP.zero(); rows], ..empty_gossip() };
-        received(PEER, &Packet::Message(Message::Gossip(gossip))).err()
+        let gossip = Gossip { table: vec![MEMBERSHIP.zero(); rows], ..empty_gossip() };
+        round_trip(PEER, &Packet::Message(Message::Gossip(gossip))).err()
     };
 
     assert_eq!([16, 17].map(error), [None, Some(DecodeError::Table)]);
@@ -500,11 +498,11 @@ fn table_has_one_row_for_each_member_at_most() {
 #[test]
 fn records_inside_an_outline_are_rejected() {
     let good = codec().encode(PEER, &Packet::Message(Message::Gossip(empty_gossip()))).unwrap();
-    let record = &record_of_lengths(&[1])[0];
+    let record = &records_with_lengths(&[1])[0];
     let Update { id, period, time_ms, acknowledged, ref prev, .. } = record.update;
     let derived = [(record.origin, &record.ts, id, period, time_ms, acknowledged, prev, false)];
     let log = postcard::to_allocvec(&derived[..]).unwrap();
-    // The log follows two variants.
+    // The log starts after two one-byte enum tags: `Packet::Message` and `Message::Gossip`.
     let (_, payload) = postcard::take_from_bytes::<Header>(&good).unwrap();
     let at = good.len() - payload.len() + 2;
 
@@ -526,7 +524,7 @@ fn outline_of_a_client_fits_the_longest_poll() {
             proof: u128::MAX,
             query: vec![0; query_bytes],
         };
-        received(Sender::FrontEnd(client), &Packet::Poll(poll)).err()
+        round_trip(Sender::FrontEnd(client), &Packet::Poll(poll)).err()
     };
 
     assert_eq!(error(POLL_QUERY_BYTES_MAX), None);
@@ -540,8 +538,8 @@ fn longest_admitted_update_is_accepted() {
     let id = RequestId { client: ClientId(u64::MAX), serial };
     let prev = Timestamp::from_iter([COUNT_MAX; 16]);
     let prev = prev.with(ReplicaId::SEQUENCER, COUNT_MAX);
-    let of_length = |length| record_of_lengths(&[length])[0].update.op.clone();
-    let mut ops = (100_000..codec.request_bytes_max()).rev().map(of_length);
+    let op_with_length = |length| records_with_lengths(&[length])[0].update.op.clone();
+    let mut ops = (100_000..codec.request_bytes_max()).rev().map(op_with_length);
     let op = ops.find(|op| codec.admit(op).is_ok()).unwrap();
     let longest =
         Update { id, period: u32::MAX, time_ms: COUNT_MAX, acknowledged: serial, prev, op };
@@ -564,12 +562,12 @@ fn with_header(message: &[u8], change: impl FnOnce(&mut Header)) -> Vec<u8> {
     [&postcard::to_allocvec(&header).unwrap(), payload].concat()
 }
 
-fn received(sender: Sender, packet: &Packet) -> Result<Packet, DecodeError> {
+fn round_trip(sender: Sender, packet: &Packet) -> Result<Packet, DecodeError> {
     codec().decode(&codec().encode(sender, packet).unwrap()).map(|(_, packet)| packet)
 }
 
 /// Returns a message as a packet, with a sender that may send it.
-fn sent(message: Message) -> (Sender, Packet) {
+fn with_sender(message: Message) -> (Sender, Packet) {
     let is_request =
         matches!(message, Message::Update(_) | Message::Query { .. } | Message::Tell { .. });
     (if is_request { Sender::FrontEnd(CLIENT) } else { PEER }, Packet::Message(message))
@@ -580,23 +578,22 @@ fn serial(number: u64) -> Serial {
 }
 
 fn update() -> Update {
-    record_of_lengths(&[1])[0].update.clone()
+    records_with_lengths(&[1])[0].update.clone()
 }
 
 fn empty_gossip() -> Gossip {
-    let group = Default::default();
     Gossip {
         log: Vec::new(),
-        ts: GROUP.zero(),
+        ts: MEMBERSHIP.zero(),
         complete: true,
         asks: false,
         table: Vec::new(),
-        group,
+        configuration: Default::default(),
     }
 }
 
 /// Returns the packets that have both the identifier of a request and a timestamp.
-fn of_request(id: RequestId, ts: &Timestamp) -> Vec<(Sender, Packet)> {
+fn request_packets(id: RequestId, ts: &Timestamp) -> Vec<(Sender, Packet)> {
     let update = Update { id, prev: ts.clone(), ..update() };
     let query = ErasedQuery::new::<Store>(StoreQuery::Get("k".into()));
     let answer = ErasedAnswer::new::<Store>(StoreAnswer::Keys(Vec::new()));
@@ -611,11 +608,11 @@ fn of_request(id: RequestId, ts: &Timestamp) -> Vec<(Sender, Packet)> {
         last_key: None,
     };
     vec![
-        sent(Message::Update(update.clone())),
-        sent(Message::Sequencing(Sequencing::Forward(update))),
-        sent(Message::UpdateReply { id, ts: ts.clone(), decided: None }),
-        sent(Message::Query { id, prev: ts.clone(), query }),
-        sent(Message::QueryReply { id, ts: ts.clone(), answer }),
+        with_sender(Message::Update(update.clone())),
+        with_sender(Message::Consensus(ConsensusMessage::Forward(update))),
+        with_sender(Message::UpdateReply { id, ts: ts.clone(), decided: None }),
+        with_sender(Message::Query { id, prev: ts.clone(), query }),
+        with_sender(Message::QueryReply { id, ts: ts.clone(), answer }),
         (Sender::FrontEnd(CLIENT), Packet::Poll(poll)),
         (PEER, Packet::Declined { id, ts: ts.clone(), reason: String::new() }),
     ]
@@ -624,9 +621,9 @@ fn of_request(id: RequestId, ts: &Timestamp) -> Vec<(Sender, Packet)> {
 /// Returns packets with this serial in the identifier of a request.
 fn with_serial(serial: Serial) -> Vec<(Sender, Packet)> {
     let id = RequestId { client: CLIENT, serial };
-    let mut packets = of_request(id, &GROUP.zero());
+    let mut packets = request_packets(id, &MEMBERSHIP.zero());
     packets.extend([
-        sent(Message::Refused { id, reason: Refusal::Overloaded }),
+        with_sender(Message::Refused { id, reason: Refusal::Overloaded }),
         (PEER, Packet::PollReply { id, result: Vec::new() }),
         (PEER, Packet::AnswerTooLarge { id, bytes: 0 }),
     ]);
@@ -637,27 +634,28 @@ fn with_serial(serial: Serial) -> Vec<(Sender, Packet)> {
 fn with_timestamp(ts: &Timestamp) -> Vec<(Sender, Packet)> {
     let gossip = Gossip { ts: ts.clone(), ..empty_gossip() };
     let all = Timestamp::from_iter([COUNT_MAX; 16]);
-    let raised = Sequencing::BarrierRaised { position: 1, replica_ts: ts.clone(), epoch: 0 };
-    let answer = ReaderAnswer {
-        asked: GROUP.zero(),
+    let raised = ConsensusMessage::BarrierRaised { position: 1, replica_ts: ts.clone(), epoch: 0 };
+    let answer = ReadReplicaAnswer {
+        asked: MEMBERSHIP.zero(),
         secret: None,
-        member: ReaderProgress {
-            replica_ts: GROUP.zero(),
-            discarded: GROUP.zero(),
+        member: ReadReplicaProgress {
+            replica_ts: MEMBERSHIP.zero(),
+            discarded: MEMBERSHIP.zero(),
             epoch: 0,
             timeline: Default::default(),
         },
         digests: Vec::new(),
-        reply: Some(ReaderReply::Records(gossip.clone())),
+        reply: Some(ReadReplicaReply::Records(gossip.clone())),
     };
-    let mut packets = of_request(update().id, ts);
+
+    let mut packets = request_packets(update().id, ts);
     packets.extend([
-        sent(Message::Gossip(gossip)),
-        sent(Message::Gossip(Gossip { ts: all, table: vec![ts.clone()], ..empty_gossip() })),
-        sent(Message::Pull { replica_ts: ts.clone() }),
-        sent(Message::Sequencing(raised)),
-        sent(Message::Tell { ts: ts.clone(), body: Vec::new() }),
-        (PEER, Packet::ReaderAnswer(answer.into())),
+        with_sender(Message::Gossip(gossip)),
+        with_sender(Message::Gossip(Gossip { ts: all, table: vec![ts.clone()], ..empty_gossip() })),
+        with_sender(Message::Pull { replica_ts: ts.clone() }),
+        with_sender(Message::Consensus(raised)),
+        with_sender(Message::Tell { ts: ts.clone(), body: Vec::new() }),
+        (PEER, Packet::ReadReplicaAnswer(answer.into())),
         (PEER, Packet::Heartbeat { replica_ts: ts.clone(), sent_at: Duration::ZERO }),
     ]);
     packets

@@ -14,7 +14,7 @@ pub enum Error {
     Program {
         /// The name of the declaration.
         declaration: String,
-        /// The error.
+        /// A description of the problem.
         what: String,
     },
     /// The evaluation reached a limit, because it is too long or too deep.
@@ -38,7 +38,7 @@ pub enum Error {
 /// The reason why a comparison failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
-    /// The two handlers do different things.
+    /// The Rust handler and the proved function give different results.
     #[error("{part}:\n  Rust:   {rust}\n  proved: {proved}")]
     Differs {
         /// The part that differs: a field of the state, or the messages.

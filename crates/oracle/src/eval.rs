@@ -1,9 +1,10 @@
-//! Evaluates the extracted functions by value. A call in tail position takes no stack.
+//! A call-by-value interpreter for the functions that Coq extracts, which `program.rs` has parsed. Tail calls
+//! use no stack.
 
 use crate::{
     error::Error,
     program::{Arithmetic, Pattern, Program, Term},
-    value::{Bound, Closure, CoqValue, Scope, TermId, Value},
+    value::{Binding, Closure, CoqValue, Scope, TermId, Value},
 };
 use std::rc::Rc;
 
@@ -14,7 +15,7 @@ pub const STEPS_MAX: u64 = 20_000_000;
 /// several times as many.
 pub const DEPTH_MAX: u64 = 1_000;
 
-/// The remaining part of the limits.
+/// The number of steps and of nesting levels that an evaluation may still use.
 struct Budget {
     steps: u64,
     depth: u64,
@@ -22,11 +23,11 @@ struct Budget {
 }
 
 impl Program {
-    /// Calls a function.
+    /// Calls the function with the index that [`Program::find`] returned.
     ///
     /// # Errors
     ///
-    /// If a limit is met, or the arguments are not of the function's types.
+    /// If the evaluation exceeds [`STEPS_MAX`] or `depth_max`, or an argument has the wrong type.
     pub(crate) fn call(
         &self,
         function: usize,
@@ -41,6 +42,7 @@ impl Program {
         }
     }
 
+    /// Evaluates a term, and counts one level of nesting against the budget.
     fn eval(&self, term: TermId, scope: Scope, budget: &mut Budget) -> Result<Value, Error> {
         if budget.depth == 0 {
             return Err(Error::Limit {
@@ -48,13 +50,15 @@ impl Program {
                 max: budget.depth_max,
             });
         }
+
         budget.depth -= 1;
-        let value = self.eval_within(term, scope, budget);
+        let value = self.eval_loop(term, scope, budget);
         budget.depth += 1;
         value
     }
 
-    fn eval_within(
+    /// Evaluates a term in a loop, in which a tail call replaces the current term and scope.
+    fn eval_loop(
         &self,
         mut term: TermId,
         mut scope: Scope,
@@ -65,24 +69,26 @@ impl Program {
                 return Err(TOO_LONG);
             }
             budget.steps -= 1;
+
             match &self.terms[term as usize] {
-                Term::Variable(place) => return lookup(&scope, *place),
+                Term::Variable(index) => return lookup(&scope, *index),
                 Term::Global(global) => {
                     term = self.globals[*global];
                     scope = None;
                 }
                 Term::Apply(function, arguments) => {
-                    if let Some(body) = self.body(*function, arguments.len()) {
+                    if let Some(body) = self.direct_call_body(*function, arguments.len()) {
                         let mut inner = None;
                         for argument in arguments {
-                            inner = bind(self.operand(*argument, &scope, budget)?, inner);
+                            inner = bind(self.eval_operand(*argument, &scope, budget)?, inner);
                         }
                         term = body;
                         scope = inner;
                         continue;
                     }
-                    let function = self.operand(*function, &scope, budget)?;
-                    let arguments = self.each(arguments, &scope, budget)?;
+
+                    let function = self.eval_operand(*function, &scope, budget)?;
+                    let arguments = self.eval_all(arguments, &scope, budget)?;
                     match self.enter(function, arguments, budget)? {
                         Entered::Done(value) => return Ok(value),
                         Entered::Body(body, inner) => {
@@ -99,11 +105,11 @@ impl Program {
                     return Ok(Value::Function(Rc::new(closure)));
                 }
                 Term::Make(tag, arguments) if arguments.is_empty() => {
-                    return Ok(Value::Made(*tag, self.no_fields.clone()));
+                    return Ok(Value::Constructor(*tag, self.no_fields.clone()));
                 }
                 Term::Make(tag, arguments) => {
-                    let arguments = self.each(arguments, &scope, budget)?;
-                    return Ok(Value::Made(*tag, arguments.into()));
+                    let arguments = self.eval_all(arguments, &scope, budget)?;
+                    return Ok(Value::Constructor(*tag, arguments.into()));
                 }
                 Term::Zero => return Ok(Value::Number(0)),
                 Term::Successor(number) => {
@@ -111,7 +117,7 @@ impl Program {
                     return successor(&number);
                 }
                 Term::Let(bound, body) => {
-                    let value = self.operand(*bound, &scope, budget)?;
+                    let value = self.eval_operand(*bound, &scope, budget)?;
                     term = *body;
                     scope = bind(value, scope);
                 }
@@ -119,8 +125,8 @@ impl Program {
                     return compute(*function, &lookup(&scope, 1)?, &lookup(&scope, 0)?);
                 }
                 Term::Case(subject, cases) => {
-                    let value = self.operand(*subject, &scope, budget)?;
-                    (term, scope) = choose(&value, cases, scope)?;
+                    let value = self.eval_operand(*subject, &scope, budget)?;
+                    (term, scope) = match_case(&value, cases, scope)?;
                 }
             }
         }
@@ -128,7 +134,7 @@ impl Program {
 
     /// Returns the body of a named function that takes exactly this many arguments. Most calls are of this
     /// kind, and they need no closure.
-    fn body(&self, function: TermId, arguments: usize) -> Option<TermId> {
+    fn direct_call_body(&self, function: TermId, arguments: usize) -> Option<TermId> {
         let Term::Global(global) = self.terms[function as usize] else { return None };
         match self.terms[self.globals[global] as usize] {
             Term::Lambda(arity, body) if arity == arguments => Some(body),
@@ -136,7 +142,7 @@ impl Program {
         }
     }
 
-    fn each(
+    fn eval_all(
         &self,
         terms: &[TermId],
         scope: &Scope,
@@ -144,16 +150,21 @@ impl Program {
     ) -> Result<Vec<Value>, Error> {
         let mut values = Vec::with_capacity(terms.len());
         for term in terms {
-            values.push(self.operand(*term, scope, budget)?);
+            values.push(self.eval_operand(*term, scope, budget)?);
         }
         Ok(values)
     }
 
     /// Evaluates a part of a term. Most parts are variables, which need no nested evaluation.
     #[inline]
-    fn operand(&self, term: TermId, scope: &Scope, budget: &mut Budget) -> Result<Value, Error> {
+    fn eval_operand(
+        &self,
+        term: TermId,
+        scope: &Scope,
+        budget: &mut Budget,
+    ) -> Result<Value, Error> {
         match self.terms[term as usize] {
-            Term::Variable(place) => lookup(scope, place),
+            Term::Variable(index) => lookup(scope, index),
             _ => self.eval(term, scope.clone(), budget),
         }
     }
@@ -173,20 +184,24 @@ impl Program {
             let Value::Function(closure) = &function else {
                 return Err(function.shape_error("a function"));
             };
+
             let Closure { arity, body, .. } = **closure;
             let missing = arity - closure.given.len();
             let rest = arguments.split_off(missing.min(arguments.len()));
+
             if arguments.len() < missing {
                 let given = closure.given.iter().cloned().chain(arguments).collect();
                 let scope = closure.scope.clone();
                 let waiting = Closure { arity, body, scope, given };
                 return Ok(Entered::Done(Value::Function(Rc::new(waiting))));
             }
+
             let given = closure.given.iter().cloned().chain(arguments);
             let scope = given.fold(closure.scope.clone(), |scope, value| bind(value, scope));
             if rest.is_empty() {
                 return Ok(Entered::Body(body, scope));
             }
+
             function = self.eval(body, scope, budget)?;
             arguments = rest;
         }
@@ -203,13 +218,14 @@ enum Entered {
 const TOO_LONG: Error = Error::Limit { what: "steps", max: STEPS_MAX };
 
 fn bind(value: Value, outer: Scope) -> Scope {
-    Some(Rc::new(Bound { value, outer }))
+    Some(Rc::new(Binding { value, outer }))
 }
 
-fn lookup(scope: &Scope, place: usize) -> Result<Value, Error> {
+/// Returns the value of a variable. Index 0 is the innermost binding.
+fn lookup(scope: &Scope, index: usize) -> Result<Value, Error> {
     let unbound = || Error::Shape { expected: "a variable", found: "nothing".into() };
     let mut bound = scope.as_ref().ok_or_else(unbound)?;
-    for _ in 0..place {
+    for _ in 0..index {
         bound = bound.outer.as_ref().ok_or_else(unbound)?;
     }
     Ok(bound.value.clone())
@@ -225,6 +241,7 @@ fn compute(function: Arithmetic, a: &Value, b: &Value) -> Result<Value, Error> {
     let (Value::Number(x), Value::Number(y)) = (a, b) else {
         return Err(if matches!(a, Value::Number(_)) { b } else { a }.shape_error("a number"));
     };
+
     let too_large = || a.shape_error("a number whose sum with the other one fits in 128 bits");
     Ok(match function {
         Arithmetic::Add => Value::Number(x.checked_add(*y).ok_or_else(too_large)?),
@@ -238,7 +255,7 @@ fn compute(function: Arithmetic, a: &Value, b: &Value) -> Result<Value, Error> {
 }
 
 /// Returns the first case that matches the value, with its variables bound.
-fn choose(
+fn match_case(
     value: &Value,
     cases: &[(Pattern, TermId)],
     scope: Scope,
@@ -249,13 +266,14 @@ fn choose(
             (Pattern::Successor, Value::Number(number)) if *number > 0 => {
                 return Ok((*body, bind(Value::Number(number - 1), scope)));
             }
-            (Pattern::Made(tag), Value::Made(found, fields)) if tag == found => {
+            (Pattern::Made(tag), Value::Constructor(found, fields)) if tag == found => {
                 let bound = fields.iter().cloned();
                 return Ok((*body, bound.fold(scope, |scope, value| bind(value, scope))));
             }
             _ => {}
         }
     }
+
     Err(value.shape_error("one of the cases"))
 }
 
@@ -281,11 +299,12 @@ mod tests {
         call_in(&extracted(), function, arguments)
     }
 
-    /// The evaluator is trusted to compute the same as the proved functions.
+    /// Native arithmetic replaces extracted functions, so every comparison relies on their agreement.
     #[test]
     fn native_arithmetic_equals_the_extracted_functions() {
         let extracted = extracted();
         let native = self::extracted().with_native_arithmetic().expect("all functions exist");
+
         for (function, _) in ARITHMETIC {
             for (a, b) in (0..12_u64).flat_map(|a| (0..12_u64).map(move |b| (a, b))) {
                 let [proved, found] = [&extracted, &native].map(|program| {
@@ -300,23 +319,26 @@ mod tests {
     #[test]
     fn native_arithmetic_computes_large_numbers() {
         let native = extracted().with_native_arithmetic().expect("all functions exist");
-        let of = |function, a: u64, b: u64| {
+        let evaluate = |function, a: u64, b: u64| {
             let result = call_in(&native, function, vec![a.encode(), b.encode()]);
             format!("{:?}", result.expect("64-bit numbers are computed"))
         };
         let large = u64::MAX;
         let small = 1 << 32;
-        assert_eq!(of("add", large, large), (2 * u128::from(large)).to_string());
-        assert_eq!(of("sub", large, small), (large - small).to_string());
-        assert_eq!(of("ltb", small - 1, small), "True of 0 fields");
-        assert_eq!(of("eqb", 256, 0), "False of 0 fields");
+
+        assert_eq!(evaluate("add", large, large), (2 * u128::from(large)).to_string());
+        assert_eq!(evaluate("sub", large, small), (large - small).to_string());
+        assert_eq!(evaluate("ltb", small - 1, small), "True of 0 fields");
+        assert_eq!(evaluate("eqb", 256, 0), "False of 0 fields");
     }
 
     #[test]
     fn lists_survive_translation() {
         let pairs = vec![((1, 2), vec![true, false]), ((3, 4), vec![])];
         let nothing = Vec::<u64>::new();
+
         let joined = call("app", vec![pairs.encode(), nothing.encode()]).expect("it ends");
+
         assert_eq!(Vec::decode(&joined), Ok(pairs));
     }
 

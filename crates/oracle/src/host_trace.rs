@@ -1,4 +1,4 @@
-//! Writes the steps of a running host to files, and reads them as events for the proved checker.
+//! Records the steps of a running replica in files, and reads them back for the trace checker in `trace.rs`.
 //!
 //! Each start of a replica has its own file, with one line of JSON for each step and for each commit. The
 //! host reports a step before it journals it. So the file of a killed process has every step that had an
@@ -11,8 +11,8 @@ use chinwag_node::{
     wire::Readiness,
 };
 use chinwag_proto::{
-    Change, Destination, Effects, Hashable, Input, Limits, ManagerState, Message, Replica,
-    ReplicaId, RequestId, Sender, Service, Timer, Timestamp,
+    Change, Destination, DurableState, Effects, Hashable, Input, Limits, Message, ReplicaId,
+    ReplicaState, RequestId, Sender, Service, Timer, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -21,7 +21,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Writes the steps of one host from its start. Panics if it cannot write, or if the log becomes too long.
+/// An observer that records each step of one replica from its start. It panics if it cannot write, or if the
+/// update log outgrows the limits within which the proved functions describe the replica.
 pub struct TraceWriter {
     file: File,
     has_uncommitted_steps: bool,
@@ -51,8 +52,12 @@ impl Observer for TraceWriter {
     }
 
     fn stepped(&mut self, step: &Step<'_>) {
-        let replica = &step.state.replica;
-        assert!(is_short(replica), "the proved functions have no limits for a log of this length");
+        let replica = &step.state.durable;
+        assert!(
+            has_short_log(replica),
+            "the proved functions have no limits for a log of this length"
+        );
+
         let cause = match step.input {
             StepInput::Started => Cause::Start,
             StepInput::GaveUp(ids) => Cause::GiveUp(ids.to_vec()),
@@ -68,16 +73,17 @@ impl Observer for TraceWriter {
                 | Input::Cancel(_)),
             ) => panic!("the proved system has no input {input:?}"),
         };
+
         self.write(&Line::Step(Box::new(WrittenStep {
             cause,
             journal: step.journal.to_vec(),
             sends: step.sends.to_vec(),
-            after: DurableState::of(replica),
+            after: StateSummary::new(replica),
         })));
         self.has_uncommitted_steps = true;
     }
 
-    fn committed(&mut self, _: &ManagerState<ErasedService>, _: Readiness) {
+    fn committed(&mut self, _: &ReplicaState<ErasedService>, _: Readiness) {
         if self.has_uncommitted_steps {
             self.write(&Line::Commit);
             self.has_uncommitted_steps = false;
@@ -87,8 +93,9 @@ impl Observer for TraceWriter {
 
 /// Returns the events that [`TraceWriter`] wrote for one replica, from all its starts in order.
 ///
-/// Omits the steps after a last commit that the next start has not recovered, because the host has sent
-/// nothing of them. Committed steps always stay, so the checker rejects a start that has lost one.
+/// A crash can lose the steps after the last commit. Those that the next start did not recover are omitted,
+/// which is safe because the host has sent none of their messages. Committed steps always stay, so the
+/// checker rejects a restart that has lost one.
 ///
 /// # Errors
 ///
@@ -96,9 +103,10 @@ impl Observer for TraceWriter {
 pub fn read_trace<S: Hashable>(directory: &Path, id: ReplicaId) -> io::Result<Vec<TraceEvent<S>>> {
     let mut steps: Vec<WrittenStep<S>> = Vec::new();
     let mut committed = 0;
+
     for path in paths(directory, id).take_while(|path| path.exists()) {
         let bytes = fs::read(path)?;
-        // A killed process can leave a part of its last line.
+        // The last line of a killed process can be incomplete.
         for line in
             bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"))
         {
@@ -117,6 +125,7 @@ pub fn read_trace<S: Hashable>(directory: &Path, id: ReplicaId) -> io::Result<Ve
             }
         }
     }
+
     Ok(steps.into_iter().map(WrittenStep::into_event).collect())
 }
 
@@ -125,11 +134,11 @@ fn paths(directory: &Path, id: ReplicaId) -> impl Iterator<Item = PathBuf> {
     (0_u64..).map(move |start| directory.join(format!("rm{}.{start}.jsonl", id.0)))
 }
 
-/// Returns whether the whole log fits into one gossip message and into one discard.
+/// Returns whether one gossip message can carry the whole log, and one step can discard it.
 ///
-/// The host's gossip window and its pacing of discards depend on time, and the proved functions have neither.
-/// Both apply only to longer logs, so with a short one the verdict does not depend on the speed of the run.
-fn is_short<S: Service>(replica: &Replica<S>) -> bool {
+/// For longer logs, the host limits the gossip in flight and spreads garbage collection over time. The proved
+/// functions do neither, so the verdict would depend on the speed of the run.
+fn has_short_log<S: Service>(replica: &DurableState<S>) -> bool {
     let limits = Limits::STANDARD;
     replica.log_len() <= limits.gossip_records.min(limits.answer_records)
         && replica.log_len() as u64 <= limits.discard_records
@@ -150,7 +159,7 @@ struct WrittenStep<S: Service> {
     cause: Cause<S>,
     journal: Vec<Change<S>>,
     sends: Vec<(Destination, Message<S>)>,
-    after: DurableState,
+    after: StateSummary,
 }
 
 impl<S: Hashable> WrittenStep<S> {
@@ -162,8 +171,13 @@ impl<S: Hashable> WrittenStep<S> {
             Cause::Timer(timer) => TraceEventKind::Input(Input::Timer(timer)),
             Cause::GiveUp(ids) => TraceEventKind::GiveUp(ids),
         };
+
         let effects = Effects { journal, sends, ..Effects::default() };
-        TraceEvent { happened, effects, after: [after.replica_ts, after.value_ts, after.discarded] }
+        TraceEvent {
+            kind: happened,
+            effects,
+            after: [after.replica_ts, after.value_ts, after.discarded],
+        }
     }
 }
 
@@ -177,9 +191,9 @@ enum Cause<S: Service> {
     GiveUp(Vec<RequestId>),
 }
 
-/// A summary of a replica that tells which steps a start has recovered.
+/// A summary of the durable state. Comparing it across a restart shows which steps were recovered.
 #[derive(PartialEq, Serialize, Deserialize)]
-struct DurableState {
+struct StateSummary {
     replica_ts: Timestamp,
     value_ts: Timestamp,
     discarded: Timestamp,
@@ -188,8 +202,8 @@ struct DurableState {
     dedup_entries: usize,
 }
 
-impl DurableState {
-    fn of<S: Service>(replica: &Replica<S>) -> Self {
+impl StateSummary {
+    fn new<S: Service>(replica: &DurableState<S>) -> Self {
         Self {
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),

@@ -1,9 +1,12 @@
-//! Runs the functions that Coq proved (`proofs/extracted/core.json`), and compares the replica of
-//! [`chinwag_proto`] with them.
+//! Conformance tests: checks that the Rust replica of [`chinwag_proto`] behaves like the functions that were
+//! proved correct in Coq.
 //!
-//! One step at a time: `renaming(rust_step(state, input)) = proved_step(renaming(state), input)`, where
-//! `renaming` translates states and messages. The messages and journal entries of the step are compared as
-//! well. This relies on this crate, Coq's extraction, and the statement of the theorem (`proofs/README.md`).
+//! The theorems are about Coq functions, so they say nothing about the Rust code unless the two agree. Coq
+//! extracts its functions to `proofs/extracted/core.json`, and [`Oracle`] evaluates them as a test oracle.
+//!
+//! For each step, the oracle checks `translate(rust_step(state, input)) = proved_step(translate(state),
+//! translate(input))`, including the step's messages and journal entries. To rely on the result, you must
+//! trust this crate, Coq's extraction, and the statements of the theorems (`proofs/README.md`).
 //!
 //! Timers and the index of blocked records are not compared, because the functions of Coq do not have them.
 //! The client is not compared either.
@@ -28,4 +31,4 @@ pub use host_trace::{TraceWriter, read_trace};
 pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
 pub use registers::{Registers, Sibling};
-pub use trace::{Refused, TraceEvent, TraceEventKind};
+pub use trace::{TraceEvent, TraceEventKind, TraceRejection};

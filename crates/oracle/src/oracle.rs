@@ -1,16 +1,21 @@
-//! Compares a step of a Rust replica with the proved step.
+//! Runs one step of a Rust replica and the same step of the proved Coq function, and compares the results.
+//! This file covers causal updates, and `ordered.rs` adds consensus.
+//!
+//! The Coq functions are generic in the service. The oracle gives them a service whose value is its
+//! *history*: the list of calls that it has received. To compare values, it replays this history on the real
+//! service.
 
 use crate::{
     error::{Error, Mismatch},
     eval::DEPTH_MAX,
     program::{Program, Term},
     reference::{self, Change, Id, Manager, Out, Record, Ts, Work},
-    translate::{self, APPLY, Names, replay, ts},
+    translate::{self, APPLY, Translator, replay, ts},
     value::{Closure, CoqValue, Tag, TermId, Value},
 };
-use chinwag_models::mutants::DriverMutation;
+use chinwag_models::mutants::DriverBug;
 use chinwag_proto::{
-    Effects, Hashable, Input, ManagerState, Membership, Message, Replica, ReplicaManager,
+    DurableState, Effects, Hashable, Input, Membership, Message, ReplicaNode, ReplicaState,
     RequestId, Sender, Steps, Timer, Timestamp,
 };
 use std::{cell::Cell, fmt::Debug, rc::Rc};
@@ -18,11 +23,13 @@ use std::{cell::Cell, fmt::Debug, rc::Rc};
 /// The extracted functions in the repository.
 const EXTRACTED: &str = include_str!("../../../proofs/extracted/core.json");
 
+/// Marks a call of Coq's `also` (`Service::merge_duplicate` in Rust) in the history of a value.
 const ALSO: u64 = 1;
 
-/// The proved functions, prepared for comparisons.
+/// The test oracle: evaluates the proved functions, and compares steps of a Rust replica with them.
 pub struct Oracle {
     pub(crate) program: Program,
+    // The indices of the extracted functions in `program`.
     on_start: usize,
     on_update: usize,
     on_query: usize,
@@ -38,7 +45,7 @@ pub struct Oracle {
     apply: TermId,
     also: TermId,
     pub(crate) depth_max: u64,
-    pub(crate) driver: Cell<DriverMutation>,
+    pub(crate) driver: Cell<DriverBug>,
 }
 
 impl Oracle {
@@ -46,20 +53,21 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// See [`Oracle::over`].
+    /// See [`Oracle::from_program`].
     pub fn new() -> Result<Oracle, Error> {
-        Oracle::over(Program::parse(EXTRACTED)?)
+        Oracle::from_program(Program::parse(EXTRACTED)?)
     }
 
-    /// Prepares the functions of this program.
+    /// Creates an oracle from a parsed program, for example one that a test has altered.
     ///
     /// # Errors
     ///
     /// If a handler is missing.
-    pub fn over(program: Program) -> Result<Oracle, Error> {
+    pub fn from_program(program: Program) -> Result<Oracle, Error> {
         let mut program = program.with_native_arithmetic()?;
-        let apply = note(&mut program, APPLY)?;
-        let also = note(&mut program, ALSO)?;
+        let apply = add_call_recorder(&mut program, APPLY)?;
+        let also = add_call_recorder(&mut program, ALSO)?;
+
         Ok(Oracle {
             on_start: program.find("on_start")?,
             on_update: program.find("on_update")?,
@@ -87,8 +95,8 @@ impl Oracle {
         Oracle { depth_max, ..self }
     }
 
-    /// Lets the Rust side of all later comparisons run with this seeded bug around its steps.
-    pub fn seed(&self, driver: DriverMutation) {
+    /// Enables a seeded bug on the Rust side of all later comparisons, to test that they can fail.
+    pub fn set_seeded_bug(&self, driver: DriverBug) {
         self.driver.set(driver);
     }
 
@@ -100,42 +108,44 @@ impl Oracle {
     /// If the two states differ, or the proved function cannot be evaluated.
     pub fn start<S: Hashable>(
         &self,
-        manager: &ReplicaManager,
-        saved: Replica<S>,
-    ) -> Result<ManagerState<S>, Mismatch> {
-        self.started(manager, saved, &[])
+        node: &ReplicaNode,
+        saved: DurableState<S>,
+    ) -> Result<ReplicaState<S>, Mismatch> {
+        self.compare_start(node, saved, &[])
     }
 
-    /// Restarts a replica with these constants, and compares the result. The volatile state, such as the
-    /// knowledge about peers, does not matter.
+    /// Restarts a replica from the durable part of `state`, and compares the result with the proved function.
+    /// Both sides must forget the volatile state, such as their knowledge about peers.
     ///
     /// # Errors
     ///
     /// If the two states differ, or the proved function cannot be evaluated.
-    pub fn start_again<S: Hashable>(
+    pub fn restart<S: Hashable>(
         &self,
-        manager: &ReplicaManager,
-        state: &ManagerState<S>,
-    ) -> Result<ManagerState<S>, Mismatch> {
-        self.started(manager, state.replica.clone(), &state.causal.timestamp_table)
+        node: &ReplicaNode,
+        state: &ReplicaState<S>,
+    ) -> Result<ReplicaState<S>, Mismatch> {
+        self.compare_start(node, state.durable.clone(), &state.causal.timestamp_table)
     }
 
-    fn started<S: Hashable>(
+    fn compare_start<S: Hashable>(
         &self,
-        manager: &ReplicaManager,
-        saved: Replica<S>,
+        node: &ReplicaNode,
+        saved: DurableState<S>,
         table: &[Timestamp],
-    ) -> Result<ManagerState<S>, Mismatch> {
-        let names = Names::of(&saved, std::iter::empty(), None);
-        let before = names.replica(manager.id.0.into(), &saved, table).encode();
+    ) -> Result<ReplicaState<S>, Mismatch> {
+        let names = Translator::from_inputs(&saved, std::iter::empty(), None);
+        let before = names.replica(node.id.0.into(), &saved, table).encode();
         let arguments =
-            vec![self.params(manager.membership), translate::config(manager).encode(), before];
+            vec![self.params(node.membership), translate::config(node).encode(), before];
         let proved =
             Manager::decode(&self.program.call(self.on_start, arguments, self.depth_max)?)?;
+
         let value = saved.value().clone();
-        let after = self.driver.get().start(manager, saved, &mut Effects::default());
-        same_state(&names.manager(manager.id.0.into(), &after), proved)?;
-        same("value", after.replica.value(), &value)?;
+        let after = self.driver.get().start(node, saved, &mut Effects::default());
+
+        compare_state(&names.manager(node.id.0.into(), &after), proved)?;
+        ensure_equal("value", after.durable.value(), &value)?;
         Ok(after)
     }
 
@@ -147,35 +157,40 @@ impl Oracle {
     /// If the states, messages or journal entries differ, or the proved function cannot be evaluated.
     pub fn step<S: Hashable>(
         &self,
-        manager: &ReplicaManager,
-        before: &ManagerState<S>,
+        node: &ReplicaNode,
+        before: &ReplicaState<S>,
         input: &Input<S>,
-    ) -> Result<(ManagerState<S>, Effects<S>), Mismatch> {
+    ) -> Result<(ReplicaState<S>, Effects<S>), Mismatch> {
         let mut after = before.clone();
-        let fx = self.driver.get().replica(manager, &mut after, input.clone());
+        let fx = self.driver.get().replica(node, &mut after, input.clone());
 
-        let names = Names::of(&before.replica, before.causal.waiting.keys().copied(), Some(input));
-        let Some((function, arguments)) = self.proved_call(manager, before, input, &names) else {
+        let names = Translator::from_inputs(
+            &before.durable,
+            before.causal.waiting.keys().copied(),
+            Some(input),
+        );
+        let Some((function, arguments)) = self.proved_call(node, before, input, &names) else {
             // Replicas ignore this input, so there is no proved function for it.
-            same("state after an input that is none", &after, before)?;
-            same("effects of an input that is none", &fx, &Effects::default())?;
+            ensure_equal("state after an input that is none", &after, before)?;
+            ensure_equal("effects of an input that is none", &fx, &Effects::default())?;
             return Ok((after, fx));
         };
+
         let proved = Work::decode(&self.program.call(function, arguments, self.depth_max)?)?;
-        let step = ComparedStep { manager, names: &names, before, input };
-        step.same(&after, names.manager(step.me(), &after), &fx, proved)?;
+        let step = ComparedStep { node, names: &names, before, input };
+        step.compare(&after, names.manager(step.me(), &after), &fx, proved)?;
         Ok((after, fx))
     }
 
     /// Returns the proved function for this input, with its arguments.
     fn proved_call<S: Hashable>(
         &self,
-        manager: &ReplicaManager,
-        before: &ManagerState<S>,
+        node: &ReplicaNode,
+        before: &ReplicaState<S>,
         input: &Input<S>,
-        names: &Names<S>,
+        names: &Translator<S>,
     ) -> Option<(usize, Vec<Value>)> {
-        let me = u64::from(manager.id.0);
+        let me = u64::from(node.id.0);
         let (function, rest) = match input {
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
                 (self.on_update, vec![names.request(update).encode()])
@@ -184,8 +199,8 @@ impl Oracle {
                 (self.on_query, vec![names.id(*id).encode(), ts(prev).encode()])
             }
             Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
-                let said = gossip.group.sender.epoch.encode();
-                (self.hear, vec![said, names.gossip(from.0.into(), me, gossip).encode()])
+                let sender_epoch = gossip.configuration.sender.epoch.encode();
+                (self.hear, vec![sender_epoch, names.gossip(from.0.into(), me, gossip).encode()])
             }
             Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
                 (self.on_pull, vec![u64::from(from.0).encode(), ts(replica_ts).encode()])
@@ -203,108 +218,119 @@ impl Oracle {
                 return None;
             }
         };
+
         let state = names.manager(me, before).encode();
         let mut arguments =
-            vec![self.params(manager.membership), translate::config(manager).encode(), state];
+            vec![self.params(node.membership), translate::config(node).encode(), state];
         arguments.extend(rest);
         Some((function, arguments))
     }
 
-    /// `Build_Params`: here the value of the service is the list of its calls, latest first.
+    /// Returns the first argument of the proved handlers (`Build_Params` in Coq): the size of the cluster,
+    /// and a service whose value is the list of its calls, latest first.
     pub(crate) fn params(&self, membership: Membership) -> Value {
-        let noting = |body| {
+        let recorder = |body| {
             Value::Function(Rc::new(Closure { arity: 5, body, scope: None, given: Vec::new() }))
         };
         let members = u64::from(membership.replicas).encode();
         // The proofs also allow read-only members.
         let read_only = 0_u64.encode();
-        let nothing = Vec::<u64>::new().encode();
-        let apply = noting(self.apply);
-        let also = noting(self.also);
-        Value::made(Tag::PARAMS, [members, read_only, apply, also, nothing])
+        let empty_history = Vec::<u64>::new().encode();
+        let apply = recorder(self.apply);
+        let also = recorder(self.also);
+
+        Value::construct(Tag::PARAMS, [members, read_only, apply, also, empty_history])
     }
 }
 
-/// The body of `fun id op prev ts value => Cons (Mkrec what ts id 0 prev op) value`.
-fn note(program: &mut Program, what: u64) -> Result<TermId, Error> {
-    let [id, op, prev, ts, value] = [4, 3, 2, 1, 0].map(|place| program.add(Term::Variable(place)));
+/// Adds a function that prepends its arguments to the history, and returns its body. In Coq's notation, it is
+/// `fun id op prev ts value => Cons (Mkrec call_kind ts id 0 prev op) value`.
+fn add_call_recorder(program: &mut Program, call_kind: u64) -> Result<TermId, Error> {
+    let [id, op, prev, ts, value] = [4, 3, 2, 1, 0].map(|index| program.add(Term::Variable(index)));
     let zero = program.add(Term::Zero)?;
     let mut origin = zero;
-    for _ in 0..what {
+    for _ in 0..call_kind {
         origin = program.add(Term::Successor(origin))?;
     }
+
     let record = Box::new([origin, ts?, id?, zero, prev?, op?]);
     let record = program.add(Term::Make(Tag::RECORD, record))?;
     program.add(Term::Make(Tag::CONS, Box::new([record, value?])))
 }
 
-/// The step, as far as the comparison of answers needs it.
+/// The starting point of a step, which the comparison needs to compute the expected value and answers.
 pub(crate) struct ComparedStep<'a, S: Hashable> {
-    pub manager: &'a ReplicaManager,
-    pub names: &'a Names<S>,
-    pub before: &'a ManagerState<S>,
+    pub node: &'a ReplicaNode,
+    pub names: &'a Translator<S>,
+    pub before: &'a ReplicaState<S>,
     pub input: &'a Input<S>,
 }
 
 impl<S: Hashable> ComparedStep<'_, S> {
     pub fn me(&self) -> u64 {
-        self.manager.id.0.into()
+        self.node.id.0.into()
     }
 
-    /// Compares the state `after` the step, which is also given as `translated`, and its effects.
-    pub fn same(
+    /// Compares the outcome of the Rust step with the `proved` one. `translated` is the state `after` in
+    /// Coq's types.
+    pub fn compare(
         &self,
-        after: &ManagerState<S>,
+        after: &ReplicaState<S>,
         translated: Manager,
         fx: &Effects<S>,
         mut proved: Work,
     ) -> Result<(), Mismatch> {
         let history = std::mem::take(&mut proved.manager.replica.value);
-        same_state(&translated, proved.manager)?;
-        same("value", after.replica.value(), &self.value(&history)?)?;
+
+        compare_state(&translated, proved.manager)?;
+        ensure_equal("value", after.durable.value(), &self.value_after(&history)?)?;
+
         // A check of the proved side alone: the value's history must list exactly the executed updates,
         // because the comparison of values relies on it.
-        same(
+        ensure_equal(
             "applied updates, by the value's history",
-            &steps(history.iter().rev()),
-            &steps(&proved.executed),
+            &ids_and_timestamps(history.iter().rev()),
+            &ids_and_timestamps(&proved.executed),
         )?;
-        self.same_questions(after)?;
-        self.same_journal(fx, &proved.journal)?;
-        self.same_sends(fx, proved.sends)
+
+        self.compare_waiting_queries(after)?;
+        self.compare_journal(fx, &proved.journal)?;
+        self.compare_sends(fx, proved.sends)
     }
 
-    fn value(&self, history: &[Record]) -> Result<S, Error> {
-        let value = self.before.replica.value().clone();
-        replay(self.names, self.manager.membership, value, history)
+    fn value_after(&self, history: &[Record]) -> Result<S, Error> {
+        let value = self.before.durable.value().clone();
+        replay(self.names, self.node.membership, value, history)
     }
 
-    /// Compares the texts of waiting queries, because the states of Coq contain only their identifiers.
-    fn same_questions(&self, after: &ManagerState<S>) -> Result<(), Mismatch> {
+    /// Checks that each waiting query is unchanged. The proved state has only its identifier and its
+    /// dependencies, so comparing the states does not cover this.
+    fn compare_waiting_queries(&self, after: &ReplicaState<S>) -> Result<(), Mismatch> {
         for (id, waiting) in &after.causal.waiting {
-            same("a waiting query", &Some(&waiting.query), &self.proved_call(*id))?;
+            ensure_equal("a waiting query", &Some(&waiting.query), &self.find_query(*id))?;
         }
         Ok(())
     }
 
-    fn proved_call(&self, of: RequestId) -> Option<&S::Query> {
+    fn find_query(&self, request_id: RequestId) -> Option<&S::Query> {
         match self.input {
-            Input::Message(_, Message::Query { id, query, .. }) if *id == of => Some(query),
-            _ => self.before.causal.waiting.get(&of).map(|waiting| &waiting.query),
+            Input::Message(_, Message::Query { id, query, .. }) if *id == request_id => Some(query),
+            _ => self.before.causal.waiting.get(&request_id).map(|waiting| &waiting.query),
         }
     }
 
-    fn same_journal(&self, fx: &Effects<S>, proved: &[Change]) -> Result<(), Mismatch> {
+    fn compare_journal(&self, fx: &Effects<S>, proved: &[Change]) -> Result<(), Mismatch> {
         let journal: Vec<_> = fx.journal.iter().map(|change| self.names.change(change)).collect();
-        same("journal", &journal[..], proved)
+        ensure_equal("journal", &journal[..], proved)
     }
 
-    fn same_sends(&self, fx: &Effects<S>, proved: Vec<Out>) -> Result<(), Mismatch> {
+    fn compare_sends(&self, fx: &Effects<S>, proved: Vec<Out>) -> Result<(), Mismatch> {
         for (_, message) in &fx.sends {
             if let Message::Gossip(gossip) = message {
-                same("group", &gossip.group, &Default::default())?;
+                ensure_equal("configuration", &gossip.configuration, &Default::default())?;
             }
         }
+
         let sent = fx.sends.iter().map(|(to, message)| {
             let answer = match message {
                 Message::QueryReply { answer, .. } => Some(answer.clone()),
@@ -313,47 +339,53 @@ impl<S: Hashable> ComparedStep<'_, S> {
             (self.names.sent(self.me(), *to, message), answer)
         });
         let events: Vec<_> = fx.events.iter().map(|event| self.names.event(event)).collect();
+
         let (lost, outs) = proved.into_iter().partition(|out| matches!(out, Out::Lost { .. }));
-        let answered = Vec::into_iter(outs).map(|out| self.answered(out)).collect::<Result<_, _>>();
-        same::<Vec<_>>("sent messages", &sent.collect(), &answered?)?;
-        same::<Vec<_>>("events", &events, &lost)
+        let answered =
+            Vec::into_iter(outs).map(|out| self.with_answer(out)).collect::<Result<_, _>>();
+
+        ensure_equal::<Vec<_>>("sent messages", &sent.collect(), &answered?)?;
+        ensure_equal::<Vec<_>>("events", &events, &lost)
     }
 
     /// Computes an answer from the history of the proved value.
-    fn answered(&self, out: Out) -> Result<(Out, Option<S::Answer>), Error> {
+    fn with_answer(&self, out: Out) -> Result<(Out, Option<S::Answer>), Error> {
         let Out::Answer { id, value: history, ts } = out else { return Ok((out, None)) };
-        let value = self.value(&history)?;
-        let query = self.names.request_id(id).and_then(|id| self.proved_call(id));
+        let value = self.value_after(&history)?;
+        let query = self.names.request_id(id).and_then(|id| self.find_query(id));
         let answer = query.map(|query| value.answer(query));
         Ok((Out::Answer { id, value: Vec::new(), ts }, answer))
     }
 }
 
-fn steps<'a>(records: impl IntoIterator<Item = &'a Record>) -> Vec<(Id, &'a Ts)> {
+fn ids_and_timestamps<'a>(records: impl IntoIterator<Item = &'a Record>) -> Vec<(Id, &'a Ts)> {
     records.into_iter().map(|record| (record.id, &record.ts)).collect()
 }
 
-pub(crate) fn same_state(rust: &Manager, proved: Manager) -> Result<(), Mismatch> {
+pub(crate) fn compare_state(rust: &Manager, proved: Manager) -> Result<(), Mismatch> {
     let proved = proved.sorted();
-    same_replica(&rust.replica, &proved.replica)?;
-    same("waiting queries", &rust.queries, &proved.queries)?;
-    same("pending acknowledgements", &rust.owed, &proved.owed)?;
-    same("unsent updates", &rust.unsent, &proved.unsent)
+    compare_durable_state(&rust.replica, &proved.replica)?;
+    ensure_equal("waiting queries", &rust.queries, &proved.queries)?;
+    ensure_equal("pending acknowledgements", &rust.owed, &proved.owed)?;
+    ensure_equal("unsent updates", &rust.unsent, &proved.unsent)
 }
 
-pub(crate) fn same_replica(a: &reference::Replica, b: &reference::Replica) -> Result<(), Mismatch> {
-    same("number of the replica", &a.me, &b.me)?;
-    same("replica timestamp", &a.replica_ts, &b.replica_ts)?;
-    same("value timestamp", &a.value_ts, &b.value_ts)?;
-    same("waiting records", &a.waiting, &b.waiting)?;
-    same("executed records in the log", &a.ran, &b.ran)?;
-    same("deduplication table", &a.executed, &b.executed)?;
-    same("watermarks", &a.finished, &b.finished)?;
-    same("discarded", &a.discarded, &b.discarded)?;
-    same("timestamp table", &a.table, &b.table)
+pub(crate) fn compare_durable_state(
+    a: &reference::Replica,
+    b: &reference::Replica,
+) -> Result<(), Mismatch> {
+    ensure_equal("number of the replica", &a.me, &b.me)?;
+    ensure_equal("replica timestamp", &a.replica_ts, &b.replica_ts)?;
+    ensure_equal("value timestamp", &a.value_ts, &b.value_ts)?;
+    ensure_equal("waiting records", &a.waiting, &b.waiting)?;
+    ensure_equal("executed records in the log", &a.ran, &b.ran)?;
+    ensure_equal("executed operation table", &a.executed, &b.executed)?;
+    ensure_equal("watermarks", &a.finished, &b.finished)?;
+    ensure_equal("discarded", &a.discarded, &b.discarded)?;
+    ensure_equal("timestamp table", &a.table, &b.table)
 }
 
-pub(crate) fn same<T: Debug + PartialEq + ?Sized>(
+pub(crate) fn ensure_equal<T: Debug + PartialEq + ?Sized>(
     part: &'static str,
     rust: &T,
     proved: &T,

@@ -1,14 +1,15 @@
-//! Comparisons besides the handlers: recovery from a journal, and the fragments of gossip.
+//! Compares two operations outside the message handlers with their proved versions: recovery from a journal,
+//! and splitting gossip into fragments.
 
 use crate::{
     error::Mismatch,
-    oracle::{Oracle, same, same_replica},
+    oracle::{Oracle, compare_durable_state, ensure_equal},
     reference::{self, Gossip},
-    translate::{Names, replay},
+    translate::{Translator, replay},
     value::CoqValue,
 };
 use chinwag_proto::{
-    Change, Hashable, Input, Membership, Message, Replica, ReplicaId, ReplicaManager, Sender,
+    Change, DurableState, Hashable, Input, Membership, Message, ReplicaId, ReplicaNode, Sender,
 };
 
 impl Oracle {
@@ -19,33 +20,33 @@ impl Oracle {
     /// If the two replicas differ, or the proved function cannot be evaluated.
     pub fn recover<S: Hashable>(
         &self,
-        manager: &ReplicaManager,
-        checkpoint: Replica<S>,
+        node: &ReplicaNode,
+        checkpoint: DurableState<S>,
         journal: &[Change<S>],
-    ) -> Result<Replica<S>, Mismatch> {
-        let names = Names::of_journal(&checkpoint, journal);
+    ) -> Result<DurableState<S>, Mismatch> {
+        let names = Translator::from_journal(&checkpoint, journal);
         let changes: Vec<_> = journal.iter().map(|change| names.change(change)).collect();
-        let me = manager.id.0.into();
+        let me = node.id.0.into();
         let before = names.replica(me, &checkpoint, &[]).encode();
-        let arguments = vec![self.params(manager.membership), before, changes.encode()];
+        let arguments = vec![self.params(node.membership), before, changes.encode()];
         let proved = self.program.call(self.replay_journal, arguments, self.depth_max)?;
         let mut proved = reference::Replica::decode(&proved)?;
 
         let mut recovered = checkpoint;
         let value = recovered.value().clone();
         for change in journal.iter() {
-            self.driver.get().commit(&mut recovered, manager.rules(), change);
+            self.driver.get().commit(&mut recovered, node.rules(), change);
         }
 
         let history = std::mem::take(&mut proved.value);
-        let value = replay(&names, manager.membership, value, &history)?;
-        same_replica(&names.replica(me, &recovered, &[]).sorted(), &proved.sorted())?;
-        same("value", recovered.value(), &value)?;
+        let value = replay(&names, node.membership, value, &history)?;
+        compare_durable_state(&names.replica(me, &recovered, &[]).sorted(), &proved.sorted())?;
+        ensure_equal("value", recovered.value(), &value)?;
         Ok(recovered)
     }
 
-    /// Checks that a gossip message was cut into these fragments as the proved function cuts it at the same
-    /// places.
+    /// Checks that `pieces` are the fragments that the proved function makes of `whole`, given the same
+    /// fragment sizes.
     ///
     /// # Errors
     ///
@@ -61,14 +62,16 @@ impl Oracle {
         let to = 1;
         let message = Message::Gossip(whole.clone());
         let input = Input::Message(Sender::Replica(ReplicaId(from as u16)), message);
-        let nothing = Replica::empty(membership.replicas.into());
-        let names = Names::of(&nothing, std::iter::empty(), [&input]);
+        let empty_state = DurableState::empty(membership.replicas.into());
+        let names = Translator::from_inputs(&empty_state, std::iter::empty(), [&input]);
+
         let sizes = pieces.iter().map(|piece| piece.log.len() as u64);
         let sizes: Vec<_> = sizes.take(pieces.len().saturating_sub(1)).collect();
-        let whole_one = names.gossip(from, to, whole).encode();
-        let arguments = vec![self.params(membership), sizes.encode(), whole_one];
+        let encoded_whole = names.gossip(from, to, whole).encode();
+        let arguments = vec![self.params(membership), sizes.encode(), encoded_whole];
         let proved = self.program.call(self.fragments, arguments, self.depth_max)?;
+
         let rust: Vec<_> = pieces.iter().map(|piece| names.gossip(from, to, piece)).collect();
-        same("fragments", &rust, &Vec::<Gossip>::decode(&proved)?)
+        ensure_equal("fragments", &rust, &Vec::<Gossip>::decode(&proved)?)
     }
 }

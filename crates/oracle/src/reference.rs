@@ -55,7 +55,7 @@ macro_rules! mirror {
 
         impl CoqValue for $name {
             fn encode(&self) -> Value {
-                Value::made(Tag::$tag, [$(self.$field.encode()),*])
+                Value::construct(Tag::$tag, [$(self.$field.encode()),*])
             }
 
             fn decode(value: &Value) -> Result<Self, Error> {
@@ -77,7 +77,9 @@ mirror! {
     Record = RECORD { origin: u64, ts: Ts, id: Id, acknowledged: u64, prev: Ts, op: u64 }
 }
 mirror! {
-    /// `rm`: the durable replica, and the timestamp table.
+    /// `rm`: the durable state and the timestamp table. The log is split into blocked records (`waiting`) and
+    /// applied ones (`ran`). `executed` is the executed operation table, `finished` has the watermark of each
+    /// client, and `value` lists the calls of the service.
     Replica = REPLICA {
         me: u64, replica_ts: Ts, value_ts: Ts, waiting: Vec<Record>, ran: Vec<Record>,
         executed: Vec<(Id, Ts)>, value: Vec<Record>, finished: Vec<(u64, u64)>, discarded: Ts,
@@ -99,7 +101,7 @@ mirror! {
     }
 }
 mirror! {
-    /// `mgr`: the state of a replica.
+    /// `mgr`: the whole state of a replica. `owed` tells for each peer whether an acknowledgement is pending.
     Manager = MANAGER { replica: Replica, queries: Vec<(Id, Ts)>, owed: Vec<bool>, unsent: u64 }
 }
 mirror! {
@@ -137,9 +139,9 @@ impl CoqValue for Change {
     fn encode(&self) -> Value {
         match self {
             Change::Log { replica_ts, records } => {
-                Value::made(Tag::LOG, [replica_ts.encode(), records.encode()])
+                Value::construct(Tag::LOG, [replica_ts.encode(), records.encode()])
             }
-            Change::Discard { upto } => Value::made(Tag::DISCARD, [upto.encode()]),
+            Change::Discard { upto } => Value::construct(Tag::DISCARD, [upto.encode()]),
         }
     }
 
@@ -149,12 +151,14 @@ impl CoqValue for Change {
             let records = Vec::decode(records)?;
             return Ok(Change::Log { replica_ts, records });
         }
+
         let [upto] = value.fields(Tag::DISCARD)?;
         Ok(Change::Discard { upto: Ts::decode(upto)? })
     }
 }
 
-/// `out`: the messages, and the event `StateLost`. The value of an answer is the history of the value.
+/// `out`: a sent message, or the event `StateLost`. In place of a query's result, an answer has the list of
+/// calls that the service had received.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Out {
     Reply {
@@ -179,7 +183,7 @@ pub(crate) enum Out {
         known: u64,
         remembered: u64,
     },
-    /// Messages that no replica sends. Only the Rust side has them.
+    /// An output of the Rust code that has no counterpart in Coq, and therefore fails the comparison.
     Other(String),
 }
 
@@ -198,14 +202,14 @@ impl CoqValue for Reason {
             Reason::MissingDependency => Tag::UNKNOWN_PAST,
             Reason::Overloaded => Tag::OVERLOADED,
         };
-        Value::made(tag, [])
+        Value::construct(tag, [])
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
         match value {
-            Value::Made(Tag::READ_ONLY, _) => Ok(Reason::ReadOnly),
-            Value::Made(Tag::UNKNOWN_PAST, _) => Ok(Reason::MissingDependency),
-            Value::Made(Tag::OVERLOADED, _) => Ok(Reason::Overloaded),
+            Value::Constructor(Tag::READ_ONLY, _) => Ok(Reason::ReadOnly),
+            Value::Constructor(Tag::UNKNOWN_PAST, _) => Ok(Reason::MissingDependency),
+            Value::Constructor(Tag::OVERLOADED, _) => Ok(Reason::Overloaded),
             _ => Err(value.shape_error("a refusal")),
         }
     }
@@ -214,26 +218,29 @@ impl CoqValue for Reason {
 impl CoqValue for Out {
     fn encode(&self) -> Value {
         match self {
-            Out::Reply { id, ts } => Value::made(Tag::SEND_REPLY, [id.encode(), ts.encode()]),
+            Out::Reply { id, ts } => Value::construct(Tag::SEND_REPLY, [id.encode(), ts.encode()]),
             Out::Answer { id, value, ts } => {
-                Value::made(Tag::SEND_ANSWER, [id.encode(), value.encode(), ts.encode()])
+                Value::construct(Tag::SEND_ANSWER, [id.encode(), value.encode(), ts.encode()])
             }
             Out::Refusal { id, reason } => {
-                Value::made(Tag::SEND_REFUSAL, [id.encode(), reason.encode()])
+                Value::construct(Tag::SEND_REFUSAL, [id.encode(), reason.encode()])
             }
-            Out::Gossip(gossip) => Value::made(Tag::SEND_GOSSIP, [gossip.encode()]),
+            Out::Gossip(gossip) => Value::construct(Tag::SEND_GOSSIP, [gossip.encode()]),
             Out::Pull { to, replica_ts } => {
-                Value::made(Tag::SEND_PULL, [to.encode(), replica_ts.encode()])
+                Value::construct(Tag::SEND_PULL, [to.encode(), replica_ts.encode()])
             }
             Out::Lost { known, remembered } => {
-                Value::made(Tag::LOST, [known.encode(), remembered.encode()])
+                Value::construct(Tag::LOST, [known.encode(), remembered.encode()])
             }
             Out::Other(_) => unreachable!("the caller has excluded other outputs"),
         }
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
-        let Value::Made(tag, _) = value else { return Err(value.shape_error("something to send")) };
+        let Value::Constructor(tag, _) = value else {
+            return Err(value.shape_error("something to send"));
+        };
+
         Ok(match *tag {
             Tag::SEND_REPLY => {
                 let [id, ts] = value.fields(*tag)?;

@@ -1,4 +1,5 @@
-//! The types of `Ordering.v` as Rust types, beside those of `reference.rs`.
+//! The Coq types of consensus (`Ordering.v`) as Rust types. `reference.rs` has those of the causal protocol.
+//! The name in backticks at the start of a comment is the type's name in Coq.
 
 use crate::{
     error::Error,
@@ -11,11 +12,12 @@ pub(crate) type View = (u64, u64);
 /// A view, and the number of a proposal in it.
 pub(crate) type Ballot = (View, u64);
 pub(crate) type Proposal = (Ballot, Vec<Record>);
-/// Updates that need a position, by identifier. The flag tells whether this replica replies.
+/// The updates that wait to be ordered, by identifier. The flag is true if this replica replies to the
+/// client.
 pub(crate) type PendingRequests = Vec<(Id, (Request, bool))>;
 
-/// An enum whose variants are constructors with their fields in order.
-macro_rules! choices {
+/// Defines an enum that mirrors an inductive type of Coq, with the fields of each constructor in order.
+macro_rules! mirror_enum {
     ($(#[$doc:meta])* $name:ident {
         $($variant:ident = $tag:ident ($($field:ident: $type:ty),*)),* $(,)?
     }) => {
@@ -26,7 +28,7 @@ macro_rules! choices {
         impl CoqValue for $name {
             fn encode(&self) -> Value {
                 match self {
-                    $($name::$variant($($field),*) => Value::made(Tag::$tag, [$($field.encode()),*])),*
+                    $($name::$variant($($field),*) => Value::construct(Tag::$tag, [$($field.encode()),*])),*
                 }
             }
 
@@ -40,16 +42,16 @@ macro_rules! choices {
     };
 }
 
-choices! {
-    /// `phase`.
+mirror_enum! {
+    /// `phase`: the role of a replica in consensus.
     Role {
         Follower = FOLLOWER(),
         Candidate = CANDIDATE(joined: Vec<(u64, Option<Proposal>)>),
         Leader = LEADER(count: u64, open: Option<Proposal>, accepted_by: Vec<u64>),
     }
 }
-choices! {
-    /// `note`: a message of the vote.
+mirror_enum! {
+    /// `note`: a consensus message.
     Note {
         Forward = FORWARD(request: Request),
         NewView = NEW_VIEW(view: View),
@@ -59,12 +61,13 @@ choices! {
         Chosen = CHOSEN(ballot: Ballot),
     }
 }
-choices! {
-    /// `promise`: an entry of the journal.
+mirror_enum! {
+    /// `promise`: a journal entry of an acceptor, which has promised a view or accepted a proposal.
     Promise { Join = JOIN(view: View), Accept = ACCEPT(proposal: Proposal) }
 }
-choices! {
-    /// `input` of `Ordered.v`: the inputs of a replica.
+mirror_enum! {
+    /// `input` of `Ordered.v`: an input of a replica. `Orders` is a forced update, `Says` a consensus
+    /// message, `Clock` the consensus timer, and `Ticks` a gossip timer.
     Given {
         Orders = ORDERS(request: Request),
         Says = SAYS(from: u64, note: Note),
@@ -78,7 +81,7 @@ choices! {
     }
 }
 mirror! {
-    /// `seat`: the vote at one replica.
+    /// `seat`: the consensus state of one replica.
     Seat = SEAT { view: View, accepted: Option<Proposal>, role: Role }
 }
 mirror! {

@@ -1,4 +1,5 @@
-//! The register map for which the law of services was proved, for comparisons with the Rust one.
+//! Runs the Coq version of the map of multi-value registers, for which concurrent updates were proved to
+//! commute. Tests compare the store and the observed-remove set with it.
 
 use crate::{
     error::Error,
@@ -17,7 +18,7 @@ pub struct Registers<'a> {
     value: Value,
 }
 
-/// One of the values of a key.
+/// One value of a key. A key has several siblings after concurrent writes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sibling {
     /// The key of the register.
@@ -41,7 +42,7 @@ struct CoqSibling {
 impl CoqValue for CoqSibling {
     fn encode(&self) -> Value {
         let CoqSibling { key, id, value, stamps } = self;
-        Value::made(Tag::SIBLING, [key.encode(), id.encode(), value.encode(), stamps.encode()])
+        Value::construct(Tag::SIBLING, [key.encode(), id.encode(), value.encode(), stamps.encode()])
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
@@ -58,31 +59,35 @@ impl<'a> Registers<'a> {
         Registers { oracle, replicas: replicas as u64, value: Vec::<CoqSibling>::new().encode() }
     }
 
-    /// Executes an update, or processes a further record of an executed one. The incarnation of each serial
-    /// must be 0.
+    /// Applies an update if `is_first_record` is true. Otherwise merges a duplicate: another replica's record
+    /// of an update that is already applied. The incarnation in the update's identifier must be 0.
     ///
     /// # Errors
     ///
     /// If the proved function cannot be evaluated.
     pub fn execute(
         &mut self,
-        first: bool,
+        is_first_record: bool,
         update: AppliedUpdate<'_, StoreOp>,
     ) -> Result<(), Error> {
         let op = match update.op {
-            StoreOp::Put { key, value } => Value::made(Tag::PUT, [bytes(key), bytes(value)]),
-            StoreOp::Delete(key) => Value::made(Tag::DELETE, [bytes(key)]),
+            StoreOp::Put { key, value } => {
+                Value::construct(Tag::PUT, [encode_text(key), encode_text(value)])
+            }
+            StoreOp::Delete(key) => Value::construct(Tag::DELETE, [encode_text(key)]),
             other => {
                 let expected = "an operation on a text";
                 return Err(Error::Shape { expected, found: format!("{other:?}") });
             }
         };
+
         let id: Id = (update.id.client.0, update.id.serial.number);
-        let stamp = |of: &Timestamp| ts(of).encode();
+        let stamp = |timestamp: &Timestamp| ts(timestamp).encode();
         let mut arguments = vec![id.encode(), op, stamp(update.prev), stamp(update.ts)];
         arguments.push(self.value.clone());
+
         let program = &self.oracle.program;
-        let function = if first {
+        let function = if is_first_record {
             arguments.insert(0, self.replicas.encode());
             program.find("put_or_delete")?
         } else {
@@ -102,17 +107,17 @@ impl<'a> Registers<'a> {
             let serial = Serial { incarnation: 0, number };
             let id = RequestId { client: ClientId(client), serial };
             let stamps = stamps.iter().map(|ts| ts.entries().to_vec()).collect();
-            Ok(Sibling { key: text(&key)?, id, value: text(&value)?, stamps })
+            Ok(Sibling { key: decode_text(&key)?, id, value: decode_text(&value)?, stamps })
         };
         Vec::decode(&self.value)?.into_iter().map(sibling).collect()
     }
 }
 
-fn bytes(text: &str) -> Value {
+fn encode_text(text: &str) -> Value {
     text.bytes().map(u64::from).collect::<Vec<_>>().encode()
 }
 
-fn text(bytes: &[u64]) -> Result<String, Error> {
+fn decode_text(bytes: &[u64]) -> Result<String, Error> {
     let known: Option<Vec<u8>> = bytes.iter().map(|byte| u8::try_from(*byte).ok()).collect();
     let known = known.and_then(|bytes| String::from_utf8(bytes).ok());
     known.ok_or_else(|| Error::Shape { expected: "a string", found: format!("{bytes:?}") })

@@ -1,19 +1,19 @@
 //! Checks a recorded run with the proved checker (`check1` of `proofs/coq/Trace.v`). Every run that the
 //! checker accepts is a run of the proved system.
 //!
-//! The order between events of different replicas need not be known, because a replica waits until its next
-//! input was sent. No event of one replica can prevent an event of another one, so every order that reaches
-//! the end is as good as the real one.
+//! The recording need not order the events of different replicas. The checker advances each replica until it
+//! needs a message that has not been sent yet, and then turns to the next replica. No event of one replica
+//! can disable an event of another, so any order that consumes all events is as good as the real one.
 
 use crate::{
     error::Error,
     oracle::Oracle,
     reference::{Id, Out, Work},
-    translate::{self, Names, replay, ts},
+    translate::{self, Translator, replay, ts},
     value::{CoqValue, Tag, Value},
 };
 use chinwag_proto::{
-    Effects, Hashable, Input, Membership, Message, Replica, ReplicaId, ReplicaManager, RequestId,
+    DurableState, Effects, Hashable, Input, Membership, Message, ReplicaId, ReplicaNode, RequestId,
     Sender, Timer, Timestamp, Update,
 };
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 #[derive(Debug)]
 pub struct TraceEvent<S: Hashable> {
     /// The cause of the event.
-    pub happened: TraceEventKind<S>,
+    pub kind: TraceEventKind<S>,
     /// The requested effects. The checker compares the journal, messages and events, but not the timers.
     pub effects: Effects<S>,
     /// Timestamps after the event: of the replica, of the value, and of the discarded records.
@@ -43,20 +43,21 @@ pub enum TraceEventKind<S: Hashable> {
 
 /// The reason why a trace is not a run of the proved system.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum TraceRejection {
     /// No replica could continue. Lists the replicas with remaining events, each with the number of its next
     /// event.
     #[error("no replica's next event can have happened:{}", list_events(.0))]
     Stuck(Vec<(u16, usize)>),
     /// An answer differs from the answer that the proved value gives.
-    #[error("event {event} of rm{manager}: the answer is not that of the value")]
+    #[error("event {event} of rm{replica}: the answer is not that of the value")]
     Answer {
         /// The replica.
-        manager: u16,
+        replica: u16,
         /// The number of its event.
         event: usize,
     },
-    /// The replica with this number cannot have the event with this number.
+    /// An event has an input or an output that the proved system lacks. Contains the number of the replica,
+    /// and that of the event.
     #[error("event {1} of rm{0} is none of a replica")]
     Impossible(u16, usize),
     /// The proved checker could not be evaluated.
@@ -69,34 +70,38 @@ fn list_events(events: &[(u16, usize)]) -> String {
 }
 
 impl Oracle {
-    /// Checks that this is a run of the proved system. Each replica comes with its events in order. Returns
-    /// the number of checked events, including one for each update that a client sent.
+    /// Checks that `trace`, which lists each replica with its events in order, is a run of the proved system.
+    /// Returns the number of checked events, including one for each update that a client sent.
     ///
     /// # Errors
     ///
     /// If it is not such a run, or the checker cannot be evaluated.
-    pub fn accepts<S: Hashable>(
+    pub fn check_trace<S: Hashable>(
         &self,
         membership: Membership,
-        trace: &[(ReplicaManager, Vec<TraceEvent<S>>)],
-    ) -> Result<usize, Refused> {
+        trace: &[(ReplicaNode, Vec<TraceEvent<S>>)],
+    ) -> Result<usize, TraceRejection> {
         let mut checker = Checker::new(self, membership, trace)?;
         let mut next = vec![0; trace.len()];
+
         loop {
-            let mut went_on = false;
-            for ((manager, events), next) in trace.iter().zip(&mut next) {
-                while *next < events.len() && checker.step(manager, *next, &events[*next])? {
-                    went_on = true;
+            let mut has_advanced = false;
+            for ((node, events), next) in trace.iter().zip(&mut next) {
+                while *next < events.len() && checker.step(node, *next, &events[*next])? {
+                    has_advanced = true;
                     *next += 1;
                 }
             }
-            let left = trace.iter().zip(&next).filter(|((_, events), next)| **next < events.len());
-            let left: Vec<_> = left.map(|((manager, _), next)| (manager.id.0, *next)).collect();
-            if left.is_empty() {
+
+            let unfinished =
+                trace.iter().zip(&next).filter(|((_, events), next)| **next < events.len());
+            let unfinished: Vec<_> =
+                unfinished.map(|((node, _), next)| (node.id.0, *next)).collect();
+            if unfinished.is_empty() {
                 return Ok(checker.checked);
             }
-            if !went_on {
-                return Err(Refused::Stuck(left));
+            if !has_advanced {
+                return Err(TraceRejection::Stuck(unfinished));
             }
         }
     }
@@ -107,10 +112,10 @@ struct Checker<'a, S: Hashable> {
     membership: Membership,
     params: Value,
     same_op: Value,
-    names: Names<S>,
+    names: Translator<S>,
     queries: BTreeMap<RequestId, &'a S::Query>,
     /// The state of the checker in Coq, which Rust only passes on.
-    known: Value,
+    state: Value,
     checked: usize,
 }
 
@@ -118,60 +123,65 @@ impl<'a, S: Hashable> Checker<'a, S> {
     fn new(
         oracle: &'a Oracle,
         membership: Membership,
-        trace: &'a [(ReplicaManager, Vec<TraceEvent<S>>)],
+        trace: &'a [(ReplicaNode, Vec<TraceEvent<S>>)],
     ) -> Result<Self, Error> {
         let inputs = || {
-            trace.iter().flat_map(|(_, events)| events).filter_map(|e| match &e.happened {
+            trace.iter().flat_map(|(_, events)| events).filter_map(|e| match &e.kind {
                 TraceEventKind::Input(input) => Some(input),
                 _ => None,
             })
         };
-        let nothing = Replica::empty(membership.replicas.into());
-        let names = Names::of(&nothing, std::iter::empty(), inputs());
+        let nothing = DurableState::empty(membership.replicas.into());
+        let names = Translator::from_inputs(&nothing, std::iter::empty(), inputs());
         let queries = inputs().filter_map(|input| match input {
             Input::Message(_, Message::Query { id, query, .. }) => Some((*id, query)),
             _ => None,
         });
+
         let params = oracle.params(membership);
         let call = |function, arguments| oracle.program.call(function, arguments, oracle.depth_max);
-        let known = call(oracle.trace_start, vec![params.clone()])?;
+        let state = call(oracle.trace_start, vec![params.clone()])?;
         let same_op = call(oracle.same_op, Vec::new())?;
         let queries = queries.collect();
         let mut checker =
-            Self { oracle, membership, params, same_op, names, queries, known, checked: 0 };
-        // Clients send updates in the order of their serials. The checker gets each update once, even if it
-        // was repeated.
+            Self { oracle, membership, params, same_op, names, queries, state, checked: 0 };
+
+        // Clients are not recorded, so reconstruct their submissions: each update once, in the order of the
+        // serial numbers, even if it was retried.
         let mut issued: BTreeMap<RequestId, &Update<S>> = BTreeMap::new();
         for input in inputs() {
             if let Input::Message(_, Message::Update(update)) = input {
                 issued.entry(update.id).or_insert(update);
             }
         }
+
         for update in issued.values() {
             let request = checker.names.request(update).encode();
-            let input = Value::made(Tag::ISSUED, [request]);
-            let config = translate::config(&ReplicaManager::new(ReplicaId(0), membership));
+            let input = Value::construct(Tag::ISSUED, [request]);
+            let config = translate::config(&ReplicaNode::new(ReplicaId(0), membership));
             let nothing = Vec::<u64>::new().encode();
             let none = || nothing.clone();
             let event =
                 [0_u64.encode(), config.encode(), input, none(), none(), none(), none(), none()];
-            if checker.check(Value::made(Tag::EVENT, event))?.is_none() {
+            if checker.check(Value::construct(Tag::EVENT, event))?.is_none() {
                 let found = format!("{:?}", update.id);
                 return Err(Error::Shape { expected: "ascending serials", found });
             }
         }
+
         Ok(checker)
     }
 
     /// Passes an event to the checker of Coq. Returns the step of the proved handler if the checker accepts
     /// the event.
     fn check(&mut self, event: Value) -> Result<Option<Work>, Error> {
-        let arguments = vec![self.params.clone(), self.same_op.clone(), self.known.clone(), event];
+        let arguments = vec![self.params.clone(), self.same_op.clone(), self.state.clone(), event];
         let Oracle { program, trace_step, depth_max, .. } = self.oracle;
-        let said = program.call(*trace_step, arguments, *depth_max)?;
-        let Ok([accepted]) = said.fields::<1>(Tag::SOME) else { return Ok(None) };
-        let [known, work] = accepted.fields(Tag::PAIR)?;
-        self.known = known.clone();
+        let result = program.call(*trace_step, arguments, *depth_max)?;
+
+        let Ok([accepted]) = result.fields::<1>(Tag::SOME) else { return Ok(None) };
+        let [state, work] = accepted.fields(Tag::PAIR)?;
+        self.state = state.clone();
         self.checked += 1;
         Work::decode(work).map(Some)
     }
@@ -179,27 +189,28 @@ impl<'a, S: Hashable> Checker<'a, S> {
     /// Returns whether the event is possible now, and performs it if so.
     fn step(
         &mut self,
-        manager: &ReplicaManager,
+        node: &ReplicaNode,
         number: usize,
         event: &TraceEvent<S>,
-    ) -> Result<bool, Refused> {
-        let me = manager.id.0;
-        let impossible = Refused::Impossible(me, number);
-        let input = self.input(me, &event.happened).ok_or(impossible.clone())?;
+    ) -> Result<bool, TraceRejection> {
+        let me = node.id.0;
+        let impossible = TraceRejection::Impossible(me, number);
+        let input = self.encode_input(me, &event.kind).ok_or(impossible.clone())?;
+
         let sends = event.effects.sends.iter();
         let sends = sends.map(|(to, message)| self.names.sent(me.into(), *to, message));
         let lost = event.effects.events.iter().map(|event| self.names.event(event));
-        // Rust has separate lists of events and messages. Coq has one list, which begins with the loss of
-        // state.
+        // Rust has separate lists of events and messages. Coq has one list, in which `StateLost` comes first.
         let outs: Vec<_> = lost.chain(sends).collect();
         if outs.iter().any(|out| matches!(out, Out::Other(_))) {
             return Err(impossible);
         }
+
         let journal = event.effects.journal.iter().map(|change| self.names.change(change));
         let [replica_ts, value_ts, discarded] = &event.after;
         let fields = [
             u64::from(me).encode(),
-            translate::config(manager).encode(),
+            translate::config(node).encode(),
             input,
             outs.encode(),
             journal.collect::<Vec<_>>().encode(),
@@ -207,39 +218,43 @@ impl<'a, S: Hashable> Checker<'a, S> {
             ts(value_ts).encode(),
             ts(discarded).encode(),
         ];
-        let Some(work) = self.check(Value::made(Tag::EVENT, fields))? else { return Ok(false) };
-        if !self.same_answers(&event.effects, work.sends)? {
-            return Err(Refused::Answer { manager: me, event: number });
+
+        let Some(work) = self.check(Value::construct(Tag::EVENT, fields))? else {
+            return Ok(false);
+        };
+        if !self.answers_agree(&event.effects, work.sends)? {
+            return Err(TraceRejection::Answer { replica: me, event: number });
         }
         Ok(true)
     }
 
-    fn input(&self, me: u16, happened: &TraceEventKind<S>) -> Option<Value> {
+    fn encode_input(&self, me: u16, happened: &TraceEventKind<S>) -> Option<Value> {
         let input = match happened {
-            TraceEventKind::Start => return Some(Value::made(Tag::STARTS, [])),
+            TraceEventKind::Start => return Some(Value::construct(Tag::STARTS, [])),
             TraceEventKind::GiveUp(ids) => {
                 let ids: Vec<Id> = ids.iter().map(|id| self.names.id(*id)).collect();
-                return Some(Value::made(Tag::GIVES_UP, [ids.encode()]));
+                return Some(Value::construct(Tag::GIVES_UP, [ids.encode()]));
             }
             TraceEventKind::Input(input) => input,
         };
+
         Some(match input {
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
-                Value::made(Tag::UPDATE, [self.names.request(update).encode()])
+                Value::construct(Tag::UPDATE, [self.names.request(update).encode()])
             }
             Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
-                Value::made(Tag::QUERY, [self.names.id(*id).encode(), ts(prev).encode()])
+                Value::construct(Tag::QUERY, [self.names.id(*id).encode(), ts(prev).encode()])
             }
             Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
                 let gossip = self.names.gossip(from.0.into(), me.into(), gossip);
-                Value::made(Tag::GOSSIP_IN, [gossip.encode()])
+                Value::construct(Tag::GOSSIP_IN, [gossip.encode()])
             }
             Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
                 let from = u64::from(from.0);
-                Value::made(Tag::PULL_IN, [from.encode(), ts(replica_ts).encode()])
+                Value::construct(Tag::PULL_IN, [from.encode(), ts(replica_ts).encode()])
             }
             Input::Timer(Timer::Gossip { to }) => {
-                Value::made(Tag::TIMER, [u64::from(to.0).encode()])
+                Value::construct(Tag::TIMER, [u64::from(to.0).encode()])
             }
             Input::Message(..)
             | Input::Timer(Timer::Retry { .. } | Timer::Order)
@@ -254,11 +269,12 @@ impl<'a, S: Hashable> Checker<'a, S> {
     }
 
     /// Compares the answers in Rust, because the checker of Coq does not evaluate queries.
-    fn same_answers(&self, recorded: &Effects<S>, proved: Vec<Out>) -> Result<bool, Error> {
+    fn answers_agree(&self, recorded: &Effects<S>, proved: Vec<Out>) -> Result<bool, Error> {
         let mut answers = recorded.sends.iter().filter_map(|(_, message)| match message {
             Message::QueryReply { id, answer, .. } => Some((id, answer)),
             _ => None,
         });
+
         for out in proved {
             let Out::Answer { value: history, .. } = out else { continue };
             let value = replay(&self.names, self.membership, S::default(), &history)?;

@@ -6,9 +6,9 @@ use crate::{
     reference::{Change, Config, Gossip, Id, Manager, Out, Reason, Record, Replica, Request, Ts},
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Destination, Event, Hashable, Input, LogRecord, ManagerState,
-    Membership, Message, PENDING_UPDATES_MAX, Phase, Proposal, Refusal, ReplicaId, ReplicaManager,
-    RequestId, Sequencing, Serial, Timestamp, Update, WAITING_QUERIES_MAX,
+    AppliedUpdate, ClientId, ConsensusMessage, Destination, Event, Hashable, Input, LogRecord,
+    Membership, Message, PENDING_UPDATES_MAX, Phase, Proposal, Refusal, ReplicaId, ReplicaNode,
+    ReplicaState, RequestId, Serial, Timestamp, Update, WAITING_QUERIES_MAX,
 };
 use std::{
     borrow::Borrow,
@@ -16,20 +16,22 @@ use std::{
     sync::Arc,
 };
 
-/// Marks in the history of a value: Coq's function `apply` or `also` was called.
+/// Marks a call of Coq's `apply` in the history of a value, which is the list of calls of the service.
 pub(crate) const APPLY: u64 = 0;
 
-/// Stands for a name that occurs neither in the state before the step nor in its input.
+/// The number of a client, serial number or operation that the translator has not seen.
 const UNKNOWN: u64 = u64::MAX;
 
-/// The reason why a change of the members cannot be translated.
-pub(crate) const CHANGES: &str = "the proved handlers have no changes of the members";
+/// The panic message for a reconfiguration, which cannot be translated.
+pub(crate) const NO_RECONFIGURATION: &str = "the proved handlers have no reconfigurations";
 
-/// Replaces clients, serial numbers and operations by small numbers in the same order.
+/// Translates Rust values to Coq's types. It replaces each client, serial number and operation by its rank
+/// among those that occur in the compared step.
 ///
-/// The proved functions compare identifiers only for order, and never look into operations.
-pub(crate) struct Names<S: Hashable> {
-    /// Ascending. The serial numbers of a client begin with 0.0, which stands for "nothing is finished".
+/// This loses nothing, because the proved functions only compare identifiers, and never look into operations.
+pub(crate) struct Translator<S: Hashable> {
+    /// The clients with their serial numbers, both ascending. Each list begins with the zero serial, so that
+    /// rank 0 still means "no request is finished".
     serials: Vec<(ClientId, Vec<Serial>)>,
     /// The operations, ascending.
     ops: Vec<S::Op>,
@@ -37,10 +39,11 @@ pub(crate) struct Names<S: Hashable> {
     times_ms: BTreeMap<RequestId, u64>,
 }
 
-impl<S: Hashable> Names<S> {
-    /// Collects the names in a replica, in its waiting queries and in the input.
-    pub fn of<'a>(
-        replica: &chinwag_proto::Replica<S>,
+impl<S: Hashable> Translator<S> {
+    /// Creates a translator for the identifiers and operations in a replica, its waiting queries and its
+    /// inputs.
+    pub fn from_inputs<'a>(
+        replica: &chinwag_proto::DurableState<S>,
         waiting: impl Iterator<Item = RequestId>,
         inputs: impl IntoIterator<Item = &'a Input<S>>,
     ) -> Self {
@@ -56,14 +59,16 @@ impl<S: Hashable> Names<S> {
                 _ => {}
             }
         }
-        Self::among(replica, updates, ids)
+
+        Self::from_updates(replica, updates, ids)
     }
 
-    /// Collects the names before a step of a replica that orders updates, and the operations that it decides.
-    pub fn with_ordered(
-        before: &ManagerState<S>,
+    /// Creates a translator for a step with consensus. It also needs the step's outcome, because the leader
+    /// can decide on an operation that occurred nowhere before.
+    pub fn from_ordered_step(
+        before: &ReplicaState<S>,
         input: Option<&Input<S>>,
-        after: &ManagerState<S>,
+        after: &ReplicaState<S>,
         journal: &[chinwag_proto::Change<S>],
     ) -> Self {
         let mut proposals = [proposals(before), proposals(after)].concat();
@@ -71,6 +76,7 @@ impl<S: Hashable> Names<S> {
             chinwag_proto::Change::Accept { proposal } => Some(proposal),
             _ => None,
         }));
+
         let mut updates: Vec<&Update<S>> = Vec::new();
         let mut ids: Vec<_> = before.causal.waiting.keys().copied().collect();
         match input {
@@ -79,63 +85,66 @@ impl<S: Hashable> Names<S> {
             Some(Input::Message(_, Message::Gossip(gossip))) => {
                 updates.extend(gossip.log.iter().map(|record| &record.update));
             }
-            Some(Input::Message(_, Message::Sequencing(message))) => match message {
-                Sequencing::Forward(update) => updates.push(update),
-                Sequencing::Joined { accepted, .. } => proposals.extend(accepted),
-                Sequencing::Propose(proposal) => proposals.push(proposal),
-                Sequencing::NewView { .. }
-                | Sequencing::Accepted { .. }
-                | Sequencing::Chosen { .. }
-                | Sequencing::RaiseBarrier { .. }
-                | Sequencing::BarrierRaised { .. }
-                | Sequencing::Command(_) => {}
+            Some(Input::Message(_, Message::Consensus(message))) => match message {
+                ConsensusMessage::Forward(update) => updates.push(update),
+                ConsensusMessage::Joined { accepted, .. } => proposals.extend(accepted),
+                ConsensusMessage::Propose(proposal) => proposals.push(proposal),
+                ConsensusMessage::NewView { .. }
+                | ConsensusMessage::Accepted { .. }
+                | ConsensusMessage::Chosen { .. }
+                | ConsensusMessage::RaiseBarrier { .. }
+                | ConsensusMessage::BarrierRaised { .. }
+                | ConsensusMessage::Command(_) => {}
             },
             _ => {}
         }
-        updates.extend(before.sequencer.requests.values().map(|request| &request.update));
+
+        updates.extend(before.consensus.requests.values().map(|request| &request.update));
         let records = proposals.into_iter().flat_map(|proposal| &proposal.records);
         updates.extend(records.map(|record| &record.update));
-        Self::among(&before.replica, updates, ids)
+        Self::from_updates(&before.durable, updates, ids)
     }
 
-    /// Collects the names in a replica and in the changes of its journal.
-    pub fn of_journal(
-        replica: &chinwag_proto::Replica<S>,
+    /// Creates a translator for the identifiers and operations in a checkpoint and its journal.
+    pub fn from_journal(
+        replica: &chinwag_proto::DurableState<S>,
         journal: &[chinwag_proto::Change<S>],
     ) -> Self {
         let records = journal.iter().flat_map(|change| match change {
             chinwag_proto::Change::Log { records, .. } => &records[..],
             _ => &[],
         });
-        Self::among(replica, records.map(|record| &record.update).collect(), Vec::new())
+        Self::from_updates(replica, records.map(|record| &record.update).collect(), Vec::new())
     }
 
-    fn among(
-        replica: &chinwag_proto::Replica<S>,
+    fn from_updates(
+        replica: &chinwag_proto::DurableState<S>,
         updates: Vec<&Update<S>>,
         mut ids: Vec<RequestId>,
     ) -> Self {
         let mut serials: BTreeMap<ClientId, BTreeSet<Serial>> = BTreeMap::new();
         let mut ops = BTreeSet::new();
         let mut times_ms = BTreeMap::new();
-        let mut name = |client, serial| {
+        let mut add_serial = |client, serial| {
             let zero = || BTreeSet::from([Serial::default()]);
             serials.entry(client).or_insert_with(zero).insert(serial);
         };
+
         let log: Vec<_> = replica.log().collect();
         ids.extend(replica.executed().map(|(id, _)| id));
-        for (client, low) in replica.watermarks() {
-            name(client, low);
+        for (client, watermark) in replica.watermarks() {
+            add_serial(client, watermark);
         }
         for update in updates.into_iter().chain(log.iter().map(|record| &record.update)) {
-            name(update.id.client, update.id.serial);
-            name(update.id.client, update.acknowledged);
+            add_serial(update.id.client, update.id.serial);
+            add_serial(update.id.client, update.acknowledged);
             ops.insert(&update.op);
             times_ms.insert(update.id, update.time_ms);
         }
         for id in ids {
-            name(id.client, id.serial);
+            add_serial(id.client, id.serial);
         }
+
         let ranked =
             |(client, serials): (_, BTreeSet<_>)| (client, serials.into_iter().collect::<Vec<_>>());
         Self {
@@ -146,15 +155,15 @@ impl<S: Hashable> Names<S> {
     }
 
     fn client(&self, client: ClientId) -> u64 {
-        let place = self.serials.binary_search_by_key(&client, |(known, _)| *known);
-        place.map_or(UNKNOWN, |place| place as u64)
+        let index = self.serials.binary_search_by_key(&client, |(known, _)| *known);
+        index.map_or(UNKNOWN, |index| index as u64)
     }
 
     fn serial(&self, client: ClientId, serial: Serial) -> u64 {
-        let Ok(of) = self.serials.binary_search_by_key(&client, |(known, _)| *known) else {
+        let Ok(row) = self.serials.binary_search_by_key(&client, |(known, _)| *known) else {
             return UNKNOWN;
         };
-        self.serials[of].1.binary_search(&serial).map_or(UNKNOWN, |place| place as u64)
+        self.serials[row].1.binary_search(&serial).map_or(UNKNOWN, |index| index as u64)
     }
 
     pub fn id(&self, id: RequestId) -> Id {
@@ -162,10 +171,10 @@ impl<S: Hashable> Names<S> {
     }
 
     /// Translates an identifier back to Rust.
-    pub fn request_id(&self, (front_end, serial): Id) -> Option<RequestId> {
-        let (front_end, serials) = self.serials.get(usize::try_from(front_end).ok()?)?;
+    pub fn request_id(&self, (client, serial): Id) -> Option<RequestId> {
+        let (client, serials) = self.serials.get(usize::try_from(client).ok()?)?;
         let serial = *serials.get(usize::try_from(serial).ok()?)?;
-        Some(RequestId { client: *front_end, serial })
+        Some(RequestId { client: *client, serial })
     }
 
     /// Returns the operation with this number.
@@ -184,12 +193,12 @@ impl<S: Hashable> Names<S> {
     }
 
     pub fn op_number(&self, op: &S::Op) -> u64 {
-        self.ops.binary_search(op).map_or(UNKNOWN, |place| place as u64)
+        self.ops.binary_search(op).map_or(UNKNOWN, |index| index as u64)
     }
 
     fn record(&self, record: &Arc<LogRecord<S>>) -> Record {
         let Request { id, acknowledged, prev, op, .. } = self.request(&record.update);
-        // Ordered updates have the entry after those of the replicas.
+        // In Coq, the origin of ordered updates is the timestamp entry after those of the replicas.
         let origin = match record.origin {
             ReplicaId::SEQUENCER => record.ts.len() as u64,
             ReplicaId(number) => number.into(),
@@ -206,32 +215,35 @@ impl<S: Hashable> Names<S> {
     pub fn replica(
         &self,
         me: u64,
-        from: &chinwag_proto::Replica<S>,
+        from: &chinwag_proto::DurableState<S>,
         table: &[Timestamp],
     ) -> Replica {
-        let waits: BTreeSet<_> = from.pending().map(|record| record.key()).collect();
+        let blocked: BTreeSet<_> = from.pending().map(|record| record.key()).collect();
         let executed = from.executed().map(|(id, stamp)| (self.id(id), ts(&stamp)));
-        let lows = from.watermarks();
+        let watermarks = from.watermarks();
+
         Replica {
             me,
             replica_ts: ts(from.replica_ts()),
             value_ts: ts(from.value_ts()),
             waiting: self.records(from.pending()),
-            ran: self.records(from.log().filter(|record| !waits.contains(&record.key()))),
+            ran: self.records(from.log().filter(|record| !blocked.contains(&record.key()))),
             executed: executed.collect(),
             value: Vec::new(),
-            finished: lows.map(|(id, low)| (self.client(id), self.serial(id, low))).collect(),
+            finished: watermarks
+                .map(|(id, watermark)| (self.client(id), self.serial(id, watermark)))
+                .collect(),
             discarded: ts(from.discarded()),
             table: table.iter().map(ts).collect(),
         }
     }
 
     /// Translates the state of a replica.
-    pub fn manager(&self, me: u64, state: &ManagerState<S>) -> Manager {
+    pub fn manager(&self, me: u64, state: &ReplicaState<S>) -> Manager {
         let queries =
             state.causal.waiting.iter().map(|(id, query)| (self.id(*id), ts(&query.prev)));
         Manager {
-            replica: self.replica(me, &state.replica, &state.causal.timestamp_table),
+            replica: self.replica(me, &state.durable, &state.causal.timestamp_table),
             queries: queries.collect(),
             owed: state.causal.pending_acks.clone(),
             unsent: state.causal.unsent.into(),
@@ -259,9 +271,9 @@ impl<S: Hashable> Names<S> {
             chinwag_proto::Change::Discard { upto } => Change::Discard { upto: ts(upto) },
             chinwag_proto::Change::PassGap { .. }
             | chinwag_proto::Change::Trim { .. }
-            | chinwag_proto::Change::Enter { .. }
-            | chinwag_proto::Change::Leave { .. } => unreachable!("{CHANGES}"),
-            chinwag_proto::Change::Join { .. }
+            | chinwag_proto::Change::EnterEpoch { .. }
+            | chinwag_proto::Change::Leave { .. } => unreachable!("{NO_RECONFIGURATION}"),
+            chinwag_proto::Change::JoinView { .. }
             | chinwag_proto::Change::Accept { .. }
             | chinwag_proto::Change::RaiseBarrier { .. } => {
                 unreachable!("the histories of this comparison have no ordered updates")
@@ -292,7 +304,7 @@ impl<S: Hashable> Names<S> {
                     }
                     Refusal::Overloaded => Out::Refusal { id, reason: Reason::Overloaded },
                     Refusal::DiskFull
-                    | Refusal::NoMajority
+                    | Refusal::NoQuorum
                     | Refusal::Outdated
                     | Refusal::Restored
                     | Refusal::Encoding
@@ -330,10 +342,10 @@ impl<S: Hashable> Names<S> {
 }
 
 /// Returns the proposals that a replica remembers.
-fn proposals<S: Hashable>(state: &ManagerState<S>) -> Vec<&Arc<Proposal<S>>> {
-    let mut all: Vec<_> = state.replica.votes().accepted.iter().collect();
-    all.extend(&state.sequencer.offered);
-    match &state.sequencer.phase {
+fn proposals<S: Hashable>(state: &ReplicaState<S>) -> Vec<&Arc<Proposal<S>>> {
+    let mut all: Vec<_> = state.durable.acceptor().accepted.iter().collect();
+    all.extend(&state.consensus.deferred_proposal);
+    match &state.consensus.phase {
         Phase::Follower => {}
         Phase::Candidate { joined } => all.extend(joined.values().flatten()),
         Phase::Leader { proposal, .. } => all.extend(proposal),
@@ -341,19 +353,21 @@ fn proposals<S: Hashable>(state: &ManagerState<S>) -> Vec<&Arc<Proposal<S>>> {
     all
 }
 
-/// Translates the constants of a replica. The proofs cover no changes of the members.
-pub(crate) fn config(manager: &ReplicaManager) -> Config {
-    let membership = manager.membership;
-    let absent = membership.places().filter(|place| !membership.is_member(*place));
+/// Translates the settings of a replica. The epoch is always 0, because the extracted functions have no
+/// reconfiguration.
+pub(crate) fn config(node: &ReplicaNode) -> Config {
+    let membership = node.membership;
+    let absent = membership.entries().filter(|index| !membership.is_member(*index));
+
     Config {
-        partners: manager.partners.iter().map(|peer| peer.0.into()).collect(),
-        batch: manager.batch.into(),
-        pulls: manager.pulls,
-        relays: manager.relays,
+        partners: node.partners.iter().map(|peer| peer.0.into()).collect(),
+        batch: node.batch.into(),
+        pulls: node.pulls,
+        relays: node.relays,
         pending_max: PENDING_UPDATES_MAX as u64,
         waiting_max: WAITING_QUERIES_MAX as u64,
         epoch: 0,
-        absent: absent.map(|place| place.0.into()).collect(),
+        absent: absent.map(|index| index.0.into()).collect(),
         newcomers: Vec::new(),
         sequencer: None,
     }
@@ -365,20 +379,21 @@ pub(crate) fn ts(ts: &Timestamp) -> Ts {
 
 /// Applies this history to a value of the real service. The first element of the history is the latest call.
 pub(crate) fn replay<S: Hashable>(
-    names: &Names<S>,
+    names: &Translator<S>,
     membership: Membership,
     mut value: S,
     history: &[Record],
 ) -> Result<S, Error> {
-    for done in history.iter().rev() {
-        let unknown = || Error::Shape { expected: "a known update", found: format!("{done:?}") };
-        let id = names.request_id(done.id).ok_or_else(unknown)?;
-        let op = names.op(done.op).ok_or_else(unknown)?;
-        let prev = timestamp(membership, &done.prev)?;
-        let ts = timestamp(membership, &done.ts)?;
+    for call in history.iter().rev() {
+        let unknown = || Error::Shape { expected: "a known update", found: format!("{call:?}") };
+        let id = names.request_id(call.id).ok_or_else(unknown)?;
+        let op = names.op(call.op).ok_or_else(unknown)?;
+        let prev = timestamp(membership, &call.prev)?;
+        let ts = timestamp(membership, &call.ts)?;
         let time_ms = *names.times_ms.get(&id).ok_or_else(unknown)?;
+
         let update = AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms };
-        match done.origin {
+        match call.origin {
             APPLY => value.apply(update),
             _ => value.merge_duplicate(update),
         }
@@ -386,6 +401,7 @@ pub(crate) fn replay<S: Hashable>(
     Ok(value)
 }
 
+/// Translates a timestamp back to Rust.
 fn timestamp(membership: Membership, ts: &Ts) -> Result<Timestamp, Error> {
     let entries = ts.entries();
     let length = usize::from(membership.replicas);
@@ -393,7 +409,8 @@ fn timestamp(membership: Membership, ts: &Ts) -> Result<Timestamp, Error> {
         let found = format!("{} entries", entries.len());
         return Err(Error::Shape { expected: "an entry for each replica", found });
     }
-    let entry = |place: usize| entries.get(place).copied().unwrap_or(0);
+
+    let entry = |index: usize| entries.get(index).copied().unwrap_or(0);
     let counts: Timestamp = (0..length).map(entry).collect();
     Ok(counts.with(ReplicaId::SEQUENCER, entry(length)))
 }

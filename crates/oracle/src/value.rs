@@ -9,10 +9,10 @@ pub(crate) type TermId = u32;
 /// The value of a term.
 #[derive(Clone)]
 pub(crate) enum Value {
-    /// A number: `O` and `S` of Coq. Sums of `u64` fit in it.
+    /// A natural number, which Coq builds from `O` and `S`. It has 128 bits, so that sums of `u64` fit.
     Number(u128),
     /// A constructor with its arguments.
-    Made(Tag, Rc<[Value]>),
+    Constructor(Tag, Rc<[Value]>),
     /// A function that waits for arguments.
     Function(Rc<Closure>),
     /// A function in Rust, which gets all its arguments at once.
@@ -25,18 +25,19 @@ pub(crate) struct Closure {
     pub arity: usize,
     pub body: TermId,
     pub scope: Scope,
+    /// The arguments that a partial application has supplied so far.
     pub given: Vec<Value>,
 }
 
 /// The values of the variables, innermost first.
-pub(crate) type Scope = Option<Rc<Bound>>;
+pub(crate) type Scope = Option<Rc<Binding>>;
 
-pub(crate) struct Bound {
+pub(crate) struct Binding {
     pub value: Value,
     pub outer: Scope,
 }
 
-/// A constructor: its place in [`CONSTRUCTORS`].
+/// Identifies a constructor by its index in [`CONSTRUCTORS`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Tag(pub u16);
 
@@ -82,14 +83,14 @@ constructors! {
 }
 
 impl Value {
-    pub fn made<const N: usize>(tag: Tag, fields: [Value; N]) -> Value {
-        Value::Made(tag, Rc::from(fields))
+    pub fn construct<const N: usize>(tag: Tag, fields: [Value; N]) -> Value {
+        Value::Constructor(tag, Rc::from(fields))
     }
 
-    /// The arguments of this constructor.
+    /// Returns the arguments of the value, or an error unless it is the constructor `tag` with `N` arguments.
     pub fn fields<const N: usize>(&self, tag: Tag) -> Result<&[Value; N], Error> {
         match self {
-            Value::Made(found, fields) if *found == tag => {
+            Value::Constructor(found, fields) if *found == tag => {
                 (&fields[..]).try_into().map_err(|_| self.shape_error("its number of fields"))
             }
             _ => Err(self.shape_error(CONSTRUCTORS[usize::from(tag.0)].0)),
@@ -106,7 +107,7 @@ impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Value::Number(number) => write!(f, "{number}"),
-            Value::Made(tag, fields) => {
+            Value::Constructor(tag, fields) => {
                 write!(f, "{} of {} fields", CONSTRUCTORS[usize::from(tag.0)].0, fields.len())
             }
             Value::Function(_) | Value::Native(_) => f.write_str("a function"),
@@ -137,13 +138,13 @@ impl CoqValue for u64 {
 
 impl CoqValue for bool {
     fn encode(&self) -> Value {
-        Value::made(if *self { Tag::TRUE } else { Tag::FALSE }, [])
+        Value::construct(if *self { Tag::TRUE } else { Tag::FALSE }, [])
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
         match value {
-            Value::Made(Tag::TRUE, _) => Ok(true),
-            Value::Made(Tag::FALSE, _) => Ok(false),
+            Value::Constructor(Tag::TRUE, _) => Ok(true),
+            Value::Constructor(Tag::FALSE, _) => Ok(false),
             _ => Err(value.shape_error("a boolean")),
         }
     }
@@ -151,7 +152,7 @@ impl CoqValue for bool {
 
 impl<A: CoqValue, B: CoqValue> CoqValue for (A, B) {
     fn encode(&self) -> Value {
-        Value::made(Tag::PAIR, [self.0.encode(), self.1.encode()])
+        Value::construct(Tag::PAIR, [self.0.encode(), self.1.encode()])
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
@@ -163,13 +164,13 @@ impl<A: CoqValue, B: CoqValue> CoqValue for (A, B) {
 impl<A: CoqValue> CoqValue for Option<A> {
     fn encode(&self) -> Value {
         match self {
-            Some(item) => Value::made(Tag::SOME, [item.encode()]),
-            None => Value::made(Tag::NONE, []),
+            Some(item) => Value::construct(Tag::SOME, [item.encode()]),
+            None => Value::construct(Tag::NONE, []),
         }
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
-        if matches!(value, Value::Made(Tag::NONE, _)) {
+        if matches!(value, Value::Constructor(Tag::NONE, _)) {
             return Ok(None);
         }
         let [item] = value.fields(Tag::SOME)?;
@@ -179,14 +180,14 @@ impl<A: CoqValue> CoqValue for Option<A> {
 
 impl<A: CoqValue> CoqValue for Vec<A> {
     fn encode(&self) -> Value {
-        let nil = Value::made(Tag::NIL, []);
-        self.iter().rev().fold(nil, |rest, item| Value::made(Tag::CONS, [item.encode(), rest]))
+        let nil = Value::construct(Tag::NIL, []);
+        self.iter().rev().fold(nil, |rest, item| Value::construct(Tag::CONS, [item.encode(), rest]))
     }
 
     fn decode(value: &Value) -> Result<Self, Error> {
         let mut items = Vec::new();
         let mut rest = value;
-        while !matches!(rest, Value::Made(Tag::NIL, _)) {
+        while !matches!(rest, Value::Constructor(Tag::NIL, _)) {
             let [item, more] = rest.fields(Tag::CONS)?;
             items.push(A::decode(item)?);
             rest = more;

@@ -1,21 +1,25 @@
-//! For each negative control of the proofs, a state and an input for which the broken rule differs from the
-//! proved one while the Rust handler agrees with the proof. If there is no such case, the reason.
+//! Checks that the comparison notices each negative control of the proofs. A negative control is a
+//! deliberately broken rule, for which Coq shows a counterexample.
+//!
+//! Each control has a case here: a state and an input for which Rust and Coq agree, but differ once the rule
+//! is broken on one side. A control without such a case gives the reason.
 
 use super::support::{cases, changes};
 use cases::*;
 use changes::{Change, changed};
 use chinwag_models::Transcript;
 use chinwag_models::mutants::Variant;
-use chinwag_oracle::{Mismatch, Oracle, Refused, TraceEvent, TraceEventKind};
-use chinwag_proto::{Gossip, Input, Membership, ReplicaId, ReplicaManager, Timer, Timestamp};
+use chinwag_oracle::{Mismatch, Oracle, TraceEvent, TraceEventKind, TraceRejection};
+use chinwag_proto::{Gossip, Input, Membership, ReplicaId, ReplicaNode, Timer, Timestamp};
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 /// The way in which a negative control can be shown with Rust code.
 #[derive(Clone, Copy)]
 enum Shows {
-    /// In this case, this seeded bug of `models/src/mutants.rs` changes this part of the result.
+    /// The name of a seeded bug, the case that triggers it, and the part of the result that then differs.
     Seeded(&'static str, fn() -> Case, &'static str),
-    /// With these changes of the extracted functions, the correct Rust code differs in this part.
+    /// A description, changes to the extracted functions, the operation that triggers them, and the part of
+    /// the result that then differs from the correct Rust code.
     Function(&'static str, &'static [Change], At, &'static str),
     /// A replica that restarts with this seeded bug differs.
     Starts(&'static str, fn() -> Rm, &'static str),
@@ -53,18 +57,18 @@ const CONTROLS: &[(&str, Shows)] = &[
     ("second_uncounted", Shows::Seeded("skips a duplicate's timestamp", second_record, "value timestamp")),
     ("ran_before_its_past", Shows::Seeded("ignores missing dependencies", builds_on_another, "value timestamp")),
     ("gap_stays", Shows::Seeded("counts records that gossip omitted", second_half, "replica timestamp")),
-    ("lost_to_2", Shows::Seeded("discards records that a majority has", one_has_it, "executed records in the log")),
+    ("lost_to_2", Shows::Seeded("discards records that a quorum has", one_has_it, "executed records in the log")),
     ("unrun_discarded", Shows::Seeded("discards records before it applies them", all_have_what_waits, "waiting records")),
     ("restarted_knowing_too_much", Shows::Starts("assumes at start that peers have its log", holds_one,
         "timestamp table")),
-    ("forgotten_too_early", Shows::Seeded("drops an identifier with its record", unacknowledged, "deduplication table")),
-    ("forgotten_when_acknowledged", Shows::Seeded("drops identifiers on acknowledgement", says_finished, "deduplication table")),
+    ("forgotten_too_early", Shows::Seeded("drops an identifier with its record", unacknowledged, "executed operation table")),
+    ("forgotten_when_acknowledged", Shows::Seeded("drops identifiers on acknowledgement", says_finished, "executed operation table")),
     ("not_refused", Shows::Seeded("records acknowledged requests again", late_copy, "replica timestamp")),
     ("unclaimed", Shows::Function("fragments claim nothing", &[Change::Call("fragments", "reached", "Nil")],
         At::Cut, "fragments")),
     ("reads_too_early", Shows::Seeded("answers too early", early_query, "waiting queries")),
     ("uncounted_lost", Shows::Seeded("never advances the replica timestamp", first_update, "replica timestamp")),
-    ("taken_by_reader", Shows::Seeded("accepts updates as a reader", at_a_reader, "replica timestamp")),
+    ("taken_by_reader", Shows::Seeded("accepts updates as a read replica", at_a_read_replica, "replica timestamp")),
     ("echoes", Shows::Function("all gossip asks", &[Change::Call("send_gossip", "negb", "True")],
         At::Step(receipt), "sent messages")),
     ("never_told", Shows::Seeded("never acknowledges gossip", asked_for_a_receipt, "pending acknowledgements")),
@@ -79,7 +83,7 @@ const CONTROLS: &[(&str, Shows)] = &[
 
 /// Other definitions in the files of controls: runs of the correct protocol, parts of controls, and a limit
 /// of the protocol (`out_of_order`).
-const BESIDE: [&str; 29] = [
+const OTHER_DEFINITIONS: [&str; 29] = [
     "order_kept",
     "past_in_it",
     "drain_by_the_protocol",
@@ -122,7 +126,7 @@ const FURTHER_CONTROLS: &[(&str, Shows)] = &[
         &[Change::Skip("add_all", "fold_left")], At::Step(acknowledging), "watermarks")),
     ("control-forgets-update-replies", Shows::Not("front ends are not compared")),
     ("control-forgets-what-still-waits", Shows::Seeded("drops identifiers of blocked updates",
-        acknowledged_and_waiting, "deduplication table")),
+        acknowledged_and_waiting, "executed operation table")),
     ("control-learns-from-a-fragment", Shows::Seeded("updates its timestamp table from a fragment", first_half,
         "timestamp table")),
     ("control-lies", Shows::Not("an assumption about clients")),
@@ -140,7 +144,7 @@ fn oracle() -> Oracle {
 }
 
 /// The difference that a comparison found, if any.
-fn part<T>(compared: Result<T, Mismatch>) -> Option<&'static str> {
+fn differing_part<T>(compared: Result<T, Mismatch>) -> Option<&'static str> {
     match compared {
         Ok(_) => None,
         Err(Mismatch::Differs { part, .. }) => Some(part),
@@ -153,29 +157,34 @@ fn step(
     (Rm(node, state), input): &Case,
     variant: Variant,
 ) -> Option<&'static str> {
-    oracle.seed(variant.driver);
-    part(oracle.step(&node.clone().with_rules(variant.rules), state, input))
+    oracle.set_seeded_bug(variant.driver);
+    differing_part(oracle.step(&node.clone().with_rules(variant.rules), state, input))
 }
 
 fn cut(oracle: &Oracle) -> Option<&'static str> {
     let whole: Gossip<Transcript> = two_records();
-    part(oracle.check_fragments(Membership::of(3), &whole, &whole.clone().fragments(1, |_| 1)))
+    differing_part(oracle.check_fragments(
+        Membership::new(3),
+        &whole,
+        &whole.clone().fragments(1, |_| 1),
+    ))
 }
 
-/// Returns two differences between the protocol and the proof: without the bug of the control (none is
-/// expected), and with it.
+/// Returns the part in which Rust and Coq differ: first without the control's bug (none is expected), and
+/// then with it.
 fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
     let right = oracle();
     let with_bug = |variant, case: &fn() -> Case| {
         Some([step(&right, &case(), Variant::CORRECT), step(&right, &case(), variant)])
     };
+
     match shows {
         Shows::Seeded(name, case, _) => with_bug(Variant::with_bug(name), case),
         Shows::Starts(name, rm, _) => {
             Some([Variant::CORRECT, Variant::with_bug(name)].map(|variant| {
                 let Rm(node, state) = rm();
-                right.seed(variant.driver);
-                part(right.start_again(&node.with_rules(variant.rules), &state))
+                right.set_seeded_bug(variant.driver);
+                differing_part(right.restart(&node.with_rules(variant.rules), &state))
             }))
         }
         Shows::Function(_, changes, at, _) => {
@@ -193,7 +202,7 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_negative_control_has_a_case_or_a_reason() {
     let mut shown = 0;
-    let mut not = 0;
+    let mut skipped = 0;
     for (name, shows) in CONTROLS.iter().chain(FURTHER_CONTROLS) {
         let expected = match shows {
             Shows::Seeded(.., part) => part,
@@ -205,10 +214,11 @@ fn every_negative_control_has_a_case_or_a_reason() {
                 assert_eq!(found, [None, Some(expected)], "{name}");
                 shown += 1;
             }
-            None => not += 1,
+            None => skipped += 1,
         }
     }
-    assert_eq!((shown, not), (28, 8));
+
+    assert_eq!((shown, skipped), (28, 8));
 }
 
 /// The controls `forged_is_no_run` and `dropped_refused`.
@@ -217,45 +227,50 @@ fn gossip_that_nobody_sent_is_rejected() {
     let mut rm0 = Rm::new(0);
     let mut rm1 = Rm::new(1);
     let takes = |rm: &mut Rm, input: Input<Transcript>| {
-        let effects = rm.takes(input.clone());
-        let replica = &rm.1.replica;
+        let effects = rm.handle(input.clone());
+        let replica = &rm.1.durable;
         let after: [&Timestamp; 3] =
             [replica.replica_ts(), replica.value_ts(), replica.discarded()];
-        TraceEvent {
-            happened: TraceEventKind::Input(input),
-            effects,
-            after: after.map(Clone::clone),
-        }
+        TraceEvent { kind: TraceEventKind::Input(input), effects, after: after.map(Clone::clone) }
     };
+
     let made = takes(&mut rm0, update(CLIENT, 1, 0, [0; 3]));
     let mut sender = rm0.clone();
-    let gossip = sender.tells(1);
+    let gossip = sender.gossip_for(1);
     let said = takes(&mut rm0, Input::Timer(Timer::Gossip { to: ReplicaId(1) }));
-    let came = takes(&mut rm1, heard(0, gossip));
+    let came = takes(&mut rm1, gossip_input(0, gossip));
+
     let run = |first: Vec<TraceEvent<Transcript>>, second: Vec<_>| {
-        let node = |id| ReplicaManager::new(ReplicaId(id), Membership::of(3));
+        let node = |id| ReplicaNode::new(ReplicaId(id), Membership::new(3));
         let trace = [(node(0), first), (node(1), second)];
         let oracle = oracle();
-        let accepted = oracle.accepts(Membership::of(3), &trace);
+        let accepted = oracle.check_trace(Membership::new(3), &trace);
         let [(_, first), (_, second)] = trace;
         (accepted, first, second)
     };
+
     let (accepted, mut first, second) = run(vec![made, said], vec![came]);
     assert_eq!(accepted, Ok(4), "with the update's issue");
+
     first.pop();
     let (accepted, _, second) = run(first, second);
-    assert_eq!(accepted, Err(Refused::Stuck(vec![(1, 0)])), "the update was made, and not sent");
+    assert_eq!(
+        accepted,
+        Err(TraceRejection::Stuck(vec![(1, 0)])),
+        "the update was made, and not sent"
+    );
+
     let (accepted, ..) = run(Vec::new(), second);
-    assert_eq!(accepted, Err(Refused::Stuck(vec![(1, 0)])), "no replica made the record");
+    assert_eq!(accepted, Err(TraceRejection::Stuck(vec![(1, 0)])), "no replica made the record");
 }
 
-fn text(path: &str) -> String {
+fn read_file(path: &str) -> String {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
     fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
 /// Returns the name that follows one of the words in each line.
-fn named<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
+fn declared_names<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
     let name = |line: &'a str| {
         let (word, rest) = line.trim_start().split_once(' ')?;
         words.contains(&word).then(|| rest.split([' ', ':']).next().unwrap_or(rest))
@@ -263,17 +278,17 @@ fn named<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
     text.lines().filter_map(name).collect()
 }
 
-/// This finds a control without a case, and a case without a control.
+/// Fails if Coq has a control without a case here, or the reverse.
 #[test]
 fn corpus_lists_every_control_of_coq() {
     let files = ["Controls", "ControlsRest", "Forged"];
-    let sources = files.map(|file| text(&format!("proofs/coq/{file}.v")));
+    let sources = files.map(|file| read_file(&format!("proofs/coq/{file}.v")));
     let stated = ["Example", "Theorem", "Lemma", "Corollary", "Fact", "Remark"];
-    let stated: BTreeSet<_> = sources.iter().flat_map(|s| named(s, &stated)).collect();
-    let known = CONTROLS.iter().map(|(name, _)| *name).chain(BESIDE);
+    let stated: BTreeSet<_> = sources.iter().flat_map(|s| declared_names(s, &stated)).collect();
+    let known = CONTROLS.iter().map(|(name, _)| *name).chain(OTHER_DEFINITIONS);
     assert_eq!(stated, known.collect());
 
-    let page = text("proofs/controls.md");
+    let page = read_file("proofs/controls.md");
     let (_, table) = page.split_once("## Seeded bugs").expect("the page has this section");
     let cells = |row: &str| row.trim_matches('|').split('|').map(|c| c.trim().to_owned()).collect();
     let rows: Vec<Vec<String>> =
@@ -282,6 +297,7 @@ fn corpus_lists_every_control_of_coq() {
         .iter()
         .map(|row| (row[1].split('`').nth(1).expect("a name"), row.last().expect("cells").as_str()))
         .collect();
+
     let words: Vec<_> = CONTROLS.iter().map(|(name, shows)| (*name, shows.words())).collect();
     let words: Vec<_> = words.iter().map(|(name, words)| (*name, words.as_str())).collect();
     assert_eq!(said, words);

@@ -1,9 +1,10 @@
-//! Limits: both sides reject requests when too many are blocked. Also, invalid files of extracted functions.
+//! Checks that Rust and Coq both reject requests when too many are blocked, and that an invalid file of
+//! extracted functions gives a useful error.
 
 use chinwag_oracle::{Error, Oracle, Program};
 use chinwag_proto::{
-    ClientId, Effects, Input, ManagerState, Membership, Message, PENDING_UPDATES_MAX, Refusal,
-    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Serial, Timer, Timestamp, Update,
+    ClientId, DurableState, Effects, Input, Membership, Message, PENDING_UPDATES_MAX, Refusal,
+    ReplicaId, ReplicaNode, ReplicaState, RequestId, Sender, Serial, Timer, Timestamp, Update,
     WAITING_QUERIES_MAX,
 };
 use chinwag_services::Counter;
@@ -16,18 +17,18 @@ const STACK_BYTES: usize = 256 << 20;
 
 /// Returns a replica with this many requests that wait for an update which never arrives.
 fn waiting(count: usize, request: impl Fn(u64) -> Input<Counter>) -> Situation {
-    let manager = ReplicaManager::new(ReplicaId(0), Membership::of(2));
+    let node = ReplicaNode::new(ReplicaId(0), Membership::new(2));
     let mut fx = Effects::default();
-    let mut state = manager.start(Replica::empty(2), &mut fx);
+    let mut state = node.start(DurableState::empty(2), &mut fx);
     for number in 0..count as u64 {
-        manager.handle(&mut state, request(number), &mut fx);
+        node.handle(&mut state, request(number), &mut fx);
     }
-    (manager, state)
+    (node, state)
 }
 
-type Situation = (ReplicaManager, ManagerState<Counter>);
+type Situation = (ReplicaNode, ReplicaState<Counter>);
 
-fn past() -> Timestamp {
+fn missing_dependency() -> Timestamp {
     [0, 1].into_iter().collect()
 }
 
@@ -41,36 +42,43 @@ fn id(client: ClientId, number: u64) -> RequestId {
     RequestId { client, serial: Serial { incarnation: 0, number } }
 }
 
-fn query(of: ClientId, number: u64) -> Input<Counter> {
-    let query = Message::Query { id: id(of, number), prev: past(), query: () };
-    Input::Message(Sender::FrontEnd(of), query)
+fn query(client: ClientId, number: u64) -> Input<Counter> {
+    let query = Message::Query { id: id(client, number), prev: missing_dependency(), query: () };
+    Input::Message(Sender::FrontEnd(client), query)
 }
 
-fn update(of: ClientId, number: u64) -> Input<Counter> {
+fn update(client: ClientId, number: u64) -> Input<Counter> {
     let acknowledged = Serial::default();
-    let update =
-        Update { id: id(of, number), period: 0, acknowledged, prev: past(), op: 1, time_ms: 0 };
-    Input::Message(Sender::FrontEnd(of), Message::Update(update))
+    let update = Update {
+        id: id(client, number),
+        period: 0,
+        acknowledged,
+        prev: missing_dependency(),
+        op: 1,
+        time_ms: 0,
+    };
+    Input::Message(Sender::FrontEnd(client), Message::Update(update))
 }
 
 /// Returns whether both sides reject the next request.
-fn is_refused((manager, state): &Situation, next: Input<Counter>) -> bool {
+fn is_refused((node, state): &Situation, next: Input<Counter>) -> bool {
     let oracle = Oracle::new().expect("the checked-in functions can be read").with_depth(40_000);
-    let (_, fx) = oracle.step(manager, state, &next).unwrap_or_else(|differs| panic!("{differs}"));
+    let (_, fx) = oracle.step(node, state, &next).unwrap_or_else(|differs| panic!("{differs}"));
     let refused = Refusal::Overloaded;
     fx.sends.iter().any(|(_, m)| matches!(m, Message::Refused { reason, .. } if *reason == refused))
 }
 
-fn deep(test: fn()) {
+fn with_large_stack(test: fn()) {
     let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn(test);
     thread.expect("a thread").join().expect("the test holds");
 }
 
 #[test]
 fn queries_are_refused_when_too_many_wait() {
-    deep(|| {
+    with_large_stack(|| {
         let waiting = |count| waiting(count, |number| query(MANY, number));
         let full = waiting(WAITING_QUERIES_MAX);
+
         assert!(is_refused(&full, query(LAST, 0)));
         assert!(!is_refused(&full, query(MANY, 7)), "it waits already");
         assert!(!is_refused(&waiting(WAITING_QUERIES_MAX - 1), query(LAST, 0)));
@@ -79,8 +87,9 @@ fn queries_are_refused_when_too_many_wait() {
 
 #[test]
 fn updates_are_refused_when_too_many_wait() {
-    deep(|| {
+    with_large_stack(|| {
         let full = waiting(PENDING_UPDATES_MAX, |number| update(MANY, number));
+
         assert!(is_refused(&full, update(LAST, 0)));
     });
 }
@@ -88,14 +97,15 @@ fn updates_are_refused_when_too_many_wait() {
 /// Gossip of real clusters has up to 16,384 records, but the random runs reach only a few.
 #[test]
 fn gossip_with_120_records_equals_the_proved_one() {
-    deep(|| {
+    with_large_stack(|| {
         let records = 120;
         let oracle = Oracle::new().expect("the checked-in functions can be read").with_depth(4_000);
         let [sender, receiver] =
-            [0, 1].map(|id| ReplicaManager::new(ReplicaId(id), Membership::of(2)));
-        let start = |node: &ReplicaManager| {
-            node.start(Replica::<Counter>::empty(2), &mut Effects::default())
+            [0, 1].map(|id| ReplicaNode::new(ReplicaId(id), Membership::new(2)));
+        let start = |node: &ReplicaNode| {
+            node.start(DurableState::<Counter>::empty(2), &mut Effects::default())
         };
+
         let mut state = start(&sender);
         for number in 0..records {
             let acknowledged = Serial::default();
@@ -113,24 +123,32 @@ fn gossip_with_120_records_equals_the_proved_one() {
         let (after, _) =
             oracle.step(&receiver, &start(&receiver), &heard).expect("the state is the proved one");
 
-        assert_eq!(after.replica.replica_ts().get(sender.id), records);
+        assert_eq!(after.durable.replica_ts().get(sender.id), records);
     });
 }
 
-fn reason(text: &str) -> String {
-    Program::parse(text).and_then(Oracle::over).err().expect("it is refused").to_string()
+fn load_error(text: &str) -> String {
+    Program::parse(text).and_then(Oracle::from_program).err().expect("it is refused").to_string()
 }
 
 #[test]
 fn error_names_its_place_in_the_file() {
-    assert!(reason(&EXTRACTED[..1_000]).contains("cannot be read: EOF"));
-    assert!(reason("{}").contains("in `module`: no list `declarations`"));
+    assert!(load_error(&EXTRACTED[..1_000]).contains("cannot be read: EOF"));
+    assert!(load_error("{}").contains("in `module`: no list `declarations`"));
+
     let text = EXTRACTED.replace("\"on_pull\"", "\"on_push\"");
-    assert!(reason(&text).contains("in `on_pull`: there is no such function"), "{}", reason(&text));
+    assert!(
+        load_error(&text).contains("in `on_pull`: there is no such function"),
+        "{}",
+        load_error(&text)
+    );
+
     let text = EXTRACTED.replace("\"Mkgsp\"", "\"Mkgossip\"");
-    assert!(reason(&text).contains("in `Mkgossip`: no constructor with 7 arguments is known"));
+    assert!(load_error(&text).contains("in `Mkgossip`: no constructor with 7 arguments is known"));
+
     let text = EXTRACTED.replacen("expr:case", "expr:guess", 1);
-    assert!(reason(&text).contains("in `negb`: an expression `expr:guess` is not known"));
+    assert!(load_error(&text).contains("in `negb`: an expression `expr:guess` is not known"));
+
     let large = " ".repeat(chinwag_oracle::FILE_BYTES_MAX + 1);
     assert!(matches!(Program::parse(&large), Err(Error::File(_))));
 }

@@ -6,7 +6,7 @@ use chinwag_catalogue::{
     catalogue::{self, CATALOGUE},
     model::{Family, Model, Tier},
 };
-use chinwag_models::mutants::{DriverMutation, Expected, MUTANTS, Mutant, Variant};
+use chinwag_models::mutants::{DriverBug, Expected, MUTANTS, Mutant, Variant};
 use chinwag_oracle::{Mismatch, Oracle};
 use chinwag_proto::Limits;
 use std::{
@@ -43,11 +43,13 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
             });
             assert!(report.is_exhaustive(), "{}", model.name);
             println!("{:16} {compared:?}", model.name);
+
             let mut sum = sum.lock().expect("no other thread panicked");
             sum.0 += compared.steps;
             sum.1 += compared.transitions;
         }
     };
+
     let threads = thread::available_parallelism().map_or(1, |n| n.get().min(models.len()));
     thread::scope(|scope| {
         for _ in 0..threads {
@@ -57,8 +59,8 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
     sum.into_inner().expect("no other thread panicked")
 }
 
-/// The proofs cover no immediate updates, feeds, held replies, handshakes, readers, ticks or changes of the
-/// members. The models of an outage have low limits.
+/// Returns whether a model uses something that the extracted functions lack: immediate updates, feeds, held
+/// replies, handshakes, read replicas, ticks, reconfiguration, or the low limits of the outage models.
 fn is_beyond_proofs(model: &Model) -> bool {
     matches!(
         model.family(),
@@ -66,8 +68,8 @@ fn is_beyond_proofs(model: &Model) -> bool {
             | Family::Observed
             | Family::Outage
             | Family::Handshake
-            | Family::Readers
-            | Family::Changes
+            | Family::ReadReplicas
+            | Family::Reconfiguration
             | Family::Store
     )
 }
@@ -108,7 +110,7 @@ fn steps_in_the_deep_models_equal_the_proved_ones() {
 // ---- seeded bugs ----
 
 /// Models of different kinds, in which the test looks for a seeded bug.
-const HUNTED_IN: [&str; 9] = [
+const BUG_SEARCH_MODELS: [&str; 9] = [
     "forged-timestamp",
     "forged-peer-entry",
     "monotonic-reads",
@@ -120,22 +122,27 @@ const HUNTED_IN: [&str; 9] = [
     "bank-crash",
 ];
 
-/// States of each of these models.
-const HUNTED_STATES_MAX: u64 = 5_000;
+/// Maximum number of states that the test searches in each of [`BUG_SEARCH_MODELS`].
+const BUG_SEARCH_STATES_MAX: u64 = 5_000;
 
 /// Returns the model that reveals a seeded bug, and the part that differs there.
-fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)> {
-    // Some bugs of the vote show only after many steps.
+fn find_bug(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)> {
+    // Some consensus bugs show only after many steps.
     let own = match mutant.expected {
-        Expected::Killed { model, .. } => Some((model, 100 * HUNTED_STATES_MAX)),
+        Expected::Killed { model, .. } => Some((model, 100 * BUG_SEARCH_STATES_MAX)),
         Expected::Equivalent(_) => None,
     };
     // A short search of the bug's own model finds most bugs.
     let likely = own
         .map(|(model, _)| model)
         .filter(|model| catalogue::find(model).is_some_and(|m| m.limits == Limits::STANDARD));
-    likely.into_iter().chain(HUNTED_IN).map(|name| (name, HUNTED_STATES_MAX)).chain(own).find_map(
-        |(name, states)| {
+
+    likely
+        .into_iter()
+        .chain(BUG_SEARCH_MODELS)
+        .map(|name| (name, BUG_SEARCH_STATES_MAX))
+        .chain(own)
+        .find_map(|(name, states)| {
             let model = catalogue::find(name).expect("it is in the catalogue");
             let (_, compared) = compare(oracle, model, mutant.variant, Some(states));
             match compared {
@@ -143,8 +150,7 @@ fn hunt(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)
                 Err((_, Mismatch::Differs { part, .. })) => Some((name, part)),
                 Err((_, Mismatch::Failed(error))) => panic!("{}: {error}", mutant.name),
             }
-        },
-    )
+        })
 }
 
 #[test]
@@ -155,16 +161,17 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
         Expected::Killed { model, .. } => catalogue::find(model).is_some_and(is_beyond_proofs),
         Expected::Equivalent(_) => false,
     };
-    let of_managers = |mutant: &&Mutant| {
+    let is_replica_bug = |mutant: &&Mutant| {
         matches!(
             mutant.variant.driver,
-            DriverMutation::None | DriverMutation::Replica(_) | DriverMutation::Commit(_)
+            DriverBug::None | DriverBug::Replica(_) | DriverBug::Commit(_)
         ) && !is_unproved(mutant)
     };
+
     let mut found = 0;
     let mut missed = BTreeSet::new();
-    for mutant in MUTANTS.iter().filter(of_managers) {
-        match hunt(&oracle, mutant) {
+    for mutant in MUTANTS.iter().filter(is_replica_bug) {
+        match find_bug(&oracle, mutant) {
             Some((model, part)) => {
                 println!("{:44} {model}: {part}", mutant.name);
                 found += 1;
@@ -172,6 +179,7 @@ fn every_observable_seeded_bug_of_a_replica_is_found() {
             None => drop(missed.insert(mutant.name)),
         }
     }
+
     let equivalent = MUTANTS.iter().filter(|m| matches!(m.expected, Expected::Equivalent(_)));
     assert_eq!(missed, equivalent.map(|m| m.name).collect());
     assert_eq!(found, 67);

@@ -10,9 +10,9 @@ use chinwag_models::{
 };
 use chinwag_oracle::{Mismatch, Oracle};
 use chinwag_proto::{
-    AppliedUpdate, Ballot, ClientId, Input, LogRecord, ManagerState, Membership, Message, Order,
-    Phase, Proposal, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Serial,
-    Service, Timer, Timestamp, Update, View,
+    AppliedUpdate, Ballot, ClientId, ConsensusMessage, DurableState, Input, LogRecord, Membership,
+    Message, Order, Phase, Proposal, ReplicaId, ReplicaNode, ReplicaState, RequestId, Sender,
+    Serial, Service, Timer, Timestamp, Update, View,
 };
 use proptest::{
     prelude::*,
@@ -48,7 +48,7 @@ impl Service for Applied {
     }
 }
 
-/// Each client sends one update after another, and repeats the last one. Unlike a `FrontEnd`, it does not
+/// Each client sends one update after another, and retries the last one. Unlike a `FrontEnd`, it does not
 /// wait for replies.
 #[derive(Clone)]
 struct Client {
@@ -68,7 +68,7 @@ struct Observer<'a> {
     counts: Counts,
 }
 
-/// Numbers of events in random runs. Without these events, the comparison would miss most rules of the vote.
+/// Numbers of events in random runs. Without these events, the comparison would miss most rules of consensus.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     compared: usize,
@@ -82,7 +82,7 @@ struct Counts {
     completions: usize,
     crashes: usize,
     /// A client sent a forced update again.
-    repeats: usize,
+    retries: usize,
     /// The leader of an old view proposed something, and heard of the new view.
     deposed: usize,
 }
@@ -95,7 +95,7 @@ impl Counts {
         self.conflicts += other.conflicts;
         self.completions += other.completions;
         self.crashes += other.crashes;
-        self.repeats += other.repeats;
+        self.retries += other.retries;
         self.deposed += other.deposed;
     }
 }
@@ -111,7 +111,7 @@ impl Hook<Applied> for Observer<'_> {
     fn before_crash(
         &mut self,
         replica: &TestReplica<Applied>,
-        recovered: &Replica<Applied>,
+        recovered: &DurableState<Applied>,
     ) -> Result<(), Mismatch> {
         assert!(recovered == replica.durable(), "the journal restores the replica");
         self.counts.crashes += 1;
@@ -120,21 +120,23 @@ impl Hook<Applied> for Observer<'_> {
 
     fn before_replica_step(
         &mut self,
-        node: &ReplicaManager,
-        before: &ManagerState<Applied>,
+        node: &ReplicaNode,
+        before: &ReplicaState<Applied>,
         input: &Input<Applied>,
     ) -> Result<(), Mismatch> {
         let (after, fx) = self.oracle.step_ordered(node, before, input)?;
-        let leads = |state: &ManagerState<_>| matches!(state.sequencer.phase, Phase::Leader { .. });
+
+        let leads = |state: &ReplicaState<_>| matches!(state.consensus.phase, Phase::Leader { .. });
         if leads(before) {
-            // A host lets its leader wait for further updates in this way.
+            // Also compare the step with a batch size of 0, with which a host delays proposals to collect
+            // more updates.
             let mut lingering = node.clone();
             lingering.limits.ordered_batch = 0;
             let (waiting, _) = self.oracle.step_ordered(&lingering, before, input)?;
             if waiting != after
-                && let Some(chosen) = &waiting.replica.votes().accepted
+                && let Some(chosen) = &waiting.durable.acceptor().accepted
             {
-                let end = Message::Sequencing(Sequencing::Chosen { ballot: chosen.ballot });
+                let end = Message::Consensus(ConsensusMessage::Chosen { ballot: chosen.ballot });
                 self.oracle.step_ordered(
                     node,
                     &waiting,
@@ -142,20 +144,22 @@ impl Hook<Applied> for Observer<'_> {
                 )?;
             }
         }
+
         let is_elected = node.membership.replicas > 1 && !leads(before) && leads(&after);
         self.counts.elections += usize::from(is_elected);
         self.counts.compared += 1;
+
         let is_proposal =
-            matches!(input, Input::Message(_, Message::Sequencing(Sequencing::Propose(_))));
+            matches!(input, Input::Message(_, Message::Consensus(ConsensusMessage::Propose(_))));
         let is_new_view = |(_, message): &(_, Message<_>)| {
-            matches!(message, Message::Sequencing(Sequencing::NewView { .. }))
+            matches!(message, Message::Consensus(ConsensusMessage::NewView { .. }))
         };
         self.counts.deposed += usize::from(is_proposal && fx.sends.iter().any(is_new_view));
         Ok(())
     }
 
     fn sent(&mut self, packet: &Packet<Applied>) {
-        if let Message::Sequencing(Sequencing::Propose(proposal)) = &packet.message {
+        if let Message::Consensus(ConsensusMessage::Propose(proposal)) = &packet.message {
             let view = proposal.ballot.view;
             self.proposed.extend(proposal.records.iter().map(|r| (r.key().seq, r.update.id, view)));
         }
@@ -184,7 +188,7 @@ impl Observer<'_> {
             update.prev = seen.clone();
             update.op = self.next_op;
         } else if Applied::order(&update.op) == Order::Forced {
-            self.counts.repeats += 1;
+            self.counts.retries += 1;
         }
         Input::Message(Sender::FrontEnd(update.id.client), Message::Update(update.clone()))
     }
@@ -193,7 +197,7 @@ impl Observer<'_> {
     fn query(&mut self, client: usize) -> Input<Applied> {
         self.next_op += 1;
         let serial = Serial { number: self.next_op, ..Serial::default() };
-        // Queries have identifiers of their own, so that the last update can still be repeated.
+        // Queries have identifiers of their own, so that the last update can still be retried.
         let front_end = ClientId((CLIENTS + client) as u64);
         let id = RequestId { client: front_end, serial };
         let prev = self.clients[client].seen.clone();
@@ -213,7 +217,7 @@ impl Observer<'_> {
 }
 
 fn start<'a>(oracle: &'a Oracle, replicas: u16, variant: Variant) -> Cluster<'a> {
-    let membership = Membership::of(replicas);
+    let membership = Membership::new(replicas);
     let client = |number: usize| {
         let id = RequestId { client: ClientId(number as u64), serial: Serial::default() };
         let update = Update {
@@ -226,6 +230,7 @@ fn start<'a>(oracle: &'a Oracle, replicas: u16, variant: Variant) -> Cluster<'a>
         };
         Client { update, seen: membership.zero() }
     };
+
     let clients = (0..CLIENTS).map(client).collect();
     let observer = Observer {
         oracle,
@@ -234,6 +239,7 @@ fn start<'a>(oracle: &'a Oracle, replicas: u16, variant: Variant) -> Cluster<'a>
         proposed: BTreeSet::new(),
         counts: Counts::default(),
     };
+
     let mut cluster = Cluster::new(membership, variant, observer, |_| ());
     cluster.network_max = NETWORK_MAX;
     cluster
@@ -242,7 +248,8 @@ fn start<'a>(oracle: &'a Oracle, replicas: u16, variant: Variant) -> Cluster<'a>
 fn step(cluster: &mut Cluster<'_>, (kind, choice): (u8, usize)) {
     let replicas = cluster.replicas.len();
     let rm = |n: usize| ReplicaId((n % replicas) as u16);
-    let flying = cluster.network.len();
+    let in_flight = cluster.network.len();
+
     match kind {
         0..=3 => {
             let update = cluster.hook.update(choice % CLIENTS, kind < 3);
@@ -259,15 +266,15 @@ fn step(cluster: &mut Cluster<'_>, (kind, choice): (u8, usize)) {
         // here, so the test invents one. This is safe, because no replica leads it.
         9 => {
             let leader = rm(choice);
-            let view = View { round: cluster.replica(leader).votes().view.round + 1, leader };
-            let message = Message::Sequencing(Sequencing::NewView { view });
+            let view = View { round: cluster.replica(leader).acceptor().view.round + 1, leader };
+            let message = Message::Consensus(ConsensusMessage::NewView { view });
             let from = Sender::Replica(rm(choice / replicas));
             cluster.step_replica(leader, Input::Message(from, message));
         }
-        _ if flying == 0 => {}
-        10 => drop(cluster.network.remove(choice % flying)),
-        11 => cluster.arrive(cluster.network[choice % flying].clone()),
-        12..=15 => cluster.deliver(choice % flying),
+        _ if in_flight == 0 => {}
+        10 => drop(cluster.network.remove(choice % in_flight)),
+        11 => cluster.arrive(cluster.network[choice % in_flight].clone()),
+        12..=15 => cluster.deliver(choice % in_flight),
         // Mostly, messages arrive in order.
         _ => cluster.deliver(0),
     }
@@ -290,17 +297,20 @@ fn play(oracle: &Oracle, variant: Variant, cases: u32) -> (Counts, Option<String
     let steps = proptest::collection::vec((0..32_u8, any::<usize>()), 0..STEPS_MAX);
     let config =
         Config { cases, failure_persistence: None, max_shrink_iters: 0, ..Config::default() };
+
     let end =
         TestRunner::new_with_rng(config, rng).run(&(1..=5_u16, steps), |(replicas, steps)| {
             let mut cluster = start(oracle, replicas, variant);
             let check = |cluster: &Cluster<'_>| {
                 cluster.check().map_err(|reason| TestCaseError::fail(reason.to_string()))
             };
+
             check(&cluster)?;
             for choice in steps {
                 step(&mut cluster, choice);
                 check(&cluster)?;
             }
+
             let forced = forced(&cluster);
             counts.borrow_mut().add(Counts { longest: forced[0].len(), ..cluster.hook.counts() });
             for ops in &forced {
@@ -308,6 +318,7 @@ fn play(oracle: &Oracle, variant: Variant, cases: u32) -> (Counts, Option<String
             }
             Ok(())
         });
+
     let difference = match end {
         Ok(()) => None,
         Err(TestError::Fail(reason, run)) => Some(format!("{reason}\n{run:?}")),
@@ -327,19 +338,19 @@ fn steps_with_forced_updates_equal_the_proved_ones() {
     println!("{counts:?}");
     assert_eq!(difference, None);
 
-    let Counts { compared, longest, elections, conflicts, completions, crashes, repeats, deposed } =
+    let Counts { compared, longest, elections, conflicts, completions, crashes, retries, deposed } =
         counts;
     assert!(compared > 10_000 && longest > 5, "{counts:?}");
     assert!(elections > 200 && conflicts > 20 && completions > 40 && deposed > 20, "{counts:?}");
-    assert!(crashes > 300 && repeats > 200, "{counts:?}");
+    assert!(crashes > 300 && retries > 200, "{counts:?}");
 }
 
 #[test]
-fn broken_votes_differ_from_the_proved_steps() {
+fn consensus_bugs_in_rust_are_found() {
     let oracle = oracle();
     for bug in [
         "completes the oldest proposal",
-        "counts one vote as a majority",
+        "counts one vote as a quorum",
         "ignores accepted proposals",
         "accepts proposals of old views",
         "votes without the dependencies",
@@ -351,7 +362,7 @@ fn broken_votes_differ_from_the_proved_steps() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn broken_proved_votes_differ_from_the_steps() {
+fn consensus_bugs_in_coq_are_found() {
     for (bug, change) in [
         ("asks no peer for ordered updates", changes::Change::Body("source", "o")),
         ("orders requests by identifier", changes::Change::Body("in_turn", "l")),
@@ -361,27 +372,29 @@ fn broken_proved_votes_differ_from_the_steps() {
     }
 }
 
-/// Random runs do not reach a candidate that has a majority, but lacks the dependencies of a proposal.
+/// Random runs do not reach a candidate that has a quorum, but lacks the dependencies of a proposal.
 #[test]
 fn candidate_drops_the_same_answers_as_the_proved_one() {
-    let membership = Membership::of(5);
-    let manager = ReplicaManager::new(ReplicaId(0), membership);
+    let membership = Membership::new(5);
+    let node = ReplicaNode::new(ReplicaId(0), membership);
     let old = View { round: 1, leader: ReplicaId(4) };
-    let view = View { round: 2, leader: manager.id };
+    let view = View { round: 2, leader: node.id };
     let forced = |client, prev| {
         let id = RequestId { client: ClientId(client), serial: Serial::default() };
         Update::<Applied> { id, period: 0, acknowledged: id.serial, prev, op: 1, time_ms: 0 }
     };
+
     let update = forced(0, membership.zero().with(old.leader, 1));
     let ts = update.prev.with(ReplicaId::SEQUENCER, 1);
     let records = vec![Arc::new(LogRecord::new(ReplicaId::SEQUENCER, ts, update))];
     let accepted =
-        Arc::new(Proposal { group: None, ballot: Ballot { view: old, count: 1 }, records });
+        Arc::new(Proposal { configuration: None, ballot: Ballot { view: old, count: 1 }, records });
+
     let says =
-        |from, vote| Input::Message(Sender::Replica(ReplicaId(from)), Message::Sequencing(vote));
-    let joins = |from, accepted| says(from, Sequencing::Joined { view, accepted });
+        |from, vote| Input::Message(Sender::Replica(ReplicaId(from)), Message::Consensus(vote));
+    let joins = |from, accepted| says(from, ConsensusMessage::Joined { view, accepted });
     let inputs = [
-        says(4, Sequencing::NewView { view: old }),
+        says(4, ConsensusMessage::NewView { view: old }),
         Input::Message(
             Sender::FrontEnd(ClientId(1)),
             Message::Update(forced(1, membership.zero())),
@@ -395,13 +408,13 @@ fn candidate_drops_the_same_answers_as_the_proved_one() {
     ];
 
     let compare = |oracle: Oracle| {
-        let start = oracle.start_ordered(&manager, Replica::empty(5))?;
+        let start = oracle.start_ordered(&node, DurableState::empty(5))?;
         inputs.iter().try_fold(start, |state, input| {
-            oracle.step_ordered(&manager, &state, input).map(|(after, _)| after)
+            oracle.step_ordered(&node, &state, input).map(|(after, _)| after)
         })
     };
 
-    assert!(matches!(compare(oracle()).unwrap().sequencer.phase, Phase::Leader { .. }));
+    assert!(matches!(compare(oracle()).unwrap().consensus.phase, Phase::Leader { .. }));
     let keeps_all = changed(&[changes::Change::Skip("on_order_timer", "usable")]);
     assert!(matches!(compare(keeps_all), Err(Mismatch::Differs { .. })));
 }

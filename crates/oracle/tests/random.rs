@@ -16,7 +16,7 @@ use proptest::{
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 
-/// Steps of one run.
+/// Maximum number of steps in one run.
 const STEPS_MAX: usize = 120;
 
 /// Records each call with its arguments. So it shows in which order a replica executes updates.
@@ -28,7 +28,7 @@ type Arguments = (Call, RequestId, u64, Vec<u64>, Vec<u64>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 enum Call {
     Apply,
-    AlsoStamped,
+    MergeDuplicate,
 }
 
 impl Calls {
@@ -48,7 +48,7 @@ impl Service for Calls {
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, u64>) {
-        self.record(Call::AlsoStamped, update);
+        self.record(Call::MergeDuplicate, update);
     }
 
     fn answer(&self, (): &()) -> Self {
@@ -92,7 +92,7 @@ fn clusters() -> BoxedStrategy<Setting> {
 
 /// Clusters of three replicas and three clients: the smallest in which an update becomes stable together
 /// with an update that it depends on.
-fn three() -> BoxedStrategy<Setting> {
+fn three_replicas() -> BoxedStrategy<Setting> {
     let setting = |(batch, pulls, first)| {
         let replicas = 3;
         let clients = 3;
@@ -151,8 +151,9 @@ fn runs() -> BoxedStrategy<Step> {
     .boxed()
 }
 
-/// Random runs in the search for a seeded bug. For the correct protocol, the settings of proptest decide.
-const HUNTING_CASES: u32 = 1_024;
+/// The number of random runs that look for a seeded bug. For the correct protocol, proptest's settings give
+/// the number.
+const BUG_SEARCH_CASES: u32 = 1_024;
 
 /// Plays random runs, the same ones each time. Returns the number of steps that were equal, and the first
 /// difference, if any.
@@ -168,6 +169,7 @@ fn play<S: Numbered + Hashable>(
     let part = Cell::new(None);
     let whole = (settings, proptest::collection::vec(steps, 0..STEPS_MAX));
     let config = Config { failure_persistence: None, ..config };
+
     let end = TestRunner::new_with_rng(config, rng).run(&whole, |(setting, steps)| {
         let mut cluster = comparison::cluster::<S>(oracle, &setting, variant);
         let end =
@@ -175,12 +177,14 @@ fn play<S: Numbered + Hashable>(
         if part.get().is_none() {
             compared.set(compared.get() + cluster.hook.compared);
         }
+
         end.map_err(|mismatch| {
             let Mismatch::Differs { part: what, .. } = mismatch else { panic!("{mismatch}") };
             part.set(Some(part.get().unwrap_or(what)));
             TestCaseError::fail(mismatch.to_string())
         })
     });
+
     match end {
         Ok(()) => (compared.get(), None),
         Err(TestError::Fail(reason, run)) => {
@@ -193,7 +197,7 @@ fn play<S: Numbered + Hashable>(
 
 /// Compares at least this many steps of the protocol. The runs are the same each time. To compare more steps,
 /// run `PROPTEST_CASES=20000 cargo test --release -p chinwag-oracle --test oracle random`.
-fn agrees<S: Numbered + Hashable>(
+fn assert_conforms<S: Numbered + Hashable>(
     times: u32,
     settings: BoxedStrategy<Setting>,
     steps: BoxedStrategy<Step>,
@@ -202,7 +206,9 @@ fn agrees<S: Numbered + Hashable>(
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let config = Config::default();
     let config = Config { cases: config.cases.saturating_mul(times), ..config };
+
     let (compared, differs) = play::<S>(&oracle, settings, steps, Variant::CORRECT, config);
+
     if let Some((_, run)) = differs {
         panic!("{run}");
     }
@@ -215,36 +221,36 @@ fn agrees<S: Numbered + Hashable>(
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_chosen_uniformly_equal_the_proved_ones() {
-    agrees::<Calls>(4, clusters(), uniform(), 25_000);
+    assert_conforms::<Calls>(4, clusters(), uniform(), 25_000);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_chosen_by_kind_equal_the_proved_ones() {
-    agrees::<Calls>(4, clusters(), by_kind(), 20_000);
+    assert_conforms::<Calls>(4, clusters(), by_kind(), 20_000);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_of_short_runs_equal_the_proved_ones() {
-    agrees::<Calls>(1, clusters(), runs(), 20_000);
+    assert_conforms::<Calls>(1, clusters(), runs(), 20_000);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_of_three_replicas_equal_the_proved_ones() {
-    agrees::<Calls>(1, three(), runs(), 20_000);
+    assert_conforms::<Calls>(1, three_replicas(), runs(), 20_000);
 }
 
 // ---- seeded bugs ----
 
-fn hunt(
+fn find_bug(
     oracle: &Oracle,
     settings: BoxedStrategy<Setting>,
     steps: BoxedStrategy<Step>,
     variant: Variant,
 ) -> Option<&'static str> {
-    let config = Config { cases: HUNTING_CASES, max_shrink_iters: 0, ..Config::default() };
+    let config = Config { cases: BUG_SEARCH_CASES, max_shrink_iters: 0, ..Config::default() };
     play::<Calls>(oracle, settings, steps, variant, config).1.map(|(part, _)| part)
 }
 
@@ -252,6 +258,7 @@ fn hunt(
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn each_strategy_finds_seeded_bugs() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
+
     for bug in [
         "records duplicates",
         "stamps with the replica timestamp",
@@ -261,10 +268,13 @@ fn each_strategy_finds_seeded_bugs() {
         "sends only its own records",
         "overwrites a row of its timestamp table",
         "never acknowledges gossip",
-        "discards records that a majority has",
+        "discards records that a quorum has",
     ] {
         for steps in [uniform(), by_kind(), runs()] {
-            assert!(hunt(&oracle, clusters(), steps, Variant::with_bug(bug)).is_some(), "{bug}");
+            assert!(
+                find_bug(&oracle, clusters(), steps, Variant::with_bug(bug)).is_some(),
+                "{bug}"
+            );
         }
     }
 }
@@ -275,7 +285,8 @@ fn each_strategy_finds_seeded_bugs() {
 fn each_strategy_finds_execution_in_key_order() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let naive = Variant::with_bug("applies in key order");
-    let found = |steps| hunt(&oracle, three(), steps, naive);
+    let found = |steps| find_bug(&oracle, three_replicas(), steps, naive);
+
     assert_eq!([found(uniform()), found(by_kind()), found(runs())], [Some("value"); 3]);
 }
 
@@ -286,7 +297,7 @@ fn each_strategy_finds_narrow_comparisons() {
     for bits in [8, 16, 32] {
         let variant = Variant::with_bug(&format!("compares only {bits} bits of a count"));
         for steps in [uniform(), by_kind(), runs()] {
-            assert!(hunt(&oracle, clusters(), steps, variant).is_some(), "{bits} bits");
+            assert!(find_bug(&oracle, clusters(), steps, variant).is_some(), "{bits} bits");
         }
     }
 }
@@ -298,8 +309,8 @@ fn changed_function_is_found() {
         [("stable", "True"), ("before_in_rank", "False"), ("forgotten", "False"), ("restart", "s")]
     {
         let oracle = changed(&[Change::Body(function, body)]);
-        let found = hunt(&oracle, clusters(), runs(), Variant::CORRECT)
-            .or_else(|| hunt(&oracle, three(), runs(), Variant::CORRECT));
+        let found = find_bug(&oracle, clusters(), runs(), Variant::CORRECT)
+            .or_else(|| find_bug(&oracle, three_replicas(), runs(), Variant::CORRECT));
         println!("{function}: {found:?}");
         assert!(found.is_some(), "{function}");
     }

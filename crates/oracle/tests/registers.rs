@@ -1,7 +1,7 @@
 //! Compares the register map and the observed-remove set in Rust with the proved ones after each step of
 //! random histories.
 
-use chinwag_catalogue::world::{Move, World};
+use chinwag_catalogue::world::{HistoryGenerator, Move};
 use chinwag_oracle::{Oracle, Registers, Sibling};
 use chinwag_proto::{AppliedUpdate, ClientId, RequestId, Serial, Service, Timestamp};
 use chinwag_services::{OrSet, OrSetOp, Store, StoreOp};
@@ -12,9 +12,9 @@ use proptest::{
 use serde_json::Value as Json;
 use std::{cell::Cell, collections::BTreeSet, ops::Add, rc::Rc};
 
-const MANAGERS: usize = 3;
+const REPLICAS: usize = 3;
 
-/// Random histories.
+/// The number of random histories.
 const CASES: u32 = 500;
 
 /// A service that corresponds to the proved map, but has other operations.
@@ -90,7 +90,7 @@ impl Mapped for OrSet {
 /// Lists a Rust value like the proved one: with sorted timestamps, and without the zeros at their ends.
 fn listed<S: Mapped>(value: &S) -> Vec<Sibling> {
     let json = serde_json::to_value(value).expect("it is stored so");
-    let of_key = |(key, siblings): (&str, &Json)| {
+    let siblings_at_key = |(key, siblings): (&str, &Json)| {
         let siblings = S::siblings(siblings).as_array().expect("a list").iter().map(S::sibling);
         let list = siblings.map(|[id, stamps, value]| {
             let stamps: Vec<Timestamp> = serde_json::from_value(stamps.clone()).expect("stamps");
@@ -100,7 +100,8 @@ fn listed<S: Mapped>(value: &S) -> Vec<Sibling> {
         });
         list.collect::<Vec<_>>()
     };
-    let mut all: Vec<_> = S::stored(&json).into_iter().flat_map(of_key).collect();
+
+    let mut all: Vec<_> = S::stored(&json).into_iter().flat_map(siblings_at_key).collect();
     // The proved map has a different order.
     all.sort();
     all
@@ -117,11 +118,11 @@ fn sorted(stamps: &[Timestamp]) -> Vec<Vec<u64>> {
     stamps.iter().map(entries).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// The number of executed records, and how many of them were further records of an executed update.
+/// The number of executed records, and how many of them were duplicate records of an executed update.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Executed {
     records: usize,
-    further: usize,
+    duplicates: usize,
 }
 
 impl Add for Executed {
@@ -129,23 +130,24 @@ impl Add for Executed {
 
     fn add(self, other: Executed) -> Executed {
         let records = self.records + other.records;
-        let further = self.further + other.further;
-        Executed { records, further }
+        let duplicates = self.duplicates + other.duplicates;
+        Executed { records, duplicates }
     }
 }
 
 /// Executes a history in Rust and with the proved functions, and compares the values. `picks` chooses the
 /// order.
-fn same<S: Mapped>(oracle: &Oracle, moves: &[Move], picks: &[u8]) -> Executed {
-    let mut world = World::<S>::of(MANAGERS, 3, Rc::new(|_| S::operations()));
+fn compare_history<S: Mapped>(oracle: &Oracle, moves: &[Move], picks: &[u8]) -> Executed {
+    let mut world = HistoryGenerator::<S>::new(REPLICAS, 3, Rc::new(|_| S::operations()));
     for step in moves.iter() {
         world.step(step);
     }
     let mut picks = picks.iter().cycle();
     let order = world.replay(|ready| usize::from(*picks.next().expect("not empty")) % ready).order;
+
     let mut rust = S::default();
     let mut executed = BTreeSet::new();
-    let mut proved = Registers::new(oracle, MANAGERS);
+    let mut proved = Registers::new(oracle, REPLICAS);
     for place in &order {
         let record = &world.records[*place];
         let AppliedUpdate { id, prev, ts, op, .. } = record.applied();
@@ -155,16 +157,18 @@ fn same<S: Mapped>(oracle: &Oracle, moves: &[Move], picks: &[u8]) -> Executed {
         } else {
             rust.merge_duplicate(record.applied());
         }
+
         let op = S::as_mapped(op);
         proved
             .execute(first, AppliedUpdate { op: &op, id, prev, ts, time_ms: 0 })
             .expect("the oracle can say");
         assert_eq!(listed(&rust), proved.siblings().expect("a list"), "after {record:?}");
     }
-    Executed { records: order.len(), further: order.len() - executed.len() }
+
+    Executed { records: order.len(), duplicates: order.len() - executed.len() }
 }
 
-fn a_move() -> impl Strategy<Value = Move> {
+fn any_move() -> impl Strategy<Value = Move> {
     let update = (0..3_u8, 0..3_u8, proptest::option::of(0..3_u8), any::<bool>(), 0..8_u8)
         .prop_map(|(session, at, also, reads, choice)| {
             let choice = choice.into();
@@ -178,20 +182,23 @@ fn a_move() -> impl Strategy<Value = Move> {
 fn maps_and_sets_equal_the_proved_ones() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let executed = Cell::new(Executed::default());
-    let moves = proptest::collection::vec(a_move(), 1..20);
+    let moves = proptest::collection::vec(any_move(), 1..20);
     let picks = proptest::collection::vec(any::<u8>(), 1..20);
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let config = Config { cases: CASES, failure_persistence: None, ..Config::default() };
+
     let end = TestRunner::new_with_rng(config, rng).run(&(moves, picks), |(moves, picks)| {
-        let [map, set] = [same::<Store>, same::<OrSet>].map(|of| of(&oracle, &moves, &picks));
+        let [map, set] = [compare_history::<Store>, compare_history::<OrSet>]
+            .map(|compare| compare(&oracle, &moves, &picks));
         executed.set(executed.get() + map + set);
         Ok(())
     });
+
     end.expect("they are equal");
-    assert_eq!(executed.get(), Executed { records: 8_798, further: 2_184 });
+    assert_eq!(executed.get(), Executed { records: 8_798, duplicates: 2_184 });
 }
 
-/// The comparison finds a set that ignores further records of an update.
+/// The comparison finds a set that ignores duplicate records of an update.
 #[test]
 fn set_that_ignores_further_records_is_found() {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
@@ -201,6 +208,7 @@ fn set_that_ignores_further_records_is_found() {
     let op = OrSet::as_mapped(&add);
     let mut rust = OrSet::default();
     let mut proved = Registers::new(&oracle, 2);
+
     rust.apply(AppliedUpdate { op: &add, id, prev: &nothing, ts: &at_rm0, time_ms: 0 });
     for (first, ts) in [(true, &at_rm0), (false, &at_rm1)] {
         proved
@@ -208,6 +216,7 @@ fn set_that_ignores_further_records_is_found() {
             .expect("it can say");
     }
     assert_ne!(listed(&rust), proved.siblings().expect("a list"));
+
     rust.merge_duplicate(AppliedUpdate { op: &add, id, prev: &nothing, ts: &at_rm1, time_ms: 0 });
     assert_eq!(listed(&rust), proved.siblings().expect("a list"));
 }

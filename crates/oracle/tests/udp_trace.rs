@@ -5,11 +5,11 @@ use super::support::{alterations::alterations, guard::Guard};
 use chinwag_node::{
     config::{ClientConfig, Config, ReplicaConfig},
     host,
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     session::Route,
 };
-use chinwag_oracle::{Oracle, Refused, TraceEvent, TraceEventKind, TraceWriter, read_trace};
-use chinwag_proto::{Change, Input, Message, ReplicaId, ReplicaManager, Sender};
+use chinwag_oracle::{Oracle, TraceEvent, TraceEventKind, TraceRejection, TraceWriter, read_trace};
+use chinwag_proto::{Change, Input, Message, ReplicaId, ReplicaNode, Sender};
 use chinwag_runtime::{
     client::blocking::Client,
     files,
@@ -29,16 +29,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-type Events = Vec<(ReplicaManager, Vec<TraceEvent<Store>>)>;
+type Events = Vec<(ReplicaNode, Vec<TraceEvent<Store>>)>;
 
 const REPLICAS: u16 = 3;
 const UPDATES: usize = 40;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Stops a replica when it is dropped.
-struct Stops<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Stops<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -56,11 +56,11 @@ fn keep_busy(config: &Config, id: u16) {
 fn config() -> Config {
     let addresses = net::free_addresses(REPLICAS).expect("loopback has ports");
     Config {
-        group: None,
+        configuration: None,
         cluster: "linked".into(),
         service: "kv".into(),
         replicas: addresses.iter().map(|address| address.to_string()).collect(),
-        readers: Vec::new(),
+        read_replicas: Vec::new(),
         value_bytes_max: None,
         described_by: None,
         network: None,
@@ -84,10 +84,10 @@ fn replica_config(id: u16, directory: &Path) -> ReplicaConfig {
 /// Serves one replica from its start to `stop`. The guard compares each step before it has an effect.
 fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
     let replica = replica_config(id, directory);
-    let service = ServiceTable::of::<Store>();
+    let service = ServiceVTable::for_service::<Store>();
     let identity = config.identity(service, ReplicaId(id));
     let storage = files::open_storage(&replica.data_dir, &identity, is_first).expect("it opens");
-    let node = host::replica_manager(config, &replica);
+    let node = host::replica_node(config, &replica);
     let writer = TraceWriter::create(directory, ReplicaId(id)).expect("there is room");
     let clock = SystemClock::default();
     let config = Config { replica: Some(replica), ..config.clone() };
@@ -95,10 +95,12 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
     let mut host = server::open(service, &config, storage, observer, &clock).expect("it starts");
     let mut socket = server::listen(&config, config.replica.as_ref().expect("it is a replica"))
         .expect("it binds");
+
     let (sender, addresses) = channel();
     for (peer, address) in config.membership().members().zip(&config.replicas) {
         sender.send((peer, address.parse().expect("an address"))).expect("it is here");
     }
+
     server::serve(&mut host, &mut socket, &clock, &addresses, stop).expect("it serves");
     let guard: &Guard = host.observer();
     assert!(guard.compared > 20, "only {} steps were compared", guard.compared);
@@ -113,6 +115,7 @@ fn put(clients: &[Client<Store>], number: usize) {
     let key = format!("k{}", number % 5);
     let op = StoreOp::Put { key: key.clone(), value: number.to_string() };
     client.update(op).expect("a replica takes it");
+
     if number.is_multiple_of(4) {
         client.set_route(Route::Only(ReplicaId((number / 4) as u16 % REPLICAS)));
         let answer = client.query(StoreQuery::Lookup(key)).expect("it is answered");
@@ -125,20 +128,23 @@ fn run(config: &Config, directory: &Path) {
     let stop = AtomicBool::new(false);
     let stop_rm1 = AtomicBool::new(false);
     thread::scope(|scope| {
-        let _also_after_a_panic = (Stops(&stop), Stops(&stop_rm1));
+        let _also_after_a_panic = (StopOnDrop(&stop), StopOnDrop(&stop_rm1));
         let serves =
             |id, is_first, stop| scope.spawn(move || serve(config, id, directory, is_first, stop));
         serves(0, true, &stop);
         serves(2, true, &stop);
         let rm1 = serves(1, true, &stop_rm1);
+
         let clients = [client(config), client(config)];
         for number in 0..UPDATES / 2 {
             put(&clients, number);
         }
         keep_busy(config, 1);
+
         stop_rm1.store(true, Ordering::Relaxed);
         rm1.join().expect("it ends well");
         serves(1, false, &stop);
+
         for number in UPDATES / 2..UPDATES {
             put(&clients, number);
         }
@@ -191,6 +197,7 @@ fn run_with_kills(config: &Config, directory: &Path) {
     let text = serde_json::to_string(config).expect("it can be written");
     fs::write(directory.join("config"), text).expect("there is room");
     let mut processes = [0, 1, 2].map(|id| Some(Process::start(directory, id, true)));
+
     let acknowledged = AtomicUsize::new(0);
     thread::scope(|scope| {
         let updates = scope.spawn(|| {
@@ -200,6 +207,7 @@ fn run_with_kills(config: &Config, directory: &Path) {
                 acknowledged.fetch_add(1, Ordering::Relaxed);
             }
         });
+
         for (after, id) in [(8, 1), (16, 0), (24, 1)] {
             while acknowledged.load(Ordering::Relaxed) < after && !updates.is_finished() {
                 thread::sleep(Duration::from_millis(1));
@@ -213,23 +221,24 @@ fn run_with_kills(config: &Config, directory: &Path) {
 }
 
 fn read(config: &Config, directory: &Path) -> Events {
-    let of_replica = |id| {
-        let manager = host::replica_manager(config, &replica_config(id, directory));
-        (manager, read_trace(directory, ReplicaId(id)).expect("it can be read"))
+    let read_events = |id| {
+        let node = host::replica_node(config, &replica_config(id, directory));
+        (node, read_trace(directory, ReplicaId(id)).expect("it can be read"))
     };
-    (0..REPLICAS).map(of_replica).collect()
+    (0..REPLICAS).map(read_events).collect()
 }
 
 /// Counts the gossip messages that arrived with fewer records than any sent message with the same claim,
 /// because the sender's host omitted some.
 fn trimmed(trace: &Events) -> usize {
     let all = || trace.iter().flat_map(|(_, events)| events);
-    let arrived = all().filter_map(|event| match &event.happened {
+    let arrived = all().filter_map(|event| match &event.kind {
         TraceEventKind::Input(Input::Message(Sender::Replica(_), Message::Gossip(gossip))) => {
             Some(gossip)
         }
         _ => None,
     });
+
     let sent: Vec<_> = all().flat_map(|event| &event.effects.sends).collect();
     let is_sent = |gossip: &chinwag_proto::Gossip<_>| {
         sent.iter().any(|(_, message)| matches!(message, Message::Gossip(g) if g == gossip))
@@ -239,13 +248,16 @@ fn trimmed(trace: &Events) -> usize {
 
 fn is_refused(oracle: &Oracle, trace: &Events) -> bool {
     let membership = trace[0].0.membership;
-    matches!(oracle.accepts(membership, trace), Err(Refused::Stuck(_) | Refused::Answer { .. }))
+    matches!(
+        oracle.check_trace(membership, trace),
+        Err(TraceRejection::Stuck(_) | TraceRejection::Answer { .. })
+    )
 }
 
 /// Returns three events of each replica that recorded an update, but never its last event. An event that only
 /// discards records may be missing from a valid run, because the next acknowledgement has the same effect.
 fn journalling(trace: &Events) -> Vec<(usize, usize)> {
-    let of = |(m, (_, events)): (usize, &(_, Vec<TraceEvent<Store>>))| {
+    let select = |(m, (_, events)): (usize, &(_, Vec<TraceEvent<Store>>))| {
         let early = events.iter().enumerate().take(events.len().saturating_sub(1));
         let records = |change: &Change<_>| matches!(change, Change::Log { .. });
         let found = early.filter(|(_, event)| event.effects.journal.iter().any(records));
@@ -253,23 +265,24 @@ fn journalling(trace: &Events) -> Vec<(usize, usize)> {
         let step = (found.len() / 3).max(1);
         found.into_iter().step_by(step).take(3).collect::<Vec<_>>()
     };
-    trace.iter().enumerate().flat_map(of).collect()
+    trace.iter().enumerate().flat_map(select).collect()
 }
 
 fn rejects_altered_recordings(oracle: &Oracle, config: &Config, directory: &Path) {
     let mut trace = read(config, directory);
     let places = journalling(&trace);
     assert_eq!(places.len(), 9, "three of each replica");
-    for (manager, event) in &places {
-        let manager = *manager;
-        let event = *event;
-        let left_out = trace[manager].1.remove(event);
-        assert!(is_refused(oracle, &trace), "without event {event} of rm{manager}");
-        trace[manager].1.insert(event, left_out);
-        trace[manager].1.swap(event, event + 1);
-        assert!(is_refused(oracle, &trace), "event {event} of rm{manager} comes later");
-        trace[manager].1.swap(event, event + 1);
+
+    for (replica, event) in places {
+        let left_out = trace[replica].1.remove(event);
+        assert!(is_refused(oracle, &trace), "without event {event} of rm{replica}");
+        trace[replica].1.insert(event, left_out);
+
+        trace[replica].1.swap(event, event + 1);
+        assert!(is_refused(oracle, &trace), "event {event} of rm{replica} comes later");
+        trace[replica].1.swap(event, event + 1);
     }
+
     for (what, alter) in alterations() {
         let mut trace = read(config, directory);
         let mut events = trace.iter_mut().flat_map(|(_, events)| events);
@@ -292,8 +305,8 @@ fn udp_recording_conforms_to_the_proved_system() {
 
     let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
     let starts = trace.iter().flat_map(|(_, events)| events);
-    assert_eq!(starts.filter(|e| matches!(e.happened, TraceEventKind::Start)).count(), 4);
-    assert_eq!(oracle.accepts(membership, &trace), Ok(count + UPDATES));
+    assert_eq!(starts.filter(|e| matches!(e.kind, TraceEventKind::Start)).count(), 4);
+    assert_eq!(oracle.check_trace(membership, &trace), Ok(count + UPDATES));
     let trimmed = trimmed(&trace);
     assert!(trimmed > 0, "the driver left records out of gossip");
     let accepted = begin.elapsed();
@@ -313,8 +326,8 @@ fn recording_with_kills_conforms_to_the_proved_system() {
     let trace = read(&config, directory.path());
 
     let starts = trace.iter().flat_map(|(_, events)| events);
-    assert_eq!(starts.filter(|e| matches!(e.happened, TraceEventKind::Start)).count(), 6);
+    assert_eq!(starts.filter(|e| matches!(e.kind, TraceEventKind::Start)).count(), 6);
     let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
-    assert_eq!(oracle.accepts(trace[0].0.membership, &trace), Ok(count + UPDATES));
+    assert_eq!(oracle.check_trace(trace[0].0.membership, &trace), Ok(count + UPDATES));
     rejects_altered_recordings(&oracle, &config, directory.path());
 }

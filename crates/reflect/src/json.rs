@@ -1,12 +1,12 @@
-//! JSON of the user's types, in which integers of 64 bits and more are text.
+//! Converts the data of a service to and from JSON. Integers of 64 bits or more are written as strings.
 //!
-//! JavaScript reads every number as a double, so `8816227382550578956` would become `8816227382550579000`.
-//! So every `u64` and `i64` is written as text, even a small one: `"8816227382550578956"`.
-//! In a request, every integer can be text or a number.
+//! JavaScript reads every number as a double, which would turn `8816227382550578956` into
+//! `8816227382550579000`. Therefore every `u64` and `i64` is written as a string, even a small one: `"7"`. In
+//! a request, any integer can be a string or a number.
 
 use crate::{
     check_json_fields,
-    erased::{Erased, Part, ServiceTable},
+    erased::{Erased, Part, ServiceVTable},
 };
 use chinwag_proto::{Datum, Encoding, encoding::typed_integers};
 use serde::{
@@ -23,12 +23,14 @@ use std::{
     io::{self, Write},
 };
 
-/// The memory for the parsed JSON of one request, in bytes.
+/// The limit on the memory that the JSON tree of one request may take, in bytes.
 const TREE_BYTES_MAX: usize = 48 << 20;
 
-/// Reads a value, and refuses unknown and repeated fields. The error names the place and the problem.
+/// Parses a value, and rejects unknown and duplicate fields. The error gives the path of the field and the
+/// problem.
 pub fn parse<T: DeserializeOwned + PartialEq + Serialize>(text: &[u8]) -> Result<T, String> {
-    // The second limit lets an array of bytes have the size of any value.
+    // The limit grows with the text, so that a large value can always be sent as an array of bytes, which has
+    // at most one element per two characters.
     if tree_bytes(text) > TREE_BYTES_MAX.max(text.len() / 2 * size_of::<Value>()) {
         return Err("the JSON has too many objects and arrays: divide the request".into());
     }
@@ -41,13 +43,14 @@ pub fn parse<T: DeserializeOwned + PartialEq + Serialize>(text: &[u8]) -> Result
 
 /// Reads an operation or a query of a service, as [`parse`] does.
 pub fn parse_data<P: Part>(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     text: &[u8],
 ) -> Result<Erased<P>, String> {
     service.scope(|| parse(text)).map_err(|error| service.without_decisions(error))
 }
 
-/// Estimates the memory for the structure of a parsed text. An object of six bytes takes over 600.
+/// Estimates how many bytes the JSON tree of `text` would take, without parsing it. The tree can be far
+/// larger than the text: `{"":0}` takes over 600 bytes.
 pub fn tree_bytes(text: &[u8]) -> usize {
     let mut values = 0;
     let mut is_in_string = false;
@@ -63,6 +66,7 @@ pub fn tree_bytes(text: &[u8]) -> usize {
             _ => {}
         }
     }
+
     values * size_of::<Value>()
 }
 
@@ -77,38 +81,46 @@ fn convert<T: DeserializeOwned>(value: Value) -> Result<T, String> {
 
 /// Writes a value. Errors: JSON cannot represent the value, for example a map with structures as keys.
 pub fn write<T: Serialize>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
-    write_with(value, LongNumbers::default())
+    write_with(value, QuotingFormatter::default())
 }
 
-/// Writes data of a service. An integer stays a number where serde would take text for a string, as in a
-/// [`Value`] or a tagged enum, unless JavaScript would round it.
+/// Writes data of a service as JSON that [`parse_data`] can read back.
+///
+/// Inside a [`Value`] or a tagged enum, serde would read a quoted integer back as a string. There an integer
+/// stays a number, unless JavaScript would round it.
 pub fn write_data(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     value: &impl Datum,
 ) -> Result<Vec<u8>, serde_json::Error> {
     if service.encoding == Encoding::Compact {
         return write(value);
     }
+
     let typed =
         service.scope(|| typed_integers(value)).map_err(serde_json::Error::custom)?.into_iter();
-    write_with(value, LongNumbers { in_text: false, typed })
+    write_with(value, QuotingFormatter { is_in_string: false, typed })
 }
 
-fn write_with(value: &impl Serialize, format: LongNumbers) -> Result<Vec<u8>, serde_json::Error> {
+fn write_with(
+    value: &impl Serialize,
+    format: QuotingFormatter,
+) -> Result<Vec<u8>, serde_json::Error> {
     let mut out = Vec::new();
     value.serialize(&mut serde_json::Serializer::with_formatter(&mut out, format))?;
     Ok(out)
 }
 
-/// Writes long integers as text. An integer that is the key of an object is text already.
+/// A JSON formatter that puts quotes around integers of 64 bits or more.
 #[derive(Default)]
-struct LongNumbers {
-    in_text: bool,
-    /// For each further integer, whether its type can read it from text. Empty: all can.
+struct QuotingFormatter {
+    /// True inside a string. An integer that is the key of an object is already quoted.
+    is_in_string: bool,
+    /// For each remaining integer in output order, whether its type can read it back from a string. If this
+    /// is empty, all can.
     typed: std::vec::IntoIter<bool>,
 }
 
-impl LongNumbers {
+impl QuotingFormatter {
     fn integer<N: Copy + Display + TryInto<i64>>(
         &mut self,
         to: &mut (impl Write + ?Sized),
@@ -117,7 +129,8 @@ impl LongNumbers {
         let is_long = self.typed.next().unwrap_or(true) && size_of::<N>() >= size_of::<u64>();
         let is_exact =
             number.try_into().is_ok_and(|n| n.unsigned_abs() < 1 << f64::MANTISSA_DIGITS);
-        let quote = if !self.in_text && (is_long || !is_exact) { "\"" } else { "" };
+
+        let quote = if !self.is_in_string && (is_long || !is_exact) { "\"" } else { "" };
         write!(to, "{quote}{number}{quote}")
     }
 }
@@ -130,7 +143,7 @@ macro_rules! write_integers {
     };
 }
 
-impl Formatter for LongNumbers {
+impl Formatter for QuotingFormatter {
     write_integers! {
         write_u8 u8; write_u16 u16; write_u32 u32; write_u64 u64; write_u128 u128;
         write_i8 i8; write_i16 i16; write_i32 i32; write_i64 i64; write_i128 i128;
@@ -142,17 +155,17 @@ impl Formatter for LongNumbers {
     }
 
     fn begin_string<W: Write + ?Sized>(&mut self, to: &mut W) -> io::Result<()> {
-        self.in_text = true;
+        self.is_in_string = true;
         to.write_all(b"\"")
     }
 
     fn end_string<W: Write + ?Sized>(&mut self, to: &mut W) -> io::Result<()> {
-        self.in_text = false;
+        self.is_in_string = false;
         to.write_all(b"\"")
     }
 }
 
-/// JSON in which an integer can be text, also as the key of an object.
+/// A deserializer that accepts a string wherever the type expects an integer, including the keys of objects.
 struct Input(Value);
 
 impl<'de> IntoDeserializer<'de, serde_json::Error> for Input {
@@ -168,7 +181,8 @@ macro_rules! integers {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
             match &self.0 {
                 Value::String(text) => match text.parse::<$type>() {
-                    // Otherwise, the key "01" of a map would replace its key "1".
+                    // Accept only the canonical form. Otherwise the key "01" of a map would overwrite the key
+                    // "1".
                     Ok(number) if number.to_string() == *text => visitor.$visit(number),
                     _ => Err(Error::invalid_value(Unexpected::Str(text), &visitor)),
                 },
@@ -267,19 +281,29 @@ mod tests {
         Struct { small: u32, large: u128, float: f64, map: BTreeMap<u64, Vec<i128>> },
     }
 
-    fn same<T: Debug + PartialEq + Serialize + DeserializeOwned>(value: T, text: &str) {
+    fn assert_round_trip<T: Debug + PartialEq + Serialize + DeserializeOwned>(
+        value: T,
+        text: &str,
+    ) {
         assert_eq!(String::from_utf8(write(&value).unwrap()).unwrap(), text);
         assert_eq!(parse::<T>(text.as_bytes()).unwrap(), value);
     }
 
     #[test]
     fn long_integers_are_text_everywhere() {
-        same(Everything::Nothing, r#""Nothing""#);
-        same(Everything::Newtype(Id(u64::MAX)), r#"{"Newtype":"18446744073709551615"}"#);
-        same(Everything::Tuple(-1, Some(2), "3".into()), r#"{"Tuple":["-1","2","3"]}"#);
-        same(Everything::Tuple(0, None, "\"".into()), r#"{"Tuple":["0",null,"\""]}"#);
+        assert_round_trip(Everything::Nothing, r#""Nothing""#);
+        assert_round_trip(
+            Everything::Newtype(Id(u64::MAX)),
+            r#"{"Newtype":"18446744073709551615"}"#,
+        );
+        assert_round_trip(
+            Everything::Tuple(-1, Some(2), "3".into()),
+            r#"{"Tuple":["-1","2","3"]}"#,
+        );
+        assert_round_trip(Everything::Tuple(0, None, "\"".into()), r#"{"Tuple":["0",null,"\""]}"#);
+
         let map = BTreeMap::from([(7, vec![i128::MIN])]);
-        same(
+        assert_round_trip(
             Everything::Struct { small: 5, large: u128::MAX, float: 0.5, map },
             concat!(
                 r#"{"Struct":{"small":5,"large":"340282366920938463463374607431768211455","float":0.5,"#,
@@ -301,7 +325,7 @@ mod tests {
         let value = (1_u8, serde_json::json!([2, u64::MAX]), 3_u64);
         let typed = typed_integers(&value).unwrap().into_iter();
 
-        let written = write_with(&value, LongNumbers { in_text: false, typed }).unwrap();
+        let written = write_with(&value, QuotingFormatter { is_in_string: false, typed }).unwrap();
 
         assert_eq!(written, br#"[1,[2,"18446744073709551615"],"3"]"#);
     }
@@ -349,6 +373,7 @@ mod tests {
             let problem = parse::<Tagged>(text.as_bytes()).unwrap_err();
             assert!(problem.starts_with(expected), "{text}: {problem}");
         }
+
         assert_eq!(parse::<Vec<Note>>(br#"[{"txt":1}]"#).unwrap_err(), "`[0].txt`: unknown field");
         assert!(parse::<BTreeMap<u8, u8>>(br#"{"1":1,"01":2}"#).is_err());
     }

@@ -1,5 +1,5 @@
-//! Works with the data of a service whose types the caller does not know. `chinwag_proto::encoding` has the
-//! bytes of these data.
+//! Reflection for services: handles the values, operations, queries and answers of a service whose Rust types
+//! the caller does not know. Their binary encoding is in `chinwag_proto::encoding`.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | [`ValueDigest`] | compares the values of replicas |
 //! | [`json`], [`view`] | the data of a service, and the tables of a replica, as JSON |
 
-// A truncated length makes stored or sent data unreadable.
+// A cast that silently truncates a length would make stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 pub mod erased;

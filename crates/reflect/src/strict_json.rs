@@ -1,8 +1,8 @@
-//! Finds the input that serde drops silently: repeated and unknown fields of JSON objects.
+//! Rejects JSON input that serde would drop silently: duplicate and unknown fields of objects.
 //!
-//! Types with `flatten`, `tag` or `untagged` copy their input first, so a deserializer cannot see which
-//! fields they ignore. This module finds out by experiment, which works for every type: a field is unknown if
-//! another value in its place gives the same result.
+//! Serde buffers the input of types with `flatten`, `tag` or `untagged`, so a deserializer cannot see which
+//! fields they ignore. This module finds out by an *experiment*, which works for every type: it replaces the
+//! field's value with garbage and parses again. If the result is the same, the field is unknown.
 
 use serde::{
     Deserialize, Deserializer, Serialize,
@@ -11,18 +11,19 @@ use serde::{
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, fmt};
 
-/// The bytes that the experiments on one request read in total. Each experiment reads the whole request.
+/// The budget for the experiments on one request, in bytes parsed. Each experiment parses the whole request.
 const EXPERIMENT_BYTES_MAX: usize = 1 << 20;
 
-/// The number of experiments that a request of any size gets.
+/// The number of experiments that are allowed even if they exceed the budget.
 const EXPERIMENTS_MIN: usize = 4;
 
-/// Checks that `parsed`, which `parse` has made from `text`, reflects every field of this JSON. `given` is
-/// the tree of `text`.
+/// Checks that the JSON in `text` has no duplicate or unknown field. The error names the field.
 ///
-/// Only fields that are missing when `parsed` is written again need an experiment, for example aliases. If a
-/// large request has too many of these, the first field of each name has priority, and the rest passes.
-/// The error names the field.
+/// `given` must be `text` as a JSON tree, and `parsed` the result of `parse(given)`.
+///
+/// A field needs an experiment only if it is absent when `parsed` is serialised again, as an alias is. If a
+/// request has more such fields than the budget allows, the first occurrence of each name is tested first,
+/// and untested fields are accepted.
 pub fn check_json_fields<T: PartialEq + Serialize>(
     text: &[u8],
     given: Value,
@@ -46,11 +47,13 @@ pub fn check_json_fields<T: PartialEq + Serialize>(
     Ok(())
 }
 
-/// The JSON pointers of the fields that a request has, and that the parsed value does not write.
+/// The JSON pointers of the fields that may be unknown, because they are in the request but not in the
+/// serialised result.
 #[derive(Default)]
 struct Suspects {
     /// The first field with each name.
     first: Vec<String>,
+    /// The later occurrences of these names.
     further: Vec<String>,
     names: BTreeSet<String>,
     /// Maximum length of each list.
@@ -70,6 +73,7 @@ impl Suspects {
             self.find(item, &written[index], path);
             path.pop();
         }
+
         for (name, value) in given.as_object().into_iter().flatten() {
             path.push(Step::Field(name));
             if written.get(name).is_none() {
@@ -85,6 +89,7 @@ impl Suspects {
             Step::Field(name) => format!("/{}", name.replace('~', "~0").replace('/', "~1")),
             Step::Index(index) => format!("/{index}"),
         };
+
         if self.first.len() < self.limit && self.names.insert(name.into()) {
             self.first.push(path.iter().map(step).collect());
         } else if self.further.len() < self.limit {

@@ -1,11 +1,17 @@
-//! Finds the structure of a type from the calls of its `Deserialize`. `chinwag-node` compares the results.
+//! Derives the schema of a type by observing the calls that its `Deserialize` implementation makes.
+//! `chinwag-node` compares schemas to detect that the types of a service have changed.
 //!
-//! Each run follows a path to one place, and notes the request of the type there. A field or a variant is
-//! reached by its name. But the way to an element of a tuple or to the value of a map leads past other
-//! values, for which the tracer tries samples until the type accepts one. A place that it cannot reach is
-//! [`OPAQUE`], and hides no other place. The crate `serde-reflection` would need these samples from the user.
+//! A *place* is a location inside a type, such as `operation.Add.urgent`. A schema has one line for each
+//! place, such as `operation.Add.urgent: bool`.
 //!
-//! The output is part of the disk format, so a new sample needs a new format version.
+//! Each *run* of the deserializer steers it along a path to one place, and records what the type asks for
+//! there. Fields and variants are reached directly by name. But to reach an element of a tuple or the value
+//! of a map, the tracer must first supply the values before it. For those it tries *samples* until the type
+//! accepts one. A place that cannot be reached is [`OPAQUE`], and the other places are still described. The
+//! crate `serde-reflection` would need the user to provide the samples.
+//!
+//! Schemas are stored on disk, and a new sample can change them. So adding a sample requires a new disk
+//! format version.
 
 mod decisions;
 mod json_schema;
@@ -35,8 +41,8 @@ pub const OPAQUE: &str = "opaque";
 /// How many combinations of samples are tried to reach one place.
 const RUNS_MAX: usize = 500;
 
-/// Texts for numbers, identifiers, places in a list, times and addresses.
-const TEXTS: [&str; 11] = [
+/// Sample strings, for types that parse a number, an identifier, a list position, a time or an address.
+const SAMPLE_STRINGS: [&str; 11] = [
     "1",
     "1.0.1",
     "1/1.1.0.1",
@@ -50,11 +56,12 @@ const TEXTS: [&str; 11] = [
     "http://a@example.org",
 ];
 
-/// The version of a key. Only the search for required fields tries it, so it does not affect the disk format.
+/// A sample string that parses as the version of a key in the store. Only the search for required fields
+/// tries it, so it does not affect the disk format.
 const VERSION_TEXT: &str = "0000000000000001";
 
-/// Lengths of byte strings, for identifiers and hashes.
-const LENGTHS: [usize; 5] = [16, 0, 20, 32, 64];
+/// The lengths of the sample byte strings, which fit common identifiers and hashes.
+const SAMPLE_BYTE_LENGTHS: [usize; 5] = [16, 0, 20, 32, 64];
 
 /// Returns the text of the schema of a service.
 pub fn describe_service<S: Service>() -> String {
@@ -66,14 +73,15 @@ pub fn optional_fields<S: Service>() -> Vec<String> {
     walk_service::<S>(Some(Vec::new())).optional_fields.unwrap_or_default()
 }
 
-/// Returns the description of each place in the text of a schema.
-pub fn places_in(schema: &str) -> BTreeMap<String, String> {
+/// Parses the text of a schema into a map from each place to its description.
+pub fn parse_places(schema: &str) -> BTreeMap<String, String> {
     let places = schema.lines().filter_map(|line| line.split_once(": "));
     places.map(|(place, description)| (place.into(), description.into())).collect()
 }
 
-/// Returns the first place with the type of this one, and its description.
-pub fn described<'a>(
+/// Looks up a place, and follows a `same as` reference if it has one. Returns the resolved place and its
+/// description.
+pub fn resolve_place<'a>(
     places: &'a BTreeMap<String, String>,
     place: &str,
 ) -> Option<(&'a str, &'a str)> {
@@ -83,7 +91,7 @@ pub fn described<'a>(
 }
 
 /// Splits a description such as `enum Open, Paid` into its kind and the names of the places inside.
-pub fn parts_of(description: &str) -> (&str, Vec<String>) {
+pub fn split_description(description: &str) -> (&str, Vec<String>) {
     let (kind, rest) = description.split_once(' ').unwrap_or((description, ""));
     let names = match kind {
         "struct" | "enum" => rest,
@@ -96,6 +104,7 @@ pub fn parts_of(description: &str) -> (&str, Vec<String>) {
             return (kind, (0..length.unwrap_or(0u32)).map(|index| index.to_string()).collect());
         }
     };
+
     (kind, names.split_terminator(", ").map(str::to_owned).collect())
 }
 
@@ -106,6 +115,7 @@ fn walk_service<S: Service>(optional_fields: Option<Vec<String>>) -> Walk {
         ("query", run::<S::Query>),
         ("answer", run::<S::Answer>),
     ];
+
     let mut walk = Walk { optional_fields, ..Walk::new(run::<S>, S::encoding()) };
     for (name, run) in parts {
         walk.run = run;
@@ -119,16 +129,19 @@ fn run<T: DeserializeOwned>(tracer: &mut Tracer) {
     let _ = T::deserialize(tracer);
 }
 
-/// A search through all places of a type.
+/// A depth-first traversal of all places of a type, which builds the text of its schema.
 struct Walk {
     run: fn(&mut Tracer),
     encoding: Encoding,
     /// The paths of the variants that the text leaves out.
     hidden: Vec<Vec<usize>>,
     text: String,
-    /// The places of all structs and enums so far, and of the other types around the present place.
+    /// The place at which each type was first described, by its visitor's name and its shape. Structs and
+    /// enums stay here. Other types stay only while the walk is inside them, which suffices to end a
+    /// recursion.
     described: BTreeMap<(&'static str, String), String>,
-    /// `None` if the walk does not look for them, which takes further runs.
+    /// The places of the fields that have a default. `None` turns their detection off, because it takes extra
+    /// runs.
     optional_fields: Option<Vec<String>>,
 }
 
@@ -149,11 +162,13 @@ impl Walk {
             self.text += &format!("{place}: {OPAQUE}\n");
             return;
         };
+
         let key = (visitor, shape.to_string());
         if let Some(first) = self.described.get(&key) {
             self.text += &format!("{place}: same as {first}\n");
             return;
         }
+
         let paths = (0..).map(|index| [path, &[index]].concat());
         let (parts, paths): (Vec<_>, Vec<_>) = shape
             .parts()
@@ -165,10 +180,12 @@ impl Walk {
             Shape::Enum(_) => format!("{place}: enum {}\n", parts.join(", ")),
             _ => format!("{place}: {shape}\n"),
         };
-        // The visitors of all variants of an enum have one name, so it does not identify a variant.
+
+        // Do not remember a variant, because the visitors of all variants of an enum have the same type name.
         if !matches!(shape, Shape::TupleVariant(_) | Shape::StructVariant(_)) {
             self.described.insert(key.clone(), place.into());
         }
+
         for (index, (part, inner)) in parts.iter().zip(&paths).enumerate() {
             if let (Shape::Struct(_) | Shape::StructVariant(_), Some(optional)) =
                 (shape, &mut self.optional_fields)
@@ -180,6 +197,7 @@ impl Walk {
             }
             self.visit(&format!("{place}.{part}"), inner, choices.clone());
         }
+
         if !matches!(shape, Shape::Struct(_) | Shape::Enum(_)) {
             self.described.remove(&key);
         }
@@ -195,8 +213,8 @@ impl Walk {
     }
 }
 
-/// Tries samples until a run reaches the end of the path, and returns that run. `choices` have reached the
-/// place around it.
+/// Tries combinations of samples until a run reaches the end of `path`, and returns that run. It starts with
+/// `choices`, the samples that reached the enclosing place.
 fn trace(
     run: fn(&mut Tracer),
     encoding: Encoding,
@@ -210,6 +228,7 @@ fn trace(
         // A panic is another way to reject a sample.
         let _ = catch_unwind(AssertUnwindSafe(|| run(&mut tracer)));
         tracer.choices.truncate(tracer.chosen);
+
         if tracer.found.is_some() {
             return Some(tracer);
         }
@@ -227,7 +246,7 @@ fn next_choices(mut choices: Vec<Choice>) -> Option<Vec<Choice>> {
 
 type Names = &'static [&'static str];
 
-/// The request of a type at one place.
+/// What a type asks its deserializer for at one place.
 #[derive(Clone, Copy)]
 enum Shape {
     Scalar(&'static str),
@@ -276,22 +295,23 @@ impl fmt::Display for Shape {
     }
 }
 
-/// One of `count` samples.
+/// The selection of sample number `index` among `count` alternatives.
 #[derive(Clone, Copy)]
 struct Choice {
     index: usize,
     count: usize,
 }
 
-/// One run along a path.
+/// The deserializer for one run along a path.
 #[derive(Default)]
 struct Tracer {
     encoding: Encoding,
-    /// The remaining steps, the next one last.
+    /// The remaining steps of the path in reverse order. Each is the index of a field, a variant or an
+    /// element.
     path: Vec<usize>,
-    /// Whether the present value is beside the path.
+    /// True while the tracer supplies a sample for a value that is not on the path.
     is_sample: bool,
-    /// Whether samples also have `true` and `Some`. The schema does without them.
+    /// Whether to try `true` and `Some` as samples too. Schemas are traced without them.
     is_varied: bool,
     /// The enums of the present sample that are not complete yet.
     open_enums: Vec<&'static str>,
@@ -303,13 +323,14 @@ struct Tracer {
     found: Option<(Shape, &'static str)>,
     /// The name of the last struct or enum before the end of the run.
     name: &'static str,
-    /// A field of the struct at the end of the path. The run gives the struct all other fields.
+    /// To test whether a field is required: its index in the struct at the end of the path. The run supplies
+    /// all other fields.
     omitted: Option<usize>,
-    /// Whether the struct has refused to do without that field.
+    /// True if the struct failed to deserialize without the `omitted` field.
     is_required: bool,
 }
 
-/// The run has reached its place, or the type has rejected a sample.
+/// The error that ends a run, because it has reached its place or the type has rejected a sample.
 #[derive(Debug, thiserror::Error)]
 #[error("the tracing of the type has stopped")]
 struct Stop;
@@ -321,7 +342,8 @@ impl de::Error for Stop {
 }
 
 impl Tracer {
-    /// Returns the part in which the path continues, or `None` inside a sample. Stops at the end of the path.
+    /// Takes one step along the path, and returns the index of the part to enter, or `None` inside a sample.
+    /// At the end of the path, records the shape and stops the run.
     fn step(&mut self, shape: Shape, visitor: &'static str) -> Result<Option<usize>, Stop> {
         if self.is_sample {
             return Ok(None);
@@ -376,6 +398,7 @@ impl Tracer {
             }
             return Err(Stop);
         }
+
         let parts = self.parts(shape, type_name::<V>())?;
         match parts.target {
             Some(index) => {
@@ -412,7 +435,7 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         deserialize_f32 "f32" visit_f32 [1.0];
         deserialize_f64 "f64" visit_f64 [1.0];
         deserialize_char "char" visit_char ['a'];
-        deserialize_bytes "bytes" visit_borrowed_bytes LENGTHS.map(|length| &[1; 64][..length]);
+        deserialize_bytes "bytes" visit_borrowed_bytes SAMPLE_BYTE_LENGTHS.map(|length| &[1; 64][..length]);
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
@@ -420,8 +443,9 @@ impl<'de> Deserializer<'de> for &mut Tracer {
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
-        let index = self.scalar("text", TEXTS.len() + usize::from(self.omitted.is_some()))?;
-        visitor.visit_borrowed_str(TEXTS.get(index).unwrap_or(&VERSION_TEXT))
+        let index =
+            self.scalar("text", SAMPLE_STRINGS.len() + usize::from(self.omitted.is_some()))?;
+        visitor.visit_borrowed_str(SAMPLE_STRINGS.get(index).unwrap_or(&VERSION_TEXT))
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
@@ -433,9 +457,9 @@ impl<'de> Deserializer<'de> for &mut Tracer {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Stop> {
-        match self.scalar(OPAQUE, 1 + TEXTS.len())? {
+        match self.scalar(OPAQUE, 1 + SAMPLE_STRINGS.len())? {
             0 => visitor.visit_u64(1),
-            index => visitor.visit_borrowed_str(TEXTS[index - 1]),
+            index => visitor.visit_borrowed_str(SAMPLE_STRINGS[index - 1]),
         }
     }
 
@@ -514,10 +538,12 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         if let Some(index) = self.step(Shape::Enum(names), type_name::<V>())? {
             return visitor.visit_enum(Named { tracer: self, name: names.get(index).copied() });
         }
+
         // A sample of a recursive enum must use another variant, or it would never end.
         if self.open_enums.contains(&type_name::<V>()) {
             return Err(Stop);
         }
+
         self.open_enums.push(type_name::<V>());
         let name = names.get(self.choose(names.len())).copied();
         let sample = visitor.visit_enum(Named { tracer: self, name });
@@ -571,7 +597,7 @@ impl<'de> MapAccess<'de> for Parts<'_> {
     }
 }
 
-/// The fields of a struct without one of them, each with a sample.
+/// Supplies a sample for every field of a struct except the `omitted` one.
 struct OtherFields<'a> {
     tracer: &'a mut Tracer,
     names: Names,

@@ -1,8 +1,10 @@
-//! The digest of a value, with which `doctor` compares replicas. `chinwag-proto` tells sets from lists.
+//! Computes a digest of a service's value, with which `chinwag doctor` checks that replicas agree. Equal sets
+//! and maps must get equal digests whatever their iteration order. [`SequenceOrder`] says for which
+//! collections the order matters.
 //!
-//! The input of SHA-256 is a tag for each item of serde's data model, and then its content. No input is a
-//! prefix of another one. A set or map contributes the sorted digests of its entries, because a sum of
-//! digests resists collisions less well. Only a large one contributes the sum, which needs no memory.
+//! Each item of serde's data model is fed to SHA-256 as a tag followed by its content, so that the encoding
+//! is prefix-free. A set or map contributes the sorted digests of its entries. A very large one contributes
+//! their sum instead, which is less collision-resistant but needs only constant memory.
 
 use chinwag_proto::{
     ReadFailure, Service, Timestamp,
@@ -39,22 +41,25 @@ pub enum DigestComparison {
 
 impl ValueDigest {
     /// Computes the digest of [`Service::comparable`] for a value with this value timestamp, which
-    /// [`Replica::value_ts`](chinwag_proto::Replica::value_ts) returns.
+    /// [`DurableState::value_ts`](chinwag_proto::DurableState::value_ts) returns.
     ///
     /// Returns `None` if the service opts out. Fails if the service panics, if its `Serialize` fails, or if
     /// the data exceed [`DEPTH_MAX`]. The time is proportional to the size of the value.
-    pub fn of<S: Service>(value: &S, value_ts: &Timestamp) -> Result<Option<Self>, DataError> {
+    pub fn compute<S: Service>(value: &S, value_ts: &Timestamp) -> Result<Option<Self>, DataError> {
         const { assert!(S::ERASURE.is_none(), "an erased value has the method `digest`") };
+
         // Unwinding is safe, because the service gets only a shared reference to the value.
         catch_unwind(AssertUnwindSafe(|| {
             // Cloning a value that is too deep would overflow the stack, which ends the process.
-            Writer::run::<S>(Pass::Depth, value)?;
+            DigestWriter::run::<S>(Pass::Depth, value)?;
+
             let Some(data) = value.comparable(value_ts) else { return Ok(None) };
-            let (content, has_unknown_order) = Writer::run::<S>(Pass::Content, &data)?;
+            let (content, has_unknown_order) = DigestWriter::run::<S>(Pass::Content, &data)?;
             if !has_unknown_order {
                 return Ok(Some(Self { content, exact: content }));
             }
-            let (exact, _) = Writer::run::<S>(Pass::Exact, &data)?;
+
+            let (exact, _) = DigestWriter::run::<S>(Pass::Exact, &data)?;
             Ok(Some(Self { content, exact }))
         }))
         .map_err(ReadFailure::pass_on)
@@ -73,11 +78,14 @@ impl ValueDigest {
     }
 }
 
+/// The purpose of one traversal of a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     /// Hashes nothing, and only checks the nesting.
     Depth,
+    /// Treats collections of unknown types as sets.
     Content,
+    /// Treats collections of unknown types as lists.
     Exact,
 }
 
@@ -106,26 +114,28 @@ enum Tag {
     End,
 }
 
-/// Maximum number of entries in a set or map whose digests are sorted.
+/// The largest set or map for which the digests of the entries are sorted. Above this size, they are summed.
 const SORTED_ENTRIES_MAX: usize = 1 << 16;
 
-type Written = Result<(), DataError>;
+type WriteResult = Result<(), DataError>;
 
-struct Writer {
+/// A serializer that feeds a value to the hash function.
+struct DigestWriter {
     pass: Pass,
     is_human_readable: bool,
     hasher: Sha256,
     depth: usize,
     /// The type of the innermost field, element or entry that is being written.
     declared: &'static str,
-    /// The types of collections that were classified. A program has few of them.
+    /// Caches the classification of collection types by name. A list suffices, because a program has few of
+    /// them.
     orders: Vec<(&'static str, SequenceOrder)>,
     has_unknown_order: bool,
-    /// The position of the next entry, while a timestamp is being written.
-    timestamp_place: Option<u64>,
+    /// The index of the next entry, while a timestamp is being written.
+    timestamp_index: Option<u64>,
 }
 
-impl Writer {
+impl DigestWriter {
     /// Returns the digest, and whether the data contain a collection of an unknown type.
     fn run<S: Service>(pass: Pass, data: &impl Serialize) -> Result<([u8; 32], bool), DataError> {
         let mut writer = Self {
@@ -136,13 +146,14 @@ impl Writer {
             declared: "",
             orders: Vec::new(),
             has_unknown_order: false,
-            timestamp_place: None,
+            timestamp_index: None,
         };
+
         writer.write(data)?;
         Ok((writer.hasher.finalize().into(), writer.has_unknown_order))
     }
 
-    fn write<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn write<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.declared = type_name::<T>();
         value.serialize(self)
     }
@@ -166,25 +177,25 @@ impl Writer {
         self
     }
 
-    fn descend(&mut self) -> Written {
+    fn descend(&mut self) -> WriteResult {
         self.depth += 1;
         if self.depth > DEPTH_MAX { Err(DataError::too_deep(DEPTH_MAX)) } else { Ok(()) }
     }
 
-    fn nested<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn nested<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.descend()?;
         self.write(value)?;
         self.depth -= 1;
         Ok(())
     }
 
-    /// Writes only the positive entries of a timestamp, each with its position, because replicas that applied
-    /// an update before and after a replacement store its timestamp with different lengths.
-    fn timestamp<T: Serialize + ?Sized>(&mut self, entries: &T) -> Written {
+    /// Writes only the non-zero entries of a timestamp, each with its index. Equal timestamps can differ in
+    /// length, depending on whether a replica applied the update before or after a reconfiguration.
+    fn timestamp<T: Serialize + ?Sized>(&mut self, entries: &T) -> WriteResult {
         self.declared = type_name::<Timestamp>();
-        self.timestamp_place = Some(0);
+        self.timestamp_index = Some(0);
         entries.serialize(&mut *self)?;
-        self.timestamp_place = None;
+        self.timestamp_index = None;
         Ok(())
     }
 
@@ -192,13 +203,14 @@ impl Writer {
         if let Some((_, order)) = self.orders.iter().find(|(known, _)| ptr::eq(*known, name)) {
             return *order;
         }
-        let order = SequenceOrder::of(name);
+        let order = SequenceOrder::from_type_name(name);
         self.orders.push((name, order));
         order
     }
 
-    /// Classifies a collection that presents itself as an `I`. A `Vec` counts as a list only if it is the
-    /// declared type, because serde and hand-written code also copy sets into a temporary `Vec`.
+    /// Determines whether order matters in a collection that is serialised through the iterable `I`. A `Vec`
+    /// counts as a list only if it is the declared type, because serde and hand-written code also copy sets
+    /// into a temporary `Vec`.
     fn order_of_iterable<I>(&mut self) -> SequenceOrder {
         match self.order_of(type_name::<I>()) {
             SequenceOrder::Arbitrary => SequenceOrder::Arbitrary,
@@ -209,11 +221,13 @@ impl Writer {
     fn begin(&mut self, order: SequenceOrder) -> Result<Compound<'_>, DataError> {
         self.descend()?;
         self.has_unknown_order |= order == SequenceOrder::Unknown;
+
         let is_set = match (self.pass, order) {
             (Pass::Depth, _) | (_, SequenceOrder::Significant) => false,
             (Pass::Exact, SequenceOrder::Unknown) => false,
             (Pass::Content, SequenceOrder::Unknown) | (_, SequenceOrder::Arbitrary) => true,
         };
+
         self.put(if is_set { Tag::Set } else { Tag::List }, &[]);
         let outer = is_set.then(|| mem::take(&mut self.hasher));
         Ok(Compound { writer: self, outer, entries: Vec::new(), sum: None })
@@ -226,21 +240,23 @@ impl Writer {
 
 /// A struct, tuple or collection that is being written.
 struct Compound<'a> {
-    writer: &'a mut Writer,
-    /// For a set or map, the hasher of the surrounding data. The writer's hasher then has only one entry.
+    writer: &'a mut DigestWriter,
+    /// For a set or map, the suspended hasher of the surrounding data. Meanwhile the writer's hasher digests
+    /// one entry at a time.
     outer: Option<Sha256>,
     entries: Vec<[u8; 32]>,
-    /// The sum of the digests that have left `entries`, in two halves.
+    /// The sum of the entries' digests, as two 128-bit halves, once there are too many to sort.
     sum: Option<[u128; 2]>,
 }
 
 impl Compound<'_> {
     /// Writes an element, or the value that ends an entry.
-    fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.writer.write(value)?;
         if self.outer.is_some() {
             self.entries.push(self.writer.hasher.finalize_reset().into());
         }
+
         if self.sum.is_some() || self.entries.len() > SORTED_ENTRIES_MAX {
             let sum = self.sum.get_or_insert_default();
             for entry in self.entries.drain(..) {
@@ -252,7 +268,7 @@ impl Compound<'_> {
         Ok(())
     }
 
-    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Written {
+    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> WriteResult {
         // The compact encoding skips no fields, so their positions identify them.
         if self.writer.is_human_readable {
             self.writer.put_with_length(Tag::Text, name.as_bytes());
@@ -260,7 +276,7 @@ impl Compound<'_> {
         self.writer.write(value).map_err(|error| error.inside(name))
     }
 
-    fn close(mut self) -> Written {
+    fn close(mut self) -> WriteResult {
         if let Some(outer) = self.outer {
             self.writer.hasher = outer;
             self.entries.sort_unstable();
@@ -269,6 +285,7 @@ impl Compound<'_> {
                 self.writer.put(Tag::U128, &half.to_le_bytes());
             }
         }
+
         self.writer.put(Tag::End, &[]);
         self.writer.depth -= 1;
         Ok(())
@@ -277,14 +294,14 @@ impl Compound<'_> {
 
 macro_rules! integers {
     ($($method:ident $type:ty, $tag:ident;)*) => {
-        $(fn $method(self, value: $type) -> Written {
+        $(fn $method(self, value: $type) -> WriteResult {
             self.put(Tag::$tag, &value.to_le_bytes());
             Ok(())
         })*
     };
 }
 
-impl<'a> Serializer for &'a mut Writer {
+impl<'a> Serializer for &'a mut DigestWriter {
     type Ok = ();
     type Error = DataError;
     type SerializeSeq = Compound<'a>;
@@ -308,76 +325,78 @@ impl<'a> Serializer for &'a mut Writer {
     }
 
     fn is_human_readable(&self) -> bool {
-        // Only the readable form of a timestamp tells the ordered updates from the entry of a replica.
-        self.is_human_readable || self.timestamp_place.is_some()
+        // Only the human-readable form of a timestamp distinguishes the sequencer's entry from the entries of
+        // the replicas.
+        self.is_human_readable || self.timestamp_index.is_some()
     }
 
-    fn serialize_u64(self, value: u64) -> Written {
-        if let Some(place) = self.timestamp_place {
-            self.timestamp_place = Some(place + 1);
+    fn serialize_u64(self, value: u64) -> WriteResult {
+        if let Some(index) = self.timestamp_index {
+            self.timestamp_index = Some(index + 1);
             if value == 0 {
                 return Ok(());
             }
-            self.put(Tag::U64, &place.to_le_bytes());
+            self.put(Tag::U64, &index.to_le_bytes());
         }
         self.put(Tag::U64, &value.to_le_bytes());
         Ok(())
     }
 
-    fn serialize_bool(self, value: bool) -> Written {
+    fn serialize_bool(self, value: bool) -> WriteResult {
         self.put(Tag::Bool, &[value.into()]);
         Ok(())
     }
 
-    fn serialize_f32(self, value: f32) -> Written {
+    fn serialize_f32(self, value: f32) -> WriteResult {
         self.serialize_f64(value.into())
     }
 
-    fn serialize_f64(self, value: f64) -> Written {
-        // Processors differ in the bits of a NaN, and `max` can return 0.0 or -0.0. Their sum is 0.0.
+    fn serialize_f64(self, value: f64) -> WriteResult {
+        // Normalise the values that can differ between machines: the bits of a NaN, and the sign of zero.
+        // Adding 0.0 turns -0.0 into 0.0.
         let bits = if value.is_nan() { u64::MAX } else { (value + 0.0).to_bits() };
         self.put(Tag::Float, &bits.to_le_bytes());
         Ok(())
     }
 
-    fn serialize_char(self, value: char) -> Written {
+    fn serialize_char(self, value: char) -> WriteResult {
         self.serialize_str(value.encode_utf8(&mut [0; 4]))
     }
 
-    fn serialize_str(self, value: &str) -> Written {
+    fn serialize_str(self, value: &str) -> WriteResult {
         self.put_with_length(Tag::Text, value.as_bytes());
         Ok(())
     }
 
-    fn serialize_bytes(self, value: &[u8]) -> Written {
+    fn serialize_bytes(self, value: &[u8]) -> WriteResult {
         self.put_with_length(Tag::Bytes, value);
         Ok(())
     }
 
-    fn serialize_unit(self) -> Written {
+    fn serialize_unit(self) -> WriteResult {
         self.put(Tag::Unit, &[]);
         Ok(())
     }
 
-    fn serialize_none(self) -> Written {
+    fn serialize_none(self) -> WriteResult {
         self.put(Tag::None, &[]);
         Ok(())
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Written {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> WriteResult {
         self.put(Tag::Some, &[]);
         self.nested(value)
     }
 
-    fn serialize_unit_struct(self, _: &str) -> Written {
+    fn serialize_unit_struct(self, _: &str) -> WriteResult {
         self.serialize_unit()
     }
 
-    fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Written {
+    fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> WriteResult {
         self.variant(variant).serialize_unit()
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> Written {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> WriteResult {
         if name == Timestamp::SERDE_NAME { self.timestamp(value) } else { self.write(value) }
     }
 
@@ -387,7 +406,7 @@ impl<'a> Serializer for &'a mut Writer {
         _: u32,
         variant: &str,
         value: &T,
-    ) -> Written {
+    ) -> WriteResult {
         self.variant(variant).nested(value)
     }
 
@@ -396,7 +415,7 @@ impl<'a> Serializer for &'a mut Writer {
         self.begin(order)
     }
 
-    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Written {
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> WriteResult {
         let order = self.order_of_iterable::<I>();
         let mut compound = self.begin(order)?;
         for element in elements {
@@ -405,7 +424,8 @@ impl<'a> Serializer for &'a mut Writer {
         compound.close()
     }
 
-    /// Structs with `flatten` and JSON objects take this way, and neither has an order.
+    /// Structs with `flatten` and JSON objects are serialised through this method, and the order of their
+    /// entries does not matter.
     fn serialize_map(self, _: Option<usize>) -> Result<Compound<'a>, DataError> {
         self.begin(SequenceOrder::Arbitrary)
     }
@@ -413,7 +433,7 @@ impl<'a> Serializer for &'a mut Writer {
     fn collect_map<K: Serialize, V: Serialize, I: IntoIterator<Item = (K, V)>>(
         self,
         entries: I,
-    ) -> Written {
+    ) -> WriteResult {
         let order = self.order_of_iterable::<I>();
         let mut compound = self.begin(order)?;
         for (key, value) in entries {
@@ -462,11 +482,11 @@ macro_rules! compounds {
             type Ok = ();
             type Error = DataError;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, $($name: &str,)? value: &T) -> Written {
+            fn $method<T: Serialize + ?Sized>(&mut self, $($name: &str,)? value: &T) -> WriteResult {
                 self.$write($($name,)? value)
             }
 
-            fn end(self) -> Written {
+            fn end(self) -> WriteResult {
                 self.close()
             }
         })*
@@ -486,15 +506,15 @@ impl ser::SerializeMap for Compound<'_> {
     type Ok = ();
     type Error = DataError;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Written {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> WriteResult {
         self.writer.write(key)
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.element(value)
     }
 
-    fn end(self) -> Written {
+    fn end(self) -> WriteResult {
         self.close()
     }
 }

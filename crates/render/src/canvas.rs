@@ -1,4 +1,4 @@
-//! Draws the lifelines and arrows of a run with box-drawing characters, a few rows a step.
+//! Draws the lifelines and arrows of a sequence diagram with box-drawing characters.
 //!
 //! The line of a message runs from its sender through a *track*, a column beside the sender, down to the
 //! row of its receipt. So the diagram shows when it was sent and when it arrived.
@@ -13,7 +13,7 @@ const EAST: u8 = 2;
 const SOUTH: u8 = 4;
 const WEST: u8 = 8;
 
-/// Columns to the left of the first lifeline; room for an arrow from nowhere.
+/// The columns left of the first lifeline, which leave room for an arrow whose sender is unknown.
 const MARGIN: usize = 2;
 
 /// Emphasis of a piece of text.
@@ -39,7 +39,8 @@ pub enum Style {
 /// A piece of text and its emphasis.
 pub type Span = (Style, String);
 
-/// One character: which of its four sides a line leaves by, or a symbol instead.
+/// One character of the diagram. `sides` is a bit set of the directions in which lines leave the cell. If
+/// there is a `symbol`, it is drawn instead of the lines.
 #[derive(Clone, Copy, Default)]
 struct Cell {
     sides: u8,
@@ -64,7 +65,7 @@ impl<'a> Canvas<'a> {
         Canvas { run, spacing, ascii, message_paths: message_paths(run), tracks: vec![None; width] }
     }
 
-    /// Columns of every row.
+    /// Returns the width of the diagram, in columns.
     pub fn width(&self) -> usize {
         self.tracks.len()
     }
@@ -79,8 +80,8 @@ impl<'a> Canvas<'a> {
         self.message_paths.iter().filter(move |message_path| message_path.sent_at == Some(step))
     }
 
-    /// The message that a step took or lost.
-    pub fn taken_by(&self, step: usize) -> Option<&MessagePath> {
+    /// Returns the message that was received or lost in a step.
+    pub fn received_by(&self, step: usize) -> Option<&MessagePath> {
         self.message_paths.iter().find(|message_path| message_path.ends.contains(&step))
     }
 
@@ -94,11 +95,12 @@ impl<'a> Canvas<'a> {
     pub fn step_rows(&mut self, index: usize) -> Vec<Vec<Span>> {
         let step = &self.run.steps[index];
         let mut row = self.background();
-        let taken =
+        let received =
             self.message_paths.iter().position(|message_path| message_path.ends.contains(&index));
-        if let Some(message_path) = taken {
+        if let Some(message_path) = received {
             self.draw_end(&mut row, message_path, index);
         }
+
         if step.lane < self.run.lanes.len() && step.kind != StepKind::Loss {
             let (symbol, style) = match step.kind {
                 _ if step.violates.is_some() => ('✖', Style::Bad),
@@ -107,9 +109,10 @@ impl<'a> Canvas<'a> {
             };
             row[self.column(step.lane)] = Cell { sides: 0, symbol: Some(symbol), style };
         }
+
         let mut rows = Vec::new();
-        let sends: Vec<usize> = self.sends_of(index);
-        if taken.is_some() && !sends.is_empty() {
+        let sends: Vec<usize> = self.outgoing(index);
+        if received.is_some() && !sends.is_empty() {
             rows.push(self.spans(&row));
             row = self.background();
         }
@@ -120,15 +123,16 @@ impl<'a> Canvas<'a> {
         rows
     }
 
-    /// The messages of a step that leave its lane, the one that ends last first: it takes the inner
-    /// track, so that the others do not have to cross it.
-    fn sends_of(&self, step: usize) -> Vec<usize> {
+    /// Returns the indices of the messages that a step sends to other lanes, latest arrival first. Tracks are
+    /// assigned in this order from the sender outwards, so that arriving messages cross no other track.
+    fn outgoing(&self, step: usize) -> Vec<usize> {
         let lane = self.run.steps[step].lane;
         let leaves = |message_path: &MessagePath| {
             message_path.sent_at == Some(step)
                 && message_path.from.is_some()
-                && message_path.heading(self.run) != Some(lane)
+                && message_path.destination(self.run) != Some(lane)
         };
+
         let mut sends: Vec<usize> = (0..self.message_paths.len())
             .filter(|message_path| leaves(&self.message_paths[*message_path]))
             .collect();
@@ -157,13 +161,14 @@ impl<'a> Canvas<'a> {
         if to >= row.len() {
             return;
         }
+
         let lost = self.run.steps[at].kind == StepKind::Loss;
-        let ended = self.message_paths[message_path].ends.last() == Some(&at);
+        let is_last_end = self.message_paths[message_path].ends.last() == Some(&at);
         let track = self.tracks.iter().position(|track| *track == Some(message_path));
         let from = match (track, self.message_paths[message_path].from) {
             (Some(track), _) => {
-                row[track].sides = if ended { NORTH } else { NORTH | SOUTH };
-                if ended {
+                row[track].sides = if is_last_end { NORTH } else { NORTH | SOUTH };
+                if is_last_end {
                     self.tracks[track] = None;
                 }
                 track
@@ -174,6 +179,7 @@ impl<'a> Canvas<'a> {
         if from == to {
             return;
         }
+
         draw_line(row, from, to);
         let before = if from < to { to - 1 } else { to + 1 };
         let (symbol, style) = if lost {
@@ -188,17 +194,19 @@ impl<'a> Canvas<'a> {
         }
     }
 
-    /// Draws how a message leaves its sender: only its direction when it never arrives or no track
-    /// is free.
+    /// Draws a message from its sender to a free track. If it never arrives or no track is free, draws only a
+    /// short stub in its direction.
     fn draw_send(&mut self, row: &mut [Cell], message_path: usize) {
         let Some(sender) = self.message_paths[message_path].from else { return };
         let from = self.column(sender);
-        let Some(rightwards) = self.message_paths[message_path].rightwards(self.run) else {
+        let Some(rightwards) = self.message_paths[message_path].points_right(self.run) else {
             return;
         };
+
         let step_by = |offset: usize| if rightwards { from + offset } else { from - offset };
         let offsets = (2..self.spacing - 1).step_by(2).chain((3..self.spacing - 1).step_by(2));
         let free = offsets.map(step_by).find(|column| self.tracks.get(*column) == Some(&None));
+
         match free {
             Some(track) if !self.message_paths[message_path].ends.is_empty() => {
                 draw_line(row, from, track);
@@ -208,7 +216,7 @@ impl<'a> Canvas<'a> {
             _ => {
                 let symbol = if rightwards { '▷' } else { '◁' };
                 let stub = [step_by(1), step_by(2)];
-                // Lines to tracks that start here too keep their place; the notes tell the rest.
+                // Never overwrite the line of another message. The notes beside the diagram list all sends.
                 if stub.iter().all(|column| row[*column].sides == 0) {
                     row[stub[0]] = Cell { sides: EAST | WEST, symbol: None, style: Style::Warn };
                     row[stub[1]] = Cell { sides: 0, symbol: Some(symbol), style: Style::Warn };
@@ -223,8 +231,8 @@ impl<'a> Canvas<'a> {
     fn spans(&self, row: &[Cell]) -> Vec<Span> {
         let draw = |(column, cell): (usize, &Cell)| {
             let track = self.tracks[column].is_some() && cell.sides == NORTH | SOUTH;
-            let symbol = cell.symbol.unwrap_or_else(|| line(cell.sides, track));
-            (cell.style, if self.ascii { ascii(symbol) } else { symbol }.to_string())
+            let symbol = cell.symbol.unwrap_or_else(|| line_symbol(cell.sides, track));
+            (cell.style, if self.ascii { to_ascii(symbol) } else { symbol }.to_string())
         };
         row.iter().enumerate().map(draw).collect()
     }
@@ -239,6 +247,7 @@ fn draw_line(row: &mut [Cell], from: usize, to: usize) {
     for cell in &mut row[left + 1..right] {
         cell.sides |= EAST | WEST;
     }
+
     for cell in &mut row[left..=right] {
         if cell.symbol.is_none() {
             cell.style = Style::Arrow;
@@ -247,16 +256,16 @@ fn draw_line(row: &mut [Cell], from: usize, to: usize) {
 }
 
 /// The box-drawing character whose lines leave by these sides.
-fn line(sides: u8, track: bool) -> char {
+fn line_symbol(sides: u8, track: bool) -> char {
     const LINES: [char; 16] =
         [' ', '╵', '╶', '╰', '╷', '│', '╭', '├', '╴', '╯', '─', '┴', '╮', '┤', '┬', '┼'];
     if track { '┊' } else { LINES[usize::from(sides)] }
 }
 
-/// The nearest character that every terminal and every mail program shows.
-fn ascii(symbol: char) -> char {
+/// Returns the ASCII replacement for a symbol of the diagram.
+fn to_ascii(symbol: char) -> char {
     match symbol {
-        // A crossing too, so that it does not look like a corner.
+        // A crossing becomes `|`, because `+` would look like a corner.
         '│' | '┼' => '|',
         '┊' => ':',
         '─' => '-',

@@ -1,4 +1,4 @@
-//! Charts of measurements.
+//! Draws measurements, such as benchmark results, as line or scatter charts in SVG.
 
 use plotters::prelude::*;
 
@@ -34,7 +34,7 @@ pub enum Scale {
     Logarithmic,
 }
 
-/// Draws a chart as SVG. The axes have these names.
+/// Draws a chart as SVG, with `x_name` and `y_name` as the titles of the axes.
 ///
 /// # Errors
 ///
@@ -43,19 +43,24 @@ pub fn chart(
     x_name: &str,
     y_name: &str,
     scale: Scale,
-    series: &[Series],
+    all_series: &[Series],
 ) -> Result<String, String> {
     let mut svg = String::new();
     let backend = SVGBackend::with_string(&mut svg, SIZE);
-    let drawn = draw(&backend.into_drawing_area(), [x_name, y_name], scale, series);
+    let drawn = draw(&backend.into_drawing_area(), [x_name, y_name], scale, all_series);
     drawn.map_err(|error| format!("the chart cannot be drawn: {error}"))?;
     Ok(svg)
 }
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
-type Drawn = Result<(), DrawingAreaErrorKind<std::io::Error>>;
+type DrawResult = Result<(), DrawingAreaErrorKind<std::io::Error>>;
 
-fn draw(area: &Area<'_>, [x_name, y_name]: [&str; 2], scale: Scale, series: &[Series]) -> Drawn {
+fn draw(
+    area: &Area<'_>,
+    [x_name, y_name]: [&str; 2],
+    scale: Scale,
+    all_series: &[Series],
+) -> DrawResult {
     let height = |y: f64| match scale {
         Scale::Linear => y,
         Scale::Logarithmic => y.max(1.0).log10(),
@@ -64,9 +69,11 @@ fn draw(area: &Area<'_>, [x_name, y_name]: [&str; 2], scale: Scale, series: &[Se
         Scale::Linear => format!("{height}"),
         Scale::Logarithmic => format!("{:.0}", 10_f64.powf(*height)),
     };
-    let points = || series.iter().flat_map(|one| &one.points);
+
+    let points = || all_series.iter().flat_map(|series| &series.points);
     let x_max = points().map(|point| point.0).fold(1.0, f64::max);
     let y_max = points().map(|point| height(point.1)).fold(0.1, f64::max);
+
     area.fill(&WHITE)?;
     let mut chart = ChartBuilder::on(area)
         .margin(16)
@@ -74,18 +81,19 @@ fn draw(area: &Area<'_>, [x_name, y_name]: [&str; 2], scale: Scale, series: &[Se
         .y_label_area_size(70)
         .build_cartesian_2d(0.0..x_max * 1.05, 0.0..y_max * 1.1)?;
     chart.configure_mesh().x_desc(x_name).y_desc(y_name).y_label_formatter(&label).draw()?;
-    for one in series {
-        let colour = COLOURS[one.colour % COLOURS.len()];
-        let points = one.points.iter().map(|(x, y)| (*x, height(*y)));
-        if one.dots {
+
+    for series in all_series {
+        let colour = COLOURS[series.colour % COLOURS.len()];
+        let points = series.points.iter().map(|(x, y)| (*x, height(*y)));
+        if series.dots {
             let dot = move |(x, y)| Circle::new((x + 10, y), 3, colour.filled());
             let dots = points.map(|at| Circle::new(at, 3, colour.filled()));
-            chart.draw_series(dots)?.label(&one.name).legend(dot);
+            chart.draw_series(dots)?.label(&series.name).legend(dot);
         } else {
             let line = move |(x, y)| PathElement::new([(x, y), (x + 20, y)], colour);
-            let mark = if one.points.len() > MARKED_POINTS_MAX { 0 } else { 3 };
+            let mark = if series.points.len() > MARKED_POINTS_MAX { 0 } else { 3 };
             let curve = LineSeries::new(points, colour.stroke_width(2)).point_size(mark);
-            chart.draw_series(curve)?.label(&one.name).legend(line);
+            chart.draw_series(curve)?.label(&series.name).legend(line);
         }
     }
 

@@ -6,9 +6,12 @@ use super::Change;
 
 /// Returns the differences from `before` to `after`, in the order of the keys of `after`.
 ///
-/// Objects are compared by key. Arrays of numbers of one length, such as timestamps, and arrays
-/// that only changed their order, change as a whole. Other arrays whose elements kept their places
-/// change by position; the rest tell which elements were added and which were removed.
+/// Objects are compared key by key. For arrays, the first case that applies decides:
+///
+/// - An array of numbers that keeps its length, such as a timestamp, is reported as one change. So is an
+///   array that was only reordered.
+/// - If elements were only replaced in place, they are compared index by index.
+/// - Otherwise, the removed and the added elements are listed.
 pub fn diff(before: &Value, after: &Value) -> Vec<Change> {
     let mut changes = Vec::new();
     compare("", before, after, &mut changes);
@@ -21,11 +24,11 @@ fn compare(path: &str, before: &Value, after: &Value, changes: &mut Vec<Change>)
     }
     match (before, after) {
         (Value::Object(before), Value::Object(after)) => {
-            for (key, now) in after {
-                compare_entry(&child(path, key), before.get(key), Some(now), changes);
+            for (key, new) in after {
+                compare_entry(&child_path(path, key), before.get(key), Some(new), changes);
             }
-            for (key, was) in before.iter().filter(|(key, _)| !after.contains_key(*key)) {
-                compare_entry(&child(path, key), Some(was), None, changes);
+            for (key, old) in before.iter().filter(|(key, _)| !after.contains_key(*key)) {
+                compare_entry(&child_path(path, key), Some(old), None, changes);
             }
         }
         (Value::Array(before), Value::Array(after)) => compare_arrays(path, before, after, changes),
@@ -33,10 +36,10 @@ fn compare(path: &str, before: &Value, after: &Value, changes: &mut Vec<Change>)
     }
 }
 
-fn compare_entry(path: &str, was: Option<&Value>, now: Option<&Value>, changes: &mut Vec<Change>) {
-    match (was, now) {
-        (Some(was), Some(now)) => compare(path, was, now, changes),
-        _ => changes.push(change(path, was, now)),
+fn compare_entry(path: &str, old: Option<&Value>, new: Option<&Value>, changes: &mut Vec<Change>) {
+    match (old, new) {
+        (Some(old), Some(new)) => compare(path, old, new, changes),
+        _ => changes.push(change(path, old, new)),
     }
 }
 
@@ -45,28 +48,29 @@ fn compare_arrays(path: &str, before: &[Value], after: &[Value], changes: &mut V
     let added = without(after, before);
     let same_length = before.len() == after.len();
     let all_numbers = before.iter().chain(after).all(Value::is_number);
-    let differing = before.iter().zip(after).filter(|(was, now)| was != now).count();
+    let differing = before.iter().zip(after).filter(|(old, new)| old != new).count();
+
     if same_length && (all_numbers || removed.is_empty()) {
-        let [was, now] = [before, after].map(|elements| Value::Array(elements.to_vec()));
-        changes.push(change(path, Some(&was), Some(&now)));
+        let [old, new] = [before, after].map(|elements| Value::Array(elements.to_vec()));
+        changes.push(change(path, Some(&old), Some(&new)));
     } else if same_length && differing == removed.len() {
-        for (index, (was, now)) in before.iter().zip(after).enumerate() {
-            compare(&format!("{path}[{index}]"), was, now, changes);
+        for (index, (old, new)) in before.iter().zip(after).enumerate() {
+            compare(&format!("{path}[{index}]"), old, new, changes);
         }
     } else {
-        changes.extend(removed.into_iter().map(|was| change(path, Some(was), None)));
-        changes.extend(added.into_iter().map(|now| change(path, None, Some(now))));
+        changes.extend(removed.into_iter().map(|old| change(path, Some(old), None)));
+        changes.extend(added.into_iter().map(|new| change(path, None, Some(new))));
     }
 }
 
-/// The elements of `these` that `others` lacks, as multisets.
+/// Returns the multiset difference `these` minus `others`.
 fn without<'a>(these: &'a [Value], others: &[Value]) -> Vec<&'a Value> {
-    let mut left: Vec<&Value> = others.iter().collect();
+    let mut unmatched: Vec<&Value> = others.iter().collect();
     these
         .iter()
-        .filter(|element| match left.iter().position(|other| other == element) {
+        .filter(|element| match unmatched.iter().position(|other| other == element) {
             Some(found) => {
-                left.swap_remove(found);
+                unmatched.swap_remove(found);
                 false
             }
             None => true,
@@ -74,7 +78,7 @@ fn without<'a>(these: &'a [Value], others: &[Value]) -> Vec<&'a Value> {
         .collect()
 }
 
-fn child(path: &str, key: &str) -> String {
+fn child_path(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
 
@@ -86,8 +90,7 @@ fn change(path: &str, before: Option<&Value>, after: Option<&Value>) -> Change {
     Change { path, name: None, before, after }
 }
 
-/// A value for people: `[1,0]`, `{id: fe0#1, prev: [0,0]}`, `none` for null; quotes only where
-/// needed.
+/// Formats a value briefly: `[1,0]`, `{id: fe0#1, prev: [0,0]}`, or `none` for null.
 fn compact(value: &Value) -> String {
     match value {
         Value::Null => "none".to_owned(),
@@ -106,7 +109,7 @@ fn compact(value: &Value) -> String {
     }
 }
 
-/// Names such as `rm1:2 fe0#3` read better bare; anything that could be mistaken is quoted.
+/// Returns whether a string, such as `rm1:2 fe0#3`, is unambiguous without quotes.
 fn is_plain(text: &str) -> bool {
     let plain = |c: char| c.is_alphanumeric() || " #:._+-[](),".contains(c);
     text.starts_with(char::is_alphabetic) && text != "none" && text.chars().all(plain)

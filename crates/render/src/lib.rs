@@ -1,7 +1,8 @@
-//! Shows one run of a model to people and to other tools.
+//! Draws a run of a distributed system, such as a counterexample, as a sequence diagram.
 //!
-//! This crate knows lanes, steps and messages, but none of the protocol's types. A [`Run`] becomes a
-//! terminal diagram ([`text`]) or a picture ([`svg`]).
+//! A [`Run`] has one *lane* for each participant, and a list of steps that send and receive messages. It
+//! becomes a terminal diagram ([`text`]) or a picture ([`svg`]). This crate uses none of the protocol's
+//! types.
 
 mod canvas;
 mod chart;
@@ -44,7 +45,7 @@ pub struct Run {
     /// The result in a few words: "violated at step 7".
     pub verdict: String,
     /// The kind of result.
-    pub outcome: Ending,
+    pub outcome: RunOutcome,
     /// The explanation in sentences, such as the two operations that conflict.
     pub explain: Vec<String>,
     /// The participants, from left to right.
@@ -65,7 +66,7 @@ pub struct Run {
 /// The kind of result. It only affects the emphasis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Ending {
+pub enum RunOutcome {
     /// A counterexample: the claim does not hold.
     Violated,
     /// A witness: the claim says that this can happen, and it did.
@@ -109,10 +110,10 @@ pub struct RunStep {
     /// Whether the participant acted or was acted upon.
     #[serde(default)]
     pub kind: StepKind,
-    /// The message this step took from the network.
+    /// The message that this step received.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received: Option<MessageRef>,
-    /// The messages this step gave to the network.
+    /// The messages that this step sent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sent: Vec<SentMessage>,
     /// The changes in the participant's state; see [`diff`].
@@ -124,7 +125,7 @@ pub struct RunStep {
     /// How the claim is violated here, in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub violates: Option<String>,
-    /// The step belongs to the fair continuation of a liveness counterexample.
+    /// True if the step belongs to the *fair continuation*: the fault-free end of a liveness counterexample.
     #[serde(default)]
     pub fair: bool,
 }
@@ -149,7 +150,7 @@ pub enum StepKind {
 pub struct MessageRef {
     /// The `id` of the [`SentMessage`]. The latest earlier step that sent it is its origin.
     pub id: u64,
-    /// The message, if no step of the run sent it.
+    /// The text of the message. It is used only if no step of the run sent the message.
     pub label: String,
     /// The sender, if no step of the run sent the message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -172,7 +173,7 @@ pub struct SentMessage {
 /// One difference between two states.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Where: `value_ts`, `timestamp_table[1]`, `log`.
+    /// The path of the changed field, such as `value_ts` or `timestamp_table[1]`.
     pub path: String,
     /// The readable name, if it differs: "value timestamp".
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -185,7 +186,7 @@ pub struct Change {
 
 impl Change {
     /// Returns the readable name of the changed field.
-    fn place(&self) -> &str {
+    fn display_name(&self) -> &str {
         self.name.as_deref().unwrap_or(&self.path)
     }
 }
@@ -193,7 +194,8 @@ impl Change {
 impl Run {
     /// Whether the run refutes its claim.
     pub fn is_counterexample(&self) -> bool {
-        self.outcome == Ending::Violated || self.steps.iter().any(|step| step.violates.is_some())
+        self.outcome == RunOutcome::Violated
+            || self.steps.iter().any(|step| step.violates.is_some())
     }
 
     /// The name of a lane, or `?` when there is no such lane.
@@ -201,26 +203,26 @@ impl Run {
         self.lanes.get(lane).map_or("?", |lane| &lane.name)
     }
 
-    /// The number that a step has in words and pictures: those of the start have 0.
-    pub fn number(&self, index: usize) -> usize {
+    /// Returns the displayed number of the step at `index`. Initial steps have the number 0.
+    pub fn step_number(&self, index: usize) -> usize {
         let starts = self.steps.iter().take_while(|step| step.kind == StepKind::Start).count();
         (index + 1).saturating_sub(starts)
     }
 
-    /// Returns the name of the part that begins with this step, if any: the fair continuation of a liveness
-    /// counterexample, or the repeated part.
+    /// Returns a caption if this step begins the fault-free part or the loop of a liveness counterexample.
     fn part_beginning_at(&self, index: usize) -> Option<String> {
         if self.repeats_from == Some(index) {
-            let first = self.number(index);
-            let last = self.number(self.steps.len() - 1);
+            let first = self.step_number(index);
+            let last = self.step_number(self.steps.len() - 1);
             return Some(if first == last {
                 format!("step {first} repeats forever")
             } else {
                 format!("steps {first} to {last} repeat forever")
             });
         }
+
         let begins = self.steps[index].fair && (index == 0 || !self.steps[index - 1].fair);
-        let words = match self.steps[index].kind {
+        let caption = match self.steps[index].kind {
             StepKind::Loss => {
                 "no more faults: messages in flight are lost, and all later ones arrive unless every \
                  receiver \
@@ -228,7 +230,7 @@ impl Run {
             }
             _ => "no more faults: from here on, every message arrives and nothing crashes",
         };
-        begins.then(|| words.to_owned())
+        begins.then(|| caption.to_owned())
     }
 }
 

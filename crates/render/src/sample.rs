@@ -1,6 +1,6 @@
-//! One hand-made counterexample with everything that diagrams must show, for the golden files.
+//! Sample runs for the tests: a handwritten counterexample, one with hostile strings, and random ones.
 
-use super::{Ending, Lane, LaneKind, MessageRef, Run, RunStep, SentMessage, StepKind, diff};
+use super::{Lane, LaneKind, MessageRef, Run, RunOutcome, RunStep, SentMessage, StepKind, diff};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde_json::{Value, json};
 
@@ -9,22 +9,22 @@ const RM0: usize = 1;
 const RM1: usize = 2;
 const FE1: usize = 3;
 
-/// The seeded bug "answers before the past has arrived": a client cannot read at rm1 the update that it
-/// wrote at rm0.
+/// A violation of read-your-writes: a client writes at rm0, and does not see its update at rm1.
 pub fn stale_read() -> Run {
-    let manager = |name: &str| Lane {
+    let replica = |name: &str| Lane {
         name: name.to_owned(),
         kind: LaneKind::Manager,
         start: json!({
             "value": [], "value_ts": [0, 0], "replica_ts": [0, 0], "log": [], "answered": 0,
         }),
     };
-    let front_end = |name: &str| Lane {
+    let client = |name: &str| Lane {
         name: name.to_owned(),
         kind: LaneKind::FrontEnd,
         start: json!({ "ts": [0, 0], "outstanding": null }),
     };
-    let lanes = vec![front_end("fe0"), manager("rm0"), manager("rm1"), front_end("fe1")];
+    let lanes = vec![client("fe0"), replica("rm0"), replica("rm1"), client("fe1")];
+
     let model = "board with 2 managers, 2 front ends, 3 requests; lossy network; 1 crash; \
                  bug \"answers at once\"";
     let explain = [
@@ -37,7 +37,7 @@ pub fn stale_read() -> Run {
         claim: "A query's answer reflects every update that its client knows to be done."
             .to_owned(),
         verdict: "violated at step 10".to_owned(),
-        outcome: Ending::Violated,
+        outcome: RunOutcome::Violated,
         explain: explain.map(str::to_owned).to_vec(),
         steps: with_changes(&lanes, steps()),
         lanes,
@@ -67,14 +67,14 @@ fn steps() -> Vec<RunStep> {
                 "log": ["rm0:1 fe0#1"],
             }),
         )
-        .takes(1, "update fe0#1 since [0,0]")
+        .receives(1, "update fe0#1 since [0,0]")
         .sends(3, FE0, "done fe0#1 at [1,0]"),
         act(
             FE0,
             "takes the acknowledgement of fe0#1",
             json!({ "ts": [1, 0], "outstanding": null }),
         )
-        .takes(3, "done fe0#1 at [1,0]"),
+        .receives(3, "done fe0#1 at [1,0]"),
         act(RM0, "gossips to rm1", json!({})).sends(4, RM1, "gossip [0,0]..[1,0] +1"),
         act(FE0, "queries the board, at rm1 this time", json!({ "outstanding": "fe0#2" })).sends(
             5,
@@ -85,23 +85,23 @@ fn steps() -> Vec<RunStep> {
             kind: StepKind::Loss,
             ..act(RM1, "The network loses the gossip to rm1", json!({}))
         }
-        .takes(4, "gossip [0,0]..[1,0] +1"),
+        .receives(4, "gossip [0,0]..[1,0] +1"),
         RunStep {
             kind: StepKind::Fault,
             ..act(RM1, "crashes and recovers from its journal", json!({}))
         },
         act(RM1, "takes query fe0#2 from fe0", json!({ "answered": 1 }))
-            .takes(5, "query fe0#2 since [1,0]")
+            .receives(5, "query fe0#2 since [1,0]")
             .sends(6, FE0, "answer fe0#2 [] at [0,0]"),
         RunStep {
             violates: Some("fe0 had posted \"hello\" and reads an empty board".to_owned()),
             ..act(FE0, "takes the answer to fe0#2", json!({ "outstanding": null }))
         }
-        .takes(6, "answer fe0#2 [] at [0,0]"),
+        .receives(6, "answer fe0#2 [] at [0,0]"),
     ]
 }
 
-/// A step whose `state` holds, for now, only the fields that get a new value.
+/// Creates a step whose `state` holds only the changed fields. [`with_changes`] fills in the others.
 fn act(lane: usize, action: &str, state: Value) -> RunStep {
     RunStep { lane, action: action.to_owned(), state, ..RunStep::default() }
 }
@@ -112,7 +112,7 @@ impl RunStep {
         self
     }
 
-    fn takes(mut self, id: u64, label: &str) -> RunStep {
+    fn receives(mut self, id: u64, label: &str) -> RunStep {
         self.received = Some(MessageRef { id, label: label.to_owned(), from: None });
         self
     }
@@ -144,6 +144,7 @@ pub fn hostile() -> Run {
     run.verdict = bad.to_owned();
     run.explain = vec![bad.to_owned()];
     run.replay = bad.to_owned();
+
     for lane in &mut run.lanes {
         lane.name = bad.to_owned();
     }
@@ -161,16 +162,15 @@ pub fn hostile() -> Run {
     run
 }
 
-/// A long run of arbitrary messages. It is the same for the same arguments, and the last third repeats
-/// forever.
+/// Returns a run of random messages, determined by `seed`. Its last third is marked as an infinite loop.
 pub fn busy(lanes: usize, steps: usize, seed: u64) -> Run {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
-    let mut below = |bound: usize| random.random_range(0..bound);
+    let mut random_below = |bound: usize| random.random_range(0..bound);
     let mut run = Run {
         title: "A manager never learns what the others know".to_owned(),
         claim: "In the end every manager has executed every update.".to_owned(),
         verdict: "violated by a run that goes on for ever".to_owned(),
-        outcome: Ending::Violated,
+        outcome: RunOutcome::Violated,
         repeats_from: Some(steps * 2 / 3),
         ..Run::default()
     };
@@ -182,29 +182,32 @@ pub fn busy(lanes: usize, steps: usize, seed: u64) -> Run {
             start: json!({ "value_ts": [0, 0] }),
         });
     }
-    let mut under_way: Vec<(u64, usize, String)> = Vec::new();
+
+    let mut in_flight: Vec<(u64, usize, String)> = Vec::new();
     for index in 0..steps {
         let mut step =
-            RunStep { fair: index >= steps / 2, ..act(below(lanes), "gossips", json!({})) };
-        if !under_way.is_empty() && below(3) > 0 {
-            let (id, to, label) = under_way.remove(below(under_way.len()));
-            let (kind, verb) = match below(6) {
+            RunStep { fair: index >= steps / 2, ..act(random_below(lanes), "gossips", json!({})) };
+        if !in_flight.is_empty() && random_below(3) > 0 {
+            let (id, to, label) = in_flight.remove(random_below(in_flight.len()));
+            let (kind, verb) = match random_below(6) {
                 0 => (StepKind::Loss, "The network loses"),
                 _ => (StepKind::Action, "takes"),
             };
             step = RunStep { lane: to, kind, action: format!("{verb} {label}"), ..step }
-                .takes(id, &label);
-            if below(5) == 0 {
-                under_way.push((id, to, label)); // Duplicated by the network.
+                .receives(id, &label);
+            if random_below(5) == 0 {
+                in_flight.push((id, to, label)); // Duplicated by the network.
             }
         }
-        for _ in 0..below(3) {
-            let id = index as u64 * 10 + below(9) as u64;
-            let to = below(lanes);
-            let label = format!("gossip [0,{index}]..[1,{id}] +{}", below(4));
-            under_way.push((id, to, label.clone()));
+
+        for _ in 0..random_below(3) {
+            let id = index as u64 * 10 + random_below(9) as u64;
+            let to = random_below(lanes);
+            let label = format!("gossip [0,{index}]..[1,{id}] +{}", random_below(4));
+            in_flight.push((id, to, label.clone()));
             step = step.sends(id, to, &label);
         }
+
         step.changes = diff(&json!({ "value_ts": [0, index] }), &json!({ "value_ts": [1, index] }));
         run.steps.push(step);
     }

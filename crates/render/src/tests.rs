@@ -1,3 +1,5 @@
+//! Tests the renderers against golden files, and with hostile or invalid input.
+
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
@@ -8,8 +10,8 @@ fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden")
 }
 
-/// Compares with a golden file; with `UPDATE_EXPECT=1`, writes it.
-fn expect(file: &str, actual: &str) {
+/// Compares `actual` with a golden file. With `UPDATE_EXPECT=1`, it overwrites the file first.
+fn assert_golden(file: &str, actual: &str) {
     let path = golden_dir().join(file);
     if std::env::var_os("UPDATE_EXPECT").is_some() {
         std::fs::write(&path, actual).expect("the golden directory is part of the repository");
@@ -28,18 +30,20 @@ fn all_runs() -> Vec<Run> {
 }
 
 #[test]
-fn the_sample_looks_as_it_did() {
+fn samples_match_the_golden_files() {
     for format in FORMATS {
         let content = file(&sample::stale_read(), format).expect("each format exists");
-        expect(&format!("stale-read.{format}"), &content);
+        assert_golden(&format!("stale-read.{format}"), &content);
     }
+
     let ascii = TextStyle { width: 80, colour: false, ascii: true };
-    expect("stale-read.ascii.txt", &text(&sample::stale_read(), &ascii));
+    assert_golden("stale-read.ascii.txt", &text(&sample::stale_read(), &ascii));
     let colour = TextStyle { width: 100, colour: true, ascii: false };
-    expect("stale-read.colour.txt", &text(&sample::stale_read(), &colour));
+    assert_golden("stale-read.colour.txt", &text(&sample::stale_read(), &colour));
+
     let liveness = sample::busy(5, 12, 9);
-    expect("busy.txt", &text(&liveness, &TextStyle::plain(80)));
-    expect("busy.svg", &svg(&liveness));
+    assert_golden("busy.txt", &text(&liveness, &TextStyle::plain(80)));
+    assert_golden("busy.svg", &svg(&liveness));
 }
 
 #[test]
@@ -63,13 +67,14 @@ fn an_empty_run_says_that_nothing_happened() {
 fn invalid_indices_are_harmless() {
     for lanes in 0..3 {
         for seed in 0..20 {
-            // A run of six lanes with fewer lanes: most steps and receivers are missing.
+            // Remove most of the six lanes, so that steps and messages refer to lanes that do not exist.
             let mut run = sample::busy(6, 30, seed);
             run.lanes.truncate(lanes);
             run.repeats_from = Some(99);
             for sent in run.steps.iter_mut().flat_map(|step| &mut step.sent) {
                 sent.to = sent.to.filter(|to| *to != 1);
             }
+
             assert!(!text(&run, &TextStyle::plain(80)).is_empty());
             assert_eq!(well_formed(&svg(&run)), Ok(()));
         }
@@ -138,6 +143,7 @@ fn well_formed(xml: &str) -> Result<(), String> {
         let end = rest[start..].find('>').ok_or("a tag does not end")? + start;
         let tag = &rest[start + 1..end];
         rest = &rest[end + 1..];
+
         if let Some(name) = tag.strip_prefix('/') {
             let opened = open.pop();
             if opened != Some(name) {
@@ -152,6 +158,7 @@ fn well_formed(xml: &str) -> Result<(), String> {
             }
         }
     }
+
     if open.is_empty() && rest.trim().is_empty() {
         Ok(())
     } else {
@@ -216,6 +223,7 @@ fn diff_contains_only_changes() {
         "same": { "deep": [1] }, "waiting": { "id": "fe0#3", "since": [1, 1] },
         "executed": { "fe0#1": [1, 0], "fe1#1": [1, 1] },
     });
+
     let changes = diff(&before, &after);
 
     let shown: Vec<String> = changes.iter().map(shown).collect();

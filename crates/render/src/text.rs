@@ -2,7 +2,7 @@
 //! right.
 
 use super::{
-    Change, Ending, Run, RunStep, StepKind,
+    Change, Run, RunOutcome, RunStep, StepKind,
     canvas::{Canvas, Span, Style},
     width::{one_line, shorten, width, wrap},
 };
@@ -10,10 +10,11 @@ use super::{
 /// How a run is drawn for a terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TextStyle {
-    /// Columns of the terminal. 60 to 200 are sensible; less is treated as 60. Only the replay
-    /// command and, with more than six lanes, the diagram may be wider.
+    /// The width of the terminal in columns. Values below 60 count as 60. Only the replay command and a
+    /// diagram with many lanes can exceed it.
     pub width: usize,
-    /// Whether to use ANSI colours. The caller looks at `NO_COLOR` and at where the text goes.
+    /// Whether to use ANSI colours. It is up to the caller to check `NO_COLOR` and whether the output is a
+    /// terminal.
     pub colour: bool,
     /// Whether to draw with ASCII characters alone. Labels stay as they are.
     pub ascii: bool,
@@ -27,24 +28,26 @@ impl TextStyle {
 }
 
 /// Columns of the step number and the space after it.
-const NUMBER: usize = 5;
+const NUMBER_WIDTH: usize = 5;
 
-/// Rows after which the names of the lanes are repeated, at the next step.
+/// The names of the lanes are printed again before the first step that follows this many rows.
 const HEADING_INTERVAL: usize = 45;
 
-/// A value longer than this many columns is cut; the files beside this one have all of it.
+/// Values wider than this many columns are truncated. The JSON format contains them in full.
 const VALUE_WIDTH_MAX: usize = 160;
 
-/// The run as a sequence diagram with notes, one column a lane, top to bottom.
+/// Renders a run as a sequence diagram with one column per lane, and notes beside each step.
 ///
 /// Only changes appear under each step. The last line is the command that replays the run, without line
 /// breaks.
 pub fn text(run: &Run, style: &TextStyle) -> String {
     let style = TextStyle { width: style.width.max(60), ..*style };
     let mut page = Page { style, text: String::new() };
+
     preamble(&mut page, run);
     diagram(&mut page, run);
     legend(&mut page, run);
+
     if !run.notation.is_empty() {
         page.field("Notation", Style::Dim, "", &run.notation);
         page.line(&[]);
@@ -56,7 +59,7 @@ pub fn text(run: &Run, style: &TextStyle) -> String {
     page.text
 }
 
-/// The text so far.
+/// The output buffer, and the style in which lines are appended to it.
 struct Page {
     style: TextStyle,
     text: String,
@@ -65,9 +68,9 @@ struct Page {
 impl Page {
     fn line(&mut self, spans: &[Span]) {
         let mut line = String::new();
-        for alike in spans.chunk_by(|(one, _), (other, _)| one == other) {
-            let style = alike[0].0;
-            let text: String = alike.iter().map(|(_, text)| text.as_str()).collect();
+        for same_style in spans.chunk_by(|(one, _), (other, _)| one == other) {
+            let style = same_style[0].0;
+            let text: String = same_style.iter().map(|(_, text)| text.as_str()).collect();
             let code = match style {
                 _ if !self.style.colour || text.trim().is_empty() => None,
                 Style::Plain => None,
@@ -83,12 +86,13 @@ impl Page {
                 None => line += &text,
             }
         }
+
         self.text += line.trim_end();
         self.text.push('\n');
     }
 
-    /// A heading and a wrapped text beside it; nothing when there is no text. `mark` hangs before
-    /// the text.
+    /// Appends `name` with the wrapped `text` beside it, unless the text is empty. `mark` is a bullet or
+    /// symbol before the first line.
     fn field(&mut self, name: &str, style: Style, mark: &str, text: &str) {
         let hanging = " ".repeat(width(mark));
         for (row, line) in wrap(text, self.style.width - 9 - width(mark)).into_iter().enumerate() {
@@ -108,16 +112,18 @@ fn preamble(page: &mut Page, run: &Run) {
     }
     page.field("Model", Style::Plain, "", &run.model);
     page.field("Property", Style::Plain, "", &run.claim);
+
     let (mark, style) = match run.outcome {
-        Ending::Violated => (page.symbol("✖ ", "! "), Style::Bad),
-        Ending::Witnessed => (page.symbol("✔ ", ""), Style::Good),
-        Ending::Recorded => ("", Style::Plain),
+        RunOutcome::Violated => (page.symbol("✖ ", "! "), Style::Bad),
+        RunOutcome::Witnessed => (page.symbol("✔ ", ""), Style::Good),
+        RunOutcome::Recorded => ("", Style::Plain),
     };
     page.field("Verdict", style, mark, &run.verdict);
     let bullet = page.symbol("• ", "- ");
     for (index, reason) in run.explain.iter().enumerate() {
         page.field(if index == 0 { "Why" } else { "" }, Style::Plain, bullet, reason);
     }
+
     if !page.text.is_empty() {
         page.line(&[]);
     }
@@ -129,23 +135,28 @@ fn diagram(page: &mut Page, run: &Run) {
         page.line(&[]);
         return;
     }
-    let spacing = (page.style.width.saturating_sub(NUMBER + 45) / run.lanes.len()).clamp(5, 10);
+
+    let spacing =
+        (page.style.width.saturating_sub(NUMBER_WIDTH + 45) / run.lanes.len()).clamp(5, 10);
     let mut canvas = Canvas::new(run, spacing, page.style.ascii);
-    let notes_width = page.style.width.saturating_sub(canvas.width() + 1 + NUMBER).max(25);
+    let notes_width = page.style.width.saturating_sub(canvas.width() + 1 + NUMBER_WIDTH).max(25);
+
     let mut rows_since_heading = HEADING_INTERVAL;
     for (index, step) in run.steps.iter().enumerate() {
         if rows_since_heading >= HEADING_INTERVAL {
             page.line(&heading(run, &canvas, spacing));
             rows_since_heading = 0;
         }
+
         let mut notes = separator(run, index, notes_width);
         let mut rows = vec![canvas.quiet_row(); notes.len()];
         rows.extend(canvas.step_rows(index));
-        notes.extend(notes_of(page, run, &canvas, index, step, notes_width));
+        notes.extend(step_notes(page, run, &canvas, index, step, notes_width));
         while rows.len() < notes.len() {
             rows.push(canvas.quiet_row());
         }
         notes.resize(rows.len(), Vec::new());
+
         rows_since_heading += rows.len();
         for (mut row, note) in rows.into_iter().zip(notes) {
             row.push((Style::Plain, " ".to_owned()));
@@ -178,7 +189,7 @@ fn separator(run: &Run, index: usize, columns: usize) -> Vec<Vec<Span>> {
 }
 
 /// Returns the lines at the right of a step: its action, changes, messages and violations.
-fn notes_of(
+fn step_notes(
     page: &Page,
     run: &Run,
     canvas: &Canvas,
@@ -187,11 +198,12 @@ fn notes_of(
     columns: usize,
 ) -> Vec<Vec<Span>> {
     let mut notes = action(run, canvas, index, step, columns);
-    let names = step.changes.iter().map(|change| width(change.place()));
+    let names = step.changes.iter().map(|change| width(change.display_name()));
     let name_width = names.max().unwrap_or(0).min((columns / 2).max(18));
     for change in &step.changes {
         notes.extend(change_lines(page, change, name_width, columns));
     }
+
     for sends in sends(run, canvas, index) {
         notes.extend(indent(wrap(&sends, columns), Style::Arrow));
     }
@@ -214,17 +226,19 @@ fn action(
         StepKind::Fault => Style::Warn,
         StepKind::Loss => Style::Bad,
     };
-    let sent_at = canvas.taken_by(index).and_then(|message_path| message_path.sent_at);
+
+    let sent_at = canvas.received_by(index).and_then(|message_path| message_path.sent_at);
     let from = match sent_at.filter(|sent| sent + 1 != index) {
-        Some(sent) => format!(" (sent at step {})", run.number(sent)),
+        Some(sent) => format!(" (sent at step {})", run.step_number(sent)),
         None => String::new(),
     };
     // Actions of the network belong to no lane.
     let subject = if step.kind == StepKind::Loss { "" } else { run.lane_name(step.lane) };
     let lines = wrap(&format!("{subject} {}{from}", step.action), columns);
+
     let number = |row: usize| match row {
-        0 => format!("{:>3}  ", run.number(index)),
-        _ => " ".repeat(NUMBER),
+        0 => format!("{:>3}  ", run.step_number(index)),
+        _ => " ".repeat(NUMBER_WIDTH),
     };
     let line = |(row, line): (usize, String)| vec![(Style::Bold, number(row)), (style, line)];
     lines.into_iter().enumerate().map(line).collect()
@@ -233,23 +247,24 @@ fn action(
 fn change_lines(page: &Page, change: &Change, name_width: usize, columns: usize) -> Vec<Vec<Span>> {
     let arrow = page.symbol("→", "->");
     let value = |value: &str| shorten(&one_line(value), VALUE_WIDTH_MAX);
-    let what = match (&change.before, &change.after) {
+    let description = match (&change.before, &change.after) {
         (Some(before), Some(after)) => format!("{} {arrow} {}", value(before), value(after)),
         (None, Some(after)) => format!("+ {}", value(after)),
         (Some(before), None) => format!("- {}", value(before)),
         (None, None) => "changes".to_owned(),
     };
-    let name = shorten(&one_line(change.place()), name_width.max(1));
+
+    let name = shorten(&one_line(change.display_name()), name_width.max(1));
     let name = format!("{name}{}  ", " ".repeat(name_width.saturating_sub(width(&name))));
-    let lines = wrap(&what, columns.saturating_sub(width(&name)).max(12));
+    let lines = wrap(&description, columns.saturating_sub(width(&name)).max(12));
     let line = |(row, line): (usize, String)| {
         let name = if row == 0 { name.clone() } else { " ".repeat(width(&name)) };
-        vec![(Style::Plain, " ".repeat(NUMBER)), (Style::Dim, name), (Style::Good, line)]
+        vec![(Style::Plain, " ".repeat(NUMBER_WIDTH)), (Style::Dim, name), (Style::Good, line)]
     };
     lines.into_iter().enumerate().map(line).collect()
 }
 
-/// "sends LABEL to rm1 (taken at step 4), rm2 (does not arrive)", once a label.
+/// Returns one line per distinct message: "sends LABEL to rm1 (received at step 4), rm2 (does not arrive)".
 fn sends(run: &Run, canvas: &Canvas, index: usize) -> Vec<String> {
     let mut sends: Vec<(&str, Vec<String>)> = Vec::new();
     for message_path in canvas.sent_by(index) {
@@ -264,7 +279,7 @@ fn sends(run: &Run, canvas: &Canvas, index: usize) -> Vec<String> {
 }
 
 fn indent(lines: Vec<String>, style: Style) -> Vec<Vec<Span>> {
-    let line = |line| vec![(Style::Plain, " ".repeat(NUMBER)), (style, line)];
+    let line = |line| vec![(Style::Plain, " ".repeat(NUMBER_WIDTH)), (style, line)];
     lines.into_iter().map(line).collect()
 }
 
@@ -287,6 +302,7 @@ fn legend(page: &mut Page, run: &Run) {
     ];
     let shown: Vec<&str> =
         entries.iter().filter(|(occurs, _)| *occurs).map(|(_, text)| *text).collect();
+
     let mut line = String::new();
     for entry in shown {
         if !line.is_empty() && width(&line) + 3 + width(entry) > page.style.width {

@@ -1,4 +1,4 @@
-//! Fits text of unknown content into a given width; measures in terminal columns.
+//! Sanitises, truncates and wraps untrusted text. All widths are in terminal columns.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
@@ -7,7 +7,7 @@ pub fn width(text: &str) -> usize {
     UnicodeWidthStr::width(text)
 }
 
-/// The text on one line without anything that could move the cursor or reverse the reading
+/// Returns `text` as one line, without characters that could move the cursor or reverse the reading
 /// direction.
 ///
 /// White space becomes single spaces, other control characters become U+FFFD, zero-width characters
@@ -32,7 +32,7 @@ fn is_invisible_format(c: char) -> bool {
         || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}')
 }
 
-/// At most `max` columns of `text`, ending in `…` when something was left out.
+/// Truncates `text` to `max` columns. The result ends in `…` if something was left out.
 pub fn shorten(text: &str, max: usize) -> String {
     if width(text) <= max {
         return text.to_owned();
@@ -41,8 +41,7 @@ pub fn shorten(text: &str, max: usize) -> String {
     format!("{}…", kept.trim_end())
 }
 
-/// `text`, made safe by [`one_line`], in lines of at most `max` columns, broken at spaces where
-/// possible.
+/// Sanitises `text` with [`one_line`] and wraps it to `max` columns, at spaces where possible.
 pub fn wrap(text: &str, max: usize) -> Vec<String> {
     let max = max.max(2);
     let mut lines = Vec::new();
@@ -55,19 +54,21 @@ pub fn wrap(text: &str, max: usize) -> Vec<String> {
             line.push(' ');
         }
         line.push_str(word);
+
         while width(&line) > max {
             let (head, tail) = split_word(&line, max);
             lines.push(head);
             line = tail;
         }
     }
+
     if !line.is_empty() {
         lines.push(line);
     }
     lines
 }
 
-/// At most `lines` lines of [`wrap`], ending in `…` when something was left out.
+/// Wraps `text` and keeps the first `lines` lines. The last one ends in `…` if something was left out.
 pub fn wrap_at_most(text: &str, max: usize, lines: usize) -> Vec<String> {
     let mut wrapped = wrap(text, max);
     if wrapped.len() > lines {
@@ -79,7 +80,7 @@ pub fn wrap_at_most(text: &str, max: usize, lines: usize) -> Vec<String> {
     wrapped
 }
 
-/// Breaks a word that is wider than a line, after punctuation when some stands in the second half.
+/// Splits a word that is wider than a line, preferably after punctuation in the second half of the line.
 fn split_word(word: &str, max: usize) -> (String, String) {
     let (head, _) = split_at_width(word, max);
     let cut = head
@@ -91,7 +92,7 @@ fn split_word(word: &str, max: usize) -> (String, String) {
     (word[..cut].to_owned(), word[cut..].to_owned())
 }
 
-/// The longest start of `text` within `max` columns, at least one character, and the rest.
+/// Splits `text` after the longest prefix that fits in `max` columns, but after at least one character.
 fn split_at_width(text: &str, max: usize) -> (&str, &str) {
     let mut columns = 0;
     for (at, c) in text.char_indices() {

@@ -1,16 +1,18 @@
-//! Finds the cause of a mistake by experiments: a cause counts only if the mistake disappears without it.
-//! `counterexample.rs` prints the results.
+//! Diagnoses a counterexample, in order to suggest a *remedy*: a short piece of advice to the service's
+//! author. It replays the failing run with one thing changed, such as the time of an update, and blames that
+//! thing only if the mistake disappears. `counterexample.rs` prints the results.
 
 use super::{
-    counterexample::{Mistake, Names, Run},
+    counterexample::{Mistake, RecordNames, Run},
     history::Record,
-    replay::{Event, Subject, changed, is_same},
+    replay::{Event, Subject, is_same, map_records},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Gives a record another time.
+/// A function that changes the time of a record for an experiment.
 pub type Retime<'a> = &'a dyn Fn(&mut Record);
 
+/// Advice on how to fix a mistake, or `None` if no known cause matches.
 type Remedy = Option<&'static str>;
 
 /// The units of a pause with their lengths in milliseconds.
@@ -20,17 +22,26 @@ const UNITS: [(&str, u64); 5] =
 /// A pause that exceeds the usual time limits of a service: 1,000 days.
 const LONG_PAUSE_MS: u64 = 86_400_000_000;
 
-/// Returns a line for each fact about the times of the updates without which the mistake disappears.
-pub fn of_times(names: &Names, remains: &dyn Fn(Retime<'_>) -> bool) -> (Vec<String>, Remedy) {
+/// Finds out whether the mistake depends on the times of the updates: on a tie, a wrong clock, or a pause.
+/// Returns one line for each such finding, and a remedy.
+///
+/// `still_fails` replays the run with changed times, and returns whether the mistake is still there.
+pub fn diagnose_times(
+    names: &RecordNames,
+    still_fails: &dyn Fn(Retime<'_>) -> bool,
+) -> (Vec<String>, Remedy) {
+    // Skip duplicates, whose names have a prime, and expiries and ticks, which have no time.
     let is_timed = |record: &&Arc<Record>| record.time_ms > 0 && names.name(record).len() == 1;
     let mut updates: Vec<_> = names.0.iter().filter(is_timed).collect();
-    let remains_with = |moved: &Record, time_ms: u64| {
-        remains(&|record| {
+    let fails_with_time = |moved: &Record, time_ms: u64| {
+        still_fails(&|record| {
             if record.id == moved.id {
                 record.time_ms = time_ms;
             }
         })
     };
+
+    // For each pair of updates, try breaking a tie or correcting a clock.
     let mut lines = Vec::new();
     let mut remedy = None;
     for (index, later) in updates.iter().enumerate() {
@@ -38,65 +49,75 @@ pub fn of_times(names: &Names, remains: &dyn Fn(Retime<'_>) -> bool) -> (Vec<Str
             let [a, b] = [earlier, later].map(|record| names.name(record));
             let has_seen =
                 names.0.iter().any(|record| record.id == earlier.id && later.has_seen(record));
-            // A service can round its times to seconds.
-            let ends_with_a_step = |ends: &dyn Fn(u64) -> bool| ends(1) || ends(1_000);
-            let ends_in_order = |step_ms| !remains_with(later, earlier.time_ms + step_ms);
-            let ends_without_tie = |step_ms| {
+
+            // Try a millisecond and a second, because a service may round its times to seconds.
+            let with_any_step = |is_fixed: &dyn Fn(u64) -> bool| is_fixed(1) || is_fixed(1_000);
+            let is_fixed_by_order = |step_ms| !fails_with_time(later, earlier.time_ms + step_ms);
+            let is_fixed_without_tie = |step_ms| {
                 let other_ms =
                     if has_seen { later.time_ms - step_ms } else { later.time_ms + step_ms };
-                ends_in_order(step_ms) && !remains_with(earlier, other_ms)
+                is_fixed_by_order(step_ms) && !fails_with_time(earlier, other_ms)
             };
-            if later.time_ms == earlier.time_ms && ends_with_a_step(&ends_without_tie) {
+
+            if later.time_ms == earlier.time_ms && with_any_step(&is_fixed_without_tie) {
                 lines.push(format!("{a} and {b} have the same time."));
                 remedy.get_or_insert(if has_seen { WRONG_CLOCK } else { TIE });
             } else if has_seen
                 && later.time_ms < earlier.time_ms
-                && ends_with_a_step(&ends_in_order)
+                && with_any_step(&is_fixed_by_order)
             {
-                let error = pause(earlier.time_ms - later.time_ms);
+                let error = format_duration(earlier.time_ms - later.time_ms);
                 lines.push(format!("{b} has seen {a}, but its time is {error} earlier."));
                 remedy.get_or_insert(WRONG_CLOCK);
             }
         }
     }
+
+    // Keep the order of the times, but make all pauses very short or very long.
     let times: BTreeSet<_> = updates.iter().map(|record| record.time_ms).collect();
     let Some(&first_ms) = times.first() else { return (lines, remedy) };
-    let remains_with_pauses = |pause_ms: u64| {
-        remains(&|record| {
+    let fails_with_pauses = |pause_ms: u64| {
+        still_fails(&|record| {
             if record.time_ms > 0 {
                 record.time_ms = first_ms + pause_ms * times.range(..record.time_ms).count() as u64;
             }
         })
     };
-    let needs_long_pause = !remains_with_pauses(1);
-    if needs_long_pause || lines.is_empty() && !remains_with_pauses(LONG_PAUSE_MS) {
+
+    let needs_long_pause = !fails_with_pauses(1);
+    if needs_long_pause || lines.is_empty() && !fails_with_pauses(LONG_PAUSE_MS) {
         updates.sort_by_key(|record| record.time_ms);
         for pair in updates.windows(2).filter(|pair| pair[0].time_ms < pair[1].time_ms) {
             let [a, b] = [pair[0], pair[1]].map(|record| names.name(record));
             lines.push(format!(
                 "{b} is made {} after {a}.",
-                pause(pair[1].time_ms - pair[0].time_ms)
+                format_duration(pair[1].time_ms - pair[0].time_ms)
             ));
         }
     }
+
     (lines, if needs_long_pause { Some(LATE_UPDATE) } else { remedy })
 }
 
-/// Returns the remedy for two orders that differ in the answer to the query at `place`.
-pub fn of_order(subject: &Subject, runs: &[Run; 2], place: usize) -> Remedy {
-    if differ_by_rounding(runs.each_ref().map(|run| format!("{:?}", run.1[place]))) {
+/// Returns the remedy for two runs that apply the same updates in different orders, and then answer the query
+/// at `query_index` differently.
+pub fn diagnose_order(subject: &Subject, runs: &[Run; 2], query_index: usize) -> Remedy {
+    if differ_by_rounding(runs.each_ref().map(|run| format!("{:?}", run.1[query_index]))) {
         return Some(ROUNDING);
     }
-    // No update depends on the last one of either run, so each run is possible without it.
+
+    // Nothing depends on the last update of either run, so it can be left out to see whether it has an
+    // effect.
     let [one, other] = runs.each_ref().map(|run| run.0.iter().rev().find_map(Event::record));
     let last = [one?.id, other?.id];
     let has_no_effect = |(events, answers): &Run, id| {
-        let mut fewer = events.clone();
-        fewer.retain(|event| event.record().is_none_or(|record| record.id != id));
+        let mut other_events = events.clone();
+        other_events.retain(|event| event.record().is_none_or(|record| record.id != id));
         subject
-            .answers_after(&fewer)
-            .is_some_and(|without| is_same(&answers[place], &without[place]))
+            .answers_after(&other_events)
+            .is_some_and(|without| is_same(&answers[query_index], &without[query_index]))
     };
+
     if last[0] == last[1] {
         None
     } else if has_no_effect(&runs[0], last[1]) && has_no_effect(&runs[1], last[0]) {
@@ -109,14 +130,15 @@ pub fn of_order(subject: &Subject, runs: &[Run; 2], place: usize) -> Remedy {
 }
 
 /// Returns the remedy for a panic with this message.
-pub fn of_panic(subject: &Subject, message: &str, events: &[Event]) -> Remedy {
+pub fn diagnose_panic(subject: &Subject, message: &str, events: &[Event]) -> Remedy {
     let mut latest_ms = 0;
-    let in_order = changed(events, |record| {
+    let in_order = map_records(events, |record| {
         if record.time_ms > 0 {
             latest_ms = record.time_ms.max(latest_ms);
             record.time_ms = latest_ms;
         }
     });
+
     if subject.answers_after(events).is_none() && subject.answers_after(&in_order).is_some() {
         return Some(EARLIER_TIME);
     }
@@ -127,7 +149,7 @@ pub fn of_panic(subject: &Subject, message: &str, events: &[Event]) -> Remedy {
 }
 
 /// Returns the remedy for a violated property whose times do not matter.
-pub fn of_property(mistake: Mistake, events: &[Event]) -> Remedy {
+pub fn diagnose_property(mistake: Mistake, events: &[Event]) -> Remedy {
     (mistake == Mistake::Always && has_concurrent_updates(events)).then_some(INVARIANT)
 }
 
@@ -164,8 +186,8 @@ fn differ_by_rounding(texts: [String; 2]) -> bool {
     })
 }
 
-/// Returns a text such as `3 days 4 h 20 ms`.
-pub fn pause(mut ms: u64) -> String {
+/// Formats a number of milliseconds, for example as `3 days 4 h 20 ms`.
+pub fn format_duration(mut ms: u64) -> String {
     let parts = UNITS.map(|(name, unit_ms)| {
         let count = ms / unit_ms;
         ms %= unit_ms;

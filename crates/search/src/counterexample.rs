@@ -1,49 +1,54 @@
-//! Finds out which kind of mistake a failed search has met, and describes it in terms of the service.
+//! Turns a failed check into a report for the author of the service. It classifies the mistake, names the
+//! updates `a`, `b`, `c`, and describes what each replica did and answered. `causes.rs` suggests remedies,
+//! and `lib.rs` defines the terms.
 
 use super::{
     Failure,
     causes::{self, Retime},
     history::Record,
-    properties::{Named, violation},
-    replay::{Event, Path, ReplayError, Subject, changed, first_difference, is_same},
-    values::Variant,
+    properties::{NamedProperty, find_violation},
+    replay::{Event, Path, ReplayError, Subject, first_difference, is_same, map_records},
+    values::ReachedValue,
 };
 use chinwag_proto::{Order, ServicePanic};
 use chinwag_reflect::erased::{ErasedAnswer, ErasedService};
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-/// How often a run is repeated to find chance in it. Two entries of a `HashMap` keep their order in all of
-/// these repetitions less than once in a billion times.
-const REPETITIONS: usize = 32;
+/// How often a run is replayed to detect nondeterminism. The probability that two entries of a `HashMap` keep
+/// their order in all replays is less than one in a billion.
+const REPLAYS: usize = 32;
 
 /// Maximum length of an operation, a value or an answer in a counterexample, in characters.
 const TEXT_MAX: usize = 200;
 
 /// The number of equal characters that are shown on each side of the difference between two long texts.
-const CONTEXT: usize = 30;
+const CONTEXT_CHARS: usize = 30;
+
+/// Maximum number of answers that are shown for a violated property.
+const ANSWERS_SHOWN_MAX: usize = 3;
 
 /// The width of the remedy, in characters.
 const COLUMNS: usize = 100;
 
 /// The names of two replicas in a counterexample.
-const REPLICAS: [&str; 2] = ["One replica", "Another one"];
+const REPLICA_NAMES: [&str; 2] = ["One replica", "Another one"];
 
 /// A kind of mistake in a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
     /// Two causal orders of the same updates give different answers.
     Commutativity,
-    /// The same, and one of the updates is forced.
+    /// A forced update does not commute with a concurrent causal update.
     ForcedCommutativity,
-    /// The answers depend on which record of a repeated update arrives first.
-    Repetition,
+    /// Two replicas have recorded a retried update, and the answers depend on which record arrives first.
+    Duplicate,
     /// Replicas with the same updates store different data, although no query of the samples shows it.
     Divergence,
     /// The same updates in the same order give different values.
     Determinism,
     /// Equal values give different answers.
     AnswerDeterminism,
-    /// A value has the present time.
+    /// The value or an answer depends on the replica's own clock.
     Clock,
     /// Data change when they are stored and read again.
     Storage,
@@ -59,9 +64,9 @@ pub enum Mistake {
     Hang,
     /// `decide` ignores the earlier decisions of its proposal.
     EarlierDecisions,
-    /// `decide` has a rule for a causal operation.
+    /// `decide` has a rule for a causal operation, although replicas call it only for ordered ones.
     UnusedDecision,
-    /// A client could send a decision.
+    /// A client could bypass `decide` by sending one of its results as an operation.
     SendableDecision,
     /// Every ordered update is declined.
     NothingAccepted,
@@ -69,13 +74,13 @@ pub enum Mistake {
     DeclinedEffect,
     /// Subscribers would miss an update.
     Subscription,
-    /// A property with `always` is violated.
+    /// An `always` property is violated.
     Always,
-    /// A property with `sometimes` is never fulfilled.
+    /// A `sometimes` property never holds.
     Sometimes,
-    /// A property with `finally` is violated.
+    /// A `finally` property is violated at the end of a run.
     Finally,
-    /// The answers differ from those of the reference.
+    /// The answers differ from those of the sequential reference implementation in the samples.
     Reference,
 }
 
@@ -90,7 +95,7 @@ pub struct Counterexample {
     pub observations: Vec<String>,
     /// The value after each step of the replicas.
     pub steps: Vec<String>,
-    /// Advice, if the run has the signs of a known cause.
+    /// Advice on how to fix the mistake, if it matches a known cause.
     pub remedy: Option<&'static str>,
 }
 
@@ -100,11 +105,11 @@ pub(super) type Run = (Vec<Event>, Vec<ErasedAnswer>);
 impl Mistake {
     /// Returns the mistake in a few words.
     pub fn title(self) -> &'static str {
-        self.texts().0
+        self.title_and_remedy().0
     }
 
     /// Returns the title and the remedy. The remedy is empty if it depends on the run: see `causes.rs`.
-    fn texts(self) -> (&'static str, &'static str) {
+    fn title_and_remedy(self) -> (&'static str, &'static str) {
         match self {
             Self::Commutativity => ("concurrent updates do not commute", ""),
             Self::ForcedCommutativity => (
@@ -112,9 +117,9 @@ impl Mistake {
                 "Forced updates have an order only among themselves. Return `Order::Immediate` for this \
                  operation, or let `decide` compute a change that commutes, such as a difference.",
             ),
-            Self::Repetition => (
+            Self::Duplicate => (
                 "an update that two replicas have recorded has different effects",
-                "A repeated update has several timestamps, and the value must store all of them. Name each \
+                "A retried update has several timestamps, and the value must store all of them. Name each \
                  field with a type of `chinwag::data` in `chinwag::data_fields!`, and keep rows of such \
                  types in a `DataTable` instead of a `Table`. If you store `update.ts`, implement \
                  `Service::merge_duplicate`.",
@@ -210,166 +215,191 @@ impl Counterexample {
     /// Describes a mistake that these events show.
     pub(super) fn new(mistake: Mistake, events: &[Event], observations: Vec<String>) -> Self {
         let observations: Vec<_> =
-            observations.iter().map(|line| cut(line, 2 * TEXT_MAX)).collect();
-        let updates = Names::of(events).lines(&observations);
-        let remedy = Some(mistake.texts().1).filter(|remedy| !remedy.is_empty());
+            observations.iter().map(|line| truncate(line, 2 * TEXT_MAX)).collect();
+        let updates = RecordNames::from_events(events).lines(&observations);
+        let remedy = Some(mistake.title_and_remedy().1).filter(|remedy| !remedy.is_empty());
         Self { mistake, updates, observations, steps: Vec::new(), remedy }
     }
 
-    /// Describes a call that still runs. This must not call the service, which could hang again.
-    pub(super) fn of_hang(path: &Path, method: &str, time: Duration) -> Self {
+    /// Describes a call of the service that has not returned. This must not call the service, which could
+    /// hang again.
+    pub(super) fn from_hang(path: &Path, method: &str, time: Duration) -> Self {
         let events = path.events();
         let is_last_step = events.last().is_some_and(|event| event.method() == method);
         let moment = if is_last_step { "In the last step" } else { "Then" };
-        let seen = vec![
-            format!("A replica {}.", Names::of(&events).story(&events)),
+        let observations = vec![
+            format!("A replica {}.", RecordNames::from_events(&events).describe_events(&events)),
             format!("{moment}, `{method}` has not returned after {} s.", time.as_secs()),
         ];
-        Self::new(Mistake::Hang, &events, seen)
+        Self::new(Mistake::Hang, &events, observations)
     }
 
-    pub(super) fn of_trouble(subject: &Subject, events: &[Event], trouble: ReplayError) -> Failure {
-        let mut seen = vec![format!("A replica {}.", Names::of(events).story(events))];
+    /// Describes a run in which the service panics, or has data that cannot be stored.
+    pub(super) fn from_replay_error(
+        subject: &Subject,
+        events: &[Event],
+        failure: ReplayError,
+    ) -> Failure {
+        let mut observations = vec![format!(
+            "A replica {}.",
+            RecordNames::from_events(events).describe_events(events)
+        )];
         // If the last event has failed, the value before it is of interest.
         let before = events.split_last().and_then(|(_, before)| subject.replay(before).ok());
         match (subject.replay(events), before) {
-            (Ok(value), _) => seen.push(format!("Its value is {}.", short(&value))),
-            (Err(_), Some(value)) => {
-                seen.push(format!("Before the last step, its value is {}.", short(&value)))
-            }
+            (Ok(value), _) => observations.push(format!("Its value is {}.", short_debug(&value))),
+            (Err(_), Some(value)) => observations
+                .push(format!("Before the last step, its value is {}.", short_debug(&value))),
             (Err(_), None) => {}
         }
-        let mut found = match trouble {
+
+        let mut found = match failure {
             ReplayError::Panic(ServicePanic { method, input, message }) => {
-                seen.push(format!("`{method}` panics for {input}: {message}"));
-                let remedy = causes::of_panic(subject, &message, events);
-                Self { remedy, ..Self::new(Mistake::Panic, events, seen) }
+                observations.push(format!("`{method}` panics for {input}: {message}"));
+                let remedy = causes::diagnose_panic(subject, &message, events);
+                Self { remedy, ..Self::new(Mistake::Panic, events, observations) }
             }
             ReplayError::Unstorable(error) => {
-                seen.push(error.to_string());
-                Self::new(Mistake::Storage, events, seen)
+                observations.push(error.to_string());
+                Self::new(Mistake::Storage, events, observations)
             }
         };
-        found.steps = Names::of(events).steps(subject, "A replica", events);
+        found.steps = RecordNames::from_events(events).steps(subject, "A replica", events);
         found.into()
     }
 
-    pub(super) fn of_property(
+    /// Describes a run whose value violates a property.
+    pub(super) fn from_violation(
         subject: &Subject,
-        named: &Named,
+        named: &NamedProperty,
         value: &ErasedService,
         events: &[Event],
-        (mistake, objection): (Mistake, String),
+        (mistake, description): (Mistake, String),
     ) -> Failure {
-        let names = Names::of(events);
-        let mut seen = vec![format!("A replica {}.", names.story(events))];
+        let names = RecordNames::from_events(events);
+        let mut observations = vec![format!("A replica {}.", names.describe_events(events))];
         let answers = subject.answers(value).unwrap_or_default();
-        for (query, answer) in subject.queries.iter().zip(&answers).take(3) {
-            seen.push(format!("  {} answers {}", short(query), short(answer)));
+        for (query, answer) in subject.queries.iter().zip(&answers).take(ANSWERS_SHOWN_MAX) {
+            observations.push(format!("  {} answers {}", short_debug(query), short_debug(answer)));
         }
-        seen.push(format!("  its value is {}", short(value)));
-        seen.push(objection);
-        let remains = |retime: Retime<'_>| {
-            let events = changed(events, retime);
+        observations.push(format!("  its value is {}", short_debug(value)));
+        observations.push(description);
+
+        let still_fails = |retime: Retime<'_>| {
+            let events = map_records(events, retime);
             let Ok(value) = subject.replay(&events) else { return true };
-            let judge = || violation(subject, named, &value, &events).is_some();
-            ServicePanic::catch("a property", &named.0, judge).unwrap_or(true)
+            let is_violated = || find_violation(subject, named, &value, &events).is_some();
+            ServicePanic::catch("a property", &named.0, is_violated).unwrap_or(true)
         };
-        let (times, remedy) = causes::of_times(&names, &remains);
-        seen.extend(times);
-        let remedy = remedy.or_else(|| causes::of_property(mistake, events));
+        let (times, remedy) = causes::diagnose_times(&names, &still_fails);
+        observations.extend(times);
+        let remedy = remedy.or_else(|| causes::diagnose_property(mistake, events));
+
         let steps = names.steps(subject, "A replica", events);
-        Self { remedy, steps, ..Self::new(mistake, events, seen) }.into()
+        Self { remedy, steps, ..Self::new(mistake, events, observations) }.into()
     }
 
     /// Describes two runs with the same records and different answers.
-    pub(super) fn of_difference(subject: &Subject, one: Run, other: Run) -> Failure {
-        if let Some(chance) =
-            Self::of_chance(subject, &one).or_else(|| Self::of_chance(subject, &other))
+    pub(super) fn from_different_answers(subject: &Subject, one: Run, other: Run) -> Failure {
+        if let Some(failure) = Self::find_nondeterminism(subject, &one)
+            .or_else(|| Self::find_nondeterminism(subject, &other))
         {
-            return chance;
+            return failure;
         }
+
         let runs = [without_needless_events(subject, one), without_needless_events(subject, other)];
-        let has = |test: fn(&Event) -> bool| runs.iter().flat_map(|run| &run.0).any(test);
-        let mistake = if has(|event| matches!(event, Event::Restart)) {
+
+        // Any restart, `settled` call or upgrade that is still in the runs affects the answers, so blame it
+        // first.
+        let has_event = |test: fn(&Event) -> bool| runs.iter().flat_map(|run| &run.0).any(test);
+        let mistake = if has_event(|event| matches!(event, Event::Restart)) {
             Mistake::Storage
-        } else if has(|event| matches!(event, Event::Settle(_))) {
+        } else if has_event(|event| matches!(event, Event::Settle(_))) {
             Mistake::Settled
-        } else if has(|event| matches!(event, Event::Migrate)) {
+        } else if has_event(|event| matches!(event, Event::Migrate)) {
             Mistake::Migration
-        } else if has(|event| matches!(event, Event::Repeat(_))) && has_one_order(&runs) {
-            Mistake::Repetition
+        } else if has_event(|event| matches!(event, Event::Duplicate(_)))
+            && is_order_ruled_out(&runs)
+        {
+            Mistake::Duplicate
         } else if has_swapped_forced_update(&runs) {
             Mistake::ForcedCommutativity
         } else {
             Mistake::Commutativity
         };
-        Self::of_runs(mistake, subject, &runs)
+        Self::from_runs(mistake, subject, &runs)
     }
 
     /// Describes two values with the same records and equal answers, which an audit would find different.
-    pub(super) fn of_divergence(subject: &Subject, variants: [&Variant; 2]) -> Self {
+    pub(super) fn from_divergence(subject: &Subject, variants: [&ReachedValue; 2]) -> Self {
         let runs = variants.map(|variant| variant.path.events());
         let values = differing_parts(variants.map(|variant| &variant.value));
-        let names = Names::of(&runs[0]);
+        let names = RecordNames::from_events(&runs[0]);
 
-        let mut seen = Vec::new();
+        let mut observations = Vec::new();
         let mut steps = Vec::new();
-        for ((who, events), value) in REPLICAS.into_iter().zip(&runs).zip(values) {
-            seen.push(format!("{who} {}.", names.story(events)));
-            seen.push(format!("  its value is {value}"));
+        for ((who, events), value) in REPLICA_NAMES.into_iter().zip(&runs).zip(values) {
+            observations.push(format!("{who} {}.", names.describe_events(events)));
+            observations.push(format!("  its value is {value}"));
             steps.extend(names.steps(subject, who, events));
         }
-        seen.push("No query of the samples shows this difference.".into());
+        observations.push("No query of the samples shows this difference.".into());
 
-        Self { steps, ..Self::new(Mistake::Divergence, &runs[0], seen) }
+        Self { steps, ..Self::new(Mistake::Divergence, &runs[0], observations) }
     }
 
-    /// Repeats a run, and describes the mistake if it then has other answers.
-    pub(super) fn of_chance(subject: &Subject, run: &Run) -> Option<Failure> {
-        let again = |_| {
+    /// Replays a run many times. Returns a failure if the answers vary, which means that the service is not
+    /// deterministic.
+    pub(super) fn find_nondeterminism(subject: &Subject, run: &Run) -> Option<Failure> {
+        let replay = |_| {
             let value = subject.replay(&run.0).ok()?;
             Some((subject.answers(&value).ok()?, value))
         };
-        let replays: Vec<_> = (0..REPETITIONS).filter_map(again).collect();
+        let replays: Vec<_> = (0..REPLAYS).filter_map(replay).collect();
+
         let differs_from = |known| {
             replays.iter().find(move |(answers, _)| first_difference(known, answers).is_some())
         };
         let (answers, value) = differs_from(&run.1)?;
-        let is_of_answer = differs_from(answers).is_some()
+
+        let is_in_answer = differs_from(answers).is_some()
             && replays.iter().all(|(_, other)| is_same(value, other));
-        let mistake = if is_of_answer { Mistake::AnswerDeterminism } else { Mistake::Determinism };
-        Some(Self::of_runs(mistake, subject, &[run.clone(), (run.0.clone(), answers.clone())]))
+        let mistake = if is_in_answer { Mistake::AnswerDeterminism } else { Mistake::Determinism };
+        Some(Self::from_runs(mistake, subject, &[run.clone(), (run.0.clone(), answers.clone())]))
     }
 
-    fn of_runs(mistake: Mistake, subject: &Subject, runs: &[Run; 2]) -> Failure {
-        let names = Names::of(&runs[0].0);
-        let place = first_difference(&runs[0].1, &runs[1].1).expect("the runs differ");
-        let query = short(&subject.queries[place]);
-        let answers = differing_parts(runs.each_ref().map(|run| &run.1[place]));
-        let mut seen = Vec::new();
+    /// Describes two runs with different answers, once their mistake has been classified.
+    fn from_runs(mistake: Mistake, subject: &Subject, runs: &[Run; 2]) -> Failure {
+        let names = RecordNames::from_events(&runs[0].0);
+        let index = first_difference(&runs[0].1, &runs[1].1).expect("the runs differ");
+        let query = short_debug(&subject.queries[index]);
+        let answers = differing_parts(runs.each_ref().map(|run| &run.1[index]));
+
+        let mut observations = Vec::new();
         let mut steps = Vec::new();
-        for ((who, (events, _)), answer) in REPLICAS.into_iter().zip(runs).zip(answers) {
-            seen.push(format!("{who} {}.", names.story(events)));
-            seen.push(format!("  {query} answers {answer}"));
+        for ((who, (events, _)), answer) in REPLICA_NAMES.into_iter().zip(runs).zip(answers) {
+            observations.push(format!("{who} {}.", names.describe_events(events)));
+            observations.push(format!("  {query} answers {answer}"));
             steps.extend(names.steps(subject, who, events));
         }
-        seen.extend(first_different_values(subject, runs, &names));
+        observations.extend(first_different_values(subject, runs, &names));
+
         let mut remedy = None;
         if matches!(
             mistake,
-            Mistake::Commutativity | Mistake::ForcedCommutativity | Mistake::Repetition
+            Mistake::Commutativity | Mistake::ForcedCommutativity | Mistake::Duplicate
         ) {
-            let remains = |retime: Retime<'_>| {
+            let still_fails = |retime: Retime<'_>| {
                 let [one, other] =
-                    runs.each_ref().map(|run| subject.answers_after(&changed(&run.0, retime)));
+                    runs.each_ref().map(|run| subject.answers_after(&map_records(&run.0, retime)));
                 one.zip(other).is_none_or(|(one, other)| first_difference(&one, &other).is_some())
             };
-            let (times, of_times) = causes::of_times(&names, &remains);
-            seen.extend(times);
-            remedy = of_times.or_else(|| causes::of_order(subject, runs, place));
+            let (times, time_remedy) = causes::diagnose_times(&names, &still_fails);
+            observations.extend(times);
+            remedy = time_remedy.or_else(|| causes::diagnose_order(subject, runs, index));
         }
-        let found = Self::new(mistake, &runs[0].0, seen);
+
+        let found = Self::new(mistake, &runs[0].0, observations);
         Self { remedy: found.remedy.or(remedy), steps, ..found }.into()
     }
 }
@@ -384,9 +414,11 @@ impl fmt::Display for Counterexample {
                 write!(f, "\n\n  {}", lines.join("\n  "))?;
             }
         }
-        self.remedy
-            .iter()
-            .try_for_each(|remedy| write!(f, "\n\n{}", wrapped(&format!("Remedy: {remedy}"))))
+
+        if let Some(remedy) = self.remedy {
+            write!(f, "\n\n{}", wrapped(&format!("Remedy: {remedy}")))?;
+        }
+        Ok(())
     }
 }
 
@@ -402,17 +434,16 @@ pub fn wrapped(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Removes the restarts, the calls of `settled` and the upgrade, as far as the answers stay the same.
+/// Simplifies a run by removing each restart, call of `settled` and upgrade that does not affect the answers.
 fn without_needless_events(subject: &Subject, (mut events, answers): Run) -> Run {
     for index in (0..events.len()).rev() {
         if events[index].record().is_some() {
             continue;
         }
+
         let fewer = [&events[..index], &events[index + 1..]].concat();
-        if subject
-            .answers_after(&fewer)
-            .is_some_and(|other| first_difference(&answers, &other).is_none())
-        {
+        let new_answers = subject.answers_after(&fewer);
+        if new_answers.is_some_and(|other| first_difference(&answers, &other).is_none()) {
             events = fewer;
         }
     }
@@ -424,13 +455,14 @@ fn without_needless_events(subject: &Subject, (mut events, answers): Run) -> Run
 fn first_different_values(
     subject: &Subject,
     [one, other]: &[Run; 2],
-    names: &Names,
+    names: &RecordNames,
 ) -> Vec<String> {
     let names_in = |events: &[Event]| -> BTreeSet<_> {
         events.iter().filter_map(Event::record).map(|record| names.name(record)).collect()
     };
     let is_end =
         |events: &[Event], end: usize| events.get(end).is_none_or(|next| next.record().is_some());
+
     for end in (0..=one.0.len()).filter(|end| is_end(&one.0, *end)) {
         let applied = names_in(&one.0[..end]);
         let Some(other_end) =
@@ -438,6 +470,7 @@ fn first_different_values(
         else {
             continue;
         };
+
         let parts = [&one.0[..end], &other.0[..other_end]];
         let is_upgraded =
             |events: &[Event]| events.iter().any(|event| matches!(event, Event::Migrate));
@@ -445,6 +478,7 @@ fn first_different_values(
         if parts.map(is_upgraded) != [&one.0[..], &other.0].map(is_upgraded) {
             continue;
         }
+
         if let [Ok(a), Ok(b)] = parts.map(|events| subject.replay(events))
             && !is_same(&a, &b)
         {
@@ -460,23 +494,20 @@ fn first_different_values(
     Vec::new()
 }
 
-/// Prints two values. Of long ones, it leaves out most of the equal beginning and end.
+/// Formats two values for comparison. If they are long, most of their common prefix and suffix is omitted.
 fn differing_parts(pair: [&impl fmt::Debug; 2]) -> [String; 2] {
     let [one, other] = pair.map(|data| format!("{data:?}").chars().collect::<Vec<_>>());
     let start = one.iter().zip(&other).take_while(|(a, b)| a == b).count();
-    let end = one[start..]
-        .iter()
-        .rev()
-        .zip(other[start..].iter().rev())
-        .take_while(|(a, b)| a == b)
-        .count();
+    let from_end = one[start..].iter().rev().zip(other[start..].iter().rev());
+    let end = from_end.take_while(|(a, b)| a == b).count();
+
     let is_long = one.len().max(other.len()) > COLUMNS;
     let [before, after] =
-        [start, end].map(|equal| if is_long { equal.saturating_sub(CONTEXT) } else { 0 });
+        [start, end].map(|equal| if is_long { equal.saturating_sub(CONTEXT_CHARS) } else { 0 });
     let dots = |omitted| if omitted > 0 { "..." } else { "" };
     [one, other].map(|text| {
         let part: String = text[before..text.len() - after].iter().collect();
-        cut(&format!("{}{part}{}", dots(before), dots(after)), TEXT_MAX)
+        truncate(&format!("{}{part}{}", dots(before), dots(after)), TEXT_MAX)
     })
 }
 
@@ -485,11 +516,12 @@ fn applied(run: &Run) -> Vec<&Arc<Record>> {
     first_records.filter_map(Event::record).collect()
 }
 
-/// Returns whether the order of the updates is no explanation for the difference. In a short history it is
-/// none, because the same history without the repetition has passed before.
-fn has_one_order([one, other]: &[Run; 2]) -> bool {
+/// Returns whether the order of the updates can be ruled out as the cause of the difference. That is so if
+/// both runs have the same order, or if the history is so short that the exhaustive search has already passed
+/// it without the duplicate.
+fn is_order_ruled_out([one, other]: &[Run; 2]) -> bool {
     let ids = |run| applied(run).iter().map(|record| record.id).collect::<Vec<_>>();
-    ids(one).len() <= 3 || ids(one) == ids(other)
+    ids(one).len() <= super::UPDATES_MIN || ids(one) == ids(other)
 }
 
 fn has_swapped_forced_update([one, other]: &[Run; 2]) -> bool {
@@ -498,11 +530,12 @@ fn has_swapped_forced_update([one, other]: &[Run; 2]) -> bool {
     pairs.any(|(one, other)| one.id != other.id && (one.is_ordered() || other.is_ordered()))
 }
 
-/// The records of a run, causes first. An update is named by a letter, and its repetition also by a prime.
-pub(super) struct Names(pub Vec<Arc<Record>>);
+/// Names the records of a run, which it holds in causal order. An update gets a letter such as `a`, and its
+/// duplicate is `a'`.
+pub(super) struct RecordNames(pub Vec<Arc<Record>>);
 
-impl Names {
-    fn of(events: &[Event]) -> Self {
+impl RecordNames {
+    fn from_events(events: &[Event]) -> Self {
         let mut records: Vec<_> = events.iter().filter_map(Event::record).cloned().collect();
         records.sort_by_key(|record| (record.prev.weight(), record.id, record.origin));
         Self(records)
@@ -511,53 +544,61 @@ impl Names {
     pub fn name(&self, record: &Record) -> String {
         let mut ids: Vec<_> = self.0.iter().map(|other| other.id).collect();
         ids.dedup();
-        let place = ids.iter().position(|id| *id == record.id).unwrap_or_default();
+        let index = ids.iter().position(|id| *id == record.id).unwrap_or_default();
         let earlier =
             self.0.iter().filter(|r| r.id == record.id && r.origin < record.origin).count();
-        let letter = ('a'..='z').chain('A'..='Z').nth(place).unwrap_or('?');
+
+        let letter = ('a'..='z').chain('A'..='Z').nth(index).unwrap_or('?');
         format!("{letter}{}", "'".repeat(earlier))
     }
 
-    /// Returns a line for each record. Identifiers and times appear only if the data have them.
+    /// Returns one line for each record. It shows an identifier or a time only if an operation or an
+    /// observation mentions it.
     fn lines(&self, observations: &[String]) -> Vec<String> {
         let ops = self.0.iter().map(|record| format!("{:?}", record.decided.op));
         let texts: Vec<_> = ops.chain(observations.iter().cloned()).collect();
         let is_mentioned = |word: String| texts.iter().any(|text| text.contains(&word));
-        let line = |record: &Arc<Record>| {
-            let mut remarks = Vec::new();
-            if self.name(record).len() > 1 {
-                return format!(
-                    "{:<3}the same update, recorded by a second replica",
-                    self.name(record)
-                );
-            }
-            remarks.extend(record.sent.old.as_ref().map(|_| "of the earlier version".to_owned()));
-            match record.sent.order {
-                Order::Causal => {}
-                Order::Forced => remarks.push("forced".to_owned()),
-                Order::Immediate => remarks.push("immediate".to_owned()),
-            }
-            if record.sent.bytes != record.decided.bytes {
-                remarks.push(format!("decided as {}", short(&record.decided.op)));
-            }
-            let earlier = self
-                .0
-                .iter()
-                .rfind(|other| other.id.client == record.id.client && other.id < record.id);
-            remarks
-                .extend(earlier.map(|earlier| format!("by the client of {}", self.name(earlier))));
-            remarks.extend(self.direct_causes(record).map(|causes| format!("after {causes}")));
-            remarks.extend(
-                is_mentioned(format!("{:?}", record.id)).then(|| format!("is {:?}", record.id)),
-            );
-            remarks.extend(
-                (record.time_ms > 0 && is_mentioned(record.time_ms.to_string()))
-                    .then(|| format!("at {}", record.time_ms)),
-            );
-            let op = short(record.sent.old.as_ref().unwrap_or(&record.sent.op));
-            format!("{:<3}{op}   {}", self.name(record), remarks.join(", ")).trim_end().to_owned()
-        };
-        self.0.iter().map(line).collect()
+
+        self.0.iter().map(|record| self.describe_record(record, &is_mentioned)).collect()
+    }
+
+    fn describe_record(&self, record: &Record, is_mentioned: &dyn Fn(String) -> bool) -> String {
+        let name = self.name(record);
+        let is_duplicate = name.len() > 1;
+        if is_duplicate {
+            return format!("{name:<3}the same update, recorded by a second replica");
+        }
+
+        let mut remarks = Vec::new();
+        if record.sent.old.is_some() {
+            remarks.push("of the earlier version".to_owned());
+        }
+        match record.sent.order {
+            Order::Causal => {}
+            Order::Forced => remarks.push("forced".to_owned()),
+            Order::Immediate => remarks.push("immediate".to_owned()),
+        }
+        if record.sent.bytes != record.decided.bytes {
+            remarks.push(format!("decided as {}", short_debug(&record.decided.op)));
+        }
+
+        let mut same_client = self.0.iter().filter(|other| other.id.client == record.id.client);
+        if let Some(earlier) = same_client.rfind(|other| other.id < record.id) {
+            remarks.push(format!("by the client of {}", self.name(earlier)));
+        }
+        if let Some(causes) = self.direct_causes(record) {
+            remarks.push(format!("after {causes}"));
+        }
+
+        if is_mentioned(format!("{:?}", record.id)) {
+            remarks.push(format!("is {:?}", record.id));
+        }
+        if record.time_ms > 0 && is_mentioned(record.time_ms.to_string()) {
+            remarks.push(format!("at {}", record.time_ms));
+        }
+
+        let op = short_debug(record.sent.old.as_ref().unwrap_or(&record.sent.op));
+        format!("{name:<3}{op}   {}", remarks.join(", ")).trim_end().to_owned()
     }
 
     fn direct_causes(&self, record: &Record) -> Option<String> {
@@ -573,41 +614,41 @@ impl Names {
         let upgrade = events.iter().position(|event| matches!(event, Event::Migrate)).unwrap_or(0);
         let line = |last: usize| {
             let value = subject.replay(&events[..=last]).ok()?;
-            Some(format!("{who} {}: {value:?}", self.story(&events[last..=last])))
+            Some(format!("{who} {}: {value:?}", self.describe_events(&events[last..=last])))
         };
         (upgrade..events.len()).map_while(line).collect()
     }
 
-    /// `applies a, b, restarts, applies c`.
-    fn story(&self, events: &[Event]) -> String {
+    /// Describes the events in words, such as `applies a, b, restarts, applies c`.
+    fn describe_events(&self, events: &[Event]) -> String {
         let mut steps = Vec::new();
         let mut is_applying = false;
         for event in events {
             steps.push(match event {
                 Event::Apply(record) if is_applying => self.name(record),
                 Event::Apply(record) => format!("applies {}", self.name(record)),
-                Event::Repeat(record) => format!("gets {} as a duplicate", self.name(record)),
+                Event::Duplicate(record) => format!("gets {} as a duplicate", self.name(record)),
                 Event::Settle(ts) => {
                     let settled = self.0.iter().filter(|record| ts.covers(&record.ts));
-                    format!(
-                        "settles {}",
-                        settled.map(|r| self.name(r)).collect::<Vec<_>>().join(" and ")
-                    )
+                    let names: Vec<_> = settled.map(|record| self.name(record)).collect();
+                    format!("settles {}", names.join(" and "))
                 }
                 Event::Restart => "restarts".to_owned(),
                 Event::Migrate => "is upgraded".to_owned(),
             });
             is_applying = matches!(event, Event::Apply(_));
         }
+
         if steps.is_empty() { "has its initial value".to_owned() } else { steps.join(", ") }
     }
 }
 
-pub(super) fn short(data: &impl fmt::Debug) -> String {
-    cut(&format!("{data:?}"), TEXT_MAX)
+/// Formats data with `Debug`, truncated to [`TEXT_MAX`] characters.
+pub(super) fn short_debug(data: &impl fmt::Debug) -> String {
+    truncate(&format!("{data:?}"), TEXT_MAX)
 }
 
-fn cut(text: &str, characters_max: usize) -> String {
+fn truncate(text: &str, characters_max: usize) -> String {
     match text.char_indices().nth(characters_max) {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),

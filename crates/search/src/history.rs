@@ -1,5 +1,8 @@
-//! A history: the records of a run, with the timestamps that the protocol would give them. `scripts.rs` adds
-//! records, and `values.rs` applies them.
+//! Represents a *history*: the updates of one execution, with the timestamps that the protocol would give
+//! them. A *record* is an update as logged by its *origin*, which is the replica that accepted it, or the
+//! sequencer for an ordered update. A retried update can have several records.
+//!
+//! `scripts.rs` extends histories, and `values.rs` applies their records to the service.
 
 use chinwag_proto::{
     AppliedUpdate, Order, ReplicaId, RequestId, Timestamp,
@@ -9,27 +12,27 @@ use chinwag_reflect::erased::{ErasedOp, ErasedService};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Some records of a history, one bit each.
-pub type Set = u32;
+/// A subset of a history's records as a bit set, in which bit `i` stands for record `i`.
+pub type RecordSet = u32;
 
 /// Maximum number of records in a history.
-pub const RECORDS_MAX: usize = Set::BITS as usize;
+pub const RECORDS_MAX: usize = RecordSet::BITS as usize;
 
-/// An operation that a client can send, or a decision on one.
+/// An operation that a client can send, or the one into which `Service::decide` has turned it.
 #[derive(Debug)]
 pub struct Operation {
     pub op: ErasedOp,
-    /// The same operation in the earlier version, if a client of that version has sent it.
+    /// The operation before its migration, if a client of the service's earlier version has sent it.
     pub old: Option<ErasedOp>,
     pub order: Order,
-    /// The name of the variant of `op`, or nothing if its type is no enum.
+    /// The name of the enum variant of `op`. It is empty for types such as numbers and tuples.
     pub kind: String,
     /// The encoding of `op`.
     pub bytes: Vec<u8>,
     pub hash: u64,
 }
 
-/// An update as one replica, or the vote, has recorded it.
+/// An update as one replica has logged it, or as consensus has ordered it.
 #[derive(Clone, Debug)]
 pub struct Record {
     pub id: RequestId,
@@ -37,9 +40,10 @@ pub struct Record {
     pub prev: Timestamp,
     pub ts: Timestamp,
     pub time_ms: u64,
-    /// The number of the client for the samples.
+    /// The client's number, as passed to the function that generates the sample operations.
     pub author: u64,
-    /// The pause before the record, if it is an expiry or a tick. These have no time of day.
+    /// For an expiry or a tick, which replicas issue themselves: how long after the last update it happens.
+    /// The `time_ms` of such a record is zero. `None` for the update of a client.
     pub pause_ms: Option<u64>,
     /// The operation of the client.
     pub sent: Arc<Operation>,
@@ -47,10 +51,10 @@ pub struct Record {
     pub decided: Arc<Operation>,
 }
 
-/// The records that a replica can have applied between two steps, and its value timestamp.
+/// A causally closed set of records that a replica can have applied, with the resulting value timestamp.
 #[derive(Clone, Debug)]
 pub struct View {
-    pub set: Set,
+    pub set: RecordSet,
     pub ts: Timestamp,
 }
 
@@ -65,15 +69,16 @@ pub struct History {
 struct Entry {
     record: Arc<Record>,
     /// The records that every replica applies before this one.
-    dependencies: Set,
+    dependencies: RecordSet,
     hash: u64,
 }
 
 impl Operation {
     pub fn new(op: ErasedOp, old: Option<ErasedOp>, order: Order) -> Result<Self, DataError> {
         let bytes = encoding::encode_sorted::<ErasedService, _>(&op)?;
-        let of_old = old.as_ref().map(encoding::encode_sorted::<ErasedService, _>).transpose()?;
-        let hash = mix(xxh3_64(&bytes), of_old.map_or(0, |bytes| xxh3_64(&bytes)));
+        let old_bytes =
+            old.as_ref().map(encoding::encode_sorted::<ErasedService, _>).transpose()?;
+        let hash = mix(xxh3_64(&bytes), old_bytes.map_or(0, |bytes| xxh3_64(&bytes)));
         let kind = kind_of(&format!("{op:?}"));
         Ok(Self { op, old, order, kind, bytes, hash })
     }
@@ -94,7 +99,8 @@ impl Record {
         AppliedUpdate { op, id: self.id, prev: &self.prev, ts: &self.ts, time_ms: self.time_ms }
     }
 
-    /// Returns a hash of the record, for replicas that are listed in this order.
+    /// Returns a hash of the record that reads the timestamp entries in the order of `replicas`. Permuting
+    /// that list renumbers the replicas.
     fn hash(&self, replicas: &[ReplicaId]) -> u64 {
         let mut hash = mix(self.sent.hash, self.decided.hash);
         hash = mix(mix(hash, self.id.client.0), self.id.serial.number);
@@ -115,11 +121,11 @@ impl History {
         self.entries.len()
     }
 
-    pub fn all(&self) -> Set {
-        Set::MAX.checked_shr((RECORDS_MAX - self.len()) as u32).unwrap_or(0)
+    pub fn all(&self) -> RecordSet {
+        RecordSet::MAX.checked_shr((RECORDS_MAX - self.len()) as u32).unwrap_or(0)
     }
 
-    pub fn zero(&self) -> Timestamp {
+    pub fn zero_ts(&self) -> Timestamp {
         Timestamp::zero(self.replicas.into())
     }
 
@@ -128,22 +134,26 @@ impl History {
     }
 
     /// Returns the records in a set, each with its bit.
-    pub fn members(&self, set: Set) -> impl DoubleEndedIterator<Item = (Set, &Arc<Record>)> {
+    pub fn records_in(
+        &self,
+        set: RecordSet,
+    ) -> impl DoubleEndedIterator<Item = (RecordSet, &Arc<Record>)> {
         self.entries_in(set).map(|(bit, entry)| (bit, &entry.record))
     }
 
     /// Returns the first record of each update.
     pub fn updates(&self) -> impl Iterator<Item = &Arc<Record>> {
-        let all = self.members(self.all());
+        let all = self.records_in(self.all());
         all.filter(|(bit, record)| !self.has_update(bit - 1, record.id)).map(|(_, record)| record)
     }
 
-    pub fn has_update(&self, set: Set, id: RequestId) -> bool {
-        self.members(set).any(|(_, record)| record.id == id)
+    pub fn has_update(&self, set: RecordSet, id: RequestId) -> bool {
+        self.records_in(set).any(|(_, record)| record.id == id)
     }
 
-    /// Returns the last update of each client that can continue its session after reading this set.
-    pub fn sessions_in(&self, set: Set) -> impl Iterator<Item = &Arc<Record>> {
+    /// Returns the last update of each client, if it is in `set`. Only such a client can read `set` next,
+    /// because a session must see its own writes.
+    pub fn sessions_in(&self, set: RecordSet) -> impl Iterator<Item = &Arc<Record>> {
         self.updates().filter(move |last| {
             let is_later =
                 |other: &Arc<Record>| other.id.client == last.id.client && other.id > last.id;
@@ -153,13 +163,14 @@ impl History {
         })
     }
 
-    /// Returns the records of a set that a replica can have applied last.
-    pub fn last_ones(&self, set: Set) -> Set {
+    /// Returns the records of a set on which no other record in it depends. A replica can have applied any of
+    /// them last.
+    pub fn maximal_records(&self, set: RecordSet) -> RecordSet {
         set & !self.entries_in(set).fold(0, |all, (_, entry)| all | entry.dependencies)
     }
 
-    /// Returns the replicas that can make the next record. Those without a record are all alike, so one of
-    /// them stands for the others.
+    /// Returns the replicas that can make the next record. Replicas without a record are interchangeable, so
+    /// only one of them is included (symmetry reduction).
     pub fn origins(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         let used = self.records().filter(|r| !r.is_ordered()).map(|r| r.origin.0 + 1).max();
         (0..self.replicas.min(used.unwrap_or(0) + 1)).map(ReplicaId)
@@ -171,7 +182,7 @@ impl History {
     }
 
     /// Returns the timestamp of the next causal record of an origin. It covers the last immediate update,
-    /// because every replica has raised its barrier for that.
+    /// because such an update acts as a barrier: every replica orders its later records after it.
     pub fn next_timestamp(&self, origin: ReplicaId, prev: &Timestamp) -> Timestamp {
         let immediate = self.records().rfind(|record| record.sent.order == Order::Immediate);
         let barrier = immediate.map_or(0, |record| record.ts.ordered()).max(prev.ordered());
@@ -185,6 +196,7 @@ impl History {
             awaited.set(ReplicaId::SEQUENCER, record.ts.ordered());
         }
         let dependencies = self.view_from(awaited).set;
+
         let hash = record.hash(&(0..self.replicas).map(ReplicaId).collect::<Vec<_>>());
         let entry = Entry { record: Arc::new(record), dependencies, hash };
         Self { replicas: self.replicas, entries: [&self.entries[..], &[entry]].concat() }
@@ -195,7 +207,7 @@ impl History {
         let mut set = 0;
         loop {
             let before = set;
-            for (bit, record) in self.members(!before) {
+            for (bit, record) in self.records_in(!before) {
                 if ts.covers(&record.ts)
                     || record.is_ordered() && record.ts.ordered() <= ts.ordered()
                 {
@@ -203,6 +215,7 @@ impl History {
                     ts.merge(&record.ts);
                 }
             }
+
             if set == before {
                 return View { set, ts };
             }
@@ -211,12 +224,13 @@ impl History {
 
     /// Returns all views, the empty one first.
     pub fn views(&self) -> Vec<View> {
-        let mut views = vec![View { set: 0, ts: self.zero() }];
-        for (bit, record) in self.members(self.all()) {
+        let mut views = vec![View { set: 0, ts: self.zero_ts() }];
+        for (bit, record) in self.records_in(self.all()) {
             for index in 0..views.len() {
                 if views[index].set & bit != 0 {
                     continue;
                 }
+
                 let view = self.view_from(merged(&views[index].ts, &record.ts));
                 if views.iter().all(|known| known.set != view.set) {
                     views.push(view);
@@ -227,16 +241,17 @@ impl History {
     }
 
     /// Returns the value timestamp after the records of a set.
-    pub fn timestamp_of(&self, set: Set) -> Timestamp {
-        self.members(set).fold(self.zero(), |ts, (_, record)| merged(&ts, &record.ts))
+    pub fn timestamp_of(&self, set: RecordSet) -> Timestamp {
+        self.records_in(set).fold(self.zero_ts(), |ts, (_, record)| merged(&ts, &record.ts))
     }
 
-    /// Identifies the records of a set, also across histories.
-    pub fn key_of(&self, set: Set) -> u64 {
+    /// Returns a hash of the records in a set. Equal sets have the same hash even in different histories.
+    pub fn key_of(&self, set: RecordSet) -> u64 {
         self.entries_in(set).fold(0, |sum, (_, entry)| sum.wrapping_add(entry.hash))
     }
 
-    /// Identifies the history, apart from the numbers of its replicas and the order of independent steps.
+    /// Returns a hash for recognising equivalent histories, which differ only in the numbering of their
+    /// replicas or in the order of independent steps.
     pub fn key(&self) -> u64 {
         let first_update = |origin| self.records().find(|r| r.origin == origin).map(|r| r.id);
         let mut replicas: Vec<_> = (0..self.replicas).map(ReplicaId).collect();
@@ -244,13 +259,14 @@ impl History {
         self.records().fold(0, |sum, record| sum.wrapping_add(record.hash(&replicas)))
     }
 
-    fn entries_in(&self, set: Set) -> impl DoubleEndedIterator<Item = (Set, &Entry)> {
+    fn entries_in(&self, set: RecordSet) -> impl DoubleEndedIterator<Item = (RecordSet, &Entry)> {
         let all = self.entries.iter().enumerate().map(|(index, entry)| (1 << index, entry));
         all.filter(move |(bit, _)| set & bit != 0)
     }
 }
 
-/// Returns the names of the nested variants at the start of an operation, such as `Hall::Reserved`.
+/// Returns the names of the nested variants at the start of an operation's `Debug` text, such as
+/// `Hall::Reserved`.
 fn kind_of(mut text: &str) -> String {
     let mut names = Vec::new();
     while text.starts_with(char::is_uppercase) {

@@ -1,4 +1,5 @@
-//! The events that lead to a value of the service, and the calls of the service for each of them.
+//! Simulates one replica: turns a sequence of events, such as applying an update or restarting, into calls of
+//! the service. Every value in the search remembers its events, so that a counterexample can be replayed.
 
 use super::{history::Record, watchdog::watch};
 use chinwag_proto::{
@@ -11,11 +12,11 @@ use std::sync::Arc;
 /// A step of one replica.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// The replica applies the first record of an update that it gets.
+    /// The replica applies an update that it receives for the first time.
     Apply(Arc<Record>),
-    /// The replica gets a further record of an applied update.
-    Repeat(Arc<Record>),
-    /// The replica tells the service that these updates are settled.
+    /// The replica receives a duplicate, with another timestamp, of an update that it has already applied.
+    Duplicate(Arc<Record>),
+    /// The replica tells the service that all members have the updates that this timestamp covers.
     Settle(Timestamp),
     /// The replica stores its value, and reads it again.
     Restart,
@@ -23,7 +24,7 @@ pub enum Event {
     Migrate,
 }
 
-/// The events so far. Paths share their beginnings.
+/// The events that have led to a value, as a persistent linked list, so that paths share their prefixes.
 #[derive(Clone, Debug, Default)]
 pub struct Path(Option<Arc<(Path, Event)>>);
 
@@ -34,7 +35,7 @@ pub enum ReplayError {
     Unstorable(DataError),
 }
 
-/// The service under test, and how its values are compared.
+/// The setup for the service under test: the queries by which its values are compared, and its migration.
 #[derive(Clone)]
 pub struct Subject {
     pub queries: Vec<ErasedQuery>,
@@ -44,12 +45,12 @@ pub struct Subject {
 
 /// The form in which a replica has an operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Form {
-    /// As the samples have made it.
+pub enum OpForm {
+    /// The operation exactly as the samples have generated it.
     Original,
-    /// Decoded just now, so that a `HashMap` has another order.
+    /// A freshly decoded operation, in which a `HashMap` has a new iteration order.
     Decoded,
-    /// In the earlier version.
+    /// The operation in the type of the service's earlier version.
     Old,
 }
 
@@ -58,7 +59,7 @@ impl Event {
     pub fn method(&self) -> &'static str {
         match self {
             Self::Apply(_) => "apply",
-            Self::Repeat(_) => "merge_duplicate",
+            Self::Duplicate(_) => "merge_duplicate",
             Self::Settle(_) => "settled",
             Self::Restart => "serialize",
             Self::Migrate => "migrate_value",
@@ -67,7 +68,7 @@ impl Event {
 
     pub fn record(&self) -> Option<&Arc<Record>> {
         match self {
-            Self::Apply(record) | Self::Repeat(record) => Some(record),
+            Self::Apply(record) | Self::Duplicate(record) => Some(record),
             Self::Settle(_) | Self::Restart | Self::Migrate => None,
         }
     }
@@ -99,36 +100,37 @@ impl From<DataError> for ReplayError {
 }
 
 impl Subject {
-    /// Runs code in which erased data belong to the earlier version.
+    /// Runs a closure in which the erased types stand for those of the service's earlier version.
     pub fn in_old_version<T>(&self, run: impl FnOnce() -> T) -> T {
         self.migration.expect("only a search with a migration has old data").old.scope(run)
     }
 
     /// Returns the initial value.
-    pub fn start(&self, form: Form) -> Result<ErasedService, ReplayError> {
+    pub fn initial_value(&self, form: OpForm) -> Result<ErasedService, ReplayError> {
         let start = || Ok(ServicePanic::catch("default", &(), ErasedService::default)?);
-        if form == Form::Old { self.in_old_version(start) } else { start() }
+        if form == OpForm::Old { self.in_old_version(start) } else { start() }
     }
 
     /// Returns the value after an event.
-    pub fn after(
+    pub fn value_after(
         &self,
         value: &ErasedService,
         event: &Event,
-        form: Form,
+        form: OpForm,
     ) -> Result<ErasedService, ReplayError> {
         let mut value = value.clone();
         match event {
-            Event::Apply(record) | Event::Repeat(record) => {
+            Event::Apply(record) | Event::Duplicate(record) => {
                 let op = operation(record, form)?;
                 let update = record.update(&op);
+
                 let mut call = || match event {
                     Event::Apply(_) => ServicePanic::catch("apply", &op, || value.apply(update)),
                     _ => ServicePanic::catch("merge_duplicate", &op, || {
                         value.merge_duplicate(update)
                     }),
                 };
-                if form == Form::Old { self.in_old_version(call)? } else { call()? }
+                if form == OpForm::Old { self.in_old_version(call)? } else { call()? }
             }
             Event::Settle(ts) => {
                 ServicePanic::catch("settled", ts, || value.settled(ts))?;
@@ -147,16 +149,18 @@ impl Subject {
         Ok(value)
     }
 
-    /// Returns the value after these events, with operations that were decoded just now.
+    /// Replays these events from the initial value, with freshly decoded operations, and returns the result.
     pub fn replay(&self, events: &[Event]) -> Result<ErasedService, ReplayError> {
         let migration = events.iter().position(|event| matches!(event, Event::Migrate));
-        let form =
-            |index| if migration.is_some_and(|at| index <= at) { Form::Old } else { Form::Decoded };
-        let mut value = self.start(form(0))?;
+        let form = |index| {
+            if migration.is_some_and(|at| index <= at) { OpForm::Old } else { OpForm::Decoded }
+        };
+
+        let mut value = self.initial_value(form(0))?;
         let mut path = Path::default();
         for (index, event) in events.iter().enumerate() {
             path = path.then(event.clone());
-            value = watch(&path, event.method(), || self.after(&value, event, form(index)))?;
+            value = watch(&path, event.method(), || self.value_after(&value, event, form(index)))?;
         }
         Ok(value)
     }
@@ -175,26 +179,26 @@ impl Subject {
     }
 }
 
-/// Returns the same events with changed records.
-pub fn changed(events: &[Event], mut change: impl FnMut(&mut Record)) -> Vec<Event> {
+/// Returns a clone of the events in which `change` has been applied to each record.
+pub fn map_records(events: &[Event], mut change: impl FnMut(&mut Record)) -> Vec<Event> {
     let mut events = events.to_vec();
     for event in &mut events {
-        if let Event::Apply(record) | Event::Repeat(record) = event {
+        if let Event::Apply(record) | Event::Duplicate(record) = event {
             change(Arc::make_mut(record));
         }
     }
     events
 }
 
-fn operation(record: &Record, form: Form) -> Result<ErasedOp, DataError> {
+fn operation(record: &Record, form: OpForm) -> Result<ErasedOp, DataError> {
     match form {
-        Form::Original => Ok(record.decided.op.clone()),
-        Form::Decoded => encoding::decode::<ErasedService, _>(&record.decided.bytes),
-        Form::Old => Ok(record.decided.old.clone().expect("an old replica has only old records")),
+        OpForm::Original => Ok(record.decided.op.clone()),
+        OpForm::Decoded => encoding::decode::<ErasedService, _>(&record.decided.bytes),
+        OpForm::Old => Ok(record.decided.old.clone().expect("an old replica has only old records")),
     }
 }
 
-/// Returns the place of the first query with different answers.
+/// Returns the index of the first query with different answers.
 pub fn first_difference(one: &[ErasedAnswer], other: &[ErasedAnswer]) -> Option<usize> {
     one.iter().zip(other).position(|(one, other)| !is_same(one, other))
 }

@@ -1,10 +1,11 @@
-//! Tests that a service depends neither on the clock nor on the size of its cluster.
+//! Tests that a service depends neither on the machine's clock nor on the size of its cluster. The main
+//! search would miss both, because it compares values within moments and has a fixed number of replicas.
 
 use super::{
     Failure,
-    counterexample::{Counterexample, Mistake, Run, short},
+    counterexample::{Counterexample, Mistake, Run, short_debug},
     history::Record,
-    replay::{Event, Path, Subject, changed, first_difference},
+    replay::{Event, Path, Subject, first_difference, map_records},
 };
 use chinwag_reflect::erased::{ErasedAnswer, ErasedService};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -12,7 +13,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// After this time, every clock that counts seconds has moved.
 const CLOCK_STEP: Duration = Duration::from_millis(1_050);
 
-/// The units in which a value can count the time since 1970, in nanoseconds: from these to days.
+/// The units in which a service might store the time since 1970, from nanoseconds to days. Each is given in
+/// nanoseconds.
 const UNITS_NS: [u128; 7] =
     [1, 1_000, 1_000_000, 1_000_000_000, 60_000_000_000, 3_600_000_000_000, 86_400_000_000_000];
 
@@ -23,66 +25,80 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(600);
 const SHIFTS_MS: [u64; 2] = [10 * YEAR_MS, 200 * YEAR_MS];
 const YEAR_MS: u64 = 365 * 86_400_000;
 
-/// A number from this one on can be a time in seconds, which a service may compare with that of an update.
+/// A number at least this large could be a Unix time, which a service may rightly compare with an update's
+/// time.
 const TIME_MIN: u128 = 1_000_000_000;
 
-/// Computes the first values of a search again, once the clock has moved since the search `began`.
+/// Replays the first values of a search, and fails if one depends on the clock or on the cluster's size.
+/// Sleeps first, if the clock has not advanced by a second since the search `began`.
 pub fn test_early_values(
     subject: &Subject,
     early: &[(Path, Vec<ErasedAnswer>)],
     began: Instant,
 ) -> Result<(), Failure> {
     std::thread::sleep(CLOCK_STEP.saturating_sub(began.elapsed()));
+
     for (path, answers) in early {
         let run = (path.events(), answers.clone());
         let value = subject.replay(&run.0);
-        let value = value.map_err(|reason| Counterexample::of_trouble(subject, &run.0, reason))?;
+        let value =
+            value.map_err(|reason| Counterexample::from_replay_error(subject, &run.0, reason))?;
+
         let is_equal =
             subject.answers(&value).is_ok_and(|now| first_difference(answers, &now).is_none());
-        if !is_equal && let Some(failure) = Counterexample::of_chance(subject, &run) {
+        if !is_equal && let Some(failure) = Counterexample::find_nondeterminism(subject, &run) {
             return Err(failure);
         }
-        if let Some(seen) = stored_clock(&run, &value).or_else(|| compared_clock(subject, &run)) {
-            return Err(Counterexample::new(Mistake::Clock, &run.0, seen).into());
+
+        if let Some(observations) =
+            find_stored_clock(&run, &value).or_else(|| find_clock_comparison(subject, &run))
+        {
+            return Err(Counterexample::new(Mistake::Clock, &run.0, observations).into());
         }
-        if let Some(seen) = stored_length(subject, &run.0, &value) {
-            return Err(Counterexample::new(Mistake::TimestampLength, &run.0, seen).into());
+        if let Some(observations) = find_stored_ts_length(subject, &run.0, &value) {
+            return Err(Counterexample::new(Mistake::TimestampLength, &run.0, observations).into());
         }
     }
     Ok(())
 }
 
 /// Looks for the present time in a value, because waiting cannot find a clock that counts minutes or days.
-fn stored_clock((events, answers): &Run, value: &ErasedService) -> Option<Vec<String>> {
-    let time = present_time_in(&format!("{value:?} {answers:?}"), &operations_of(events))?;
-    Some(vec![format!("The value is {}.", short(value)), format!("{time} is the present time.")])
+fn find_stored_clock((events, answers): &Run, value: &ErasedService) -> Option<Vec<String>> {
+    let time = present_time_in(&format!("{value:?} {answers:?}"), &format_operations(events))?;
+    Some(vec![
+        format!("The value is {}.", short_debug(value)),
+        format!("{time} is the present time."),
+    ])
 }
 
 /// Finds a service that compares the time of an update with its own clock: the answers stay the same for any
 /// time in the past, but not for one in the future.
-fn compared_clock(subject: &Subject, (events, answers): &Run) -> Option<Vec<String>> {
-    let texts = format!("{} {:?}", operations_of(events), subject.queries);
+fn find_clock_comparison(subject: &Subject, (events, answers): &Run) -> Option<Vec<String>> {
+    let texts = format!("{} {:?}", format_operations(events), subject.queries);
     if numbers_in(&texts).any(|number| number >= TIME_MIN) {
         return None;
     }
+
     let [past, future] = SHIFTS_MS
-        .map(|shift| subject.answers_after(&changed(events, |record| record.time_ms += shift)));
+        .map(|shift| subject.answers_after(&map_records(events, |record| record.time_ms += shift)));
     let future = future?;
-    let place = first_difference(answers, &future)?;
+    let index = first_difference(answers, &future)?;
+
     first_difference(answers, &past?).is_none().then(|| {
-        let query = short(&subject.queries[place]);
+        let query = short_debug(&subject.queries[index]);
         vec![
             format!(
                 "If these updates are made in the past, {query} answers {}.",
-                short(&answers[place])
+                short_debug(&answers[index])
             ),
-            format!("If they are made in the future, it answers {}.", short(&future[place])),
+            format!("If they are made in the future, it answers {}.", short_debug(&future[index])),
         ]
     })
 }
 
-/// Finds a value that changes if the timestamps of the second half of its updates have one more entry.
-fn stored_length(
+/// Simulates a member that joins halfway through the events, which adds an entry to all later timestamps.
+/// Returns observations if this changes the value.
+fn find_stored_ts_length(
     subject: &Subject,
     events: &[Event],
     value: &ErasedService,
@@ -93,14 +109,16 @@ fn stored_length(
         record.ts = record.ts.widened(entries);
     };
     let (before, after) = events.split_at(events.len() / 2);
-    let wider = subject.replay(&[before, &changed(after, widen)].concat()).ok()?;
+    let wider = subject.replay(&[before, &map_records(after, widen)].concat()).ok()?;
+
     // A value can also differ by chance, for example in the order of a list that `answer` sorts.
     let is_longer = format!("{wider:?}").len() > format!("{value:?}").len();
-    let is_stable = || (0..2).all(|_| subject.replay(events).is_ok_and(|again| again == *value));
-    (*value != wider && is_longer && is_stable()).then(|| {
+    let is_reproducible =
+        || (0..2).all(|_| subject.replay(events).is_ok_and(|again| again == *value));
+    (*value != wider && is_longer && is_reproducible()).then(|| {
         vec![
-            format!("The value is {}.", short(value)),
-            format!("With one more member, it is {}.", short(&wider)),
+            format!("The value is {}.", short_debug(value)),
+            format!("With one more member, it is {}.", short_debug(&wider)),
         ]
     })
 }
@@ -109,16 +127,16 @@ fn stored_length(
 pub fn without_large_numbers(text: &str) -> String {
     let pieces = text.split_inclusive(|c: char| !c.is_ascii_digit());
     let is_large = |piece: &str| numbers_in(piece).any(|number| number >= TIME_MIN);
-    pieces
-        .map(
-            |piece| {
-                if is_large(piece) { piece.trim_start_matches(char::is_numeric) } else { piece }
-            },
-        )
-        .collect()
+
+    let mut result = String::new();
+    for piece in pieces {
+        let kept = if is_large(piece) { piece.trim_start_matches(char::is_numeric) } else { piece };
+        result.push_str(kept);
+    }
+    result
 }
 
-fn operations_of(events: &[Event]) -> String {
+fn format_operations(events: &[Event]) -> String {
     let records = events.iter().filter_map(Event::record);
     format!("{:?}", records.map(|record| &record.decided.op).collect::<Vec<_>>())
 }
@@ -134,6 +152,8 @@ fn present_time_in(text: &str, operations: &str) -> Option<String> {
     let is_now = |number: u128| {
         UNITS_NS.iter().any(|unit| number.abs_diff(now / unit) <= CLOCK_TOLERANCE.as_nanos() / unit)
     };
+
+    // A number near those in the operations could be computed from them, so require ten times as much.
     let largest = numbers_in(operations).max().unwrap_or(0);
     let number = numbers_in(text).find(|number| is_now(*number) && *number / 10 > largest);
     let date = || today().filter(|date| text.contains(date) && !operations.contains(date));

@@ -1,12 +1,14 @@
-//! Finds the variants of operations and queries that no run has had.
+//! Measures coverage: finds the enum variants of operations and queries that the search has never exercised.
 //!
-//! The module follows the JSON of each request through the schema. The schema hides tagged enums, so there it
-//! asks serde: it replaces one name by an unknown one, and the error then lists all variants of that place.
+//! The module walks the JSON form of each request alongside the schema of its type. A *place* is a path in
+//! the schema, such as `operation.Draw.shapes`, and a *pointer* is a JSON pointer into the request. The
+//! schema cannot see inside tagged enums. There, the module replaces a name by an unknown one, and reads the
+//! list of variants from serde's error message.
 
 use chinwag_proto::Datum;
 use chinwag_reflect::{
-    erased::{ErasedOp, ErasedQuery, ServiceTable},
-    tracer::{OPAQUE, described, parts_of, places_in},
+    erased::{ErasedOp, ErasedQuery, ServiceVTable},
+    tracer::{OPAQUE, parse_places, resolve_place, split_description},
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,25 +16,28 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A name that no variant has.
 const UNKNOWN: &str = "?";
 
-/// The variants in the requests of one version of a service so far.
-pub struct Variants {
-    service: &'static ServiceTable,
-    /// The description of each place of the types.
+/// Tracks which enum variants the requests to one version of a service have used.
+pub struct VariantCoverage {
+    service: &'static ServiceVTable,
+    /// The description of the type at each place, such as `enum Open, Paid`.
     schema: BTreeMap<String, String>,
-    /// For each enum, by its place and its variants: those that a request has had, and their aliases.
+    /// The variants used so far, including their aliases. An enum is identified by its place and its full
+    /// list of variants.
     enums: BTreeMap<(String, Vec<String>), BTreeSet<String>>,
-    /// The places in the schema and in the JSON at which each name was seen.
+    /// The combinations of place, pointer and name that have already been examined.
     seen: BTreeSet<[String; 3]>,
-    /// The words in the requests that JSON cannot express. Any of them can be a variant.
+    /// The words in the `Debug` text of requests that have no JSON form. A variant with such a name counts as
+    /// used.
     pub words: BTreeSet<String>,
 }
 
-/// Reads a request with another name at this JSON pointer, and tells whether it stays the same.
+/// Deserializes the request after replacing the name at a JSON pointer, and returns whether the result equals
+/// the original. The arguments are the pointer and the new name.
 type Rename<'a> = &'a dyn Fn(&str, &str) -> serde_json::Result<bool>;
 
-impl Variants {
-    pub fn new(service: &'static ServiceTable) -> Self {
-        let schema = places_in(&(service.describe)());
+impl VariantCoverage {
+    pub fn new(service: &'static ServiceVTable) -> Self {
+        let schema = parse_places(&(service.describe)());
         Self {
             service,
             schema,
@@ -42,7 +47,7 @@ impl Variants {
         }
     }
 
-    /// Notes the variants in these requests, and in the fence.
+    /// Marks the variants in these requests as used, and those in the service's fence (its ordered no-op).
     pub fn add<'a>(
         &mut self,
         ops: impl Iterator<Item = &'a ErasedOp>,
@@ -54,53 +59,52 @@ impl Variants {
         });
     }
 
-    /// Returns the other variants of all enums that the requests have had, or could have had in the place of
-    /// a
-    /// `None` or in an empty collection.
+    /// Returns the unused variants of all enums in the requests. This includes enums that only occur inside
+    /// an option or a collection which the requests have left empty.
     pub fn missing(&self) -> Vec<String> {
-        let of_each =
-            self.enums.iter().map(|((_, all), had)| all.iter().filter(|name| !had.contains(*name)));
-        of_each.flatten().filter(|name| !self.words.contains(&plain(name))).cloned().collect()
+        let unused = self
+            .enums
+            .iter()
+            .map(|((_, all), used)| all.iter().filter(|name| !used.contains(*name)));
+        unused.flatten().filter(|name| !self.words.contains(&normalize(name))).cloned().collect()
     }
 
     fn add_one<T: Datum>(&mut self, place: &str, request: &T) {
         let json = serde_json::to_value(request).unwrap_or_else(|_| {
             let text = format!("{request:?}");
-            self.words.extend(text.split(|c: char| !c.is_alphanumeric()).map(plain));
+            self.words.extend(text.split(|c: char| !c.is_alphanumeric()).map(normalize));
             Value::Null
         });
+
         let rename = |pointer: &str, name: &str| {
             serde_json::from_value::<T>(renamed(&json, pointer, name)).map(|read| read == *request)
         };
         self.visit(place, "", &json, &rename, &mut BTreeSet::new());
     }
 
-    /// Visits a part of a request. With `Null`, it visits the places that the request has left empty.
-    /// `passed` has these so far, because types can be recursive.
+    /// Visits a part of a request. If `json` is `Null`, it walks only the schema, to find the enums in a part
+    /// that the request has left empty. `visited` keeps that walk from looping in recursive types.
     fn visit(
         &mut self,
         place: &str,
         pointer: &str,
         json: &Value,
         rename: Rename<'_>,
-        passed: &mut BTreeSet<String>,
+        visited: &mut BTreeSet<String>,
     ) {
-        let (place, description) = described(&self.schema, place).unwrap_or((place, ""));
+        let (place, description) = resolve_place(&self.schema, place).unwrap_or((place, ""));
         let place = place.to_owned();
-        let (kind, parts) = parts_of(description);
+        let (kind, parts) = split_description(description);
         let kind = kind.to_owned();
-        if json.is_null() && !passed.insert(place.clone()) {
+        if json.is_null() && !visited.insert(place.clone()) {
             return;
         }
-        let mut visit = |all: &mut Self, part: &str, step: &str, json: &Value| {
-            all.visit(
-                &format!("{place}.{part}"),
-                &format!("{pointer}{step}"),
-                json,
-                rename,
-                passed,
-            );
+
+        let mut visit = |this: &mut Self, part: &str, step: &str, json: &Value| {
+            let inner_place = format!("{place}.{part}");
+            this.visit(&inner_place, &format!("{pointer}{step}"), json, rename, visited);
         };
+
         match (kind.as_str(), json) {
             ("enum", _) => {
                 self.enums.entry((place.clone(), parts.clone())).or_default();
@@ -119,18 +123,15 @@ impl Variants {
             }
             ("list" | "tuple", Value::Array(elements)) => {
                 for (index, element) in elements.iter().enumerate() {
-                    visit(
-                        self,
-                        parts.get(index).unwrap_or(&parts[0]),
-                        &format!("/{index}"),
-                        element,
-                    );
+                    let part = parts.get(index).unwrap_or(&parts[0]);
+                    visit(self, part, &format!("/{index}"), element);
                 }
                 visit(self, "item", "", &Value::Null);
             }
             ("map", Value::Object(entries)) if self.schema[&format!("{place}.key")] != OPAQUE => {
                 for (key, value) in entries {
-                    // No pointer leads to a key.
+                    // A JSON pointer cannot address a key, so use an invalid one, which `note_name`
+                    // recognises.
                     visit(self, "key", "/~", &key.as_str().into());
                     visit(self, "value", &step_to(key), value);
                 }
@@ -141,6 +142,7 @@ impl Variants {
         }
     }
 
+    /// Visits a part that the schema does not describe, in which any name could be a variant.
     fn visit_opaque(&mut self, place: &str, pointer: &str, json: &Value, rename: Rename<'_>) {
         self.note_name(place, pointer, json, rename, None);
         for (index, element) in json.as_array().into_iter().flatten().enumerate() {
@@ -151,8 +153,8 @@ impl Variants {
         }
     }
 
-    /// Notes a text, or the only key of an object, if it is a variant. `all` has the variants of its enum if
-    /// the schema knows them.
+    /// Marks a string, or the only key of an object, as used if it names a variant. `all` lists the variants
+    /// of its enum if the schema knows them.
     fn note_name(
         &mut self,
         place: &str,
@@ -167,18 +169,19 @@ impl Variants {
         if !self.seen.insert([place, pointer, name].map(str::to_owned)) {
             return;
         }
-        let Some(all) = all.or_else(|| expected_in(&rename(pointer, UNKNOWN).err()?)) else {
+
+        let Some(all) = all.or_else(|| expected_variants(&rename(pointer, UNKNOWN).err()?)) else {
             return;
         };
         let is_alias =
             |other: &&String| !pointer.contains("/~") && rename(pointer, other).unwrap_or(false);
-        let had: Vec<_> = all.iter().filter(is_alias).cloned().chain([name.to_owned()]).collect();
-        self.enums.entry((place.into(), all)).or_default().extend(had);
+        let used: Vec<_> = all.iter().filter(is_alias).cloned().chain([name.to_owned()]).collect();
+        self.enums.entry((place.into(), all)).or_default().extend(used);
     }
 }
 
-/// Returns a name without its case and separators, in which `Debug` and serde can differ.
-fn plain(name: &str) -> String {
+/// Normalizes a name's case and separators, because `Debug` and serde can spell it differently.
+fn normalize(name: &str) -> String {
     name.to_lowercase().replace(['_', '-'], "")
 }
 
@@ -200,7 +203,7 @@ fn renamed(json: &Value, pointer: &str, name: &str) -> Value {
 }
 
 /// Returns the names in serde's error ``unknown variant `?`, expected one of `Add`, `Check`, `Remove` ``.
-fn expected_in(error: &serde_json::Error) -> Option<Vec<String>> {
+fn expected_variants(error: &serde_json::Error) -> Option<Vec<String>> {
     let text = error.to_string();
     let (_, names) = text.split_once(&format!("unknown variant `{UNKNOWN}`, expected"))?;
     Some(names.split('`').skip(1).step_by(2).map(str::to_owned).collect())
@@ -243,7 +246,7 @@ mod tests {
     }
 
     fn missing<T: Datum>(ops: Vec<T>) -> String {
-        let mut variants = Variants::new(ServiceTable::of::<With<T>>());
+        let mut variants = VariantCoverage::new(ServiceVTable::for_service::<With<T>>());
         let ops: Vec<_> = ops.into_iter().map(ErasedOp::new::<With<T>>).collect();
         let queries = [Shape::Dot, Shape::Circle(1)].map(ErasedQuery::new::<With<T>>);
         variants.add(ops.iter(), queries.into_iter());

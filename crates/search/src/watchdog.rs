@@ -8,13 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The time between two looks at the present call. The watchdog counts its looks and not the time, so that a
+/// How often the watchdog polls the current call. It counts polls instead of measuring time, so that a
 /// suspended process does not count as hung.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A call hangs after this number of looks, or after the smaller one if the deadline has passed.
-const LOOKS_MAX: u32 = 50;
-const LATE_LOOKS_MAX: u32 = 10;
+/// A call counts as hung after this many polls.
+const POLLS_MAX: u32 = 50;
+/// Replaces [`POLLS_MAX`] once the deadline of the check has passed.
+const LATE_POLLS_MAX: u32 = 10;
 
 thread_local! {
     static CALL: Arc<Mutex<Option<Call>>> = Arc::default();
@@ -23,24 +24,32 @@ thread_local! {
 struct Call {
     path: Path,
     method: &'static str,
-    looks: u32,
+    polls: u32,
 }
 
-/// Runs a search while the watchdog looks at its calls.
+/// Runs a search while a watchdog thread monitors the calls that it makes through [`watch`].
 pub fn guard<T>(on_hang: OnHang<'_>, deadline: Option<Instant>, search: impl FnOnce() -> T) -> T {
-    let present = CALL.with(Arc::clone);
+    let current = CALL.with(Arc::clone);
     // An earlier search in this thread can have ended with a panic.
-    *lock(&present) = None;
+    *lock(&current) = None;
+
     thread::scope(|scope| {
+        // Dropping the sender at the end of the search stops the watchdog.
         let (_running, ended) = mpsc::channel::<()>();
         scope.spawn(move || {
-            while ended.recv_timeout(LOOK_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
-                let mut call = lock(&present);
-                let Some(Call { path, method, looks }) = &mut *call else { continue };
-                *looks += 1;
+            while ended.recv_timeout(POLL_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let mut call = lock(&current);
+                let Some(Call { path, method, polls }) = &mut *call else { continue };
+                *polls += 1;
+
                 let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-                if *looks >= if is_late { LATE_LOOKS_MAX } else { LOOKS_MAX } {
-                    return on_hang(Counterexample::of_hang(path, method, LOOK_INTERVAL * *looks));
+                let polls_max = if is_late { LATE_POLLS_MAX } else { POLLS_MAX };
+                if *polls >= polls_max {
+                    return on_hang(Counterexample::from_hang(
+                        path,
+                        method,
+                        POLL_INTERVAL * *polls,
+                    ));
                 }
             }
         });
@@ -48,12 +57,13 @@ pub fn guard<T>(on_hang: OnHang<'_>, deadline: Option<Instant>, search: impl FnO
     })
 }
 
-/// Calls a method of the service, for the value after the events of `path` or for the last of them.
+/// Runs a call of the service under the watchdog. If it hangs, the report shows `method` and the events of
+/// `path`.
 pub fn watch<T>(path: &Path, method: &'static str, call: impl FnOnce() -> T) -> T {
-    CALL.with(|present| {
-        *lock(present) = Some(Call { path: path.clone(), method, looks: 0 });
+    CALL.with(|current| {
+        *lock(current) = Some(Call { path: path.clone(), method, polls: 0 });
         let result = call();
-        *lock(present) = None;
+        *lock(current) = None;
         result
     })
 }

@@ -1,14 +1,15 @@
-//! A bank account with forced withdrawals, and the naive one without, as a counterexample.
+//! Two bank accounts that show why some updates need consensus. [`BankAccount`] orders its withdrawals and is
+//! never overdrawn. [`NaiveAccount`] does not order them, so its replicas can diverge.
 
 use chinwag_proto::{AppliedUpdate, Encoding, Order, Service};
 use serde::{Deserialize, Serialize};
 
 /// An account that is never overdrawn.
 ///
-/// Deposits are causal: one replica is enough to take them. Withdrawals are [`Order::Forced`]: a majority of
-/// the replicas puts them into one order, and the leader refuses those for which the balance is too low.
-/// Every replica then applies the same decisions. Interest is [`Order::Immediate`]: no deposit runs before it
-/// on one replica and after it on another.
+/// Deposits are causal, so a single replica can accept them. Withdrawals are [`Order::Forced`]: consensus
+/// puts them into one order, and the leader refuses those for which the balance is too low. Every replica
+/// then applies the same decisions. Interest is [`Order::Immediate`], which also orders it against deposits,
+/// so that all replicas compute it from the same balance.
 ///
 /// ```
 /// # mod chinwag {
@@ -80,9 +81,10 @@ impl Service for BankAccount {
             BankOp::Withdraw(amount) => i64::from(*amount),
             BankOp::Deposit(_) | BankOp::Refused(_) | BankOp::Interest(_) => 0,
         };
-        let taken: i64 = so_far.iter().map(amount).sum();
+        let already_withdrawn: i64 = so_far.iter().map(amount).sum();
+
         match *op {
-            BankOp::Withdraw(wanted) if taken + amount(op) > self.balance => {
+            BankOp::Withdraw(wanted) if already_withdrawn + amount(op) > self.balance => {
                 BankOp::Refused(wanted)
             }
             _ => op.clone(),
@@ -106,11 +108,13 @@ impl Service for BankAccount {
     }
 }
 
-/// An account whose withdrawals are causal: the counterexample of the published description.
+/// A deliberately broken account whose withdrawals are causal. It is the textbook example of an operation for
+/// which causal order is too weak.
 ///
 /// To refuse a withdrawal, an update must read the balance. Two replicas that apply the same deposit and
 /// withdrawal in different orders then disagree forever about the withdrawal. This violates the law of
-/// [`Service`], and the model `bank-naive` shows it. [`BankAccount`] does it right.
+/// [`Service`] that concurrent updates commute, as the model `bank-naive` shows. [`BankAccount`] is the
+/// correct version.
 ///
 /// ```
 /// # mod chinwag {

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A bulletin board whose posts are never deleted.
 ///
-/// No reply is shown before its post, and posts of one thread level are shown in an order that
-/// every reader sees and that puts causes before effects.
+/// No reply is shown before its post. All clients see the replies to one post in the same order, in which
+/// each reply follows those that its author had seen.
 ///
-/// Updates commute, because posts are only added to a set. Their place in it is given by `prev` and the id,
-/// which all records of an update share; which of its timestamps a replica sees first does not matter. A
-/// reply to a post that its author cannot have seen is kept and shown when that post arrives.
+/// Updates commute, because posts are only added to a sorted set. The sort key consists of the update's
+/// dependencies (`prev`) and its identifier. Unlike the timestamp, both stay the same if the client retries
+/// at another replica. A reply that arrives before its post is kept, and shown once the post arrives.
 ///
-/// A post has the identifier of its update, so a service that contains a board adds one post in each update.
+/// A post is identified by its update, so a service that embeds a board must add at most one post per update.
 ///
 /// ```
 /// # mod chinwag {
@@ -34,13 +34,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BulletinBoard {
-    posts: BTreeSet<Posted>,
+    posts: BTreeSet<StoredPost>,
 }
 
 /// The update of a [`BulletinBoard`]: a new post.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Post {
-    /// The post that it answers, by its [`Shown::id`]. `None` starts a new thread.
+    /// The [`Shown::id`] of the post to which this one replies. `None` starts a new thread.
     pub reply_to: Option<RequestId>,
     /// The text.
     pub text: String,
@@ -60,15 +60,17 @@ impl Post {
 
 /// A stored post. The derived `Ord` is the order of display.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-struct Posted {
-    /// The weight of `prev`. A post that the author had seen weighs less, because this `prev` covers its
-    /// timestamp, which is greater than its own `prev`. So ascending weight puts causes first.
+struct StoredPost {
+    /// The sum of the entries of the update's `prev`. Every post that the author had seen has a smaller
+    /// weight, because this `prev` covers that post's timestamp, which exceeds that post's own `prev`.
+    /// Sorting by weight therefore puts causes first.
     weight: u128,
     id: RequestId,
     post: Post,
 }
 
-/// A post as shown. Flat, so that no depth of replies can exhaust the stack of the decoder.
+/// A post in the answer to a query. The answer is a flat list rather than a tree, so that deeply nested
+/// replies cannot overflow the decoder's stack.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Shown {
     /// The identifier of the post, for replies.
@@ -84,13 +86,13 @@ impl Service for BulletinBoard {
     const ENCODING: Encoding = Encoding::Compact;
     type Op = Post;
     type Query = ();
-    /// The posts, each followed by its replies; causes first among the replies to one post.
+    /// All posts, each followed by its replies in causal order.
     type Answer = Vec<Shown>;
 
     fn apply(&mut self, update: AppliedUpdate<'_, Post>) {
         let weight = update.prev.weight();
         let post = update.op.clone();
-        self.posts.insert(Posted { weight, id: update.id, post });
+        self.posts.insert(StoredPost { weight, id: update.id, post });
     }
 
     fn concerns(_: &Post, (): &()) -> Option<bool> {
@@ -102,18 +104,19 @@ impl Service for BulletinBoard {
     }
 
     fn answer(&self, (): &()) -> Vec<Shown> {
-        let mut replies: BTreeMap<Option<RequestId>, Vec<&Posted>> = BTreeMap::new();
+        let mut replies: BTreeMap<Option<RequestId>, Vec<&StoredPost>> = BTreeMap::new();
         for posted in self.posts.iter().rev() {
             replies.entry(posted.post.reply_to).or_default().push(posted);
         }
+
         let mut shown = Vec::new();
-        // Posts that are still to be shown, the next one last. A post that answers itself is never due.
-        let mut due: Vec<(usize, &Posted)> = Vec::new();
-        due.extend(replies.remove(&None).into_iter().flatten().map(|posted| (0, posted)));
-        while let Some((depth, Posted { id, post, .. })) = due.pop() {
+        // Traverse the threads depth first. A post that replies to itself is never reached.
+        let mut stack: Vec<(usize, &StoredPost)> = Vec::new();
+        stack.extend(replies.remove(&None).into_iter().flatten().map(|posted| (0, posted)));
+        while let Some((depth, StoredPost { id, post, .. })) = stack.pop() {
             shown.push(Shown { id: *id, depth, text: post.text.clone() });
-            let answers = replies.remove(&Some(*id)).into_iter().flatten();
-            due.extend(answers.map(|posted| (depth + 1, posted)));
+            let children = replies.remove(&Some(*id)).into_iter().flatten();
+            stack.extend(children.map(|posted| (depth + 1, posted)));
         }
         shown
     }

@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 
 /// The sum of all amounts added, positive and negative.
 ///
-/// Updates commute, because addition modulo 2^128 is commutative. (Saturating addition is not: at the
-/// maximum, +1 and -1 leave another sum than -1 and +1.) No sum of fewer than 2^64 updates wraps.
+/// Updates commute, because addition modulo 2^128 is commutative. Saturating addition would not commute: at
+/// the maximum, adding +1 and then -1 gives a different sum than the reverse order. It takes at least 2^64
+/// updates for the sum to wrap around.
 ///
 /// ```
 /// # mod chinwag {
@@ -26,8 +27,8 @@ pub struct Counter(i128);
 
 impl Service for Counter {
     const NAME: &str = "counter";
-    /// The amount to add.
     const ENCODING: Encoding = Encoding::Compact;
+    /// The amount to add.
     type Op = i64;
     type Query = ();
     /// The total.

@@ -1,4 +1,5 @@
-//! Replicated data types that come with chinwag.
+//! The ready-made services that come with chinwag, and the CRDTs in [`data`] for building your own. A
+//! *service* is the replicated state machine that a cluster runs.
 //!
 //! | service | value | concurrent updates |
 //! |---|---|---|
@@ -23,9 +24,9 @@ pub use counter::Counter;
 pub use or_set::{OrSet, OrSetOp};
 pub use stamps::Stamps;
 pub use store::{
-    BATCH_LEN_MAX, Blob, Changes, Condition, Context, Cursor, ElementPage, Elements, Eviction,
-    Expired, FOLD_AFTER_MS, Fold, Item, LOCK_QUEUE_MAX, NoContext, NoCursor, NoVersion, PAGE_BYTES,
-    Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, Version,
+    BATCH_LEN_MAX, Blob, Changes, Condition, Cursor, ElementPage, Elements, Eviction, Expired,
+    FOLD_AFTER_MS, Fold, Item, LOCK_QUEUE_MAX, NoContext, NoCursor, NoVersion, PAGE_BYTES, Page,
+    ReadContext, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, Version,
 };
 #[doc(hidden)]
 pub use store::{binary, checked_ttl_ms};

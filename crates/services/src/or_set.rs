@@ -29,7 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OrSet {
-    /// The surviving additions of each element: pairwise concurrent, ascending by id, at least one.
+    /// The additions of each element that have not been removed. Invariant: each list is non-empty and sorted
+    /// by identifier, and its additions are pairwise concurrent.
     additions: BTreeMap<String, Vec<(RequestId, Stamps)>>,
 }
 
@@ -53,13 +54,16 @@ impl Service for OrSet {
     fn apply(&mut self, update: AppliedUpdate<'_, OrSetOp>) {
         let (OrSetOp::Add(element) | OrSetOp::Remove(element)) = update.op;
         let mut additions = self.additions.remove(element).unwrap_or_default();
-        // Also for `Add`: a client that has seen the new addition has seen the replaced ones. An addition
-        // with this identifier exists if a service applies several operations of the set in one update.
+
+        // An `Add` also drops the additions that it has seen, because a client that sees the new addition has
+        // seen those too. An addition with this update's own identifier can exist if an enclosing service
+        // applies several set operations in one update.
         additions.retain(|(id, stamps)| *id != update.id && !stamps.seen_by(update.prev));
         if let OrSetOp::Add(_) = update.op {
-            additions.push((update.id, Stamps::of(update.ts)));
+            additions.push((update.id, Stamps::new(update.ts)));
             additions.sort();
         }
+
         if !additions.is_empty() {
             self.additions.insert(element.clone(), additions);
         }

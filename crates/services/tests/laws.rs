@@ -1,4 +1,5 @@
-//! The shipped services obey the law of services, and the check of the law finds services that break it.
+//! Tests that the shipped services obey the *law of services*: replicas that apply the same updates in any
+//! causal order reach the same value. Also tests that the checker catches services which break this law.
 
 use chinwag_proto::{AppliedUpdate, ClientId, RequestId, Samples, Serial, Service, Timestamp};
 use chinwag_search::{Check, Counterexample, Failure, Mistake};
@@ -24,7 +25,7 @@ fn texts() -> Vec<StoreOp> {
 }
 
 /// Returns operations of all kinds on one key.
-fn mixed(store: &Store) -> Vec<StoreOp> {
+fn mixed_operations(store: &Store) -> Vec<StoreOp> {
     let key = "a".to_owned();
     let x = "x".to_owned();
     let StoreAnswer::Values(values) = store.answer(&StoreQuery::Lookup("a".into())) else {
@@ -35,6 +36,7 @@ fn mixed(store: &Store) -> Vec<StoreOp> {
         _ => None,
     });
     let places: Vec<_> = items.flatten().map(|(place, _)| place).collect();
+
     let between =
         |after: Option<&data::Place>, before: Option<&data::Place>| StoreOp::PushBetween {
             key: "a".into(),
@@ -46,6 +48,7 @@ fn mixed(store: &Store) -> Vec<StoreOp> {
     let pull = places
         .first()
         .map(|place| StoreOp::Pull { key: key.clone(), place: Box::new(place.clone()) });
+
     let others = [
         put("a", "1"),
         StoreOp::Delete(key.clone()),
@@ -60,7 +63,7 @@ fn mixed(store: &Store) -> Vec<StoreOp> {
     others.into_iter().chain(pull).collect()
 }
 
-fn registers() -> Samples<Store> {
+fn text_samples() -> Samples<Store> {
     let get = |key: &str| StoreQuery::Lookup(key.into());
     let keys = StoreQuery::Keys(Page::default());
     Samples::new().operations(|_| texts()).queries([get("a"), get("b"), keys])
@@ -180,7 +183,7 @@ fn bank_account_obeys_the_law() {
 
 #[test]
 fn texts_of_the_store_obey_the_law() {
-    check_briefly(registers());
+    check_briefly(text_samples());
 }
 
 #[test]
@@ -188,11 +191,11 @@ fn texts_of_the_store_obey_the_law() {
 fn all_operations_of_the_store_obey_the_law() {
     let entries = StoreQuery::Entries(Page::default());
 
-    check_briefly(Samples::<Store>::new().operations(mixed).queries([entries]));
+    check_briefly(Samples::<Store>::new().operations(mixed_operations).queries([entries]));
 }
 
-/// Checks a service that breaks the law.
-fn broken<S: Service>(samples: Samples<S>) -> Counterexample {
+/// Returns the counterexample for a service that is expected to break the law.
+fn find_counterexample<S: Service>(samples: Samples<S>) -> Counterexample {
     match samples.updates(3).random_histories(0).find_mistake() {
         Err(Failure::Mistake(found)) => found,
         other => panic!("{other:?}"),
@@ -204,15 +207,20 @@ fn services_that_break_the_law_are_found() {
     let withdraw = || vec![NaiveOp::Deposit(1), NaiveOp::Withdraw(1)];
 
     let found = [
-        broken(Samples::<NaiveAccount>::new().operations(move |_| withdraw()).queries([()])),
-        broken(Samples::<OneStampSet>::new().operations(|_| vec![true, false]).queries([()])),
+        find_counterexample(
+            Samples::<NaiveAccount>::new().operations(move |_| withdraw()).queries([()]),
+        ),
+        find_counterexample(
+            Samples::<OneStampSet>::new().operations(|_| vec![true, false]).queries([()]),
+        ),
     ];
 
-    let expected = [Mistake::Commutativity, Mistake::Repetition];
+    let expected = [Mistake::Commutativity, Mistake::Duplicate];
     assert_eq!(found.map(|found| found.mistake), expected);
 }
 
-/// Stores the timestamps of each update, but lacks the two methods that such a service needs.
+/// A broken service that stores each update's timestamp as a plain list. It ignores duplicates, and its value
+/// depends on the number of timestamp entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Arrivals(BTreeMap<RequestId, Vec<u64>>);
 
@@ -233,10 +241,11 @@ impl Service for Arrivals {
 #[test]
 fn mistakes_with_stored_timestamps_are_named() {
     let found = |query| {
-        broken(Samples::<Arrivals>::new().operations(|_| vec![()]).queries([query])).mistake
+        find_counterexample(Samples::<Arrivals>::new().operations(|_| vec![()]).queries([query]))
+            .mistake
     };
 
-    assert_eq!([found(true), found(false)], [Mistake::Repetition, Mistake::TimestampLength]);
+    assert_eq!([found(true), found(false)], [Mistake::Duplicate, Mistake::TimestampLength]);
 }
 
 /// A shared to-do list that assigns the state of an item directly, so the update that arrives last wins.
@@ -282,7 +291,8 @@ fn counterexample_shows_operations_and_answers() {
         list.0.keys().flat_map(changes).chain([TodoOp::Add("milk".into())]).collect()
     };
 
-    let found = broken(Samples::<TodoList>::new().operations(operations).queries([()]));
+    let found =
+        find_counterexample(Samples::<TodoList>::new().operations(operations).queries([()]));
 
     let expected = r#"concurrent updates do not commute
 
@@ -307,7 +317,7 @@ Remedy: "#;
 struct OneStampSet(BTreeMap<RequestId, Stamps>);
 
 impl Service for OneStampSet {
-    /// Whether to add the one element, else to remove it.
+    /// `true` adds the set's only element, and `false` removes it.
     type Op = bool;
     type Query = ();
     type Answer = bool;
@@ -315,7 +325,7 @@ impl Service for OneStampSet {
     fn apply(&mut self, update: AppliedUpdate<'_, bool>) {
         self.0.retain(|_, stamps| !stamps.seen_by(update.prev));
         if *update.op {
-            self.0.insert(update.id, Stamps::of(update.ts));
+            self.0.insert(update.id, Stamps::new(update.ts));
         }
     }
 
@@ -366,7 +376,7 @@ fn concurrent_values_stay_until_a_client_has_seen_them() {
     assert_eq!(get(&half), StoreAnswer::Values(vec!["b".into()]));
 
     map.apply(AppliedUpdate { op: &delete, id: id(2), prev: &both, ts: &ts2, time_ms: 0 });
-    assert_eq!(map, Store::default(), "nothing is left, tombstones neither");
+    assert_eq!(map, Store::default(), "nothing is left, not even a tombstone");
 }
 
 #[test]
@@ -400,6 +410,7 @@ fn compare_and_set_requires_the_expected_text() {
         assert!(decided == *op || decided == refused);
         decided == *op
     };
+
     let create = set(None, Some("a"));
     let replace = set(Some("a"), Some("b"));
     assert!(is_set(&store, &[], &create) && !is_set(&store, &[], &replace));
@@ -408,6 +419,7 @@ fn compare_and_set_requires_the_expected_text() {
 
     store.apply(AppliedUpdate { op: &create, id: id(0), prev: &nothing, ts: &ts0, time_ms: 0 });
     assert!(is_set(&store, &[], &replace) && !is_set(&store, &[], &create));
+
     store.apply(AppliedUpdate {
         op: &put("k", "c"),
         id: id(1),
@@ -416,6 +428,7 @@ fn compare_and_set_requires_the_expected_text() {
         time_ms: 0,
     });
     assert!(!is_set(&store, &[], &replace), "the key has two texts");
+
     store.apply(AppliedUpdate {
         op: &set(None, None),
         id: id(2),

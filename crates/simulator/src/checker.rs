@@ -1,5 +1,7 @@
-//! The interface of the checkers. `full` checks every property with the model checker's view.
-//! End-to-end runs and scripted tests make their own checks, and use [`Unchecked`].
+//! The interface through which a simulated cluster reports its steps and has them checked.
+//!
+//! [`full`] checks every property of the models. End-to-end runs and scripted tests make their own checks,
+//! and so use [`Unchecked`].
 
 pub mod full;
 
@@ -9,45 +11,45 @@ use crate::{
     plan::{Action, Plan},
 };
 use chinwag_node::{
-    protocol::{Change, ErasedOp, ManagerState, ServiceTable},
+    protocol::{Change, ErasedOp, ReplicaState, ServiceVTable},
     session::ClientSetup,
 };
 use chinwag_proto::{ClientId, ReplicaId, Service};
 use std::{marker::PhantomData, time::Duration};
 
-/// A client of a run: a deployed session, and notes about its requests and observations.
+/// A simulated client: a production session, and a record of what it has requested and observed.
 pub trait Workload {
-    /// Returns its session.
+    /// Returns the driver, which owns the client's session.
     fn driver(&mut self) -> &mut Driver;
 
     /// Processes the results of its session.
     fn poll(&mut self, now: Duration);
 
     /// Starts a request, or a message to another client.
-    fn ask(&mut self, now: Duration, action: Action);
+    fn start_action(&mut self, now: Duration, action: Action);
 
-    /// Receives a message from another client, which is encoded in these bytes.
-    fn hear(&mut self, now: Duration, from: ClientId, body: &[u8], bytes: &[u8]);
+    /// Receives a message from another client. `bytes` is the whole encoded message, and `body` its content.
+    fn on_client_message(&mut self, now: Duration, from: ClientId, body: &[u8], bytes: &[u8]);
 
     /// Ends the client's process. Another one continues the session, and outstanding requests are abandoned.
-    fn renew(&mut self, now: Duration, setup: ClientSetup);
+    fn restart(&mut self, now: Duration, setup: ClientSetup);
 
     /// Returns the number of requests that the client has not sent, or that have no result.
-    fn left(&self) -> usize;
+    fn pending_count(&self) -> usize;
 
     /// Returns whether all requests have a result.
     fn is_idle(&self) -> bool {
-        self.left() == 0
+        self.pending_count() == 0
     }
 }
 
-/// The step of a host for a batch of inputs.
+/// Describes how a host, which runs one replica, has handled one batch of inputs.
 pub struct HostStep<'a> {
     /// The replica.
     pub me: ReplicaId,
     /// The replica's state after the step.
-    pub state: &'a ManagerState,
-    /// The replica's inputs and messages.
+    pub state: &'a ReplicaState,
+    /// The messages that the replica received and sent.
     pub messages: &'a Messages,
     /// The changes for its storage.
     pub written: &'a [Vec<Change>],
@@ -55,11 +57,12 @@ pub struct HostStep<'a> {
     pub synced: bool,
     /// Whether the written data is really synced.
     pub truly_synced: bool,
-    /// Whether it stopped with an error. Then it sends nothing, and any part of the written data can remain.
+    /// Whether the host stopped with an error. It then sent nothing, and any part of `written` may be on
+    /// disk.
     pub stopped: bool,
 }
 
-/// The recovered state after power loss or the end of a process.
+/// The verdict on the state that a replica has recovered after a power loss or the end of its process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recovery {
     /// The state contains all updates that the replica has mentioned to others.
@@ -72,7 +75,7 @@ pub enum Recovery {
 
 /// The moment at which a run is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum CheckPhase {
     /// After an event.
     Any,
     /// When all replicas should be equal, although some links are severed.
@@ -81,10 +84,10 @@ pub enum Phase {
     End,
 }
 
-/// Checks a run by the properties of the protocol. By default, it checks nothing.
+/// Checks a run against the properties of the protocol. The default methods check nothing.
 pub trait Checker {
     /// The replicated service.
-    const SERVICE: &'static ServiceTable;
+    const SERVICE: &'static ServiceVTable;
     /// The type of the clients.
     type Workload: Workload;
 
@@ -94,8 +97,8 @@ pub trait Checker {
     /// Creates this client before its first request.
     fn workload(&self, client: u16, driver: Driver) -> Self::Workload;
 
-    /// The operation of a client that claims false dependencies. The replicas reject it, so it is never
-    /// applied.
+    /// Returns an arbitrary operation for an update with false dependencies. The replicas reject such an
+    /// update, so the operation is never applied.
     fn any_op(&self) -> Option<ErasedOp> {
         None
     }
@@ -104,18 +107,20 @@ pub trait Checker {
     fn on_step(&mut self, _step: HostStep<'_>) {}
 
     /// Compares the state with which a host was started with the states that it could have had.
-    fn check_recovery(&mut self, _me: ReplicaId, _state: &ManagerState) -> Recovery {
+    fn check_recovery(&mut self, _me: ReplicaId, _state: &ReplicaState) -> Recovery {
         Recovery::Complete
     }
 
-    /// Returns the violated property, if any. `vanished` clients need no answer. `checked` omits replicas
-    /// that may have lost state, and contains all replicas at the end.
+    /// Returns the violated property, if any.
+    ///
+    /// `vanished` marks the clients that have gone away, and so need no answer. `checked` marks the replicas
+    /// to check: it is false for those that may have lost state, and true for all at the end of a run.
     fn violation(
         &mut self,
-        _callers: &[Self::Workload],
+        _workloads: &[Self::Workload],
         _vanished: &[bool],
-        _judged: &[bool],
-        _moment: Phase,
+        _checked: &[bool],
+        _phase: CheckPhase,
     ) -> Option<String> {
         None
     }
@@ -126,14 +131,14 @@ pub trait Checker {
     }
 }
 
-/// Leaves all checks to the owner of the cluster, and has no clients of a plan.
+/// A checker that checks nothing, for callers that bring their own clients and checks.
 pub struct Unchecked<S>(PhantomData<S>);
 
-/// The client of a cluster without clients.
+/// The uninhabited client type of [`Unchecked`].
 pub enum NoWorkload {}
 
 impl<S: Service> Checker for Unchecked<S> {
-    const SERVICE: &'static ServiceTable = ServiceTable::of::<S>();
+    const SERVICE: &'static ServiceVTable = ServiceVTable::for_service::<S>();
     type Workload = NoWorkload;
 
     fn new(_: &Plan, _: &ClusterConfig) -> Self {
@@ -152,13 +157,13 @@ impl Workload for NoWorkload {
 
     fn poll(&mut self, _: Duration) {}
 
-    fn ask(&mut self, _: Duration, _: Action) {}
+    fn start_action(&mut self, _: Duration, _: Action) {}
 
-    fn hear(&mut self, _: Duration, _: ClientId, _: &[u8], _: &[u8]) {}
+    fn on_client_message(&mut self, _: Duration, _: ClientId, _: &[u8], _: &[u8]) {}
 
-    fn renew(&mut self, _: Duration, _: ClientSetup) {}
+    fn restart(&mut self, _: Duration, _: ClientSetup) {}
 
-    fn left(&self) -> usize {
+    fn pending_count(&self) -> usize {
         0
     }
 }

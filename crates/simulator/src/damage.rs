@@ -1,4 +1,7 @@
-//! Rows that a host cannot read any more. The checks still see them, so they know what must not be lost.
+//! Simulates corruption on disk: some rows of the storage engine become unreadable.
+//!
+//! Only the reads of a host fail. The simulator's checks can still read the rows, so they know which data
+//! must not be lost.
 
 use crate::{disk::SharedCell, random::Random};
 use chinwag_node::storage::{Disk, Engine, Ingestion, StorageError};
@@ -6,7 +9,7 @@ use chinwag_proto::{EncodedRows, ReadFailure, Rows};
 use std::{cell::Cell, ops::Range, sync::Arc};
 
 thread_local! {
-    /// Whether a host is running in this thread, and not a check.
+    /// True while this thread runs the code of a host, and false while it runs a check.
     static IS_HOST: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -15,13 +18,13 @@ thread_local! {
 pub struct Damage {
     /// Selects the damaged keys.
     pub seed: u64,
-    /// Their share of all keys, in thousandths.
+    /// The share of keys that are damaged, in thousandths.
     pub permille: u64,
-    /// Whether the engine knows of the damage, from a read or a scrub.
+    /// Whether the engine has noticed the damage, in a read or in a background scan (a scrub).
     pub is_found: bool,
 }
 
-/// Runs a call of a host, whose reads meet the damage.
+/// Runs `call` as the code of a host, so that its reads of damaged rows fail.
 pub(crate) fn as_host<T>(call: impl FnOnce() -> T) -> T {
     IS_HOST.set(true);
     let result = call();
@@ -85,7 +88,8 @@ impl Engine for DamagedEngine {
 }
 
 impl DamagedRows {
-    fn read(&self, key: &[u8]) {
+    /// Unwinds with a read failure if a host is reading a damaged row.
+    fn check_readable(&self, key: &[u8]) {
         let mut damage = self.damage.lock();
         if IS_HOST.get() && damage.hits(key) {
             damage.is_found = true;
@@ -98,17 +102,17 @@ impl Damage {
     fn hits(&self, key: &[u8]) -> bool {
         let hash =
             || key.iter().fold(0, |hash: u64, byte| hash.wrapping_mul(257) ^ u64::from(*byte));
-        self.permille > 0 && Random::of(&[self.seed, hash()]).chance(self.permille)
+        self.permille > 0 && Random::from_seeds(&[self.seed, hash()]).chance(self.permille)
     }
 }
 
 impl Rows for DamagedRows {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.rows.get(key).inspect(|_| self.read(key))
+        self.rows.get(key).inspect(|_| self.check_readable(key))
     }
 
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
-        Box::new(self.rows.range(keys).inspect(|(key, _)| self.read(key)))
+        Box::new(self.rows.range(keys).inspect(|(key, _)| self.check_readable(key)))
     }
 
     fn bytes(&self) -> u64 {

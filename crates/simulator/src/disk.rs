@@ -1,14 +1,15 @@
-//! The disk of a simulated replica, with a record of its use. The storage on this disk is the deployed one.
+//! The disk of a simulated replica. The production storage runs on it, inside a wrapper that records each
+//! written change for the checker and can add a seeded bug.
 
 use crate::{
     damage::{Damage, DamagedEngine},
-    mutations::{DiskMutation, StorageMutation},
+    mutations::{DiskBug, StorageBug},
     random::Random,
 };
 use chinwag_node::{
-    protocol::{Change, ServiceTable},
+    protocol::{Change, ServiceVTable},
     storage::{
-        Checkpoint, Disk, Engine, FaultyDisk, FileStorage, Saved, Storage, StorageError,
+        Checkpoint, Disk, Engine, FaultyDisk, FileStorage, SavedState, Storage, StorageError,
         decode_changes, encode_changes, journal_name, journal_number,
     },
 };
@@ -25,22 +26,22 @@ pub struct SimDisk {
     /// The underlying disk, which can lose data, fill up and fail.
     pub disk: FaultyDisk,
     /// Whether syncs report success without any effect.
-    pub lies: bool,
+    pub fakes_syncs: bool,
     /// Whether a false sync was reported, so that confirmed data may be lost.
     pub has_faked_sync: bool,
     /// The rows that cannot be read. Copies of the disk share them.
     pub damage: SharedCell<Damage>,
     /// The seeded bug, if any.
-    pub mutation: Option<DiskMutation>,
+    pub bug: Option<DiskBug>,
     /// Whether there is written data for which no sync was reported.
     pub dirty: bool,
     /// Whether there is written data that was not really synced.
     pub truly_dirty: bool,
     /// The number of requested syncs.
     pub syncs: u64,
-    /// Receives the contents of the disk at power loss, while the caller cannot get the disk back from a
-    /// function.
-    pub left: Option<SharedCell<Option<FaultyDisk>>>,
+    /// If set, receives the contents of the disk at the moment of a power loss. This is needed during
+    /// recovery, because a function that fails there consumes the disk.
+    pub remains: Option<SharedCell<Option<FaultyDisk>>>,
 }
 
 impl SimDisk {
@@ -50,21 +51,22 @@ impl SimDisk {
     }
 
     /// Saves the contents if power is lost at the step that was just performed.
-    fn leave(&self) {
+    fn save_if_power_lost(&self) {
         let is_off = self.disk.fails_at.is_some_and(|at| self.disk.steps() >= at);
-        if let (Some(left), true) = (&self.left, is_off) {
-            left.lock().get_or_insert_with(|| self.disk.clone());
+        if is_off && let Some(remains) = &self.remains {
+            remains.lock().get_or_insert_with(|| self.disk.clone());
         }
     }
 
-    /// Returns the disk after power loss.
+    /// Returns the disk after a power loss. Unsynced data is split into pieces of `piece` bytes, and
+    /// `survives` decides which of them remain.
     pub fn lose_power(&self, piece: usize, survives: impl FnMut() -> bool) -> Self {
         let disk = self.disk.lose_power(piece, survives);
         Self {
             disk,
             has_faked_sync: self.has_faked_sync,
             damage: self.damage.clone(),
-            mutation: self.mutation,
+            bug: self.bug,
             ..Self::default()
         }
     }
@@ -76,62 +78,65 @@ impl Disk for SimDisk {
     }
 
     fn create(&mut self, name: &str) -> io::Result<()> {
-        let done = self.disk.create(name);
-        self.leave();
-        done
+        let result = self.disk.create(name);
+        self.save_if_power_lost();
+        result
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        // Other files count only after they are synced and renamed.
+        // Only the journal makes the disk dirty, because other files take effect only after a sync and a
+        // rename.
         if journal_number(name).is_some() {
             self.dirty = true;
             self.truly_dirty = true;
         }
-        let done = self.disk.write_at(name, offset, bytes);
-        self.leave();
-        done
+        let result = self.disk.write_at(name, offset, bytes);
+        self.save_if_power_lost();
+        result
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
         self.syncs += 1;
-        let mutations = match self.mutation {
-            Some(DiskMutation::SyncsEverySecondTime) => self.syncs.is_multiple_of(2),
-            Some(DiskMutation::SkipsDirectorySync) | None => false,
+        let bug_skips_sync = match self.bug {
+            Some(DiskBug::SyncsEverySecondTime) => self.syncs.is_multiple_of(2),
+            Some(DiskBug::SkipsDirectorySync) | None => false,
         };
-        self.has_faked_sync |= self.lies;
+        self.has_faked_sync |= self.fakes_syncs;
+
         let is_journal = journal_number(name).is_some();
-        if self.lies || mutations {
+        if self.fakes_syncs || bug_skips_sync {
             self.dirty &= !is_journal;
             return Ok(());
         }
-        let done = self.disk.sync(name);
-        self.leave();
-        done?;
+
+        let result = self.disk.sync(name);
+        self.save_if_power_lost();
+        result?;
         self.dirty &= !is_journal;
         self.truly_dirty &= !is_journal;
         Ok(())
     }
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
-        let done = self.disk.rename(from, to);
-        self.leave();
-        done
+        let result = self.disk.rename(from, to);
+        self.save_if_power_lost();
+        result
     }
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
-        let done = self.disk.remove(name);
-        self.leave();
-        done
+        let result = self.disk.remove(name);
+        self.save_if_power_lost();
+        result
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {
-        self.has_faked_sync |= self.lies;
-        if self.lies || self.mutation == Some(DiskMutation::SkipsDirectorySync) {
+        self.has_faked_sync |= self.fakes_syncs;
+        if self.fakes_syncs || self.bug == Some(DiskBug::SkipsDirectorySync) {
             Ok(())
         } else {
-            let done = self.disk.sync_directory();
-            self.leave();
-            done
+            let result = self.disk.sync_directory();
+            self.save_if_power_lost();
+            result
         }
     }
 
@@ -148,12 +153,12 @@ impl Disk for SimDisk {
     }
 }
 
-/// A value that a run shares with the storage or the observer that a host owns.
+/// A value that the simulator shares with a storage or an observer, which it has handed over to a host.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCell<T>(Arc<Mutex<T>>);
 
 impl<T: Default> SharedCell<T> {
-    /// Returns the value for a change.
+    /// Locks the value for reading or writing.
     pub fn lock(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -167,34 +172,35 @@ impl<T: Default> SharedCell<T> {
 /// The changes that the host passed to its storage since the last check, by batch.
 pub type Written = SharedCell<Vec<Vec<Change>>>;
 
-/// The deployed storage on a simulated disk. It can also simulate a seeded bug of the storage.
+/// The production storage on a simulated disk. It can also simulate a seeded bug of the storage.
 #[derive(Debug)]
 pub struct SimStorage {
-    /// The deployed storage.
+    /// The production storage.
     pub file: FileStorage<SimDisk>,
     /// The seeded bug, if any.
-    pub mutation: Option<StorageMutation>,
-    /// The replica and its group.
+    pub bug: Option<StorageBug>,
+    /// The replica's identifier, and the membership of its cluster.
     pub me: (ReplicaId, Membership),
     /// The written changes.
     pub written: Written,
     /// The batch that a seeded bug holds back.
-    pub late: Option<Vec<u8>>,
+    pub delayed_batch: Option<Vec<u8>>,
     /// Decides how long each checkpoint takes.
     pub random: Random,
-    /// How often the host is still told that the running checkpoint has not ended.
+    /// The number of further polls for which the running checkpoint is reported as unfinished.
     pub polls_left: u64,
     /// The service whose operations are in the journal.
-    pub service: &'static ServiceTable,
+    pub service: &'static ServiceVTable,
 }
 
 impl SimStorage {
-    /// A seeded bug: replaces the journal by an equal one, but the disk has no journal in between.
-    fn write_anew(&mut self) -> io::Result<()> {
+    /// Implements a seeded bug: rewrites the journal in place, so that a power loss in between destroys it.
+    fn rewrite_journal(&mut self) -> io::Result<()> {
         let disk = self.file.disk();
         let last = disk.names()?.iter().filter_map(|name| journal_number(name)).max();
         let name = &journal_name(last.unwrap_or(1));
         let Some(bytes) = disk.read(name)? else { return Ok(()) };
+
         disk.create(name)?;
         disk.sync_directory()?;
         disk.write_at(name, 0, &bytes)?;
@@ -214,30 +220,29 @@ impl SimStorage {
 }
 
 impl Storage for SimStorage {
-    fn load(&mut self) -> Result<Saved, StorageError> {
-        if self.mutation == Some(StorageMutation::RecoversByRewriting) {
-            self.write_anew().map_err(|error| StorageError::Io {
+    fn load(&mut self) -> Result<SavedState, StorageError> {
+        if self.bug == Some(StorageBug::RecoversByRewriting) {
+            self.rewrite_journal().map_err(|error| StorageError::Io {
                 doing: "write it anew",
                 path: PathBuf::from("journal"),
                 error,
             })?;
         }
+
         let mut saved = self.file.load()?;
-        match self.mutation {
-            Some(StorageMutation::DropsTheLastBatch) => drop(saved.batches.pop()),
-            Some(StorageMutation::IgnoresCheckpoint) => {
-                saved = Saved { batches: saved.batches, ..Saved::default() }
+        match self.bug {
+            Some(StorageBug::DropsTheLastBatch) => drop(saved.batches.pop()),
+            Some(StorageBug::IgnoresCheckpoint) => {
+                saved = SavedState { batches: saved.batches, ..SavedState::default() }
             }
-            Some(StorageMutation::IgnoresJournal) if saved.snapshot.is_some() => {
-                saved.batches.clear()
-            }
+            Some(StorageBug::IgnoresJournal) if saved.root.is_some() => saved.batches.clear(),
             _ => {}
         }
         Ok(saved)
     }
 
-    fn load_remains(&mut self) -> Result<Option<Saved>, StorageError> {
-        self.file.load_remains()
+    fn load_after_corruption(&mut self) -> Result<Option<SavedState>, StorageError> {
+        self.file.load_after_corruption()
     }
 
     fn check(&self) -> Result<(), StorageError> {
@@ -245,7 +250,8 @@ impl Storage for SimStorage {
     }
 
     fn append_summary(&mut self, summary: &[u8]) -> Result<(), StorageError> {
-        // No message waits for a summary, so the checks must not wait for its sync either.
+        // A summary does not make the disk dirty. No message waits for its sync, so the checks must not wait
+        // either.
         let SimDisk { dirty, truly_dirty, .. } = *self.file.disk();
         let appended = self.file.append_summary(summary);
         self.file.disk().dirty &= dirty;
@@ -258,15 +264,15 @@ impl Storage for SimStorage {
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
-        match self.mutation {
-            Some(StorageMutation::ReservesNothing) => Ok(()),
+        match self.bug {
+            Some(StorageBug::ReservesNothing) => Ok(()),
             _ => self.file.reserve(bytes),
         }
     }
 
     fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
-        match self.mutation {
-            Some(StorageMutation::ReservesNothing) => Ok(()),
+        match self.bug {
+            Some(StorageBug::ReservesNothing) => Ok(()),
             _ => self.file.reserve_for_update(bytes),
         }
     }
@@ -275,13 +281,14 @@ impl Storage for SimStorage {
         if let Ok(changes) = decode_changes(self.service, self.me.1, batch) {
             self.written.lock().push(changes);
         }
-        match self.mutation {
-            Some(StorageMutation::SkipsGossipRecords) => {
+
+        match self.bug {
+            Some(StorageBug::SkipsGossipRecords) => {
                 let kept = self.without_gossip(batch);
                 if kept.is_empty() { Ok(()) } else { self.file.append(&kept) }
             }
-            Some(StorageMutation::WritesLater) => {
-                let before = self.late.replace(batch.to_vec());
+            Some(StorageBug::WritesLater) => {
+                let before = self.delayed_batch.replace(batch.to_vec());
                 before.map_or(Ok(()), |before| self.file.append(&before))
             }
             _ => self.file.append(batch),
@@ -289,8 +296,8 @@ impl Storage for SimStorage {
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        match self.mutation {
-            Some(StorageMutation::NeverSyncs) => {
+        match self.bug {
+            Some(StorageBug::NeverSyncs) => {
                 self.file.disk().dirty = false;
                 Ok(())
             }
@@ -300,8 +307,8 @@ impl Storage for SimStorage {
 
     fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
         self.polls_left = self.random.pick(&[0, 0, 1, 5, 40]);
-        match self.mutation {
-            Some(StorageMutation::SkipsCheckpoints) => Ok(()),
+        match self.bug {
+            Some(StorageBug::SkipsCheckpoints) => Ok(()),
             _ => self.file.begin_checkpoint(checkpoint),
         }
     }
@@ -311,9 +318,9 @@ impl Storage for SimStorage {
             self.polls_left -= 1;
             return Ok(None);
         }
-        match self.mutation {
-            // The storage reports the rows of the checkpoint before.
-            Some(StorageMutation::SkipsCheckpoints) => Ok(Some(self.file.load()?.rows)),
+        match self.bug {
+            // The bug returns the rows of the previous checkpoint.
+            Some(StorageBug::SkipsCheckpoints) => Ok(Some(self.file.load()?.rows)),
             _ => self.file.finish_checkpoint(wait),
         }
     }

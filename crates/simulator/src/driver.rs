@@ -1,9 +1,9 @@
-//! The program of a simulated client: it submits requests to the deployed session, cancels some of them, and
-//! relies on the guarantees of their errors.
+//! The application program of a simulated client. It submits requests to a production session, cancels some
+//! of them, and trusts what each error says about the request's effect.
 //!
-//! After an error without effect, the program submits the request again. If the first update took effect
-//! nevertheless, the checkers see it applied twice. After an unknown outcome, the program submits nothing,
-//! because the session repeats the update and lets later requests wait for it. So the checkers expect all
+//! If an error says that the request had no effect, the program submits it again. Should the error be wrong,
+//! the checker sees the update applied twice. If the outcome is unknown, the program does not resubmit,
+//! because the session retries the update itself and holds later requests back. So the checker can demand all
 //! session guarantees, whatever fails in between.
 
 use crate::random::Random;
@@ -22,7 +22,8 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of requests in the session. It exceeds the protocol's limit, so that runs reach this one.
+/// The largest number of unfinished requests in the session. It exceeds the protocol's limit on requests in
+/// flight, so that runs exercise that limit.
 const OPEN_MAX: usize = Limits::STANDARD.in_flight + 16;
 
 /// The share of requests that the program cancels if they take too long, in thousandths.
@@ -32,16 +33,16 @@ const CANCELLED_PERMILLE: u64 = 100;
 const CANCEL_AFTER_MICROS: [u64; 3] = [2_000, 30_000, 500_000];
 
 /// How long the program waits after an error, so that refused requests do not circulate without a pause.
-const PAUSE: Duration = Duration::from_millis(50);
+const BACKOFF: Duration = Duration::from_millis(50);
 
-/// The timeout doubles after each error in a row, at most this often, so that a slow network still serves the
-/// program.
+/// How often the timeout doubles at most. It doubles with each consecutive error, so that requests eventually
+/// succeed on a slow network.
 const DOUBLINGS_MAX: u32 = 6;
 
 /// A session and its program.
 ///
-/// The program waits for its results before it sends its timestamp to another client. The deployed session
-/// does not know the addresses of other clients, because programs exchange its token themselves.
+/// The program can also send its timestamp to another client, once all its requests have been answered. The
+/// driver builds that message itself, because a production session does not talk to other clients.
 pub struct Driver {
     session: Session,
     codec: Codec,
@@ -56,8 +57,9 @@ pub struct Driver {
     /// The number of errors since the last success.
     errors: u32,
     events: Vec<Event>,
-    told: Vec<(ClientId, Message)>,
-    /// Whether another client has sent a bare timestamp, which the session may be unable to sign.
+    to_clients: Vec<(ClientId, Message)>,
+    /// Whether another client has sent a timestamp without a signature. The session may then be unable to put
+    /// all that it has seen into a token.
     was_told: bool,
     random: Random,
 }
@@ -68,7 +70,7 @@ impl Driver {
         let zero = setup.codec.membership.zero();
         Self {
             codec: setup.codec.with_types(),
-            random: Random::of(&[setup.client.0, 0xca9ce1]),
+            random: Random::from_seeds(&[setup.client.0, 0xca9ce1]),
             timeout: setup.give_up_after,
             errors: 0,
             session: open_session(setup, zero),
@@ -76,19 +78,20 @@ impl Driver {
             open: BTreeMap::new(),
             resume_at: None,
             events: Vec::new(),
-            told: Vec::new(),
+            to_clients: Vec::new(),
             was_told: false,
         }
     }
 
     /// Continues the session as another process. Returns the requests without a result, oldest first.
-    pub fn renew(&mut self, setup: ClientSetup) -> Vec<Request> {
+    pub fn restart(&mut self, setup: ClientSetup) -> Vec<Request> {
         let FrontEndState { in_flight, outbox, .. } = self.session.state();
         let sent = in_flight.values().map(|sent| &sent.request).chain(outbox).cloned();
-        let left = sent.chain(std::mem::take(&mut self.waiting)).collect();
+        let abandoned = sent.chain(std::mem::take(&mut self.waiting)).collect();
         self.open.clear();
         self.resume_at = None;
         self.codec = setup.codec.with_types();
+
         let token = self.session.token();
         let seen = self.session.seen().clone();
         if self.was_told {
@@ -97,7 +100,7 @@ impl Driver {
             self.session = open_session(setup, Timestamp::zero(seen.len()));
             self.session.merge_token(&token).expect("the token is of this cluster");
         }
-        left
+        abandoned
     }
 
     /// Starts a request.
@@ -120,15 +123,19 @@ impl Driver {
             }
             _ => {}
         }
+
         let earlier_events = self.events.len();
         self.step(now, |session| session.handle_message(now, bytes));
-        // The session reports no acknowledgement of a declined update, and none after an unknown outcome.
+
+        // The checker needs every acknowledgement, but the session reports none for a declined update or
+        // after an unknown outcome.
         if let Some((id, ts, decided)) = awaited_reply
             && !self.state().in_flight.contains_key(&id.serial.number)
             && self.events.len() == earlier_events
         {
             self.events.push(Event::Acknowledged { id, ts, decided });
         }
+
         self.submit_waiting(now);
     }
 
@@ -165,7 +172,7 @@ impl Driver {
     }
 
     /// Returns the number of requests without a result.
-    pub fn left(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         let state = self.session.state();
         state.in_flight.len() + state.outbox.len() + self.waiting.len()
     }
@@ -182,8 +189,8 @@ impl Driver {
     }
 
     /// Returns the messages to other clients.
-    pub fn take_told(&mut self) -> Vec<(ClientId, Message)> {
-        std::mem::take(&mut self.told)
+    pub fn take_client_messages(&mut self) -> Vec<(ClientId, Message)> {
+        std::mem::take(&mut self.to_clients)
     }
 
     fn submit_waiting(&mut self, now: Duration) {
@@ -196,16 +203,19 @@ impl Driver {
                 Request::Independent(op) => Operation::Independent(op),
                 Request::Query(query) => Operation::Query(query),
                 Request::Tell { to, body } if self.state().in_flight.is_empty() => {
-                    self.told.push((to, Message::Tell { ts: self.session.seen().clone(), body }));
+                    self.to_clients
+                        .push((to, Message::Tell { ts: self.session.seen().clone(), body }));
                     continue;
                 }
                 Request::Tell { .. } => return self.waiting.push_front(request),
             };
+
             let cancel_at = self.random.chance(CANCELLED_PERMILLE).then(|| {
                 let limit = self.random.pick(&CANCEL_AFTER_MICROS);
                 now + Duration::from_micros(self.random.below(limit))
             });
             self.session.set_timeout(self.timeout * (1 << self.errors.min(DOUBLINGS_MAX)));
+
             let first_new = self.state().next;
             let id =
                 self.session.submit(now, operation).expect("every request of a run can be sent");
@@ -220,7 +230,8 @@ impl Driver {
         self.handle_completions(now, first_new);
     }
 
-    /// Handles the results of an input. The requests from the number `first_new` were sent during this input.
+    /// Handles the operations that an input has completed, and queues the failed ones for a retry.
+    /// `first_new` is the number of the first request that the session has sent while handling this input.
     fn handle_completions(&mut self, now: Duration, first_new: u64) {
         let mut failed = BTreeMap::new();
         while let Some(Completion { id, result, .. }) = self.session.poll_completion() {
@@ -246,23 +257,25 @@ impl Driver {
                 }
             }
         }
+
         if failed.is_empty() {
             return;
         }
-        failed.append(&mut self.take_back(now, first_new));
+        failed.append(&mut self.withdraw_unsent(now, first_new));
         for request in failed.into_values().rev() {
             self.waiting.push_front(request);
         }
         self.errors += 1;
-        self.resume_at = Some(now + PAUSE);
+        self.resume_at = Some(now + BACKOFF);
     }
 
     /// Cancels and returns the requests that have not left the process, because they would overtake a failed
     /// one.
-    fn take_back(&mut self, now: Duration, first_new: u64) -> BTreeMap<OperationId, Request> {
+    fn withdraw_unsent(&mut self, now: Duration, first_new: u64) -> BTreeMap<OperationId, Request> {
         let has_unsent = |state: &FrontEndState| {
             !state.outbox.is_empty() || state.in_flight.range(first_new..).next().is_some()
         };
+
         let mut unsent = BTreeMap::new();
         while has_unsent(self.state())
             && let Some((id, (request, _))) = self.open.pop_last()

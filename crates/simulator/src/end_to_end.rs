@@ -1,8 +1,9 @@
-//! End-to-end runs, in which all features meet: users of the HTTP API, subscribers, holders of a lock and an
-//! operator act on a simulated cluster whose members change.
+//! End-to-end runs, which test all features together. Users of the HTTP API, subscribers, lock holders and an
+//! operator act on a simulated cluster while it is reconfigured.
 //!
-//! The checkers of other runs follow the state of every replica, which restores, old copies and upgrades
-//! would confuse. Here, `oracle.rs` knows only the responses, the notifications and the durable data.
+//! The checker of ordinary runs mirrors the state of every replica, and so cannot cope with restores,
+//! upgrades or a replica that starts from an old copy of its directory. End-to-end runs use `oracle.rs`
+//! instead, which judges only responses, notifications and durable data.
 
 mod availability;
 mod connection;
@@ -21,7 +22,7 @@ use crate::{
     cluster::Cluster,
     fault::{Fault, Kind},
     ledger::{First, Ledger},
-    mutations::Mutation,
+    mutations::SimulatedBug,
     node::Node,
     outcome::Feature,
     plan::{Action, Operation, Plan, STORE, Settings},
@@ -43,8 +44,9 @@ use writer::Writer;
 /// The replicas, their disks and the network.
 pub type Replicas = Cluster<Unchecked<First>>;
 
-/// How long a cluster gets for its last acknowledgements, and then has to be silent, in milliseconds.
-const REST_MS: u64 = 2_500;
+/// How long a converged cluster may still exchange acknowledgements, in milliseconds. It must then stay quiet
+/// for the same time.
+const QUIESCENCE_MS: u64 = 2_500;
 
 /// The state of an end-to-end run.
 pub struct EndToEnd {
@@ -61,7 +63,8 @@ pub struct EndToEnd {
     has_probed: bool,
     /// The operations that have not begun, by time.
     operations: VecDeque<Operation>,
-    /// The faults that have not begun, by time. The cluster has those of machines and links.
+    /// The end-to-end faults that have not begun, by time. `cluster` schedules the faults of machines and
+    /// links.
     faults: VecDeque<Fault>,
     /// The next time at which a process outside the cluster acts without an input, in microseconds.
     due: u64,
@@ -69,23 +72,25 @@ pub struct EndToEnd {
 
 impl EndToEnd {
     /// Starts all processes of a plan.
-    pub fn new(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> Self {
+    pub fn new(plan: &Plan, bug: Option<SimulatedBug>, logs_events: bool) -> Self {
         let Settings { clients, gateways, subscribers, holders, .. } = plan.settings;
-        let writers = if plan.serves == STORE { plan.settings.writers } else { 0 };
-        let (mut faults, of_cluster): (Vec<_>, _) =
+        let writers = if plan.service == STORE { plan.settings.writers } else { 0 };
+        let (mut faults, cluster_faults): (Vec<_>, _) =
             plan.faults.iter().partition(|fault| fault.kind.is_end_to_end());
         faults.sort_by_key(|fault: &Fault| fault.at_ms);
         let mut operations = plan.operations.clone();
         operations.sort_by_key(|operation| operation.at_ms);
+
         let without_clients = Plan {
             settings: Settings { clients: 0, ..plan.settings },
             operations: Vec::new(),
-            faults: of_cluster,
+            faults: cluster_faults,
             ..plan.clone()
         };
-        let mut cluster = Cluster::new(&without_clients, mutation, logs_events);
+        let mut cluster = Cluster::new(&without_clients, bug, logs_events);
+
         Self {
-            oracle: Oracle::new(plan, mutation),
+            oracle: Oracle::new(plan, bug),
             gateways: (0..gateways as u16).map(|number| Gateway::new(number, &cluster)).collect(),
             users: (0..clients as u16).map(|number| User::new(number, plan)).collect(),
             subscribers: (0..subscribers as u16)
@@ -133,6 +138,7 @@ impl EndToEnd {
         let entry = self.oracle.new_lock_update(op);
         let result = self.call(&mut connection, session::Operation::Update(entry.clone().erased()));
         connection.close(&mut self.cluster);
+
         match result {
             Ok(_) => self.oracle.on_acknowledged(&mut self.cluster.counts, &entry),
             Err(ClientError::Declined(_)) => return Some(false),
@@ -161,17 +167,19 @@ impl EndToEnd {
 
     /// Lets every process outside the cluster handle its messages and timers.
     fn poll(&mut self) {
-        // A command of the operator lets time pass, and so calls this function again.
+        // This function is re-entrant: a fault can run an operator's command, which lets time pass.
         while self.next_fault_at().is_some_and(|at| at <= self.cluster.now)
             && let Some(fault) = self.faults.pop_front()
         {
             self.begin_fault(fault);
         }
+
         let now = self.cluster.now;
         self.oracle.now = now;
         while let Some(operation) = self.operations.pop_front_if(|next| next.at_ms * 1_000 <= now) {
             self.begin_operation(operation);
         }
+
         let Self { cluster, oracle, gateways, users, .. } = self;
         for gateway in gateways.iter_mut() {
             gateway.follow_member(cluster);
@@ -191,6 +199,7 @@ impl EndToEnd {
                 users[usize::from(user)].on_response(cluster, oracle, response);
             }
         }
+
         for subscriber in &mut self.subscribers {
             subscriber.poll(cluster, oracle);
         }
@@ -200,6 +209,7 @@ impl EndToEnd {
         for writer in &mut self.writers {
             writer.poll(cluster, oracle);
         }
+
         if let Some(violation) = oracle.take_violation() {
             cluster.fail(violation);
         }
@@ -221,6 +231,7 @@ impl EndToEnd {
         let users = self.users.iter().map(User::next_deadline);
         let gateways = self.gateways.iter().map(Gateway::next_deadline);
         let subscribers = self.subscribers.iter().map(Subscriber::next_deadline);
+
         own.into_iter()
             .chain(users)
             .chain(gateways)
@@ -236,22 +247,24 @@ impl EndToEnd {
         self.cluster.counts.operations += 1;
         if let Action::Tell(to) = operation.action {
             let session = self.users[client].session().clone();
-            self.users[usize::from(to)].join(&session);
+            self.users[usize::from(to)].merge_session(&session);
         } else {
             self.users[client].enqueue(operation.action);
         }
     }
 
-    /// Begins a fault now. A command of the operator returns when it has ended.
+    /// Begins a fault now. If the fault is an operator's command, this returns only after the command has
+    /// ended.
     pub fn begin_fault(&mut self, fault: Fault) {
         let cluster = &mut self.cluster;
         if !fault.kind.is_end_to_end() {
-            return cluster.fault(fault);
+            return cluster.begin_fault(fault);
         }
         let target = usize::from(fault.target);
         if cluster.network.is_healed {
             return;
         }
+
         cluster.log(|| format!("{}: {target}, {}", fault.kind.name(), fault.amount));
         let has_begun = match fault.kind {
             Kind::KillGateway => {
@@ -265,8 +278,9 @@ impl EndToEnd {
                 self.subscribers[target % count].restart(cluster, fault.duration_ms);
                 true
             }
-            _ => operator::act(self, fault),
+            _ => operator::run_task(self, fault),
         };
+
         if has_begun {
             *self.cluster.counts.faults.entry(fault.kind).or_default() += 1;
         } else {
@@ -287,6 +301,7 @@ impl Simulation for EndToEnd {
         if self.cluster.end.is_some() || !has_event && self.due >= before {
             return false;
         }
+
         if let Some(id) = self.cluster.changed.take() {
             let checked = if self.cluster.nodes[id.index()].is_on {
                 self.oracle.check_step(&mut self.cluster, id)
@@ -297,6 +312,7 @@ impl Simulation for EndToEnd {
                 self.cluster.fail(format!("{property} (machine {})", id.0));
             }
         }
+
         self.cluster.counts.events += u64::from(!has_event);
         if !has_event || std::mem::take(&mut self.cluster.has_external_event) {
             self.poll();
@@ -305,7 +321,7 @@ impl Simulation for EndToEnd {
     }
 
     fn end_faults(&mut self) {
-        // Long commands can have delayed the last ones.
+        // Slow commands of the operator may have delayed the last faults of the plan.
         while !self.faults.is_empty() && run::advance(self, u64::MAX) {}
         for writer in self.writers.drain(..) {
             writer.close(&mut self.cluster);
@@ -315,32 +331,36 @@ impl Simulation for EndToEnd {
         self.poll();
     }
 
-    fn left(&self) -> usize {
-        // Requests that merely time out are no progress while the operator is stuck.
+    fn pending_count(&self) -> usize {
+        // Until the operator has repaired the cluster, only the removal of a missing member counts as
+        // progress, and a request that times out does not. The offset keeps this count above all later ones.
         if !self.has_probed {
-            return usize::MAX / 2 + operator::gone(&self.cluster).len();
+            return usize::MAX / 2 + operator::missing_members(&self.cluster).len();
         }
-        self.operations.len() + self.users.iter().map(User::left).sum::<usize>()
+        self.operations.len() + self.users.iter().map(User::pending_count).sum::<usize>()
     }
 
     fn unfinished(&mut self) -> Option<String> {
-        if let Err(task) = operator::look_after(self) {
+        if let Err(task) = operator::repair_next(self) {
             return Some(task);
         }
+
         if !std::mem::replace(&mut self.has_probed, true) {
             self.users.iter_mut().for_each(User::enqueue_probe);
             self.holders.iter_mut().for_each(Holder::stop);
         }
         self.poll();
-        if let Some(property) = oracle::unfinished_change(&self.cluster) {
+
+        if let Some(property) = oracle::unfinished_reconfiguration(&self.cluster) {
             return Some(property);
         }
-        if self.left() > 0 {
+        if self.pending_count() > 0 {
             return Some("the cluster accepts updates again".into());
         }
         if self.gateways.iter().any(Gateway::is_busy) || self.holders.iter().any(Holder::is_busy) {
             return Some("every request is eventually answered".into());
         }
+
         let replicas: Vec<_> = self.cluster.nodes.iter().filter_map(Node::replica).collect();
         if let Some(violation) = self.oracle.check_final_data(&self.cluster, &replicas) {
             return Some(violation.into());
@@ -348,14 +368,16 @@ impl Simulation for EndToEnd {
         if let Some(property) = oracle::unfinished_work(&self.cluster) {
             return Some(property);
         }
+
         // A subscriber needs a replica of its own version, and an old copy can invalidate its position.
         let is_served = self.oracle.is_causal()
             && self.cluster.nodes.iter().all(|node| node.service.version == 1);
-        let applied = Ledger::of(replicas[0].value()).applied();
+        let applied = Ledger::from_erased(replicas[0].value()).applied();
         if is_served && self.subscribers.iter().any(|subscriber| !subscriber.has_seen(&applied)) {
             return Some("every subscriber eventually sees every update".into());
         }
-        // Their polls would never end.
+
+        // Close the subscribers, because they would keep polling and the cluster would never be quiet.
         for subscriber in self.subscribers.drain(..) {
             subscriber.close(&mut self.cluster);
         }
@@ -368,17 +390,19 @@ impl Simulation for EndToEnd {
         }
     }
 
-    fn check_rest(&mut self) {
-        self.pass(REST_MS);
-        let ticks = self.cluster.counts.of(Feature::Tick);
+    fn check_quiescence(&mut self) {
+        self.pass(QUIESCENCE_MS);
+        let ticks = self.cluster.counts.uses(Feature::Tick);
         let gossip = self.cluster.counts.gossip;
-        self.pass(REST_MS);
+        self.pass(QUIESCENCE_MS);
+
         let counts = &self.cluster.counts;
-        if counts.of(Feature::Tick) > ticks {
+        if counts.uses(Feature::Tick) > ticks {
             self.cluster.fail("a store without deadlines makes no ticks");
         } else if counts.gossip > gossip {
             self.cluster.fail("gossip ends");
         }
+
         if let Some(replica) = self.cluster.nodes.iter().find_map(Node::replica) {
             self.cluster
                 .counts

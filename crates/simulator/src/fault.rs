@@ -1,16 +1,17 @@
-//! Faults and their times. Each fault is one line of text, so that faults can be removed from the list of a
-//! run.
+//! The faults that a plan can contain, including the actions of the operator. Each fault is one line in the
+//! plan's text, so a failing run can be reduced by deleting lines. `cluster/faults.rs` injects them.
 
-/// The kind of a fault. Each kind documents the numbers of [`Fault`] that it uses.
+/// The kind of a fault. `target`, `amount` and `duration_ms` below are the fields of [`Fault`]. Where
+/// `amount` is a set of machines, it has one bit for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// `target` loses power at the `amount`-th step of its disk from now, or at once if `amount` is 0. It
+    /// `target` loses power at its `amount`-th disk operation from now, or at once if `amount` is 0. It
     /// restarts after `duration_ms`.
     Crash,
     /// The process of `target` is killed between two steps, and its disk loses nothing. It restarts after
     /// `duration_ms`.
     Kill,
-    /// `target` stops cleanly, and restarts `duration_ms` after it has handed its records over.
+    /// `target` sends its records to its peers, stops cleanly, and restarts `duration_ms` later.
     Stop,
     /// The next sync of `target`'s disk fails, and the system discards the unwritten data.
     SyncFails,
@@ -26,8 +27,7 @@ pub enum Kind {
     Jump,
     /// `target`'s clock runs at `amount` thousandths of the true speed from now on.
     Drift,
-    /// The nodes in the set `amount` (one bit for each) and the others cannot reach each other, for
-    /// `duration_ms`.
+    /// The machines in the set `amount` are partitioned from all others, for `duration_ms`.
     Partition,
     /// Node `amount` receives nothing from `target`, for `duration_ms`. The other direction still works.
     OneWay,
@@ -53,16 +53,16 @@ pub enum Kind {
     Vanish,
     /// Client `target` continues its session, if it had vanished.
     Return,
-    /// `target` loses power now, and again at the `amount`-th step of its disk after the restart. This is
-    /// during the recovery if that takes as many steps. It restarts after `duration_ms`, both times.
+    /// `target` loses power now, and again at its `amount`-th disk operation after the restart. For a small
+    /// `amount`, this interrupts its recovery. It restarts after `duration_ms` both times.
     CrashStart,
-    /// A client sends `target` an update with false dependencies: `amount` more updates of `target` than can
-    /// exist when the update arrives.
+    /// A client sends `target` an update that claims to depend on updates which `target` has not made. The
+    /// claim exceeds the highest possible count by `amount`.
     FalseDependencies,
     /// The process of client `target` ends, and another one continues the session with the next incarnation.
     /// The outstanding requests are abandoned.
     Renew,
-    /// A [`Kind::Crash`] of the replica that leads the vote on ordered updates at this moment.
+    /// A [`Kind::Crash`] of the present consensus leader.
     CrashLeader,
     /// `target` and the machines in the set `amount` reach each other and all clients, but no other machine,
     /// for `duration_ms`.
@@ -72,7 +72,7 @@ pub enum Kind {
     /// A [`Kind::Pause`] of the present leader.
     PauseLeader,
 
-    // Only end-to-end runs have the kinds from here on.
+    // Only end-to-end runs have the kinds from here on. `is_end_to_end` relies on this order.
     /// `target` restarts with the saved copy of its disk. Unlike with [`Kind::SwapDisk`], all faults
     /// continue, so the copy can accept updates before it meets a peer.
     OldCopy,
@@ -92,7 +92,7 @@ pub enum Kind {
     Off,
     /// The machine `target` starts again with its data directory, even if its member was removed.
     On,
-    /// A new reader starts on `target`.
+    /// A new read replica starts on `target`.
     Follow,
     /// A new replica on `target` joins. If `amount` is 1, it names an address at which nobody listens.
     Join,
@@ -105,20 +105,20 @@ pub enum Kind {
     RemoveLost,
     /// All members go off, except `target` and the set `amount`. After `duration_ms`, the operator restores
     /// the directory that `chinwag doctor` names.
-    LoseMajority,
-    /// The value of `target` changes without an update, as by a service that is not deterministic.
+    LoseQuorum,
+    /// The value of `target` changes without an update, as if its service were not deterministic.
     WrongValue,
     /// The first version of the service panics on the next update of a user. An upgrade corrects it.
     Poison,
     /// The member on `target` restarts with a new key of its own. From now on, replicas join with such keys.
     NewKey,
-    /// The operator runs `chinwag set ack_replicas` with `amount` more than the plan has.
+    /// The operator runs `chinwag set ack_replicas`, with the plan's own `ack_replicas` plus `amount`.
     Set,
     /// The member on `target` stops, and starts after `duration_ms` on the machine `amount`. A member there
     /// moves the other way.
     Move,
-    /// `amount` thousandths of the rows of `target` become unreadable. If `duration_ms` is 0, a scrub finds
-    /// that at once.
+    /// `amount` thousandths of the rows of `target` become unreadable. If `duration_ms` is 0, a background
+    /// scan finds the damage at once.
     Damage,
     /// `target` stops cleanly, loses its journal, and starts after `duration_ms`.
     LoseJournal,
@@ -169,7 +169,7 @@ pub const KINDS: &[(Kind, &str)] = &[
     (Kind::Replace, "replace"),
     (Kind::Leave, "leave"),
     (Kind::RemoveLost, "remove-lost"),
-    (Kind::LoseMajority, "lose-majority"),
+    (Kind::LoseQuorum, "lose-quorum"),
     (Kind::WrongValue, "wrong-value"),
     (Kind::Poison, "poison"),
     (Kind::NewKey, "new-key"),
@@ -182,7 +182,7 @@ pub const KINDS: &[(Kind, &str)] = &[
 impl Kind {
     /// Returns the name in plans and reports.
     pub fn name(self) -> &'static str {
-        KINDS.iter().find(|(kind, _)| *kind == self).expect("all kinds are there").1
+        KINDS.iter().find(|(kind, _)| *kind == self).expect("`KINDS` lists every kind").1
     }
 
     /// Returns whether the fault affects a client and not a replica.
@@ -210,13 +210,13 @@ impl Kind {
 /// A fault with its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// When, in milliseconds.
+    /// The time at which the fault begins, in milliseconds since the start of the run.
     pub at_ms: u64,
     /// The kind.
     pub kind: Kind,
     /// The affected machine or client.
     pub target: u16,
-    /// An amount, or a second replica.
+    /// A quantity, a second machine or a set of machines, depending on the kind.
     pub amount: u64,
     /// The duration, in milliseconds.
     pub duration_ms: u64,

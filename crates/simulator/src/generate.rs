@@ -1,5 +1,8 @@
-//! Generates a plan from a seed. Each seed chooses first which kinds of faults there are at all, so that some
-//! runs meet one kind alone, and some meet many at once (swarm testing, Groce et al., ISSTA 2012).
+//! Generates a plan from a seed. Each seed first chooses which kinds of faults occur at all, so that some
+//! runs have a single kind and others many at once (swarm testing, Groce et al., ISSTA 2012).
+//!
+//! All probabilities are in thousandths. Tests name particular seeds, so a new random choice should get its
+//! own generator, which leaves the rest of each plan as it was.
 
 mod end_to_end;
 mod operator;
@@ -12,18 +15,18 @@ use crate::{
 };
 use chinwag_catalogue::{application::TAGS_MAX, model::ServiceKind};
 
-/// Duration of faults and requests.
-const SMALL_MS: u64 = 12_000;
+/// How long the phase with faults and requests lasts, in milliseconds.
+const FAULT_PHASE_MS: u64 = 12_000;
 
 /// The number of operations in a large run.
 const LARGE_OPERATIONS: usize = 3_000;
 
-/// The longest transit in a large run. Each user waits for its replies, so on slower links, most operations
-/// would begin after the faults.
+/// The longest message delay in a large run, in milliseconds. Each user waits for its replies, so on slower
+/// links most operations would begin only after the faults have ended.
 const LARGE_DELAY_MS: u64 = 5;
 
-/// The faults that need no preparation. Other functions generate the remaining kinds.
-const BASIC: [Kind; 18] = [
+/// The kinds from which [`faults`] chooses. Other functions generate the remaining kinds.
+const BASIC_FAULTS: [Kind; 18] = [
     Kind::Crash,
     Kind::Kill,
     Kind::SyncFails,
@@ -46,12 +49,12 @@ const BASIC: [Kind; 18] = [
 
 impl Plan {
     /// Returns the plan of a seed. Every third plan is end-to-end.
-    pub fn of_seed(seed: u64) -> Self {
+    pub fn from_seed(seed: u64) -> Self {
         if seed.is_multiple_of(3) {
             return end_to_end(seed);
         }
         let is_bank = random_for(seed, 0xba4c).chance(150);
-        of_service(seed, is_bank)
+        fully_checked_plan(seed, is_bank)
     }
 }
 
@@ -60,26 +63,29 @@ pub fn end_to_end(seed: u64) -> Plan {
     with_connections(end_to_end::plan(seed))
 }
 
-/// Returns an end-to-end plan whose users repeat their operations thousands of times.
+/// Returns an end-to-end plan with thousands of operations.
 pub fn large(seed: u64) -> Plan {
     let mut plan = end_to_end(seed);
     plan.settings.delay_ms = plan.settings.delay_ms.min(LARGE_DELAY_MS);
 
     let mut random = random_for(seed, 0x1a26e);
     let repeated = plan.operations.iter().cycle().take(LARGE_OPERATIONS);
-    let length = plan.settings.faults_end_ms;
-    plan.operations =
-        repeated.map(|operation| Operation { at_ms: random.below(length), ..*operation }).collect();
+    let length_ms = plan.settings.faults_end_ms;
+    plan.operations = repeated
+        .map(|operation| Operation { at_ms: random.below(length_ms), ..*operation })
+        .collect();
     plan.operations.sort_by_key(|operation| operation.at_ms);
     plan
 }
 
-/// Returns a plan with ordered updates, in which leaders lose power during and between their votes.
+/// Returns a plan with ordered updates, in which leaders lose power during and between consensus rounds.
 pub fn with_crashing_leaders(seed: u64) -> Plan {
-    let mut plan = of_service(seed, true);
-    let mut random = Random::of(&[seed, 0x1ead]);
-    let Plan { operations, faults, settings, serves, .. } = &mut plan;
-    for _ in 0..if serves.has_order() { random.between(4, 12) } else { 0 } {
+    let mut plan = fully_checked_plan(seed, true);
+    let mut random = Random::from_seeds(&[seed, 0x1ead]);
+    let Plan { operations, faults, settings, service: serves, .. } = &mut plan;
+
+    let crashes = if serves.has_ordered_updates() { random.between(4, 12) } else { 0 };
+    for _ in 0..crashes {
         let at_ms = random.pick(operations).at_ms + random.between(1, 6 * settings.delay_ms);
         let amount = random.below(5);
         let duration_ms = random.pick(&[10, 300, 1_000, 3_000]);
@@ -89,14 +95,16 @@ pub fn with_crashing_leaders(seed: u64) -> Plan {
     plan
 }
 
-/// Returns the random numbers for one part of a plan. The seeds that tests name depend on this formula.
+/// Returns the generator for one part of a plan. `part` is an arbitrary constant that tells the parts apart.
+/// Changing this formula would change the plans of the seeds that tests name.
 fn random_for(seed: u64, part: u64) -> Random {
-    Random::of(&[seed, 0, part])
+    Random::from_seeds(&[seed, 0, part])
 }
 
-fn of_service(seed: u64, is_bank: bool) -> Plan {
+/// Returns a plan that is not end-to-end. Only the bank has ordered updates.
+fn fully_checked_plan(seed: u64, is_bank: bool) -> Plan {
     let mut random = random_for(seed, 0x5cea);
-    let length = SMALL_MS;
+    let length_ms = FAULT_PHASE_MS;
     let replicas = random.between(1, u64::from(REPLICAS_MAX));
     let clients = random.between(1, 5);
     let settings = Settings {
@@ -105,7 +113,7 @@ fn of_service(seed: u64, is_bank: bool) -> Plan {
         copies: if random.chance(300) { random.between(1, 3) } else { 1 },
         batch: random.pick(&[0, 0, 0, 1, 4]),
         ack_replicas: if random.chance(150) { random.between(1, replicas) } else { 1 },
-        faults_end_ms: length,
+        faults_end_ms: length_ms,
         loss: random.pick(&[0, 0, 20, 100, 300, 500]),
         duplicate: random.pick(&[0, 0, 50, 300]),
         late: random.pick(&[0, 0, 5, 20]),
@@ -117,6 +125,7 @@ fn of_service(seed: u64, is_bank: bool) -> Plan {
         ..Settings::default()
     };
     let settings = with_fragments(seed, settings);
+
     let serves = [
         ServiceKind::Transcript,
         ServiceKind::Counter,
@@ -131,19 +140,22 @@ fn of_service(seed: u64, is_bank: bool) -> Plan {
     } else {
         BANK
     };
+
     // Short intervals between updates put several of them into one gossip message.
-    let busy = if settings.fragment > 0 { length / 6 } else { length };
-    let operations = operations(&mut random, &settings, busy);
-    let mut faults = faults(&mut random, &settings, length);
-    faults.extend(severed(seed, &settings, length));
+    let busy_ms = if settings.fragment > 0 { length_ms / 6 } else { length_ms };
+    let operations = operations(&mut random, &settings, busy_ms);
+
+    let mut faults = faults(&mut random, &settings, length_ms);
+    faults.extend(severed_links(seed, &settings, length_ms));
     faults.extend(special_faults(seed, &settings));
-    faults.extend(renewals(seed, &settings));
-    if serves.has_order() {
-        // The vote needs a majority that can communicate, and its promises are not recovered from old copies.
-        let ends_vote = [Kind::Sever, Kind::SwapDisk, Kind::Wipe, Kind::Lie];
-        faults.retain(|fault| !ends_vote.contains(&fault.kind));
+    faults.extend(client_restarts(seed, &settings));
+    if serves.has_ordered_updates() {
+        // Consensus needs a quorum that can communicate, and acceptors whose disks never forget a promise.
+        let breaks_consensus = [Kind::Sever, Kind::SwapDisk, Kind::Wipe, Kind::Lie];
+        faults.retain(|fault| !breaks_consensus.contains(&fault.kind));
     }
-    let mut plan = Plan { seed, settings, serves, operations, faults };
+
+    let mut plan = Plan { seed, settings, service: serves, operations, faults };
     if settings.replicas >= 3 && settings.clients >= 2 && random.chance(300) {
         add_burst(&mut random, &mut plan);
     }
@@ -151,14 +163,14 @@ fn of_service(seed: u64, is_bank: bool) -> Plan {
     with_connections(plan)
 }
 
-/// In a third of the runs, messages travel on connections, with round trips of up to 600 ms. These choices
-/// have their own random numbers, so that the rest of a seed's plan does not change.
+/// Lets messages travel on connections in about a third of the runs, with round trips of up to 600 ms.
 fn with_connections(mut plan: Plan) -> Plan {
     let mut random = random_for(plan.seed, 0xc0cc);
-    // Runs with few records in a fragment exist to reorder the fragments.
+    // Runs with small gossip fragments are meant to reorder them, which a connection would prevent.
     if !random.chance(370) || plan.settings.fragment > 0 {
         return plan;
     }
+
     plan.settings = Settings {
         rate: random.pick(&[30, 125, 1_250, 12_500]),
         delay_ms: random.pick(&[1, 20, 100, 300, 300]),
@@ -169,8 +181,9 @@ fn with_connections(mut plan: Plan) -> Plan {
         outlier: 0,
         ..plan.settings
     };
+
     for _ in 0..random.pick(&[0, 2, 10]) {
-        // Soon after an operation, its request, its reply or its record is on its way.
+        // Break a connection soon after an operation, while its request, reply or record is in flight.
         let after_ms = random.below(100 + 2 * plan.settings.delay_ms);
         let at_ms = random.pick(&plan.operations).at_ms + after_ms;
         let target = random.below(plan.settings.replicas) as u16;
@@ -186,20 +199,21 @@ fn with_connections(mut plan: Plan) -> Plan {
     plan
 }
 
-/// Returns the longest delay of late copies. Minutes are rare, because idle replicas cost as much as busy
-/// ones.
+/// Returns the longest delay of late duplicates. Delays of minutes are rare, because simulating idle replicas
+/// costs as much as simulating busy ones.
 fn late_ms(random: &mut Random) -> u64 {
     if random.chance(100) { 240_000 } else { 20_000 }
 }
 
-/// Moves all operations into a moment in which the gossip of one replica is held back. So chains of updates
-/// wait at several replicas, and then become ready together.
+/// Squeezes all operations into a short time in which the gossip of one replica is held back. Chains of
+/// dependent updates then wait at several replicas, and become stable together.
 fn add_burst(random: &mut Random, plan: &mut Plan) {
-    let at_ms = random.between(2_000, SMALL_MS / 2);
+    let at_ms = random.between(2_000, FAULT_PHASE_MS / 2);
     for operation in &mut plan.operations {
         operation.at_ms = at_ms + operation.at_ms / 40;
     }
-    // A query would wait for the end of the delay, and the later updates of its client with it.
+    // Drop most queries, because a query would block until the delay ends, and hold up its client's later
+    // updates.
     plan.operations.retain(|operation| operation.action != Action::Query || random.chance(100));
     let target = random.below(plan.settings.replicas) as u16;
     for amount in 0..plan.settings.replicas {
@@ -207,14 +221,14 @@ fn add_burst(random: &mut Random, plan: &mut Plan) {
     }
 }
 
-/// In some runs, a fragment of gossip carries few records. So even a few updates need several fragments, and
-/// these can overtake each other. Requests are also sent to several replicas. These choices have their own
-/// random numbers, so that the rest of a seed's plan does not change.
+/// Limits gossip to a few records per fragment in some runs, so that even a few updates need several
+/// fragments, which can overtake each other. Clients in these runs send each update to several replicas.
 fn with_fragments(seed: u64, settings: Settings) -> Settings {
     let mut random = random_for(seed, 0xf1ec);
     if !random.chance(150) {
         return settings;
     }
+
     let replicas = random.pick(&[3, 3, 3, 4, 5]);
     let ack_replicas = 1;
     let fragment = random.pick(&[1, 1, 1, 2, 3]);
@@ -226,14 +240,15 @@ fn with_fragments(seed: u64, settings: Settings) -> Settings {
     Settings { fragment, copies, loss, outlier, delay_ms, ..several }
 }
 
-fn operations(random: &mut Random, settings: &Settings, length: u64) -> Vec<Operation> {
+fn operations(random: &mut Random, settings: &Settings, length_ms: u64) -> Vec<Operation> {
     let count = random.between(4, 60);
     let independent = random.chance(300);
     let mut updates = 0;
+
     let mut operations: Vec<_> = (0..count)
         .map(|_| {
             let client = random.below(settings.clients) as u16;
-            let what = match random.below(10) {
+            let action = match random.below(10) {
                 0..=4 if updates < TAGS_MAX => Action::Update,
                 5 if independent && updates < TAGS_MAX => Action::Independent,
                 6 if settings.clients > 1 => {
@@ -242,59 +257,64 @@ fn operations(random: &mut Random, settings: &Settings, length: u64) -> Vec<Oper
                 }
                 _ => Action::Query,
             };
-            updates += usize::from(matches!(what, Action::Update | Action::Independent));
-            Operation { at_ms: random.below(length), client, action: what }
+            updates += usize::from(matches!(action, Action::Update | Action::Independent));
+            Operation { at_ms: random.below(length_ms), client, action }
         })
         .collect();
+
     operations.sort_by_key(|operation| operation.at_ms);
     operations
 }
 
-fn faults(random: &mut Random, settings: &Settings, length: u64) -> Vec<Fault> {
-    let on: Vec<Kind> = BASIC
+fn faults(random: &mut Random, settings: &Settings, length_ms: u64) -> Vec<Fault> {
+    let enabled: Vec<Kind> = BASIC_FAULTS
         .into_iter()
         .filter(|kind| {
-            let likely = match kind {
+            let permille = match kind {
                 // After a disk has lost confirmed data, few guarantees remain.
                 Kind::Lie => 60,
                 Kind::CopyDisk | Kind::SwapDisk | Kind::Wipe | Kind::Vanish => 150,
                 _ => 350,
             };
-            random.chance(likely)
+            random.chance(permille)
         })
         .collect();
     let mut faults = Vec::new();
-    if on.is_empty() {
+    if enabled.is_empty() {
         return faults;
     }
+
     let count = random.between(1, 14);
     for _ in 0..count {
-        let kind = random.pick(&on);
-        let at_ms = random.between(1, length);
+        let kind = random.pick(&enabled);
+        let at_ms = random.between(1, length_ms);
         add_fault(random, settings, kind, at_ms, &mut faults);
     }
     faults.sort_by_key(|fault| fault.at_ms);
     faults
 }
 
-/// Links that are severed permanently. A line through all replicas remains. They have their own random
-/// numbers, so that the rest of a seed's plan does not change.
-fn severed(seed: u64, settings: &Settings, length: u64) -> Vec<Fault> {
+/// Returns faults that sever links until the replicas have converged. A random path through all replicas
+/// stays intact, so gossip can still reach each of them.
+fn severed_links(seed: u64, settings: &Settings, length_ms: u64) -> Vec<Fault> {
     let mut random = random_for(seed, 0x5e7e);
-    // An update that several replicas must hold could wait for a replica that its receiver cannot hear.
+    // With `ack_replicas` above 1, a reply could wait forever for an acknowledgement over a severed link.
     if settings.replicas < 3 || settings.ack_replicas > 1 || !random.chance(150) {
         return Vec::new();
     }
-    let mut line: Vec<_> = (0..settings.replicas).collect();
-    for last in (1..line.len()).rev() {
-        line.swap(last, random.below(last as u64 + 1) as usize);
+
+    let mut path: Vec<_> = (0..settings.replicas).collect();
+    for last in (1..path.len()).rev() {
+        path.swap(last, random.below(last as u64 + 1) as usize);
     }
-    let stay: Vec<_> = line.windows(2).map(|pair| [pair[0], pair[1]]).collect();
+    let kept_links: Vec<_> = path.windows(2).map(|pair| [pair[0], pair[1]]).collect();
+
     let mut faults = Vec::new();
     for (target, amount) in (0..settings.replicas).flat_map(|b| (0..b).map(move |a| (a, b))) {
-        let goes = !stay.contains(&[target, amount]) && !stay.contains(&[amount, target]);
-        if goes && random.chance(500) {
-            let at_ms = random.below(length);
+        let may_sever =
+            !kept_links.contains(&[target, amount]) && !kept_links.contains(&[amount, target]);
+        if may_sever && random.chance(500) {
+            let at_ms = random.below(length_ms);
             let kind = Kind::Sever;
             let target = target as u16;
             faults.push(Fault { at_ms, kind, target, amount, duration_ms: 0 });
@@ -307,12 +327,13 @@ fn severed(seed: u64, settings: &Settings, length: u64) -> Vec<Fault> {
 /// runs.
 fn special_faults(seed: u64, settings: &Settings) -> Vec<Fault> {
     let mut random = random_for(seed, 0x1a7e);
-    let length = settings.faults_end_ms;
+    let length_ms = settings.faults_end_ms;
     let mut faults = Vec::new();
+
     for kind in [Kind::Return, Kind::CrashStart, Kind::FalseDependencies] {
-        let is_on = random.chance(250);
-        for _ in 0..if is_on { random.between(1, 3) } else { 0 } {
-            let at_ms = random.between(1, length);
+        let count = if random.chance(250) { random.between(1, 3) } else { 0 };
+        for _ in 0..count {
+            let at_ms = random.between(1, length_ms);
             let nodes = if kind.targets_client() { settings.clients } else { settings.replicas };
             let target = random.below(nodes) as u16;
             let amount = match kind {
@@ -322,26 +343,20 @@ fn special_faults(seed: u64, settings: &Settings) -> Vec<Fault> {
             };
             let duration_ms = random.between(1, 1_000);
             let fault = Fault { at_ms, kind, target, amount, duration_ms };
-            let after = |kind, random: &mut Random| Fault {
-                at_ms: at_ms + random.between(500, 6_000),
-                kind,
-                ..fault
-            };
-            match kind {
-                Kind::Return => faults.extend([
-                    Fault { kind: Kind::Vanish, ..fault },
-                    after(Kind::Return, &mut random),
-                ]),
-                _ => faults.push(fault),
+
+            if kind == Kind::Return {
+                faults.push(Fault { kind: Kind::Vanish, ..fault });
+                faults.push(Fault { at_ms: at_ms + random.between(500, 6_000), ..fault });
+            } else {
+                faults.push(fault);
             }
         }
     }
     faults
 }
 
-/// In a quarter of the runs, clients continue their sessions in other processes. This has its own random
-/// numbers, so that the rest of a seed's plan does not change.
-fn renewals(seed: u64, settings: &Settings) -> Vec<Fault> {
+/// Returns faults that restart the processes of clients, in a quarter of the runs.
+fn client_restarts(seed: u64, settings: &Settings) -> Vec<Fault> {
     let mut random = random_for(seed, 0x4e91);
     let mut faults = Vec::new();
     if random.chance(250) {
@@ -354,6 +369,7 @@ fn renewals(seed: u64, settings: &Settings) -> Vec<Fault> {
     faults
 }
 
+/// Adds a fault of this kind with random parameters, and any other faults that belong with it.
 fn add_fault(
     random: &mut Random,
     settings: &Settings,
@@ -363,8 +379,8 @@ fn add_fault(
 ) {
     let nodes = if kind.targets_client() { settings.clients } else { settings.machines() };
     let target = random.below(nodes) as u16;
-    let length = random.pick(&[20, 200, 1_000, 5_000]);
-    let duration_ms = random.between(1, length);
+    let length_ms = random.pick(&[20, 200, 1_000, 5_000]);
+    let duration_ms = random.between(1, length_ms);
     let amount = match kind {
         Kind::Crash => random.pick(&[0, 1, 1, 2, 2, 3, 4, 5, 6, 8]),
         Kind::Full => random.pick(&[0, 0, 10, 100, 5_000]),
@@ -376,8 +392,9 @@ fn add_fault(
         _ => 0,
     };
     let fault = Fault { at_ms, kind, target, amount, duration_ms };
+
     if kind == Kind::Clog && random.chance(300) {
-        // Swizzle: links clog one after the other, and recover in a different order.
+        // Clog the target's links one after the other, and let them recover in a different order.
         for other in 0..settings.replicas {
             let at_ms = at_ms + random.below(300);
             let duration_ms = random.between(200, 3_000);
@@ -398,6 +415,7 @@ fn add_fault(
         }
         return;
     }
+
     if kind == Kind::SwapDisk {
         let at_ms = random.below(at_ms);
         faults.push(Fault { at_ms, kind: Kind::CopyDisk, ..fault });

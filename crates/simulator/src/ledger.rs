@@ -1,6 +1,9 @@
-//! The service of end-to-end runs: one of the shipped services, with a list of the applied updates.
+//! The service that end-to-end runs replicate. It wraps one of the shipped services, and lists the updates
+//! that it has applied. Each update has a unique number, its *tag*, and every answer contains the applied
+//! tags, so the oracle can tell exactly what a client has seen.
 //!
-//! It has two versions. Operations and values carry theirs, so that a missing migration is noticed.
+//! The service has two versions, to test upgrades. Each operation and value carries its version, so that a
+//! missing migration is noticed.
 
 use chinwag_catalogue::{
     application::{Application, Op, Operations, Payload, Value, name},
@@ -18,7 +21,7 @@ use chinwag_services::{OrSetOp, Post, Store, StoreOp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A set of updates.
+/// A set of updates, stored as one bit for each tag.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Tags(Vec<u8>);
 
@@ -36,7 +39,7 @@ impl Tags {
     }
 
     /// Returns whether the update is in the set.
-    pub fn has(&self, tag: u32) -> bool {
+    pub fn contains(&self, tag: u32) -> bool {
         self.0.get(tag as usize / 8).is_some_and(|byte| byte >> (tag % 8) & 1 == 1)
     }
 
@@ -51,7 +54,7 @@ impl Tags {
     }
 
     /// Returns the updates that are in both sets.
-    pub fn meet(&self, other: &Self) -> Self {
+    pub fn intersection(&self, other: &Self) -> Self {
         Self(self.0.iter().zip(&other.0).map(|(a, b)| a & b).collect())
     }
 
@@ -68,11 +71,11 @@ impl Tags {
 
     /// Returns the updates in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u32> {
-        (0..8 * self.0.len() as u32).filter(|tag| self.has(*tag))
+        (0..8 * self.0.len() as u32).filter(|tag| self.contains(*tag))
     }
 
     /// Returns whether all updates are in the other set.
-    pub fn within(&self, other: &Self) -> bool {
+    pub fn is_subset(&self, other: &Self) -> bool {
         self.0.iter().enumerate().all(|(i, byte)| byte & !other.0.get(i).unwrap_or(&0) == 0)
     }
 }
@@ -88,7 +91,7 @@ impl fmt::Debug for Tags {
 pub struct Entry {
     /// The number of the update.
     pub tag: u32,
-    /// The operation. The tag inside has no meaning.
+    /// The operation of the wrapped service. Its own `tag` field is unused.
     pub op: Op,
     /// The version of the service that has made or migrated the operation.
     pub version: u32,
@@ -103,7 +106,7 @@ impl Entry {
     }
 
     /// Returns an operation of the store.
-    pub fn of_store(tag: u32, op: StoreOp, bug: Option<StoreBug>) -> Self {
+    pub fn from_store_op(tag: u32, op: StoreOp, bug: Option<StoreBug>) -> Self {
         Self::new(tag, Payload::Store(StoreUpdate { op, bug }))
     }
 
@@ -113,7 +116,7 @@ impl Entry {
     }
 
     /// Returns the content of an operation of either version.
-    pub fn of(op: &ErasedOp) -> &Self {
+    pub fn from_erased(op: &ErasedOp) -> &Self {
         if op.service().is::<First>() { op.get::<First>() } else { op.get::<Second>() }
     }
 
@@ -123,10 +126,10 @@ impl Entry {
     }
 }
 
-/// The answer to a query, which is a number.
+/// The answer to a query. A query is just a number that identifies it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reading {
-    /// The query, so that a client can recognise the answer to another one.
+    /// The query, so that a client notices if it gets the answer to a different one.
     pub query: u32,
     /// The applied updates.
     pub applied: Tags,
@@ -137,7 +140,8 @@ pub struct Reading {
 pub struct Ledger {
     /// The applied updates, in order.
     pub ran: Vec<u32>,
-    /// The ordered ones among them. An immediate one has the sum of the tags before it, and others zero.
+    /// The tags of the applied ordered updates. An immediate update comes with a checksum of all updates
+    /// before it, because all replicas must apply it at the same point. A forced update has zero instead.
     pub ordered: Vec<(u32, u64)>,
     /// Whether the value has changed without an update: see [`WRONG`].
     pub is_wrong: bool,
@@ -149,7 +153,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// Returns the content of a value of either version.
-    pub fn of(value: &ErasedService) -> &Self {
+    pub fn from_erased(value: &ErasedService) -> &Self {
         if value.service().is::<First>() {
             &value.get::<First>().0
         } else {
@@ -195,7 +199,7 @@ impl<const VERSION: u32> Default for Versioned<VERSION> {
     }
 }
 
-/// The tag of a replica's own updates: empty ones, expiries and ticks.
+/// The tag of the updates that replicas make themselves: empty updates, expiries and clock ticks.
 pub const FENCE: u32 = u32::MAX;
 
 /// The tag of an operation that is in no log, and makes the value of one replica differ from the others.
@@ -207,7 +211,7 @@ pub const POISON: &str = "this update needs a corrected service";
 impl<const VERSION: u32> Service for Versioned<VERSION> {
     const NAME: &str = "Ledger";
     const VERSION: u32 = VERSION;
-    /// The sessions of runs without the store turn this off.
+    /// Sessions opt out of this in runs whose service is neither the store nor the registers.
     const REPLACES_LATEST: bool = true;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = Entry;
@@ -226,6 +230,7 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
             [VERSION; 2],
             "a program applies only data of its version"
         );
+
         self.0.is_wrong |= *tag == WRONG;
         if *tag < WRONG {
             let Ledger { ran, ordered, .. } = &mut self.0;
@@ -238,7 +243,8 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
             }
             ran.push(*tag);
         }
-        // The value is half changed here, so the replica must not keep it.
+
+        // Panic after a part of the value has changed, to test that the replica does not keep such a value.
         assert!(!is_poison || VERSION > 1, "{POISON}");
         if op.payload == Payload::Noop {
             return;
@@ -355,5 +361,6 @@ pub fn entry(serves: ServiceKind, tag: u32) -> Entry {
             })
         }
     };
+
     Entry::new(tag, payload)
 }

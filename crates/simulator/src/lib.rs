@@ -1,8 +1,15 @@
-//! Deterministic simulation: runs the deployed hosts, journal, storage and wire format in virtual time, with
-//! a network and disks that fail. This crate makes no decision of the protocol, and checks by the properties
-//! of the models.
+//! Deterministic simulation: runs the production code of replicas and clients in virtual time, on a network
+//! and disks that fail. This finds bugs in the code that the models leave out, such as the journal, the
+//! storage and the wire format.
 //!
-//! A run depends on its [`Plan`] and on nothing else.
+//! A *run* simulates one cluster from its start until it has converged. It depends only on its [`Plan`],
+//! which lists the settings, the operations of clients and the faults, so every failure can be replayed.
+//! There are two kinds of run:
+//!
+//! - An ordinary run has few updates, and [`checker`] tests every step against the properties of the models.
+//! - An [`end_to_end`] run adds HTTP users, subscribers and an operator, and checks what they can observe.
+//!
+//! Times are in microseconds of virtual time, unless a name gives another unit, such as `_ms`.
 
 pub mod campaign;
 pub mod checker;

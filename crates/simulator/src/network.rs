@@ -1,8 +1,10 @@
-//! The fate of a message in flight. Each link has its own random numbers, which depend on the number of its
-//! messages.
+//! The simulated network, which decides whether and when each message arrives.
 //!
-//! With the setting `rate`, messages travel on connections, as in a deployed cluster. Without it, each one is
-//! lost, repeated and delayed on its own, which is the harsher test of the protocol.
+//! A *link* is one direction between two endpoints. Each link has its own random numbers, so that traffic on
+//! one link does not change what happens on another. Times are in microseconds.
+//!
+//! If the setting `rate` is above zero, messages travel on connections, as in production. Otherwise each
+//! message is lost, duplicated and delayed independently, which is the harsher test of the protocol.
 
 mod connection;
 
@@ -26,13 +28,17 @@ pub type Endpoint = u16;
 /// The longest transit of a message after the end of all faults, in milliseconds.
 const HEALED_DELAY_MS: u64 = 10;
 
-/// An outlier takes at most this long, in microseconds, unless ordinary messages take longer.
+/// The longest delay of an outlier, an unusually slow message, in microseconds. An ordinary delay above this
+/// limit is not shortened.
 const OUTLIER_MAX: u64 = 10_000_000;
+
+/// A delay above this number of microseconds counts as long.
+const LONG_DELAY: u64 = 500_000;
 
 /// A round trip of at least this number of microseconds counts as long.
 const LONG_ROUND_TRIP: u64 = 500_000;
 
-/// The number of messages, by their fate.
+/// Counts the messages by what happened to them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NetworkStats {
     /// Sent messages.
@@ -71,13 +77,17 @@ pub struct Network {
     seed: u64,
     /// The delays and the probabilities of faults.
     pub settings: Settings,
+    /// How many random generators each link has used. The count seeds the next one.
     counts: BTreeMap<(Endpoint, Endpoint), u64>,
+    /// The time until which each link drops its messages.
     cut: BTreeMap<(Endpoint, Endpoint), u64>,
+    /// The time until which each link holds its messages back.
     clogged: BTreeMap<(Endpoint, Endpoint), u64>,
+    /// The links that stay blocked even after the other faults have ended.
     severed: BTreeSet<(Endpoint, Endpoint)>,
     /// The exact delay of some links, in microseconds. Other links have random delays.
     pub fixed: BTreeMap<(Endpoint, Endpoint), u64>,
-    /// The connections, each under its lower endpoint first.
+    /// The connections by their two endpoints, with the lower endpoint first.
     connections: BTreeMap<(Endpoint, Endpoint), Connection>,
     /// Links whose connections lose all gossip, and carry all other messages.
     pub loses_gossip: BTreeSet<(Endpoint, Endpoint)>,
@@ -123,7 +133,7 @@ impl Network {
         *known = until.max(*known);
     }
 
-    /// Blocks both directions until [`Network::join`].
+    /// Blocks both directions until [`Network::repair_severed_links`].
     pub fn sever(&mut self, (a, b): (Endpoint, Endpoint)) {
         self.severed.extend([(a, b), (b, a)]);
     }
@@ -141,11 +151,11 @@ impl Network {
     }
 
     /// Repairs the severed links. Returns whether there were any.
-    pub fn join(&mut self) -> bool {
+    pub fn repair_severed_links(&mut self) -> bool {
         !std::mem::take(&mut self.severed).is_empty()
     }
 
-    /// Returns whether a link is severed.
+    /// Returns whether any link is severed.
     pub fn is_severed(&self) -> bool {
         !self.severed.is_empty()
     }
@@ -171,6 +181,7 @@ impl Network {
         self.stats.distant += u64::from(self.path(link).round_trip >= LONG_ROUND_TRIP);
         self.stats.detour += u64::from(self.has_detour(link));
         *self.sent_bytes.entry(link).or_default() += parcel.bytes.len() as u64;
+
         if !(is_gossip && self.loses_gossip.contains(&link)) {
             let (ends, side) = ends_of(link);
             self.connections.entry(ends).or_default().send(side, parcel, is_gossip);
@@ -188,6 +199,7 @@ impl Network {
         if connection.deadline(side).is_none() {
             return (Vec::new(), None);
         }
+
         // A handshake needs both directions.
         if is_blocked || is_blocked_back && !connection.is_open(now) {
             let retry_at = connection.on_blocked(now, side, path);
@@ -196,13 +208,14 @@ impl Network {
             }
             return (Vec::new(), retry_at);
         }
+
         (connection.advance(now, side, path, &mut random), connection.deadline(side))
     }
 
     /// Breaks the connection of this link. The messages in both directions are lost.
     pub fn disconnect(&mut self, now: u64, link: (Endpoint, Endpoint)) {
         let Some(connection) = self.connections.get_mut(&ends_of(link).0) else { return };
-        let Self { stats, .. } = self;
+        let stats = &mut self.stats;
         let lost = if connection.is_open(now) { &mut stats.broken } else { &mut stats.cut };
         *lost += connection.close(now);
     }
@@ -215,7 +228,7 @@ impl Network {
         }
     }
 
-    /// Returns the measurements of a connection at the beginning of this link, for the address `own`.
+    /// Returns the measurements of this link's connection, as the sender with the address `own` sees them.
     pub fn measure(&self, now: u64, link: (Endpoint, Endpoint), own: SocketAddr) -> Option<Link> {
         let (ends, side) = ends_of(link);
         self.connections.get(&ends)?.link(now, side, own, self.path(link))
@@ -226,7 +239,8 @@ impl Network {
         self.severed.contains(&link) || ends.into_iter().flatten().any(|until| now < *until)
     }
 
-    /// The delays and the rate stay after the end of the faults, because distance is no fault.
+    /// Returns the properties of a link. Its delay and rate remain after the faults have ended, because
+    /// distance is not a fault.
     fn path(&self, link: (Endpoint, Endpoint)) -> Path {
         let delay = self.distance(link);
         Path {
@@ -237,11 +251,13 @@ impl Network {
         }
     }
 
-    /// Returns the delay of a connection. Each has its own, so a detour can be faster than the direct way.
+    /// Returns the one-way delay of a connection. Each pair of endpoints has its own, so a detour through a
+    /// third can be faster than the direct link.
     fn distance(&self, link: (Endpoint, Endpoint)) -> u64 {
         self.fixed.get(&link).copied().unwrap_or_else(|| {
             let ((a, b), _) = ends_of(link);
-            let mut random = Random::of(&[self.seed ^ u64::from(a) << 48 ^ u64::from(b) << 32]);
+            let mut random =
+                Random::from_seeds(&[self.seed ^ u64::from(a) << 48 ^ u64::from(b) << 32]);
             self.settings.delay_ms * random.pick(&[100, 300, 1_000, 1_000])
         })
     }
@@ -255,7 +271,8 @@ impl Network {
 
     // ---- without connections ----
 
-    /// Returns the arrival times and contents of the copies, if any arrive. Times are in microseconds.
+    /// Sends a message without a connection. Returns the arrival time in microseconds and the bytes of each
+    /// copy that arrives: none if the message is lost, and several if it is duplicated.
     pub fn send(
         &mut self,
         now: u64,
@@ -265,6 +282,7 @@ impl Network {
     ) -> Vec<(u64, Vec<u8>)> {
         let mut random = self.next_random(link);
         self.stats.sent += 1;
+
         let fault_free = self.is_fault_free(link);
         if self.severed.contains(&link) && !fault_free {
             self.stats.cut += 1;
@@ -281,22 +299,24 @@ impl Network {
             self.stats.lost += 1;
             return Vec::new();
         }
-        let free = self.clogged.get(&link).copied().unwrap_or_default().max(now);
-        self.stats.clogged += u64::from(free > now);
+
+        let departs_at = self.clogged.get(&link).copied().unwrap_or_default().max(now);
+        self.stats.clogged += u64::from(departs_at > now);
         let mut arrivals = Vec::new();
         if random.chance(self.settings.duplicate) && may_duplicate(codec, &bytes) {
             self.stats.duplicate += 1;
-            arrivals.push((free + self.delay(link, &mut random), bytes.clone()));
+            arrivals.push((departs_at + self.delay(link, &mut random), bytes.clone()));
         }
         if random.chance(self.settings.late) {
             self.stats.late += 1;
             let after = random.between(self.settings.late_ms / 4, self.settings.late_ms) * 1_000;
-            arrivals.push((free + after, bytes.clone()));
+            arrivals.push((departs_at + after, bytes.clone()));
             if !may_duplicate(codec, &bytes) {
                 return arrivals;
             }
         }
-        let at = free + self.delay(link, &mut random);
+
+        let at = departs_at + self.delay(link, &mut random);
         if random.chance(self.settings.corrupt) {
             self.stats.corrupt += 1;
             let changed = corrupt(&mut random, bytes);
@@ -316,11 +336,13 @@ impl Network {
         if let Some(delay) = self.fixed.get(&link) {
             return *delay;
         }
+
         let usual = random.between(100, self.settings.delay_ms * 1_000);
         if !random.chance(self.settings.outlier) {
-            self.stats.long += u64::from(usual > 500_000);
+            self.stats.long += u64::from(usual > LONG_DELAY);
             return usual;
         }
+
         self.stats.outlier += 1;
         (usual * random.between(2, 100)).min(OUTLIER_MAX.max(usual))
     }
@@ -330,7 +352,7 @@ impl Network {
     fn next_random(&mut self, link: (Endpoint, Endpoint)) -> Random {
         let count = self.counts.entry(link).or_default();
         *count += 1;
-        Random::of(&[self.seed, link.0.into(), link.1.into(), *count])
+        Random::from_seeds(&[self.seed, link.0.into(), link.1.into(), *count])
     }
 
     fn is_fault_free(&self, (from, to): (Endpoint, Endpoint)) -> bool {
@@ -345,9 +367,9 @@ fn ends_of((from, to): (Endpoint, Endpoint)) -> ((Endpoint, Endpoint), usize) {
 
 /// Returns whether a message can arrive twice.
 ///
-/// A client counts the refusals of an update to know that it has no effect. For this it relies on its
-/// connections to deliver each update and each refusal at most once. Replicas still get duplicates of
-/// updates, because clients repeat them.
+/// A client concludes that an update had no effect when it has as many refusals as it made attempts. So it
+/// relies on its connections to deliver each update and each refusal at most once. Replicas still get
+/// duplicates of updates, because clients retry them.
 fn may_duplicate(codec: &Codec, bytes: &[u8]) -> bool {
     codec.decode(bytes).is_ok_and(|(_, packet)| {
         !matches!(

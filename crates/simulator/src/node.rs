@@ -1,24 +1,27 @@
-//! A machine of a run: the deployed host, its disk, its clock, and its waiting messages.
+//! A simulated machine with its disk, its clock and its inbox, and the settings that all machines share.
+//!
+//! A machine runs a *host*, the production code around one replica. The replica is either a member of the
+//! cluster or a read replica. A new member starts as a read replica, and is *promoted* when it has joined.
 
 use crate::{
     cluster::{machine_of, node_address},
     disk::{SharedCell, SimDisk, SimStorage, Written},
     ledger::POISON,
-    mutations::{ClientMutation, HostMutation, Mutation},
+    mutations::{HostBug, SessionBug, SimulatedBug},
     outcome::Feature,
     random::Random,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::{Applicant, DropReason, Host, HostConfig, HostError, Observer, conversion},
-    protocol::{Event, Message, Replica, ServiceTable},
+    protocol::{DurableState, Event, Message, ServiceVTable},
     storage::{FileStorage, Identity, create_on},
     transport::Address,
     wire::{ClusterId, Codec, Divergence, LostPeer, Schema},
 };
 use chinwag_proto::{
-    ClusterSecret, Destination, Group, KeyId, Member, MemberName, Membership, ReplicaId,
-    ReplicaManager, Sender,
+    ClusterSecret, Configuration, Destination, KeyId, Member, MemberName, Membership, ReplicaId,
+    ReplicaNode, Sender,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,11 +35,15 @@ use std::{
 /// the reserved space.
 pub const EXTENT: usize = 2_048;
 
-/// A checkpoint begins after batches of this size, in bytes, so that most runs read rows from their disks.
+/// The journal size in bytes that triggers a checkpoint. It is small, so that most runs read rows back from
+/// their disks.
 const CHECKPOINT_BYTES: usize = 1_024;
 
-/// Messages that can wait for a replica. The others are lost, as in the queue of the transport.
+/// How many messages can wait for a replica. Further ones are dropped, as in the real transport.
 pub const INBOX_MAX: usize = 256;
+
+/// The wall-clock time of replicas at the start of a run, in milliseconds since 1970.
+const START_TIME_MS: u64 = 1_000_000_000_000;
 
 /// The name of heartbeats in the metrics.
 const HEARTBEAT: &str = "recovering";
@@ -107,7 +114,7 @@ impl Observer for MessageObserver {
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterConfig {
     /// The service of the clients, and of the replicas before an upgrade.
-    pub service: &'static ServiceTable,
+    pub service: &'static ServiceVTable,
     /// The members of the cluster at the beginning.
     pub membership: Membership,
     /// The number of replicas that must hold an update before its client gets the reply.
@@ -117,8 +124,9 @@ pub struct ClusterConfig {
     /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     pub fragment: usize,
     /// The seeded bug, if any.
-    pub mutation: Option<Mutation>,
-    /// `None` turns audits, trimming and periods off, for the checkers that know no group records.
+    pub bug: Option<SimulatedBug>,
+    /// The background work of members. It is `None` in ordinary runs, because their checker cannot
+    /// follow changes of the configuration.
     pub maintenance: Option<Maintenance>,
     /// Changes the settings of each host that starts, in ways that a plan cannot express.
     pub adjust: fn(&mut HostConfig),
@@ -127,46 +135,49 @@ pub struct ClusterConfig {
 /// The settings for the work that members do without a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Maintenance {
-    /// The interval of audits, in seconds. If zero, there are none.
+    /// The interval of audits, in which members compare their values, in seconds. Zero turns them off.
     pub audit_s: u32,
-    /// The number of records that members keep for an absent one. With a number, periods last a second.
+    /// How many records members keep for an absent member. If this is set, the retry window, after which
+    /// request identifiers can expire, also shrinks to one second.
     pub backlog: Option<NonZeroU64>,
 }
 
 impl ClusterConfig {
     /// Returns the seeded bug of the clients' sessions, if any.
-    pub fn client_mutation(&self) -> Option<ClientMutation> {
-        if let Some(Mutation::Client(mutation)) = self.mutation { Some(mutation) } else { None }
+    pub fn client_bug(&self) -> Option<SessionBug> {
+        if let Some(SimulatedBug::Client(bug)) = self.bug { Some(bug) } else { None }
     }
 
     /// Returns the codec of the cluster.
     pub fn codec(&self) -> Codec {
         let membership = self.membership;
-        let codec = Codec::new(ClusterId::of("simulated", "any"), membership, self.service);
+        let codec = Codec::new(ClusterId::new("simulated", "any"), membership, self.service);
         if self.fragment == 0 { codec } else { codec.with_records_max(self.fragment) }
     }
 
-    /// Returns the group with which the cluster begins.
-    pub fn founding_group(&self) -> Group {
+    /// Returns the configuration with which the cluster begins.
+    pub fn founding_configuration(&self) -> Configuration {
         let Config { replicas, replica, .. } = self.config(ReplicaId(0));
         let settings = replica.expect("it is the file of a replica").shared_settings();
-        let mut group = Group { settings, ..Group::founding(self.membership, &replicas) };
-        for (member, directory) in group.entries.iter_mut().zip(1..) {
+        let mut configuration =
+            Configuration { settings, ..Configuration::founding(self.membership, &replicas) };
+        for (member, directory) in configuration.entries.iter_mut().zip(1..) {
             member.directory = directory;
         }
-        group
+        configuration
     }
 
-    /// Returns the disk of a member as `chinwag init` leaves it. Each `secret` makes another cluster.
+    /// Returns the disk of a member as `chinwag init` leaves it. Disks with different values of `secret`
+    /// belong to different clusters.
     pub fn first_disk(&self, id: ReplicaId, secret: u8) -> SimDisk {
         let identity = self.identity_of(self.service, id);
-        let group = self.founding_group();
-        let number = group.entries[id.index()].directory.into();
+        let configuration = self.founding_configuration();
+        let number = configuration.entries[id.index()].directory.into();
         let secret = ClusterSecret::new([secret; 24]);
-        let disk = create_on(self.service, SimDisk::default(), &identity, number, &group, secret);
-        let mutation =
-            if let Some(Mutation::Disk(mutation)) = self.mutation { Some(mutation) } else { None };
-        SimDisk { mutation, ..disk.expect("the disk has no faults yet") }
+        let disk =
+            create_on(self.service, SimDisk::default(), &identity, number, &configuration, secret);
+        let bug = if let Some(SimulatedBug::Disk(bug)) = self.bug { Some(bug) } else { None };
+        SimDisk { bug, ..disk.expect("the disk has no faults yet") }
     }
 
     /// Returns the identity in the data directory of a replica.
@@ -178,28 +189,29 @@ impl ClusterConfig {
     }
 
     /// Returns the identity with the types of a service.
-    pub fn identity_of(&self, service: &ServiceTable, replica: ReplicaId) -> Identity {
-        Identity { types: Schema::of_table(service), ..self.identity(replica) }
+    pub fn identity_of(&self, service: &ServiceVTable, replica: ReplicaId) -> Identity {
+        Identity { types: Schema::from_vtable(service), ..self.identity(replica) }
     }
 
-    /// Returns the configuration file of a replica.
+    /// Returns the config file of a replica.
     pub fn config(&self, id: ReplicaId) -> Config {
         let membership = self.membership;
         let mut replica = ReplicaConfig::new(id.0, PathBuf::new());
         replica.gossip_batch = self.batch;
-        replica.audit_interval_s = self.maintenance.map_or(0, |with| with.audit_s);
-        replica.backlog_records_max = self.maintenance.and_then(|with| with.backlog);
+        replica.audit_interval_s = self.maintenance.map_or(0, |maintenance| maintenance.audit_s);
+        replica.backlog_records_max = self.maintenance.and_then(|maintenance| maintenance.backlog);
         if replica.backlog_records_max.is_some() {
             replica.retry_window_s = NonZeroU64::new(1);
             replica.period_updates_min = NonZeroU64::new(2);
         }
         replica.durability.ack_replicas = Some(self.ack_replicas);
+
         Config {
-            readers: Vec::new(),
+            read_replicas: Vec::new(),
             cluster: "simulated".into(),
             service: "any".into(),
-            replicas: membership.places().map(|id| node_address(id).to_string()).collect(),
-            group: None,
+            replicas: membership.entries().map(|id| node_address(id).to_string()).collect(),
+            configuration: None,
             key_file: None,
             value_bytes_max: None,
             described_by: None,
@@ -213,25 +225,28 @@ impl ClusterConfig {
 
     /// Derives the settings of a host as the program does, and then adds the seeded bug. The time of a start
     /// is unique, so it serves as the random number of the process.
-    fn host_config(&self, service: &'static ServiceTable, id: ReplicaId, now: u64) -> HostConfig {
-        let mut config = HostConfig::of(&self.config(id), service, (now ^ (now >> 16)) as u16);
+    fn host_config(&self, service: &'static ServiceVTable, id: ReplicaId, now: u64) -> HostConfig {
+        let mut config =
+            HostConfig::from_config(&self.config(id), service, (now ^ (now >> 16)) as u16);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
         config.has_retention = self.maintenance.is_some();
         if self.fragment > 0 {
             config.codec = config.codec.with_records_max(self.fragment);
         }
-        match self.mutation {
-            Some(Mutation::Protocol(variant)) => {
-                config.manager = config.manager.with_rules(variant.rules)
+
+        match self.bug {
+            Some(SimulatedBug::Protocol(variant)) => {
+                config.node = config.node.with_rules(variant.rules)
             }
-            Some(Mutation::Host(HostMutation::NoGracePeriod)) => config.grace = Duration::ZERO,
+            Some(SimulatedBug::Host(HostBug::NoGracePeriod)) => config.grace = Duration::ZERO,
             _ => {}
         }
         config
     }
 }
 
-/// The reason why a running replica is not checked.
+/// The way in which a running replica has lost state. Such a replica is not checked against the properties,
+/// and must stop when it hears from its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Suspect {
     /// The disk was replaced by another one.
@@ -240,17 +255,18 @@ pub enum Suspect {
     FalseSync,
 }
 
-/// A machine with a fixed address. It runs a member or a reader, or is off.
+/// A machine with a fixed address. It runs a member or a read replica, or is off.
 pub struct Node {
-    /// The number of the machine, which is also that of its replica if this is a founding member.
+    /// The number of the machine. For a founding member, it is also the replica's identifier.
     pub id: ReplicaId,
-    /// The member that its data directory belongs to. `None` for a reader.
+    /// The member that its data directory belongs to. `None` for a read replica.
     pub name: Option<MemberName>,
-    /// The number of its data directory in group records.
+    /// The number that identifies its data directory in the cluster configuration.
     pub directory: u32,
-    /// The key that ends with the removal of its member. With `None`, it has the operator's key.
+    /// The member's own key, which is revoked when the member is removed. With `None`, it uses the operator's
+    /// key.
     pub key: Option<KeyId>,
-    /// The request of a reader that wants to become a member.
+    /// The request of a read replica that wants to become a member.
     pub applicant: Option<Applicant>,
     /// The addresses at which a member that has moved looks for its peers.
     pub hints: Vec<SocketAddr>,
@@ -258,9 +274,10 @@ pub struct Node {
     pub is_on: bool,
     /// The error with which the process has ended, until the operator starts it again.
     pub error: Option<HostError>,
-    /// The member of an interrupted promotion. The disk tells whether that has taken effect.
+    /// The member name from a promotion that a power loss may have interrupted. The next start checks on the
+    /// disk whether the promotion took effect.
     promoted: Option<MemberName>,
-    /// The members whose addresses the host has got.
+    /// The members whose addresses were last passed to the host.
     pub(crate) known_members: Vec<Member>,
     /// The host, while it is running.
     pub host: Option<Host>,
@@ -278,40 +295,42 @@ pub struct Node {
     pub written: Written,
     /// Messages that wait for the next step.
     pub inbox: VecDeque<(Address, Vec<u8>)>,
-    /// The reason why it must refuse to serve when it hears from its peers, if there is one.
+    /// Set if the replica has lost state, and so must stop when it hears from its peers.
     pub suspect: Option<Suspect>,
     /// The time of the next step on the clock of the run. `None` if no step is scheduled.
     pub due: Option<u64>,
     /// The replica does nothing before this time.
     pub idle_until: u64,
-    /// The duration of each step, and the time until which it applies.
+    /// For a slow machine: the duration of each step in milliseconds, and the time at which the slowness
+    /// ends.
     pub slow: (u64, u64),
     /// Whether the host may stop with an error, because a power loss or a failed sync was scheduled.
     pub may_stop: bool,
-    /// The time until the next restart.
+    /// How long the machine stays down after its next stop, in milliseconds.
     pub down_ms: u64,
     /// After the next start, power is lost at this step of the disk.
     pub start_fails: Option<u64>,
     /// Whether the replica has run before.
     pub was_up: bool,
     /// The version of the service in its program.
-    pub service: &'static ServiceTable,
-    /// The error of its time of day, in milliseconds.
+    pub service: &'static ServiceVTable,
+    /// The offset of its wall clock from the true time, in milliseconds.
     pub clock_error_ms: i64,
     clock: Clock,
 }
 
-/// The clock of a replica: its reading at a moment of the run, and its speed.
+/// The monotonic clock of a replica: its reading at the virtual time `at`, both in microseconds, and its
+/// speed.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     at: u64,
-    shows: u64,
-    permille: u64,
+    reading: u64,
+    speed_permille: u64,
 }
 
 impl Node {
     /// Creates a machine that is off, and has no disk.
-    pub fn new(id: ReplicaId, service: &'static ServiceTable) -> Self {
+    pub fn new(id: ReplicaId, service: &'static ServiceVTable) -> Self {
         Self {
             id,
             name: None,
@@ -341,12 +360,12 @@ impl Node {
             was_up: false,
             service,
             clock_error_ms: 0,
-            clock: Clock { at: 0, shows: 0, permille: 1_000 },
+            clock: Clock { at: 0, reading: 0, speed_permille: 1_000 },
         }
     }
 
     /// Creates the machine of a founding member.
-    pub fn founder(id: ReplicaId, service: &'static ServiceTable) -> Self {
+    pub fn founder(id: ReplicaId, service: &'static ServiceVTable) -> Self {
         Self {
             name: Some(MemberName { id, generation: 0 }),
             directory: u32::from(id.0) + 1,
@@ -354,18 +373,19 @@ impl Node {
         }
     }
 
-    /// Returns the replica, while the host runs.
-    pub fn replica(&self) -> Option<&Replica> {
-        self.host.as_ref().map(|host| &host.state().replica)
+    /// Returns the durable state of the replica, while the host runs.
+    pub fn replica(&self) -> Option<&DurableState> {
+        self.host.as_ref().map(|host| &host.state().durable)
     }
 
-    /// Returns the name that its data directory has in a group, if it is a member there.
-    pub fn name_in(&self, group: &Group) -> Option<MemberName> {
-        let name = group.owner_of(self.directory)?;
+    /// Returns the name that its data directory has in a configuration, if it is a member there.
+    pub fn name_in(&self, configuration: &Configuration) -> Option<MemberName> {
+        let name = configuration.owner_of(self.directory)?;
         (self.host.is_some() || self.disk.is_some()).then_some(name)
     }
 
-    /// Returns whether a member has no value, because its data are damaged.
+    /// Returns whether a member has lost its value to damage, and keeps only a summary of its state until a
+    /// snapshot arrives.
     pub fn has_only_summary(&self) -> bool {
         self.name.is_some() && self.host.as_ref().is_some_and(Host::awaits_data)
     }
@@ -375,20 +395,22 @@ impl Node {
         self.is_on && self.applicant.is_some() && self.name.is_none()
     }
 
-    /// Returns the constants of its replica.
-    pub fn manager(&self, cluster: &ClusterConfig) -> ReplicaManager {
-        cluster.host_config(self.service, self.entry(), 0).manager
+    /// Returns the protocol's node for this replica, which holds its constants.
+    pub fn replica_node(&self, cluster: &ClusterConfig) -> ReplicaNode {
+        cluster.host_config(self.service, self.entry(), 0).node
     }
 
-    /// Opens the host on this disk, as the program does. `first` is given only for a new reader. A reader
-    /// begins with the members in `group`.
+    /// Opens the host on this disk, as the real program does.
+    ///
+    /// `new_directory` is the number of a data directory to create, and is given only for a new read replica.
+    /// A read replica first contacts the members of `configuration`.
     pub fn open(
         &mut self,
         cluster: &ClusterConfig,
         disk: SimDisk,
-        first: Option<u64>,
+        new_directory: Option<u64>,
         now: u64,
-        group: &Group,
+        configuration: &Configuration,
     ) -> Result<(), HostError> {
         self.messages = SharedCell::default();
         self.written = SharedCell::default();
@@ -397,40 +419,41 @@ impl Node {
         self.slow = (0, 0);
         self.may_stop = disk.disk.fails_at.is_some();
         // Each process has its own monotonic clock, which begins at zero.
-        self.clock = Clock { at: now, shows: 0, permille: self.clock.permille };
+        self.clock = Clock { at: now, reading: 0, speed_permille: self.clock.speed_permille };
+
         if let Some(name) = self.promoted.take() {
             let is_member = |service| belongs_to(&disk, &cluster.identity_of(service, name.id));
             self.name = (is_member(cluster.service) || is_member(self.service)).then_some(name);
         }
-        let disk = if first.is_none() { self.convert_directory(cluster, disk)? } else { disk };
+        let disk =
+            if new_directory.is_none() { self.convert_directory(cluster, disk)? } else { disk };
         let identity = cluster.identity_of(self.service, self.entry());
-        let file = FileStorage::on(disk, &identity, first)?.with_extent(EXTENT);
-        let mutation = if let Some(Mutation::Storage(mutation)) = cluster.mutation {
-            Some(mutation)
-        } else {
-            None
-        };
+        let file = FileStorage::open_on(disk, &identity, new_directory)?.with_extent(EXTENT);
+
+        let bug = if let Some(SimulatedBug::Storage(bug)) = cluster.bug { Some(bug) } else { None };
         let storage = SimStorage {
             file,
-            mutation,
+            bug,
             me: (self.entry(), cluster.membership),
             written: self.written.clone(),
-            late: None,
-            random: Random::of(&[now, self.id.0.into()]),
+            delayed_batch: None,
+            random: Random::from_seeds(&[now, self.id.0.into()]),
             polls_left: 0,
             service: self.service,
         };
         let observer = MessageObserver(self.messages.clone());
+
         let mut config = cluster.host_config(self.service, self.entry(), now);
         if self.name.is_none() {
-            let members: Vec<_> = group.members().map(|(name, _)| name.id).collect();
-            config.first_source = Random::of(&[now]).pick(&members);
-            config.first_group = Some(group.clone());
+            let members: Vec<_> = configuration.members().map(|(name, _)| name.id).collect();
+            config.first_source = Random::from_seeds(&[now]).pick(&members);
+            config.first_configuration = Some(configuration.clone());
             config.applicant = self.applicant.clone();
         }
         config.address = Some(node_address(self.id).to_string());
         config.key = self.key;
         (cluster.adjust)(&mut config);
+
         let mut host =
             crate::damage::as_host(|| Host::open(config, storage, observer, self.time(now)))?;
         host.set_hints(self.hints.clone());
@@ -440,7 +463,7 @@ impl Node {
         Ok(())
     }
 
-    /// Turns the data directory of a reader into that of the member `name`.
+    /// Turns the data directory of a read replica into that of the member `name`.
     pub(crate) fn promote(
         &mut self,
         cluster: &ClusterConfig,
@@ -449,14 +472,16 @@ impl Node {
     ) -> Result<SimDisk, HostError> {
         self.promoted = Some(name);
         let identity = |id| cluster.identity_of(self.service, id);
-        let storage = FileStorage::on(disk, &identity(self.entry()), None)?.with_extent(EXTENT);
-        let manager = self.manager(cluster);
-        conversion::promote_in(self.service, storage, &manager, name, &identity(name.id))
+        let storage =
+            FileStorage::open_on(disk, &identity(self.entry()), None)?.with_extent(EXTENT);
+        let replica_node = self.replica_node(cluster);
+        conversion::promote_in(self.service, storage, &replica_node, name, &identity(name.id))
     }
 
-    /// Returns the number of its replica in the group.
+    /// Returns the identifier of its replica, which is its entry in timestamps. All read replicas share one
+    /// reserved identifier.
     pub fn entry(&self) -> ReplicaId {
-        self.name.map_or(ReplicaId::READER, |name| name.id)
+        self.name.map_or(ReplicaId::READ_REPLICA, |name| name.id)
     }
 
     /// Migrates the data if they belong to the earlier version. The program does so at each start.
@@ -470,39 +495,41 @@ impl Node {
         if next == earlier || !belongs_to(&disk, &earlier) {
             return Ok(disk);
         }
-        let manager = self.manager(cluster);
+
+        let replica_node = self.replica_node(cluster);
         self.messages.lock().features.push(Feature::Migration);
-        let storage = FileStorage::on(disk, &earlier, None)?.with_extent(EXTENT);
-        conversion::migrate_in(self.service, storage, &manager, &next)
+        let storage = FileStorage::open_on(disk, &earlier, None)?.with_extent(EXTENT);
+        conversion::migrate_in(self.service, storage, &replica_node, &next)
     }
 
-    /// Returns its time of day, in milliseconds since 1970. Clients have none, so theirs is far behind.
+    /// Returns its wall-clock time, in milliseconds since 1970. Simulated clients have no wall clock, so
+    /// their time is far behind this.
     pub fn time_of_day_ms(&self, now: u64) -> u64 {
-        (1_000_000_000_000 + now / 1_000).saturating_add_signed(self.clock_error_ms)
+        (START_TIME_MS + now / 1_000).saturating_add_signed(self.clock_error_ms)
     }
 
     /// Returns the reading of its clock.
     pub fn time(&self, now: u64) -> Duration {
-        let Clock { at, shows, permille } = self.clock;
-        Duration::from_micros(shows + (now - at) * permille / 1_000)
+        let Clock { at, reading, speed_permille } = self.clock;
+        Duration::from_micros(reading + (now - at) * speed_permille / 1_000)
     }
 
     /// Returns the time of the run at which the clock will show `time`.
-    pub fn moment(&self, now: u64, time: Duration) -> u64 {
+    pub fn virtual_time_at(&self, now: u64, time: Duration) -> u64 {
         let wait = time.saturating_sub(self.time(now)).as_micros() as u64;
-        now + (wait * 1_000).div_ceil(self.clock.permille)
+        now + (wait * 1_000).div_ceil(self.clock.speed_permille)
     }
 
     /// Moves the clock forward.
     pub fn jump(&mut self, now: u64, micros: u64) {
-        let shows = self.time(now).as_micros() as u64 + micros;
-        self.clock = Clock { at: now, shows, ..self.clock };
+        let reading = self.time(now).as_micros() as u64 + micros;
+        self.clock = Clock { at: now, reading, ..self.clock };
     }
 
     /// Changes the speed of the clock.
-    pub fn drift(&mut self, now: u64, permille: u64) {
+    pub fn drift(&mut self, now: u64, speed_permille: u64) {
         self.jump(now, 0);
-        self.clock.permille = permille;
+        self.clock.speed_permille = speed_permille;
     }
 
     /// Returns the disk of a running host.
@@ -511,20 +538,21 @@ impl Node {
     }
 }
 
-/// Passes the addresses of all members to the host after each change of its group, as the server does.
+/// Passes the addresses of all members to the host after each change of its configuration, as the server
+/// does.
 pub(crate) fn update_addresses(host: &mut Host, known: &mut Vec<Member>) {
-    if *known == host.group().entries {
+    if *known == host.configuration().entries {
         return;
     }
-    let group = host.group().clone();
-    for (name, member) in group.members() {
+    let configuration = host.configuration().clone();
+    for (name, member) in configuration.members() {
         host.set_peer(name.id, node_address(machine_of(member)));
     }
-    *known = group.entries;
+    *known = configuration.entries;
 }
 
 fn belongs_to(disk: &SimDisk, identity: &Identity) -> bool {
-    let mut copy = SimDisk { left: None, ..disk.clone() };
+    let mut copy = SimDisk { remains: None, ..disk.clone() };
     copy.disk.fails_at = None;
-    FileStorage::on(copy, identity, None).is_ok()
+    FileStorage::open_on(copy, identity, None).is_ok()
 }

@@ -1,4 +1,4 @@
-//! The result of a run. `run.rs` computes it.
+//! The result of a simulated run: how it ended, and which events and features occurred. `run.rs` computes it.
 
 use crate::{fault::Kind, network::NetworkStats};
 use std::collections::BTreeMap;
@@ -10,16 +10,17 @@ pub enum End {
     Passed,
     /// This property was violated.
     Violated(String),
-    /// A disk lost confirmed data, and a replica detected this. The run ends there.
+    /// A disk lost data that it had reported as synced, and the replica detected this. The run ends there.
     DetectedLoss,
-    /// A disk lost data that was confirmed only to clients, which no replica can detect. The run ends there.
+    /// A disk lost data that it had reported as synced, but no peer knew of the data, so no replica can
+    /// detect the loss. The run ends there.
     UndetectableLoss,
 }
 
 macro_rules! features {
     ($($name:ident: $text:literal,)*) => {
-        /// A feature of the deployed program that runs exercise. A campaign counts each, so that none is lost
-        /// by a change of the generator.
+        /// A feature of the product that runs exercise. A campaign counts the uses of each, which reveals
+        /// when a change of the plan generator stops covering one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Feature { $(#[doc = $text] $name,)* }
 
@@ -47,7 +48,7 @@ features! {
     CancelledRequest: "HTTP requests that their user cancelled",
     FreshRead: "fresh reads",
     SessionRequired: "idempotency keys refused without a token",
-    RepeatedKey: "keyed updates acknowledged in a repetition",
+    RetriedKey: "keyed updates acknowledged in a retry",
     ForgedToken: "forged tokens that were refused",
     MixedVersions: "messages between replicas of different versions",
     Migration: "data directories migrated",
@@ -60,20 +61,20 @@ features! {
     SessionBegunAgain: "sessions that began again after a crash",
     Acknowledgement: "updates of users that were acknowledged",
     LostUpdate: "of these, lost by a decision of the operator",
-    Reader: "readers that have applied an update",
+    ReadReplica: "read replicas that have applied an update",
     Join: "joins",
     ReusedEntry: "of these, in a used entry",
-    CutPromotion: "power losses while a reader became a member",
+    CutPromotion: "power losses while a read replica became a member",
     Leave: "leaves",
     LostMember: "removals as lost",
-    StoppedReader: "readers that have stopped to keep lost updates",
+    StoppedReadReplica: "read replicas that have stopped to keep lost updates",
     EndedKey: "keys that have ended with their members",
     Move: "members that have moved to another address",
     Setting: "changes of a shared setting",
     Remedy: "commands that an error has recommended",
     Stranded: "processes that knew too few present members, and needed the operator",
     Trim: "steps that trim a log",
-    Copy: "returns by a copy",
+    Snapshot: "returns by a snapshot",
     Period: "periods that have ended",
     Summary: "damaged members that were left with their summary",
     Outvoted: "wrong values that an audit has outvoted",
@@ -93,7 +94,7 @@ features! {
 }
 
 impl Feature {
-    /// The features of which a campaign counts how often each two have met in one run.
+    /// The features whose combinations a campaign reports: for each pair, the number of runs that used both.
     pub const PAIRED: [Self; 15] = {
         use Feature::*;
         [
@@ -103,7 +104,7 @@ impl Feature {
             DirectoryRestore,
             Restore,
             Outvoted,
-            Reader,
+            ReadReplica,
             PooledSession,
             Migration,
             Panic,
@@ -111,7 +112,7 @@ impl Feature {
             Tick,
             Batch,
             Lock,
-            Copy,
+            Snapshot,
         ]
     };
 }
@@ -119,11 +120,11 @@ impl Feature {
 /// Numbers of events, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Events.
+    /// All processed events.
     pub events: u64,
-    /// Rounds of hosts.
+    /// Steps of hosts. Each handles one batch of inputs.
     pub steps: u64,
-    /// Rounds with more than one message.
+    /// Steps that handled more than one message.
     pub batched: u64,
     /// Operations of clients.
     pub operations: u64,
@@ -135,7 +136,8 @@ pub struct Counts {
     pub overflowed: u64,
     /// Faults, by kind.
     pub faults: BTreeMap<Kind, u64>,
-    /// Faults that were skipped, because their replica was down or had just been restored.
+    /// Faults that were skipped because they did not fit the state, for example because their replica was
+    /// down.
     pub skipped: u64,
     /// Disks that were replaced by others with less data.
     pub swapped: u64,
@@ -151,7 +153,7 @@ pub struct Counts {
 
 impl Counts {
     /// Returns the number of uses of a feature.
-    pub fn of(&self, feature: Feature) -> u64 {
+    pub fn uses(&self, feature: Feature) -> u64 {
         self.features.get(&feature).copied().unwrap_or_default()
     }
 
@@ -166,7 +168,7 @@ impl Counts {
 pub struct RunResult {
     /// How the run ended.
     pub end: End,
-    /// A hash of all events.
+    /// A hash of all events, which shows whether two runs were identical.
     pub digest: u64,
     /// Virtual time, in milliseconds.
     pub virtual_ms: u64,
@@ -174,10 +176,10 @@ pub struct RunResult {
     pub healed_ms: Option<u64>,
     /// Numbers of events.
     pub counts: Counts,
-    /// Numbers of messages, by their fate.
+    /// The numbers of messages that were sent, lost, delayed and so on.
     pub stats: NetworkStats,
     /// The number of checks of all properties.
     pub checks: u64,
     /// The events in words, if they were requested.
-    pub story: Vec<String>,
+    pub event_log: Vec<String>,
 }

@@ -1,5 +1,7 @@
-//! The complete description of a run. It is generated from a seed, and has a text form that can be read
-//! again. A reduced failing run is also a plan.
+//! A plan is the complete input of a simulated run: settings, operations of clients, and faults.
+//!
+//! A plan is generated from a seed, or parsed from its text form. The simulator prints a failing plan in that
+//! form, so that you can edit and replay it.
 
 mod text;
 
@@ -9,10 +11,10 @@ use chinwag_catalogue::{application::TAGS_MAX, model::ServiceKind};
 /// The largest number of lines in the text of a plan.
 pub const LINES_MAX: usize = 100_000;
 
-/// A bank account with deposits and withdrawals.
+/// A bank account whose updates cycle through deposits (`d`) and withdrawals (`w`).
 pub const BANK: ServiceKind = ServiceKind::Bank("dwdww");
 
-/// A bank account that also pays interest.
+/// A bank account that also pays interest (`i`).
 pub const INTEREST: ServiceKind = ServiceKind::Bank("dwdiwww");
 
 /// The store, with keys that expire, conditions and batches. Only end-to-end runs have it.
@@ -27,8 +29,8 @@ pub const CLIENTS_MAX: u16 = 12;
 /// The largest number of HTTP servers.
 pub const GATEWAYS_MAX: u16 = 3;
 
-/// The plan begins after a line that begins with these words. The lines before it describe the original
-/// run.
+/// Marks the start of the plan in the simulator's output. The parser skips all lines before it, so the whole
+/// output of a failing run can serve as a plan file.
 pub const PLAN_BEGINS: &str = "# the plan";
 
 /// The largest time and duration, in milliseconds: one day.
@@ -42,7 +44,7 @@ pub struct Plan {
     /// The numeric settings: see [`Settings::NAMES`].
     pub settings: Settings,
     /// The service that is replicated.
-    pub serves: ServiceKind,
+    pub service: ServiceKind,
     /// The operations of clients, by time.
     pub operations: Vec<Operation>,
     /// The faults, by time.
@@ -51,7 +53,7 @@ pub struct Plan {
 
 macro_rules! settings {
     ($($(#[$doc:meta])* $name:ident: $least:literal..=$most:literal;)*) => {
-        /// The numbers of a plan.
+        /// The numeric settings of a plan.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub struct Settings { $($(#[$doc])* pub $name: u64,)* }
 
@@ -78,22 +80,22 @@ settings! {
     ack_replicas: 1..=9;
     /// The end of all faults, in milliseconds.
     faults_end_ms: 0..=86_400_000;
-    /// The rate of each connection, in kB/s. If zero, there are no connections, and each message has a fate
-    /// of its own.
+    /// The bandwidth of each connection, in kB/s. If zero, there are no connections, and each message is
+    /// delayed or lost independently.
     rate: 0..=1_000_000;
-    /// Lost messages in a thousand. A connection repeats them.
+    /// The share of messages that are lost, in thousandths. A connection retransmits them.
     loss: 0..=1000;
-    /// Messages in a thousand that arrive twice.
+    /// The share of messages that arrive twice, in thousandths.
     duplicate: 0..=1000;
-    /// Messages in a thousand that arrive again much later.
+    /// The share of messages that arrive again much later, in thousandths.
     late: 0..=1000;
-    /// The longest delay of these, in milliseconds. The shortest is a quarter of it.
+    /// The longest delay of a `late` message, in milliseconds. The shortest is a quarter of it.
     late_ms: 0..=240_000;
-    /// Messages in a thousand that are changed or cut.
+    /// The share of messages that are corrupted or truncated, in thousandths.
     corrupt: 0..=1000;
-    /// Messages in a thousand that take up to a hundred times as long as others.
+    /// The share of messages that take up to a hundred times as long as others, in thousandths.
     outlier: 0..=1000;
-    /// The longest transit of other messages, or the longest delay of a connection, in milliseconds.
+    /// The longest delay of an ordinary message or of a connection, in milliseconds.
     delay_ms: 1..=10_000;
     /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     fragment: 0..=64;
@@ -104,10 +106,10 @@ settings! {
     gateways: 0..=3;
     /// The number of subscribers in an end-to-end run.
     subscribers: 0..=3;
-    /// The number of further machines in an end-to-end run, for readers and new members.
+    /// The number of further machines in an end-to-end run, for read replicas and new members.
     spares: 0..=7;
-    /// In an end-to-end run: the number of records that members keep for an absent one. If it is not zero,
-    /// periods last only a second.
+    /// How many records members keep for an absent member, in an end-to-end run. If it is not zero, the retry
+    /// window, after which request identifiers can expire, also shrinks to one second.
     backlog: 0..=100_000;
     /// The duration of leases and of keys that expire, in milliseconds.
     lease_ms: 0..=600_000;
@@ -117,7 +119,7 @@ settings! {
     member_apis: 0..=3;
     /// The number of programs that write to the store in bursts, each with a session of its own.
     writers: 0..=3;
-    /// 1: some updates of an end-to-end run are forced or immediate, whatever its service is.
+    /// If 1, an end-to-end run has some ordered (forced or immediate) updates, whatever its service is.
     ordered: 0..=1;
 }
 
@@ -131,7 +133,7 @@ impl Settings {
 /// An operation of a client at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// When, in milliseconds.
+    /// The time at which the operation begins, in milliseconds since the start of the run.
     pub at_ms: u64,
     /// The number of the client.
     pub client: u16,
@@ -150,7 +152,7 @@ pub enum Action {
     Query,
     /// The client sends its timestamp to another client.
     Tell(u16),
-    /// The client sends an update with a new idempotency key, and repeats it at other servers.
+    /// The client sends an update with a new idempotency key, and retries it at other servers.
     KeyedUpdate,
     /// The client sends another update with its last idempotency key.
     ReusedKey,
@@ -185,39 +187,29 @@ impl Plan {
         self.settings.gateways > 0
     }
 
-    /// Checks the constraints between several lines.
+    /// Checks that the settings, operations and faults fit together.
     pub(crate) fn validate(&self) -> Result<(), String> {
         let Settings { replicas, clients, ack_replicas, .. } = self.settings;
         if ack_replicas > replicas {
             return Err("ack_replicas must not exceed replicas".into());
         }
-        let stranger = |e: &Operation| {
-            let told = if let Action::Tell(to) = e.action { to } else { 0 };
-            u64::from(e.client.max(told)) >= clients
+
+        let names_unknown_client = |operation: &Operation| {
+            let receiver = if let Action::Tell(to) = operation.action { to } else { 0 };
+            u64::from(operation.client.max(receiver)) >= clients
         };
-        if self.operations.iter().any(stranger) {
+        if self.operations.iter().any(names_unknown_client) {
             return Err(format!("there are {clients} clients, from 0"));
         }
-        let away = |f: &Fault| {
-            let bound = match f.kind {
-                // These numbers count modulo the number of their processes.
-                Kind::KillGateway | Kind::Resubscribe => u64::MAX,
-                kind if kind.targets_client() => clients,
-                _ => self.settings.machines(),
-            };
-            let other = matches!(
-                f.kind,
-                Kind::OneWay | Kind::Clog | Kind::Sever | Kind::Replace | Kind::Move
-            ) && f.amount >= self.settings.machines();
-            u64::from(f.target) >= bound || other || f.kind == Kind::Drift && f.amount == 0
-        };
-        if let Some(fault) = self.faults.iter().find(|f| away(f)) {
+
+        if let Some(fault) = self.faults.iter().find(|fault| self.is_out_of_range(fault)) {
             return Err(format!(
                 "`{}` at {} ms has no valid target",
                 fault.kind.name(),
                 fault.at_ms
             ));
         }
+
         let Settings { rate, duplicate, late, corrupt, outlier, .. } = self.settings;
         if rate > 0 && duplicate + late + corrupt + outlier > 0 {
             return Err(
@@ -230,26 +222,45 @@ impl Plan {
         {
             return Err("only an audit finds a `wrong-value`: set audit_s to 1".into());
         }
-        self.fits_its_checks()?;
-        self.is_connected()?;
-        let few = TAGS_MAX;
-        if !self.is_end_to_end() && self.updates() > few {
-            Err(format!("more than {few} updates: set gateways to 1"))
+
+        self.validate_kind_of_run()?;
+        self.validate_connectivity()?;
+
+        if !self.is_end_to_end() && self.updates() > TAGS_MAX {
+            Err(format!("more than {TAGS_MAX} updates: set gateways to 1"))
         } else {
             Ok(())
         }
     }
 
-    /// Checks that the run has only faults and operations whose consequences its checks can tell.
-    fn fits_its_checks(&self) -> Result<(), String> {
+    /// Returns whether a fault names a machine or client that does not exist, or would stop a clock.
+    fn is_out_of_range(&self, fault: &Fault) -> bool {
+        let bound = match fault.kind {
+            // Any target is valid, because it is taken modulo the number of gateways or subscribers.
+            Kind::KillGateway | Kind::Resubscribe => u64::MAX,
+            kind if kind.targets_client() => self.settings.clients,
+            _ => self.settings.machines(),
+        };
+        let has_unknown_peer = matches!(
+            fault.kind,
+            Kind::OneWay | Kind::Clog | Kind::Sever | Kind::Replace | Kind::Move
+        ) && fault.amount >= self.settings.machines();
+        u64::from(fault.target) >= bound
+            || has_unknown_peer
+            || fault.kind == Kind::Drift && fault.amount == 0
+    }
+
+    /// Checks that the plan uses only the settings, faults and operations that its kind of run can check.
+    fn validate_kind_of_run(&self) -> Result<(), String> {
         let Settings { corrupt, subscribers, .. } = self.settings;
         let mut kinds = self.faults.iter().map(|fault| fault.kind);
         let Settings { spares, backlog, audit_s, lease_ms, holders, ordered, .. } = self.settings;
-        if (self.serves == STORE) != (lease_ms > 0) || holders > 0 && lease_ms == 0 {
+        if (self.service == STORE) != (lease_ms > 0) || holders > 0 && lease_ms == 0 {
             return Err(
                 "`service store` and `lease_ms` need each other, and `holders` needs both".into()
             );
         }
+
         if !self.is_end_to_end() {
             let has_http = self.operations.iter().any(|operation| operation.action.is_end_to_end());
             let has_settings = subscribers + spares + backlog + audit_s + lease_ms + ordered > 0;
@@ -270,10 +281,10 @@ impl Plan {
         Ok(())
     }
 
-    /// Links may be severed only if updates still reach all replicas, and the replicas that must acknowledge
-    /// them.
-    fn is_connected(&self) -> Result<(), String> {
-        let severed: Vec<_> = self.faults.iter().filter(|f| f.kind == Kind::Sever).collect();
+    /// Checks that updates can reach all replicas, and be acknowledged, in spite of the severed links.
+    fn validate_connectivity(&self) -> Result<(), String> {
+        let severed: Vec<_> =
+            self.faults.iter().filter(|fault| fault.kind == Kind::Sever).collect();
         if severed.is_empty() {
             return Ok(());
         }
@@ -284,19 +295,22 @@ impl Plan {
                     .into(),
             );
         }
+
         let replicas = self.settings.replicas as u16;
-        let hear = |a: u16, b: u16| {
-            let ends = |f: &&Fault| [(a, b), (b, a)].contains(&(f.target, f.amount as u16));
-            !severed.iter().any(ends)
+        let are_linked = |a: u16, b: u16| {
+            let severs_link =
+                |fault: &&Fault| [(a, b), (b, a)].contains(&(fault.target, fault.amount as u16));
+            !severed.iter().any(severs_link)
         };
         let mut reached = vec![0];
         let mut next = 0;
         while let Some(&from) = reached.get(next) {
             next += 1;
-            let new = (0..replicas).filter(|to| hear(from, *to) && !reached.contains(to));
+            let new = (0..replicas).filter(|to| are_linked(from, *to) && !reached.contains(to));
             let new: Vec<_> = new.collect();
             reached.extend(new);
         }
+
         if reached.len() == usize::from(replicas) {
             Ok(())
         } else {

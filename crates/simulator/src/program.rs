@@ -1,12 +1,12 @@
-//! `simulate`: runs clusters of the deployed hosts under virtual time, and checks them.
+//! The command line of `simulate`, which runs simulated clusters and prints the results.
 //!
-//! The program only passes its options on. `simulate --help` lists the exit codes.
+//! This module only parses options and reports. `simulate --help` lists the exit codes.
 
 use crate::{
     End, Feature, PLAN_BEGINS, Plan, RunResult,
     campaign::{self, Search, Summary},
     generate,
-    mutations::{self, Mutation},
+    mutations::{self, SimulatedBug},
     run, shrink,
 };
 use chinwag_catalogue::shard::Shard;
@@ -21,7 +21,15 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-const AFTER: &str = "Examples:
+const EXIT_VIOLATION: u8 = 1;
+const EXIT_USAGE: u8 = 2;
+const EXIT_CUT_OFF: u8 = 3;
+const EXIT_INTERNAL: u8 = 4;
+
+const LAST_EVENTS_SHOWN: usize = 24;
+const FAILURES_SHOWN: usize = 200;
+
+const AFTER_HELP: &str = "Examples:
   simulate --seed 7                      one run, with a summary
   simulate --seed 7 --story              the same, event by event
   simulate --seeds 10000 --threads 2     many runs, with a first seed from the clock
@@ -41,7 +49,7 @@ Exit codes:
 
 /// Runs the deployed replicas and clients on simulated networks, disks and clocks that fail.
 #[derive(Parser)]
-#[command(version, after_help = AFTER, max_term_width = 110, allow_negative_numbers = true)]
+#[command(version, after_help = AFTER_HELP, max_term_width = 110, allow_negative_numbers = true)]
 struct Cli {
     /// The first seed. If it is missing, the clock chooses one. The program always prints it.
     #[arg(long)]
@@ -93,7 +101,7 @@ impl Cli {
         } else if self.kill_leaders {
             generate::with_crashing_leaders(seed)
         } else {
-            Plan::of_seed(seed)
+            Plan::from_seed(seed)
         }
     }
 }
@@ -102,10 +110,11 @@ impl Cli {
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
     campaign::quiet_panics();
+
     let ended = std::panic::catch_unwind(|| perform(&cli));
-    let ended = ended.unwrap_or_else(|cause| match unwritten(&*cause) {
-        Some(reason) => Err((4, reason)),
-        None => Err((4, "internal error".into())),
+    let ended = ended.unwrap_or_else(|cause| match output_error(&*cause) {
+        Some(reason) => Err((EXIT_INTERNAL, reason)),
+        None => Err((EXIT_INTERNAL, "internal error".into())),
     });
     ExitCode::from(ended.unwrap_or_else(|(code, reason)| {
         eprintln!("error: {reason}");
@@ -116,26 +125,28 @@ pub fn main() -> ExitCode {
 /// Returns an error message if the panic came from `println!`. That macro panics if the disk is full, or if
 /// the reader of a pipe has closed it (`| head`). The output is then incomplete, so the program must not
 /// report success.
-fn unwritten(cause: &(dyn std::any::Any + Send)) -> Option<String> {
+fn output_error(cause: &(dyn std::any::Any + Send)) -> Option<String> {
     let what = cause.downcast_ref::<String>()?;
     let reason = what.strip_prefix("failed printing to stdout: ")?;
     Some(format!("the output is incomplete: {reason}"))
 }
 
+/// An exit code and an error message.
 type Failure = (u8, String);
 
+/// Does what the options ask for, and returns the exit code.
 fn perform(cli: &Cli) -> Result<u8, Failure> {
-    let mutation = cli.mutant.as_deref().map(named).transpose()?;
+    let bug = cli.mutant.as_deref().map(find_seeded_bug).transpose()?;
     let first = cli.seed.unwrap_or_else(seed_from_clock);
     let last = cli.seeds.checked_sub(1).and_then(|others| first.checked_add(others));
     let last = last.ok_or_else(|| {
-        (2, format!("--seeds {}: too many, if the first seed is {first}", cli.seeds))
+        (EXIT_USAGE, format!("--seeds {}: too many, if the first seed is {first}", cli.seeds))
     })?;
     let seeds = first..=last;
 
     let lacks_some_bugs = cli.mutants && !cfg!(feature = "mutants");
-    if lacks_some_bugs || mutation.is_some_and(|bug| !mutations::is_available(bug)) {
-        return Err((2, mutations::NEEDS_FEATURE.into()));
+    if lacks_some_bugs || bug.is_some_and(|bug| !mutations::is_available(bug)) {
+        return Err((EXIT_USAGE, mutations::NEEDS_FEATURE.into()));
     }
 
     if let Some(path) = &cli.plan {
@@ -144,19 +155,22 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
                 std::io::ErrorKind::NotFound => "; a failing run prints one",
                 _ => "",
             };
-            (2, format!("--plan {}: {error}{remedy}", path.display()))
+            (EXIT_USAGE, format!("--plan {}: {error}{remedy}", path.display()))
         })?;
         let plan = Plan::parse(text.strip_prefix('\u{feff}').unwrap_or(&text));
-        let plan = plan.map_err(|reason| (2, format!("--plan {}: {reason}", path.display())))?;
-        return one(&plan, mutation, cli);
+        let plan =
+            plan.map_err(|reason| (EXIT_USAGE, format!("--plan {}: {reason}", path.display())))?;
+        return run_one(&plan, bug, cli);
     }
     if cli.mutants {
         return Ok(mutants(cli, seeds));
     }
+
     println!("seed {first}, {} in all", cli.seeds);
     if cli.seeds == 1 {
-        return one(&cli.generate(first), mutation, cli);
+        return run_one(&cli.generate(first), bug, cli);
     }
+
     let shard = cli.shard.unwrap_or(Shard::ALL);
     let begun = Instant::now();
     let limit = cli.timeout.map(Duration::from_secs);
@@ -164,35 +178,37 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
         seeds,
         shard,
         |seed| cli.generate(seed),
-        mutation,
+        bug,
         cli.threads,
         limit,
-        mutation.is_some(),
+        bug.is_some(),
     );
     report(&summary, begun.elapsed());
+
     if let Some((seed, _)) = summary.failures.first() {
         println!("\nthe first failing seed, {seed}:");
-        if one(&cli.generate(*seed), mutation, cli)? == 0 {
+        if run_one(&cli.generate(*seed), bug, cli)? == 0 {
             println!(
                 "This seed has failed before, so the run is not deterministic. No code in it may use a \
                  clock, random numbers or the order in a `HashMap`."
             );
         }
-        return Ok(1);
+        return Ok(EXIT_VIOLATION);
     }
-    Ok(if summary.not_run > 0 { 3 } else { 0 })
+    Ok(if summary.not_run > 0 { EXIT_CUT_OFF } else { 0 })
 }
 
-fn named(part: &str) -> Result<Mutation, Failure> {
+/// Finds a seeded bug by its name, or by a part that only one name contains.
+fn find_seeded_bug(part: &str) -> Result<SimulatedBug, Failure> {
     let all = mutations::all();
     let exact = all.iter().find(|(name, ..)| *name == part);
     let found: Vec<_> = all.iter().filter(|(name, ..)| name.contains(part)).collect();
     match (exact, found.as_slice()) {
-        (Some((_, mutation, _)), _) | (None, [(_, mutation, _)]) => Ok(*mutation),
-        (None, []) => Err((2, format!("no seeded bug is called `{part}`"))),
+        (Some((_, bug, _)), _) | (None, [(_, bug, _)]) => Ok(*bug),
+        (None, []) => Err((EXIT_USAGE, format!("no seeded bug is called `{part}`"))),
         (None, several) => {
             let names = several.iter().map(|(name, ..)| *name).collect::<Vec<_>>().join("; ");
-            Err((2, format!("`{part}` is part of several names: {names}")))
+            Err((EXIT_USAGE, format!("`{part}` is part of several names: {names}")))
         }
     }
 }
@@ -203,36 +219,37 @@ fn seed_from_clock() -> u64 {
 }
 
 /// Runs one plan. If it fails, also searches for the smallest plan with the same failure.
-fn one(plan: &Plan, mutation: Option<Mutation>, cli: &Cli) -> Result<u8, Failure> {
-    let outcome = run(plan, mutation, cli.story);
+fn run_one(plan: &Plan, bug: Option<SimulatedBug>, cli: &Cli) -> Result<u8, Failure> {
+    let outcome = run(plan, bug, cli.story);
     if cli.story {
         print!("{plan}");
-        for line in &outcome.story {
+        for line in &outcome.event_log {
             println!("{line}");
         }
     }
-    show(&outcome);
+    print_result(&outcome);
     if !matches!(outcome.end, End::Violated(_)) {
         return Ok(0);
     }
+
     if !cli.no_shrink {
-        let (small, runs) = shrink::shrink(plan, mutation);
+        let (small, runs) = shrink::shrink(plan, bug);
         let with = cli.mutant.as_ref().map(|name| format!(" --mutant \"{name}\""));
         println!("\n# the smallest plan found in {runs} runs; again by");
         println!("{PLAN_BEGINS}: simulate --plan FILE{}", with.unwrap_or_default());
         print!("{small}");
         if !cli.story {
             println!("# its end:");
-            let story = run(&small, mutation, true).story;
-            for line in story.iter().rev().take(24).rev() {
+            let story = run(&small, bug, true).event_log;
+            for line in story.iter().rev().take(LAST_EVENTS_SHOWN).rev() {
                 println!("# {line}");
             }
         }
     }
-    Ok(1)
+    Ok(EXIT_VIOLATION)
 }
 
-fn show(outcome: &RunResult) {
+fn print_result(outcome: &RunResult) {
     let RunResult { end, digest, virtual_ms, healed_ms, counts, .. } = outcome;
     let end = match end {
         End::Passed => "passed".to_owned(),
@@ -245,6 +262,7 @@ fn show(outcome: &RunResult) {
         }
     };
     println!("{end}");
+
     let healed =
         healed_ms.map(|ms| format!(", converged {ms} ms after the last fault")).unwrap_or_default();
     println!(
@@ -276,10 +294,11 @@ fn report(summary: &Summary, took: Duration) {
         "at most {} ms from the end of the faults until all work was done",
         summary.healed_ms_max
     );
-    let [refused, excused] = summary.ended_early;
+    let [refused, undetectable] = summary.ended_early;
     println!(
-        "ended early because a disk lost synced data: {refused} refused, {excused} undetectable"
+        "ended early because a disk lost synced data: {refused} refused, {undetectable} undetectable"
     );
+
     for (name, count) in &summary.counts {
         println!("  {count:>12}  {name}");
     }
@@ -290,21 +309,24 @@ fn report(summary: &Summary, took: Duration) {
     if !summary.pairs.is_empty() {
         report_pairs(summary);
     }
+
     if summary.not_run > 0 {
         println!("CUT OFF: {} seeds were not run", summary.not_run);
     }
-    for (seed, what) in summary.failures.iter().take(200) {
+    for (seed, what) in summary.failures.iter().take(FAILURES_SHOWN) {
         println!("VIOLATED, seed {seed}: {what}");
     }
     println!("{} of {} runs failed", summary.failures.len(), summary.runs);
 }
 
-/// Prints a triangle. Its columns have the order of its rows, and each row ends with the feature alone.
+/// Prints how many runs used each pair of features, as a triangular table. The columns have the same order as
+/// the rows, so the diagonal counts the runs that used one feature at all.
 fn report_pairs(summary: &Summary) {
     println!("runs that had both of two features:");
     let numbers: String =
         (1..=Feature::PAIRED.len()).map(|number| format!("{number:>6}")).collect();
     println!("{:19}{numbers}", "");
+
     for (number, row) in (1..).zip(Feature::PAIRED) {
         let cell =
             |column: &Feature| format!("{:>6}", summary.pairs.get(&(row, *column)).unwrap_or(&0));
@@ -313,11 +335,13 @@ fn report_pairs(summary: &Summary) {
     }
 }
 
+/// Searches for every seeded bug, prints a row for each, and returns the exit code.
 fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
     println!("seeds from {}, at most {} for each", seeds.start(), cli.seeds);
     let all = mutations::all();
     let next = AtomicUsize::new(0);
     let found = Mutex::new(Vec::new());
+
     std::thread::scope(|scope| {
         for _ in 0..cli.threads.max(1) {
             scope.spawn(|| {
@@ -325,32 +349,35 @@ fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
                     let search =
                         campaign::search(*mutant, seeds.clone(), |seed| cli.generate(seed));
                     if let Ok(mut found) = found.lock() {
-                        line(&search);
+                        print_search(&search);
                         found.push(search);
                     }
                 }
             });
         }
     });
+
     let found = found.into_inner().unwrap_or_default();
-    let wrong = found.iter().filter(|h| h.found.is_some() == h.equivalent.is_some()).count();
-    let alive = found.iter().filter(|h| h.found.is_none() && h.equivalent.is_none());
-    let alive: Vec<_> = alive.map(|h| h.name).collect();
+    let unexpected =
+        found.iter().filter(|search| search.found.is_some() == search.equivalent.is_some()).count();
+    let missed =
+        found.iter().filter(|search| search.found.is_none() && search.equivalent.is_none());
+    let missed: Vec<_> = missed.map(|search| search.name).collect();
     println!(
-        "{} seeded bugs, {wrong} not as expected; not found: {}",
+        "{} seeded bugs, {unexpected} not as expected; not found: {}",
         found.len(),
-        alive.join("; ")
+        missed.join("; ")
     );
-    u8::from(wrong > 0)
+    u8::from(unexpected > 0)
 }
 
-fn line(search: &Search) {
+fn print_search(search: &Search) {
     let Search { name, equivalent, found, runs, virtual_ms } = search;
-    let by = match (found, equivalent) {
+    let verdict = match (found, equivalent) {
         (Some((_, what)), None) => what.chars().take(90).collect(),
         (Some((_, what)), Some(_)) => format!("FOUND, although it should be harmless: {what}"),
         (None, None) => "NOT FOUND".to_owned(),
         (None, Some(_)) => "not found, as expected".to_owned(),
     };
-    println!("| {name} | {runs} | {:.0} | {by} |", *virtual_ms as f64 / 1_000.0);
+    println!("| {name} | {runs} | {:.0} | {verdict} |", *virtual_ms as f64 / 1_000.0);
 }

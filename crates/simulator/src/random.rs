@@ -9,7 +9,7 @@ pub struct Random(Xoshiro256PlusPlus);
 impl Random {
     /// Returns a generator that depends only on these numbers. Each part of a run has its own generator, so
     /// removing one part does not change the others.
-    pub fn of(numbers: &[u64]) -> Self {
+    pub fn from_seeds(numbers: &[u64]) -> Self {
         let mut generator = Xoshiro256PlusPlus::seed_from_u64(0);
         for number in numbers {
             generator = Xoshiro256PlusPlus::seed_from_u64(generator.next_u64() ^ number);
@@ -22,7 +22,7 @@ impl Random {
         self.0.random_range(0..bound)
     }
 
-    /// Returns a number from `least` to `most`.
+    /// Returns a number from `least` to `most`, inclusive.
     pub fn between(&mut self, least: u64, most: u64) -> u64 {
         self.0.random_range(least..=most)
     }

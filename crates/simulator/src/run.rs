@@ -1,32 +1,33 @@
-//! A complete run. After a phase with faults, the replicas must converge within a limit of virtual time.
+//! Takes a simulated run through its phases. First the plan's operations and faults happen. Then all faults
+//! end, and the replicas must converge within a limit of virtual time. The final checks come last.
 
 pub use crate::outcome::{Counts, End, RunResult};
 use crate::{
-    checker::{Checker, Phase, full::FullChecker},
+    checker::{CheckPhase, Checker, full::FullChecker},
     cluster::Cluster,
     end_to_end::EndToEnd,
-    mutations::{self, Mutation},
+    mutations::{self, SimulatedBug},
     plan::Plan,
 };
 use std::panic;
 
-/// The time limit for convergence after the faults, and also for one more request, in milliseconds of virtual
-/// time.
+/// How long the cluster may go without progress after the faults, in milliseconds of virtual time. The limit
+/// starts again whenever a request finishes.
 pub const CONVERGE_WITHIN_MS: u64 = 60_000;
 
 /// The interval between two checks for convergence, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 100;
 
 /// The time after convergence in which late and misdirected messages can still arrive, in milliseconds.
-const LATEST_MS: u64 = 260_000;
+const LATE_ARRIVAL_MS_MAX: u64 = 260_000;
 
-/// The limit of events in a run. More events mean a loop in which the time does not advance.
+/// The largest number of events in a run. A run that exceeds it is reported as a livelock.
 const EVENTS_MAX: u64 = 1_000_000;
 
 /// The number of events by which each operation of a client raises that limit.
 const EVENTS_PER_OPERATION: u64 = 1_000;
 
-/// A cluster with the processes around it, as the phases of a run drive it.
+/// A cluster and its clients. Ordinary and end-to-end runs implement this trait to share the phases of a run.
 pub(crate) trait Simulation {
     type Checker: Checker;
 
@@ -43,17 +44,17 @@ pub(crate) trait Simulation {
     }
 
     /// Returns the number of requests and tasks that have not ended yet.
-    fn left(&self) -> usize;
+    fn pending_count(&self) -> usize;
 
     /// Returns the property that would be violated if the run ended now.
     fn unfinished(&mut self) -> Option<String> {
         self.cluster().unfinished()
     }
 
-    /// Makes further checks after everything has ended.
-    fn check_rest(&mut self) {}
+    /// Checks that the cluster stays quiet once all work is done.
+    fn check_quiescence(&mut self) {}
 
-    /// Checks that clients get over a last crash in time.
+    /// Crashes one more replica, and checks that its client is served again in time.
     fn check_availability(&mut self) {}
 }
 
@@ -64,8 +65,8 @@ impl<C: Checker> Simulation for Cluster<C> {
         self
     }
 
-    fn left(&self) -> usize {
-        Cluster::left(self)
+    fn pending_count(&self) -> usize {
+        Cluster::pending_count(self)
     }
 }
 
@@ -75,18 +76,19 @@ impl<C: Checker> Simulation for Cluster<C> {
 /// # Panics
 ///
 /// If the bug is not [available](mutations::is_available) in this build.
-pub fn run(plan: &Plan, mutation: Option<Mutation>, logs_events: bool) -> RunResult {
-    assert!(mutation.is_none_or(mutations::is_available), "{}", mutations::NEEDS_FEATURE);
+pub fn run(plan: &Plan, bug: Option<SimulatedBug>, logs_events: bool) -> RunResult {
+    assert!(bug.is_none_or(mutations::is_available), "{}", mutations::NEEDS_FEATURE);
     #[cfg(feature = "mutants")]
-    let _switch = mutation.and_then(mutations::switch_on);
+    let _switch = bug.and_then(mutations::switch_on);
 
     if plan.is_end_to_end() {
-        complete(EndToEnd::new(plan, mutation, logs_events))
+        complete(EndToEnd::new(plan, bug, logs_events))
     } else {
-        complete(Cluster::<FullChecker>::new(plan, mutation, logs_events))
+        complete(Cluster::<FullChecker>::new(plan, bug, logs_events))
     }
 }
 
+/// Runs all phases and collects the result. A panic counts as a violation.
 fn complete(mut simulation: impl Simulation) -> RunResult {
     let healed = panic::catch_unwind(panic::AssertUnwindSafe(|| run_phases(&mut simulation)));
     let cluster = simulation.cluster();
@@ -96,7 +98,8 @@ fn complete(mut simulation: impl Simulation) -> RunResult {
         cluster.end = Some(End::Violated(format!("nothing panics: {text}")));
         None
     });
-    cluster.finish();
+
+    cluster.count_network_features();
     RunResult {
         end: cluster.end.clone().unwrap_or(End::Passed),
         digest: cluster.digest,
@@ -105,11 +108,12 @@ fn complete(mut simulation: impl Simulation) -> RunResult {
         stats: cluster.stats(),
         checks: cluster.checks(),
         counts: std::mem::take(&mut cluster.counts),
-        story: cluster.story.take().unwrap_or_default(),
+        event_log: cluster.event_log.take().unwrap_or_default(),
     }
 }
 
-/// Runs until convergence. Returns how long this took after the faults.
+/// Runs all phases. Returns how many milliseconds convergence took after the faults, or `None` if the run
+/// ended early.
 fn run_phases(simulation: &mut impl Simulation) -> Option<u64> {
     let faults_end = simulation.cluster().plan.settings.faults_end_ms * 1_000;
     run_until(simulation, faults_end)?;
@@ -118,20 +122,23 @@ fn run_phases(simulation: &mut impl Simulation) -> Option<u64> {
     Some(healed)
 }
 
-/// Ends the faults, and runs until convergence. Returns how long this took.
+/// Ends the faults, runs until convergence, and makes the final checks. Returns how many milliseconds
+/// convergence took, or `None` if the run ended early.
 pub(crate) fn finish(simulation: &mut impl Simulation) -> Option<u64> {
     simulation.end_faults();
-    let mut healed = heal(simulation)?;
-    if simulation.cluster().join() {
-        healed = healed.max(heal(simulation)?);
+    let mut healed = converge(simulation)?;
+    if simulation.cluster().repair_severed_links() {
+        healed = healed.max(converge(simulation)?);
     }
+
     // Late and misdirected messages must not change the result.
     let cluster = simulation.cluster();
-    let latest = cluster.last_arrival.min(cluster.now + LATEST_MS * 1_000);
+    let latest = cluster.last_arrival.min(cluster.now + LATE_ARRIVAL_MS_MAX * 1_000);
     run_until(simulation, latest + 1)?;
-    heal(simulation)?;
-    simulation.check_rest();
-    simulation.cluster().check(Phase::Any);
+    converge(simulation)?;
+
+    simulation.check_quiescence();
+    simulation.cluster().check(CheckPhase::Any);
     simulation.cluster().compare_values();
     Some(healed)
 }
@@ -142,7 +149,7 @@ fn run_until(simulation: &mut impl Simulation, time: u64) -> Option<()> {
     simulation.cluster().end.is_none().then_some(())
 }
 
-/// Does [`Simulation::next`], and ends a run with too many events.
+/// Calls [`Simulation::next`], but first fails a run that has had too many events.
 pub(crate) fn advance(simulation: &mut impl Simulation, before: u64) -> bool {
     let cluster = simulation.cluster();
     if cluster.counts.events > EVENTS_MAX + EVENTS_PER_OPERATION * cluster.counts.operations {
@@ -152,25 +159,28 @@ pub(crate) fn advance(simulation: &mut impl Simulation, before: u64) -> bool {
 }
 
 /// Runs until nothing is unfinished. Returns how long this took, in milliseconds.
-fn heal(simulation: &mut impl Simulation) -> Option<u64> {
+fn converge(simulation: &mut impl Simulation) -> Option<u64> {
     let since = simulation.cluster().now;
-    // A client sends one request after the other. All remaining requests together may take longer, but no
-    // single request.
-    let mut left = usize::MAX;
+    // The deadline moves whenever a request finishes, because a client sends its requests one after the other
+    // and may have many left.
+    let mut fewest_pending = usize::MAX;
     let mut deadline_ms = 0;
     let mut elapsed_ms = 0;
+
     loop {
         run_until(simulation, since + elapsed_ms * 1_000)?;
-        if simulation.left() < left {
-            left = simulation.left();
+        if simulation.pending_count() < fewest_pending {
+            fewest_pending = simulation.pending_count();
             deadline_ms = elapsed_ms + CONVERGE_WITHIN_MS;
         }
-        let Some(what) = simulation.unfinished() else { return Some(elapsed_ms) };
+
+        let Some(property) = simulation.unfinished() else { return Some(elapsed_ms) };
         if elapsed_ms >= deadline_ms {
             simulation
                 .cluster()
-                .fail(format!("{what} (within {CONVERGE_WITHIN_MS} ms after the faults)"));
+                .fail(format!("{property} (within {CONVERGE_WITHIN_MS} ms after the faults)"));
         }
+
         // The commands of an operator take time too.
         elapsed_ms = (simulation.cluster().now - since) / 1_000 + CHECK_INTERVAL_MS;
     }

@@ -1,10 +1,10 @@
-//! Converts the protocol's types between erased data, which hosts and sessions have, and the types of a
-//! service, which the models and the proved functions need.
+//! Converts messages and states between their two forms. Hosts and sessions use *erased* types, which hide
+//! the service behind a vtable. The models and the proved functions need the service's concrete types.
 
 use chinwag_node::protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService};
 use chinwag_proto::{
-    Change, Converter, Event, FrontEndState, InFlight, Input, LogRecord, ManagerState, Message,
-    OrderedRequest, Phase, Proposal, Request, Sequencer, Service, Update, WaitingQuery,
+    Change, ConsensusState, Converter, Event, FrontEndState, InFlight, Input, LogRecord, Message,
+    OrderedRequest, Phase, Proposal, ReplicaState, Request, Service, Update, WaitingQuery,
     causal::VolatileState,
 };
 use std::{convert::Infallible, sync::Arc};
@@ -17,7 +17,7 @@ pub struct Conversion<A: Service, B: Service> {
     answer: fn(&A::Answer) -> B::Answer,
 }
 
-/// Returns the conversion to the types of `S`. It panics on data of another service.
+/// Returns the conversion from erased types to those of `S`. It panics on data of another service.
 pub fn typed<S: Service>() -> Conversion<ErasedService, S> {
     Conversion {
         value: ErasedService::into_typed::<S>,
@@ -27,7 +27,7 @@ pub fn typed<S: Service>() -> Conversion<ErasedService, S> {
     }
 }
 
-/// Returns the conversion from the types of `S`.
+/// Returns the conversion from the types of `S` to erased ones.
 pub fn erased<S: Service>() -> Conversion<S, ErasedService> {
     Conversion {
         value: ErasedService::new::<S>,
@@ -63,11 +63,13 @@ impl<A: Service, B: Service> Conversion<A, B> {
                 Change::Log { replica_ts, records: self.records(&records) }
             }
             Change::Discard { upto } => Change::Discard { upto },
-            Change::Join { view } => Change::Join { view },
+            Change::JoinView { view } => Change::JoinView { view },
             Change::Accept { proposal } => Change::Accept { proposal: self.proposal(&proposal) },
             Change::RaiseBarrier { position } => Change::RaiseBarrier { position },
             Change::PassGap { gap } => Change::PassGap { gap },
-            Change::Enter { group, is_member } => Change::Enter { group, is_member },
+            Change::EnterEpoch { configuration: group, is_member } => {
+                Change::EnterEpoch { configuration: group, is_member }
+            }
             Change::Leave { command } => Change::Leave { command },
             Change::Trim { upto } => Change::Trim { upto },
         }
@@ -123,14 +125,15 @@ impl<A: Service, B: Service> Conversion<A, B> {
     }
 
     /// Converts the state of a replica. This reads its whole log.
-    pub fn manager(&self, state: &ManagerState<A>) -> ManagerState<B> {
+    pub fn replica_state(&self, state: &ReplicaState<A>) -> ReplicaState<B> {
         let state = state.clone();
         let op = self.op;
         let waiting = state.causal.waiting.into_iter().map(|(id, WaitingQuery { prev, query })| {
             (id, WaitingQuery { prev, query: (self.query)(&query) })
         });
-        ManagerState {
-            replica: state.replica.map(self.value, move |own| op(&own)),
+
+        ReplicaState {
+            durable: state.durable.map(self.value, move |own| op(&own)),
             causal: VolatileState {
                 timestamp_table: state.causal.timestamp_table,
                 waiting: waiting.collect(),
@@ -139,14 +142,16 @@ impl<A: Service, B: Service> Conversion<A, B> {
             },
             epoch_by_peer: state.epoch_by_peer,
             leaving_peers: state.leaving_peers,
-            sequencer: self.sequencer(state.sequencer),
+            consensus: self.consensus(state.consensus),
             claimed: state.claimed,
         }
     }
 
-    fn sequencer(&self, sequencer: Sequencer<A>) -> Sequencer<B> {
-        let Sequencer { phase, requests, offered, command, stopwatch } = sequencer;
+    fn consensus(&self, state: ConsensusState<A>) -> ConsensusState<B> {
+        let ConsensusState { phase, requests, deferred_proposal: offered, command, stopwatch } =
+            state;
         let optional = |proposal: Option<Arc<Proposal<A>>>| proposal.map(|own| self.proposal(&own));
+
         let phase = match phase {
             Phase::Follower => Phase::Follower,
             Phase::Candidate { joined } => Phase::Candidate {
@@ -159,10 +164,11 @@ impl<A: Service, B: Service> Conversion<A, B> {
         let requests = requests.into_iter().map(|(id, OrderedRequest { update, replies })| {
             (id, OrderedRequest { update: self.update(&update), replies })
         });
-        Sequencer {
+
+        ConsensusState {
             phase,
             requests: requests.collect(),
-            offered: optional(offered),
+            deferred_proposal: optional(offered),
             command,
             stopwatch,
         }

@@ -1,17 +1,22 @@
-//! A member is absent while the others trim their logs and end periods. Each test ends with all checks of a
-//! random run: no update is applied twice or lost, and the values are equal.
+//! Tests a long absence of one member. Meanwhile, the others *trim* their logs: they discard records that the
+//! absent member lacks, so it needs a snapshot when it returns. They also end *periods*, the intervals by
+//! which old request ids are garbage collected.
+//!
+//! Each test ends with the simulator's final checks: no update is lost or applied twice, and all values are
+//! equal.
 
 use crate::support::world::World;
 use chinwag_catalogue::store::write;
 use chinwag_proto::ReplicaId;
 use chinwag_simulator::{Feature, fault::Kind};
 
+/// The number of records that the members keep for an absent peer before they trim their logs.
 const BACKLOG: u64 = 10;
 
 /// Longer than any test, in milliseconds.
 const MONTH_MS: u64 = 30 * 24 * 3_600_000;
 
-/// Starts three members, unless these lines of a plan say otherwise.
+/// Starts a cluster under load. It has three members, unless the plan lines in `settings` say otherwise.
 fn cluster(settings: &str) -> World {
     World::busy(&format!("backlog {BACKLOG}\n{settings}"))
 }
@@ -24,10 +29,10 @@ fn wait_until_trimmed(world: &mut World, absent: u16) {
     world.pass(5_000);
 }
 
-/// scylladb/scylladb#4277: the isolated member keeps accepting updates.
+/// Reproduces scylladb/scylladb#4277. The isolated member keeps accepting updates.
 #[test]
-fn majority_stays_small_during_an_absence() {
-    // The users stay at rm0, because the majority must keep the updates that depend on those of rm2.
+fn quorum_stays_small_during_an_absence() {
+    // All users stay at rm0. Otherwise their updates could depend on those of rm2, and could not be trimmed.
     let mut world = cluster("gateways 1\nspares 0\nordered 0");
     world.fault(Kind::Isolate, 2, 0, MONTH_MS);
     assert_eq!(world.0.update(ReplicaId(2), write("far", "away", None)), Some(true));
@@ -42,33 +47,38 @@ fn majority_stays_small_during_an_absence() {
     });
 
     let updates = world.count(Feature::Acknowledgement) - updates;
-    assert!(updates > 10 * BACKLOG && world.group().period > 15, "{updates} in {}", world.group());
+    assert!(
+        updates > 10 * BACKLOG && world.configuration().period > 15,
+        "{updates} in {}",
+        world.configuration()
+    );
     assert!(longest.0 as u64 <= 2 * BACKLOG && longest.1 <= 9, "{longest:?}");
     assert!(
         world.replica(2).replica_ts().counts().nth(2)
             > world.replica(0).replica_ts().counts().nth(2)
     );
+
     world.finish();
-    assert_eq!(world.count(Feature::Copy), 1);
+    assert_eq!(world.count(Feature::Snapshot), 1);
 }
 
-/// hashicorp/raft#212.
+/// A slow member must not need one snapshot after another, as in hashicorp/raft#212.
 #[test]
-fn one_copy_suffices_on_a_distant_link() {
+fn one_snapshot_suffices_on_a_distant_link() {
     let mut world = cluster("delay_ms 300");
     world.fault(Kind::Isolate, 2, 0, MONTH_MS);
     wait_until_trimmed(&mut world, 2);
 
     world.0.cluster.network.reconnect();
-    world.wait(|world| world.count(Feature::Copy) > 0);
+    world.wait(|world| world.count(Feature::Snapshot) > 0);
     world.pass(20_000);
 
-    assert_eq!(world.count(Feature::Copy), 1);
+    assert_eq!(world.count(Feature::Snapshot), 1);
     world.finish();
 }
 
 #[test]
-fn member_without_room_for_its_copy_stops_nobody() {
+fn member_without_room_for_its_snapshot_stops_nobody() {
     let mut world = cluster("");
     world.fault(Kind::Isolate, 2, 0, MONTH_MS);
     wait_until_trimmed(&mut world, 2);
@@ -80,12 +90,12 @@ fn member_without_room_for_its_copy_stops_nobody() {
         world.wait(|world| world.count(Feature::Acknowledgement) > acknowledged + 20);
     }
 
-    assert_eq!(world.count(Feature::Copy), 0);
+    assert_eq!(world.count(Feature::Snapshot), 0);
     world.finish();
 }
 
 #[test]
-fn side_without_a_majority_trims_nothing() {
+fn side_without_a_quorum_trims_nothing() {
     let mut world = cluster("replicas 2\nbacklog 3");
     world.act(Kind::Off, 1);
 
@@ -96,7 +106,7 @@ fn side_without_a_majority_trims_nothing() {
     world.finish();
 }
 
-/// logcabin/logcabin#174, camunda/camunda#4784.
+/// The power fails while the returning member catches up. See logcabin/logcabin#174 and camunda/camunda#4784.
 #[test]
 fn return_survives_a_power_loss_at_each_step() {
     for steps in (1..60).step_by(14) {

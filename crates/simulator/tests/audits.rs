@@ -1,12 +1,15 @@
-//! Members compare their values under load. The random runs have audits during changes of the members.
+//! Tests *audits*, in which the members compare digests of their values to detect divergence. Any difference
+//! raises an alarm, and a member is *outvoted* if a majority agrees on a value other than its own.
+//!
+//! These tests run audits under load. The simulator's random runs also cover audits during reconfigurations.
 
-use crate::support::blocking::{Selector, Shared, Traffic, first_update};
+use crate::support::blocking::{Selector, SharedCluster, Traffic, first_update};
 use chinwag_node::{
     host::{CHECKPOINT_BYTES_MIN, FIRST_AUDIT_AFTER, HostConfig},
     transport::Clock,
     wire::{
-        AuditMessage, ChunkRequest, Divergence, GroupReply, GroupRequest, NoDigest, Packet,
-        Readiness,
+        AuditMessage, ChunkRequest, ConfigurationReply, ConfigurationRequest, Divergence, NoDigest,
+        Packet, Readiness,
     },
 };
 use chinwag_proto::{
@@ -25,19 +28,20 @@ mod votes;
 const DELAY: Duration = Duration::from_millis(20);
 const SECOND: Duration = Duration::from_secs(1);
 
-const GROUP: Membership = Membership::of(3);
+const MEMBERSHIP: Membership = Membership::new(3);
 const NOBODY: [u16; 0] = [];
 
 /// The only forced operation.
 const FORCED: i64 = 0;
 
-/// The operation that adds 1, and at its first replica also [`DAMAGE`].
+/// An operation that adds 1. The first replica that applies it also adds [`DAMAGE`], and so diverges.
 const DAMAGING: i64 = -1;
 
 thread_local! {
     static DAMAGE: Cell<i64> = const { Cell::new(0) };
 }
 
+/// A counter that a test can corrupt at a single replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Fragile(i64);
 
@@ -60,9 +64,9 @@ impl Service for Fragile {
     }
 }
 
-/// Three members, and the updates for them.
+/// A cluster of three members, with a generator of load.
 struct Members {
-    cluster: Shared<Fragile>,
+    cluster: SharedCluster<Fragile>,
     traffic: Rc<RefCell<Traffic>>,
     /// The members that get an update in each step.
     loaded: Vec<u16>,
@@ -71,6 +75,7 @@ struct Members {
     replies: Vec<Packet>,
 }
 
+/// Sets the audit interval.
 fn every<const SECONDS: u32>(config: &mut HostConfig) {
     config.audit_interval = Some(SECONDS * SECOND);
     config.checkpoint_bytes_min = CHECKPOINT_BYTES_MIN;
@@ -82,8 +87,8 @@ fn is_audit(packet: &Packet) -> bool {
 
 impl Members {
     fn new(interval: fn(&mut HostConfig)) -> Self {
-        let cluster = Shared::starting(3);
-        cluster.distance(3, DELAY.as_millis() as u64);
+        let cluster = SharedCluster::starting(3);
+        cluster.set_peer_delay(3, DELAY.as_millis() as u64);
         cluster.restart_with(interval);
         // A test begins between two audits.
         cluster.pass(SECOND / 2);
@@ -106,9 +111,10 @@ impl Members {
 
     fn add(&mut self, at: u16, amount: i64) {
         self.updates += 1;
-        self.cluster.send_update(at, first_update(self.updates, GROUP.zero(), amount));
+        self.cluster.send_update(at, first_update(self.updates, MEMBERSHIP.zero(), amount));
     }
 
+    /// Makes the value of one member wrong by `amount`.
     fn damage(&mut self, at: u16, amount: i64) {
         DAMAGE.set(amount);
         self.add(at, DAMAGING);
@@ -145,7 +151,7 @@ impl Members {
         self.run_until(|members| (0..).zip(before).all(|(id, known)| count(members, id) > known));
     }
 
-    /// Returns for each member the numbers of the peers with another value.
+    /// Returns, for each member, the peers whose values it reports as different from its own.
     fn alarms(&self) -> Vec<Vec<u16>> {
         let peers = |found: Divergence| found.peers.iter().map(|peer| peer.0).collect();
         (0..3)
@@ -159,25 +165,28 @@ impl Members {
             .collect()
     }
 
-    /// Lets a member find damage on its disk, and waits until it has replaced its data by a copy.
-    fn take_copy(&mut self, at: u16) {
+    /// Makes a member detect corruption on its disk, and waits until it has replaced its data with a
+    /// snapshot.
+    fn install_snapshot(&mut self, at: u16) {
         let damage = self.cluster.cluster().nodes[usize::from(at)].disk().unwrap().damage.clone();
         damage.lock().is_found = true;
         self.run_until(|members| {
-            !damage.lock().is_found && !members.cluster.host(at).status().needs_copy
+            !damage.lock().is_found && !members.cluster.host(at).status().needs_snapshot
         });
     }
 
-    /// Returns whether a member gives the first chunk of a copy to a reader, and of a backup to a client.
+    /// Returns whether a member serves a snapshot to a read replica, and whether it serves a backup to a
+    /// client.
     fn gives_chunks(&mut self, at: u16) -> [bool; 2] {
         let request = ChunkRequest { transfer: [1; 16], offset: 0, length: 8 };
         self.cluster.send(
-            Sender::Replica(ReplicaId::READER),
+            Sender::Replica(ReplicaId::READ_REPLICA),
             at,
             &Packet::SnapshotRequest(request),
         );
         self.cluster.send(Sender::FrontEnd(ClientId(1)), at, &Packet::BackupRequest(request));
         self.step();
+
         let has = |is: fn(&Packet) -> bool| self.replies.iter().any(is);
         [
             has(|packet| matches!(packet, Packet::SnapshotChunk(_))),
@@ -198,7 +207,7 @@ fn lowest_member_audits_once_in_each_interval() {
     assert_eq!(members.alarms(), [NOBODY; 3]);
 }
 
-/// etcd-io/etcd#15919. Each restart falls into another step of an audit.
+/// Each restart interrupts a different step of an audit. See etcd-io/etcd#15919.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn restarts_during_audits_raise_no_alarm() {
@@ -219,7 +228,7 @@ fn restarts_during_audits_raise_no_alarm() {
 
 /// etcd-io/etcd#14828 and #8313: the member that runs the audit has the wrong value.
 #[test]
-fn outvoted_member_is_unready_and_gives_no_copy() {
+fn outvoted_member_is_unready_and_gives_no_snapshot() {
     let mut members = Members::new(every::<1>);
 
     members.damage(0, 100);
@@ -255,12 +264,13 @@ fn members_compare_without_a_silent_one() {
     assert_eq!(members.unready(), NOBODY);
 }
 
-/// etcd-io/etcd#13766.
+/// A member that lags behind must not escape the audit. See etcd-io/etcd#13766.
 #[test]
 fn lagging_member_is_compared_when_it_catches_up() {
     let mut members = Members::new(every::<1>);
     members.loaded.clear();
     let before = [1, 2].map(|peer| members.comparisons(0, peer));
+
     members.lose(|_, to, packet| to == 2 && matches!(packet, Packet::Message(_)));
     members.damage(2, 100);
     members.add(0, 1);
@@ -292,12 +302,13 @@ fn late_outcome_does_not_accuse_a_repaired_member() {
     let mut members = Members::new(every::<1>);
     members.damage(1, 100);
     members.audit();
+
     let sent = std::mem::take(&mut members.traffic.borrow_mut().sent);
     let (_, late) = sent
         .iter()
         .rfind(|(_, sent)| matches!(sent, Packet::Audit(AuditMessage::Outcome(_))))
         .unwrap();
-    members.take_copy(1);
+    members.install_snapshot(1);
     members.run_until(|members| members.alarms() == [NOBODY; 3]);
 
     members.cluster.send(Sender::Replica(ReplicaId(0)), 1, late);
@@ -306,13 +317,14 @@ fn late_outcome_does_not_accuse_a_repaired_member() {
     assert_eq!(members.alarms(), [NOBODY; 3]);
 }
 
-/// The copy brings updates that no step has passed to the capture.
+/// A *capture* retains a value and the records applied after it, so that a digest can be computed for a later
+/// timestamp. A snapshot brings updates that bypass the capture, which makes the capture invalid.
 #[test]
-fn copy_ends_a_capture() {
+fn snapshot_ends_a_capture() {
     let mut members = Members::new(every::<3_600>);
     let client = Sender::FrontEnd(ClientId(1));
     members.cluster.send(client, 1, &Packet::ValueRequest { round: 0, at: None });
-    members.take_copy(1);
+    members.install_snapshot(1);
 
     let at = Some(members.cluster.host(1).status().value_ts);
     members.cluster.send(client, 1, &Packet::ValueRequest { round: 0, at });

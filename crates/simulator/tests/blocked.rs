@@ -1,9 +1,10 @@
-//! Records that stay blocked although every replica has them.
+//! Tests *blocked* records: updates that every replica has logged but cannot apply, because their
+//! dependencies are missing. They must hold up neither other updates nor garbage collection.
 
-use crate::support::blocking::Shared;
+use crate::support::blocking::SharedCluster;
 use chinwag_node::session::{ClientError, Route};
 use chinwag_proto::{
-    ClientId, Membership, Refusal, ReplicaId, ReplicaManager, RequestId, Serial, Timestamp, Update,
+    ClientId, Membership, Refusal, ReplicaId, ReplicaNode, RequestId, Serial, Timestamp, Update,
 };
 use chinwag_services::Counter;
 use std::time::Duration;
@@ -13,13 +14,13 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const BLOCKED_MAX: usize = 7;
 
 /// Four replicas that accept few blocked updates.
-fn cluster() -> Shared<Counter> {
-    let cluster = Shared::starting(4);
-    cluster.restart_with(|config| config.manager.limits.pending_updates = BLOCKED_MAX);
+fn cluster() -> SharedCluster<Counter> {
+    let cluster = SharedCluster::starting(4);
+    cluster.restart_with(|config| config.node.limits.pending_updates = BLOCKED_MAX);
     cluster
 }
 
-/// An update that adds 1,000, and depends on the first updates of rm0.
+/// Returns an update that adds 1,000, and depends on the first `count` updates of rm0.
 fn after_rm0(client: u64, count: u64) -> Update<Counter> {
     let id = RequestId { client: ClientId(1_000 + client), serial: Serial::default() };
     Update {
@@ -33,7 +34,7 @@ fn after_rm0(client: u64, count: u64) -> Update<Counter> {
 }
 
 /// Adds 1 at rm1, 300 times.
-fn write_many(cluster: &Shared<Counter>) {
+fn write_many(cluster: &SharedCluster<Counter>) {
     let mut client = cluster.client_of(1, TIMEOUT);
     for _ in 0..300 {
         client.update(1).unwrap();
@@ -42,12 +43,12 @@ fn write_many(cluster: &Shared<Counter>) {
     cluster.pass(2_000 * MS);
 }
 
-/// The value, and the lengths of the log and of the deduplication table.
-fn contents(cluster: &Shared<Counter>) -> [(i128, usize, usize); 4] {
+/// Returns each replica's value, the length of its log, and the size of its executed operation table.
+fn contents(cluster: &SharedCluster<Counter>) -> [(i128, usize, usize); 4] {
     [0, 1, 2, 3].map(|id| {
         let value = cluster.client_of(id, TIMEOUT).query(()).unwrap();
         let host = cluster.host(id);
-        let replica = &host.state().replica;
+        let replica = &host.state().durable;
         assert!(replica.is_sound());
         (value, replica.log_len(), replica.executed_count())
     })
@@ -61,16 +62,18 @@ fn logs_drain_and_gossip_ends_behind_a_blocked_record() {
     write_many(&cluster);
 
     assert_eq!(contents(&cluster), [(300, 1, 1); 4]);
+
     for id in 0..4 {
         cluster.restart(id);
     }
     cluster.pass(2_000 * MS);
+
     for id in 0..4 {
         let host = cluster.host(id);
         assert!(host.status().lag.iter().all(|lag| *lag == 0), "no peer lacks anything");
-        let manager = ReplicaManager::new(ReplicaId(id), Membership::of(4));
+        let node = ReplicaNode::new(ReplicaId(id), Membership::new(4));
         let mut peers = (0..4).filter(|peer| *peer != id).map(ReplicaId);
-        assert!(peers.all(|peer| !manager.has_reason(host.state(), peer)), "rm{id} sends gossip");
+        assert!(peers.all(|peer| !node.should_gossip(host.state(), peer)), "rm{id} sends gossip");
     }
 }
 
@@ -80,6 +83,7 @@ fn blocked_record_survives_restarts_and_is_applied_once() {
     cluster.send_update(1, after_rm0(0, 1));
     cluster.send_update(2, after_rm0(0, 1));
     write_many(&cluster);
+
     cluster.host(1).checkpoint().unwrap();
     cluster.host(3).checkpoint().unwrap();
     for id in 0..4 {
@@ -93,6 +97,7 @@ fn blocked_record_survives_restarts_and_is_applied_once() {
         cluster.send_update(id, after_rm0(0, 1));
     }
     cluster.pass(2_000 * MS);
+
     for id in 0..4 {
         cluster.restart(id);
     }

@@ -1,5 +1,7 @@
-//! Replicas join, leave and are removed as lost, while clients keep sending requests. Each test ends with all
-//! checks of a random run.
+//! Tests reconfiguration under load: replicas join, leave, and are removed after their machine is lost. Each
+//! member owns an *entry* of the vector timestamps, which a later member can reuse.
+//!
+//! `World::finish` runs the simulator's final checks, for example that all replicas converge.
 
 use crate::support::world::{LIMIT_MS, World};
 use chinwag_node::host::HostError;
@@ -31,7 +33,7 @@ fn leave(world: &mut World, machine: u16) {
 
 /// Returns the machines of the members, in the order of their entries.
 fn members(world: &World) -> Vec<u16> {
-    world.group().members().map(|(_, member)| machine_of(member).0).collect()
+    world.configuration().members().map(|(_, member)| machine_of(member).0).collect()
 }
 
 fn wait_for_an_ordered_update(world: &mut World) {
@@ -40,14 +42,14 @@ fn wait_for_an_ordered_update(world: &mut World) {
 }
 
 #[test]
-fn wrong_address_leaves_a_group_of_one_unchanged() {
+fn wrong_address_leaves_a_cluster_of_one_unchanged() {
     let mut world = cluster(1);
 
     world.fault(Kind::Join, 1, 1, 0);
     world.wait(|world| world.node(1).error.is_some());
 
     assert!(matches!(world.node(1).error, Some(HostError::Unreached { .. })));
-    assert_eq!(world.group().epoch, 0);
+    assert_eq!(world.configuration().epoch, 0);
     wait_for_an_ordered_update(&mut world);
     world.finish();
 }
@@ -63,7 +65,7 @@ fn replica_that_a_minority_reaches_does_not_join() {
     world.wait(|world| world.node(3).host.as_ref().is_some_and(|h| !h.awaits_data()));
     world.pass(5_000);
 
-    assert_eq!(world.group().epoch, 0);
+    assert_eq!(world.configuration().epoch, 0);
 }
 
 #[test]
@@ -74,10 +76,10 @@ fn setting_changes_while_the_first_member_is_cut_off() {
 
     world.fault(Kind::Set, 0, 1, 0);
 
-    world.wait(|world| world.group().settings.ack_replicas() == 2);
+    world.wait(|world| world.configuration().settings.ack_replicas() == 2);
 }
 
-/// The group record with the new address needs the vote of the new member, which knows only the old one.
+/// The configuration with the new address needs the vote of the new member, which knows only the old address.
 #[test]
 fn sole_member_moves_before_the_new_one_knows_of_its_join() {
     let mut world = cluster(1);
@@ -90,9 +92,9 @@ fn sole_member_moves_before_the_new_one_knows_of_its_join() {
     world.wait(|world| members(world) == [2, 1]);
 }
 
-/// etcd-io/etcd#3505.
+/// A failed join must not cost a single member its quorum, as in etcd-io/etcd#3505.
 #[test]
-fn loss_during_the_copy_leaves_the_group_unchanged() {
+fn loss_during_the_snapshot_leaves_the_configuration_unchanged() {
     let mut world = cluster(1);
     world.act(Kind::Join, 1);
     world.pass(2);
@@ -101,7 +103,7 @@ fn loss_during_the_copy_leaves_the_group_unchanged() {
     world.act(Kind::Off, 1);
 
     wait_for_an_ordered_update(&mut world);
-    assert_eq!(world.group().epoch, 0);
+    assert_eq!(world.configuration().epoch, 0);
 }
 
 #[test]
@@ -118,7 +120,7 @@ fn removed_member_with_its_old_directory_ends() {
     world.finish();
 }
 
-/// akkadotnet/akka.net#4200.
+/// Timestamps must not grow with each replaced member. See akkadotnet/akka.net#4200.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn hundred_replacements_keep_the_sum_and_four_entries() {
@@ -131,7 +133,7 @@ fn hundred_replacements_keep_the_sum_and_four_entries() {
     }
     world.finish();
 
-    assert_eq!((members(&world).len(), world.group().entries.len()), (3, 4));
+    assert_eq!((members(&world).len(), world.configuration().entries.len()), (3, 4));
     assert!(world.count(Feature::Acknowledgement) > 200);
     assert_eq!(world.count(Feature::LostUpdate), 0);
 }
@@ -148,27 +150,33 @@ fn hundred_losses_reuse_three_entries() {
     world.finish();
 
     assert_eq!(world.count(Feature::LostMember), 100);
-    assert_eq!((members(&world).len(), world.group().entries.len()), (3, 3));
+    assert_eq!((members(&world).len(), world.configuration().entries.len()), (3, 3));
 }
 
-/// akka/akka-core#21647 and #22130.
+/// The scenario comes from akka/akka-core#21647 and #22130.
 #[test]
 fn member_returns_after_all_others_were_replaced() {
     let mut world = cluster(3);
     world.act(Kind::Off, 0);
+
     join(&mut world, 3);
     join(&mut world, 4);
     leave(&mut world, 1);
     join(&mut world, 5);
+
     world.act(Kind::Off, 2);
     world.pass(6_000);
     world.act(Kind::RemoveLost, 2);
-    world.wait(|world| world.group().membership().lost != 0);
+    world.wait(|world| world.configuration().membership().lost != 0);
     world.pass(2_000);
-    assert_ne!(world.group().membership().lost, 0, "the absent member may have further records");
+    assert_ne!(
+        world.configuration().membership().lost,
+        0,
+        "the absent member may have further records"
+    );
 
     world.act(Kind::On, 0);
-    world.wait(|world| world.group().membership().lost == 0);
+    world.wait(|world| world.configuration().membership().lost == 0);
 
     world.finish();
     assert_eq!(members(&world), [0, 5, 3, 4]);
@@ -179,6 +187,7 @@ fn session_with_a_lost_number_is_refused() {
     // An ordered update would make the users turn away from the isolated member.
     let mut world = World::busy("replicas 3\nordered 0");
     let recorded = |world: &World| world.replica(2).count_of(ReplicaId(2));
+
     world.fault(Kind::Isolate, 2, 0, LIMIT_MS);
     world.pass(100);
     let before = recorded(&world);
@@ -194,7 +203,7 @@ fn session_with_a_lost_number_is_refused() {
     assert!(world.count(Feature::LostUpdate) > 0);
 }
 
-/// With a single founding member, that one is the source of the copy.
+/// The power fails either at the only member, which sends the snapshot, or at the joining replica.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn join_ends_after_a_power_loss_at_any_step() {
@@ -214,7 +223,7 @@ fn join_ends_after_a_power_loss_at_any_step() {
 }
 
 #[test]
-fn copy_ends_after_its_source_or_receiver_is_killed() {
+fn snapshot_ends_after_its_source_or_receiver_is_killed() {
     for (victim, after_ms) in [0, 1].into_iter().flat_map(|p| [2, 5, 8].map(|ms| (p, ms))) {
         let mut world = cluster(1);
         world.act(Kind::Join, 1);
@@ -232,9 +241,11 @@ fn lost_member_ends_although_its_name_is_given_again() {
     world.act(Kind::Off, 2);
     world.act(Kind::Join, 3);
     world.wait(|world| world.node(3).name.is_some());
+
     world.fault(Kind::Isolate, 2, 0, 1_000);
     world.act(Kind::On, 2);
-    world.fault(Kind::LoseMajority, 2, 0, 2_000);
+    world.fault(Kind::LoseQuorum, 2, 0, 2_000);
+
     for machine in [0, 1, 4] {
         world.act(Kind::Join, machine);
         world.wait(|world| world.node(machine).name.is_some());

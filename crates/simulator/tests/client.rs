@@ -1,6 +1,7 @@
-//! The replicas that the deployed client contacts, how often it does so, and its errors.
+//! Tests the production client in a simulated cluster: which replicas it contacts, how often it does so, and
+//! which errors it reports.
 
-use crate::support::blocking::{Shared, TestClient};
+use crate::support::blocking::{SharedCluster, TestClient};
 use chinwag_node::{
     session::{ClientError, MissingUpdates, PROBE_INTERVAL, Route, Session},
     transport::Clock,
@@ -14,57 +15,58 @@ use std::time::Duration;
 const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-fn cluster(replicas: u16) -> Shared<Counter> {
-    Shared::new(replicas)
+fn cluster(replicas: u16) -> SharedCluster<Counter> {
+    SharedCluster::new(replicas)
 }
 
 #[test]
 fn client_prefers_the_fastest_replica() {
     let cluster = cluster(3);
-    cluster.delays([40, 2, 20]);
+    cluster.set_client_delays([40, 2, 20]);
     let mut client = cluster.client(0, TIMEOUT);
 
     for _ in 0..10 {
         assert_eq!(client.query(()).unwrap(), 0);
     }
+
     let [_, queries, probes] = cluster.sent();
-    assert_eq!(queries, [2, 8, 0], "the first is asked until the answers of others have come");
-    assert_eq!(
-        probes,
-        [0, 1, 1],
-        "and they are asked once the session proves to be more than one call"
-    );
+    assert_eq!(queries, [2, 8, 0], "rm0 is used until the others have answered their probes");
+    assert_eq!(probes, [0, 1, 1], "the others are probed once the session makes a second call");
 }
 
 #[test]
 fn session_with_one_request_contacts_one_replica() {
     let cluster = cluster(3);
     let mut client = cluster.client(1, TIMEOUT);
+
     client.query(()).unwrap();
+
     assert_eq!(cluster.sent(), [vec![0; 3], vec![0, 1, 0], vec![0; 3]]);
 }
 
 #[test]
 fn client_notices_a_replica_that_becomes_fast_or_returns() {
     let cluster = cluster(2);
-    cluster.delays([2, 20]);
+    cluster.set_client_delays([2, 20]);
     let mut client = cluster.client(0, TIMEOUT);
     for _ in 0..10 {
         assert_eq!(client.query(()).unwrap(), 0);
     }
+
     cluster.cut_off(0);
     for _ in 0..10 {
         assert_eq!(client.query(()).unwrap(), 0);
     }
     let [_, queries, _] = cluster.sent();
-    assert_eq!(queries, [11, 10], "one went unanswered, and no further one was risked");
+    assert_eq!(queries, [11, 10], "the client avoids rm0 after one unanswered query");
 
-    cluster.delays([2, 20]);
+    cluster.set_client_delays([2, 20]);
     let back = PROBE_INTERVAL + RETRY_AFTER;
     let asked = back.as_millis() as u64 / 40;
     for _ in 0..asked {
         assert_eq!(client.query(()).unwrap(), 0);
     }
+
     cluster.sent();
     for _ in 0..10 {
         assert_eq!(client.query(()).unwrap(), 0);
@@ -75,20 +77,21 @@ fn client_notices_a_replica_that_becomes_fast_or_returns() {
 #[test]
 fn waiting_messages_do_not_change_measured_delays() {
     let cluster = cluster(2);
-    cluster.delays([2, 4]);
+    cluster.set_client_delays([2, 4]);
     let mut client = cluster.client(0, TIMEOUT);
+
     for _ in 0..4 {
         client.query(()).unwrap();
         cluster.pass(Duration::from_secs(60));
     }
-    assert_eq!(cluster.sent()[2], [0, 3], "its answers come when no request waits");
+    assert_eq!(cluster.sent()[2], [0, 3], "rm1 is probed, and replies while the client is idle");
 
-    cluster.delays([40, 4]);
+    cluster.set_client_delays([40, 4]);
     for _ in 0..10 {
         assert_eq!(client.query(()).unwrap(), 0);
     }
     let [_, queries, _] = cluster.sent();
-    assert_eq!(queries, [2, 8], "the second one: home counts half");
+    assert_eq!(queries, [2, 8], "the client leaves its preferred replica after two slow replies");
 }
 
 #[test]
@@ -97,22 +100,25 @@ fn copied_updates_are_applied_once() {
         let cluster = cluster(3);
         cluster.cluster().plan.settings.copies = copies;
         let mut client = cluster.client(0, TIMEOUT);
+
         for total in 1..=60 {
             // Sometimes, all replicas but one are slow.
             let late = |id| if total % 6 == 0 && total / 6 % 3 != id { 60 } else { 2 };
-            cluster.delays([late(0), late(1), late(2)]);
+            cluster.set_client_delays([late(0), late(1), late(2)]);
             client.update(1).unwrap();
-            cluster.delays([2; 3]);
+            cluster.set_client_delays([2; 3]);
             assert_eq!(client.query(()).unwrap(), total.into(), "with {copies} copies");
         }
+
         let [updates, ..] = cluster.sent();
         assert!(
             updates.iter().sum::<u64>() > 63,
             "some were sent twice: {updates:?} with {copies} copies"
         );
-        cluster.delays([1, 1, 1]);
+
+        cluster.set_client_delays([1, 1, 1]);
         cluster.pass(2_000 * MS);
-        let records = cluster.host(0).state().replica.replica_ts().weight();
+        let records = cluster.host(0).state().durable.replica_ts().weight();
         assert!(records > 60, "some were recorded twice: {records} with {copies} copies");
         for replica in 0..3 {
             assert_eq!(cluster.value(replica).answer(&()), 60, "with {copies} copies");
@@ -123,23 +129,25 @@ fn copied_updates_are_applied_once() {
 #[test]
 fn requests_are_sent_once_by_default() {
     let cluster = cluster(3);
-    cluster.delays([2, 4, 4]);
+    cluster.set_client_delays([2, 4, 4]);
     let mut client = cluster.client(0, TIMEOUT);
+
     for round in 0..60 {
-        cluster.delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
+        cluster.set_client_delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
         client.update(1).unwrap();
     }
     assert_eq!(cluster.sent()[0].iter().sum::<u64>(), 60);
+
     let mut client = cluster.client(0, TIMEOUT);
     for round in 0..60 {
-        cluster.delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
+        cluster.set_client_delays([if round % 7 == 6 { 60 } else { 2 }, 4, 4]);
         client.query(()).unwrap();
     }
     assert_eq!(cluster.sent()[1].iter().sum::<u64>(), 60);
 }
 
 /// Sends two updates to rm0 that no other replica receives. Returns the token of their session.
-fn phantom(cluster: &Shared<Counter>) -> SessionToken {
+fn lose_two_updates(cluster: &SharedCluster<Counter>) -> SessionToken {
     let mut client = cluster.client(0, TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
     client.update(1).unwrap();
@@ -148,33 +156,37 @@ fn phantom(cluster: &Shared<Counter>) -> SessionToken {
     client.token()
 }
 
-const PHANTOM: [MissingUpdates; 1] = [MissingUpdates { origin: ReplicaId(0), from: 1, to: 2 }];
+const LOST_UPDATES: [MissingUpdates; 1] = [MissingUpdates { origin: ReplicaId(0), from: 1, to: 2 }];
 
 #[test]
 fn query_with_lost_dependencies_ends_with_their_names() {
     let cluster = cluster(3);
-    let token = phantom(&cluster);
+    let token = lose_two_updates(&cluster);
+
     for wait in [50 * MS, RETRY_AFTER, 1_000 * MS, TIMEOUT] {
         let mut client = cluster.client(1, wait);
         client.merge_token(&token).unwrap();
+
         let start = cluster.now();
         let error = client.query(()).unwrap_err();
+
         assert_eq!(cluster.now() - start, wait);
         assert!(error.had_no_effect());
         let ClientError::DependencyUnavailable(past) = error else { panic!("{error}") };
-        assert_eq!(past.missing, PHANTOM);
+        assert_eq!(past.missing, LOST_UPDATES);
         assert_eq!(past.answered, [ReplicaId(1), ReplicaId(2)]);
-        assert_eq!(client.token(), token, "nothing is made up");
+        assert_eq!(client.token(), token, "a failed query leaves the token unchanged");
     }
 }
 
 #[test]
 fn dependencies_on_some_replica_are_not_reported_as_lost() {
     let cluster = cluster(3);
-    let token = phantom(&cluster);
-    cluster.delays([1, 1, 1]);
+    let token = lose_two_updates(&cluster);
+    cluster.set_client_delays([1, 1, 1]);
     cluster.cut_off(1);
     cluster.sever(0, 2);
+
     let mut client = cluster.client(2, TIMEOUT);
     client.merge_token(&token).unwrap();
     client.set_route(Route::Only(ReplicaId(1)));
@@ -182,6 +194,7 @@ fn dependencies_on_some_replica_are_not_reported_as_lost() {
         matches!(client.query(()), Err(ClientError::TimedOut { .. })),
         "rm0 holds it, rm1 is silent"
     );
+
     client.set_route(Route::Fastest);
     assert_eq!(client.query(()).unwrap(), 2);
 }
@@ -211,41 +224,45 @@ fn blocked_query_names_the_replica_that_waits() {
 #[test]
 fn timeout_without_evidence_reports_no_lost_updates() {
     let cluster = cluster(2);
-    let token = phantom(&cluster);
+    let token = lose_two_updates(&cluster);
     let mut client = cluster.client(1, TIMEOUT);
     assert_eq!(client.query(()).unwrap(), 0);
+
     client.merge_token(&token).unwrap();
     cluster.cut_off(1);
+
     assert!(matches!(client.query(()), Err(ClientError::TimedOut { .. })));
 }
 
 #[test]
 fn update_with_lost_dependencies_names_them() {
     let refusing = cluster(3);
-    refusing.restart_with(|config| config.manager.limits.pending_updates = 0);
-    let token = phantom(&refusing);
+    refusing.restart_with(|config| config.node.limits.pending_updates = 0);
+    let token = lose_two_updates(&refusing);
     let mut client = refusing.client(1, TIMEOUT);
     client.merge_token(&token).unwrap();
+
     let error = client.update(1).unwrap_err();
     assert!(!error.had_no_effect(), "a copy may be on its way: {error}");
     let ClientError::OutcomeUnknown { refused, missing, .. } = error else { panic!("{error}") };
     assert_eq!(refused, Some(Refusal::MissingDependency));
-    assert_eq!(missing.unwrap().missing, PHANTOM);
+    assert_eq!(missing.unwrap().missing, LOST_UPDATES);
 
     let accepting = cluster(3);
     let mut client = accepting.client(1, TIMEOUT);
-    client.merge_token(&phantom(&accepting)).unwrap();
+    client.merge_token(&lose_two_updates(&accepting)).unwrap();
     client.update(1).unwrap();
     assert!(
         matches!(client.query(()), Err(ClientError::DependencyUnavailable(_))),
-        "nor is it shown"
+        "a query cannot see the blocked update"
     );
 }
 
-/// Three replicas that gossip rarely, so each update of another session is at first on one replica only.
+/// The updates follow each other faster than gossip spreads them, so each new session finds the previous
+/// update on only one replica.
 #[test]
 fn first_update_of_a_session_builds_on_all_updates() {
-    let cluster = Shared::<Store>::new(3);
+    let cluster = SharedCluster::<Store>::new(3);
     for number in 0..300 {
         let mut client = cluster.client(number % 3, TIMEOUT);
         client.build_on_latest(true);
@@ -259,14 +276,16 @@ fn first_update_of_a_session_builds_on_all_updates() {
 
 #[test]
 fn first_update_needs_one_reachable_replica_and_none_else() {
-    let cluster = Shared::<Store>::new(3);
+    let cluster = SharedCluster::<Store>::new(3);
     let client = |first| {
         let mut client = cluster.client(first, TIMEOUT);
         client.build_on_latest(true);
         client
     };
+
     client(0).update(put("open")).unwrap();
     cluster.pass(1_000 * MS);
+
     for replica in [0, 1] {
         cluster.cut_off(replica);
     }
@@ -292,6 +311,7 @@ fn token_is_valid_only_in_its_cluster() {
     let cluster = cluster(2);
     let mut writer = cluster.client(0, TIMEOUT);
     writer.update(5).unwrap();
+
     let word = writer.token().to_string();
     assert!(word.chars().all(char::is_alphanumeric), "{word}");
     let as_json = serde_json::to_string(&writer.token()).unwrap();
@@ -304,7 +324,7 @@ fn token_is_valid_only_in_its_cluster() {
     assert_eq!(reader.query(()).unwrap(), 5, "it waits for gossip if it must");
 
     let (mut setup, _) = cluster.socket(0);
-    setup.codec.cluster = ClusterId::of("other", "any");
+    setup.codec.cluster = ClusterId::new("other", "any");
     let zero = setup.codec.membership.zero();
     let mut other = Session::new(setup, zero);
     assert!(other.merge_token(&token).is_err());

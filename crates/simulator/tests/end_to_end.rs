@@ -1,7 +1,12 @@
-//! Runs in which all features meet.
+//! Tests end-to-end simulations, which combine all features: users send requests through *gateways*
+//! (simulated HTTP servers) while faults and reconfigurations happen.
+//!
+//! A *plan* describes a run, line by line. `do 500 1 update` makes user 1 send an update at 500 ms, and a
+//! fault is written as `fault TIME_MS KIND TARGET AMOUNT DURATION_MS`. Many tests run their plan again with a
+//! seeded bug, to show that the simulator would notice it.
 
 #[cfg(feature = "mutants")]
-use crate::support::{find_in, mutation, violation};
+use crate::support::{find_in, seeded_bug, violation};
 use chinwag_catalogue::shard::Shard;
 use chinwag_simulator::{End, Feature, Plan, campaign, generate, run};
 
@@ -20,12 +25,13 @@ fn assert_violates(plan: &Plan, bug: &str, property: &str) {
     assert!(found.as_ref().is_some_and(|what| what.starts_with(property)), "{bug}: {found:?}");
 }
 
+/// Asserts that the plan passes, and that its run exercises each of these features.
 #[track_caller]
 fn assert_passes_with(plan: &Plan, features: &[Feature]) {
     let result = run(plan, None, true);
-    assert_eq!(result.end, End::Passed, "{:#?}", result.story);
+    assert_eq!(result.end, End::Passed, "{:#?}", result.event_log);
     for feature in features {
-        assert!(result.counts.of(*feature) > 0, "no {feature:?}: {:#?}", result.story);
+        assert!(result.counts.uses(*feature) > 0, "no {feature:?}: {:#?}", result.event_log);
     }
 }
 
@@ -63,13 +69,13 @@ fn seeds_that_once_failed_pass() {
     }
 }
 
-/// The bug, the seed at which the search begins, and the consequence.
+/// Each seeded bug, with the seed at which the search for it begins, and the property that it violates.
 #[cfg(feature = "mutants")]
 const BUGS: &[(&str, u64, &str)] = &[
     ("pool: numbers requests by loans", 30, "a client gets the result of its own request"),
     ("pool: key omits the dependencies", 3, "the cluster accepts updates again"),
     ("session: trusts every token", 13, "only updates with false dependencies stay blocked"),
-    ("stops collection at a blocked record", 4, "only blocked records stay in the logs"),
+    ("stops garbage collection at a blocked record", 4, "only blocked records stay in the logs"),
     ("records updates while it leaves", 169, "no healthy replica stops"),
     ("never resumes after a failed leave", 191, "every leave ends"),
     ("reuses an entry without a gap", 206, "only updates with false dependencies stay blocked"),
@@ -94,13 +100,13 @@ fn random_runs_find_the_seeded_bugs() {
 #[cfg(feature = "mutants")]
 fn failing_run_is_reduced_and_replayed_from_its_text() {
     let (name, _, property) = BUGS[2];
-    // The reduction of a random plan can take many minutes.
+    // The plan is written by hand, because shrinking a random one can take many minutes.
     let plan = plan(
         "do 500 1 update\ndo 1000 0 keyed-update\nfault 1200 kill 2 0 100\ndo 1500 1 query\n\
          do 2000 0 forged-update\ndo 3000 0 query\ndo 3500 1 update",
     );
 
-    let (small, _) = chinwag_simulator::shrink::shrink(&plan, Some(mutation(name)));
+    let (small, _) = chinwag_simulator::shrink::shrink(&plan, Some(seeded_bug(name)));
 
     let again = Plan::parse(&small.to_string()).unwrap();
     assert!(violation(&again, name).is_some_and(|what| what.starts_with(property)), "{small}");
@@ -128,6 +134,7 @@ fn checked_writes_replace_the_values_of_other_sessions() {
     let plan = plan("service store\nlease_ms 300\nreplicas 1\nwriters 3\nloss 20");
 
     assert_passes_with(&plan, &[Feature::CheckedWrite]);
+
     #[cfg(feature = "mutants")]
     {
         let _bug = chinwag_node::seeded::SeededBug::SkipsCheck.activate();
@@ -141,13 +148,15 @@ fn checked_writes_replace_the_values_of_other_sessions() {
 
 #[test]
 fn writes_replace_the_latest_values_or_those_of_their_context() {
-    // Every fourth update is a plain write. Two users alternate in these, so that each misses the other's.
+    // Every fourth update is a plain write. Users 3 and 4 take turns to send these, so that neither has seen
+    // the other's latest write.
     let user = |turn| if turn % 4 == 0 { 3 + turn / 4 % 2 } else { turn % 3 };
     let turns = (0..18).map(|turn| format!("do {} {} update\n", 1_000 + 300 * turn, user(turn)));
     let updates: String = turns.collect();
     let plan = plan(&format!("service store\nlease_ms 300\nclients 5\n{updates}do 2000 0 query"));
 
     assert_passes_with(&plan, &[Feature::ReplacingWrite, Feature::ContextWrite]);
+
     #[cfg(feature = "mutants")]
     {
         assert_violates(
@@ -189,6 +198,7 @@ fn crash_costs_a_client_one_error() {
     let plan = plan("faults_end_ms 1000");
 
     assert_passes_with(&plan, &[Feature::SessionBegunAgain]);
+
     #[cfg(feature = "mutants")]
     {
         let _bug = chinwag_node::seeded::SeededBug::AwaitsUnreachableUpdates.activate();
@@ -206,7 +216,8 @@ fn old_and_new_replicas_serve_together() {
     assert_passes_with(&plan, &[Feature::Migration, Feature::MixedVersions]);
 }
 
-/// The old copy reaches its earlier count before it meets a peer, which is rare in random runs.
+/// A replica restarts on an old copy of its directory. Before it meets a peer, it accepts exactly as many
+/// updates as it has forgotten. This is rare in random runs.
 #[test]
 fn only_digests_reveal_an_old_copy_with_equal_counts() {
     let plan = plan(
@@ -239,7 +250,8 @@ fn member_that_is_replaced_during_its_leave_reports_its_lost_update() {
     assert_passes_with(&plan, &[Feature::LostMember, Feature::LostUpdate]);
 }
 
-/// The host refuses later queries before the protocol sees them, so this situation is rare in random runs.
+/// The query must already be waiting when the update is declared lost, because the host refuses later queries
+/// before the protocol sees them. This is rare in random runs.
 #[test]
 fn query_that_waits_for_an_update_is_refused_when_that_is_lost() {
     let plan = plan(
@@ -257,10 +269,11 @@ fn query_that_waits_for_an_update_is_refused_when_that_is_lost() {
     );
 }
 
-/// After a removal, the reader stops. After the loss of the majority, its directory is the best one.
+/// A read replica has updates that no surviving member has. If their origin is removed as lost, the read
+/// replica stops. If the cluster loses its quorum instead, it is restored from the read replica's directory.
 #[test]
-fn updates_that_only_a_reader_has_are_kept() {
-    for (command, is_lost) in [("remove-lost 2 0 0", true), ("lose-majority 0 0 0", false)] {
+fn updates_that_only_a_read_replica_has_are_kept() {
+    for (command, is_lost) in [("remove-lost 2 0 0", true), ("lose-quorum 0 0 0", false)] {
         let plan = plan(&format!(
             "seed 1\nspares 1\nfaults_end_ms 40000\nfault 1000 follow 3 0 0\nfault 2000 isolate 2 8 12000\n\
              do 2010 0 update\ndo 2010 1 update\nfault 13000 off 2 0 0\nfault 18000 {command}"
@@ -268,9 +281,9 @@ fn updates_that_only_a_reader_has_are_kept() {
 
         let result = run(&plan, None, true);
 
-        let has =
-            [Feature::StoppedReader, Feature::LostUpdate].map(|one| result.counts.of(one) > 0);
-        assert_eq!((result.end, has), (End::Passed, [is_lost; 2]), "{:#?}", result.story);
+        let has = [Feature::StoppedReadReplica, Feature::LostUpdate]
+            .map(|one| result.counts.uses(one) > 0);
+        assert_eq!((result.end, has), (End::Passed, [is_lost; 2]), "{:#?}", result.event_log);
     }
 }
 
@@ -295,6 +308,6 @@ fn damaged_members_keep_their_names_and_the_updates_that_only_they_have() {
 
     let result = run(&plan, None, true);
 
-    let has = [Feature::Summary, Feature::LostMember].map(|one| result.counts.of(one) > 0);
-    assert_eq!((result.end, has), (End::Passed, [true, false]), "{:#?}", result.story);
+    let has = [Feature::Summary, Feature::LostMember].map(|one| result.counts.uses(one) > 0);
+    assert_eq!((result.end, has), (End::Passed, [true, false]), "{:#?}", result.event_log);
 }

@@ -1,6 +1,7 @@
-//! Requests at a member that is cut off from its peers.
+//! Tests how requests fail or move elsewhere when a member is cut off from its peers. *Ordered* updates go
+//! through consensus and need a quorum, while causal updates, such as deposits, do not.
 
-use crate::support::blocking::{Shared, Socket, first_update};
+use crate::support::blocking::{SharedCluster, Socket, first_update};
 use chinwag_node::{
     protocol::{ErasedOp, ErasedQuery, Message},
     session::{ClientError, Operation, Output, Route, Scope, Session, SessionKind},
@@ -12,7 +13,7 @@ use chinwag_services::{BankAccount, BankOp, Store, StoreOp, StoreQuery};
 use chinwag_simulator::cluster::node_address;
 use std::time::Duration;
 
-type Bank = Shared<BankAccount>;
+type Bank = SharedCluster<BankAccount>;
 
 const SECOND: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,19 +27,20 @@ fn ordered_update_fails_at_once_and_has_no_effect() {
     let mut client = cluster.client(0, TIMEOUT);
     let began = cluster.now();
 
-    assert!(lacks_majority(&client.update(ORDERED)));
-    assert!(lacks_majority(&client.update(ORDERED)));
-    assert!(lacks_majority(&client.synchronize()));
+    assert!(lacks_quorum(&client.update(ORDERED)));
+    assert!(lacks_quorum(&client.update(ORDERED)));
+    assert!(lacks_quorum(&client.synchronize()));
     client.update(BankOp::Deposit(1)).unwrap();
 
     assert!(cluster.now() < began + 2 * SECOND);
+
     cluster.isolate(&[]);
     cluster.pass(SECOND);
     assert_eq!(client.update(ORDERED).unwrap().ts.ordered(), 1);
 }
 
 #[test]
-fn refused_update_goes_to_a_member_with_a_majority() {
+fn refused_update_goes_to_a_member_with_a_quorum() {
     let cluster = Bank::new(3);
     cluster.isolate(&[0]);
     cluster.pass(TIMEOUT);
@@ -55,7 +57,7 @@ fn member_is_isolated_only_if_its_peers_are_too() {
         cluster.sever(member, 2);
         cluster.sever(member, 3);
         cluster.pass(TIMEOUT);
-        lacks_majority(&cluster.client_of(0, TIMEOUT).update(ORDERED))
+        lacks_quorum(&cluster.client_of(0, TIMEOUT).update(ORDERED))
     });
 
     assert_eq!(is_refused, [false, true]);
@@ -73,11 +75,11 @@ fn copy_of_a_waiting_update_is_not_refused() {
     cluster.send_update(0, update(2));
     cluster.pass(SECOND);
 
-    let refused = Message::Refused { id: update(2).id, reason: Refusal::NoMajority };
+    let refused = Message::Refused { id: update(2).id, reason: Refusal::NoQuorum };
     assert_eq!(cluster.take_replies(), [Packet::Message(refused)]);
 }
 
-/// The first copy takes effect when rm1 returns.
+/// A refusal promises that the update has no effect, but the logged original takes effect when rm1 returns.
 #[test]
 fn copy_of_a_blocked_update_is_not_refused() {
     let cluster = Bank::new(2);
@@ -105,7 +107,7 @@ fn lost_session_leaves_a_sent_update_open() {
     run(&cluster, &mut session, &mut socket, deposit()).unwrap();
 
     session.submit(cluster.now(), deposit()).unwrap();
-    session.begin_again(cluster.now());
+    session.start_over(cluster.now());
 
     let result = session.poll_completion().unwrap().result;
     assert!(
@@ -132,7 +134,7 @@ fn undecided_update_keeps_no_later_one_waiting() {
         )
     });
 
-    assert!(!first.unwrap_err().had_no_effect() && lacks_majority(&second));
+    assert!(!first.unwrap_err().had_no_effect() && lacks_quorum(&second));
 }
 
 #[test]
@@ -151,7 +153,7 @@ fn bound_session_sees_only_the_peers_of_its_member() {
 }
 
 #[test]
-fn bound_session_awaits_no_member_with_a_majority() {
+fn bound_session_awaits_no_member_with_a_quorum() {
     let cluster = Bank::connected(12_500, 200);
     cluster.isolate(&[1]);
     cluster.pass(TIMEOUT);
@@ -173,10 +175,11 @@ fn readers_writers_and_watchers_begin_again_within_five_seconds() {
         [&|| Operation::Query(get()), &delete, &|| Operation::AwaitNotification];
 
     for call in calls {
-        let cluster = Shared::<Store>::connected(12_500, 200);
+        let cluster = SharedCluster::<Store>::connected(12_500, 200);
         cluster.set_round_trip((1, 3), 200);
         cluster.set_round_trip((2, 3), 200);
         cluster.pass(SECOND * 11 / 10);
+
         let (mut session, mut socket) = own_session(&cluster);
         session.set_route(Route::Only(ReplicaId(0)));
         cluster.isolate(&[0]);
@@ -210,8 +213,8 @@ fn silent_first_replica_costs_less_than_a_second() {
     assert!(cluster.now() < began + SECOND);
 }
 
-/// Returns a session with the settings of a program's client.
-fn own_session<S: Service>(cluster: &Shared<S>) -> (Session, Socket<S>) {
+/// Returns a session that is configured like that of an application's `Client`.
+fn own_session<S: Service>(cluster: &SharedCluster<S>) -> (Session, Socket<S>) {
     let (setup, socket) = cluster.socket(0);
     let zero = setup.codec.membership.zero();
     let mut session = Session::new(setup, zero);
@@ -222,7 +225,7 @@ fn own_session<S: Service>(cluster: &Shared<S>) -> (Session, Socket<S>) {
     (session, socket)
 }
 
-/// Returns a session of the HTTP API of rm1, in a cluster of three.
+/// Returns a session that is bound to rm1 in a cluster of three, like a session of that member's HTTP API.
 fn bound_session(cluster: &Bank) -> (Session, Socket<BankAccount>) {
     let (mut setup, socket) = cluster.socket(0);
     setup.replicas.fill(Some(node_address(ReplicaId(1))));
@@ -232,17 +235,19 @@ fn bound_session(cluster: &Bank) -> (Session, Socket<BankAccount>) {
     (session, socket)
 }
 
-fn lacks_majority<T>(result: &Result<T, ClientError>) -> bool {
-    matches!(result, Err(ClientError::Refused(Refusal::NoMajority)))
+fn lacks_quorum<T>(result: &Result<T, ClientError>) -> bool {
+    matches!(result, Err(ClientError::Refused(Refusal::NoQuorum)))
 }
 
+/// Submits an operation, and drives the session until the operation completes.
 fn run<S: Service>(
-    cluster: &Shared<S>,
+    cluster: &SharedCluster<S>,
     session: &mut Session,
     socket: &mut Socket<S>,
     operation: Operation,
 ) -> Result<Output, ClientError> {
     session.submit(cluster.now(), operation)?;
+
     loop {
         while let Some(transmit) = session.poll_transmit() {
             socket.send(transmit.to.into(), transmit.bytes).unwrap();

@@ -1,6 +1,6 @@
-//! Operations, queries and answers that are long.
+//! Tests large operations, queries and answers on slow or lossy links.
 
-use crate::support::blocking::{Shared, TestClient};
+use crate::support::blocking::{SharedCluster, TestClient};
 use chinwag_node::{
     session::{ClientError, Route},
     wire::VALUE_BYTES_DEFAULT,
@@ -33,17 +33,18 @@ impl Service for Texts {
     }
 }
 
-fn client(cluster: &Shared<Texts>, replica: u16) -> TestClient<Texts> {
+fn client(cluster: &SharedCluster<Texts>, replica: u16) -> TestClient<Texts> {
     cluster.client_of(replica, 30 * SECOND)
 }
 
+/// Waits for gossip, and asserts that each replica has exactly these texts and an empty log.
 #[track_caller]
-fn assert_settled(cluster: &Shared<Texts>, texts: &[String]) {
+fn assert_settled(cluster: &SharedCluster<Texts>, texts: &[String]) {
     cluster.pass(10 * SECOND);
     for replica in 0..3 {
         let host = cluster.host(replica);
         assert!(
-            host.state().replica.value().get::<Texts>().0 == texts.iter().cloned().collect(),
+            host.state().durable.value().get::<Texts>().0 == texts.iter().cloned().collect(),
             "rm{replica}"
         );
         assert_eq!(host.status().log, 0, "rm{replica}");
@@ -52,7 +53,7 @@ fn assert_settled(cluster: &Shared<Texts>, texts: &[String]) {
 
 #[test]
 fn largest_value_crosses_each_link_once() {
-    let cluster = Shared::connected(1_000, 40);
+    let cluster = SharedCluster::connected(1_000, 40);
     let text = "a".repeat(VALUE_BYTES_DEFAULT);
 
     client(&cluster, 0).update(text.clone()).unwrap();
@@ -63,14 +64,15 @@ fn largest_value_crosses_each_link_once() {
 }
 
 #[test]
-fn long_messages_survive_loss_and_repetition() {
-    let cluster = Shared::new(3);
+fn long_messages_survive_loss_and_duplication() {
+    let cluster = SharedCluster::new(3);
     cluster.set_network(|set| {
         set.loss = 150;
         set.duplicate = 50;
         set.late = 20;
         set.outlier = 50;
     });
+
     let mut client = client(&cluster, 0);
     let sizes =
         [("a", 150_000), ("b", 1), ("!c", 30_000), ("!d", 570), ("e", 1_150), ("!f", 9_000)];
@@ -87,24 +89,25 @@ fn long_messages_survive_loss_and_repetition() {
 
 #[test]
 fn long_backlogs_merge_after_a_partition() {
-    let cluster = Shared::new(3);
+    let cluster = SharedCluster::new(3);
     for peer in [0, 1] {
         cluster.sever(peer, 2);
     }
+
     let texts = [("a", 600_000), ("b", 1), ("c", 600_000), ("d", 5_000)].map(|(t, n)| t.repeat(n));
     for (text, replica) in texts.iter().zip([0, 0, 0, 2]) {
         client(&cluster, replica).update(text.clone()).unwrap();
     }
     cluster.pass(3 * SECOND);
 
-    cluster.delays([1, 1, 1]);
+    cluster.set_client_delays([1, 1, 1]);
 
     assert_settled(&cluster, &texts);
 }
 
 #[test]
 fn new_leader_receives_a_long_accepted_proposal() {
-    let cluster = Shared::new(3);
+    let cluster = SharedCluster::new(3);
     let texts = ["!a".repeat(5_000), "!b".repeat(5_000)];
     client(&cluster, 0).update(texts[0].clone()).unwrap();
 
@@ -114,24 +117,24 @@ fn new_leader_receives_a_long_accepted_proposal() {
     }
     client(&cluster, 1).update(texts[1].clone()).unwrap();
 
-    cluster.delays([1, 1, 1]);
+    cluster.set_client_delays([1, 1, 1]);
     assert_settled(&cluster, &texts);
 }
 
 #[test]
 fn slow_transfer_does_not_replace_the_leader() {
-    let cluster = Shared::connected(100, 80);
+    let cluster = SharedCluster::connected(100, 80);
     client(&cluster, 0).update("!".into()).unwrap();
 
     client(&cluster, 1).update("!".repeat(200_000)).unwrap();
 
-    assert_eq!(cluster.host(1).state().replica.votes().view.leader, ReplicaId(0));
+    assert_eq!(cluster.host(1).state().durable.acceptor().view.leader, ReplicaId(0));
 }
 
 #[test]
 fn slow_update_goes_to_one_replica() {
-    let cluster = Shared::<Texts>::connected(100, 2);
-    cluster.delays([40, 40, 40]);
+    let cluster = SharedCluster::<Texts>::connected(100, 2);
+    cluster.set_client_delays([40, 40, 40]);
     let mut client = cluster.client(0, 30 * SECOND);
 
     client.update("a".repeat(300_000)).unwrap();
@@ -141,7 +144,7 @@ fn slow_update_goes_to_one_replica() {
 
 #[test]
 fn request_beyond_the_limit_is_not_sent() {
-    let mut client = client(&Shared::new(1), 0);
+    let mut client = client(&SharedCluster::new(1), 0);
     let text = "a".repeat(VALUE_BYTES_DEFAULT + 4_096);
 
     assert!(matches!(client.update(text.clone()), Err(ClientError::TooLarge(_))));

@@ -1,5 +1,5 @@
-//! Leases and expiry in virtual time: scenarios from public reports. Each test ends with all checks of a
-//! random run.
+//! Tests leases and expiring keys under wrong clocks, crashes and changes of the leader. Several scenarios
+//! come from etcd's bug reports. A *tick* is an ordered update with which the leader ends overdue leases.
 
 use crate::support::world::World;
 use chinwag_catalogue::store::{LOCK, PRESENCE, texts, write};
@@ -39,7 +39,8 @@ impl World {
     }
 
     fn texts(&self, key: &str) -> Vec<Vec<String>> {
-        let stores = (0..3).filter_map(|id| Ledger::of(self.node(id).replica()?.value()).store());
+        let stores =
+            (0..3).filter_map(|id| Ledger::from_erased(self.node(id).replica()?.value()).store());
         stores.map(|store| texts(store, key)).collect()
     }
 }
@@ -95,7 +96,8 @@ fn starting_member_compares_its_clock_before_it_deletes() {
     assert_eq!(world.texts(PRESENCE), [["here"]; 3]);
 }
 
-/// Sessions would depend on an update that the member may not hand over. The crashed peer prolongs the stop.
+/// An expiry is an update. If a stopping member created one, it might fail to hand it over, and sessions
+/// would depend on an unavailable update. The crashed peer makes the stop last beyond the key's deadline.
 #[test]
 fn stopping_member_leaves_expiry_to_its_peers() {
     let mut world = cluster();
@@ -109,7 +111,7 @@ fn stopping_member_leaves_expiry_to_its_peers() {
     assert_eq!([0, 1].map(|origin| world.replica(1).count_of(ReplicaId(origin))), [1, 1]);
 }
 
-/// In etcd-io/etcd#9888, each new leader began every lease again, so that none ever ended.
+/// In etcd-io/etcd#9888, each new leader restarted the timer of every lease, so that none ever expired.
 #[test]
 fn lease_ends_although_leaders_keep_changing() {
     let mut world = cluster();
@@ -122,7 +124,7 @@ fn lease_ends_although_leaders_keep_changing() {
         assert!(world.now_ms() < begun + 75_000, "{:?}", world.0.cluster.end);
         let leader = world.leader().unwrap();
         world.fault(Kind::Crash, leader, 0, 1_000);
-        // The third member keeps running, and with it the time that it has measured.
+        // rm2 never crashes, so it remembers how much of the lease has elapsed.
         assert_eq!(world.update(u16::from(leader == 0), ordered.clone()), Some(true));
         changes += 1;
     }
@@ -152,9 +154,9 @@ fn paused_leader_does_not_end_a_renewed_lease() {
     world.finish();
 }
 
-/// In etcd-io/etcd#2660, all keys expired at once when the majority returned.
+/// In etcd-io/etcd#2660, all keys expired at once when the cluster regained its quorum.
 #[test]
-fn holder_renews_after_a_long_absence_of_the_majority() {
+fn holder_renews_after_a_long_absence_of_the_quorum() {
     for outage in [Kind::Crash, Kind::Pause, Kind::Isolate] {
         let mut world = cluster();
         assert_eq!(world.update(0, acquire("ann", 10_000)), Some(true));

@@ -1,4 +1,4 @@
-//! Tests of the simulator.
+//! Tests of the simulator itself, and of the production code in simulated clusters with virtual time.
 
 mod support;
 

@@ -1,6 +1,9 @@
-//! Forced updates succeed whenever a majority runs, whatever other clients have sent.
+//! Tests that forced updates succeed whenever a quorum is running, no matter what other clients have sent.
+//!
+//! A *forced* update, such as a withdrawal, is ordered by consensus. An *immediate* update, such as paying
+//! interest, additionally needs every member.
 
-use crate::support::blocking::Shared;
+use crate::support::blocking::SharedCluster;
 use chinwag_node::host::QUERY_TIMEOUT;
 use chinwag_proto::{
     AppliedUpdate, ClientId, Order, RequestId, Serial, Service, Timestamp, Update,
@@ -20,8 +23,8 @@ fn update<S: Service>(client: u64, number: u64, op: S::Op) -> Update<S> {
 }
 
 /// Three replicas with a balance of 100. The leader is rm0.
-fn bank() -> Shared<BankAccount> {
-    let cluster = Shared::new(3);
+fn bank() -> SharedCluster<BankAccount> {
+    let cluster = SharedCluster::new(3);
     let mut client = cluster.client_of(0, TIMEOUT);
     client.update(BankOp::Deposit(101)).unwrap();
     client.update(BankOp::Withdraw(1)).unwrap();
@@ -29,18 +32,20 @@ fn bank() -> Shared<BankAccount> {
     cluster
 }
 
-fn positions<S: Service>(cluster: &Shared<S>, replica: u16) -> u64 {
-    cluster.host(replica).state().replica.value_ts().ordered()
+/// Returns the number of ordered updates that a replica has applied.
+fn positions<S: Service>(cluster: &SharedCluster<S>, replica: u16) -> u64 {
+    cluster.host(replica).state().durable.value_ts().ordered()
 }
 
 #[test]
-fn repeated_immediate_update_does_not_keep_a_dead_leader() {
+fn retried_immediate_update_does_not_keep_a_dead_leader() {
     let cluster = bank();
     let interest = update(0, 0, BankOp::Interest(10));
     cluster.send_update(0, interest.clone());
     while positions(&cluster, 1) < 2 || positions(&cluster, 2) < 2 {
         cluster.pass(MS / 10);
     }
+
     cluster.cut_off(0);
     cluster.restart(1);
     cluster.restart(2);
@@ -50,7 +55,7 @@ fn repeated_immediate_update_does_not_keep_a_dead_leader() {
     cluster.send_update(2, interest);
     cluster.pass(10 * MS);
 
-    assert_eq!(cluster.host(1).state().sequencer.requests.len(), 1, "the reply waits for rm0");
+    assert_eq!(cluster.host(1).state().consensus.requests.len(), 1, "the reply waits for rm0");
     cluster.client_of(1, TIMEOUT).update(BankOp::Withdraw(5)).unwrap();
 }
 
@@ -58,7 +63,7 @@ fn repeated_immediate_update_does_not_keep_a_dead_leader() {
 fn slow_links_do_not_replace_leaders_forever() {
     let cluster = bank();
     cluster.cut_off(0);
-    cluster.distance(3, 700);
+    cluster.set_peer_delay(3, 700);
 
     for client in 1..3 {
         cluster.send_update(client, update(client.into(), 0, BankOp::Withdraw(5)));
@@ -68,7 +73,8 @@ fn slow_links_do_not_replace_leaders_forever() {
     assert_eq!([positions(&cluster, 1), positions(&cluster, 2)], [3, 3]);
 }
 
-/// Another client gives up on one withdrawal after another, each time before the timeout for the leader.
+/// Another client keeps abandoning withdrawals, each before the leader's timeout expires. This must not keep
+/// resetting that timeout.
 #[test]
 fn abandoned_updates_do_not_keep_a_dead_leader() {
     let cluster = bank();
@@ -106,7 +112,7 @@ fn forced_updates_with_false_dependencies_expire() {
     let prev = Timestamp::from_iter([0, 0, 7]);
     cluster.send_update(1, Update { prev, ..update(0, 0, BankOp::Withdraw(5)) });
     cluster.pass(10 * MS);
-    let kept = || [0, 1].map(|replica| cluster.host(replica).state().sequencer.requests.len());
+    let kept = || [0, 1].map(|replica| cluster.host(replica).state().consensus.requests.len());
     assert_eq!(kept(), [1, 1]);
 
     cluster.pass(2 * QUERY_TIMEOUT + 1_000 * MS);
@@ -114,7 +120,8 @@ fn forced_updates_with_false_dependencies_expire() {
     assert_eq!(kept(), [0, 0]);
 }
 
-/// Counts its updates. `true` is immediate and `false` is forced. The service has no fence.
+/// A service that counts its updates, where `true` is immediate and `false` is forced. It defines no *fence*,
+/// the ordered no-op of `Service::fence`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Unfenced(u64);
 
@@ -138,7 +145,7 @@ impl Service for Unfenced {
 
 #[test]
 fn immediate_update_without_a_fence_stops_nothing() {
-    let cluster = Shared::<Unfenced>::new(3);
+    let cluster = SharedCluster::<Unfenced>::new(3);
     let mut client = cluster.client_of(0, TIMEOUT);
     client.update(false).unwrap();
     cluster.cut_off(2);
@@ -151,11 +158,11 @@ fn immediate_update_without_a_fence_stops_nothing() {
 }
 
 #[test]
-fn timeout_of_an_ordered_update_names_the_majority() {
+fn timeout_of_an_ordered_update_names_the_quorum() {
     let cluster = bank();
     cluster.isolate(&[2]);
 
     let error = cluster.client_of(2, TIMEOUT).update(BankOp::Withdraw(5)).unwrap_err();
 
-    assert!(error.to_string().contains("until its replica reaches a majority"), "{error}");
+    assert!(error.to_string().contains("until its replica reaches a quorum"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Ordered updates on deployed hosts.
+//! Tests ordered updates, which go through consensus, in simulated runs with full disks and crashes.
 
 use chinwag_simulator::{End, Plan, fault::Kind, generate, run};
 
@@ -32,13 +32,13 @@ fn immediate_update_needs_all_replicas() {
 
         assert_eq!(outcome.end, End::Passed);
         let pays = |line: &String| line.contains("receives reply") && line.contains("Interest");
-        assert_eq!(outcome.story.iter().any(pays), is_paid, "{:#?}", outcome.story);
+        assert_eq!(outcome.event_log.iter().any(pays), is_paid, "{:#?}", outcome.event_log);
     }
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn crashes_of_leaders_reveal_a_bug_of_the_vote() {
+fn crashes_of_leaders_reveal_a_bug_in_consensus() {
     let plans = || (0..100).map(generate::with_crashing_leaders);
     let crashes = |plan| run(&plan, None, false).counts.faults.remove(&Kind::CrashLeader);
 

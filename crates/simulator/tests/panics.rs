@@ -1,12 +1,14 @@
-//! Services that panic or refuse an operation, on deployed hosts with real clients.
+//! Tests that a panic in a service's code affects as little as possible. A new request that panics is
+//! refused. An update that panics after it was acknowledged stays in the log as a *failed* record, until a
+//! corrected program applies it.
 
 use crate::support::{
-    blocking::{Shared, TestClient, first_update},
+    blocking::{SharedCluster, TestClient, first_update},
     hosts::{self, GOSSIP_INTERVAL, MS, address},
 };
 use chinwag_node::{
     host::Input,
-    protocol::{ErasedOp, Message, ServiceTable},
+    protocol::{ErasedOp, Message, ServiceVTable},
     session::{ClientError, Route},
     storage::Identity,
     transport::Clock,
@@ -25,7 +27,7 @@ use proptest::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};
 
-/// A sum with the list of its updates. Unless it is `CORRECTED`, it overflows above 255.
+/// A service that keeps a sum and the ids of its updates. Unless it is `CORRECTED`, it panics above 255.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Stock<const CORRECTED: bool> {
     sum: i32,
@@ -106,9 +108,9 @@ const CLIENT: u16 = 9;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-type Cluster = Shared<Faulty>;
+type Cluster = SharedCluster<Faulty>;
 
-impl<S: Service> Shared<S> {
+impl<S: Service> SharedCluster<S> {
     fn with_panics(replicas: u16) -> Self {
         let cluster = Self::new(replicas);
         cluster.cluster().expects_panics = true;
@@ -152,11 +154,12 @@ impl Cluster {
     /// Starts all replicas with the corrected program. Returns their final sums.
     fn correct(&self) -> Vec<i32> {
         for id in self.ids() {
-            self.cluster().nodes[usize::from(id)].service = ServiceTable::of::<Corrected>();
+            self.cluster().nodes[usize::from(id)].service =
+                ServiceVTable::for_service::<Corrected>();
             self.restart(id);
         }
         self.settle();
-        self.ids().map(|id| self.host(id).state().replica.value().get::<Corrected>().sum).collect()
+        self.ids().map(|id| self.host(id).state().durable.value().get::<Corrected>().sum).collect()
     }
 
     fn reports(&self) -> Vec<PanicReport> {
@@ -229,6 +232,7 @@ fn panic_ends_only_that_subscription() {
 
     assert_eq!(refusal(failed), Refusal::ServiceFailed);
     assert_eq!(cluster.reports().len(), 1);
+
     client.subscribe(&1, Since::Now).unwrap();
     assert_eq!(client.next_notification(Duration::MAX).unwrap().unwrap().answer, Some(0));
 }
@@ -248,7 +252,7 @@ fn panic_in_decide_fails_only_that_update() {
     assert_eq!(cluster.reports().len(), 1);
 }
 
-/// A service that decides every operation as a text of this length.
+/// A service whose `decide` pads each operation to the length that the operation asks for.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Padding;
 
@@ -272,12 +276,12 @@ impl Service for Padding {
 
 #[test]
 fn decision_that_no_message_can_carry_fails() {
-    let cluster = Shared::<Padding>::with_panics(2);
-    let of = |number, length| first_update(number, cluster.zero(), (length, String::new()));
+    let cluster = SharedCluster::<Padding>::with_panics(2);
+    let padded = |number, length| first_update(number, cluster.zero(), (length, String::new()));
 
-    assert_eq!(cluster.ask(0, of(1, 40 << 20)), Err(Refusal::DecisionFailed));
+    assert_eq!(cluster.ask(0, padded(1, 40 << 20)), Err(Refusal::DecisionFailed));
 
-    assert!(cluster.ask(0, of(2, 40)).is_ok());
+    assert!(cluster.ask(0, padded(2, 40)).is_ok());
 }
 
 #[test]
@@ -288,12 +292,13 @@ fn failed_decision_is_final_after_restarts() {
 
     cluster.restart(0);
     assert_eq!(cluster.ask(0, failing.clone()), Err(Refusal::DecisionFailed));
+
     cluster.host(0).checkpoint().unwrap();
     cluster.restart(0);
 
     assert_eq!(cluster.ask(0, failing), Err(Refusal::DecisionFailed));
     assert_eq!(cluster.host(0).status().panic, None, "the service is not asked again");
-    assert_eq!(cluster.host(0).state().replica.value().get::<Faulty>().applied, []);
+    assert_eq!(cluster.host(0).state().durable.value().get::<Faulty>().applied, []);
 }
 
 #[test]
@@ -333,8 +338,8 @@ fn panic_is_not_reported_as_a_missing_dependency() {
     let mut client = cluster.any_client();
     client.prefer(ReplicaId(0));
     client.update(Op::Add(1)).unwrap();
-    // The client probes the other replica, whose status lacks the update and comes before the refusal.
-    cluster.delays([5, 1]);
+    // With these delays, the client learns that rm1 lacks the first update before rm0's refusal arrives.
+    cluster.set_client_delays([5, 1]);
 
     let failed = client.update(Op::Add(300));
 
@@ -342,10 +347,10 @@ fn panic_is_not_reported_as_a_missing_dependency() {
 }
 
 fn datagram(number: u64, op: Op) -> Vec<u8> {
-    let membership = Membership::of(1);
+    let membership = Membership::new(1);
     let update = first_update::<Faulty>(number, membership.zero(), op);
     let packet = Packet::Message(Message::Update(update.with_op(ErasedOp::new::<Faulty>(op))));
-    hosts::codec_of::<Faulty>(membership)
+    hosts::codec_for::<Faulty>(membership)
         .encode(Sender::FrontEnd(ClientId(number)), &packet)
         .unwrap()
 }
@@ -353,17 +358,18 @@ fn datagram(number: u64, op: Op) -> Vec<u8> {
 #[test]
 fn reload_keeps_other_updates_of_the_batch() {
     let directory = tempfile::tempdir().unwrap();
-    let membership = Membership::of(1);
+    let membership = Membership::new(1);
     let identity = Identity {
         cluster: "test".into(),
         service: "stock".into(),
-        cluster_id: hosts::codec_of::<Faulty>(membership).cluster,
+        cluster_id: hosts::codec_for::<Faulty>(membership).cluster,
         replica: ReplicaId(0),
         types: Default::default(),
     };
+
     let open = |init| {
         let storage = files::open_storage(directory.path(), &identity, init).unwrap();
-        hosts::open(hosts::config_of::<Faulty>(0, membership), storage, Duration::ZERO)
+        hosts::open(hosts::config_for::<Faulty>(0, membership), storage, Duration::ZERO)
     };
     let mut host = open(true);
 
@@ -376,9 +382,9 @@ fn reload_keeps_other_updates_of_the_batch() {
         }
     }
 
-    assert_eq!(host.state().replica.value().get::<Faulty>().sum, 128);
+    assert_eq!(host.state().durable.value().get::<Faulty>().sum, 128);
     drop(host);
-    assert_eq!(open(false).state().replica.value().get::<Faulty>().sum, 128);
+    assert_eq!(open(false).state().durable.value().get::<Faulty>().sum, 128);
 }
 
 #[test]
@@ -411,8 +417,10 @@ fn stored_update_that_panics_waits_for_a_correction() {
         "{reports:?}"
     );
     assert!(reports[1].contains("Add(200)"), "{reports:?}");
+
     ann.update(Op::Add(1)).unwrap();
     assert_eq!((ann.query(1).unwrap(), bob.query(1).unwrap()), (201, 100));
+
     cluster.restart(0);
     assert_eq!(cluster.final_sums(), [201, 100]);
     assert_eq!(cluster.correct(), [301, 301]);
@@ -427,6 +435,7 @@ fn request_behind_a_failed_update_is_refused() {
     assert_eq!(refusal(ann.query(1)), Refusal::DependencyFailed);
     assert_eq!(refusal(ann.update(Op::Add(1))), Refusal::DependencyFailed);
     assert_eq!(refusal(ann.update(Op::AddForced(1))), Refusal::DependencyFailed);
+
     ann.set_route(Route::Fastest);
     ann.prefer(ReplicaId(1));
     assert_eq!(ann.query(1).unwrap(), 200, "the other replica has applied it");
@@ -440,7 +449,7 @@ fn request_behind_a_failed_update_is_refused() {
 #[test]
 fn updates_behind_a_failed_one_need_bounded_memory() {
     let cluster = Cluster::with_panics(2);
-    cluster.restart_with(|config| config.manager.limits.pending_updates = 1);
+    cluster.restart_with(|config| config.node.limits.pending_updates = 1);
     let [mut ann, _] = cluster.overflow();
 
     for _ in 0..30 {
@@ -548,13 +557,16 @@ fn check_values<const CORRECTED: bool>(
         let is_covered = |stamps: &[Timestamp]| stamps.iter().any(|stamp| ts.covers(stamp));
         acknowledged.iter().filter(|(_, (_, all))| is_covered(all)).map(|(id, _)| *id).collect()
     };
+
     for id in cluster.ids() {
         let host = cluster.host(id);
-        let replica = &host.state().replica;
+        let replica = &host.state().durable;
         let applied = &replica.value().get::<Stock<CORRECTED>>().applied;
+
         let mut sorted = applied.clone();
         sorted.sort();
         prop_assert_eq!(sorted, covered(replica.value_ts()));
+
         for (place, id) in applied.iter().enumerate() {
             let dependencies = covered(&acknowledged[id].0);
             prop_assert!(dependencies.iter().all(|earlier| applied[..place].contains(earlier)));
@@ -564,11 +576,14 @@ fn check_values<const CORRECTED: bool>(
     Ok(())
 }
 
+/// Runs a schedule with the faulty service, and checks the values after each step. Then checks that the
+/// corrected service applies every acknowledged update.
 fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
     let cluster = Cluster::with_panics(3);
     // Without a grace period, a restarted replica answers at once.
     cluster.restart_with(|config| config.grace = Duration::ZERO);
     cluster.isolate(&[0, 1]);
+
     let mut sessions = vec![cluster.zero(); 3];
     let mut acknowledged = Acknowledged::new();
     for (number, step) in (1..).zip(steps) {
@@ -584,9 +599,9 @@ fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 }
             }
             Step::Read { session, at } => {
-                sessions[session].merge(cluster.host(at).state().replica.value_ts());
+                sessions[session].merge(cluster.host(at).state().durable.value_ts());
             }
-            // Later messages bring the records that an interrupted step has lost.
+            // Gossip runs for several rounds, so that records dropped because of a panic are retransmitted.
             Step::Gossip { from, to } => {
                 cluster.isolate(&[3 - from - to]);
                 cluster.cut(to, from);
@@ -599,14 +614,16 @@ fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
         }
         check_values::<false>(&cluster, &acknowledged)?;
     }
+
     cluster.settle();
     check_values::<false>(&cluster, &acknowledged)?;
+
     cluster.correct();
     check_values::<true>(&cluster, &acknowledged)?;
     for id in cluster.ids() {
         let host = cluster.host(id);
         prop_assert_eq!(
-            host.state().replica.value().get::<Corrected>().applied.len(),
+            host.state().durable.value().get::<Corrected>().applied.len(),
             acknowledged.len()
         );
         prop_assert_eq!(host.status().log, 0);
@@ -616,7 +633,7 @@ fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
 
 #[test]
 fn overflows_break_no_guarantee_in_random_schedules() {
-    // The gate's part `simulation` runs all schedules, in an optimised build.
+    // A debug build runs fewer schedules. The CI part `simulation` runs all of them in an optimised build.
     let schedules = if cfg!(debug_assertions) { SCHEDULES / 8 } else { SCHEDULES };
     let mut runner =
         TestRunner::new(Config { failure_persistence: None, ..Config::with_cases(schedules) });
@@ -642,7 +659,7 @@ fn random_schedules_find_a_covered_failed_record() {
     use chinwag_simulator::mutations::switch_on;
     use proptest::test_runner::TestError;
 
-    let _bug = switch_on(crate::support::mutation("applies dependents of a failed record"));
+    let _bug = switch_on(crate::support::seeded_bug("applies dependents of a failed record"));
     let config =
         Config { failure_persistence: None, max_shrink_iters: 0, ..Config::with_cases(SCHEDULES) };
     let rng = proptest::test_runner::TestRng::deterministic_rng(config.rng_algorithm);

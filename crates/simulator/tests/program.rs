@@ -1,26 +1,27 @@
-//! The exit codes and the output of the program `simulate`.
+//! Tests the exit codes and the output of the program `simulate`.
 
 use std::{
     fs,
     process::{Command, Output},
 };
 
-fn simulate(words: &[&str]) -> Output {
+fn simulate(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
-    command.args(words).output().expect("the binary exists")
+    command.args(args).output().expect("the binary exists")
 }
 
 #[test]
 fn seeds_that_do_not_exist_are_rejected() {
-    for words in [
+    for args in [
         &["--seeds", "0"][..],
         &["--seed", "18446744073709551615", "--seeds", "2"],
         &["--mutants", "--seeds", "0"],
     ] {
-        let output = simulate(words);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{words:?}: {said}");
-        assert!(said.contains("too many, if the first seed"), "{said}");
+        let output = simulate(args);
+
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{args:?}: {printed}");
+        assert!(printed.contains("too many, if the first seed"), "{printed}");
     }
 }
 
@@ -30,6 +31,7 @@ fn seeds_that_do_not_exist_are_rejected() {
 fn failing_run_is_printed_as_a_failing_plan() {
     let bug = "answers too early";
     let output = simulate(&["--seed", "0", "--seeds", "30", "--mutant", bug]);
+
     let printed = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{printed}");
     assert!(printed.contains("simulate --plan FILE --mutant \"answers too early\""), "{printed}");
@@ -40,6 +42,7 @@ fn failing_run_is_printed_as_a_failing_plan() {
     let again = simulate(&["--plan", name, "--mutant", bug, "--no-shrink"]);
     let without = simulate(&["--plan", name]);
     fs::remove_file(&file).expect("it is there");
+
     assert_eq!(again.status.code(), Some(1), "{}", String::from_utf8_lossy(&again.stderr));
     assert_eq!(without.status.code(), Some(0), "{}", String::from_utf8_lossy(&without.stderr));
 }
@@ -47,16 +50,16 @@ fn failing_run_is_printed_as_a_failing_plan() {
 #[test]
 #[cfg(not(feature = "mutants"))]
 fn bugs_without_their_switches_are_refused() {
-    for words in [
+    for args in [
         &["--mutants"][..],
         &["--mutant", "answers too early"],
         &["--mutant", "trusts every token"],
     ] {
-        let output = simulate(words);
+        let output = simulate(args);
 
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{words:?}: {said}");
-        assert!(said.contains("--features chinwag-simulator/mutants"), "{said}");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{args:?}: {printed}");
+        assert!(printed.contains("--features chinwag-simulator/mutants"), "{printed}");
     }
 }
 
@@ -65,16 +68,18 @@ fn bugs_without_their_switches_are_refused() {
 fn unwritable_output_is_an_error() {
     let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
+
     let output = command.args(["--seed", "7"]).stdout(full).output().expect("the binary exists");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(4), "{said}");
-    assert!(said.contains("the output is incomplete"), "{said}");
+
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(4), "{printed}");
+    assert!(printed.contains("the output is incomplete"), "{printed}");
 }
 
 #[test]
 fn last_possible_seed_can_be_run() {
     let output = simulate(&["--seed", "18446744073709551614", "--seeds", "2", "--shard", "2/2"]);
 
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.contains("0 of 1 runs failed"), "{output:?}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && printed.contains("0 of 1 runs failed"), "{output:?}");
 }

@@ -1,6 +1,8 @@
-//! Replicas that restart with their own disk, with an old copy of it, or with that of a second cluster.
+//! Tests replicas that restart with their own data directory, with an *old copy* of it, or with the directory
+//! of another cluster. A replica on an old copy has forgotten updates and may reuse their sequence numbers,
+//! so it must stop as soon as a peer reveals this.
 
-use crate::support::blocking::Shared;
+use crate::support::blocking::SharedCluster;
 use chinwag_node::wire::Conflict;
 use chinwag_proto::{Limits, ReplicaId, Service, Timestamp};
 use chinwag_services::Counter;
@@ -10,7 +12,7 @@ use std::time::Duration;
 /// The interval between gossip messages.
 const ROUND: Duration = Duration::from_millis(100);
 
-type Cluster = Shared<Counter>;
+type Cluster = SharedCluster<Counter>;
 
 /// Starts three replicas.
 fn cluster() -> Cluster {
@@ -24,7 +26,7 @@ fn takes_update(cluster: &Cluster, replica: u16) -> bool {
 }
 
 fn replica_ts(cluster: &Cluster, replica: u16) -> Timestamp {
-    cluster.host(replica).state().replica.replica_ts().clone()
+    cluster.host(replica).state().durable.replica_ts().clone()
 }
 
 /// If a replica with an old copy of its data sent gossip, its peers would believe that gossip forever.
@@ -73,7 +75,7 @@ fn two_empty_clusters_only_report_each_other() {
 fn listed_replica_that_is_no_member_is_no_peer() {
     let cluster = cluster();
 
-    cluster.restart_with(|config| config.manager.membership = chinwag_proto::Membership::of(5));
+    cluster.restart_with(|config| config.node.membership = chinwag_proto::Membership::new(5));
     write(&cluster, 0, 1);
     cluster.pass(100 * ROUND);
     cluster.restart(0);
@@ -118,9 +120,11 @@ fn original_does_not_serve_after_its_copy_has() {
     assert!(takes_update(&cluster, 0));
     cluster.pass(4 * ROUND);
     let copy = cluster.disk(0);
+
     cluster.isolate(&[0]);
     assert!(takes_update(&cluster, 0));
     let original = cluster.disk(0);
+
     cluster.isolate(&[2]);
     cluster.restart_on(0, copy);
     cluster.pass(6 * ROUND);
@@ -140,12 +144,12 @@ fn write(cluster: &Cluster, replica: u16, updates: u64) {
     }
 }
 
-fn stopped<S: Service>(cluster: &Shared<S>) -> [bool; 3] {
+fn stopped<S: Service>(cluster: &SharedCluster<S>) -> [bool; 3] {
     [0, 1, 2].map(|id| cluster.has_stopped(id))
 }
 
-/// The copy accepts fewer, as many and more updates than it forgot. Everybody restarts before they meet, and
-/// the forgotten records have left all logs.
+/// The old copy has forgotten three updates, and accepts fewer, equally many or more new ones. By the time it
+/// meets its peers, all replicas have restarted, and the forgotten records have been discarded from all logs.
 #[test]
 fn old_copy_stops_however_late_it_meets_peers() {
     for updates in [0, 1, 3, 4, 200] {
@@ -154,10 +158,12 @@ fn old_copy_stops_however_late_it_meets_peers() {
         let old = cluster.disk(0);
         write(&cluster, 0, 3);
         cluster.pass(10 * ROUND);
-        assert_eq!(cluster.host(1).state().replica.log_len(), 0);
+        assert_eq!(cluster.host(1).state().durable.log_len(), 0);
+
         cluster.isolate(&[0]);
         cluster.restart_on(0, old);
         write(&cluster, 0, updates);
+
         cluster.host(1).checkpoint().unwrap();
         for id in [0, 1, 2, 0] {
             cluster.restart(id);
@@ -199,6 +205,7 @@ fn newest_directory_is_accepted_after_an_old_copy() {
     write(&cluster, 0, 1);
     cluster.pass(10 * ROUND);
     let newest = cluster.disk(0);
+
     cluster.isolate(&[0]);
     cluster.restart_on(0, old);
     write(&cluster, 0, 5);
@@ -220,9 +227,11 @@ fn peers_with_different_histories_report_and_keep_running() {
     write(&cluster, 0, 1);
     cluster.pass(10 * ROUND);
     let old = cluster.disk(0);
+
     cluster.isolate(&[2]);
     write(&cluster, 0, 1);
     cluster.pass(10 * ROUND);
+
     cluster.isolate(&[1]);
     cluster.restart_on(0, old);
     write(&cluster, 0, 3);
@@ -246,6 +255,7 @@ fn old_copy_without_the_records_of_others_stops() {
     let old = cluster.disk(0);
     write(&cluster, 1, 2);
     cluster.pass(10 * ROUND);
+
     cluster.isolate(&[0]);
     cluster.restart_on(0, old);
     cluster.restart(1);
@@ -257,18 +267,19 @@ fn old_copy_without_the_records_of_others_stops() {
     assert_eq!(stopped(&cluster), [true, false, false]);
 }
 
-/// rm0 has voted for an ordered update, but has not yet confirmed its record.
-/// Only rm2 knows that rm0 had its update. rm1 learns this after it has answered rm0, while their gossip
-/// proves their contact.
+/// Only rm2 knows that rm0 once had rm2's update, and it reaches rm0 only through rm1. rm1 learns of the loss
+/// after it has answered rm0's startup heartbeat, when steady gossip makes further heartbeats unnecessary.
 #[test]
 fn busy_old_copy_hears_an_objection_through_a_hub() {
     let cluster = Cluster::new(3);
     write(&cluster, 0, 1);
     cluster.pass(30 * ROUND);
     let old = cluster.disk(0);
+
     cluster.isolate(&[1]);
     write(&cluster, 2, 1);
     cluster.pass(10 * ROUND);
+
     cluster.isolate(&[2]);
     cluster.restart_on(0, old);
     cluster.pass(10 * ROUND);
@@ -284,14 +295,17 @@ fn busy_old_copy_hears_an_objection_through_a_hub() {
     assert_eq!(stopped(&cluster), [true, false, false]);
 }
 
+/// rm0 has voted for an ordered update but has not yet confirmed its record, so only the vote reveals the
+/// loss.
 #[test]
 fn old_copy_without_its_vote_stops() {
     use chinwag_services::{BankAccount, BankOp};
-    let cluster = Shared::<BankAccount>::new(3);
+    let cluster = SharedCluster::<BankAccount>::new(3);
     let mut client = cluster.client_of(1, 50 * ROUND);
     client.update(BankOp::Deposit(2)).unwrap();
     client.update(BankOp::Withdraw(1)).unwrap();
     cluster.pass(10 * ROUND + ROUND / 4);
+
     let old = cluster.disk(0);
     cluster.isolate(&[2]);
     client.update(BankOp::Withdraw(1)).unwrap();
@@ -318,25 +332,28 @@ fn long_absent_peer_catches_up_in_steps() {
     cluster.isolate(&[2]);
     cluster.pass(100 * ROUND);
     assert_eq!(replica_ts(&cluster, 1), all);
+
     cluster.restart(0);
     cluster.pass(8 * ROUND);
     assert_eq!(cluster.host(0).state().causal.timestamp_table[1], all);
+
     cluster.isolate(&[]);
     cluster.pass(100 * ROUND);
 
     assert_eq!(replica_ts(&cluster, 2), all);
-    assert_eq!(cluster.host(0).state().replica.log_len(), 0);
+    assert_eq!(cluster.host(0).state().durable.log_len(), 0);
 }
 
-/// A restart recovers the whole replica. With an old copy, a replica stops if its peers rely on lost data.
-/// If none stops, all converge.
+/// A plain restart must recover the replica's whole state. After a restart on an old copy, the replica must
+/// stop if its peers rely on data that it has lost. If no replica stops, all must converge.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn random_restarts_recover_everything_or_stop() {
     for seed in 0..256 {
         let cluster = cluster();
-        let mut random = Random::of(&[seed]);
+        let mut random = Random::from_seeds(&[seed]);
         let mut copies = [0, 1, 2].map(|id| cluster.disk(id));
+
         for _ in 0..random.below(80) {
             let id = random.below(3) as u16;
             match random.below(16) {
@@ -346,9 +363,9 @@ fn random_restarts_recover_everything_or_stop() {
                 2 => put_back(&cluster, id, copies[usize::from(id)].clone(), seed),
                 3 => cluster.host(id).checkpoint().unwrap(),
                 4 | 5 => {
-                    let before = cluster.host(id).state().replica.clone();
+                    let before = cluster.host(id).state().durable.clone();
                     cluster.restart(id);
-                    assert_eq!(cluster.host(id).state().replica, before, "seed {seed}");
+                    assert_eq!(cluster.host(id).state().durable, before, "seed {seed}");
                     cluster.pass(ROUND / 10);
                 }
                 6..11 => cluster.pass(ROUND),
@@ -360,7 +377,7 @@ fn random_restarts_recover_everything_or_stop() {
         cluster.pass(30 * ROUND);
 
         if !(0..3).any(|id| cluster.has_stopped(id)) {
-            let value = |id| cluster.host(id).state().replica.value().clone();
+            let value = |id| cluster.host(id).state().durable.value().clone();
             let [a, b, c] = [0, 1, 2].map(|id| (replica_ts(&cluster, id), value(id)));
             assert!(a == b && b == c, "seed {seed}: {a:?} {b:?} {c:?}");
         }
@@ -374,10 +391,12 @@ fn put_back(cluster: &Cluster, id: u16, copy: SimDisk, seed: u64) {
     let known: Vec<_> = peers
         .map(|peer| cluster.host(peer).state().causal.timestamp_table[me.index()].clone())
         .collect();
+
     cluster.isolate(&[]);
     cluster.restart_on(id, copy);
-    let own = cluster.host(id).state().replica.count_of(me);
+    let own = cluster.host(id).state().durable.count_of(me);
     cluster.pass(2 * ROUND);
+
     for known in known.iter() {
         if cluster.has_stopped(id) {
             break;

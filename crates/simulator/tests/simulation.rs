@@ -1,4 +1,8 @@
-//! A run depends only on its seed, correct runs violate no property, and seeded bugs are found and reduced.
+//! Tests the simulator itself: a run depends only on its seed, correct code violates no property, and seeded
+//! bugs are found and shrunk to small plans.
+//!
+//! A *plan* describes a run, line by line. `do 500 1 update` makes client 1 send an update at 500 ms, and a
+//! fault is written as `fault TIME_MS KIND TARGET AMOUNT DURATION_MS`.
 
 use crate::support;
 use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, generate, run};
@@ -8,7 +12,7 @@ use support::{find, violation};
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn a_run_depends_on_its_seed_alone() {
-    for plan in [Plan::of_seed(3), Plan::of_seed(4), generate::large(1)] {
+    for plan in [Plan::from_seed(3), Plan::from_seed(4), generate::large(1)] {
         let seed = plan.seed;
 
         let once = run(&plan, None, false);
@@ -25,10 +29,11 @@ fn a_run_depends_on_its_seed_alone() {
 fn a_corpus_of_seeds_is_sound() {
     let mut kinds = std::collections::BTreeSet::new();
     for seed in 0..60 {
-        let outcome = run(&Plan::of_seed(seed), None, false);
+        let outcome = run(&Plan::from_seed(seed), None, false);
         assert!(!matches!(outcome.end, End::Violated(_)), "seed {seed}: {:?}", outcome.end);
         kinds.extend(outcome.counts.faults.into_keys());
     }
+
     assert!(kinds.len() >= 20, "only {kinds:?} occurred");
 }
 
@@ -40,7 +45,7 @@ fn a_run_of_thousands_of_requests_is_sound() {
     assert_eq!(run(&plan, None, false).end, End::Passed);
 }
 
-/// `simulate --mutants` searches for all of them.
+/// Covers a selection of the seeded bugs. `simulate --mutants` searches for all of them.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 #[cfg(feature = "mutants")]
@@ -75,8 +80,8 @@ const FINDS: &[(&str, u64, &str)] = &[
     ("wire: every fragment is complete", 1_331, "every request is eventually answered"),
 ];
 
-/// The purpose of the special kinds of faults: the kind, the bug, the seed at which the search begins, and
-/// the violated property.
+/// Seeded bugs that only one kind of fault reveals. Each row has the kind of fault, the bug, the seed at
+/// which the search begins, and the violated property.
 const SPECIAL: [(Kind, &str, u64, &str); 4] = [
     (Kind::CrashStart, "storage: recovers by rewriting", 22, "written data can be read back"),
     (Kind::Return, "client: reuses request numbers", 23, "every request"),
@@ -94,7 +99,7 @@ const SPECIAL: [(Kind, &str, u64, &str); 4] = [
 fn each_special_fault_finds_a_bug_of_its_own() {
     for (kind, name, hint, property) in SPECIAL {
         for seed in (0..12).chain([find(name, hint, property).seed]) {
-            let mut without = Plan::of_seed(seed);
+            let mut without = Plan::from_seed(seed);
             without.faults.retain(|fault| fault.kind != kind);
             assert_eq!(violation(&without, name), None, "{name}, seed {seed} without {kind:?}");
         }
@@ -104,12 +109,14 @@ fn each_special_fault_finds_a_bug_of_its_own() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 #[cfg(feature = "mutants")]
-fn a_failing_run_is_made_small() {
+fn a_failing_run_is_shrunk() {
     use chinwag_simulator::shrink::shrink;
-    use support::mutation;
+    use support::seeded_bug;
 
     let plan = find("scans blocked updates only once", 1, "nothing stays blocked");
-    let (small, _) = shrink(&plan, Some(mutation("scans blocked updates only once")));
+
+    let (small, _) = shrink(&plan, Some(seeded_bug("scans blocked updates only once")));
+
     let what = violation(&small, "scans blocked updates only once");
     assert_eq!(what.as_deref(), Some("nothing stays blocked once its dependencies are met"));
     assert!(small.operations.len() <= 6 && small.faults.len() <= 1, "{small}");
@@ -120,7 +127,7 @@ fn a_failing_run_is_made_small() {
 #[test]
 fn a_plan_is_read_back_as_it_was_written() {
     for seed in 0..200 {
-        let plan = Plan::of_seed(seed);
+        let plan = Plan::from_seed(seed);
         assert_eq!(Plan::parse(&plan.to_string()), Ok(plan));
     }
 }
@@ -142,6 +149,7 @@ fn a_plan_that_makes_no_sense_is_refused() {
         ("replicas 2\nack_replicas 1\nfault 5 sever 0 1 0", "leave one of them"),
         ("replicas 3\nack_replicas 2\nfault 5 sever 0 1 0", "ack_replicas to 1"),
     ];
+
     for (text, reason) in cases {
         let refused = Plan::parse(text).expect_err(text);
         assert!(refused.contains(reason), "{text}: {refused}");
@@ -150,7 +158,7 @@ fn a_plan_that_makes_no_sense_is_refused() {
 
 #[test]
 fn failure_report_can_be_read_as_a_plan() {
-    let plan = Plan::of_seed(7);
+    let plan = Plan::from_seed(7);
     let printed = format!(
         "seed 7, 1 in all\nVIOLATED: something\n\n{PLAN_BEGINS}: simulate\n{plan}# its end:\n"
     );
@@ -164,11 +172,11 @@ fn counter_of_three(rest: &str) -> Plan {
          outlier 0\n\
          delay_ms 5\n{rest}\n"
     );
-    Plan::parse(&text).expect("it makes sense")
+    Plan::parse(&text).expect("the plan is valid")
 }
 
-/// An update reaches the other end over the third replica, and a client reads it there. The logs wait for the
-/// acknowledgement of the unreachable peer, and become empty when the link works again.
+/// The link between rm0 and rm2 is down, so their updates travel through rm1. The logs must become empty once
+/// the link works again.
 #[test]
 fn updates_find_their_way_around_a_severed_link() {
     let asked = "do 1100 0 update\ndo 1300 2 update\ndo 1500 1 update\ndo 2000 0 query";
@@ -178,7 +186,7 @@ fn updates_find_their_way_around_a_severed_link() {
     assert_eq!(outcome.end, End::Passed);
     assert_eq!(outcome.counts.faults[&Kind::Sever], 1);
     assert!(outcome.stats.cut > 0, "nothing was lost there");
-    assert!(outcome.story.iter().any(|line| line.ends_with("severed links are restored")));
+    assert!(outcome.event_log.iter().any(|line| line.ends_with("severed links are restored")));
 
     #[cfg(feature = "mutants")]
     for (bug, property) in [
@@ -190,7 +198,7 @@ fn updates_find_their_way_around_a_severed_link() {
     }
 }
 
-/// A regression test of the simulator, which stopped the host before it looked for the copy.
+/// The simulator once stopped the host before it checked whether there was a copy of the disk to swap in.
 #[test]
 fn restore_without_a_backup_changes_nothing() {
     let outcome = run(&counter_of_three("fault 5000 swap-disk 2 0 100"), None, false);
@@ -209,7 +217,9 @@ fn replica_with_lost_state_refuses_to_serve() {
             "do 2000 0 update\ndo 2100 0 query\ndo 3000 0 update\ndo 3500 0 query\n\
              do 5000 0 update\nfault 1500 {swap}"
         ));
+
         let outcome = run(&plan, None, false);
+
         assert_eq!(outcome.end, End::Passed);
         assert_eq!((outcome.counts.swapped, outcome.counts.refused), (1, 1));
         assert!(
@@ -218,7 +228,8 @@ fn replica_with_lost_state_refuses_to_serve() {
     }
 }
 
-/// An update arrives before the objection of the peer, which is rare in random runs.
+/// An update reaches a wiped replica before its peer can report the loss, which is rare in random runs. The
+/// replica must not accept updates during the *grace period* after its start.
 #[test]
 fn grace_period_keeps_an_update_from_an_old_copy() {
     let text = "service counter\nreplicas 2\ncopies 2\nclients 4\ndelay_ms 20\nfaults_end_ms 7000\nseed 0\n\
@@ -230,7 +241,7 @@ fn grace_period_keeps_an_update_from_an_old_copy() {
     assert_eq!(found.as_deref(), Some("a replica that lost state takes no update"));
 }
 
-/// Recovery takes three steps of the disk, and power is lost again at each of them.
+/// Recovery takes three disk operations. The power fails a second time at each of them in turn.
 #[test]
 fn power_loss_during_recovery_loses_nothing() {
     for step in 1..=3 {
@@ -238,7 +249,9 @@ fn power_loss_during_recovery_loses_nothing() {
             "do 2000 0 update\ndo 2100 0 query\nfault 3000 crash-start 0 {step} 100\n\
              do 3500 0 update\ndo 4000 0 query"
         ));
+
         let outcome = run(&plan, None, false);
+
         assert_eq!(outcome.end, End::Passed);
         assert_eq!(outcome.counts.recoveries_cut, 1, "step {step}");
     }
@@ -251,7 +264,9 @@ fn false_dependencies_of_clients_are_rejected() {
         "do 1000 0 update\ndo 2000 0 update\ndo 3000 0 query\ndo 4000 0 update\n\
          fault 4500 false-dependencies 0 10 0\nfault 4600 false-dependencies 1 10 0\ndo 5000 0 query",
     );
+
     let outcome = run(&plan, None, false);
+
     assert_eq!((outcome.end, outcome.counts.faults[&Kind::FalseDependencies]), (End::Passed, 2));
     assert!(violation(&plan, "accepts any dependencies").is_some());
 }

@@ -1,6 +1,7 @@
-//! Clean stops, at which a replica hands its records over.
+//! Tests graceful shutdown, in which a replica refuses new updates and hands its records over to its peers
+//! before it exits.
 
-use crate::support::blocking::{Shared, first_update};
+use crate::support::blocking::{SharedCluster, first_update};
 use chinwag_node::{
     host::{HANDOVER_TIMEOUT, SILENT_AFTER},
     protocol::Message,
@@ -13,12 +14,12 @@ use chinwag_services::{BankAccount, BankOp};
 use chinwag_simulator::fault::{Fault, Kind};
 use std::time::Duration;
 
-type Bank = Shared<BankAccount>;
+type Bank = SharedCluster<BankAccount>;
 
 const SECOND: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Only rm1 has the deposit of rm0, and its own one. No timer would send them.
+/// After rm0 has stopped, only rm1 has both deposits. Periodic gossip is too rare to send them to rm2.
 #[test]
 fn stop_hands_over_the_records_of_all_origins() {
     let cluster = Bank::new(3);
@@ -71,7 +72,7 @@ fn unconfirmed_stop_refuses_updates_and_ends() {
 }
 
 #[test]
-fn stopping_leader_finishes_its_vote() {
+fn stopping_leader_finishes_its_consensus_round() {
     let cluster = Bank::connected(12_500, 200);
     cluster.client_of(0, SECOND / 20).update(BankOp::Withdraw(0)).unwrap_err();
 
@@ -80,9 +81,10 @@ fn stopping_leader_finishes_its_vote() {
     assert_eq!([1, 2].map(|peer| cluster.host(peer).status().value_ts.ordered()), [1, 1]);
 }
 
-/// A refusal would promise that the update has no effect.
+/// The retry of an update in a running consensus round must not be refused, because a refusal promises that
+/// the update has no effect.
 #[test]
-fn stop_refuses_no_copy_of_an_open_vote() {
+fn stop_refuses_no_retry_during_a_consensus_round() {
     let cluster = Bank::new(2);
     let update = |client| first_update(client, Timestamp::zero(2), BankOp::Withdraw(0));
     cluster.isolate(&[0]);
@@ -102,7 +104,7 @@ fn stop_refuses_no_copy_of_an_open_vote() {
 fn rolling_restart_fails_no_request() {
     for members in [2, 3] {
         let cluster = Bank::new(members);
-        cluster.distance(members, 100);
+        cluster.set_peer_delay(members, 100);
         let mut client = cluster.client(0, 3 * TIMEOUT);
 
         for replica in 0..members {
@@ -122,7 +124,13 @@ fn deposit(cluster: &Bank, replica: u16) -> Result<(), ClientError> {
 }
 
 fn begin_stop(cluster: &Bank, target: u16, duration_ms: u64) {
-    cluster.cluster().fault(Fault { at_ms: 0, kind: Kind::Stop, target, amount: 0, duration_ms });
+    cluster.cluster().begin_fault(Fault {
+        at_ms: 0,
+        kind: Kind::Stop,
+        target,
+        amount: 0,
+        duration_ms,
+    });
 }
 
 /// Stops these replicas, and returns the time until the last one has ended.

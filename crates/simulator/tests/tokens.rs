@@ -1,9 +1,10 @@
-//! Session tokens and positions that were edited, or that have outlived their cluster.
+//! Tests that session tokens and watch cursors are refused if somebody has tampered with them, or if they
+//! come from an earlier cluster with the same name.
 
-use crate::support::blocking::{Shared, TestClient};
+use crate::support::blocking::{SharedCluster, TestClient};
 use chinwag_node::{
     session::ClientError,
-    wire::{Position, SessionToken, Since},
+    wire::{SessionToken, Since, WatchCursor},
 };
 use chinwag_proto::Refusal;
 use chinwag_services::Counter;
@@ -11,23 +12,23 @@ use std::{str::FromStr, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-fn client(cluster: &Shared<Counter>) -> TestClient<Counter> {
+fn client(cluster: &SharedCluster<Counter>) -> TestClient<Counter> {
     cluster.client(0, TIMEOUT)
 }
 
 /// Returns a client that has made one update at this replica.
-fn writer(cluster: &Shared<Counter>, replica: u16) -> TestClient<Counter> {
+fn writer(cluster: &SharedCluster<Counter>, replica: u16) -> TestClient<Counter> {
     let mut client = cluster.client_of(replica, TIMEOUT);
     client.update(1).unwrap();
     client
 }
 
-fn position(client: &mut TestClient<Counter>) -> Position {
+fn position(client: &mut TestClient<Counter>) -> WatchCursor {
     client.subscribe(&(), Since::Now).unwrap();
     client.next_notification(TIMEOUT).unwrap().unwrap().position
 }
 
-/// Returns each readable value that differs from this one in a single character.
+/// Changes each character of the value's text in turn, and returns the results that still parse.
 fn edits<T: ToString + FromStr>(value: &T) -> Vec<T> {
     let text = value.to_string();
     let edit = |(at, old)| {
@@ -44,7 +45,7 @@ fn is_unknown<T>(result: Result<T, ClientError>) -> bool {
 
 #[test]
 fn edited_token_never_reaches_a_log() {
-    let cluster = Shared::new(3);
+    let cluster = SharedCluster::new(3);
     let mut writer = writer(&cluster, 0);
 
     for token in edits::<SessionToken>(&writer.token()) {
@@ -61,7 +62,7 @@ fn edited_token_never_reaches_a_log() {
 
 #[test]
 fn edited_position_is_refused() {
-    let cluster = Shared::new(3);
+    let cluster = SharedCluster::new(3);
     let mut new = client(&cluster);
 
     for position in edits(&position(&mut writer(&cluster, 0))) {
@@ -74,7 +75,7 @@ fn edited_position_is_refused() {
 
 #[test]
 fn new_cluster_with_the_same_name_refuses_old_sessions() {
-    let cluster = Shared::new(3);
+    let cluster = SharedCluster::new(3);
     let mut old = writer(&cluster, 0);
     let position = position(&mut old);
     cluster.isolate(&[0, 1, 2]);
@@ -90,6 +91,7 @@ fn new_cluster_with_the_same_name_refuses_old_sessions() {
     assert!(is_unknown(old.update(1)) && is_unknown(old.query(())) && is_unknown(old.catch_up()));
     assert!(is_unknown(old.next_notification(TIMEOUT)));
     assert!(new.merge_token(&old.token()).is_err());
+
     let mut other = client(&cluster);
     other.subscribe(&(), Since::Position(position)).unwrap();
     assert!(is_unknown(other.next_notification(TIMEOUT)));
@@ -99,7 +101,7 @@ fn new_cluster_with_the_same_name_refuses_old_sessions() {
 
 #[test]
 fn isolated_replica_verifies_merged_tokens_after_a_restart() {
-    let cluster = Shared::new(3);
+    let cluster = SharedCluster::new(3);
     let mut offline = client(&cluster);
     for replica in [0, 1] {
         offline.merge_token(&writer(&cluster, replica).token()).unwrap();

@@ -1,6 +1,8 @@
-//! Replicas and clients on connections that are slow, long or broken.
+//! Tests replicas and clients on wide-area links with low bandwidth, high latency or outages. A record's
+//! *origin* is the replica that accepted the update. A *hub* forwards records between two replicas that
+//! cannot reach each other.
 
-use crate::{large::Texts, support::blocking::Shared};
+use crate::{large::Texts, support::blocking::SharedCluster};
 use chinwag_node::{
     protocol::ErasedOp,
     session::{Operation, Session},
@@ -28,7 +30,7 @@ const TEXT_BYTES: u64 = 4_000;
 
 #[test]
 fn backlog_crosses_a_slow_link_once() {
-    let cluster = Shared::connected(SLOW, 100);
+    let cluster = SharedCluster::connected(SLOW, 100);
     cluster.isolate(&[2]);
     let backlog = write(&cluster, 0, 0..250);
     cluster.pass(8 * SECOND);
@@ -46,7 +48,7 @@ fn backlog_crosses_a_slow_link_once() {
 
 #[test]
 fn records_of_a_broken_connection_are_sent_again() {
-    let cluster = Shared::connected(SLOW, 200);
+    let cluster = SharedCluster::connected(SLOW, 200);
     cluster.network().sever((1, 2));
     let written = write(&cluster, 0, 0..10);
     wait_until(&cluster, || cluster.sent_bytes(0, 2) > written);
@@ -61,7 +63,7 @@ fn records_of_a_broken_connection_are_sent_again() {
 
 #[test]
 fn logs_drain_through_a_hub() {
-    let cluster = Shared::connected(FAST, 100);
+    let cluster = SharedCluster::connected(FAST, 100);
     cluster.sever(0, 2);
 
     for replica in 0..3 {
@@ -75,7 +77,7 @@ fn logs_drain_through_a_hub() {
 
 #[test]
 fn origin_takes_over_from_the_hub() {
-    let cluster = Shared::connected(FAST, 100);
+    let cluster = SharedCluster::connected(FAST, 100);
     cluster.sever(0, 2);
     write(&cluster, 0, 0..10);
     wait_until(&cluster, || texts(&cluster, 2) == 10);
@@ -84,6 +86,7 @@ fn origin_takes_over_from_the_hub() {
     cluster.isolate(&[]);
     cluster.pass(5 * SECOND);
     cluster.network().sent_bytes.clear();
+
     let mut written = 0;
     for first in (10..110).step_by(5) {
         written += write(&cluster, 0, first..first + 5);
@@ -96,10 +99,11 @@ fn origin_takes_over_from_the_hub() {
     assert!(forwarded < written / 5, "the hub has sent {forwarded} of {written} bytes");
 }
 
-/// All gossip from rm1 names records of rm0 that are still on their way to rm2, and the other way round.
+/// The path through rm1 is faster than the direct link between rm0 and rm2. Gossip from rm1 therefore always
+/// mentions records that are still in flight on the direct link.
 #[test]
 fn logs_drain_under_load_beside_a_faster_detour() {
-    let cluster = Shared::<Counter>::connected(FAST, 20);
+    let cluster = SharedCluster::<Counter>::connected(FAST, 20);
     cluster.set_round_trip((0, 2), 600);
 
     for number in 0..150 {
@@ -115,10 +119,10 @@ fn logs_drain_under_load_beside_a_faster_detour() {
 
 #[test]
 fn distant_replicas_keep_their_leader() {
-    let cluster = Shared::<BankAccount>::connected(FAST, 600);
+    let cluster = SharedCluster::<BankAccount>::connected(FAST, 600);
     let mut clients = [0, 1, 2].map(|replica| cluster.client_of(replica, TIMEOUT));
     clients[0].update(BankOp::Withdraw(0)).unwrap();
-    let views = || [0, 1, 2].map(|replica| cluster.host(replica).state().replica.votes().view);
+    let views = || [0, 1, 2].map(|replica| cluster.host(replica).state().durable.acceptor().view);
     let first = views()[0];
 
     let durations = [1, 2, 0, 2, 1, 0].map(|client| {
@@ -144,10 +148,12 @@ fn busy_clients_of_the_leader_need_one_round_trip() {
         sent += answered;
     }
 
-    assert_eq!(sent - 8, 1 + 7 + 7 * 8, "all clients share each of nine votes after the second");
+    assert_eq!(sent - 8, 1 + 7 + 7 * 8, "from the third round on, all clients share each round");
 }
 
-/// The first update has a vote of its own. Its client sends no further one.
+/// After a consensus round, the leader may *linger*: it delays the next round, so that the clients it has
+/// just answered can join the batch. Here the first update has a round to itself, and its client sends
+/// nothing more.
 #[test]
 fn leader_lingers_briefly_and_only_if_it_can_help() {
     let lingers = |first_at, waiting: u64| {
@@ -169,7 +175,7 @@ fn leader_lingers_briefly_and_only_if_it_can_help() {
 
 #[test]
 fn immediate_update_succeeds_over_a_satellite_link() {
-    let cluster = Shared::<BankAccount>::connected(FAST, 1_100);
+    let cluster = SharedCluster::<BankAccount>::connected(FAST, 1_100);
     let mut client = cluster.client_of(1, TIMEOUT);
     client.update(BankOp::Deposit(100)).unwrap();
 
@@ -181,7 +187,7 @@ fn immediate_update_succeeds_over_a_satellite_link() {
 
 #[test]
 fn peer_with_a_full_disk_is_only_probed() {
-    let cluster = Shared::connected(FAST, 20);
+    let cluster = SharedCluster::connected(FAST, 20);
     cluster.host(2).storage_mut::<SimStorage>().file.disk().fill(0);
     let backlog = write(&cluster, 0, 0..100);
     cluster.pass(3 * SECOND);
@@ -190,6 +196,7 @@ fn peer_with_a_full_disk_is_only_probed() {
     cluster.pass(5 * SECOND);
     let probes = cluster.sent_bytes(0, 2) + cluster.sent_bytes(1, 2);
     assert_eq!(texts(&cluster, 2), 0);
+
     cluster.host(2).storage_mut::<SimStorage>().file.disk().disk.space = None;
     cluster.pass(3 * SECOND);
 
@@ -199,7 +206,7 @@ fn peer_with_a_full_disk_is_only_probed() {
 
 #[test]
 fn peer_without_gossip_is_reported_as_stalled() {
-    let cluster = Shared::connected(FAST, 100);
+    let cluster = SharedCluster::connected(FAST, 100);
     cluster.network().loses_gossip.insert((0, 2));
     let errors = || {
         let lost = cluster.host(0).status().lost;
@@ -217,9 +224,10 @@ fn peer_without_gossip_is_reported_as_stalled() {
 
 #[test]
 fn new_session_uses_the_nearest_replica() {
-    let cluster = Shared::<Counter>::connected(FAST, 250);
+    let cluster = SharedCluster::<Counter>::connected(FAST, 250);
     cluster.set_round_trip((0, CLIENTS), 250);
     cluster.set_round_trip((1, CLIENTS), 100);
+
     let (setup, mut socket) = cluster.socket(0);
     let mut session = Session::new(setup, Timestamp::zero(3));
     session.begin_at_nearest();
@@ -240,11 +248,12 @@ fn new_session_uses_the_nearest_replica() {
 
 #[test]
 fn new_session_sees_its_own_site_and_waits_for_no_other() {
-    let cluster = Shared::<Counter>::connected(FAST, 250);
+    let cluster = SharedCluster::<Counter>::connected(FAST, 250);
     cluster.set_round_trip((0, 1), 2);
     cluster.set_round_trip((1, CLIENTS), 8);
     cluster.set_round_trip((2, CLIENTS), 250);
     cluster.pass(3 * SECOND);
+
     cluster.client_of(1, TIMEOUT).update(7).unwrap();
     let mut client = cluster.client(0, TIMEOUT);
     client.build_on_latest(true);
@@ -258,7 +267,7 @@ fn new_session_sees_its_own_site_and_waits_for_no_other() {
 
 #[test]
 fn origin_is_reachable_while_a_peer_hears_it() {
-    let cluster = Shared::<Counter>::connected(FAST, 200);
+    let cluster = SharedCluster::<Counter>::connected(FAST, 200);
 
     let unreachable = [0, 1].map(|peer| {
         cluster.sever(peer, 2);
@@ -272,7 +281,7 @@ fn origin_is_reachable_while_a_peer_hears_it() {
 /// The distant replica answers after the client's usual wait of 200 ms.
 #[test]
 fn catch_up_sees_a_distant_write() {
-    let cluster = Shared::<Counter>::connected(FAST, 250);
+    let cluster = SharedCluster::<Counter>::connected(FAST, 250);
     for distant in [1, 2] {
         cluster.set_round_trip((distant, CLIENTS), 250);
         cluster.network().loses_gossip.insert((distant, 0));
@@ -293,7 +302,7 @@ fn update<S: Service>(client: u64, number: u64, op: S::Op) -> Update<S> {
 }
 
 /// Adds a text for each number at one replica, and returns their total size in bytes.
-fn write(cluster: &Shared<Texts>, replica: u16, numbers: std::ops::Range<u64>) -> u64 {
+fn write(cluster: &SharedCluster<Texts>, replica: u16, numbers: std::ops::Range<u64>) -> u64 {
     let count = numbers.end - numbers.start;
     let expected = cluster.host(replica).status().updates + count;
     for number in numbers {
@@ -304,17 +313,17 @@ fn write(cluster: &Shared<Texts>, replica: u16, numbers: std::ops::Range<u64>) -
     count * TEXT_BYTES
 }
 
-fn texts(cluster: &Shared<Texts>, replica: u16) -> usize {
+fn texts(cluster: &SharedCluster<Texts>, replica: u16) -> usize {
     cluster.value(replica).0.len()
 }
 
-fn logs<S: Service>(cluster: &Shared<S>) -> [u64; 3] {
+fn logs<S: Service>(cluster: &SharedCluster<S>) -> [u64; 3] {
     [0, 1, 2].map(|replica| cluster.host(replica).status().log)
 }
 
 /// Returns how long the condition took to become true.
 #[track_caller]
-fn wait_until<S: Service>(cluster: &Shared<S>, condition: impl Fn() -> bool) -> Duration {
+fn wait_until<S: Service>(cluster: &SharedCluster<S>, condition: impl Fn() -> bool) -> Duration {
     let start = cluster.now();
     while !condition() {
         assert!(cluster.now() < start + TIMEOUT, "the condition stays false");
@@ -324,8 +333,8 @@ fn wait_until<S: Service>(cluster: &Shared<S>, condition: impl Fn() -> bool) -> 
 }
 
 /// Returns a cluster with round trips of 100 ms, in which rm0 has ordered one update.
-fn with_distant_leader() -> Shared<BankAccount> {
-    let cluster = Shared::connected(FAST, 100);
+fn with_distant_leader() -> SharedCluster<BankAccount> {
+    let cluster = SharedCluster::connected(FAST, 100);
     cluster.client_of(0, TIMEOUT).update(BankOp::Withdraw(0)).unwrap();
     cluster.pass(SECOND);
     cluster.take_replies();
@@ -333,7 +342,7 @@ fn with_distant_leader() -> Shared<BankAccount> {
 }
 
 /// Sends a forced update of each of these clients to a replica.
-fn withdraw(cluster: &Shared<BankAccount>, replica: u16, clients: std::ops::Range<u64>) {
+fn withdraw(cluster: &SharedCluster<BankAccount>, replica: u16, clients: std::ops::Range<u64>) {
     for client in clients {
         cluster.send_update(replica, update(100 + client, 0, BankOp::Withdraw(0)));
     }

@@ -15,12 +15,11 @@ const RM1: ReplicaId = ReplicaId(1);
 type Cluster = TestCluster<Transcript, MessagePrinter>;
 
 fn main() {
-    let mut cluster =
-        Cluster::new(Membership::of(2), Variant::CORRECT, MessagePrinter, |manager| {
-            // As in the textbook, gossip does not carry the timestamp table.
-            manager.relays = false;
-            manager.pulls = true;
-        });
+    let mut cluster = Cluster::new(Membership::new(2), Variant::CORRECT, MessagePrinter, |node| {
+        // As in the textbook, gossip does not carry the timestamp table.
+        node.relays = false;
+        node.pulls = true;
+    });
     let ann = cluster.client(RM0);
 
     println!("1. Request: Ann writes 7 at rm0.");

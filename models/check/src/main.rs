@@ -29,7 +29,7 @@ Examples:
 
 Exit codes: 0 passed, 1 failed, 2 wrong command or file, 3 unknown outcome";
 
-/// The limit of a search with `--in-flight`, which can take minutes and gigabytes.
+/// Maximum number of steps in a search with `--in-flight`, which can take minutes and gigabytes.
 const WIDER_STEPS_MAX: usize = 50_000_000;
 
 /// Verifies with stateright that clients get a consistent service, and that replicas converge.
@@ -84,7 +84,8 @@ enum Exit {
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 fn main() -> ExitCode {
-    // A handler that panics does so in many states of a search. One message shows the place.
+    // A buggy handler panics in many states of a search. Print only the first panic, which shows its
+    // location.
     let print_panic = panic::take_hook();
     let first_panic = Once::new();
     panic::set_hook(Box::new(move |panic| first_panic.call_once(|| print_panic(panic))));
@@ -152,7 +153,7 @@ impl ModelOptions {
         Ok(models.collect())
     }
 
-    /// Returns the seeded bug and the bound as the end of a command line.
+    /// Formats the selected seeded bug and gossip bound as arguments, to append to a suggested command.
     fn to_arguments(&self) -> String {
         let mut arguments = String::new();
         if let Some(bug) = &self.mutant {
@@ -173,7 +174,7 @@ fn find_cluster(name: &str) -> Result<Cluster> {
     })
 }
 
-/// Returns the protocol with the seeded bug that has this name, or whose name alone contains this text.
+/// Returns the protocol with the seeded bug named `text`. A part of the name is enough if it is unambiguous.
 fn find_bug(text: &str) -> Result<Variant> {
     let mut matches: Vec<_> = causal::BUGS.iter().filter(|(name, _)| name.contains(text)).collect();
     if matches.iter().any(|(name, _)| *name == text) {

@@ -3,8 +3,8 @@
 use crate::{Exit, Result, state_file::StateFile};
 use chinwag_models::{Transcript, script};
 use chinwag_proto::{
-    Effects, Event, FrontEnd, FrontEndState, Handlers, Input, MEMBERS_MAX, ManagerState, Message,
-    Replica, ReplicaId, ReplicaManager, Routing, Sender, Steps, Timestamp,
+    DurableState, Effects, Event, FrontEnd, FrontEndState, Handlers, Input, MEMBERS_MAX, Message,
+    ReplicaId, ReplicaNode, ReplicaState, Routing, Sender, Steps, Timestamp,
     actor::{ActorState, GossipActor, Line, Role},
 };
 use clap::{Args, value_parser};
@@ -58,7 +58,8 @@ pub fn spawn(options: &Options) -> Result<Exit> {
     let index = options.index()?;
     let address = options.addresses[index];
 
-    // Stateright would only panic. The socket also keeps a second process away from the actor's file.
+    // Bind the address first to give a helpful error, because stateright would panic. While we hold the
+    // socket, no second process for this actor can touch its state file.
     let reserved = UdpSocket::bind(address).map_err(|error| {
         format!(
             "cannot listen on {address}: {error}. Is {} running already? Otherwise try --addresses",
@@ -83,6 +84,7 @@ pub fn spawn(options: &Options) -> Result<Exit> {
     Err(format!("{} has stopped", options.actor).into())
 }
 
+/// Ends the process with [`Exit::Unknown`] if it is still running after `timeout`.
 fn give_up_after(timeout: Duration) {
     thread::spawn(move || {
         thread::sleep(timeout);
@@ -95,7 +97,7 @@ fn give_up_after(timeout: Duration) {
 }
 
 impl Options {
-    /// Returns the place of the actor in the list of addresses.
+    /// Validates `--addresses`, and returns the index of this actor's address.
     fn index(&self) -> Result<usize> {
         let replicas = usize::from(self.replicas);
         if self.addresses.len() <= replicas {
@@ -104,8 +106,8 @@ impl Options {
             )
             .into());
         }
-        for (place, address) in self.addresses.iter().enumerate() {
-            if address.port() == 0 || self.addresses[..place].contains(address) {
+        for (index, address) in self.addresses.iter().enumerate() {
+            if address.port() == 0 || self.addresses[..index].contains(address) {
                 return Err(format!("--addresses: {address} has no port, or occurs twice").into());
             }
         }
@@ -172,7 +174,7 @@ impl Options {
     }
 }
 
-/// The handlers in a process: each step is saved and printed before its messages leave.
+/// Wraps the protocol's handlers, so that each step is saved and printed before its messages are sent.
 ///
 /// Stateright has no way to stop an actor, so these steps also end the process.
 struct ProcessSteps {
@@ -200,7 +202,7 @@ impl ProcessSteps {
         }
     }
 
-    fn print_state(&self, state: &ManagerState<Transcript>) {
+    fn print_state(&self, state: &ReplicaState<Transcript>) {
         self.print(&format!(": {:?}", ActorState::Replica(state.clone())));
     }
 
@@ -213,26 +215,26 @@ impl ProcessSteps {
 impl Steps<Transcript> for ProcessSteps {
     fn start(
         &self,
-        manager: &ReplicaManager,
-        saved: Replica<Transcript>,
+        node: &ReplicaNode,
+        saved: DurableState<Transcript>,
         fx: &mut Effects<Transcript>,
-    ) -> ManagerState<Transcript> {
-        let state = Handlers.start(manager, saved, fx);
+    ) -> ReplicaState<Transcript> {
+        let state = Handlers.start(node, saved, fx);
         self.print_state(&state);
         state
     }
 
     fn replica(
         &self,
-        manager: &ReplicaManager,
-        state: &mut ManagerState<Transcript>,
+        node: &ReplicaNode,
+        state: &mut ReplicaState<Transcript>,
         input: Input<Transcript>,
     ) -> Effects<Transcript> {
         self.print_input(&input);
-        let fx = Handlers.replica(manager, state, input);
+        let fx = Handlers.replica(node, state, input);
 
         if !fx.journal.is_empty() {
-            self.save(&state.replica);
+            self.save(&state.durable);
             self.print_state(state);
         }
         if fx.events.iter().any(|event| matches!(event, Event::StateLost { .. })) {
@@ -254,8 +256,8 @@ impl Steps<Transcript> for ProcessSteps {
         let seen_before = state.ts.clone();
         let fx = Handlers.client(front_end, state, input.clone());
 
-        // The user sees a response only once the session covers it. A late answer is ignored, so it must not
-        // appear at all.
+        // Save the session before printing a response, so that the next command depends on everything that
+        // the user has seen. The front end ignores a late answer, so that is not printed at all.
         if state.ts != seen_before {
             self.save(&Session { seen: state.ts.clone(), incarnation: front_end.incarnation });
         }

@@ -1,7 +1,7 @@
 //! The file in which a spawned actor keeps its state from one process to the next.
 //!
-//! Stateright's own storage overwrites its file in place, and takes a damaged one for a first start. A
-//! replica that was killed at the wrong moment would then give new updates the numbers of old ones.
+//! We do not use stateright's own storage, because it overwrites its file in place and treats a damaged file
+//! as a first start. A replica that was killed at the wrong moment would then reuse sequence numbers.
 
 use crate::Result;
 use serde::{Serialize, de::DeserializeOwned};
@@ -69,11 +69,11 @@ impl StateFile {
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> Result<()> {
-        let draft = path.with_extension("new");
-        let written = File::create(&draft).and_then(|mut file| {
+        let temporary = path.with_extension("new");
+        let written = File::create(&temporary).and_then(|mut file| {
             file.write_all(bytes)?;
             file.sync_all()?;
-            fs::rename(&draft, path)?;
+            fs::rename(&temporary, path)?;
             File::open(&self.dir)?.sync_all()
         });
         written.map_err(|error| format!("cannot write {}: {error}", path.display()).into())

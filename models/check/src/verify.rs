@@ -1,4 +1,5 @@
-//! The commands that search the models: the verdict, and the explorer.
+//! The two commands that run the model checker: `verify` prints a verdict, and `explore` serves stateright's
+//! explorer.
 
 use crate::{Exit, Result};
 use chinwag_models::{
@@ -19,10 +20,11 @@ use std::{
     time::Duration,
 };
 
-/// A step takes microseconds. One that has not ended after this many seconds never will.
+/// A step normally takes microseconds, so one that runs for this many seconds is assumed to hang.
 const STEP_SECONDS_MAX: u32 = 10;
 
-/// Searches the models, and prints the verdict. `arguments` repeat the options in a suggested command.
+/// Searches the models, and prints the verdict. After a violation, it suggests an `explore` command that ends
+/// with `arguments`.
 pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
     let mut out = io::stdout();
 
@@ -86,7 +88,7 @@ pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
 pub fn explore(models: &[ClusterModel], port: u16) -> Result<Exit> {
     let mut out = io::stdout();
 
-    // Stateright would only panic, and after the search.
+    // Bind the port now to fail early. Stateright would notice only after the search, and then panic.
     let reserved = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
         .map_err(|error| format!("cannot listen on port {port}: {error}; try --port"))?;
     let address = reserved.local_addr()?;
@@ -143,14 +145,15 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
         match outcome {
             Outcome::Holds => {}
             Outcome::Violated(_) => return Ok((model, outcome)),
-            // A later model may have a counterexample, which tells more.
+            // Keep going, because a later model may have a counterexample, which is more informative.
             Outcome::Vacuous | Outcome::Unfinished(_) => worst = (model, outcome),
         }
     }
     Ok(worst)
 }
 
-/// Waits for the report of a running search. The error is the reason why it will never come.
+/// Waits for the report of a running search. If the search panics or hangs, the error is a clause that can
+/// follow "because".
 fn wait_for(
     model: &ClusterModel,
     report: &mpsc::Receiver<Report>,
@@ -170,7 +173,7 @@ fn wait_for(
     Err("a handler does not return. Does it have an endless loop?")
 }
 
-/// Searches the models side by side, and returns a receiver for each report. Dropping them ends the work.
+/// Searches the models in parallel, and returns a receiver for each report. Dropping them ends the work.
 ///
 /// Each search has one thread, so that it finds the same counterexample every time.
 fn start_searches(models: &[ClusterModel]) -> Vec<mpsc::Receiver<Report>> {

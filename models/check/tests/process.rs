@@ -8,10 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A test fails if an event that it waits for takes longer.
-pub const PATIENCE: Duration = Duration::from_secs(300);
+/// How long a test waits for an event before it fails.
+pub const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Runs `check` to its end, demands this exit code, and returns its output followed by its errors.
+/// Runs `check` to completion, asserts its exit code, and returns its stdout followed by its stderr.
 #[track_caller]
 pub fn check(args: &[&str], exit_code: i32) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_check")).args(args).output().unwrap();
@@ -42,7 +42,7 @@ impl Process {
 
     /// Waits for the next line with this text.
     pub fn line_with(&self, text: &str) -> String {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             match self.lines.recv_timeout(deadline - Instant::now()) {
                 Ok(line) if line.contains(text) => return line,

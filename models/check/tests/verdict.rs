@@ -6,24 +6,24 @@ use chinwag_models::{
     clusters::{CLUSTERS, Cluster},
     model::ClusterModel,
     mutants::{
-        self, DriverMutation, Variant,
+        self, DriverBug, Variant,
         causal::{BUGS, Effect},
     },
     search::{Outcome, search},
 };
-use chinwag_proto::{Effects, Input, ManagerState, ReplicaManager, Steps};
+use chinwag_proto::{Effects, Input, ReplicaNode, ReplicaState, Steps};
 use std::sync::Arc;
 
-/// Bugs around the steps of replicas and clients that concern other code than `src/causal/`.
+/// The seeded bugs that wrap a handler but concern code outside `src/causal/`, so `check` need not find them.
 const BUGS_OF_OTHER_MODULES: &[&str] = &[
-    "accepts updates as a reader",
+    "accepts updates as a read replica",
     "applies dependents of a failed record",
     "keeps its votes in a new epoch",
     "serves sessions with lost updates",
     "drops identifiers with a trimmed record",
     "assumes at start that peers have trimmed records",
     "expires identifiers of blocked records",
-    "repeats an update in a later period",
+    "retries an update in a later period",
     "keeps the identifiers of its own updates",
     "keeps its measured time after a renewal",
     "makes each attempt of a put a new update",
@@ -71,7 +71,7 @@ fn each_other_bug_keeps_the_guarantees() {
 
 #[test]
 fn each_bug_of_a_handler_is_classified() {
-    use DriverMutation::{Client, Commit, Drops, Replica};
+    use DriverBug::{Client, Commit, Drops, Replica};
 
     for (bug, variant) in mutants::variants() {
         if let Client(_) | Replica(_) | Commit(_) | Drops(_) = variant.driver {
@@ -131,20 +131,21 @@ fn infinite_model_gets_no_verdict() {
 
 #[test]
 fn search_that_meets_its_limit_gets_no_verdict() {
-    let model = ClusterModel { steps_max: 1, ..model_of("reply") };
+    let model = ClusterModel { steps_max: 1, ..model_named("reply") };
 
     assert!(matches!(search(&model).outcome, Outcome::Unfinished(_)));
 }
 
 #[test]
 fn bug_that_the_models_would_not_run_is_refused() {
-    assert!(check(&["--mutant", "counts one vote as a majority"], 2).contains("check-all"));
+    assert!(check(&["--mutant", "counts one vote as a quorum"], 2).contains("check-all"));
 }
 
-/// Replicas that respond to each request and keep nothing are always equal.
+/// Replicas that reply to every request but store nothing are always equal, so equality alone must not count
+/// as convergence.
 #[test]
 fn convergence_needs_every_acknowledged_update() {
-    let mut model = model_of("forged");
+    let mut model = model_named("forged");
     for actor in &mut model.system.actors {
         actor.steps = Arc::new(Broken::Forgets(Arc::clone(&actor.steps)));
     }
@@ -154,13 +155,13 @@ fn convergence_needs_every_acknowledged_update() {
 
 #[test]
 fn panic_of_a_handler_has_a_counterexample() {
-    let mut model = model_of("session");
+    let mut model = model_named("session");
     model.system.actors[1].steps = Arc::new(Broken::Panics);
 
     assert!(counterexample(&model).ends_with("the last step panics: on purpose."));
 }
 
-fn model_of(name: &str) -> ClusterModel {
+fn model_named(name: &str) -> ClusterModel {
     ClusterModel::new(Cluster::find(name).unwrap(), Variant::CORRECT)
 }
 
@@ -177,12 +178,12 @@ enum Broken {
 impl Steps<Transcript> for Broken {
     fn replica(
         &self,
-        manager: &ReplicaManager,
-        state: &mut ManagerState<Transcript>,
+        node: &ReplicaNode,
+        state: &mut ReplicaState<Transcript>,
         input: Input<Transcript>,
     ) -> Effects<Transcript> {
         match self {
-            Self::Forgets(steps) => steps.replica(manager, &mut state.clone(), input),
+            Self::Forgets(steps) => steps.replica(node, &mut state.clone(), input),
             Self::Panics => panic!("on purpose"),
         }
     }

@@ -6,7 +6,7 @@ use Effect::{FailsIn, KeepsGuarantees};
 /// How a seeded bug affects the two guarantees.
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
-    /// A line of the verdict fails in the [model](crate::clusters::CLUSTERS) of this name.
+    /// The bug violates a guarantee in the [model](crate::clusters::CLUSTERS) with this name.
     FailsIn(&'static str),
     /// Both guarantees survive the bug, for this reason. [`super::BUGS`] names the check that finds it.
     KeepsGuarantees(&'static str),
@@ -53,7 +53,7 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("accepts records beyond a gap", FailsIn("fragments")),
     ("counts records that gossip omitted", FailsIn("fragments")),
     ("applies duplicates", FailsIn("sent-twice")),
-    ("has no deduplication table", FailsIn("sent-twice")),
+    ("has no executed operation table", FailsIn("sent-twice")),
     ("skips a duplicate's timestamp", FailsIn("sent-twice")),
     ("retries with a new request number", FailsIn("retry")),
     ("increments the number of a retry", FailsIn("retry")),
@@ -75,7 +75,7 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("compares only 32 bits of a count", FailsIn("large-counts")),
     ("discards records before it applies them", FailsIn("forged")),
     ("sends only its own records", FailsIn("ring")),
-    ("discards records that a majority has", FailsIn("mesh")),
+    ("discards records that a quorum has", FailsIn("mesh")),
     ("stamps with the replica timestamp", FailsIn("detour")),
     ("updates its timestamp table from a fragment", FailsIn("one-way")),
 
@@ -84,8 +84,8 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("never settles an update", KeepsGuarantees("it only wastes memory")),
     ("settles all applied updates", KeepsGuarantees("but it misleads a service that drops tombstones")),
     ("ignores its limits", KeepsGuarantees("it only wastes memory")),
-    ("stops collection at a blocked record", KeepsGuarantees("it only delays collection")),
-    ("keeps a record that it applies late", KeepsGuarantees("it only delays collection")),
+    ("stops garbage collection at a blocked record", KeepsGuarantees("it only delays garbage collection")),
+    ("keeps a record that it applies late", KeepsGuarantees("it only delays garbage collection")),
     ("overwrites a row of its timestamp table", KeepsGuarantees("an older row only causes more gossip")),
     ("allows only one request at a time", KeepsGuarantees("it is only slower")),
     ("never pulls missing updates", KeepsGuarantees("the gossip timer brings them later")),
@@ -93,7 +93,7 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("sends no gossip without records", KeepsGuarantees("acknowledgements still leave")),
     ("deduplicates only by the log", KeepsGuarantees("the second record is not applied")),
     ("deduplicates only applied updates", KeepsGuarantees("the second record is not applied")),
-    ("repeats a write with newer dependencies", KeepsGuarantees("further dependencies only delay an update")),
+    ("retries a write with newer dependencies", KeepsGuarantees("further dependencies only delay an update")),
     ("drops identifiers of blocked updates", KeepsGuarantees("all records of an update become stable together")),
     ("omits dependencies from a timestamp", KeepsGuarantees("the client and the value have them already")),
     ("waits for the log instead of the value", KeepsGuarantees("an honest client's past is applied once it is logged")),

@@ -41,6 +41,8 @@ impl ClientBug {
         let is_retry = matches!(input, Input::Timer(Timer::Retry { .. }));
         let mut hidden_requests = Default::default();
         let mut hidden_ts = None;
+
+        // Tamper with what the handler will see.
         match (self, &mut input) {
             (Self::DoesNotWait, Input::Request(Request::Update(op))) => {
                 input = Input::Request(Request::Independent(op.clone()));
@@ -70,6 +72,7 @@ impl ClientBug {
 
         front_end.handle(state, input, fx);
 
+        // Restore what was only hidden from the handler.
         state.in_flight.append(&mut hidden_requests);
         if let Some(hidden_ts) = hidden_ts
             && let Some(Event::Acknowledged { ts, .. } | Event::Answered { ts, .. }) =
@@ -77,11 +80,14 @@ impl ClientBug {
         {
             *ts = hidden_ts;
         }
+
         if self == Self::NeverAcknowledges {
             for request in state.in_flight.values_mut() {
                 request.acknowledged.number = 0;
             }
         }
+
+        // Tamper with the outgoing requests.
         let unused_number = state.next;
         for (_, message) in &mut fx.sends {
             let id = match message {

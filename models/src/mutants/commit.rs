@@ -1,8 +1,8 @@
-//! Seeded bugs in the way in which a change of the journal takes effect. A step with such a bug runs the real
-//! handler, and then makes the changes of its journal again, with the mistake.
+//! Seeded bugs in how a replica applies and discards records. A step with such a bug runs the real handler,
+//! undoes its durable changes, and replays them with the mistake.
 
 use chinwag_proto::{
-    Change, LogRecord, ProcessedRecord, RecordKey, Replica, Rules, Service, Timestamp, Update,
+    Change, DurableState, LogRecord, ProcessedRecord, RecordKey, Rules, Service, Timestamp, Update,
 };
 use std::sync::Arc;
 
@@ -38,10 +38,10 @@ pub enum CommitBug {
 }
 
 impl CommitBug {
-    /// Does [`Replica::commit_noting`] with this bug.
+    /// Acts like [`DurableState::commit_collecting`], but with this bug.
     pub(super) fn commit<S: Service>(
         self,
-        replica: &mut Replica<S>,
+        replica: &mut DurableState<S>,
         rules: &Rules,
         change: &Change<S>,
         processed: &mut Vec<ProcessedRecord<S>>,
@@ -49,13 +49,14 @@ impl CommitBug {
         if let Change::Log { replica_ts, records } = change {
             return self.append(replica, replica_ts, records, processed);
         }
+
         let before = replica.clone();
         if let (Self::DiscardsBlockedRecords, Change::Discard { upto }) = (self, change) {
             for record in before.pending().filter(|r| r.key().seq <= upto.get(r.origin)) {
                 replica.causal.log.mark_applied(&record);
             }
         }
-        replica.commit_noting(rules, change, processed);
+        replica.commit_collecting(rules, change, processed);
 
         let removed: Vec<_> = before.log().filter(|r| replica.record(r.key()).is_none()).collect();
         let causal = &mut replica.causal;
@@ -70,8 +71,10 @@ impl CommitBug {
             }
             (Self::NeverSettles, Change::Discard { .. }) => causal.value = before.causal.value,
             (Self::SettlesApplied, Change::Discard { .. }) => causal.value.settle(&causal.value_ts),
-            (Self::ExpiresBlocked, Change::Enter { group, .. }) => {
-                for period in before.kept_periods().filter(|period| !group.is_live(rules, *period))
+            (Self::ExpiresBlocked, Change::EnterEpoch { configuration, .. }) => {
+                for period in before
+                    .kept_periods()
+                    .filter(|period| !configuration.is_period_live(rules, *period))
                 {
                     causal.executed.expire(period, std::iter::empty());
                 }
@@ -80,10 +83,11 @@ impl CommitBug {
         }
     }
 
-    /// Appends records and applies the stable ones. It searches all blocked records after each one.
+    /// Appends records, and applies the stable ones. For simplicity, it rescans all blocked records each
+    /// time.
     fn append<S: Service>(
         self,
-        replica: &mut Replica<S>,
+        replica: &mut DurableState<S>,
         replica_ts: &Timestamp,
         records: &[Arc<LogRecord<S>>],
         processed: &mut Vec<ProcessedRecord<S>>,
@@ -98,12 +102,14 @@ impl CommitBug {
         if self == Self::ForgetsOnAcknowledgement {
             self.forget(replica, records);
         }
+
         let first_value_ts = replica.value_ts().clone();
         loop {
             let stable = replica.pending().filter(|r| self.is_stable(r, replica, &first_value_ts));
             let Some(record) = stable.min_by_key(|r| (self.rank(r), r.key())) else { break };
             processed.push(self.execute(replica, record));
         }
+
         let causal = &mut replica.causal;
         let value_ts = if self == Self::ScansOnce { &first_value_ts } else { &causal.value_ts };
         for record in causal.log.blocked().collect::<Vec<_>>() {
@@ -117,7 +123,7 @@ impl CommitBug {
     fn is_stable<S: Service>(
         self,
         record: &LogRecord<S>,
-        replica: &Replica<S>,
+        replica: &DurableState<S>,
         first_value_ts: &Timestamp,
     ) -> bool {
         let prev = &record.update.prev;
@@ -129,6 +135,7 @@ impl CommitBug {
             Self::ScansOnce => prev <= first_value_ts,
             _ => prev <= value_ts,
         };
+
         let is_postponed = if self == Self::PassesFailedRecord {
             replica.failed_records().any(|(failed, _)| failed.key() == record.key())
         } else {
@@ -137,6 +144,7 @@ impl CommitBug {
         is_stable && !is_postponed
     }
 
+    /// Returns the sort key of a stable record. The record with the lowest key is applied first.
     fn rank<S: Service>(self, record: &LogRecord<S>) -> u128 {
         let RecordKey { seq, .. } = record.key();
         match self {
@@ -148,7 +156,7 @@ impl CommitBug {
 
     fn execute<S: Service>(
         self,
-        replica: &mut Replica<S>,
+        replica: &mut DurableState<S>,
         record: Arc<LogRecord<S>>,
     ) -> ProcessedRecord<S> {
         let causal = &mut replica.causal;
@@ -160,11 +168,13 @@ impl CommitBug {
             Self::HasNoTable => !before.covers(&record.ts),
             _ => is_new,
         };
+
         if is_first {
             causal.value.apply(&record);
         } else {
             causal.value.merge_duplicate(&record);
         }
+
         match self {
             Self::KeepsValueTimestamp => {}
             Self::SkipsTimestampOfDuplicate if !is_first => {}
@@ -175,13 +185,14 @@ impl CommitBug {
             }
             _ => causal.value_ts.merge(&record.ts),
         }
+
         causal.log.mark_applied(&record);
         causal.log.wake(&before, &causal.value_ts);
         ProcessedRecord { record, is_first }
     }
 
-    /// Removes the identifiers that this bug takes for acknowledged by these records.
-    fn forget<S: Service>(self, replica: &mut Replica<S>, records: &[Arc<LogRecord<S>>]) {
+    /// Removes the request identifiers that this bug wrongly considers acknowledged by `records`.
+    fn forget<S: Service>(self, replica: &mut DurableState<S>, records: &[Arc<LogRecord<S>>]) {
         let mut updates: Vec<Update<S>> = records.iter().map(|r| r.update.clone()).collect();
         for update in &mut updates {
             if self == Self::ForgetsWithRecord {
@@ -191,6 +202,7 @@ impl CommitBug {
                 update.acknowledged.number += 1;
             }
         }
+
         let causal = &mut replica.causal;
         let ignores_blocked = matches!(self, Self::ForgetsWithRecord | Self::ForgetsBlocked);
         causal.executed.remove_if(&updates, |id, acknowledged| {

@@ -1,15 +1,16 @@
-//! Seeded bugs around the steps of the protocol. Every driver of a test runs its steps through
-//! [`DriverMutation`], which does nothing more than the real step unless it is a bug.
+//! Seeded bugs that wrap the steps of the protocol. A *driver* is the code that feeds inputs to a node and
+//! carries out its effects. Test drivers run each step through [`DriverBug`], whose variant `None` runs the
+//! real step unchanged.
 
 use super::{ClientBug, CommitBug, ReplicaBug, StoreBug, replica::Step};
 use chinwag_proto::{
-    Change, Destination, Effects, FrontEnd, FrontEndState, Input, ManagerState, Message, Replica,
-    ReplicaManager, Rules, Sequencing, Service, Steps, Timer, causal,
+    Change, ConsensusMessage, Destination, DurableState, Effects, FrontEnd, FrontEndState, Input,
+    Message, ReplicaNode, ReplicaState, Rules, Service, Steps, Timer, causal,
 };
 
 /// The behaviour of a node's driver and disk: correct, or with a seeded bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DriverMutation {
+pub enum DriverBug {
     /// The driver runs the real steps, and all journal entries are durable before a message leaves.
     #[default]
     None,
@@ -19,11 +20,11 @@ pub enum DriverMutation {
     Replica(ReplicaBug),
     /// A replica applies or discards records wrongly.
     Commit(CommitBug),
-    /// A replica mishandles the copy of a peer.
-    Copy(CopyBug),
+    /// A replica mishandles the snapshot of a peer.
+    Snapshot(SnapshotBug),
     /// The driver sends first and journals with the next step.
     SendsBeforeSync,
-    /// The disk sometimes loses data that it has confirmed: every change with exactly one record.
+    /// The disk loses every change that has exactly one record, although it has confirmed the write.
     LosesSyncedWrites,
     /// A handler does not write updates from gossip to the journal.
     SkipsGossipRecords,
@@ -32,35 +33,35 @@ pub enum DriverMutation {
     /// A handler does not write its view to the journal.
     SkipsViews,
     /// The leader replies to ordered updates as soon as it proposes them.
-    RepliesBeforeVote,
+    RepliesBeforeChosen,
     /// The driver ignores one kind of effect.
     Drops(EffectKind),
     /// The store mishandles durations, conditions, batches or checked updates.
     Store(StoreBug),
 }
 
-/// A seeded bug in the exchange of copies. The nodes of the models apply it.
+/// A seeded bug in the exchange of snapshots. The nodes of the models apply it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CopyBug {
-    /// A member does not add its own log to the copy.
+pub enum SnapshotBug {
+    /// A member does not add its own log to the snapshot.
     DropsOwnLog,
-    /// A member takes over the barrier in the copy.
+    /// A member takes over the barrier in the snapshot.
     TakesBarrier,
-    /// A reader takes over the votes in the copy.
-    ReaderTakesVotes,
-    /// A reader that holds a lost record gets no copy.
-    ReaderKeepsLost,
+    /// A read replica takes over the acceptor state in the snapshot.
+    ReadReplicaTakesPromises,
+    /// A read replica that holds a lost record gets no snapshot.
+    ReadReplicaKeepsLost,
     /// A restore drops the blocked records of its backup.
     RestoreDropsBlocked,
 }
 
-/// An effect of a handler, except the journal.
+/// A kind of effect that a buggy driver can fail to carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EffectKind {
     /// To start a timer.
     Timers,
-    /// To start the timer of the vote.
-    VoteTimer,
+    /// To start the consensus timer.
+    ConsensusTimer,
     /// To hold a reply until enough replicas have its update.
     Holds,
     /// To tell the client of a reply.
@@ -80,7 +81,7 @@ impl EffectKind {
     fn drop_from<S: Service>(self, input: &Input<S>, fx: &mut Effects<S>) {
         match self {
             EffectKind::Timers => fx.start_timers.clear(),
-            EffectKind::VoteTimer => fx.start_timers.retain(|timer| *timer != Timer::Order),
+            EffectKind::ConsensusTimer => fx.start_timers.retain(|timer| *timer != Timer::Order),
             EffectKind::Reports => fx.events.clear(),
             EffectKind::Retries if matches!(input, Input::Timer(Timer::Retry { .. })) => {
                 fx.sends.clear()
@@ -97,14 +98,14 @@ impl EffectKind {
     }
 }
 
-impl<S: Service> Steps<S> for DriverMutation {
+impl<S: Service> Steps<S> for DriverBug {
     fn start(
         &self,
-        manager: &ReplicaManager,
-        saved: Replica<S>,
+        node: &ReplicaNode,
+        saved: DurableState<S>,
         fx: &mut Effects<S>,
-    ) -> ManagerState<S> {
-        let mut state = manager.start(saved, fx);
+    ) -> ReplicaState<S> {
+        let mut state = node.start(saved, fx);
         match *self {
             Self::Replica(bug) => bug.after_start(&mut state),
             Self::Drops(EffectKind::Timers) => fx.start_timers.clear(),
@@ -115,43 +116,45 @@ impl<S: Service> Steps<S> for DriverMutation {
 
     fn replica(
         &self,
-        manager: &ReplicaManager,
-        state: &mut ManagerState<S>,
+        node: &ReplicaNode,
+        state: &mut ReplicaState<S>,
         input: Input<S>,
     ) -> Effects<S> {
         let mut fx = Effects::default();
         match *self {
             Self::Replica(bug) => {
                 let before = state.clone();
-                bug.step(&mut Step { manager: manager.clone(), before, state, fx: &mut fx }, input);
+                bug.step(&mut Step { node: node.clone(), before, state, fx: &mut fx }, input);
             }
             Self::Commit(bug) => {
                 let before = state.clone();
-                let mut step = Step { manager: manager.clone(), before, state, fx: &mut fx };
+                let mut step = Step { node: node.clone(), before, state, fx: &mut fx };
                 step.run(input);
+
                 for change in step.undo_journal() {
-                    bug.commit(&mut state.replica, manager.rules(), &change, &mut fx.processed);
+                    bug.commit(&mut state.durable, node.rules(), &change, &mut fx.processed);
                     fx.journal.push(change);
                 }
-                let ManagerState { replica, causal: volatile, .. } = state;
+
+                let ReplicaState { durable: replica, causal: volatile, .. } = state;
                 causal::ReplicaManager::answer_waiting(&replica.causal, volatile, &mut fx);
             }
             Self::Drops(kind) => {
-                manager.handle(state, input.clone(), &mut fx);
+                node.handle(state, input.clone(), &mut fx);
                 kind.drop_from(&input, &mut fx);
             }
-            Self::RepliesBeforeVote => {
-                manager.handle(state, input, &mut fx);
+            Self::RepliesBeforeChosen => {
+                node.handle(state, input, &mut fx);
                 reply_to_proposals(&mut fx);
             }
             Self::SkipsGossipRecords => {
-                manager.handle(state, input, &mut fx);
+                node.handle(state, input, &mut fx);
                 fx.journal.retain(|change| match change {
-                    Change::Log { records, .. } => records.iter().all(|r| r.origin == manager.id),
+                    Change::Log { records, .. } => records.iter().all(|r| r.origin == node.id),
                     _ => true,
                 });
             }
-            _ => manager.handle(state, input, &mut fx),
+            _ => node.handle(state, input, &mut fx),
         }
         fx
     }
@@ -175,9 +178,14 @@ impl<S: Service> Steps<S> for DriverMutation {
     }
 }
 
-impl DriverMutation {
-    /// Does [`Replica::commit`], to replay a journal.
-    pub fn commit<S: Service>(self, replica: &mut Replica<S>, rules: &Rules, change: &Change<S>) {
+impl DriverBug {
+    /// Replays one change of a journal like [`DurableState::commit`], including any bug.
+    pub fn commit<S: Service>(
+        self,
+        replica: &mut DurableState<S>,
+        rules: &Rules,
+        change: &Change<S>,
+    ) {
         match self {
             Self::Commit(bug) => bug.commit(replica, rules, change, &mut Vec::new()),
             _ => replica.commit(rules, change),
@@ -187,7 +195,7 @@ impl DriverMutation {
 
 fn reply_to_proposals<S: Service>(fx: &mut Effects<S>) {
     for (_, message) in fx.sends.clone() {
-        let Message::Sequencing(Sequencing::Propose(proposal)) = message else { continue };
+        let Message::Consensus(ConsensusMessage::Propose(proposal)) = message else { continue };
         fx.sends.extend(proposal.records.iter().map(|r| {
             let id = r.update.id;
             let ts = r.ts.clone();

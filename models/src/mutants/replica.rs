@@ -2,9 +2,9 @@
 //! journal and the messages after it, so the protocol needs no switch for them.
 
 use chinwag_proto::{
-    Change, Destination, Effects, Gossip, Input, LogRecord, ManagerState, Message, Order, Refusal,
-    Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service, Timer, Timestamp, Update,
-    WaitingQuery, causal, rules::Known,
+    Change, Destination, DurableState, Effects, Gossip, Input, LogRecord, Message, Order, Refusal,
+    ReplicaId, ReplicaNode, ReplicaState, RequestId, Sender, Service, Timer, Timestamp, Update,
+    WaitingQuery, causal, rules::UpdateKnowledge,
 };
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub enum ReplicaBug {
     RecordsFinished,
     DropsDuplicates,
     RepliesWithValueTimestamp,
-    RecordsAsReader,
+    RecordsAsReadReplica,
     OmitsDependencies,
     StampsWithReplicaTimestamp,
     NumbersByClient,
@@ -53,52 +53,52 @@ pub enum ReplicaBug {
     LearnsFromFragment,
     NeverLearns,
     OverwritesRow,
-    // Collection.
+    // Garbage collection.
     DiscardsAtOnce,
-    DiscardsWithMajority,
+    DiscardsWithQuorum,
     StopsAtBlocked,
     KeepsLateRecord,
     DiscardsInPairs,
     NeverDiscards,
-    // The start, and the vote.
+    // Startup and consensus.
     StartsWithTrimmed,
     StartsWithOwnLog,
     KeepsVotesInNewEpoch,
     KeepsMeasuredTime,
 }
 
-/// One step of a replica.
+/// A step of a replica in progress, with the state before it, so that a bug can undo and redo its changes.
 pub(super) struct Step<'a, S: Service> {
-    pub manager: ReplicaManager,
-    pub before: ManagerState<S>,
-    pub state: &'a mut ManagerState<S>,
-    /// Empty at the beginning.
+    pub node: ReplicaNode,
+    pub before: ReplicaState<S>,
+    pub state: &'a mut ReplicaState<S>,
+    /// The effects of this step so far.
     pub fx: &'a mut Effects<S>,
 }
 
 impl<S: Service> Step<'_, S> {
     /// Runs the real handler.
     pub fn run(&mut self, input: Input<S>) {
-        self.manager.handle(self.state, input, self.fx);
+        self.node.handle(self.state, input, self.fx);
     }
 
     /// Takes back the durable changes of the step, and returns them.
     pub fn undo_journal(&mut self) -> Vec<Change<S>> {
-        self.state.replica = self.before.replica.clone();
+        self.state.durable = self.before.durable.clone();
         self.fx.processed.clear();
         std::mem::take(&mut self.fx.journal)
     }
 
     fn commit(&mut self, change: Change<S>) {
-        self.manager.commit(self.state, change, self.fx);
+        self.node.commit(self.state, change, self.fx);
     }
 
-    fn replica(&self) -> &Replica<S> {
-        &self.state.replica
+    fn replica(&self) -> &DurableState<S> {
+        &self.state.durable
     }
 
     /// Counts the records in `ts` as received, whether they are or not.
-    fn count(&mut self, ts: &Timestamp) {
+    fn count_as_received(&mut self, ts: &Timestamp) {
         if !self.replica().replica_ts().covers(ts) {
             self.commit(Change::Log {
                 replica_ts: merged(self.replica().replica_ts(), ts),
@@ -109,7 +109,7 @@ impl<S: Service> Step<'_, S> {
 
     /// Takes back the refusals of queries that were waiting when their update was declared lost.
     fn keep_refused_queries(&mut self) {
-        let ManagerState { replica, causal: volatile, .. } = &mut *self.state;
+        let ReplicaState { durable: replica, causal: volatile, .. } = &mut *self.state;
         self.fx.sends.retain(|(_, message)| {
             let Message::Refused { id, reason: Refusal::Restored } = message else { return true };
             let Some(query) = self.before.causal.waiting.get(id) else { return true };
@@ -121,8 +121,8 @@ impl<S: Service> Step<'_, S> {
 
     fn reply_with(&mut self, id: RequestId, new: &Timestamp) {
         for (_, message) in &mut self.fx.sends {
-            if let Message::UpdateReply { id: of, ts, .. } = message
-                && *of == id
+            if let Message::UpdateReply { id: replied, ts, .. } = message
+                && *replied == id
             {
                 ts.clone_from(new);
             }
@@ -132,10 +132,10 @@ impl<S: Service> Step<'_, S> {
 
 impl ReplicaBug {
     /// Changes the first state of a replica.
-    pub(super) fn after_start<S: Service>(self, state: &mut ManagerState<S>) {
+    pub(super) fn after_start<S: Service>(self, state: &mut ReplicaState<S>) {
         let assumed = match self {
-            Self::StartsWithTrimmed => state.replica.discarded(),
-            Self::StartsWithOwnLog => state.replica.replica_ts(),
+            Self::StartsWithTrimmed => state.durable.discarded(),
+            Self::StartsWithOwnLog => state.durable.replica_ts(),
             _ => return,
         };
         state.causal.timestamp_table.fill(assumed.clone());
@@ -144,8 +144,9 @@ impl ReplicaBug {
     /// Runs one step with this bug.
     pub(super) fn step<S: Service>(self, step: &mut Step<'_, S>, input: Input<S>) {
         if self == Self::NeverHasNews {
-            step.manager.partners.clear();
+            step.node.partners.clear();
         }
+
         let is_pull = matches!(input, Input::Message(_, Message::Pull { .. }));
         match input {
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
@@ -159,24 +160,25 @@ impl ReplicaBug {
             }
             Input::Timer(Timer::Gossip { .. }) if self == Self::SilentWithoutRecords => {
                 if step.replica().log_len() == 0 {
-                    step.manager.partners.clear();
+                    step.node.partners.clear();
                 }
                 step.run(input);
             }
             input => step.run(input),
         }
-        self.change_gossip(step, is_pull);
-        self.change_collection(step);
-        self.change_vote(step);
+
+        self.tamper_with_gossip(step, is_pull);
+        self.tamper_with_discards(step);
+        self.tamper_with_consensus(step);
         if self == Self::AnswersAfterLoss {
             step.keep_refused_queries();
         }
     }
 
-    fn change_vote<S: Service>(self, step: &mut Step<'_, S>) {
+    fn tamper_with_consensus<S: Service>(self, step: &mut Step<'_, S>) {
         if self == Self::KeepsMeasuredTime
-            && let Some(earlier) = &step.before.sequencer.stopwatch
-            && let Some(stopwatch) = &mut step.state.sequencer.stopwatch
+            && let Some(earlier) = &step.before.consensus.stopwatch
+            && let Some(stopwatch) = &mut step.state.consensus.stopwatch
         {
             for (ms, earlier_ms) in
                 stopwatch.elapsed_ms.values_mut().zip(earlier.elapsed_ms.values())
@@ -184,17 +186,18 @@ impl ReplicaBug {
                 *ms = (*ms).max(*earlier_ms);
             }
         }
+
         if self == Self::KeepsVotesInNewEpoch
-            && step.replica().epoch() > step.before.replica.epoch()
+            && step.replica().epoch() > step.before.durable.epoch()
         {
-            step.commit(Change::Join { view: step.before.replica.votes().view });
-            step.state.sequencer.phase = step.before.sequencer.phase.clone();
+            step.commit(Change::JoinView { view: step.before.durable.acceptor().view });
+            step.state.consensus.phase = step.before.consensus.phase.clone();
         }
     }
 
     fn on_update<S: Service>(self, step: &mut Step<'_, S>, update: Update<S>) {
         let id = update.id;
-        let Known { finished, executed, waiting } = step.replica().known(id);
+        let UpdateKnowledge { finished, executed, waiting } = step.replica().known(id);
         let is_duplicate = finished || executed || waiting;
         let is_overlooked = match self {
             Self::RecordsDuplicates => is_duplicate,
@@ -203,17 +206,18 @@ impl ReplicaBug {
             Self::RecordsFinished => finished && !executed && !waiting,
             _ => false,
         };
-        if is_overlooked && S::order(&update.op) == Order::Causal && !step.manager.is_reader() {
-            let floor = step.manager.floor(step.replica(), &update.prev);
-            return step.manager.causal_step(step.state, step.fx, |causal, replica, state, fx| {
+
+        if is_overlooked && S::order(&update.op) == Order::Causal && !step.node.is_read_replica() {
+            let floor = step.node.barrier_floor(step.replica(), &update.prev);
+            return step.node.causal_step(step.state, step.fx, |causal, replica, state, fx| {
                 causal.accept(replica, state, update, &floor, fx);
             });
         }
         if self == Self::DropsDuplicates && is_duplicate {
             return;
         }
-        if self == Self::RecordsAsReader && step.manager.is_reader() {
-            step.manager.id = ReplicaId(0);
+        if self == Self::RecordsAsReadReplica && step.node.is_read_replica() {
+            step.node.id = ReplicaId(0);
         }
 
         step.run(Input::Message(Sender::FrontEnd(id.client), Message::Update(update)));
@@ -221,14 +225,15 @@ impl ReplicaBug {
         if self == Self::RepliesWithValueTimestamp && is_duplicate {
             step.reply_with(id, &step.replica().value_ts().clone());
         }
-        self.change_new_record(step);
+        self.tamper_with_new_record(step);
     }
 
     /// Changes the timestamp of the record that the step has made, or the replica timestamp after it.
-    fn change_new_record<S: Service>(self, step: &mut Step<'_, S>) {
-        let me = step.manager.id;
+    fn tamper_with_new_record<S: Service>(self, step: &mut Step<'_, S>) {
+        let me = step.node.id;
         let Some(Change::Log { replica_ts, records }) = step.fx.journal.first() else { return };
         let Some(record) = records.first().filter(|record| record.origin == me) else { return };
+
         let mut replica_ts = replica_ts.clone();
         let mut record = LogRecord::clone(record);
         let prev = &record.update.prev;
@@ -242,9 +247,10 @@ impl ReplicaBug {
                 replica_ts.set(me, record.ts.get(me));
             }
             Self::CountsDependencies => replica_ts.merge(&record.ts),
-            Self::KeepsReplicaTimestamp => replica_ts = step.before.replica.replica_ts().clone(),
+            Self::KeepsReplicaTimestamp => replica_ts = step.before.durable.replica_ts().clone(),
             _ => return,
         }
+
         step.reply_with(record.update.id, &record.ts);
         let mut journal = step.undo_journal();
         journal[0] = Change::Log { replica_ts, records: vec![Arc::new(record)] };
@@ -262,7 +268,9 @@ impl ReplicaBug {
         let replica = step.replica();
         let value_ts = replica.value_ts();
         let prev = &query.prev;
-        let answers = match self {
+
+        // `None` leaves the decision to the real handler.
+        let answers_now = match self {
             Self::AnswersEarly => Some(true),
             Self::AnswersFromLog if prev <= replica.replica_ts() && !replica.has_lost(prev) => {
                 Some(true)
@@ -276,11 +284,12 @@ impl ReplicaBug {
             }
             _ => None,
         };
-        match answers {
+        match answers_now {
             Some(true) => query.prev = Timestamp::zero(prev.len()),
             Some(false) => return drop(step.state.causal.waiting.insert(id, query)),
             None => {}
         }
+
         let WaitingQuery { prev, query } = query;
         step.run(Input::Message(Sender::FrontEnd(id.client), Message::Query { id, prev, query }));
         if self == Self::DropsWaitingQueries {
@@ -292,15 +301,16 @@ impl ReplicaBug {
         let replica_ts = step.replica().replica_ts().clone();
         let is_known =
             |record: &Arc<LogRecord<S>>| record.key().seq <= replica_ts.get(record.origin);
+
         match self {
             Self::NeverAcknowledges => gossip.asks = false,
             Self::NeverLearns => gossip.complete = false,
             Self::LearnsFromFragment => gossip.complete = true,
             Self::TakesOnlyNewer => gossip.log.retain(|record| record.ts.covers(&replica_ts)),
-            Self::MergesTimestampFirst => step.count(&gossip.ts),
+            Self::MergesTimestampFirst => step.count_as_received(&gossip.ts),
             Self::CountsOmittedRecords => {
-                causal::ReplicaManager::merge_log(&mut step.state.replica.causal, &gossip, step.fx);
-                step.count(&gossip.ts);
+                causal::ReplicaManager::merge_log(&mut step.state.durable.causal, &gossip, step.fx);
+                step.count_as_received(&gossip.ts);
             }
             Self::TakesKnownRecords | Self::TakesBeyondGap => {
                 let takes_known = self == Self::TakesKnownRecords;
@@ -337,7 +347,7 @@ impl ReplicaBug {
     }
 
     /// Changes the gossip that the step has sent.
-    fn change_gossip<S: Service>(self, step: &mut Step<'_, S>, is_pull: bool) {
+    fn tamper_with_gossip<S: Service>(self, step: &mut Step<'_, S>, is_pull: bool) {
         for (to, message) in &mut step.fx.sends {
             let (Destination::Replica(to), Message::Gossip(gossip)) = (to, message) else {
                 continue;
@@ -346,7 +356,7 @@ impl ReplicaBug {
             match self {
                 Self::SendsOnlyNewer => gossip.log.retain(|record| record.ts > *known),
                 Self::SendsOneRecord => gossip.log.dedup_by_key(|record| record.origin),
-                Self::SendsOnlyOwn => gossip.log.retain(|record| record.origin == step.manager.id),
+                Self::SendsOnlyOwn => gossip.log.retain(|record| record.origin == step.node.id),
                 Self::AssumesArrival if !is_pull => known.merge(&gossip.ts),
                 _ => {}
             }
@@ -354,12 +364,12 @@ impl ReplicaBug {
     }
 
     /// Discards more or fewer records than the step has.
-    fn change_collection<S: Service>(self, step: &mut Step<'_, S>) {
-        if let Self::DiscardsAtOnce | Self::DiscardsWithMajority = self {
+    fn tamper_with_discards<S: Service>(self, step: &mut Step<'_, S>) {
+        if let Self::DiscardsAtOnce | Self::DiscardsWithQuorum = self {
             let mut upto = step.replica().replica_ts().clone();
-            if self == Self::DiscardsWithMajority {
-                let members = step.manager.members(step.replica()).members();
-                for peer in members.filter(|peer| *peer != step.manager.id).skip(1) {
+            if self == Self::DiscardsWithQuorum {
+                let members = step.node.members(step.replica()).members();
+                for peer in members.filter(|peer| *peer != step.node.id).skip(1) {
                     upto.meet(&step.state.causal.timestamp_table[peer.index()]);
                 }
             }
@@ -367,6 +377,7 @@ impl ReplicaBug {
                 step.commit(Change::Discard { upto });
             }
         }
+
         let (Self::StopsAtBlocked
         | Self::KeepsLateRecord
         | Self::DiscardsInPairs

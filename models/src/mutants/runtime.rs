@@ -1,10 +1,11 @@
-//! Changes of seeded bugs outside the protocol: in hosts, the wire format, storage, disks and clients.
+//! The seeded bugs that the simulator injects outside the protocol: in hosts, the wire format, storage, disks
+//! and clients.
 
 use super::Variant;
 
 /// A seeded bug of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskMutation {
+pub enum DiskBug {
     /// Every second sync does nothing.
     SyncsEverySecondTime,
     /// A sync of the directory does nothing.
@@ -13,7 +14,7 @@ pub enum DiskMutation {
 
 /// A seeded bug between a host and its storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StorageMutation {
+pub enum StorageBug {
     /// A sync of the storage does nothing.
     NeverSyncs,
     /// A batch is written only when the next one arrives.
@@ -22,9 +23,9 @@ pub enum StorageMutation {
     SkipsGossipRecords,
     /// Recovery treats the last batch as incomplete.
     DropsTheLastBatch,
-    /// Recovery ignores the image.
+    /// Recovery ignores the checkpoint.
     IgnoresCheckpoint,
-    /// Recovery ignores the journal if there is an image.
+    /// Recovery ignores the journal if there is a checkpoint.
     IgnoresJournal,
     /// The storage does not check for free space before it writes a batch.
     ReservesNothing,
@@ -36,7 +37,7 @@ pub enum StorageMutation {
 
 /// A seeded bug of a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientMutation {
+pub enum SessionBug {
     /// A client that returns numbers its requests from the beginning again.
     ReusesRequestNumbers,
     /// A process that continues a session keeps the incarnation of the previous process.
@@ -45,7 +46,7 @@ pub enum ClientMutation {
 
 /// A seeded bug of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HostMutation {
+pub enum HostBug {
     /// The host does not ask its peers whether it has lost state.
     NoGracePeriod,
     /// The host ignores the reports of its peers about its own updates.
@@ -60,7 +61,7 @@ pub enum HostMutation {
 
 /// A seeded bug of the wire format, which changes each packet that a node sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WireMutation {
+pub enum WireBug {
     /// Every fragment of gossip is marked as the last one.
     AllComplete,
     /// No fragment of gossip is marked as the last one.
@@ -83,10 +84,11 @@ pub enum WireMutation {
     SwapsEntries,
 }
 
-/// A repaired bug that has a switch in `chinwag_node::seeded`, under the same name.
+/// A bug that the runtime once had. A switch of the same name in `chinwag_node::seeded` brings it back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RuntimeMutation {
-    /// A pooled session advances its request number by one for each loan.
+pub enum RuntimeBug {
+    /// A pooled session advances its request number once each time it is borrowed, instead of once per
+    /// request.
     CountsLoans,
     /// The identifier of a keyed update omits the dependencies.
     KeyOmitsDependencies,
@@ -96,21 +98,21 @@ pub enum RuntimeMutation {
     ComparesOnlyCounts,
 }
 
-/// A seeded bug.
+/// A seeded bug that the simulator can inject.
 #[derive(Clone, Copy, Debug)]
-pub enum Mutation {
+pub enum SimulatedBug {
     /// A bug of the catalogue, in the protocol or in a client's session.
     Protocol(Variant),
     /// A bug of a host.
-    Host(HostMutation),
+    Host(HostBug),
     /// A bug of the wire format.
-    Wire(WireMutation),
+    Wire(WireBug),
     /// A bug of the storage.
-    Storage(StorageMutation),
+    Storage(StorageBug),
     /// A bug of a disk.
-    Disk(DiskMutation),
+    Disk(DiskBug),
     /// A bug of a client.
-    Client(ClientMutation),
-    /// A repaired bug of the runtime, which has a switch in its code.
-    Runtime(RuntimeMutation),
+    Client(SessionBug),
+    /// A bug that the runtime once had, and that a switch brings back.
+    Runtime(RuntimeBug),
 }

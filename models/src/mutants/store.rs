@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A seeded bug of the store. The table of rules has none, because its entries never see a service.
+/// A seeded bug of the store. It cannot be expressed by replacing a rule, because rules never see the
+/// service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum StoreBug {
-    /// A replica applies a write without its duration.
+    /// A replica ignores the time to live of a write.
     DropsDuration,
-    /// An expiry also removes the overdue values of concurrent writes.
+    /// An expiry also removes the expired values of concurrent writes.
     ExpiresUnseen,
     /// A batch with conditions is a causal update.
     CausalConditions,
@@ -25,7 +26,7 @@ pub enum StoreBug {
     TestsFirstCondition,
     /// A replica applies only the first change of a batch.
     AppliesFirstChange,
-    /// Only the first change of a batch learns of a further record of its update.
+    /// A duplicate record of a batch is merged only into the batch's first change.
     MergesFirstChange,
     /// A replica adds its value timestamp to the dependencies of an update, and the first record counts.
     RaisesDependencies,
@@ -35,7 +36,7 @@ pub enum StoreBug {
     SkipsCheck,
     /// A client gives an update new dependencies although it has sent a retry.
     RenewsAfterLateRefusal,
-    /// A client asks for no check after a full replica has refused the only copy.
+    /// A client drops the check when it retries an update that an overloaded replica has refused.
     ChecksOnlyFirstCopy,
     /// A client does not merge the value timestamp in the reply to an update.
     IgnoresValueTimestamp,

@@ -1,5 +1,7 @@
-//! Remembers ranges of keys without rows. A removed row keeps its place until a checkpoint and a compaction,
-//! and each search would pass all of them again.
+//! A cache of key ranges that are known to be empty, so that scans can skip them.
+//!
+//! A removed row leaves a tombstone until the next checkpoint and compaction. Without this cache, every scan
+//! would step over all of those tombstones again.
 
 use std::{
     collections::BTreeMap,
@@ -10,11 +12,11 @@ use std::{
 /// Maximum number of ranges. Beyond it, all are forgotten.
 const EMPTY_RANGES_MAX: usize = 256;
 
-/// Ranges in which an ordered map has no rows. It is a cache, so searches add to it although they only read.
+/// Ranges in which an ordered map has no rows. The mutex lets read-only scans add what they discover.
 #[derive(Debug)]
 pub struct EmptyRanges<K>(Mutex<BTreeMap<K, EmptyRange<K>>>);
 
-/// A range by its start. Invariant: no two ranges overlap.
+/// An empty range, stored in the map under its start key. Invariant: no two ranges overlap.
 #[derive(Clone, Debug)]
 struct EmptyRange<K> {
     /// Whether the start is a key with a row, and so no part of the range.
@@ -23,7 +25,7 @@ struct EmptyRange<K> {
     end: K,
 }
 
-/// The way of a search past an empty range.
+/// Tells a scan how to skip an empty range: stop at `from`, and continue at `to`.
 #[derive(Debug)]
 pub struct Jump<K> {
     /// The end of the keys before the range.
@@ -33,11 +35,12 @@ pub struct Jump<K> {
 }
 
 impl<K: Ord + Clone> EmptyRanges<K> {
-    /// Notes that there is no row from `start` on and before `end`.
+    /// Notes that `start..end` has no rows, and merges this range with those that it overlaps.
     pub fn add(&self, mut start: K, mut end: K) {
         if start >= end {
             return;
         }
+
         let mut ranges = self.lock();
         let mut excludes_start = false;
         if let Some((earlier_start, earlier)) = ranges.range(..&start).next_back()
@@ -49,13 +52,14 @@ impl<K: Ord + Clone> EmptyRanges<K> {
         for (_, overlapping) in ranges.extract_if(start.clone()..end.clone(), |_, _| true) {
             end = end.max(overlapping.end);
         }
+
         if ranges.len() == EMPTY_RANGES_MAX {
             ranges.clear();
         }
         ranges.insert(start, EmptyRange { excludes_start, end });
     }
 
-    /// Notes that there is a row with this key now.
+    /// Notes that a row was inserted at `key`, and splits the empty range that contains it.
     pub fn fill(&mut self, key: &K) {
         let ranges = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
         let Some((_, range)) = ranges.range_mut(..=key).next_back() else { return };
@@ -79,9 +83,11 @@ impl<K: Ord + Clone> EmptyRanges<K> {
             }
             Bound::Unbounded => ranges.first_key_value()?,
         };
+
         if matches!(end, Bound::Included(end) | Bound::Excluded(end) if first >= end) {
             return None;
         }
+
         let first = first.clone();
         let from =
             if range.excludes_start { Bound::Included(first) } else { Bound::Excluded(first) };

@@ -36,11 +36,11 @@ pub const KEY_BYTES_MAX: usize = 60_000;
 /// }
 /// ```
 pub trait Key: Ord {
-    /// Appends the bytes of the key. They must compare as the keys do, and must not begin with the bytes of
-    /// another key.
+    /// Appends the encoded key. The encoding must preserve order, so that the bytes compare as the keys do.
+    /// It must also be prefix-free: no encoded key may be the beginning of another.
     fn encode(&self, out: &mut impl Extend<u8>);
 
-    /// Removes one key from the beginning of `bytes`. Returns `None` if the bytes are no such key.
+    /// Removes one key from the beginning of `bytes`. Returns `None` if the bytes are not a valid key.
     fn decode(bytes: &mut &[u8]) -> Option<Self>
     where
         Self: Sized;
@@ -57,13 +57,17 @@ pub trait TupleKey: Key + Sized {
 
 /// Returns a range that has all keys with this first part. It can also have a few greater ones.
 ///
-/// Keys compare as their bytes do, so the least key with a beginning is the one in which zeros follow.
-pub(super) fn range_of<K: Key>(first: &(impl Key + ?Sized)) -> (Bound<K>, Bound<K>) {
+/// Keys compare as their bytes do, so the least key with a given prefix is that prefix followed by zeros.
+pub(super) fn prefix_range<K: Key>(first: &(impl Key + ?Sized)) -> (Bound<K>, Bound<K>) {
     const ZEROS: [u8; 1_024] = [0; _];
     let least = |bytes: &[u8]| K::decode(&mut &[bytes, &ZEROS].concat()[..]);
+
     let mut bytes = Vec::new();
     first.encode(&mut bytes);
     let start = least(&bytes).expect("`with_prefix` needs a `Key::decode` that accepts zeros");
+
+    // The range ends at the next greater prefix that decodes. Increment the last byte, or else an earlier
+    // one.
     while let Some(last) = bytes.pop() {
         let next = last.checked_add(1).and_then(|next| least(&[&bytes[..], &[next]].concat()));
         if let Some(end) = next {
@@ -81,6 +85,7 @@ pub(super) fn size(key: &(impl Key + ?Sized)) -> usize {
             self.0 += bytes.into_iter().count();
         }
     }
+
     let mut count = Count(0);
     key.encode(&mut count);
     count.0
@@ -239,7 +244,7 @@ mod tests {
 
         #[test]
         fn range_of_a_prefix_has_exactly_its_keys(first in sample(), other in sample(), rest in sample()) {
-            let range = range_of::<(Sample, Sample)>(&first);
+            let range = prefix_range::<(Sample, Sample)>(&first);
 
             assert!(range.contains(&(first.clone(), rest.clone())));
             assert_eq!(range.contains(&(other.clone(), rest)), other == first);

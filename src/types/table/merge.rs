@@ -4,12 +4,12 @@ use std::cmp::Ordering;
 
 /// The rows of two sequences in ascending order. Of two rows with one key, it has only the newer one.
 pub struct Merge<N: Iterator, O: Iterator> {
-    newer: Ends<N>,
-    older: Ends<O>,
+    newer: PeekableEnds<N>,
+    older: PeekableEnds<O>,
 }
 
 /// An iterator whose first and last items can be inspected.
-struct Ends<I: Iterator> {
+struct PeekableEnds<I: Iterator> {
     first: Option<I::Item>,
     middle: I,
     last: Option<I::Item>,
@@ -19,8 +19,8 @@ impl<N: Iterator, O: Iterator> Merge<N, O> {
     /// Merges two layers. A row of `newer` hides the row of `older` that has the same key.
     pub fn new(newer: N, older: O) -> Self {
         Self {
-            newer: Ends { first: None, middle: newer, last: None },
-            older: Ends { first: None, middle: older, last: None },
+            newer: PeekableEnds { first: None, middle: newer, last: None },
+            older: PeekableEnds { first: None, middle: older, last: None },
         }
     }
 }
@@ -47,7 +47,8 @@ where
     }
 }
 
-/// Takes the row whose key compares as `sooner` with the other one.
+/// Takes the row that comes next. `sooner` is `Less` when iterating forwards, and `Greater` backwards. If the
+/// keys are equal, it drops the older row and returns the newer one.
 fn take<K: Ord, V>(
     newer: &mut Option<(K, V)>,
     older: &mut Option<(K, V)>,
@@ -63,7 +64,7 @@ fn take<K: Ord, V>(
     }
 }
 
-impl<I: Iterator> Ends<I> {
+impl<I: Iterator> PeekableEnds<I> {
     fn first(&mut self) -> &mut Option<I::Item> {
         if self.first.is_none() {
             self.first = self.middle.next().or_else(|| self.last.take());
@@ -72,7 +73,7 @@ impl<I: Iterator> Ends<I> {
     }
 }
 
-impl<I: DoubleEndedIterator> Ends<I> {
+impl<I: DoubleEndedIterator> PeekableEnds<I> {
     fn last(&mut self) -> &mut Option<I::Item> {
         if self.last.is_none() {
             self.last = self.middle.next_back().or_else(|| self.first.take());

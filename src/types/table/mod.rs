@@ -1,8 +1,12 @@
 //! [`Table`]: an ordered map whose older rows are on disk. `encoding/tables.rs` turns its rows into bytes,
 //! and the checkpoints of `chinwag-node` store them.
 //!
-//! A table has up to three layers: the recent changes, the changes that a running checkpoint writes, and a
-//! snapshot on disk. The lower two never change, so a table is an ordinary value.
+//! Like an LSM tree, a table has up to three layers: the recent changes, the *frozen* changes that a running
+//! checkpoint is writing, and a snapshot on disk. The lower two form the *base*. They are immutable, so
+//! clones can share them, and a table behaves like an ordinary value.
+//!
+//! A *row* is the value stored under one key. Each recent change is a *slot* with a row or a tombstone, and
+//! *hides* the row with the same key in the base.
 
 mod empty_ranges;
 mod key;
@@ -13,7 +17,7 @@ pub use empty_ranges::{EmptyRanges, Jump};
 pub use key::{KEY_BYTES_MAX, Key, TupleKey};
 pub use merge::Merge;
 pub use stored::{EncodedKeys, EncodedRows, ReadFailure, Rows};
-pub use stored::{Stored, keys_with};
+pub use stored::{Stored, keys_with_prefix};
 
 use super::Encoding;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -29,17 +33,17 @@ use std::{
     sync::Arc,
 };
 
-/// Maximum number of [gaps](Base::gaps) that a table remembers.
-const GAPS_MAX: usize = 1_024;
+/// Maximum number of [hidden ranges](Base::hidden_ranges) that a table remembers.
+const HIDDEN_RANGES_MAX: usize = 1_024;
 
 /// The number of rows that [`Table::extract_if`] loads beyond its range. Starting a search on disk costs as
 /// much as reading them.
 const READ_AHEAD_ROWS: usize = 16;
 
-/// A search that passes so many removed rows in a row remembers their range.
-const REMOVED_ROWS_TO_NOTE: usize = 16;
+/// A scan that steps over this many consecutive tombstones remembers their range as empty.
+const TOMBSTONE_RUN_MIN: usize = 16;
 
-/// Maximum number of such ranges that one search leaves out, because it looks them up before it begins.
+/// Maximum number of empty ranges that one scan skips. It is limited because they are all looked up at first.
 const JUMPS_MAX: usize = 16;
 
 /// The number of rows from which a table estimates the size of its changes.
@@ -82,9 +86,9 @@ const SAMPLED_ROWS: usize = 16;
 /// }
 /// ```
 ///
-/// Reads return a [`Cow`], because a row from disk is decoded for its reader. A row is always read and
-/// written whole, so give each element of a large collection its own row. If a row cannot be read, the call
-/// does not return, and the replica takes a copy of a peer.
+/// Reads return a [`Cow`]: a row in memory is borrowed, and a row from disk is decoded for the caller. A row
+/// is always read and written whole, so give each element of a large collection its own row. If a row on disk
+/// is corrupt, the call unwinds, and the replica repairs itself from a peer's snapshot.
 ///
 /// # Panics
 ///
@@ -93,7 +97,7 @@ const SAMPLED_ROWS: usize = 16;
 #[derive(Clone)]
 pub struct Table<K, V> {
     recent: BTreeMap<K, Slot<V>>,
-    /// `None` if `recent` has all rows. No slot is empty then.
+    /// `None` if `recent` has all rows. In that case, it has no tombstones.
     base: Option<Box<Base<K, V>>>,
 }
 
@@ -102,8 +106,8 @@ pub struct Tables<'a> {
     /// The encoding of the rows.
     #[doc(hidden)]
     pub encoding: Encoding,
-    /// The service with which stored rows are decoded later. The log of an earlier version is read while the
-    /// present one is written.
+    /// Selects the version of the service that decodes the stored rows. Two versions are in use during a
+    /// migration, which reads the old log while it writes the new one.
     #[doc(hidden)]
     pub scope: Option<&'static dyn crate::encoding::Scope>,
     /// Gets the name of each table, and the table.
@@ -111,11 +115,12 @@ pub struct Tables<'a> {
     pub visit: &'a mut dyn FnMut(&str, &mut dyn AnyTable),
 }
 
+/// A recent change of one key.
 #[derive(Clone)]
 struct Slot<V> {
     /// `None` for a removed row.
     row: Option<V>,
-    /// Whether the base has a row with this key. Otherwise, `row` is not `None`.
+    /// Whether the base has a row with this key. Always true for a tombstone, which is otherwise needless.
     hides: bool,
 }
 
@@ -129,11 +134,11 @@ struct Base<K, V> {
     filled: usize,
     /// The encoded size of the rows that were read from disk to be changed, in bytes.
     loaded_bytes: usize,
-    /// The starts and the excluded ends of ranges in which slots hide all rows of `layer`. Removed rows
-    /// occupy the disk until a compaction, and each search in such a range would pass all of them.
-    gaps: BTreeMap<K, K>,
-    /// Ranges in which the whole table has no rows. Unlike a gap, such a range ends at a new row, and at a
-    /// checkpoint: the engine has its own.
+    /// Ranges `start..end` in which slots hide all rows of `layer`, so that lookups need not read it. Removed
+    /// rows stay on disk until a compaction, and each scan of such a range would step over all of them.
+    hidden_ranges: BTreeMap<K, K>,
+    /// Ranges in which the whole table has no rows. Unlike `hidden_ranges`, they are split by an insertion,
+    /// and forgotten at a checkpoint, because the storage engine then tracks them itself.
     empty_ranges: EmptyRanges<K>,
 }
 
@@ -226,6 +231,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
                 row
             }
         };
+
         base.filled -= 1;
         Some(row)
     }
@@ -267,7 +273,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
     ///
     /// # Panics
     ///
-    /// If another part of the key has your own [`Key::decode`], and that does not read zeros as its least
+    /// If a later part of the key has a custom [`Key::decode`] that does not decode zero bytes as its least
     /// key.
     pub fn with_prefix<'a, 'p, Q: Key + ?Sized>(
         &'a self,
@@ -276,7 +282,8 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
     where
         K: TupleKey<First: Borrow<Q>>,
     {
-        self.range(key::range_of::<K>(first)).filter(move |(key, _)| key.first().borrow() == first)
+        self.range(key::prefix_range::<K>(first))
+            .filter(move |(key, _)| key.first().borrow() == first)
     }
 
     /// Converts all rows, for a [migration](super::MigrateFrom). Rows on disk are converted while the new
@@ -297,8 +304,9 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
             (key, Slot { row: row.map(&*convert), hides })
         };
         let recent = self.recent.into_iter().map(slot).collect();
+
         let base = self.base.map(|base| {
-            let Base { layer, visible, filled, loaded_bytes, gaps, empty_ranges } = *base;
+            let Base { layer, visible, filled, loaded_bytes, hidden_ranges, empty_ranges } = *base;
             let layer = match &*layer {
                 Layer::Frozen(table) => Layer::Frozen(table.clone().converted(convert)),
                 Layer::Stored(Stored { rows, prefix, decode, .. }) => {
@@ -312,38 +320,41 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
                 }
             };
             let layer = Arc::new(layer);
-            Box::new(Base { layer, visible, filled, loaded_bytes, gaps, empty_ranges })
+            Box::new(Base { layer, visible, filled, loaded_bytes, hidden_ranges, empty_ranges })
         });
+
         Table { recent, base }
     }
 
-    /// Looks at the first `rows_max` rows in a range, and removes and returns those for which `takes` holds.
+    /// Examines the first `rows_max` rows in a range, and removes and returns those that `predicate` accepts.
     ///
-    /// A caller that searches from the same start again and again names a `horizon` behind all these ranges.
-    /// No search then passes the rows on disk that an earlier one has removed, and most need not read the
-    /// disk.
+    /// If you call this repeatedly with the same start, as when draining a queue, pass a `horizon`: a key
+    /// beyond the ends of all those ranges. The table then reads ahead and remembers how far it got, so that
+    /// later calls skip the removed rows and rarely read the disk.
     #[doc(hidden)]
     pub fn extract_if(
         &mut self,
         keys: RangeInclusive<K>,
         horizon: Option<K>,
         rows_max: usize,
-        mut takes: impl FnMut(&K) -> bool,
+        mut predicate: impl FnMut(&K) -> bool,
     ) -> Vec<(K, V)> {
         if keys.is_empty() {
             return Vec::new();
         }
         self.load_range(&keys, horizon, rows_max);
+
         let mut taken = Vec::new();
         let mut seen = 0;
         let unneeded = self.recent.extract_if(keys, |key, slot| {
             seen += usize::from(slot.row.is_some());
-            if slot.row.is_some() && seen <= rows_max && takes(key) {
+            if slot.row.is_some() && seen <= rows_max && predicate(key) {
                 taken.extend(slot.row.take().map(|row| (key.clone(), row)));
             }
             slot.row.is_none() && !slot.hides
         });
         unneeded.for_each(drop);
+
         if let Some(base) = &mut self.base {
             base.filled -= taken.len();
         }
@@ -351,37 +362,40 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
     }
 
     /// Moves the first `rows_max` rows in a range from the base to the recent changes. With a `horizon`, it
-    /// also moves a few rows behind the range, and notes the gap.
+    /// also moves a few rows beyond the range, and remembers the hidden range.
     fn load_range(&mut self, keys: &RangeInclusive<K>, horizon: Option<K>, rows_max: usize) {
         let Some(base) = &mut self.base else { return };
-        let start = base.gaps.get(keys.start()).unwrap_or(keys.start());
+        let start = base.hidden_ranges.get(keys.start()).unwrap_or(keys.start());
         if start > keys.end() {
             return;
         }
+
         let end = horizon.as_ref().map_or(Bound::Included(keys.end()), Bound::Excluded);
         let mut loaded = Vec::new();
         let mut ahead = 0;
-        let mut first_left = None;
+        let mut first_unloaded = None;
         let rows = base.range((Bound::Included(start), end)).into_iter().flatten();
         for (key, row) in rows {
             ahead += usize::from(*key > *keys.end());
             if loaded.len() == rows_max || ahead > READ_AHEAD_ROWS {
-                first_left = Some(key.into_owned());
+                first_unloaded = Some(key.into_owned());
                 break;
             }
             if !self.recent.contains_key(&*key) {
                 loaded.push((key.into_owned(), Slot { row: Some(row.into_owned()), hides: true }));
             }
         }
+
         base.visible -= loaded.len();
         base.filled += loaded.len();
         self.recent.extend(loaded);
+
         if let Some(horizon) = horizon
             && base.visible > 0
         {
-            base.gaps.insert(keys.start().clone(), first_left.unwrap_or(horizon));
-            if base.gaps.len() > GAPS_MAX {
-                base.gaps.clear();
+            base.hidden_ranges.insert(keys.start().clone(), first_unloaded.unwrap_or(horizon));
+            if base.hidden_ranges.len() > HIDDEN_RANGES_MAX {
+                base.hidden_ranges.clear();
             }
         }
     }
@@ -397,11 +411,12 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         }
     }
 
-    /// Returns the place of a row. The caller leaves a row in it.
+    /// Returns the slot's content for a key, and counts it as filled. The caller must leave a row in it.
     fn fill(&mut self, key: K) -> &mut Option<V> {
         if let Some(base) = &mut self.base {
             base.empty_ranges.fill(&key);
         }
+
         match self.recent.entry(key) {
             Entry::Occupied(entry) => {
                 let row = &mut entry.into_mut().row;
@@ -416,6 +431,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
                     bytes <= KEY_BYTES_MAX,
                     "the key of a table has {bytes} bytes, and {KEY_BYTES_MAX} are allowed"
                 );
+
                 let stored = self.base.as_mut().and_then(|base| {
                     let stored = base.load(entry.key());
                     base.filled += usize::from(stored.is_none());
@@ -440,7 +456,8 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         self.search(keys, |table: &'a Self, keys| table.row_slots(keys))
     }
 
-    /// Returns the rows in a range. `slots` reads a part of it, with `None` for each removed row.
+    /// Returns the rows in a range, skipping the parts that are known to be empty. `slots` reads each of the
+    /// remaining parts, and yields `None` for a tombstone.
     fn search<'a, T, I, F>(
         &'a self,
         (start, end): (Bound<&K>, Bound<&K>),
@@ -452,6 +469,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
     {
         let empty_ranges = self.base.as_ref().map(|base| &base.empty_ranges);
         let jump_from = |start: Bound<&K>| empty_ranges?.first_in((start, end));
+
         let mut later_parts = Vec::new();
         let mut jump = jump_from(start);
         let first_end = jump.as_ref().map_or(end, |jump| jump.from.as_ref());
@@ -460,23 +478,27 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
             jump = jump_from(Bound::Included(&to)).filter(|_| later_parts.len() < JUMPS_MAX);
             later_parts.push((to, jump.as_ref().map_or(end, |jump| jump.from.as_ref()).cloned()));
         }
+
         let later = later_parts
             .into_iter()
             .flat_map(move |(start, end)| slots(self, (Bound::Included(&start), end.as_ref())));
-        Present { slots: first_part.chain(later), empty_ranges }
+        SkipTombstones { slots: first_part.chain(later), empty_ranges }
     }
 
     fn key_slots<'a>(&'a self, keys: (Bound<&K>, Bound<&K>)) -> KeySlots<'a, K> {
         if is_empty(keys) {
             return Box::new(std::iter::empty());
         }
+
         let recent = self.recent.range(keys);
         let recent = recent.map(|(key, slot)| (Cow::Borrowed(key), slot.row.as_ref().map(drop)));
+
         let base = self.base.as_ref().filter(|base| base.visible > 0);
         let older = base.map(|base| match &*base.layer {
             Layer::Frozen(table) => table.keys_between(keys),
             Layer::Stored(stored) => Box::new(stored.keys(keys).map(Cow::Owned)),
         });
+
         Box::new(Merge::new(recent, older.into_iter().flatten().map(|key| (key, Some(())))))
     }
 
@@ -494,13 +516,13 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
 
 type KeySlots<'a, K> = Box<dyn DoubleEndedIterator<Item = (Cow<'a, K>, Option<()>)> + 'a>;
 
-/// Leaves the removed rows out of a search, and notes where it has passed many of them.
-struct Present<'a, K, I> {
+/// An iterator that filters out tombstones, and records long runs of them as empty ranges.
+struct SkipTombstones<'a, K, I> {
     slots: I,
     empty_ranges: Option<&'a EmptyRanges<K>>,
 }
 
-impl<'a, K: Ord + Clone, T, I> Iterator for Present<'a, K, I>
+impl<'a, K: Ord + Clone, T, I> Iterator for SkipTombstones<'a, K, I>
 where
     I: Iterator<Item = (Cow<'a, K>, Option<T>)>,
 {
@@ -511,17 +533,19 @@ where
         if let Some(row) = row {
             return Some((first, row));
         }
+
         let mut last = None;
-        let mut passed = 0;
+        let mut skipped = 0;
         while row.is_none()
             && let Some(next) = self.slots.next()
         {
             last = Some(next.0);
             row = next.1;
-            passed += 1;
+            skipped += 1;
         }
+
         let last = last?;
-        if passed >= REMOVED_ROWS_TO_NOTE
+        if skipped >= TOMBSTONE_RUN_MIN
             && let Some(empty_ranges) = self.empty_ranges
         {
             empty_ranges.add(first.into_owned(), K::clone(&last));
@@ -530,7 +554,7 @@ where
     }
 }
 
-impl<'a, K: Ord + Clone, T, I> DoubleEndedIterator for Present<'a, K, I>
+impl<'a, K: Ord + Clone, T, I> DoubleEndedIterator for SkipTombstones<'a, K, I>
 where
     I: DoubleEndedIterator<Item = (Cow<'a, K>, Option<T>)>,
 {
@@ -539,17 +563,19 @@ where
         if let Some(row) = row {
             return Some((last, row));
         }
+
         let mut first = None;
-        let mut passed = 0;
+        let mut skipped = 0;
         let found = self.slots.by_ref().rev().find_map(|(key, row)| match row {
             Some(row) => Some((key, row)),
             None => {
                 first = Some(key);
-                passed += 1;
+                skipped += 1;
                 None
             }
         });
-        if passed >= REMOVED_ROWS_TO_NOTE
+
+        if skipped >= TOMBSTONE_RUN_MIN
             && let Some((empty_ranges, first)) = self.empty_ranges.zip(first)
         {
             empty_ranges.add(first.into_owned(), last.into_owned());
@@ -565,7 +591,7 @@ impl<K: Key + Clone, V: Clone> Base<K, V> {
             visible: len,
             filled: 0,
             loaded_bytes: 0,
-            gaps: BTreeMap::new(),
+            hidden_ranges: BTreeMap::new(),
             empty_ranges: EmptyRanges::default(),
         })
     }
@@ -575,11 +601,14 @@ impl<K: Key + Clone, V: Clone> Base<K, V> {
     where
         K: Borrow<Q>,
     {
-        // The identifier of a new update is usually in a gap, so the search for a duplicate reads no disk.
-        let gap = self.gaps.range::<Q, _>((Bound::Unbounded, Bound::Included(key))).next_back();
-        if self.visible == 0 || gap.is_some_and(|(_, end)| key < end.borrow()) {
+        // The identifier of a new update is usually in a hidden range, so checking the executed operation
+        // table for a duplicate needs no disk read.
+        let hidden =
+            self.hidden_ranges.range::<Q, _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        if self.visible == 0 || hidden.is_some_and(|(_, end)| key < end.borrow()) {
             return None;
         }
+
         match &*self.layer {
             Layer::Frozen(table) => table.find(key),
             Layer::Stored(stored) => stored.get(key).map(|(row, bytes)| (Cow::Owned(row), bytes)),
@@ -593,6 +622,7 @@ impl<K: Key + Clone, V: Clone> Base<K, V> {
     {
         let (row, bytes) = self.find(key)?;
         let row = Some(row.into_owned());
+
         self.visible -= 1;
         self.filled += 1;
         self.loaded_bytes += bytes;
@@ -607,6 +637,7 @@ impl<K: Key + Clone, V: Clone> Base<K, V> {
         if self.visible == 0 || is_empty(keys) {
             return None;
         }
+
         Some(match &*self.layer {
             Layer::Frozen(table) => Box::new(table.between(keys)),
             Layer::Stored(stored) => {
@@ -634,17 +665,18 @@ pub trait AnyTable {
     /// Returns the number of changed rows in memory, and the bytes that were read from disk for them.
     fn changes(&self) -> (usize, usize);
 
-    /// Returns an estimate of the encoded size of these rows, in bytes. It takes time for each of them.
+    /// Estimates the encoded size of the changed rows, in bytes. The cost is linear in their number.
     fn estimate_changed_bytes(&self) -> usize;
 
-    /// Begins a checkpoint: clones take constant time from now on. Returns the frozen layer.
+    /// Begins a checkpoint by moving the recent changes into an immutable layer, which it returns. Clones
+    /// share that layer, so cloning the table right afterwards takes constant time.
     fn freeze(&mut self) -> FrozenLayer;
 
-    /// Ends a checkpoint that has written the layer under this prefix. Does nothing if the service has
-    /// replaced the table since.
+    /// Completes a checkpoint: replaces the frozen layer by the rows that were written under `prefix`. Does
+    /// nothing if the service has replaced the table in the meantime.
     fn rebase(&mut self, frozen: &FrozenLayer, rows: &Arc<dyn Rows>, prefix: &[u8]);
 
-    /// Ends a checkpoint that has failed.
+    /// Undoes [`AnyTable::freeze`] after a failed checkpoint, and keeps the changes made since.
     fn thaw(&mut self);
 
     /// Replaces the table by one whose `len` rows are stored under this prefix.
@@ -653,7 +685,7 @@ pub trait AnyTable {
     /// Moves the rows out of the table.
     fn detach(&mut self) -> Box<dyn DetachedTable>;
 
-    /// Undoes [`AnyTable::detach`] with a clone, which copies the changes that are not frozen.
+    /// Undoes [`AnyTable::detach`] by cloning the detached table. Only unfrozen changes are copied.
     fn put_back(&mut self, detached: &dyn DetachedTable);
 
     /// Decodes all rows, and returns whether the table has counted them correctly.
@@ -673,7 +705,8 @@ pub trait DetachedTable: Any + Send + Sync {
     /// Returns the number of rows.
     fn len(&self) -> usize;
 
-    /// Returns the snapshot whose rows under this prefix need only [`DetachedTable::changes`].
+    /// Returns the snapshot on disk to which [`DetachedTable::changes`] are relative, or `None` if all rows
+    /// must be written under this prefix.
     fn snapshot(&self, prefix: &[u8]) -> Option<&Arc<dyn Rows>>;
 
     /// Returns the differences from the table's snapshot, or all rows if it has none for this prefix.
@@ -702,9 +735,11 @@ impl<K: Key + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> T
     pub(crate) fn freeze(&mut self) -> FrozenLayer {
         let mut frozen = mem::take(self);
         let len = frozen.len();
-        let mut gaps =
-            frozen.base.as_mut().map(|base| mem::take(&mut base.gaps)).unwrap_or_default();
-        for (start, end) in &mut gaps {
+
+        // The recent rows become a part of the base, so each hidden range must end before the first of them.
+        let mut hidden_ranges =
+            frozen.base.as_mut().map(|base| mem::take(&mut base.hidden_ranges)).unwrap_or_default();
+        for (start, end) in &mut hidden_ranges {
             if *start < *end
                 && let Some((key, _)) =
                     frozen.recent.range(start..&*end).find(|(_, slot)| slot.row.is_some())
@@ -712,8 +747,9 @@ impl<K: Key + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> T
                 *end = key.clone();
             }
         }
+
         let base = self.base.insert(Base::new(Layer::Frozen(frozen), len));
-        base.gaps = gaps;
+        base.hidden_ranges = hidden_ranges;
         Arc::clone(&base.layer) as FrozenLayer
     }
 
@@ -734,6 +770,7 @@ impl<K: Key + Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static> T
             Err(ref shared) if let Layer::Frozen(table) = &**shared => table.clone(),
             _ => unreachable!("the layer is frozen"),
         };
+
         for (key, slot) in mem::take(&mut self.recent) {
             match slot.row {
                 Some(row) => table.insert(key, row),
@@ -822,6 +859,7 @@ impl<K: Key + Clone, V: Clone + PartialEq> PartialEq for Table<K, V> {
             return self.len() == other.len()
                 && pairs.all(|(a, b)| a.0 == b.0 && a.1.row == b.1.row);
         }
+
         self.len() == other.len() && self.iter().eq(other.iter())
     }
 }
@@ -850,6 +888,7 @@ impl<K: Key + Clone + Hash, V: Clone + Hash> Hash for Table<K, V> {
             }
             return;
         }
+
         for row in self.iter() {
             row.hash(state);
         }
@@ -892,15 +931,16 @@ impl<V: Clone> Table<u8, V> {
         }
     }
 
-    /// Describes all layers without their values.
+    /// Appends a fingerprint of the keys and flags of all layers. The highest byte values are separators.
     pub fn write_shape(&self, out: &mut Vec<u8>) {
         let slots = self.recent.iter();
         out.extend(
             slots.flat_map(|(key, slot)| [*key, slot.row.is_some().into(), slot.hides.into()]),
         );
         out.push(u8::MAX);
+
         let Some(base) = &self.base else { return out.push(u8::MAX) };
-        out.extend(base.gaps.values());
+        out.extend(base.hidden_ranges.values());
         match &*base.layer {
             Layer::Frozen(table) => {
                 out.push(u8::MAX - 1);

@@ -1,4 +1,5 @@
-//! The rows of a table that are not in memory. The layer `storage` supplies their bytes.
+//! Reads the rows of a table that are on disk. The storage engine supplies their bytes through [`Rows`], and
+//! [`Stored`] decodes them.
 
 use super::key::{KEY_BYTES_MAX, Key};
 use crate::Encoding;
@@ -10,13 +11,16 @@ use std::{
     sync::Arc,
 };
 
+/// The initial capacity for an encoded key, which is enough for a request identifier.
+const KEY_CAPACITY_BYTES: usize = 40;
+
 /// Encoded keys with their rows, in ascending order.
 pub type EncodedRows<'a> = Box<dyn DoubleEndedIterator<Item = (Vec<u8>, Vec<u8>)> + 'a>;
 
 /// Encoded keys in ascending order.
 pub type EncodedKeys<'a> = Box<dyn DoubleEndedIterator<Item = Vec<u8>> + 'a>;
 
-/// The encoded rows of all tables at one moment. They never change.
+/// An immutable snapshot of the encoded rows of all tables.
 ///
 /// A read that fails unwinds with a [`ReadFailure`], so that it cannot look like a missing row.
 pub trait Rows: Send + Sync {
@@ -25,10 +29,10 @@ pub trait Rows: Send + Sync {
         self.range(key.to_vec()..[key, &[0]].concat()).next().map(|(_, row)| row)
     }
 
-    /// Returns the rows with these keys. The range is not empty.
+    /// Returns the rows with these keys. The caller must pass a range with `start < end`.
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_>;
 
-    /// Returns the keys of [`Rows::range`]. An engine can leave large rows unread.
+    /// Returns the keys of [`Rows::range`]. A storage engine can override this to avoid reading rows.
     fn keys(&self, keys: Range<Vec<u8>>) -> EncodedKeys<'_> {
         Box::new(self.range(keys).map(|(key, _)| key))
     }
@@ -43,7 +47,7 @@ impl fmt::Debug for dyn Rows {
     }
 }
 
-/// The payload with which a read of a table unwinds.
+/// The panic payload of a failed read from disk. A table's methods return no errors, so they unwind instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct ReadFailure {
@@ -59,7 +63,7 @@ impl ReadFailure {
         Self { text: text.into(), is_transient: false }
     }
 
-    /// Returns the failure for an error of the system, such as a lack of descriptors.
+    /// Returns the failure for an error of the system, such as running out of file descriptors.
     pub fn transient(text: String) -> Self {
         Self { text, is_transient: true }
     }
@@ -86,7 +90,8 @@ pub struct Stored<V> {
     pub prefix: Vec<u8>,
     /// Decodes the value of a row.
     pub decode: Decode<V>,
-    /// The encoding of the rows. `None` if `decode` converts them, so that their bytes are outdated.
+    /// The encoding of the rows. `None` during a migration, when `decode` converts them from an earlier type
+    /// and the next checkpoint must rewrite all of them.
     pub encoding: Option<Encoding>,
 }
 
@@ -116,7 +121,8 @@ impl<V> Stored<V> {
     /// Returns `None` for an empty range.
     fn encode_range<K: Key>(&self, (start, end): (Bound<&K>, Bound<&K>)) -> Option<Range<Vec<u8>>> {
         let after = |key| [self.encode(key), vec![0]].concat();
-        let all = keys_with(&self.prefix);
+        let all = keys_with_prefix(&self.prefix);
+
         let start = match start {
             Bound::Included(key) => self.encode(key),
             Bound::Excluded(key) => after(key),
@@ -127,13 +133,14 @@ impl<V> Stored<V> {
             Bound::Excluded(key) => self.encode(key),
             Bound::Unbounded => all.end,
         };
+
         (start < end).then_some(start..end)
     }
 
-    /// Encodes a key for a search. A key that is too long is cut, which changes no comparison with a stored
-    /// one.
+    /// Encodes a key for a lookup. An oversized key is truncated to one byte more than any stored key, so it
+    /// still compares in the same way with all of them.
     fn encode(&self, key: &(impl Key + ?Sized)) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(self.prefix.len() + 40);
+        let mut bytes = Vec::with_capacity(self.prefix.len() + KEY_CAPACITY_BYTES);
         bytes.extend_from_slice(&self.prefix);
         key.encode(&mut bytes);
         bytes.truncate(self.prefix.len() + KEY_BYTES_MAX + 1);
@@ -147,13 +154,16 @@ impl<V> Stored<V> {
         {
             return key;
         }
+
         let name = std::any::type_name::<K>();
-        ReadFailure::new(format!("a stored key is no `{name}`. Undo the change of its encoding"))
-            .unwind()
+        ReadFailure::new(format!(
+            "a stored key is not a valid `{name}`. Undo the change of its encoding"
+        ))
+        .unwind()
     }
 }
 
 /// Returns the range of all keys with a prefix whose last byte is zero.
-pub fn keys_with(prefix: &[u8]) -> Range<Vec<u8>> {
+pub fn keys_with_prefix(prefix: &[u8]) -> Range<Vec<u8>> {
     prefix.to_vec()..[&prefix[..prefix.len() - 1], &[1]].concat()
 }

@@ -1,4 +1,4 @@
-"""The cache backend. It uses no condition, because a condition needs a majority and waits for other sites.
+"""The cache backend. It uses no condition, because a condition needs a quorum and waits for other sites.
 
 An entry has up to three keys: its value, a counter with the increments since the value was written, and a
 set with the claims of the calls of `add` that are in progress.
@@ -200,7 +200,7 @@ def _shared_client(*urls: str, timeout: float = 10.0, **options: Any) -> Client:
 
 
 def _across_sessions(call: Callable[[], T]) -> T:
-    """Repeats a call in the client's new session, because a cache may lose its latest writes in a crash."""
+    """Retries a call in the client's new session, because a cache may lose its latest writes in a crash."""
     try:
         return call()
     except SessionLost as error:

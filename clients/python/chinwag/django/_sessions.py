@@ -84,7 +84,7 @@ class SessionStore(SessionBase):
         return self._read(session_key) is not None
 
     def create(self) -> None:
-        # A random key is unique without a condition, which would need a majority.
+        # A random key is unique without a condition, which would need a quorum.
         self._session_key, self._token = get_random_string(self._key_length, VALID_KEY_CHARS), ""
         self._write(self._get_session(no_load=True), revision=0)
         self.modified = True
@@ -167,7 +167,7 @@ class SessionStore(SessionBase):
             raise UpdateError from error
 
     def _call(self, token: str, call: Callable[[Client], T]) -> T:
-        """Repeats a write that a crash has interrupted. It does no harm if both attempts take effect."""
+        """Retries a write that a crash has interrupted. It does no harm if both attempts take effect."""
         with suppress(OutcomeUnknown):
             return call(self._client.with_session(token, fail_fast=True))
         return call(self._client.with_session(token, fail_fast=True))

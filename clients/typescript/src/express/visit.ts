@@ -121,7 +121,7 @@ export class Visit {
       record.revision = stored.revision + 1;
     }
 
-    // A random identifier is unique without a condition, which would need a majority.
+    // A random identifier is unique without a condition, which would need a quorum.
     await this.#withToken(id, async (client) => {
       await client.put(DATA + id, JSON.stringify(record), { ttlMs });
       this.#token = client.session;
@@ -178,7 +178,7 @@ export class Visit {
     }
   }
 
-  /** Repeats a write that a crash has interrupted. It does no harm if both attempts take effect. */
+  /** Retries a write that a crash has interrupted. It does no harm if both attempts take effect. */
   async #call<T>(token: string, call: (client: Client) => Promise<T>): Promise<T> {
     const attempt = () => call(this.#client.withSession(token, { timeoutMs: TIMEOUT_MS, failFast: true }));
     try {

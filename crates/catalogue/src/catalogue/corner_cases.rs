@@ -3,7 +3,7 @@
 use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice};
 use chinwag_proto::Limits;
 
-/// Limits of one, and three requests in progress.
+/// Limits that a small model can reach: most are 1, and a client may have three requests in progress.
 const LOW_LIMITS: Limits = Limits {
     barrier_tries: 1,
     in_flight: 3,
@@ -15,7 +15,8 @@ const LOW_LIMITS: Limits = Limits {
     ..Limits::STANDARD
 };
 
-/// Blocked updates beyond the limit, and logs on both sides that need several messages.
+/// More updates wait for their dependencies than the limit allows, and each log needs several gossip
+/// messages.
 pub const LIMIT_UPDATES: Model = Model {
     name: "limit-updates",
     purpose: "room for one blocked update, and for one record in each gossip message",
@@ -28,7 +29,7 @@ pub const LIMIT_UPDATES: Model = Model {
     ..DEFAULTS
 };
 
-/// Logs on both sides with more bytes than one message or one step may take.
+/// Each log has more bytes than one gossip message may carry, or one step may discard.
 pub const LIMIT_BACKLOG: Model = Model {
     name: "limit-backlog",
     purpose: "operations so large that one fills a gossip message, or a step that discards",
@@ -40,7 +41,8 @@ pub const LIMIT_BACKLOG: Model = Model {
     ..DEFAULTS
 };
 
-/// A peer that falls so far behind that it gets no batches, and whose answer frees many records.
+/// A peer falls so far behind that a full batch of updates no longer triggers gossip to it. Its
+/// acknowledgement then frees more records than one step may discard.
 pub const LIMIT_LAG: Model = Model {
     name: "limit-lag",
     purpose: "a peer that lags too far for batches, and steps that discard one record",
@@ -52,10 +54,10 @@ pub const LIMIT_LAG: Model = Model {
     ..DEFAULTS
 };
 
-/// Blocked queries beyond the limit.
+/// More queries wait for their dependencies than the limit allows.
 pub const LIMIT_QUERIES: Model = Model {
     name: "limit-queries",
-    purpose: "room for one blocked query, and clients that repeat their queries",
+    purpose: "room for one blocked query, and clients that retry their queries",
     scripts: &["uq", "uq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[0, 1]]),
     limits: LOW_LIMITS,
@@ -80,7 +82,7 @@ pub const LIMIT_IN_FLIGHT: Model = Model {
 /// Several requests in progress, which can all get lost.
 pub const CONCURRENT_RETRIES: Model = Model {
     name: "concurrent-retries",
-    purpose: "several requests of one client in progress, each repeated until its reply arrives",
+    purpose: "several requests of one client in progress, each retried until its reply arrives",
     scripts: &["ii"],
     replica_choice: ReplicaChoice::Home(&[0]),
     retries: 2,
@@ -88,7 +90,7 @@ pub const CONCURRENT_RETRIES: Model = Model {
     ..DEFAULTS
 };
 
-/// Timestamps that do not fit inline.
+/// The timestamps have too many entries to be stored inline, so they use the heap.
 pub const LONG_TIMESTAMPS: Model = Model {
     name: "long-timestamps",
     purpose: "two replicas and five entries without a member: long timestamps",
@@ -114,7 +116,7 @@ pub const GOSSIP_FAN_OUT: Model = Model {
     ..DEFAULTS
 };
 
-/// No gossip at all.
+/// Garbage collection must work although no gossip ever arrives.
 pub const SINGLE_REPLICA: Model = Model {
     name: "single-replica",
     purpose: "a single replica, which empties its log without a peer",
@@ -124,7 +126,7 @@ pub const SINGLE_REPLICA: Model = Model {
     ..DEFAULTS
 };
 
-/// Fragments of gossip that contains a timestamp table.
+/// Gossip that carries a timestamp table is split into fragments.
 pub const RING_FRAGMENTS: Model = Model {
     name: "ring-fragments",
     purpose: "two replicas that relay knowledge about others, in fragments",
@@ -169,7 +171,7 @@ pub const RESTARTED_CLIENT: Model = Model {
     ..DEFAULTS
 };
 
-/// Messages between clients at any time.
+/// A message from another client can arrive at any moment of a request.
 pub const CLIENT_MESSAGE_RACE: Model = Model {
     name: "client-message-race",
     purpose: "a client is told about an update while its own requests are in progress",

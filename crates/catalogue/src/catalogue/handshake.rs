@@ -1,8 +1,9 @@
-//! The models in which a replica asks its peers after a start whether it has lost state.
+//! Models of the startup handshake, in which a replica asks its peers what they know of it. This detects a
+//! replica that has lost state, for example because it was started from an old copy of its directory.
 
 use crate::model::{DEFAULTS, Links, Model, ReplicaChoice, Restart, ServiceKind};
 
-/// No answer may stop a replica that has lost nothing.
+/// The handshake must never stop a replica that has lost nothing.
 pub const CRASH: Model = Model {
     name: "handshake",
     purpose: "replicas that crash, ask their peers, and serve after the answer or the grace period",
@@ -13,7 +14,8 @@ pub const CRASH: Model = Model {
     ..DEFAULTS
 };
 
-/// With the third update, the old copy has the right count again, and only the digests differ.
+/// A replica that starts from an old copy can reuse a sequence number. Its count of updates then looks right
+/// again, and only the digests reveal the loss.
 pub const OLD_COPY: Model = Model {
     name: "old-copy",
     purpose: "a replica that starts from an old copy of its disk, and can use a number twice",
@@ -26,7 +28,8 @@ pub const OLD_COPY: Model = Model {
     ..DEFAULTS
 };
 
-/// The old copy can lack a record of its peer, a view, a proposal or a barrier.
+/// The old copy can lack a record of its peer, or a promise that the replica made as an acceptor: a view, an
+/// accepted proposal or a raised barrier.
 pub const OLD_VOTES: Model = Model {
     name: "old-copy-votes",
     purpose: "a leader or a follower that starts from an old copy during an immediate update",
@@ -37,10 +40,10 @@ pub const OLD_VOTES: Model = Model {
     ..DEFAULTS
 };
 
-/// One answer is not enough for a vote of the other peer.
+/// The answer of one peer is not enough for the replica to take part in the other peer's consensus round.
 pub const TWO_PEERS: Model = Model {
     name: "handshake-two-peers",
-    purpose: "a voter that crashes and asks two peers",
+    purpose: "an acceptor that crashes and asks two peers",
     replicas: 3,
     scripts: &["u"],
     service: ServiceKind::Bank("w"),

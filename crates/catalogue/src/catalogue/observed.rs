@@ -1,4 +1,8 @@
-//! The models of subscriptions, of `Service::settled`, and of replies that wait for several replicas.
+//! Models of subscriptions, of `Service::settled`, and of replies that wait until several replicas have the
+//! update.
+//!
+//! A subscriber reads a replica's *feed* of applied updates, and can resume at another replica from its
+//! *cursor*. An update that is sent to several replicas gets a record at each of them.
 
 use crate::model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind};
 
@@ -14,7 +18,7 @@ pub const SUBSCRIBERS: Model = Model {
     ..DEFAULTS
 };
 
-/// A position can cover only one of the two records of an update.
+/// A subscriber's cursor may cover just one of the two records of an update.
 pub const SUBSCRIBERS_SENT_TWICE: Model = Model {
     name: "subscribers-twice",
     purpose: "subscribers, and updates that both replicas record",
@@ -27,7 +31,7 @@ pub const SUBSCRIBERS_SENT_TWICE: Model = Model {
     ..DEFAULTS
 };
 
-/// A position can cover only the record that the first replica has processed second.
+/// Of the three records of an update, a subscriber's cursor may cover just the one that rm0 processed second.
 pub const SUBSCRIBERS_SENT_THRICE: Model = Model {
     name: "subscribers-thrice",
     purpose: "subscribers, and an update that three replicas record",
@@ -39,7 +43,7 @@ pub const SUBSCRIBERS_SENT_THRICE: Model = Model {
     ..SUBSCRIBERS_SENT_TWICE
 };
 
-/// Collection passes a blocked record, which is not settled yet.
+/// Garbage collection can advance past a record with missing dependencies, which must not count as settled.
 pub const SETTLED: Model = Model {
     name: "settled",
     purpose: "a service that remembers which updates are settled",
@@ -50,7 +54,7 @@ pub const SETTLED: Model = Model {
     ..DEFAULTS
 };
 
-/// The reply can cover a dependency that its replica lacks.
+/// The replica holds back its reply until a peer confirms the update, and can crash meanwhile.
 pub const HELD_REPLIES: Model = Model {
     name: "held-replies",
     purpose: "replies that wait until two of three replicas have the update",

@@ -1,4 +1,9 @@
-//! The models with ordered updates.
+//! Models of ordered updates, which get their *position* in one total order by consensus.
+//!
+//! The service is a bank account. A deposit (`d`) is causal. A withdrawal (`w`) is *forced*: it is ordered
+//! relative to the other ordered updates. A payment of interest (`i`) is *immediate*: it is ordered relative
+//! to all updates. For that, every member first raises a *barrier*, which makes its new causal updates wait
+//! for the immediate one.
 
 use crate::model::{
     DEFAULTS, ExpectedVerdict, Links, Model, NetworkModel, ReplicaChoice, ServiceKind, Tier,
@@ -17,7 +22,7 @@ pub const BANK: Model = Model {
     ..DEFAULTS
 };
 
-/// A second leader completes a vote that the first one began.
+/// A second leader completes a consensus round that the first one began.
 pub const CRASH: Model = Model {
     name: "bank-crash",
     purpose: "the same with leaders that crash or do not answer",
@@ -29,7 +34,7 @@ pub const CRASH: Model = Model {
     ..BANK
 };
 
-/// Three replicas, so that a majority need not include all of them.
+/// With three replicas, a quorum need not include all of them.
 pub const THREE_REPLICAS: Model = Model {
     name: "bank-3-replicas",
     purpose: "three replicas that exchange the ordered updates only, with two leaders",
@@ -96,10 +101,10 @@ pub const LEADER_RESTART: Model = Model {
     ..DEFAULTS
 };
 
-/// The leader repeats its messages, and gets a request from the client and from the other replica.
+/// The leader retransmits its messages, and can get the same request both from the client and from its peer.
 pub const LOSS: Model = Model {
     name: "bank-loss",
-    purpose: "a deposit and a repeated withdrawal while messages are lost",
+    purpose: "a deposit and a retried withdrawal while messages are lost",
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
     retries: 1,
@@ -120,7 +125,8 @@ pub const INTEREST_CRASH: Model = Model {
     ..INTEREST
 };
 
-/// Another replica finishes the barrier or the vote, although no client has asked it.
+/// Another replica finishes raising the barriers or completes the consensus round, although no client has
+/// asked it.
 pub const INTEREST_TAKEOVER: Model = Model {
     name: "interest-takeover",
     purpose: "a replica takes over a payment of interest from a silent leader",
@@ -134,7 +140,7 @@ pub const INTEREST_TAKEOVER: Model = Model {
     ..DEFAULTS
 };
 
-/// A majority of barriers is not enough.
+/// All members must raise their barriers: a quorum is not enough.
 pub const INTEREST_THREE_REPLICAS: Model = Model {
     name: "interest-3-replicas",
     purpose: "interest and a deposit at three replicas",
@@ -147,7 +153,7 @@ pub const INTEREST_THREE_REPLICAS: Model = Model {
     ..INTEREST
 };
 
-/// All three orders together, with two barriers.
+/// Causal, forced and immediate updates together. The barriers are raised twice.
 pub const INTEREST_TWICE: Model = Model {
     name: "interest-twice",
     purpose: "a withdrawal between two payments of interest, and a deposit",
@@ -161,10 +167,10 @@ pub const INTEREST_TWICE: Model = Model {
     ..DEFAULTS
 };
 
-/// The repeated request reaches a replica that has the update, but does not know that its peer has it.
+/// The retry reaches a replica that has the update, but does not know that its peer has it.
 pub const INTEREST_RETRY: Model = Model {
     name: "interest-retry",
-    purpose: "a payment of interest that its client repeats at another replica",
+    purpose: "a payment of interest that its client retries at another replica",
     scripts: &["u"],
     service: ServiceKind::Bank("i"),
     replica_choice: ReplicaChoice::Home(&[0]),
@@ -198,8 +204,9 @@ pub const COMPETING_VIEWS: Model = Model {
     ..COMPETING
 };
 
-/// The third leader has accepted two positions of the first one, and hears of one position of the second.
-/// It takes over after the last fault, so only the properties at the end of a run judge its choice.
+/// The third leader has accepted the first leader's proposal of two updates, and learns of the second
+/// leader's proposal of one. It takes over only after the last fault, so its choice is checked by the
+/// properties at the end of a run.
 pub const THREE_LEADERS: Model = Model {
     name: "bank-three-leaders",
     purpose: "three leaders in turn, whose proposals have different lengths",
@@ -212,7 +219,7 @@ pub const THREE_LEADERS: Model = Model {
     ..COMPETING
 };
 
-/// Two votes are no majority.
+/// Two votes out of four are not a quorum.
 pub const FOUR_REPLICAS: Model = Model {
     name: "bank-4-replicas",
     purpose: "two of four replicas try to lead at once, and cannot reach each other",
@@ -240,7 +247,7 @@ pub const PARTIAL_BATCH: Model = Model {
     ..DEFAULTS
 };
 
-/// The leader stops before, during or after the vote.
+/// The leader stops before, during or after a consensus round.
 pub const OUTAGE: Model = Model {
     name: "bank-outage",
     purpose: "a deposit and two withdrawals while the first leader stops forever",
@@ -254,7 +261,8 @@ pub const OUTAGE: Model = Model {
     ..DEFAULTS
 };
 
-/// The others must fill the position for which they have raised their barriers.
+/// The remaining replicas must fill the position for which they have raised their barriers, or the deposit
+/// would wait forever.
 pub const INTEREST_OUTAGE: Model = Model {
     name: "interest-outage",
     purpose: "interest and a deposit while the leader stops forever",
@@ -294,7 +302,8 @@ pub const INTEREST_BLOCKED: Model = Model {
     ..DEFAULTS
 };
 
-/// The first leader learns from gossip that the position of its barrier is used.
+/// The first leader learns from gossip that another update has taken the position for which it is raising
+/// barriers.
 pub const INTEREST_OVERTAKEN: Model = Model {
     name: "interest-overtaken",
     purpose: "a second leader orders a withdrawal while the first one prepares interest",
@@ -305,7 +314,7 @@ pub const INTEREST_OVERTAKEN: Model = Model {
     ..COMPETING
 };
 
-/// Requests of all orders wait at one leader.
+/// Forced and immediate requests wait at the same leader.
 pub const INTEREST_BATCH: Model = Model {
     name: "interest-batch",
     purpose: "two withdrawals and interest that wait for the same proposal",

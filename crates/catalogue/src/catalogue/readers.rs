@@ -1,4 +1,5 @@
-//! Models with a reader, for which no member waits.
+//! Models with a read replica, which polls the members for records and only answers queries. Garbage
+//! collection does not wait for it, so it can fall behind and need a snapshot.
 
 use crate::{
     model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind},
@@ -6,11 +7,12 @@ use crate::{
 };
 use chinwag_proto::Limits;
 
-/// The members discard records that the reader lacks, so it needs their recent records or a copy.
+/// The members discard records that the read replica lacks. It then catches up from their buffer of recent
+/// records, or from a snapshot.
 pub const ANY_MEMBER: Model = Model {
-    name: "reader",
-    purpose: "a reader that polls any member, takes copies, and answers a session",
-    has_reader: true,
+    name: "read-replica",
+    purpose: "a read replica that polls any member, takes snapshots, and answers a session",
+    has_read_replica: true,
     scripts: &["uuq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1, 2]]),
     pulls: false,
@@ -19,25 +21,25 @@ pub const ANY_MEMBER: Model = Model {
     ..DEFAULTS
 };
 
-/// The reader can get one record of the update in a copy, and the other one in a reply.
+/// The read replica can get one record of the update in a snapshot, and the other one in the reply to a poll.
 pub const SENT_TWICE: Model = Model {
-    name: "reader-sent-twice",
-    purpose: "a reader that gets one record at a time, and an update that both members record",
-    has_reader: true,
+    name: "read-replica-twice",
+    purpose: "a read replica that gets one record at a time, and an update that both members record",
+    has_read_replica: true,
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
-    limits: Limits { reader_records: 1, ..Limits::STANDARD },
+    limits: Limits { read_replica_records: 1, ..Limits::STANDARD },
     expected_size: (36_149, 27),
     ..DEFAULTS
 };
 
-/// A reader refuses every copy of an update.
+/// A read replica refuses an update however often it arrives.
 pub const REFUSAL: Model = Model {
-    name: "reader-refusal",
-    purpose: "an update that is sent to a reader first, and is repeated",
+    name: "read-replica-refusal",
+    purpose: "an update that is sent to a read replica first, and is retried",
     replicas: 1,
-    has_reader: true,
+    has_read_replica: true,
     retries: 1,
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[1]),
@@ -46,12 +48,12 @@ pub const REFUSAL: Model = Model {
     ..DEFAULTS
 };
 
-/// A member loses its recent records and the held poll in a crash.
+/// In a crash, a member loses its buffer of recent records and the poll that it has not answered yet.
 pub const CRASH: Model = Model {
-    name: "reader-crash",
-    purpose: "a reader and its only member that crash at any point, and loss",
+    name: "read-replica-crash",
+    purpose: "a read replica and its only member that crash at any point, and loss",
     replicas: 1,
-    has_reader: true,
+    has_read_replica: true,
     scripts: &["uuq"],
     crashes: &[UNLIMITED, UNLIMITED],
     network: NetworkModel::Lossy,
@@ -60,11 +62,11 @@ pub const CRASH: Model = Model {
     ..DEFAULTS
 };
 
-/// The copy of a member can contain an open proposal.
-pub const OPEN_VOTE: Model = Model {
-    name: "reader-vote",
-    purpose: "a reader that takes its copy during a withdrawal",
-    has_reader: true,
+/// A member's snapshot can contain a proposal that is accepted but not yet chosen.
+pub const OPEN_PROPOSAL: Model = Model {
+    name: "read-replica-forced",
+    purpose: "a read replica that takes its snapshot during a withdrawal",
+    has_read_replica: true,
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
     service: ServiceKind::Bank("dw"),

@@ -1,7 +1,12 @@
-//! The models of the store: keys that expire, leases, conditions, batches and checked updates.
+//! Models of the store: keys that expire, leases, conditions, batches and checked updates.
+//! [`ServiceKind::Store`] explains the letters that stand for the operations.
+//!
+//! An *expiry* is a causal update with which any replica removes overdue values. A *tick* is an ordered
+//! update with which the leader ends a lease. A *checked* update is sent without first catching up with the
+//! replica, which refuses it if it would miss a value of its key.
 
 use crate::{
-    changes::{Changes, GroupChange::EndPeriod},
+    changes::{Changes, ConfigurationChange::EndPeriod},
     model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind},
 };
 use chinwag_proto::Limits;
@@ -18,7 +23,7 @@ pub const EXPIRY: Model = Model {
     ..DEFAULTS
 };
 
-/// An expiry must leave the text without a deadline.
+/// An expiry must not remove the concurrent value, which has no deadline.
 pub const EXPIRY_CONCURRENT: Model = Model {
     name: "expiry-concurrent",
     purpose: "a key that expires, while another replica writes it without a duration",
@@ -32,7 +37,7 @@ pub const EXPIRY_CONCURRENT: Model = Model {
     ..EXPIRY
 };
 
-/// The renewal can come before and after the tick.
+/// The holder's renewal can be ordered before or after the tick that ends the lease.
 pub const LEASE: Model = Model {
     name: "lease",
     purpose: "a lease that its holder renews in time, or too late",
@@ -71,7 +76,7 @@ pub const LEASE_COMPETING: Model = Model {
     ..LEASE
 };
 
-/// The guarded write can come before the release, after it, or in the same proposal.
+/// A write that requires the lock can be ordered before the release, after it, or in the same proposal.
 pub const LEASE_RELEASE: Model = Model {
     name: "lease-release",
     purpose: "a lock that is released, while a waiter keeps its place and tries a guarded write",
@@ -97,7 +102,8 @@ pub const LEASE_LEADER_CHANGE: Model = Model {
     ..EXPIRY
 };
 
-/// The leader loses its stopwatch, and can complete its own tick in a new view.
+/// In a crash, the leader forgets how long the lease has run. It can then complete its own tick in a new
+/// view.
 pub const LEASE_CRASH: Model = Model {
     name: "lease-crash",
     purpose: "a lease while its leader crashes",
@@ -126,7 +132,7 @@ pub const VERSIONS: Model = Model {
     ..DEFAULTS
 };
 
-/// The deletion can cover one of the two writes.
+/// The deletion may have seen just one of the two batches.
 pub const BATCHES: Model = Model {
     name: "batches",
     purpose: "a causal batch, a conditional one and a deletion by prefix, all for the same two keys",
@@ -139,7 +145,7 @@ pub const BATCHES: Model = Model {
     ..DEFAULTS
 };
 
-/// The deletion can cover only the second record of the batch.
+/// The deletion may have seen just the second of the batch's two records.
 pub const BATCHES_SENT_TWICE: Model = Model {
     name: "batches-sent-twice",
     purpose: "a batch that is recorded twice, and then deleted",
@@ -151,11 +157,11 @@ pub const BATCHES_SENT_TWICE: Model = Model {
     ..DEFAULTS
 };
 
-/// The session learns of the first text before it repeats the second write, as it does when another call
-/// catches up. Both records of that write must keep the text, or the replicas differ.
+/// The session learns of the first value between sending the second write and retrying it. Both records of
+/// the second write must keep the first value, or the replicas diverge.
 pub const REPLACING_WRITE: Model = Model {
     name: "replacing-write",
-    purpose: "a write that is repeated at another replica, after its session has learnt of a further text",
+    purpose: "a write that is retried at another replica, after its session has learnt of a further text",
     scripts: &["ii"],
     service: ServiceKind::Store("pp"),
     replica_choice: ReplicaChoice::Home(&[0]),
@@ -173,7 +179,7 @@ pub const EXPIRY_TWICE: Model = Model {
     ..EXPIRY_CONCURRENT
 };
 
-/// Each expiry must leave the further keys to the next one.
+/// One expiry cannot list all overdue keys, so the following expiries must remove the rest.
 pub const EXPIRY_MANY: Model = Model {
     name: "expiry-many",
     purpose: "more keys that expire than fit into one update",
@@ -186,18 +192,20 @@ pub const EXPIRY_MANY: Model = Model {
     ..EXPIRY
 };
 
-/// An expiry must belong to the newest period.
+/// An expiry must name the newest period, because replicas refuse updates of periods whose identifiers they
+/// have forgotten.
 pub const EXPIRY_PERIODS: Model = Model {
     name: "expiry-periods",
     purpose: "a key that expires after its period has ended",
     replicas: 1,
     clock_steps: &[1],
-    changes: Changes::of(&[EndPeriod.at(0); 3]),
+    changes: Changes::new(&[EndPeriod.at(0); 3]),
     expected_size: (56, 6),
     ..EXPIRY
 };
 
-/// The second batch is declined, and must not count for the third one in the same proposal.
+/// The second batch is declined, so its writes must not affect the condition of the third batch in the same
+/// proposal.
 pub const CONDITIONS: Model = Model {
     name: "conditions",
     purpose: "a condition behind a declined batch",
@@ -206,7 +214,7 @@ pub const CONDITIONS: Model = Model {
     ..VERSIONS
 };
 
-/// The second put of the first client can pass its check, or meet the value of the other client.
+/// The first client's second put can pass its check, or fail it because of the other client's value.
 pub const CHECKED: Model = Model {
     name: "checked",
     purpose: "three checked puts of one key, each at any replica",
@@ -233,7 +241,7 @@ pub const CHECKED_RETRY: Model = Model {
     ..CHECKED
 };
 
-/// The deletion can cover only one of the two records of the put.
+/// The deletion may have seen just one of the put's two records.
 pub const CHECKED_DELETE: Model = Model {
     name: "checked-delete",
     purpose: "a checked put and a checked deletion that can both time out",
@@ -242,7 +250,7 @@ pub const CHECKED_DELETE: Model = Model {
     ..CHECKED_RETRY
 };
 
-/// The put of the second client can come before the deletion, after it, or both.
+/// The second client's put can be recorded before the deletion, after it, or, with a retry, both.
 pub const CHECKED_THREE_CALLS: Model = Model {
     name: "checked-three-calls",
     purpose: "two checked puts and a checked deletion, with two timeouts",
@@ -274,8 +282,8 @@ pub const CHECKED_OVERLOAD: Model = Model {
     ..CHECKED_RETRY
 };
 
-/// The last replica can get the put and the second deletion, which has not seen it, before the first
-/// deletion. The query of the first client only makes the second replica pull its updates.
+/// rm2 can receive the put and the second deletion before the first deletion, and the second deletion has not
+/// seen the put. The first client's query serves only to make rm1 pull that client's updates.
 pub const CHECKED_READ: Model = Model {
     name: "checked-read",
     purpose: "a checked deletion of a key that is deleted already, and a read at a third replica",

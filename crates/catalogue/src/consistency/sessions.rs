@@ -1,12 +1,12 @@
-//! Session guarantees and causal consistency for services whose answers list their updates in the order of
-//! application, such as [`Transcript`](chinwag_models::Transcript). This information makes the check
-//! polynomial.
+//! Checks the session guarantees and causal consistency of a history. Each answer must list its updates in
+//! the order in which they were applied, as those of [`Transcript`](chinwag_models::Transcript) do. With this
+//! information, the check takes polynomial time.
 //!
 //! The four guarantees are those of Terry et al., "Session guarantees for weakly consistent replicated data"
-//! (PDIS 1994), read off answers instead of servers. Causal consistency implies them. Without messages
-//! between clients it is equivalent to them and the rule that no query reflects an update of the future
-//! (Brzezinski, Sobaniec and Wawrzyniak, PDP 2004). With messages, which carry
-//! causality outside the service, it is stronger.
+//! (PDIS 1994), stated in terms of answers instead of server states. Causal consistency implies all four. The
+//! converse holds if no query reflects a future update and clients do not talk to each other (Brzezinski,
+//! Sobaniec and Wawrzyniak, PDP 2004). Messages between clients carry causality outside the service, which
+//! makes causal consistency strictly stronger.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,7 +48,7 @@ pub trait Name: Copy + Ord + fmt::Debug {}
 
 impl<T: Copy + Ord + fmt::Debug> Name for T {}
 
-/// A query reflects the updates that its client asked for before.
+/// Checks that each query reflects all earlier updates of its client.
 pub fn read_your_writes<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     for query in queries(history) {
         for update in query.before().filter_map(as_update) {
@@ -61,7 +61,7 @@ pub fn read_your_writes<U: Name, M: Name>(history: &History<U, M>) -> Result<(),
     Ok(())
 }
 
-/// A query reflects all updates of earlier queries of its client.
+/// Checks that each query reflects every update that an earlier query of its client reflected.
 pub fn monotonic_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     for query in queries(history) {
         for update in query.before().filter_map(as_answer).flatten() {
@@ -75,7 +75,7 @@ pub fn monotonic_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<(), 
     Ok(())
 }
 
-/// An update is executed after the updates that its client asked for before.
+/// Checks that each update is executed after the earlier updates of its client.
 pub fn monotonic_writes<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     let mut causes = Vec::new();
     for events in history {
@@ -84,10 +84,10 @@ pub fn monotonic_writes<U: Name, M: Name>(history: &History<U, M>) -> Result<(),
             causes.extend(updates[..k].iter().map(|before| (*before, *update)));
         }
     }
-    executed_in_order(history, "monotonic writes", &causes)
+    check_execution_order(history, "monotonic writes", &causes)
 }
 
-/// An update is executed after the updates that its client had been shown.
+/// Checks that each update is executed after the updates that its client had read.
 pub fn writes_follow_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     let mut causes = Vec::new();
     for events in history {
@@ -98,10 +98,10 @@ pub fn writes_follow_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<
             causes.extend(shown.filter(|s| *s != update).map(|before| (*before, *update)));
         }
     }
-    executed_in_order(history, "writes follow reads", &causes)
+    check_execution_order(history, "writes follow reads", &causes)
 }
 
-/// Causal consistency: answers are explained by the least causal order.
+/// Checks causal consistency: the smallest causal order of the history must explain every answer.
 ///
 /// The causal order follows from the history: the order of each client's events, each update before each
 /// query that reflects it, each sent message before its receipt, and all transitive consequences. It must
@@ -110,11 +110,12 @@ pub fn writes_follow_reads<U: Name, M: Name>(history: &History<U, M>) -> Result<
 pub fn causal<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     let updates = positions(history, as_update);
     for query in queries(history) {
-        well_formed(&query, &updates)?;
+        check_integrity(&query, &updates)?;
     }
-    let order = CausalOrder::of(history, &updates)?;
+
+    let order = CausalOrder::from_history(history, &updates)?;
     for query in queries(history) {
-        order.explains(&query, &updates)?;
+        order.check_query(&query, &updates)?;
     }
     Ok(())
 }
@@ -129,13 +130,13 @@ pub fn all<U: Name, M: Name>(history: &History<U, M>) -> Result<(), Violation> {
     causal(history)
 }
 
-/// Client and place of an event.
-type Position = (usize, usize);
+/// The number of a client, and the index of an event in its session.
+type EventId = (usize, usize);
 
-/// A query in its place.
+/// A query, with its location in the history.
 struct Query<'a, U, M> {
     history: &'a History<U, M>,
-    at: Position,
+    at: EventId,
     answer: &'a [U],
 }
 
@@ -149,7 +150,7 @@ impl<U, M> Query<'_, U, M> {
     }
 }
 
-fn events<U, M>(history: &History<U, M>) -> impl Iterator<Item = (Position, &SessionEvent<U, M>)> {
+fn events<U, M>(history: &History<U, M>) -> impl Iterator<Item = (EventId, &SessionEvent<U, M>)> {
     history.iter().enumerate().flat_map(|(client, events)| {
         events.iter().enumerate().map(move |(k, event)| ((client, k), event))
     })
@@ -177,7 +178,7 @@ fn as_sent<U, M: Copy>(event: &SessionEvent<U, M>) -> Option<M> {
 fn positions<U: Name, M: Name, N: Name>(
     history: &History<U, M>,
     name: impl Fn(&SessionEvent<U, M>) -> Option<N>,
-) -> BTreeMap<N, Position> {
+) -> BTreeMap<N, EventId> {
     let mut positions = BTreeMap::new();
     for (at, event) in events(history) {
         if let Some(name) = name(event) {
@@ -187,8 +188,8 @@ fn positions<U: Name, M: Name, N: Name>(
     positions
 }
 
-/// Checks that an answer with the second of two updates has the first one before it.
-fn executed_in_order<U: Name, M: Name>(
+/// Checks for each pair `(cause, effect)` that every answer which lists the effect lists the cause before it.
+fn check_execution_order<U: Name, M: Name>(
     history: &History<U, M>,
     guarantee: &'static str,
     causes: &[(U, U)],
@@ -206,10 +207,10 @@ fn executed_in_order<U: Name, M: Name>(
     Ok(())
 }
 
-/// An answer lists updates that someone asked for, each once.
-fn well_formed<U: Name, M>(
+/// Checks that an answer lists only updates that some client sent, and each only once.
+fn check_integrity<U: Name, M>(
     query: &Query<'_, U, M>,
-    updates: &BTreeMap<U, Position>,
+    updates: &BTreeMap<U, EventId>,
 ) -> Result<(), Violation> {
     for (k, update) in query.answer.iter().enumerate() {
         if !updates.contains_key(update) {
@@ -227,16 +228,16 @@ fn well_formed<U: Name, M>(
 /// The least causal order of a history.
 struct CausalOrder {
     /// All events before each event.
-    pasts: BTreeMap<Position, BTreeSet<Position>>,
+    pasts: BTreeMap<EventId, BTreeSet<EventId>>,
 }
 
 impl CausalOrder {
-    fn of<U: Name, M: Name>(
+    fn from_history<U: Name, M: Name>(
         history: &History<U, M>,
-        updates: &BTreeMap<U, Position>,
+        updates: &BTreeMap<U, EventId>,
     ) -> Result<Self, Violation> {
         let sent = positions(history, as_sent);
-        let direct = |(client, k): Position| -> Vec<Position> {
+        let direct_causes = |(client, k): EventId| -> Vec<EventId> {
             let previous = k.checked_sub(1).map(|k| (client, k)).into_iter();
             let others = match &history[client][k] {
                 SessionEvent::Update(_) | SessionEvent::Send(_) => Vec::new(),
@@ -249,12 +250,14 @@ impl CausalOrder {
             };
             previous.chain(others).collect()
         };
-        let mut pasts: BTreeMap<Position, BTreeSet<Position>> = BTreeMap::new();
-        let mut left: Vec<Position> = events(history).map(|(at, _)| at).collect();
-        while let Some(first) = left.first().copied() {
-            let before = left.len();
-            left.retain(|at| {
-                let direct = direct(*at);
+
+        // Resolve the events in topological order. A pass that resolves none has found a cycle.
+        let mut pasts: BTreeMap<EventId, BTreeSet<EventId>> = BTreeMap::new();
+        let mut unresolved: Vec<EventId> = events(history).map(|(at, _)| at).collect();
+        while let Some(first) = unresolved.first().copied() {
+            let count_before = unresolved.len();
+            unresolved.retain(|at| {
+                let direct = direct_causes(*at);
                 if !direct.iter().all(|cause| pasts.contains_key(cause)) {
                     return true;
                 }
@@ -263,19 +266,21 @@ impl CausalOrder {
                 pasts.insert(*at, past);
                 false
             });
-            if left.len() == before {
+
+            if unresolved.len() == count_before {
                 let reason = "is, or depends on, its own cause".to_string();
                 let (client, event) = first;
                 return Err(Violation { guarantee: "causality", client, event, reason });
             }
         }
+
         Ok(Self { pasts })
     }
 
-    fn explains<U: Name, M>(
+    fn check_query<U: Name, M>(
         &self,
         query: &Query<'_, U, M>,
-        updates: &BTreeMap<U, Position>,
+        updates: &BTreeMap<U, EventId>,
     ) -> Result<(), Violation> {
         let violation = |reason| Err(query.violation("causal consistency", reason));
         for (update, at) in updates {
@@ -283,6 +288,7 @@ impl CausalOrder {
                 return violation(format!("does not reflect {update:?}, which is in its past"));
             }
         }
+
         for (k, effect) in query.answer.iter().enumerate() {
             let past = &self.pasts[&updates[effect]];
             if let Some(cause) = query.answer[k..].iter().find(|u| past.contains(&updates[u])) {

@@ -1,27 +1,33 @@
-//! Checked updates, as a host and a session exchange them. The protocol makes all decisions, and
-//! `properties/checked.rs` judges the results.
+//! Models how the runtime exchanges checked updates. The protocol makes all decisions, and
+//! `properties/checked.rs` verifies the results.
 //!
-//! A [`Message`] has no place for the header of the runtime, so both travel in a [`Message::Tell`].
+//! A write replaces only the values that its client has seen. In a *checked update*, the client asks the
+//! replica to refuse the write if it would miss a value there. The refusal carries the replica's value
+//! timestamp, and the client *renews* the update: it sends it again with that timestamp as a dependency.
+//!
+//! A [`Message`] has no field for the runtime's header, so the model wraps both in a [`Message::Tell`].
 
-use super::{ClientNode, ClientNodeState, Outgoing, ReplicaNode, ReplicaNodeState, client::tag};
+use super::{
+    ModelClient, ModelClientState, ModelReplica, ModelReplicaState, Outgoing, client::tag,
+};
 use crate::{
     application::{Application, Tag},
     properties::checked::EarlierPuts,
     store::StoreBug,
 };
-use chinwag_models::mutants::DriverMutation::Store;
-use chinwag_proto::{Check, Destination, Input, Message, Refusal, Sender, Timer, Timestamp};
+use chinwag_models::mutants::DriverBug::Store;
+use chinwag_proto::{CheckState, Destination, Input, Message, Refusal, Sender, Timer, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-const HEADER: &[u8] = b"header ";
+const HEADER_PREFIX: &[u8] = b"header ";
 
 /// The data that the runtime sends beside a message.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Header {
     /// The header of an update.
     Request {
-        /// Whether this copy asks for a check.
+        /// Whether this attempt asks the replica for a check.
         is_checked: bool,
     },
     /// The header of a reply to an update, or of [`Refusal::Outdated`].
@@ -36,10 +42,11 @@ pub enum Header {
 /// The state of a client for one checked update.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CheckedCall {
-    check: Check,
-    /// Ghost: the only copy was refused, so the next one follows a pause and no timeout.
+    check: CheckState,
+    /// Ghost: the only outstanding attempt was refused, so the next timer ends a backoff and is not a
+    /// timeout.
     is_refused: bool,
-    /// Ghost: a copy timed out before a replica had checked the update.
+    /// Ghost: an attempt timed out before the client knew the result of a check.
     pub has_timed_out: bool,
     /// Ghost: the update was sent again with new dependencies.
     pub is_renewed: bool,
@@ -51,7 +58,7 @@ impl Header {
     /// Separates a message of a model into its header, if it has one, and the message of the protocol.
     pub fn split(message: &Message<Application>) -> (Option<Self>, Cow<'_, Message<Application>>) {
         if let Message::Tell { body, .. } = message
-            && let Some(bytes) = body.strip_prefix(HEADER)
+            && let Some(bytes) = body.strip_prefix(HEADER_PREFIX)
         {
             let (header, inner) = postcard::from_bytes(bytes).expect("`attach_to` has written it");
             return (Some(header), Cow::Owned(inner));
@@ -61,7 +68,7 @@ impl Header {
 
     fn attach_to(&self, message: &mut Message<Application>) {
         let bytes = postcard::to_allocvec(&(self, &*message)).expect("a message can be encoded");
-        *message = Message::Tell { ts: Timestamp::zero(1), body: [HEADER, &bytes].concat() };
+        *message = Message::Tell { ts: Timestamp::zero(1), body: [HEADER_PREFIX, &bytes].concat() };
     }
 
     fn take_from(input: &mut Input<Application>) -> Option<Self> {
@@ -72,20 +79,20 @@ impl Header {
     }
 }
 
-impl ReplicaNode {
-    /// Does [`ReplicaNode::step`], and handles the header of an update as a host does.
+impl ModelReplica {
+    /// Runs [`Self::step`], and handles the header of an update as the runtime's `Host` does.
     pub(super) fn step_with_headers(
         &self,
-        local: &ReplicaNodeState,
+        local: &ModelReplicaState,
         mut input: Input<Application>,
-    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
         let (Some(Header::Request { mut is_checked }), Input::Message(_, Message::Update(update))) =
             (Header::take_from(&mut input), &mut input)
         else {
             return self.step(local, input);
         };
 
-        let replica = &local.state.replica;
+        let replica = &local.state.durable;
         match self.driver {
             Store(StoreBug::SkipsCheck) => is_checked = false,
             Store(StoreBug::RaisesDependencies | StoreBug::ReplacesWithEachRecord) => {
@@ -103,7 +110,7 @@ impl ReplicaNode {
         }
 
         let (next, mut sends) = self.step(local, input);
-        let header = Header::Response { value_ts: next.state.replica.value_ts().clone(), earlier };
+        let header = Header::Response { value_ts: next.state.durable.value_ts().clone(), earlier };
         for (_, message) in &mut sends {
             if matches!(message, Message::UpdateReply { .. })
                 && self.node.replies_with_value_ts(replica)
@@ -115,13 +122,13 @@ impl ReplicaNode {
     }
 }
 
-impl ClientNode {
-    /// Does [`ClientNode::step`], and handles headers as a session does.
+impl ModelClient {
+    /// Runs [`Self::step`], and handles headers as the runtime's `Session` does.
     pub(super) fn step_with_headers(
         &self,
-        local: &ClientNodeState,
+        local: &ModelClientState,
         mut input: Input<Application>,
-    ) -> (ClientNodeState, Vec<Outgoing>) {
+    ) -> (ModelClientState, Vec<Outgoing>) {
         if !self.checks_updates {
             return self.step(local, input);
         }
@@ -137,12 +144,12 @@ impl ClientNode {
     }
 
     /// Gives each update its header, if the model has checked updates.
-    pub(super) fn attach_headers(&self, local: &mut ClientNodeState, sends: &mut [Outgoing]) {
+    pub(super) fn attach_headers(&self, local: &mut ModelClientState, sends: &mut [Outgoing]) {
         for (_, message) in sends {
             if self.checks_updates
                 && let Message::Update(update) = message
             {
-                let new = CheckedCall { check: Check::Wanted, ..CheckedCall::default() };
+                let new = CheckedCall { check: CheckState::Wanted, ..CheckedCall::default() };
                 let call = local.checked_calls.entry(update.op.tag).or_insert(new);
                 call.is_refused = false;
                 Header::Request { is_checked: call.check.on_send() }.attach_to(message);
@@ -150,14 +157,15 @@ impl ClientNode {
         }
     }
 
-    /// Notes a response or a timeout of an open update. Returns the update if it has new dependencies.
+    /// Records a response or a timeout for an update in flight. Returns the update to send again, if a
+    /// refusal has given it new dependencies.
     fn advance_call(
         &self,
-        local: &mut ClientNodeState,
+        local: &mut ModelClientState,
         input: &Input<Application>,
         header: Option<Header>,
     ) -> Option<Outgoing> {
-        let (number, tag) = open_update(local, input)?;
+        let (number, tag) = update_in_flight(local, input)?;
         let call = local.checked_calls.get_mut(&tag)?;
         let Input::Message(Sender::Replica(from), message) = input else {
             call.has_timed_out |= !call.is_refused && call.earlier.is_none();
@@ -167,7 +175,7 @@ impl ClientNode {
         match (message, header) {
             (Message::Refused { .. }, Some(Header::Response { value_ts, earlier })) => {
                 if self.driver == Store(StoreBug::RenewsAfterLateRefusal) {
-                    call.check = Check::Pending;
+                    call.check = CheckState::Pending;
                 }
                 let renewed =
                     self.node.on_outdated(&mut local.state, number, &mut call.check, &value_ts)?;
@@ -194,7 +202,7 @@ impl ClientNode {
 }
 
 /// Returns the number and the tag of the update in flight that an input concerns.
-fn open_update(local: &ClientNodeState, input: &Input<Application>) -> Option<(u64, Tag)> {
+fn update_in_flight(local: &ModelClientState, input: &Input<Application>) -> Option<(u64, Tag)> {
     let number = match input {
         Input::Message(_, Message::UpdateReply { id, .. } | Message::Refused { id, .. }) => {
             id.serial.number

@@ -1,4 +1,8 @@
-//! A client of a model: the protocol's front end, its script and its ghost state.
+//! A client in a model, which runs a fixed script of requests through the protocol's front end.
+//!
+//! Each update has a *tag*, a small number that identifies it in the model. The client tracks the tags that
+//! it has written, read or heard about as *ghost state*, which the protocol never sees. The properties can
+//! thus check causality without trusting the protocol's timestamps.
 
 use super::{CheckedCall, Outgoing, client_step::ClientStep, panics, violation};
 use crate::{
@@ -6,7 +10,7 @@ use crate::{
     dead_messages::is_answered,
     system::UNANSWERED_RETRIES_MAX,
 };
-use chinwag_models::mutants::DriverMutation;
+use chinwag_models::mutants::DriverBug;
 use chinwag_proto::{
     Cancel, ClientId, Destination, Effects, Event, FrontEnd, FrontEndState, Input, Message,
     Refusal, ReplicaId, Request, RequestId, Sender, Steps, Timestamp,
@@ -32,14 +36,15 @@ pub enum ClientAction {
 
 /// A client with its front end.
 #[derive(Clone, Debug)]
-pub struct ClientNode {
+pub struct ModelClient {
     /// The protocol's node.
     pub node: FrontEnd,
     /// The actions of the client, in order.
     pub script: Vec<ClientAction>,
-    /// The replica for each request, by its number. Without a route, any replica.
+    /// The replica that gets each request, indexed by request number. With `None`, any replica may get it.
     pub route: Option<&'static [u16]>,
-    /// How often the client may time out. Afterwards, it gives up an update that is outside a window.
+    /// How often the client may time out. Once these retries are used up, it abandons an update that is
+    /// refused with [`Refusal::OutsideWindow`].
     pub retries: u8,
     /// How often the client may lose its state and start again, under the next incarnation.
     pub restarts: u8,
@@ -50,14 +55,13 @@ pub struct ClientNode {
     pub op: Operations,
     /// Whether the client keeps its whole history for the history checkers.
     pub keeps_history: bool,
-    /// Whether the client gives up after some repetitions, because the updates that it has seen may be
-    /// lost.
+    /// Whether the client stops after a few unanswered retries, because it may depend on lost updates.
     pub gives_up: bool,
-    /// Whether each update asks for a check.
+    /// Whether the client sends checked updates, which `checked.rs` explains.
     pub checks_updates: bool,
-    /// Which requests of the protocol the driver ignores.
-    pub driver: DriverMutation,
-    /// Is each step checked by itself?
+    /// The seeded bug, if any, in the code that calls the protocol's handlers and carries out their effects.
+    pub driver: DriverBug,
+    /// Whether each step is checked against the properties in `client_step.rs`.
     pub step_properties: bool,
 }
 
@@ -94,59 +98,59 @@ pub enum ClientEvent {
     Read(Vec<Tag>),
     /// The client passed its timestamp to another client.
     Told(u64),
-    /// The client heard from another client, which had told this many times before.
+    /// The client received its first message from the client with this id.
     Heard(u64),
 }
 
 /// The state of a client in a model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ClientNodeState {
+pub struct ModelClientState {
     /// The state of the protocol.
     pub state: FrontEndState<Application>,
     /// The checked updates that the client has sent.
     pub checked_calls: BTreeMap<Tag, CheckedCall>,
-    /// The next line of the script.
+    /// The index of the next action in the script.
     pub script_position: usize,
     /// Retries left.
     pub retries: u8,
     /// Restarts so far.
     pub restarts: u8,
-    /// Ghost: updates that were in progress at a restart, or were given up after a refusal. They may be lost,
-    /// because nobody repeats them.
+    /// Ghost: the updates that were in flight at a restart, or were given up after a refusal. They may be
+    /// lost, because nobody retries them.
     pub abandoned: Tags,
-    /// How often it asked again since the last answer, if it gives up.
+    /// The number of retries since the last reply. It is counted only if `gives_up` is set.
     pub unanswered_retries: u8,
-    /// Ghost: updates asked for.
+    /// Ghost: the updates that this client has submitted.
     pub own: Tags,
-    /// Ghost: of these, the ones that have a timestamp.
+    /// Ghost: the updates in `own` that a replica has acknowledged.
     pub acknowledged: Tags,
     /// Ghost: updates seen in answers.
     pub read: Tags,
-    /// Ghost: updates that others told of.
+    /// Ghost: the updates that other clients have mentioned in their messages.
     pub told: Tags,
-    /// Ghost state: the clients that have sent a message.
+    /// Ghost: bit `i` is set once a message from client `i` has arrived.
     pub heard: u32,
-    /// Ghost state: the dependencies of each update.
+    /// Ghost: the dependencies of each update.
     pub dependencies: Vec<Dependencies>,
-    /// Ghost state: the updates that the answer in progress must contain.
+    /// Ghost: the updates that the answer to the outstanding query must contain.
     pub required: Option<Dependencies>,
     /// Ghost: the last answer.
     pub last_answer: Option<ObservedAnswer>,
-    /// Ghost: everything, if the model asks for it.
+    /// Ghost: all that the client did and saw, if `keeps_history` is set.
     pub history: Vec<ClientEvent>,
-    /// Ghost: properties broken in a step.
+    /// Ghost: the step properties that this client has violated, as bits of [`violation`].
     pub violations: u64,
     /// Ghost: the message of a handler that has panicked.
     pub panic: Option<Box<str>>,
 }
 
 /// Handles a request of a client, and updates its state.
-type RequestHandler<'a> = &'a mut dyn FnMut(&mut ClientNodeState, Request<Application>);
+type RequestHandler<'a> = &'a mut dyn FnMut(&mut ModelClientState, Request<Application>);
 
-impl ClientNode {
-    /// The first state, and the first requests.
-    pub fn start(&self) -> (ClientNodeState, Vec<Outgoing>) {
-        let mut local = ClientNodeState {
+impl ModelClient {
+    /// Returns the initial state of the client and its first requests.
+    pub fn start(&self) -> (ModelClientState, Vec<Outgoing>) {
+        let mut local = ModelClientState {
             state: self.node.start(self.seen.clone()),
             checked_calls: BTreeMap::new(),
             script_position: 0,
@@ -166,32 +170,36 @@ impl ClientNode {
             violations: 0,
             panic: None,
         };
+
         if self.step_properties && local.state.ts != self.seen {
             local.violations |= violation::SESSION_TS;
         }
-        self.begin(local)
+        self.advance(local)
     }
 
     /// Runs one handler and the reaction of the client.
     pub fn step(
         &self,
-        local: &ClientNodeState,
+        local: &ModelClientState,
         input: Input<Application>,
-    ) -> (ClientNodeState, Vec<Outgoing>) {
+    ) -> (ModelClientState, Vec<Outgoing>) {
         let mut next = local.clone();
         let mut fx = Effects::default();
         if let Input::Timer(_) = input {
             next.retries = next.retries.saturating_sub(1);
             next.unanswered_retries += u8::from(self.gives_up);
         }
-        // The session has seen a lost update, so no repetition can succeed.
+
+        // The session has seen a lost update, so no retry can succeed.
         if let Input::Message(_, Message::Refused { reason: Refusal::Restored, .. }) = input {
             next.unanswered_retries = UNANSWERED_RETRIES_MAX;
             return (next, Vec::new());
         }
+
         if let Input::Message(Sender::FrontEnd(from), Message::Tell { body, .. }) = &input {
             self.receive_client_message(&mut next, from.0, body);
         }
+
         if let Input::Message(_, Message::Refused { id, reason: Refusal::OutsideWindow { .. } }) =
             input
         {
@@ -206,6 +214,7 @@ impl ClientNode {
         } else {
             self.handle(&mut next, input, &mut fx);
         }
+
         let events = std::mem::take(&mut fx.events);
         self.react(local, &mut next, events, &mut |next, request| {
             self.handle(next, Input::Request(request), &mut fx);
@@ -213,14 +222,16 @@ impl ClientNode {
         (next, self.routed(fx.sends))
     }
 
-    /// The client takes in the events of a step, and does all that it can do without waiting. `next` has the
-    /// state after the step. `ask` handles a request, with the protocol's front end or a deployed session.
+    /// Processes the events of a step, and then continues the script until the client has to wait.
+    ///
+    /// `next` is the state after the step. `submit` passes a request to the protocol's front end, or to a
+    /// real session of the runtime.
     pub fn react(
         &self,
-        before: &ClientNodeState,
-        next: &mut ClientNodeState,
+        before: &ModelClientState,
+        next: &mut ModelClientState,
         events: Vec<Event<Application>>,
-        ask: RequestHandler<'_>,
+        submit: RequestHandler<'_>,
     ) {
         for event in events {
             self.observe(before, next, event);
@@ -228,19 +239,21 @@ impl ClientNode {
         if !next.state.ts.covers(&before.state.ts) {
             next.violations |= violation::MONOTONE;
         }
-        self.run_script(next, ask);
+
+        self.run_script(next, submit);
     }
 
-    /// One handler of the front end, checked by itself.
+    /// Runs one handler of the front end, and checks the step properties if they are enabled.
     fn handle(
         &self,
-        local: &mut ClientNodeState,
+        local: &mut ModelClientState,
         input: Input<Application>,
         fx: &mut Effects<Application>,
     ) {
         let before = local.state.clone();
         let mut own = Effects::default();
         let node = self.protocol_node(local);
+
         let checked = panics::catch(self.step_properties, || {
             own = self.driver.client(&node, &mut local.state, input.clone());
             let after = &local.state;
@@ -256,43 +269,47 @@ impl ClientNode {
                 return;
             }
         }
+
         fx.sends.append(&mut own.sends);
         fx.events.append(&mut own.events);
     }
 
     /// Gives up an update, which may or may not take effect. The later requests do not depend on it.
-    fn give_up(&self, local: &mut ClientNodeState, number: u64, fx: &mut Effects<Application>) {
+    fn give_up(&self, local: &mut ModelClientState, number: u64, fx: &mut Effects<Application>) {
         let Some(tag) = tag(&local.state.in_flight[&number].request) else { return };
         local.abandoned = local.abandoned.with(tag);
         local.own = local.own.without(tag);
-        for cause in local.dependencies.iter_mut().chain(&mut local.required) {
-            cause.own = cause.own.without(tag);
+
+        for past in local.dependencies.iter_mut().chain(&mut local.required) {
+            past.own = past.own.without(tag);
         }
         for request in &mut local.state.outbox {
             if let Request::Tell { body, .. } = request {
-                *body = told_in(body).without(tag).0.to_le_bytes().to_vec();
+                *body = decode_tags(body).without(tag).0.to_le_bytes().to_vec();
             }
         }
+
         self.handle(local, Input::Cancel(Cancel::InFlight { number }), fx);
     }
 
-    /// The front end in its present incarnation.
-    fn protocol_node(&self, local: &ClientNodeState) -> FrontEnd {
+    /// Returns the front end with its current incarnation, which rises with each restart.
+    fn protocol_node(&self, local: &ModelClientState) -> FrontEnd {
         let mut node = self.node.clone();
         node.incarnation += u128::from(local.restarts);
         node
     }
 
-    /// The client loses its state and continues its script in a new session. It sends unsent requests
-    /// again.
-    pub fn restart(&self, local: &ClientNodeState) -> (ClientNodeState, Vec<Outgoing>) {
+    /// Restarts the client, which loses its state and continues its script in a new session. It abandons the
+    /// requests in flight, and submits again those that were only queued.
+    pub fn restart(&self, local: &ModelClientState) -> (ModelClientState, Vec<Outgoing>) {
         let unsent: Tags = local.state.outbox.iter().filter_map(tag).collect();
-        let open = local.state.in_flight.values().filter_map(|sent| tag(&sent.request));
-        let mut next = ClientNodeState {
+        let in_flight = local.state.in_flight.values().filter_map(|sent| tag(&sent.request));
+
+        let mut next = ModelClientState {
             state: self.node.start(Timestamp::zero(self.seen.len())),
             script_position: local.script_position - local.state.outbox.len(),
             restarts: local.restarts + 1,
-            abandoned: open.fold(local.abandoned, Tags::with),
+            abandoned: in_flight.fold(local.abandoned, Tags::with),
             own: Tags::default(),
             acknowledged: Tags::default(),
             read: Tags::default(),
@@ -301,17 +318,18 @@ impl ClientNode {
             last_answer: None,
             ..local.clone()
         };
-        next.dependencies.retain(|cause| !unsent.contains(cause.tag));
-        self.begin(next)
+        next.dependencies.retain(|past| !unsent.contains(past.tag));
+
+        self.advance(next)
     }
 
-    /// The script has grown: the client continues with it.
-    pub fn resume(&self, local: &ClientNodeState) -> (ClientNodeState, Vec<Outgoing>) {
-        self.begin(local.clone())
+    /// Continues the script after the caller has appended further actions to it.
+    pub fn resume(&self, local: &ModelClientState) -> (ModelClientState, Vec<Outgoing>) {
+        self.advance(local.clone())
     }
 
-    /// Sends the first requests.
-    fn begin(&self, mut local: ClientNodeState) -> (ClientNodeState, Vec<Outgoing>) {
+    /// Runs the script until the client has to wait, and returns the new state and the messages to send.
+    fn advance(&self, mut local: ModelClientState) -> (ModelClientState, Vec<Outgoing>) {
         let mut fx = Effects::default();
         self.run_script(&mut local, &mut |local, request| {
             self.handle(local, Input::Request(request), &mut fx);
@@ -319,34 +337,36 @@ impl ClientNode {
         (local, self.routed(fx.sends))
     }
 
-    /// Replaces "any" by the replica that the client's route names.
+    /// Directs each request to the replica that the client's route names, if it has a route.
     fn routed(&self, sends: Vec<Outgoing>) -> Vec<Outgoing> {
         let Some(route) = self.route else { return sends };
         let to = |id: RequestId| Destination::Replica(ReplicaId(route[id.serial.number as usize]));
-        let along = |(destination, message)| match &message {
+        let redirect = |(destination, message)| match &message {
             Message::Update(update) => (to(update.id), message),
             Message::Query { id, .. } => (to(*id), message),
             _ => (destination, message),
         };
-        sends.into_iter().map(along).collect()
+        sends.into_iter().map(redirect).collect()
     }
 
     /// Handles a message from another client.
-    pub fn receive_client_message(&self, next: &mut ClientNodeState, from: u64, body: &[u8]) {
-        next.told = next.told.union(told_in(body));
+    pub fn receive_client_message(&self, next: &mut ModelClientState, from: u64, body: &[u8]) {
+        next.told = next.told.union(decode_tags(body));
         if next.heard >> from & 1 == 0 {
             next.heard |= 1 << from;
             self.record(next, ClientEvent::Heard(from));
         }
     }
 
+    /// Updates the ghost state for an event, and checks an answer against the session guarantees.
     fn observe(
         &self,
-        before: &ClientNodeState,
-        next: &mut ClientNodeState,
+        before: &ModelClientState,
+        next: &mut ModelClientState,
         event: Event<Application>,
     ) {
         next.unanswered_retries = 0;
+
         match event {
             Event::Acknowledged { id, .. } => {
                 let request = before.state.in_flight.get(&id.serial.number).map(|r| &r.request);
@@ -355,19 +375,21 @@ impl ClientNode {
                 }
             }
             Event::Answered { id, answer, ts } => {
-                let must = next.required.take().unwrap_or(NO_DEPENDENCIES);
+                let required = next.required.take().unwrap_or(NO_DEPENDENCIES);
                 let order: Tags = answer.order.iter().copied().collect();
                 let asked = &before.state.in_flight[&id.serial.number].prev;
                 for (holds, invariant) in [
-                    (must.own.is_subset(order), violation::OWN_WRITES),
-                    (must.read.is_subset(order), violation::MONOTONIC_READS),
-                    (must.told.is_subset(order), violation::CLIENT_MESSAGE),
+                    (required.own.is_subset(order), violation::OWN_WRITES),
+                    (required.read.is_subset(order), violation::MONOTONIC_READS),
+                    (required.told.is_subset(order), violation::CLIENT_MESSAGE),
                     (ts.covers(asked), violation::FRESH),
                 ] {
                     next.violations |= if holds { 0 } else { invariant };
                 }
+
                 next.read = next.read.union(order);
-                // The answer must contain only the updates that the client knew when it sent the query.
+                // Record the read at the point where the query was sent, because the answer need not reflect
+                // anything that the client learned later.
                 if let Some(asked) = next.history.iter_mut().rfind(|h| **h == ClientEvent::Queried)
                 {
                     *asked = ClientEvent::Read(answer.order.clone());
@@ -378,53 +400,53 @@ impl ClientNode {
         }
     }
 
-    /// The client does all that it can do without waiting.
-    fn run_script(&self, local: &mut ClientNodeState, ask: RequestHandler<'_>) {
-        while let Some(line) = self.script.get(local.script_position) {
-            let unheard = local.heard.count_ones() < self.waits_until(local.script_position + 1);
-            let asks = |line: &ClientAction| {
-                matches!(line, ClientAction::Query | ClientAction::AsyncQuery)
-            };
-            let waits = || {
-                self.script[..local.script_position].iter().rfind(|line| asks(line))
-                    != Some(&ClientAction::AsyncQuery)
-            };
-            let unanswered = local.required.is_some() && (asks(line) || waits());
-            if unanswered || *line == ClientAction::Wait && unheard {
+    /// Runs the script until it ends, or until the client must wait for an answer or for another client.
+    fn run_script(&self, local: &mut ModelClientState, submit: RequestHandler<'_>) {
+        while let Some(action) = self.script.get(local.script_position) {
+            let lacks_message =
+                local.heard.count_ones() < self.count_waits(local.script_position + 1);
+            let last_query = self.script[..local.script_position].iter().rfind(|a| is_query(a));
+            let is_async = last_query == Some(&ClientAction::AsyncQuery);
+            let awaits_answer = local.required.is_some() && (is_query(action) || !is_async);
+            if awaits_answer || *action == ClientAction::Wait && lacks_message {
                 return;
             }
+
             local.script_position += 1;
-            if let Some(request) = self.request(local, *line) {
-                ask(local, request);
+            if let Some(request) = self.request(local, *action) {
+                submit(local, request);
             }
         }
     }
 
-    fn waits_until(&self, at: usize) -> u32 {
-        self.script[..at].iter().filter(|line| **line == ClientAction::Wait).count() as u32
+    /// Counts the `Wait` actions among the first `at` actions of the script.
+    fn count_waits(&self, at: usize) -> u32 {
+        self.script[..at].iter().filter(|action| **action == ClientAction::Wait).count() as u32
     }
 
+    /// Turns an action of the script into a request, and records its dependencies in the ghost state.
     fn request(
         &self,
-        local: &mut ClientNodeState,
-        line: ClientAction,
+        local: &mut ModelClientState,
+        action: ClientAction,
     ) -> Option<Request<Application>> {
-        let cause = |tag, own| Dependencies { tag, own, read: local.read, told: local.told };
-        match line {
+        let past = |tag, own| Dependencies { tag, own, read: local.read, told: local.told };
+
+        match action {
             ClientAction::Update(tag) => {
-                local.dependencies.push(cause(tag, local.own));
+                local.dependencies.push(past(tag, local.own));
                 local.own = local.own.with(tag);
                 self.record(local, ClientEvent::Updated(tag));
                 Some(Request::Update(self.op.get(tag)))
             }
             ClientAction::Independent(tag) => {
-                local.dependencies.push(cause(tag, local.acknowledged));
+                local.dependencies.push(past(tag, local.acknowledged));
                 local.own = local.own.with(tag);
                 self.record(local, ClientEvent::Updated(tag));
                 Some(Request::Independent(self.op.get(tag)))
             }
             ClientAction::Query | ClientAction::AsyncQuery => {
-                local.required = Some(cause(0, local.own));
+                local.required = Some(past(0, local.own));
                 self.record(local, ClientEvent::Queried);
                 Some(Request::Query(()))
             }
@@ -438,19 +460,23 @@ impl ClientNode {
         }
     }
 
-    fn record(&self, local: &mut ClientNodeState, event: ClientEvent) {
+    fn record(&self, local: &mut ModelClientState, event: ClientEvent) {
         if self.keeps_history {
             local.history.push(event);
         }
     }
 }
 
-/// Returns the updates that a message between clients mentions.
-fn told_in(body: &[u8]) -> Tags {
-    Tags(u32::from_le_bytes(body.try_into().expect("clients of a model tell four bytes")))
+fn is_query(action: &ClientAction) -> bool {
+    matches!(action, ClientAction::Query | ClientAction::AsyncQuery)
 }
 
-/// The update that a request asks for.
+/// Returns the updates that a message between clients mentions.
+fn decode_tags(body: &[u8]) -> Tags {
+    Tags(u32::from_le_bytes(body.try_into().expect("a message between clients has four bytes")))
+}
+
+/// Returns the tag of the update in a request, or `None` if the request is not an update.
 pub(super) fn tag(request: &Request<Application>) -> Option<Tag> {
     match request {
         Request::Update(op) | Request::Independent(op) => Some(op.tag),

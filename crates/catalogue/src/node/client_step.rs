@@ -1,7 +1,7 @@
-//! The step properties of a client. Each uses only one step: the state before and
-//! after it, the input and the effects.
+//! Checks each step of a client's front end against an independent description of what it should do. A check
+//! sees only one step: the states before and after it, the input and the effects.
 //!
-//! `ClientNode` keeps the ghost state for properties over time.
+//! Properties that span several steps use the ghost state in `client.rs` instead.
 
 use super::violation;
 use crate::application::Application;
@@ -27,25 +27,31 @@ pub struct ClientStep<'a> {
 }
 
 impl ClientStep<'_> {
-    /// The properties that the step breaks, as bits of [`broken`].
+    /// Returns the properties that the step violates, as bits of [`violation`].
     pub fn check(&self) -> u64 {
-        // No program of a model gives up a request, so each cancellation is tried on a copy. Other mistakes
-        // wait for a real step, which a counterexample can show.
-        let of_cancelling = violation::REPORTED | violation::NEEDLESS_WAIT | violation::TIMERS;
+        // The scripts never cancel a request, so try each possible cancellation on a clone of the state.
+        // Report only the violations that cancelling can cause, and leave the others to a real step, because
+        // a counterexample can show only real steps.
+        let cancellation_bits = violation::REPORTED | violation::NEEDLESS_WAIT | violation::TIMERS;
         let queued = (0..self.after.outbox.len()).map(|index| Cancel::Queued { index });
         let sent = self.after.in_flight.keys().map(|&number| Cancel::InFlight { number });
+
         let periods = if self.follows_periods() { 0 } else { violation::SAME_REQUEST };
-        queued.chain(sent).fold(self.check_alone() | periods, |found, cancel| {
+        let mut found = self.check_alone() | periods;
+
+        for cancel in queued.chain(sent) {
             let input = &Input::Cancel(cancel);
             let mut after = self.after.clone();
             let mut fx = Effects::default();
             self.node.handle(&mut after, input.clone(), &mut fx);
             let step =
                 ClientStep { node: self.node, before: self.after, input, after: &after, fx: &fx };
-            found | step.check_alone() & of_cancelling
-        })
+            found |= step.check_alone() & cancellation_bits;
+        }
+        found
     }
 
+    /// Checks this step itself, without trying further inputs.
     fn check_alone(&self) -> u64 {
         let invariants = [
             (self.acknowledges_finished_requests(), violation::ACKNOWLEDGED),
@@ -57,20 +63,22 @@ impl ClientStep<'_> {
             (self.after.in_flight.len() <= self.node.limits.in_flight, violation::LIMIT),
             (self.timers_run(), violation::TIMERS),
         ];
-        invariants
-            .iter()
-            .filter(|(holds, _)| !holds)
-            .fold(0, |found, (_, invariant)| found | invariant)
+
+        invariants.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, bit)| found | bit)
     }
 
-    /// A refusal sets the period of later updates, and a reply only raises it. A refused request can move to
-    /// that period. Only a session makes the last two calls, so they are tried on a copy.
+    /// Checks how the client tracks the *period*, the counter that each update carries so that replicas can
+    /// forget old identifiers. A refusal sets the period, a reply can only raise it, and a refused update can
+    /// be sent again in the new period.
+    ///
+    /// Only the runtime calls `on_period` and `renew`, so this check calls them on a clone of the state.
     fn follows_periods(&self) -> bool {
         let Input::Message(_, Message::Refused { id, reason: Refusal::OutsideWindow { period } }) =
             *self.input
         else {
             return self.issued().all(|(_, sent)| sent.label == self.before.label);
         };
+
         let mut state = self.after.clone();
         self.node.on_period(&mut state, period + 1);
         self.node.on_period(&mut state, period);
@@ -81,11 +89,12 @@ impl ClientStep<'_> {
             Refusal::OutsideWindow { period },
             &mut Effects::default(),
         );
+
         state.label.period == period
             && matches!(moved, Some(Message::Update(update)) if update.period == period + 1)
     }
 
-    /// Requests that this step issued.
+    /// Returns the requests that this step has sent for the first time, with their numbers.
     fn issued(&self) -> impl Iterator<Item = (u64, &InFlight<Application>)> {
         let is_new = |number: &u64| !self.before.in_flight.contains_key(number);
         self.after.in_flight.iter().map(|(n, sent)| (*n, sent)).filter(move |(n, _)| is_new(n))
@@ -107,40 +116,42 @@ impl ClientStep<'_> {
 
     /// A request has a number that no earlier one had, and keeps its content until it is answered.
     fn requests_stay_the_same(&self) -> bool {
-        let was = self.before;
-        let is = self.after;
-        let unchanged = |(n, sent): (&u64, &_)| is.in_flight.get(n).is_none_or(|same| same == sent);
-        let is_sent = |message: &Message<Application>| match message {
-            Message::Update(update) => {
-                self.is_own(update.id) && {
-                    is.in_flight.get(&update.id.serial.number).is_some_and(|sent| {
-                        let (Request::Update(op) | Request::Independent(op)) = &sent.request else {
-                            return false;
-                        };
-                        (&update.prev, update.acknowledged, update.period, &update.op)
-                            == (&sent.prev, sent.acknowledged, sent.label.period, op)
-                    })
-                }
-            }
-            Message::Query { id, prev, .. } => {
-                self.is_own(*id) && {
-                    let sent = is.in_flight.get(&id.serial.number);
-                    sent.is_some_and(|s| matches!(s.request, Request::Query(())) && s.prev == *prev)
-                }
-            }
-            _ => true,
-        };
-        was.in_flight.iter().all(unchanged)
-            && self.issued().all(|(n, _)| (was.next..is.next).contains(&n))
-            && is.next >= was.next
-            && self.fx.sends.iter().all(|(_, message)| is_sent(message))
+        let old = self.before;
+        let new = self.after;
+        let unchanged =
+            |(n, sent): (&u64, &_)| new.in_flight.get(n).is_none_or(|same| same == sent);
+
+        old.in_flight.iter().all(unchanged)
+            && self.issued().all(|(n, _)| (old.next..new.next).contains(&n))
+            && new.next >= old.next
+            && self.fx.sends.iter().all(|(_, message)| self.matches_its_request(message))
     }
 
-    /// A new request goes out in as many copies as it should, to different replicas that can serve it. A
-    /// request whose reply is overdue goes out again, from the next replica onwards, and no other one does.
+    /// Returns whether an outgoing update or query has the content of the request in flight with its number.
+    fn matches_its_request(&self, message: &Message<Application>) -> bool {
+        let find =
+            |id: RequestId| self.after.in_flight.get(&id.serial.number).filter(|_| self.is_own(id));
+
+        match message {
+            Message::Update(update) => find(update.id).is_some_and(|sent| {
+                let (Request::Update(op) | Request::Independent(op)) = &sent.request else {
+                    return false;
+                };
+                (&update.prev, update.acknowledged, update.period, &update.op)
+                    == (&sent.prev, sent.acknowledged, sent.label.period, op)
+            }),
+            Message::Query { id, prev, .. } => find(*id).is_some_and(|sent| {
+                matches!(sent.request, Request::Query(())) && sent.prev == *prev
+            }),
+            _ => true,
+        }
+    }
+
+    /// A new request goes to the configured number of replicas. After a timeout, or a refusal by a read
+    /// replica, the client retries that request, starting at the next replica. It sends no other requests.
     fn sends_due_requests(&self) -> bool {
         let is_open = |number| self.before.in_flight.contains_key(&number);
-        let (repeated, copies) = match self.input {
+        let (retried, copies) = match self.input {
             Input::Timer(Timer::Retry { number }) if is_open(*number) => {
                 (Some(*number), self.node.copies)
             }
@@ -151,19 +162,21 @@ impl ClientStep<'_> {
             }
             _ => (None, 0),
         };
-        let contact = match repeated {
+        let contact = match retried {
             Some(_) => next_member(self.node.membership, self.before.contact),
             None => self.before.contact,
         };
+
         let issued = self.issued();
         let issued =
             issued.map(|(n, sent)| (n, self.destinations(sent, contact, self.node.copies)));
-        let again =
-            repeated.map(|n| (n, self.destinations(&self.before.in_flight[&n], contact, copies)));
-        let due = again
+        let retry =
+            retried.map(|n| (n, self.destinations(&self.before.in_flight[&n], contact, copies)));
+        let due = retry
             .into_iter()
             .chain(issued)
             .flat_map(|(n, to)| to.into_iter().map(move |to| (to, n)));
+
         let sent = self.fx.sends.iter().filter_map(|(to, message)| match message {
             Message::Update(update) => Some((*to, update.id.serial.number)),
             Message::Query { id, .. } => Some((*to, id.serial.number)),
@@ -172,7 +185,7 @@ impl ClientStep<'_> {
         self.after.contact == contact && sent.eq(due)
     }
 
-    /// Where a request goes.
+    /// Returns the expected destinations of a request: one for a query, and `copies` for an update.
     fn destinations(
         &self,
         sent: &InFlight<Application>,
@@ -181,32 +194,35 @@ impl ClientStep<'_> {
     ) -> Vec<Destination> {
         let is_query = matches!(sent.request, Request::Query(()));
         let copies = if is_query { 1 } else { copies };
+
         let mut at = contact;
-        let mut place = || match (self.node.routing, is_query) {
+        let mut destination = || match (self.node.routing, is_query) {
             (Routing::Home(_), _) => {
-                let place = Destination::Replica(at);
+                let destination = Destination::Replica(at);
                 at = next_member(self.node.membership, at);
-                place
+                destination
             }
             (Routing::Any, true) => Destination::AnyReplica,
             (Routing::Any, false) => Destination::AnyMember,
         };
-        (0..copies).map(|_| place()).collect()
+        (0..copies).map(|_| destination()).collect()
     }
 
-    /// The client is told of the reply that ends its request, once, and a request ends in no other way.
+    /// The application learns exactly once of the reply that completes its request. A request ends only with
+    /// such a reply or with a cancellation.
     fn reports_each_answer_once(&self) -> bool {
-        let open = |id: &RequestId| {
+        let is_in_flight = |id: &RequestId| {
             self.is_own(*id) && self.before.in_flight.contains_key(&id.serial.number)
         };
         let answered = match self.input {
             Input::Message(_, Message::UpdateReply { id, .. } | Message::QueryReply { id, .. })
-                if open(id) =>
+                if is_in_flight(id) =>
             {
                 Some(*id)
             }
             _ => None,
         };
+
         let ended = self.before.in_flight.keys().filter(|n| !self.after.in_flight.contains_key(n));
         let told = self.fx.events.iter().filter_map(|event| match event {
             Event::Acknowledged { id, .. } | Event::Answered { id, .. } => Some(*id),
@@ -216,10 +232,11 @@ impl ClientStep<'_> {
             Input::Cancel(Cancel::InFlight { number }) => Some(*number),
             _ => answered.map(|id| id.serial.number),
         };
+
         told.eq(answered) && ended.copied().eq(finished)
     }
 
-    /// The program gets the content of a reply, and each message of another client, unchanged.
+    /// The application receives each reply, and each message from another client, unchanged.
     fn reports_the_content(&self) -> bool {
         let Input::Message(_, message) = self.input else { return self.fx.events.is_empty() };
         let expected = match message.clone() {
@@ -231,8 +248,8 @@ impl ClientStep<'_> {
         self.fx.events.iter().all(|event| *event == expected)
     }
 
-    /// Requests leave in their order, and the first one that is left needs a reply that has not come, or has
-    /// no room.
+    /// Requests are sent in order. The head of the queue waits only if it depends on an outstanding reply, or
+    /// if too many requests are in flight.
     fn waits_only_for_replies(&self) -> bool {
         let outbox = &self.after.outbox;
         let in_flight = &self.after.in_flight;
@@ -244,15 +261,18 @@ impl ClientStep<'_> {
         if let Input::Cancel(Cancel::Queued { index }) = self.input {
             queue.remove(*index);
         }
+
         let told = self.fx.sends.iter().filter(|(_, sent)| matches!(sent, Message::Tell { .. }));
         let in_order = queue.ends_with(&outbox.iter().collect::<Vec<_>>())
             && queue.len() == outbox.len() + self.issued().count() + told.count();
+
         let is_full = in_flight.len() >= self.node.limits.in_flight;
         let must_wait = match outbox.front() {
             None => true,
             Some(Request::Independent(_)) => is_full,
             Some(_) => is_full || !in_flight.is_empty(),
         };
+
         let oldest = in_flight.keys().next();
         let in_turn = |(n, sent): (u64, &InFlight<_>)| {
             matches!(sent.request, Request::Independent(_)) || oldest == Some(&n)
@@ -260,10 +280,10 @@ impl ClientStep<'_> {
         in_order && must_wait && self.issued().all(in_turn)
     }
 
-    /// The session's timestamp covers every reply to the client and all that it was told, and nothing else.
-    /// New requests carry it.
+    /// The session's timestamp merges exactly the timestamps of its replies and of messages from other
+    /// clients. Each new request carries it.
     fn has_seen_its_replies(&self) -> bool {
-        let open = |id: &RequestId| self.before.in_flight.contains_key(&id.serial.number);
+        let is_in_flight = |id: &RequestId| self.before.in_flight.contains_key(&id.serial.number);
         let mut seen: Timestamp = self.before.ts.clone();
         match self.input {
             // A late reply counts too, because another replica may have recorded the update under a further
@@ -274,13 +294,14 @@ impl ClientStep<'_> {
                 seen.merge(ts);
             }
             Input::Message(Sender::Replica(_), Message::QueryReply { id, ts, .. })
-                if self.is_own(*id) && open(id) =>
+                if self.is_own(*id) && is_in_flight(id) =>
             {
                 seen.merge(ts);
             }
             Input::Message(Sender::FrontEnd(_), Message::Tell { ts, .. }) => seen.merge(ts),
             _ => {}
         }
+
         let told = self.fx.sends.iter().all(|(_, message)| match message {
             Message::Tell { ts, .. } => *ts == seen,
             _ => true,
@@ -299,16 +320,18 @@ impl ClientStep<'_> {
             Input::Timer(timer) => number(timer),
             _ => None,
         };
-        let ran = self.before.in_flight.keys().copied().filter(|n| Some(*n) != fired);
+
+        let still_running = self.before.in_flight.keys().copied().filter(|n| Some(*n) != fired);
         let mut running: std::collections::BTreeSet<_> =
-            ran.chain(self.fx.start_timers.iter().filter_map(number)).collect();
+            still_running.chain(self.fx.start_timers.iter().filter_map(number)).collect();
         let stopped: Vec<_> = self.fx.cancel_timers.iter().filter_map(number).collect();
         running.retain(|n| !stopped.contains(n));
+
         running.iter().eq(self.after.in_flight.keys())
     }
 }
 
-/// The next member, going round.
+/// Returns the member after `at`, wrapping around after the last one.
 fn next_member(membership: Membership, at: ReplicaId) -> ReplicaId {
     let after = membership.members().find(|member| *member > at);
     after.or_else(|| membership.members().next()).unwrap_or(at)

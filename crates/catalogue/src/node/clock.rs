@@ -1,10 +1,14 @@
-//! The clocks of a replica, and ghost state for the true time.
+//! Models the passing of time at a replica, to check that leases and values never expire early.
 //!
-//! A state of a model has no common clock, because each step belongs to one node. For leases, each replica
-//! notes the true time that has passed there since it got each update. For expiry, it can meet each of the
-//! [`READINGS`] at any moment, so its time of day also jumps back and forth.
+//! A model has no global clock, because each step belongs to one node. It treats two kinds of time.
+//!
+//! A lease ends with a *tick*, an ordered update from the leader. Each replica tracks, as ghost state that
+//! only properties read, how much real time has passed since it logged each lease.
+//!
+//! A value with a time to live ends with an *expiry*, which depends on the wall clock. A replica can see any
+//! of the [`READINGS`] at any moment, so its wall clock also jumps back and forth.
 
-use super::{MembershipEvent, Outgoing, ReplicaNode, ReplicaNodeState, vote_step::open};
+use super::{MembershipEvent, ModelReplica, ModelReplicaState, Outgoing, vote_step::open_proposal};
 use crate::{
     application::{Application, Op, Payload, TAGS_MAX, Tag, Tags},
     properties::store::{is_lease, is_tick},
@@ -12,27 +16,29 @@ use crate::{
     view::Record,
 };
 use chinwag_proto::{
-    Input, ManagerState, Message, Phase, Proposal, ReplicaManager, Sequencing, Service,
+    ConsensusMessage, Input, Message, Phase, Proposal, ReplicaNode, ReplicaState, Service,
 };
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     sync::Arc,
 };
 
-/// The time of a step of the clock after the last fault, in milliseconds.
+/// How far the clock advances in each step after the last fault, in milliseconds.
 const FAIR_STEP_MS: u16 = 1_000;
 
-/// The times of day that a replica gets from its own clock and from its peers. All writes have the time zero.
+/// The wall-clock times that a replica sees locally and from its peers. All writes happen at time zero.
 pub struct Reading {
-    /// The own clock, in milliseconds.
+    /// The replica's own clock, in milliseconds.
     pub own_ms: u64,
-    /// The clocks of the peers that it hears, in milliseconds.
+    /// The clocks of the peers that the replica can reach, in milliseconds.
     pub peers_ms: &'static [u64],
-    /// Whether the deadlines have truly passed, or no other clock can show that they have not.
+    /// Whether an expiry is acceptable: the deadlines have really passed, or the replica has no peer whose
+    /// clock could contradict its own.
     permits_expiry: bool,
 }
 
-/// The readings that a replica can meet. The first one, with a slow clock, remains after the last fault.
+/// The readings that a replica can see. After the last fault it sees only the first one, in which its own
+/// clock is slow.
 pub const READINGS: [Reading; 7] = [
     Reading { own_ms: 0, peers_ms: &[60_000, 60_000], permits_expiry: true },
     Reading { own_ms: 60_000, peers_ms: &[], permits_expiry: true },
@@ -46,7 +52,7 @@ pub const READINGS: [Reading; 7] = [
 /// For each lease: the milliseconds since a replica has logged it, up to [`TTL_MS`].
 pub type Ages = BTreeMap<Tag, u16>;
 
-/// The bounds of the clock of a replica.
+/// Limits how a replica's clock advances, to keep the state space finite.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     /// How often the clock advances or causes an expiry before the faults end.
@@ -58,12 +64,12 @@ pub struct Clock {
 /// The clock of a replica in a model.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ClockState {
-    /// Steps left.
+    /// How many more clock events may happen before the faults end.
     pub steps: u8,
-    /// Ghost: the true time since each update.
+    /// Ghost: the real time that has passed since each lease was logged.
     pub ages: Ages,
-    /// Ghost: the updates that were logged since the last step of the clock. They can have come at the very
-    /// end of its next interval, so that interval adds nothing to their ages.
+    /// Ghost: the leases that were logged since the clock last advanced. They may have arrived at the very
+    /// end of the current interval, so the next advance adds nothing to their ages.
     pub recent: Tags,
     /// Ghost: the ticks that this replica has made, each with the ages at that moment.
     pub ticks: Vec<(Record, Ages)>,
@@ -71,9 +77,9 @@ pub struct ClockState {
     pub has_expired_early: bool,
 }
 
-impl ReplicaNode {
+impl ModelReplica {
     /// Returns the steps of the clock that the bounds allow.
-    pub(super) fn clock_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
+    pub(super) fn clock_events(&self, local: &ModelReplicaState) -> Vec<MembershipEvent> {
         let (Some(bounds), Some(clock)) = (self.clock, &local.clock) else { return Vec::new() };
         if !local.is_active() || clock.steps == 0 {
             return Vec::new();
@@ -87,24 +93,25 @@ impl ReplicaNode {
         events
     }
 
-    /// Returns the step of the clock after the last fault. Time passes while it can change the value.
-    pub fn fair_clock_event(&self, local: &ReplicaNodeState) -> Option<MembershipEvent> {
+    /// Returns the next clock event after the last fault, or `None` if nothing is left to expire.
+    pub fn fair_clock_event(&self, local: &ModelReplicaState) -> Option<MembershipEvent> {
         if self.clock.is_none() || !local.is_active() {
             return None;
         }
         if self.expiry(local, &READINGS[0]).is_some() {
             return Some(MembershipEvent::ReadsClocks(0));
         }
-        let has_timeouts = !local.state.replica.value().timeouts().is_empty();
+
+        let has_timeouts = !local.state.durable.value().timeouts().is_empty();
         has_timeouts.then_some(MembershipEvent::TimePasses(FAIR_STEP_MS))
     }
 
-    /// Lets the replica remove the values that it takes for overdue.
+    /// Lets the replica remove the values that are overdue according to this reading.
     pub(super) fn read_clocks(
         &self,
-        local: &ReplicaNodeState,
+        local: &ModelReplicaState,
         reading: &Reading,
-    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
         let mut later = local.clone();
         let Some(op) = self.expiry(local, reading) else { return (later, Vec::new()) };
 
@@ -114,10 +121,11 @@ impl ReplicaNode {
         self.step(&later, Input::Expiry(op))
     }
 
-    /// Returns the expiry for these clocks, with a tag of its own and with the seeded bug of the writes.
-    fn expiry(&self, local: &ReplicaNodeState, reading: &Reading) -> Option<Op> {
+    /// Returns the expiry operation that is due at this reading, if any. It gets an unused tag, and inherits
+    /// the seeded bug that the model's writes carry.
+    fn expiry(&self, local: &ModelReplicaState, reading: &Reading) -> Option<Op> {
         let time = self.node.trusted_time(reading.own_ms, reading.peers_ms);
-        let mut op = ReplicaManager::next_expiry(&local.state.replica, time.earliest_ms).ok()??;
+        let mut op = ReplicaNode::next_expiry(&local.state.durable, time.earliest_ms).ok()??;
 
         let mut tags = (FIRST_EXPIRY + self.node.id.0 as Tag..TAGS_MAX as Tag).step_by(2);
         op.tag = tags.find(|tag| !local.order().contains(tag))?;
@@ -129,31 +137,33 @@ impl ReplicaNode {
         Some(op)
     }
 
-    /// Lets true time pass, and tells the replica.
+    /// Advances real time, and reports the elapsed time to the replica.
     pub(super) fn pass_time(
         &self,
-        local: &ReplicaNodeState,
+        local: &ModelReplicaState,
         elapsed_ms: u16,
-    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
         let mut later = local.clone();
         let clock = later.clock.as_mut().expect("only a replica with a clock has this event");
         clock.steps = clock.steps.saturating_sub(1);
+
         let recent = std::mem::take(&mut clock.recent);
         for (_, age) in clock.ages.iter_mut().filter(|(tag, _)| !recent.contains(**tag)) {
             *age = age.saturating_add(elapsed_ms).min(TTL_MS);
         }
+
         self.step(&later, Input::Clock(elapsed_ms.into()))
     }
 }
 
-fn has_deadlines(local: &ReplicaNodeState) -> bool {
-    local.state.replica.value().expiry(u64::MAX).is_some()
+fn has_deadlines(local: &ModelReplicaState) -> bool {
+    local.state.durable.value().expiry(u64::MAX).is_some()
 }
 
-/// Notes the updates that a step has logged, and a tick that it has made.
+/// Updates the ghost state with the leases that a step has logged and the ticks that it has proposed.
 pub(super) fn observe_time(
-    before: &ReplicaNodeState,
-    next: &mut ReplicaNodeState,
+    before: &ModelReplicaState,
+    next: &mut ModelReplicaState,
     input: &Input<Application>,
 ) {
     let Some(clock) = &mut next.clock else { return };
@@ -164,8 +174,9 @@ pub(super) fn observe_time(
             clock.recent = clock.recent.with(tag);
         }
     }
+
     let earlier = known_proposals(&before.state, input);
-    let proposed = open(&next.state).into_iter().flat_map(|proposal| &proposal.records);
+    let proposed = open_proposal(&next.state).into_iter().flat_map(|proposal| &proposal.records);
     for record in proposed.filter(|record| is_tick(record)) {
         if earlier.iter().all(|proposal| !proposal.records.contains(record)) {
             clock.ticks.push((Record::clone(record), clock.ages.clone()));
@@ -173,17 +184,19 @@ pub(super) fn observe_time(
     }
 }
 
-/// Returns the proposals from before a step, one of which a new leader can complete.
+/// Returns the proposals that existed before a step, in the replica's state or in the input. A leader that
+/// proposes their records again completes earlier work and decides nothing new.
 pub(super) fn known_proposals<'a>(
-    before: &'a ManagerState<Application>,
+    before: &'a ReplicaState<Application>,
     input: &'a Input<Application>,
 ) -> Vec<&'a Arc<Proposal<Application>>> {
-    let mut earlier: Vec<_> = before.replica.votes().accepted.iter().collect();
-    earlier.extend(open(before));
-    if let Phase::Candidate { joined } = &before.sequencer.phase {
+    let mut earlier: Vec<_> = before.durable.acceptor().accepted.iter().collect();
+    earlier.extend(open_proposal(before));
+    if let Phase::Candidate { joined } = &before.consensus.phase {
         earlier.extend(joined.values().flatten());
     }
-    if let Input::Message(_, Message::Sequencing(Sequencing::Joined { accepted, .. })) = input {
+    if let Input::Message(_, Message::Consensus(ConsensusMessage::Joined { accepted, .. })) = input
+    {
         earlier.extend(accepted);
     }
     earlier

@@ -1,10 +1,11 @@
-//! The feed of a replica in a model, with the positions at which subscribers can have left this replica.
+//! Models a replica's *feed*, the list of recently applied updates that subscribers poll. It also remembers
+//! each *position*: a timestamp that a subscriber may have reached here, and from which it can resume.
 //!
-//! Subscribers are no nodes, because a poll changes nothing at a replica. Instead, a property polls every
-//! feed from every position: see `properties/subscriptions.rs`.
+//! Subscribers are not modelled as nodes, because a poll changes nothing at a replica. Instead, a property
+//! polls every feed from every position: see `properties/subscriptions.rs`.
 
 use crate::application::{Application, Tags};
-use chinwag_proto::{Feed, ProcessedRecord, Replica, Rules, Timestamp};
+use chinwag_proto::{DurableState, Feed, ProcessedRecord, Rules, Timestamp};
 use std::hash::{Hash, Hasher};
 
 /// The feed of a replica, and ghost state about its subscribers.
@@ -27,29 +28,31 @@ impl FeedState {
         Self { feed, positions: vec![(zero.clone(), Tags::default())], started_at: zero, rules }
     }
 
-    /// Starts the feed again, as a replica does that recovers from a checkpoint.
-    pub(super) fn restart(&mut self, replica: &Replica<Application>) {
+    /// Restarts with an empty feed, as a replica does when it recovers from a checkpoint.
+    pub(super) fn restart(&mut self, replica: &DurableState<Application>) {
         self.feed = Feed::starting_at(self.rules, replica.value_ts());
         self.started_at = replica.value_ts().clone();
         self.note(&[], replica);
     }
 
-    /// Adds the records of a step that has led to this replica.
+    /// Appends the records that a step has processed. `replica` is the state after that step.
     pub(super) fn note(
         &mut self,
         processed: &[ProcessedRecord<Application>],
-        replica: &Replica<Application>,
+        replica: &DurableState<Application>,
     ) {
-        self.feed.note(processed);
+        self.feed.append(processed);
         if !replica.gaps().is_empty() {
-            self.feed.reach(replica.value_ts(), replica.gaps().to_vec());
+            self.feed.pass_gaps(replica.value_ts(), replica.gaps().to_vec());
         }
-        let position = (self.feed.reached().clone(), Tags::of(&replica.value().order));
+
+        let position = (self.feed.reached().clone(), Tags::from_slice(&replica.value().order));
         if !self.positions.contains(&position) {
             self.positions.push(position);
         }
     }
 
+    /// Returns the fields that identify a state. The rules are left out, because they never change.
     fn variables(&self) -> impl Eq + Hash {
         (&self.feed, &self.positions, &self.started_at)
     }

@@ -1,38 +1,43 @@
-//! A replica that stops forever, or starts from an old copy of its disk. `handshake.rs` has the questions
-//! after a start, and `changes.rs` the changes of the members.
+//! The events that the environment causes at a replica, such as a permanent failure, the rollback of its disk
+//! to an old copy, or an operator's command.
+//!
+//! This module lists the possible events and dispatches them. `handshake.rs` handles those that follow a
+//! restart, and `changes.rs` handles reconfigurations.
 
 use super::{
-    Outgoing, ReplicaNode, ReplicaNodeState,
-    absences::{self, COPY},
-    changes::{self, REMOVAL},
-    handshake::{self, HANDSHAKE},
-    reader::{self, READER},
+    ModelReplica, ModelReplicaState, Outgoing,
+    absences::{self, SNAPSHOT_PREFIX},
+    changes::{self, REMOVAL_PREFIX},
+    handshake::{self, HANDSHAKE_PREFIX},
+    reader::{self, READ_REPLICA_PREFIX},
 };
 use crate::application::Application;
-use chinwag_proto::{Destination, LogRecord, Message, RecordKey, Replica, ReplicaId, RequestId};
+use chinwag_proto::{
+    Destination, DurableState, LogRecord, Message, RecordKey, ReplicaId, RequestId,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-/// The lasting fault that a replica can have.
+/// The permanent fault that a replica can have.
 #[derive(Clone, Copy, Debug, Default)]
-pub enum Role {
-    /// The replica has none.
+pub enum PermanentFault {
+    /// The replica has no permanent fault.
     #[default]
     None,
-    /// The entry has no member from the start.
+    /// The replica is absent from the start, although timestamps have an entry for it.
     Removed,
-    /// The replica stops forever at any moment.
+    /// The replica may stop forever at any moment.
     Failing,
-    /// An old copy of its disk comes back at any moment.
+    /// The replica's disk may be replaced by an old copy at any moment.
     OldCopy,
 }
 
 /// The stage in the life of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum MemberState {
+pub enum LifeStage {
     /// The replica runs with its own data.
     #[default]
     Up,
@@ -45,27 +50,28 @@ pub enum MemberState {
 /// An event in the life of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MembershipEvent {
-    /// A copy of its directory is made.
+    /// An operator copies the replica's data directory.
     BackedUp,
-    /// That copy is put back; an empty directory, if none was made.
+    /// The data directory is replaced by its earlier copy, or by an empty directory if there is no copy.
     Restored,
-    /// The replica is gone.
+    /// The replica fails permanently.
     Lost,
     /// The replica asks its peers whether it has lost state.
     AskPeers,
     /// The grace period after a start is over.
     GraceEnds,
-    /// The reader polls this member, or all members.
+    /// The read replica polls this member, or all members.
     Poll(Option<ReplicaId>),
     /// The member gets the request with this index in [`Changes::requests`](crate::changes::Changes).
     Submit(u8),
     /// The replica sends heartbeats, after which a member can tell it of its removal.
     Heartbeat,
-    /// The member asks for a renewal after the last fault, so that the oldest identifiers expire.
+    /// After the last fault, the member requests a new configuration with the same members, so that the
+    /// oldest request identifiers expire.
     Renew,
     /// The replica trims its log as far as the protocol allows.
     Trim,
-    /// The member asks this node for a copy, although it lacks no trimmed record.
+    /// The member asks the given node for a snapshot, although it lacks no trimmed record.
     Repair(ReplicaId),
     /// The clock of the replica advances by this number of milliseconds.
     TimePasses(u16),
@@ -73,24 +79,24 @@ pub enum MembershipEvent {
     ReadsClocks(u8),
 }
 
-/// The copy for a reader or a member: the data, and the ghost state of its source.
+/// A snapshot in transit: the durable state of its source, and the ghost state that the properties need.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StateTransfer {
-    pub replica: Replica<Application>,
+    pub replica: DurableState<Application>,
     received: BTreeMap<RecordKey, Arc<LogRecord<Application>>>,
     forgotten: BTreeSet<RequestId>,
     has_trimmed: bool,
 }
 
 impl StateTransfer {
-    pub fn of(source: &ReplicaNodeState) -> Self {
-        let ReplicaNodeState { disk, received, forgotten, .. } = source.clone();
+    pub fn from_source(source: &ModelReplicaState) -> Self {
+        let ModelReplicaState { disk, received, forgotten, .. } = source.clone();
         let has_trimmed = source.changes.as_ref().is_some_and(|state| state.has_trimmed);
         Self { replica: disk, received, forgotten, has_trimmed }
     }
 
     /// Replaces the disk and the ghost state of a replica.
-    pub fn replace(self, next: &mut ReplicaNodeState) {
+    pub fn install_into(self, next: &mut ModelReplicaState) {
         next.received = self.received;
         next.forgotten = self.forgotten;
         next.disk = self.replica;
@@ -100,13 +106,13 @@ impl StateTransfer {
     }
 }
 
-impl ReplicaNode {
-    /// Returns the possible events.
-    pub fn membership_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
+impl ModelReplica {
+    /// Returns the events that can happen next while the model still injects faults.
+    pub fn membership_events(&self, local: &ModelReplicaState) -> Vec<MembershipEvent> {
         let this = self.in_state(local);
         let changes = this.change_events(local, false);
         [
-            self.events_of_role(local),
+            self.fault_events(local),
             self.handshake_events(local),
             this.polls(local, false),
             changes,
@@ -116,21 +122,23 @@ impl ReplicaNode {
         .concat()
     }
 
-    fn events_of_role(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
-        match (self.role, local.member_state) {
-            (Role::Failing, MemberState::Up) => vec![MembershipEvent::Lost],
-            (Role::OldCopy, MemberState::Up) => {
-                let is_new = local.backup.is_none() && self.may_go_back(local);
-                let restored = self.may_go_back(local).then_some(MembershipEvent::Restored);
-                restored.into_iter().chain(is_new.then_some(MembershipEvent::BackedUp)).collect()
+    fn fault_events(&self, local: &ModelReplicaState) -> Vec<MembershipEvent> {
+        match (self.fault, local.life_stage) {
+            (PermanentFault::Failing, LifeStage::Up) => vec![MembershipEvent::Lost],
+            (PermanentFault::OldCopy, LifeStage::Up) if self.may_roll_back(local) => {
+                match local.backup {
+                    Some(_) => vec![MembershipEvent::Restored],
+                    None => vec![MembershipEvent::Restored, MembershipEvent::BackedUp],
+                }
             }
             _ => Vec::new(),
         }
     }
 
-    /// Returns the events that must happen in the end: a failing replica stops.
-    pub fn fair_membership_events(&self, local: &ReplicaNodeState) -> Vec<MembershipEvent> {
-        let mut events = self.events_of_role(local);
+    /// Returns the events that must eventually happen after the last fault. For example, a starting replica
+    /// asks its peers again, and a read replica polls.
+    pub fn fair_membership_events(&self, local: &ModelReplicaState) -> Vec<MembershipEvent> {
+        let mut events = self.fault_events(local);
         events.extend(self.awaits_answers(local).then_some(MembershipEvent::AskPeers));
         events.retain(|event| {
             !matches!(event, MembershipEvent::BackedUp | MembershipEvent::Restored)
@@ -138,25 +146,27 @@ impl ReplicaNode {
         let this = self.in_state(local);
         events.extend(this.polls(local, true));
         events.truncate(1);
+
         events.extend(this.change_events(local, true));
         events
     }
 
-    /// Applies a change in the life cycle of the replica.
+    /// Applies an event, and returns the next state and the messages to send.
     pub fn apply_event(
         &self,
-        local: &ReplicaNodeState,
+        local: &ModelReplicaState,
         event: MembershipEvent,
-    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
         self.without_panic(local, || self.in_state(local).on_event(local, event))
     }
 
     fn on_event(
         &self,
-        local: &ReplicaNodeState,
+        local: &ModelReplicaState,
         event: MembershipEvent,
-    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
         let mut next = local.clone();
+
         match event {
             MembershipEvent::AskPeers => {
                 let sends = self.ask_peers(&mut next);
@@ -187,27 +197,29 @@ impl ReplicaNode {
                 next.disk = next.backup.take().map_or_else(|| self.empty_disk(), |backup| *backup);
                 self.restart_from_disk(&mut next);
                 self.begin_handshake(&mut next);
-                next.member_state = MemberState::Restored;
+                next.life_stage = LifeStage::Restored;
                 next.gossiped_to = 0;
             }
             MembershipEvent::Lost => {
-                next.member_state = MemberState::Lost;
+                next.life_stage = LifeStage::Lost;
                 next.backup = None;
             }
         }
+
         (next, Vec::new())
     }
 
+    /// Wraps a message of the runtime in a [`Message::Tell`], so that the model's network can carry it.
     pub(super) fn membership_message(&self, to: ReplicaId, body: Vec<u8>) -> Outgoing {
         let ts = self.node.membership.zero();
         (Destination::Replica(to), Message::Tell { ts, body })
     }
 }
 
-impl ReplicaNodeState {
-    /// Returns whether the replica has left the cluster.
+impl ModelReplicaState {
+    /// Returns whether the replica has stopped permanently or runs from an old copy of its disk.
     pub fn is_lost(&self) -> bool {
-        matches!(self.member_state, MemberState::Restored | MemberState::Lost)
+        matches!(self.life_stage, LifeStage::Restored | LifeStage::Lost)
     }
 
     /// Returns whether the replica sends messages without being asked.
@@ -216,12 +228,16 @@ impl ReplicaNodeState {
     }
 }
 
-/// Returns the printed name of a message that stands for one of the runtime.
+/// Describes a wrapped message of the runtime for a counterexample.
 pub fn describe_membership_message(body: &[u8]) -> &'static str {
     match body {
-        _ if body.starts_with(HANDSHAKE) => handshake::describe(&body[HANDSHAKE.len()..]),
-        _ if body.starts_with(REMOVAL) => changes::describe(&body[REMOVAL.len()..]),
-        _ if body.starts_with(COPY) => absences::describe(&body[COPY.len()..]),
-        _ => reader::describe(body.strip_prefix(READER).unwrap_or(body)),
+        _ if body.starts_with(HANDSHAKE_PREFIX) => {
+            handshake::describe(&body[HANDSHAKE_PREFIX.len()..])
+        }
+        _ if body.starts_with(REMOVAL_PREFIX) => changes::describe(&body[REMOVAL_PREFIX.len()..]),
+        _ if body.starts_with(SNAPSHOT_PREFIX) => {
+            absences::describe(&body[SNAPSHOT_PREFIX.len()..])
+        }
+        _ => reader::describe(body.strip_prefix(READ_REPLICA_PREFIX).unwrap_or(body)),
     }
 }

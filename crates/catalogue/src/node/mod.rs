@@ -1,8 +1,16 @@
 //! The nodes of a model: the protocol's own nodes, with a script for the client and ghost state for the
 //! checker.
 //!
-//! Ghost state is information for properties that no handler reads, such as the updates that a client had
-//! seen. It is part of the state that the checker enumerates, so it is as small as possible.
+//! *Ghost state* is information that only the properties read, such as the updates that a client has seen.
+//! Its fields are marked with "Ghost:". It is part of the state that the model checker enumerates, so we keep
+//! it as small as possible.
+//!
+//! A *step* handles one input atomically. By convention, `local` is the state of a node before a step and
+//! `next` is its state afterwards. A *step property* checks one step alone, and a node remembers a failure as
+//! a bit from [`violation`].
+//!
+//! The model checker first explores all interleavings with faults. To check liveness, it then continues with
+//! a *fair run*, which injects no further faults and delivers every message.
 
 mod absences;
 mod changes;
@@ -24,15 +32,15 @@ pub(crate) mod vote_step;
 pub use changes::{ChangeRole, ChangeState, Goal};
 pub use checked::{CheckedCall, Header};
 pub use client::{
-    ClientAction, ClientEvent, ClientNode, ClientNodeState, Dependencies, ObservedAnswer,
+    ClientAction, ClientEvent, Dependencies, ModelClient, ModelClientState, ObservedAnswer,
 };
 pub use clock::{Clock, ClockState, READINGS, Reading};
 pub use feed::FeedState;
 pub use handshake::HandshakeState;
-pub use life_cycle::{MemberState, MembershipEvent, Role, describe_membership_message};
+pub use life_cycle::{LifeStage, MembershipEvent, PermanentFault, describe_membership_message};
 pub use panics::is_panic_judged;
-pub use reader::ReaderState;
-pub use replica::{ReplicaNode, ReplicaNodeState, UNLIMITED};
+pub use reader::ReadReplicaState;
+pub use replica::{ModelReplica, ModelReplicaState, UNLIMITED};
 
 use crate::application::Application;
 use chinwag_proto::{Destination, Input, Message};
@@ -41,9 +49,9 @@ use chinwag_proto::{Destination, Input, Message};
 #[derive(Clone, Debug)]
 pub enum Node {
     /// A replica.
-    Replica(ReplicaNode),
+    Replica(ModelReplica),
     /// A client with its front end.
-    Client(ClientNode),
+    Client(ModelClient),
 }
 
 /// The state of a node.
@@ -51,16 +59,16 @@ pub enum Node {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum NodeState {
     /// The state of a replica.
-    Replica(ReplicaNodeState),
+    Replica(ModelReplicaState),
     /// The state of a client.
-    Client(ClientNodeState),
+    Client(ModelClientState),
 }
 
 impl Node {
-    /// The first state and messages.
+    /// Returns the initial state of the node and the messages that it sends at the start.
     pub fn start(&self) -> (NodeState, Vec<Outgoing>) {
         match self {
-            Node::Replica(manager) => (NodeState::Replica(manager.start()), Vec::new()),
+            Node::Replica(replica) => (NodeState::Replica(replica.start()), Vec::new()),
             Node::Client(client) => {
                 let (mut local, mut sends) = client.start();
                 client.attach_headers(&mut local, &mut sends);
@@ -69,36 +77,36 @@ impl Node {
         }
     }
 
-    /// One atomic step.
+    /// Handles one input atomically, and returns the next state and the messages to send.
     pub fn step(&self, local: &NodeState, input: Input<Application>) -> (NodeState, Vec<Outgoing>) {
         match (self, local) {
-            (Node::Replica(manager), NodeState::Replica(local)) => {
-                let (next, sends) = manager.step_with_headers(local, input);
+            (Node::Replica(replica), NodeState::Replica(local)) => {
+                let (next, sends) = replica.step_with_headers(local, input);
                 (NodeState::Replica(next), sends)
             }
             (Node::Client(client), NodeState::Client(local)) => {
                 let (next, sends) = client.step_with_headers(local, input);
                 (NodeState::Client(next), sends)
             }
-            _ => unreachable!("a party's state has the party's kind"),
+            _ => unreachable!("a replica has a replica's state, and a client has a client's"),
         }
     }
 }
 
-/// A message in a model.
+/// A message that a node sends, with its destination.
 pub type Outgoing = (Destination, Message<Application>);
 
-/// Violations that are visible only in the step that causes them, as bits of `broken`.
+/// The violations that are visible only in the step that causes them, as bits of a node's `violations`.
 pub mod violation {
-    /// A reply to an update does not cover a record of it that the replier holds.
+    /// The timestamp of a reply does not cover a record that the replica holds for that update.
     pub const REPLY: u64 = 1;
     /// A timestamp of a node went down.
     pub const MONOTONE: u64 = 1 << 1;
-    /// A message left that claims more than was durable.
+    /// A replica sent a message that refers to records which were not durable yet.
     pub const DURABLE: u64 = 1 << 2;
     /// A record was journalled twice.
     pub const JOURNALLED_TWICE: u64 = 1 << 3;
-    /// A record of a forgotten identifier came in.
+    /// A replica logged a duplicate of an update whose identifier it had already forgotten.
     pub const LATE_DUPLICATE: u64 = 1 << 4;
     /// A replica did not answer a request that it could answer alone.
     pub const AVAILABLE: u64 = 1 << 5;
@@ -110,15 +118,15 @@ pub mod violation {
     pub const CLIENT_MESSAGE: u64 = 1 << 8;
     /// The timestamp of an answer does not cover the dependencies of the query.
     pub const FRESH: u64 = 1 << 9;
-    /// A reader took an update.
+    /// A read replica accepted an update.
     pub const READ_ONLY: u64 = 1 << 10;
     /// An update does not acknowledge exactly the finished requests.
     pub const ACKNOWLEDGED: u64 = 1 << 11;
     /// A request changed while it was in progress, or took the number of another one.
     pub const SAME_REQUEST: u64 = 1 << 12;
-    /// A client did not repeat a request, or sent it to the wrong replica.
+    /// A client did not retry a request, or sent it to the wrong replica.
     pub const RETRIED: u64 = 1 << 13;
-    /// A client was not told of a reply, or more than once.
+    /// A reply was reported to the application more than once, or not at all.
     pub const REPORTED: u64 = 1 << 14;
     /// A request was held back without need, or overtook one that it must follow.
     pub const NEEDLESS_WAIT: u64 = 1 << 15;
@@ -130,9 +138,9 @@ pub mod violation {
     pub const TIMERS: u64 = 1 << 18;
     /// Gossip did not carry exactly the records that its receiver may lack.
     pub const GOSSIP: u64 = 1 << 19;
-    /// The fragments of a message have another content than the message.
+    /// The fragments of a gossip message do not add up to that message.
     pub const FRAGMENTS: u64 = 1 << 20;
-    /// A replica did not take all that gossip brought.
+    /// A replica ignored records or acknowledgements in gossip that it should have accepted.
     pub const GOSSIP_ACCEPTED: u64 = 1 << 21;
     /// Lost state was not reported.
     pub const LOSS: u64 = 1 << 22;
@@ -142,27 +150,27 @@ pub mod violation {
     pub const BATCH: u64 = 1 << 24;
     /// A record stayed in a log although everyone was known to hold it.
     pub const COLLECTED: u64 = 1 << 25;
-    /// The state of a replica is not one that a replica can have.
+    /// The fields of a replica's state contradict each other.
     pub const MALFORMED: u64 = 1 << 26;
-    /// A request got another reply than it was due, or none.
+    /// A request got the wrong reply, or none.
     pub const REPLIED: u64 = 1 << 27;
-    /// A replica waits for the vote on ordered updates without a timer.
-    pub const VOTE_TIMER: u64 = 1 << 28;
-    /// A reply reports another decision or position than the record of its ordered update.
+    /// A replica waits for consensus without a running timer.
+    pub const CONSENSUS_TIMER: u64 = 1 << 28;
+    /// The decision or position in a reply differs from that in the record of the ordered update.
     pub const OUTCOME: u64 = 1 << 29;
     /// A reply reports an ordered update that is not chosen yet.
     pub const UNCHOSEN: u64 = 1 << 30;
-    /// A voter broke a promise, or reported one that it had not made.
+    /// An acceptor broke a promise, or reported one that it had not made.
     pub const PROMISE: u64 = 1 << 31;
-    /// A leader miscounted its votes, or an ordered update entered a log without a majority.
-    pub const MAJORITY: u64 = 1 << 32;
-    /// A replica led without a majority, or made a proposal that it must not make.
+    /// A leader miscounted its votes, or an ordered update entered a log without a quorum.
+    pub const QUORUM: u64 = 1 << 32;
+    /// A replica led without a quorum, or made a proposal that it must not make.
     pub const PROPOSAL: u64 = 1 << 33;
     /// A leader miscounted the barriers, or did not wait for them.
     pub const BARRIER: u64 = 1 << 34;
-    /// The reply to an immediate update left before all voters had the update.
+    /// The reply to an immediate update left before all acceptors had the update.
     pub const EVERYWHERE: u64 = 1 << 35;
-    /// A replica omitted a step of the vote that was due.
+    /// A replica omitted a consensus step that was due.
     pub const PROGRESS: u64 = 1 << 36;
     /// A reply left before enough replicas had its update.
     pub const REPLICATED: u64 = 1 << 37;
@@ -172,22 +180,23 @@ pub mod violation {
     pub const STATE_LOST: u64 = 1 << 39;
     /// A handler panicked.
     pub const PANIC: u64 = 1 << 40;
-    /// A replica did not trim or take a copy although it may, or the copy changed its place in the group.
-    pub const COPY: u64 = 1 << 41;
-    /// A replica accepted a group record that cannot follow its own.
-    pub const GROUP: u64 = 1 << 42;
-    /// An invalid command would have an effect, or a kept command would be displaced.
+    /// A replica failed to trim its log or to install a usable snapshot, or a snapshot changed its identity.
+    pub const SNAPSHOT: u64 = 1 << 41;
+    /// A replica accepted a configuration that cannot follow its own.
+    pub const CONFIGURATION: u64 = 1 << 42;
+    /// An invalid reconfiguration command would have an effect, or a pending command would be displaced.
     pub const COMMAND: u64 = 1 << 43;
-    /// A member kept other records for readers than its latest ones, or made a reader take a needless copy.
-    pub const READER: u64 = 1 << 44;
-    /// The store differs from the plain store.
+    /// A member cached the wrong records for read replicas, or made one fetch a snapshot needlessly.
+    pub const READ_REPLICA: u64 = 1 << 44;
+    /// The store differs from `ReferenceStore`, its sequential reference implementation.
     pub const STORE: u64 = 1 << 45;
-    /// A leader omitted a tick that was due, or let a client wait for two.
+    /// A leader omitted a tick (the ordered update that ends expired leases), or made a client wait for two
+    /// ticks in a row.
     pub const STOPWATCH: u64 = 1 << 46;
     /// A removed member, another epoch or a lost update had an effect.
     pub const EPOCH: u64 = 1 << 47;
     /// A replica forgot an identifier too early, or took an update of the wrong period.
     pub const PERIOD: u64 = 1 << 48;
-    /// A restore lost an update of its backup, or used a number again.
+    /// A restore lost an update of its backup, or reused a sequence number.
     pub const RESTORE: u64 = 1 << 49;
 }

@@ -1,10 +1,14 @@
-//! A replica of a model: the protocol's node, its disk and its ghost state.
+//! A replica in a model: the protocol's node, a simulated disk, and *ghost state* that only properties read.
+//!
+//! This module plays the part of the runtime. In one atomic step, it runs a handler, writes the journal and
+//! sends the messages. It also checks the *step properties*, which look at a single step, and remembers each
+//! failure as a bit of [`violation`].
 
 use super::{
-    ChangeRole, ChangeState, Clock, ClockState, FeedState, HandshakeState, MemberState, Outgoing,
-    ReaderState, Role,
+    ChangeRole, ChangeState, Clock, ClockState, FeedState, HandshakeState, LifeStage, Outgoing,
+    PermanentFault, ReadReplicaState,
     clock::observe_time,
-    group_step::GroupStep,
+    group_step::ReconfigurationStep,
     handshake::add_digests,
     panics,
     replica_step::{ReplicaStep, check_start_timers},
@@ -12,10 +16,10 @@ use super::{
     violation,
 };
 use crate::application::Application;
-use chinwag_models::mutants::{DriverMutation, EffectKind};
+use chinwag_models::mutants::{DriverBug, EffectKind};
 use chinwag_proto::{
-    Change, Destination, Effects, Event, Gossip, HeldReplies, Input, LogRecord, ManagerState,
-    Message, Order, RecordKey, Replica, ReplicaId, ReplicaManager, RequestId, Sender, Service,
+    Change, Destination, DurableState, Effects, Event, Gossip, HeldReplies, Input, LogRecord,
+    Message, Order, RecordKey, ReplicaId, ReplicaNode, ReplicaState, RequestId, Sender, Service,
     Steps, Timer, Timestamp,
 };
 use std::{
@@ -25,24 +29,24 @@ use std::{
 
 /// A replica of a model.
 #[derive(Clone, Debug)]
-pub struct ReplicaNode {
+pub struct ModelReplica {
     /// The protocol's node.
-    pub node: ReplicaManager,
+    pub node: ReplicaNode,
     /// How often the replica may crash; [`UNLIMITED`] for any number of times.
     pub crashes: u8,
     /// The bounds of the clock, if time passes in the model.
     pub clock: Option<Clock>,
-    /// Records that fit in one message.
+    /// The number of records that fit into one gossip message. Longer gossip is split into fragments.
     pub records_per_gossip_max: usize,
-    /// Whether ghost state records a repeated request for a forgotten update.
+    /// Whether the ghost state records that a duplicate of a forgotten update has arrived.
     pub tracks_late_duplicates: bool,
-    /// The disk.
-    pub driver: DriverMutation,
-    /// The lasting fault that the replica can have.
-    pub role: Role,
-    /// Is each step checked by itself?
+    /// The seeded bug, if any, in the code that calls the protocol's handlers and carries out their effects.
+    pub driver: DriverBug,
+    /// The permanent fault that the replica can have.
+    pub fault: PermanentFault,
+    /// Whether the step properties are checked.
     pub step_properties: bool,
-    /// Whether further inputs are tried after each step.
+    /// Whether further inputs are tried on a clone of the state after each step: see `trials/mod.rs`.
     pub trials: bool,
     /// How many replicas must have an update before its client gets the reply.
     pub ack_replicas: u16,
@@ -50,9 +54,9 @@ pub struct ReplicaNode {
     pub subscribers: bool,
     /// Whether the replica asks its peers after a restart whether it has lost state.
     pub handshakes: bool,
-    /// Whether the model has a reader.
-    pub has_reader: bool,
-    /// The changes of the members, if the model has any.
+    /// Whether the model has a read replica.
+    pub has_read_replica: bool,
+    /// The replica's part in the reconfigurations, if the model has any.
     pub changes: Option<ChangeRole>,
 }
 
@@ -65,19 +69,19 @@ pub const UNLIMITED: u8 = u8::MAX;
 
 /// The state of a replica in a model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct ReplicaNodeState {
+pub struct ModelReplicaState {
     /// The state of the protocol.
-    pub state: ManagerState<Application>,
-    /// The replica on the disk, recovered from the journal.
-    pub disk: Replica<Application>,
-    /// Changes that are not in the journal yet. Only a faulty driver has any.
+    pub state: ReplicaState<Application>,
+    /// The state that the replica would recover from its journal after a crash.
+    pub disk: DurableState<Application>,
+    /// Changes that are not in the journal yet. This is empty unless a seeded bug delays the writes.
     pub unwritten: Vec<Change<Application>>,
     /// Crashes left.
     pub crashes: u8,
-    /// The stage in its life.
-    pub member_state: MemberState,
-    /// A copy of its disk that may come back.
-    pub backup: Option<Box<Replica<Application>>>,
+    /// Whether the replica runs normally, runs from an old disk, or has stopped permanently.
+    pub life_stage: LifeStage,
+    /// An old copy of the disk, to which the replica may be rolled back.
+    pub backup: Option<Box<DurableState<Application>>>,
     /// Timers that the replica needs, but that no handler has started. They never fire. The state lists
     /// these and not the running ones, because a running timer without a purpose would multiply the states.
     pub stopped_timers: Vec<Timer>,
@@ -87,38 +91,37 @@ pub struct ReplicaNodeState {
     pub feed: Option<Box<FeedState>>,
     /// The state for handshakes, if the model has them.
     pub handshake: Option<Box<HandshakeState>>,
-    /// The state for the exchange with a reader, if the model has one.
-    pub reader: Option<Box<ReaderState>>,
-    /// The state for changes of the members, if the model has any.
+    /// The state for the exchange with a read replica, if the model has one.
+    pub polling: Option<Box<ReadReplicaState>>,
+    /// The state for reconfigurations, if the model has any.
     pub changes: Option<Box<ChangeState>>,
     /// The clock, if time passes in the model.
     pub clock: Option<Box<ClockState>>,
-    /// Ghost: the replica is a reader, and has installed a copy.
-    pub has_copied: bool,
-    /// Ghost state: the peers that have already got the current gossip. Another copy adds nothing in a
-    /// model where messages stay in the network.
+    /// Ghost: the replica has installed a snapshot as a read replica.
+    pub has_fetched_snapshot: bool,
+    /// Ghost: one bit for each peer to which the current gossip was already sent. Sending it again adds
+    /// nothing in a model where messages stay in the network.
     pub gossiped_to: u16,
-    /// Ghost: every record that it ever logged.
+    /// Ghost: every record that the replica has ever logged, including the discarded ones.
     pub received: BTreeMap<RecordKey, Arc<LogRecord<Application>>>,
-    /// Ghost: identifiers that left its deduplication table.
+    /// Ghost: the identifiers that the replica has *forgotten*, that is, removed from its executed operation
+    /// table.
     pub forgotten: BTreeSet<RequestId>,
-    /// Ghost: an update that it had forgotten was requested once more, and refused.
-    pub late: bool,
-    /// Ghost: properties broken in a step.
+    /// Ghost: a duplicate of an update arrived after the replica had forgotten its identifier.
+    pub saw_late_duplicate: bool,
+    /// Ghost: the step properties that this replica has violated, as bits of [`violation`].
     pub violations: u64,
     /// Ghost: the message of a handler that has panicked, or of the first trial that has failed.
     pub failure: Option<Box<str>>,
 }
 
-impl ReplicaNodeState {
+impl ModelReplicaState {
     /// Compares a reply to an ordered update with the log. Returns the bits of the violated step properties.
     pub fn check_outcome(&self, sent: &Message<Application>) -> u64 {
         let Message::UpdateReply { id, ts, decided } = sent else { return 0 };
-        match self
-            .received
-            .values()
-            .find(|r| r.origin == ReplicaId::SEQUENCER && r.update.id == *id)
-        {
+        let is_ordered = |r: &LogRecord<Application>| r.origin == ReplicaId::SEQUENCER;
+
+        match self.received.values().find(|r| is_ordered(r) && r.update.id == *id) {
             Some(r) if (Some(&r.update.op), &r.ts) != (decided.as_ref(), ts) => violation::OUTCOME,
             None if decided.is_some() => violation::UNCHOSEN,
             Some(_) | None => 0,
@@ -142,66 +145,71 @@ impl ReplicaNodeState {
                 }
             }
         }
-        let was = &before.state.replica;
-        let is = &self.state.replica;
-        let forgotten = was.executed().map(|(id, _)| id).filter(|id| !is.has_executed(*id));
+
+        let old = &before.state.durable;
+        let new = &self.state.durable;
+        let forgotten = old.executed().map(|(id, _)| id).filter(|id| !new.has_executed(*id));
         self.forgotten.extend(forgotten);
+
         let rows =
             before.state.causal.timestamp_table.iter().zip(&self.state.causal.timestamp_table);
-        let monotone = is.replica_ts().covers(was.replica_ts())
-            && is.value_ts().covers(was.value_ts())
-            && (is.epoch() > was.epoch() || rows.into_iter().all(|(was, is)| is.covers(was)));
+        let monotone = new.replica_ts().covers(old.replica_ts())
+            && new.value_ts().covers(old.value_ts())
+            && (new.epoch() > old.epoch() || rows.into_iter().all(|(old, new)| new.covers(old)));
         if !monotone {
             self.violations |= violation::MONOTONE;
         }
     }
 }
 
-impl ReplicaNode {
-    /// The first state.
-    pub fn start(&self) -> ReplicaNodeState {
+impl ModelReplica {
+    /// Returns the initial state of the replica, with an empty disk.
+    pub fn start(&self) -> ModelReplicaState {
         let empty = self.empty_disk();
         let new_feed = || Box::new(FeedState::new(self.node.rules(), self.node.membership.zero()));
-        let mut local = ReplicaNodeState {
+        let mut local = ModelReplicaState {
             state: self.node.start(empty.clone(), &mut Effects::default()),
             disk: empty,
             unwritten: Vec::new(),
             crashes: self.crashes,
-            member_state: match self.role {
-                Role::Removed => MemberState::Lost,
-                Role::None | Role::Failing | Role::OldCopy => MemberState::Up,
+            life_stage: match self.fault {
+                PermanentFault::Removed => LifeStage::Lost,
+                PermanentFault::None | PermanentFault::Failing | PermanentFault::OldCopy => {
+                    LifeStage::Up
+                }
             },
             backup: None,
             stopped_timers: Vec::new(),
             held_replies: None,
             feed: self.subscribers.then(new_feed),
             handshake: self.handshakes.then(Box::default),
-            reader: None,
+            polling: None,
             changes: self.changes.map(|role| Box::new(role.start(self.node.id))),
             clock: self
                 .clock
                 .map(|own| Box::new(ClockState { steps: own.steps, ..Default::default() })),
-            has_copied: false,
+            has_fetched_snapshot: false,
             gossiped_to: 0,
             received: BTreeMap::new(),
             forgotten: BTreeSet::new(),
-            late: false,
+            saw_late_duplicate: false,
             violations: 0,
             failure: None,
         };
+
         self.restart_from_disk(&mut local);
         local
     }
 
-    /// One handler, its journal and its sends: one atomic step.
+    /// Runs one handler and writes its journal atomically. Returns the next state and the messages to send.
     pub fn step(
         &self,
-        local: &ReplicaNodeState,
+        local: &ModelReplicaState,
         input: Input<Application>,
-    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
         self.without_panic(local, || {
             let (mut next, mut sends) = self.in_state(local).handle(local, input);
-            self.in_state(&next).serve_reader(&mut next, &mut sends);
+            self.in_state(&next).answer_polls(&mut next, &mut sends);
             (next, sends)
         })
     }
@@ -209,17 +217,17 @@ impl ReplicaNode {
     /// Runs a step. After a panic, the replica has its earlier state and remembers the violation.
     pub(super) fn without_panic(
         &self,
-        local: &ReplicaNodeState,
-        step: impl FnOnce() -> (ReplicaNodeState, Vec<Outgoing>),
-    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+        local: &ModelReplicaState,
+        step: impl FnOnce() -> (ModelReplicaState, Vec<Outgoing>),
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
         panics::catch(self.step_properties, step).unwrap_or_else(|message| {
             let violations = local.violations | violation::PANIC;
-            (ReplicaNodeState { violations, failure: Some(message), ..local.clone() }, Vec::new())
+            (ModelReplicaState { violations, failure: Some(message), ..local.clone() }, Vec::new())
         })
     }
 
-    pub(super) fn empty_disk(&self) -> Replica<Application> {
-        Replica::empty(self.node.membership.replicas.into())
+    pub(super) fn empty_disk(&self) -> DurableState<Application> {
+        DurableState::empty(self.node.membership.replicas.into())
     }
 
     /// Returns the other members.
@@ -229,77 +237,90 @@ impl ReplicaNode {
 
     fn handle(
         &self,
-        local: &ReplicaNodeState,
+        local: &ModelReplicaState,
         input: Input<Application>,
-    ) -> (ReplicaNodeState, Vec<Outgoing>) {
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
         if self.step_properties
             && local.violations != 0
             && local.received.len() > FAULTY_RECORDS_MAX
         {
             return (local.clone(), Vec::new());
         }
-        if local.member_state == MemberState::Lost {
+        if local.life_stage == LifeStage::Lost {
             return (local.clone(), Vec::new());
         }
+
         let mut next = local.clone();
         let mut fx = Effects::default();
+        // The runtime handles or drops some messages before they reach the protocol.
         if self.on_removal_message(&mut next, &input, &mut fx.sends)
-            || self.on_copy_message(&mut next, &input, &mut fx.sends)
-            || self.on_reader_message(&mut next, &input, &mut fx.sends)
+            || self.on_snapshot_message(&mut next, &input, &mut fx.sends)
+            || self.on_poll_message(&mut next, &input, &mut fx.sends)
         {
             return (next, fx.sends);
         }
+
         let from = match input {
             Input::Message(Sender::Replica(node), _) => Some(node),
             _ => None,
         };
-        let Some(input) = self.with_entry(local, input) else { return (next, fx.sends) };
+        let Some(input) = self.resolve_sender(local, input) else { return (next, fx.sends) };
         if let Input::Message(sender, message) = &input
             && !self.admit(&mut next, *sender, message, &mut fx.sends)
         {
             return (next, fx.sends);
         }
-        next.late |= self.tracks_late_duplicates && is_late_duplicate(local, &input);
+
+        next.saw_late_duplicate |= self.tracks_late_duplicates && is_late_duplicate(local, &input);
         let node = &self.node;
         fx.append(self.driver.replica(node, &mut next.state, input.clone()));
         fx.assert_no_panic();
+
         let before = &local.state;
         let after = &next.state;
-        // These properties of steps know only the founding members.
+        // The checks in `replica_step.rs` assume that the members never change.
         if self.step_properties && self.changes.is_none() {
             next.violations |= ReplicaStep { node, before, input: &input, after, fx: &fx }.check();
         }
+
         next.stopped_timers = stopped_timers(node, &next.state, &fx, |timer| {
             let was_needed = match timer {
-                Timer::Gossip { to } => node.members(&before.replica).is_member(to),
+                Timer::Gossip { to } => node.members(&before.durable).is_member(to),
                 Timer::Order | Timer::Retry { .. } => node.awaits_order(before),
             };
             was_needed && !local.stopped_timers.contains(&timer) && input != Input::Timer(timer)
         });
         self.observe_changes(local, &mut next, &input, &fx);
         if let Some(feed) = &mut next.feed {
-            feed.note(&fx.processed, &next.state.replica);
+            feed.note(&fx.processed, &next.state.durable);
         }
-        let found_out = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
+
+        // Make the step durable before any message leaves.
+        let has_detected_loss =
+            fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
         self.journal(&mut next, &fx.journal);
         add_digests(&mut next, &fx.journal);
         self.note_recent(&mut next, &fx.journal);
+
         self.withhold(&mut next, &mut fx.sends);
-        if local.member_state == MemberState::Restored && found_out {
-            next.member_state = MemberState::Lost;
+        if local.life_stage == LifeStage::Restored && has_detected_loss {
+            next.life_stage = LifeStage::Lost;
         }
         if self.serves_old_copy(local) {
             return (next, Vec::new());
         }
         let mut sends = self.fragment(fx.sends, &mut next.violations);
+
+        // Update the ghost state, and run the checks that depend on it.
         next.observe(local, &fx.journal);
         if self.step_properties && self.changes.is_some() {
             next.violations |=
-                GroupStep { node, before: local, after: &next, journal: &fx.journal }.check();
+                ReconfigurationStep { node, before: local, after: &next, journal: &fx.journal }
+                    .check();
         }
         if self.trials
             && next.violations == 0
-            && let Err((bit, failure)) = Trial::of(self, &local.state, &input, &next).check()
+            && let Err((bit, failure)) = Trial::new(self, &local.state, &input, &next).check()
         {
             next.violations |= bit;
             next.failure = Some(failure.into());
@@ -307,8 +328,9 @@ impl ReplicaNode {
         observe_time(local, &mut next, &input);
         next.violations |= self.check_sends(local, &next, &input, &sends);
         next.gossiped_to = self.gossiped_to(local, &next, &input, &sends);
+
         self.hold_replies(&mut next, &mut sends);
-        self.address(&next, &mut sends);
+        self.resolve_destinations(&next, &mut sends);
         if let (Some(from), Input::Message(_, Message::Gossip(gossip))) = (from, &input) {
             sends.extend(self.catch_up_after(&mut next, from, gossip));
             self.join_after(&mut next, gossip);
@@ -317,15 +339,16 @@ impl ReplicaNode {
     }
 
     /// Returns the timers that may be running, each with whether the replica has a reason to act on it.
-    pub fn timers(&self, local: &ReplicaNodeState) -> Vec<(Timer, bool)> {
+    pub fn timers(&self, local: &ModelReplicaState) -> Vec<(Timer, bool)> {
         let this = self.in_state(local);
         let node = &this.node;
         let must_discard =
             super::replica_step::limits_discards(node) && node.has_records_to_discard(&local.state);
         let is_due = |timer| match timer {
-            Timer::Gossip { to } => node.has_reason(&local.state, to) || must_discard,
+            Timer::Gossip { to } => node.should_gossip(&local.state, to) || must_discard,
             Timer::Order | Timer::Retry { .. } => node.awaits_order(&local.state),
         };
+
         let all = gossip_timers(node, &local.state).chain([Timer::Order]);
         let acts = local.is_active() && self.accepts_updates(local);
         let running = all.filter(|timer| acts && !local.stopped_timers.contains(timer));
@@ -333,57 +356,61 @@ impl ReplicaNode {
     }
 
     /// Returns the running timers on which the replica has a reason to act.
-    pub fn due_timers(&self, local: &ReplicaNodeState) -> impl Iterator<Item = Timer> + use<> {
+    pub fn due_timers(&self, local: &ModelReplicaState) -> impl Iterator<Item = Timer> + use<> {
         self.timers(local).into_iter().filter_map(|(timer, is_due)| is_due.then_some(timer))
     }
 
     /// Starts the replica from its disk.
-    pub(super) fn restart_from_disk(&self, next: &mut ReplicaNodeState) {
+    pub(super) fn restart_from_disk(&self, next: &mut ModelReplicaState) {
         let node = &self.node;
         let mut fx = Effects::default();
         next.state = self.driver.start(node, next.disk.clone(), &mut fx);
         if self.step_properties {
             next.violations |= check_start_timers(node, &next.state, &fx);
         }
+
         next.stopped_timers = stopped_timers(node, &next.state, &fx, |_| false);
         next.held_replies =
             (self.ack_replicas > 1).then(|| HeldReplies::new(node.id, self.ack_replicas));
-        next.reader = self.has_reader.then(Box::default);
+        next.polling = self.has_read_replica.then(Box::default);
         if let Some(feed) = &mut next.feed {
-            feed.restart(&next.state.replica);
+            feed.restart(&next.state.durable);
         }
     }
 
-    /// Holds and releases replies as a host does, and checks that enough replicas have their updates.
-    fn hold_replies(&self, next: &mut ReplicaNodeState, sends: &mut Vec<Outgoing>) {
+    /// Holds each reply until `ack_replicas` replicas have its update, as the runtime does, and checks that
+    /// none is released earlier.
+    fn hold_replies(&self, next: &mut ModelReplicaState, sends: &mut Vec<Outgoing>) {
         let Some(held) = &mut next.held_replies else { return };
         let state = &next.state;
         if held.ack_replicas() != self.ack_replicas {
             next.violations |= violation::REPLICATED;
         }
-        if self.driver != DriverMutation::Drops(EffectKind::Holds) {
+
+        if self.driver != DriverBug::Drops(EffectKind::Holds) {
             sends.retain(|(_, message)| match message {
                 Message::UpdateReply { id, ts, .. } => !held.hold(*id, ts, (), state),
                 _ => true,
             });
         }
         sends.extend(held.release(state, |()| true));
-        // A reply leaves once, and the runtime can drop those that still wait.
+
+        // Check on a clone that no reply is released twice, and that the waiting ones can be dropped.
         let mut rest = held.clone();
-        let is_repeated = !rest.release(state, |()| false).is_empty();
-        if is_repeated || rest != HeldReplies::new(self.node.id, self.ack_replicas) {
+        let is_released_twice = !rest.release(state, |()| false).is_empty();
+        if is_released_twice || rest != HeldReplies::new(self.node.id, self.ack_replicas) {
             next.violations |= violation::REPLICATED;
         }
+
         for (_, message) in sends {
             let Message::UpdateReply { ts, .. } = message else { continue };
-            let has_it = |id: &ReplicaId| {
+            let has_update = |id: &ReplicaId| {
                 let is_me = *id == self.node.id;
                 let known = &state.causal.timestamp_table[id.index()];
-                if is_me { state.replica.replica_ts() } else { known }.covers(ts)
+                if is_me { state.durable.replica_ts() } else { known }.covers(ts)
             };
-            if self.node.members(&state.replica).places().filter(has_it).count()
-                < self.ack_replicas.into()
-            {
+            let holders = self.node.members(&state.durable).entries().filter(has_update).count();
+            if holders < self.ack_replicas.into() {
                 next.violations |= violation::REPLICATED;
             }
         }
@@ -391,19 +418,20 @@ impl ReplicaNode {
 
     /// Stops the replica between two steps, and starts it again from its disk.
     ///
-    /// How long it is down does not matter: messages wait, or never come.
-    pub fn crash(&self, local: &ReplicaNodeState) -> ReplicaNodeState {
+    /// The downtime needs no modelling, because the network can delay or lose any message anyway.
+    pub fn crash(&self, local: &ModelReplicaState) -> ModelReplicaState {
         self.without_panic(local, || (self.in_state(local).restarted(local), Vec::new())).0
     }
 
-    fn restarted(&self, local: &ReplicaNodeState) -> ReplicaNodeState {
+    fn restarted(&self, local: &ModelReplicaState) -> ModelReplicaState {
         let mut next = local.clone();
         next.unwritten.clear();
         if let Some(changes) = &mut next.changes {
             changes.told_by.clear();
-            changes.wants_copy = false;
+            changes.wants_snapshot = false;
         }
         next.gossiped_to = 0;
+
         self.restart_from_disk(&mut next);
         self.begin_handshake(&mut next);
         if local.crashes != UNLIMITED {
@@ -412,15 +440,17 @@ impl ReplicaNode {
         next
     }
 
+    /// Returns one bit for each peer that needs no further gossip: either this step has sent it gossip, or an
+    /// earlier step did and nothing that affects the message has changed since.
     fn gossiped_to(
         &self,
-        before: &ReplicaNodeState,
-        next: &ReplicaNodeState,
+        before: &ModelReplicaState,
+        next: &ModelReplicaState,
         input: &Input<Application>,
         sends: &[Outgoing],
     ) -> u16 {
-        let was = &before.state;
-        let is = &next.state;
+        let old = &before.state;
+        let new = &next.state;
         let timer = |to| *input == Input::Timer(Timer::Gossip { to });
         let sent = |to| {
             sends
@@ -428,78 +458,84 @@ impl ReplicaNode {
                 .any(|(d, m)| *d == Destination::Replica(to) && matches!(m, Message::Gossip(_)))
         };
         let pulled = matches!(input, Input::Message(_, Message::Pull { .. }));
-        let same = |to: usize| {
-            was.replica.replica_ts() == is.replica.replica_ts()
-                && was.replica.epoch() == is.replica.epoch()
-                && was.replica.trimmed() == is.replica.trimmed()
-                && was.epoch_by_peer[to] == is.epoch_by_peer[to]
-                && was.causal.timestamp_table[to] == is.causal.timestamp_table[to]
-                && (!self.node.relays || was.causal.timestamp_table == is.causal.timestamp_table)
-                && was.causal.pending_acks[to] >= is.causal.pending_acks[to]
+
+        let is_unchanged = |to: usize| {
+            old.durable.replica_ts() == new.durable.replica_ts()
+                && old.durable.epoch() == new.durable.epoch()
+                && old.durable.trimmed() == new.durable.trimmed()
+                && old.epoch_by_peer[to] == new.epoch_by_peer[to]
+                && old.causal.timestamp_table[to] == new.causal.timestamp_table[to]
+                && (!self.node.relays || old.causal.timestamp_table == new.causal.timestamp_table)
+                && old.causal.pending_acks[to] >= new.causal.pending_acks[to]
         };
-        let peers = self.node.members(&is.replica).places();
-        peers.fold(0, |said, to| {
+
+        let mut peers = 0;
+        for to in self.node.members(&new.durable).entries() {
             let index = to.index();
-            let says = timer(to) || sent(to) && !pulled;
-            let keeps = before.gossiped_to >> index & 1 == 1 && same(index);
-            said | u16::from(says || keeps) << index
-        })
+            let is_sent_now = timer(to) || sent(to) && !pulled;
+            let is_still_current = before.gossiped_to >> index & 1 == 1 && is_unchanged(index);
+            peers |= u16::from(is_sent_now || is_still_current) << index;
+        }
+        peers
     }
 
-    /// Applies the journal to the disk, as the handler wrote it.
-    fn journal(&self, next: &mut ReplicaNodeState, journal: &[Change<Application>]) {
+    /// Applies the changes of a step to the disk, unless a seeded bug drops or delays them.
+    fn journal(&self, next: &mut ModelReplicaState, journal: &[Change<Application>]) {
         let rules = self.node.rules();
         for change in std::mem::take(&mut next.unwritten) {
             next.disk.commit(rules, &change);
         }
+
         for change in journal {
             let dropped = match (self.driver, change) {
-                (DriverMutation::LosesSyncedWrites, Change::Log { records, .. }) => {
-                    records.len() == 1
-                }
-                (DriverMutation::SkipsBarrier, Change::RaiseBarrier { .. })
-                | (DriverMutation::SkipsViews, Change::Join { .. }) => true,
+                (DriverBug::LosesSyncedWrites, Change::Log { records, .. }) => records.len() == 1,
+                (DriverBug::SkipsBarrier, Change::RaiseBarrier { .. })
+                | (DriverBug::SkipsViews, Change::JoinView { .. }) => true,
                 _ => false,
             };
             match self.driver {
-                DriverMutation::SendsBeforeSync => next.unwritten.push(change.clone()),
+                DriverBug::SendsBeforeSync => next.unwritten.push(change.clone()),
                 _ if dropped => {}
                 _ => self.driver.commit(&mut next.disk, rules, change),
             }
         }
     }
 
-    fn fragment(&self, sends: Vec<Outgoing>, broken: &mut u64) -> Vec<Outgoing> {
-        let mut whole = |(to, message)| match message {
-            Message::Gossip(gossip) => {
-                let mut cut = gossip.clone().fragments(self.records_per_gossip_max, |_| 1);
-                if self.driver == DriverMutation::Drops(EffectKind::Fragments) {
-                    cut.truncate(1);
-                }
-                if self.step_properties {
-                    *broken |= check_fragments(&gossip, &cut, self.records_per_gossip_max);
-                    // The search follows one size of fragments, but each size must work.
-                    if gossip.log.len() > 1 {
-                        for room in 1..=gossip.log.len() {
-                            *broken |= check_fragments(
-                                &gossip,
-                                &gossip.clone().fragments(room, |_| 1),
-                                room,
-                            );
-                        }
+    /// Splits each gossip message into fragments, and adds any mistake in the splitting to `violations`.
+    fn fragment(&self, sends: Vec<Outgoing>, violations: &mut u64) -> Vec<Outgoing> {
+        let mut fragmented = Vec::new();
+        for (to, message) in sends {
+            let Message::Gossip(gossip) = message else {
+                fragmented.push((to, message));
+                continue;
+            };
+
+            let mut parts = gossip.clone().fragments(self.records_per_gossip_max, |_| 1);
+            if self.driver == DriverBug::Drops(EffectKind::Fragments) {
+                parts.truncate(1);
+            }
+
+            if self.step_properties {
+                *violations |= check_fragments(&gossip, &parts, self.records_per_gossip_max);
+                // The search continues with only one fragment size, but every size must work.
+                if gossip.log.len() > 1 {
+                    for size in 1..=gossip.log.len() {
+                        let resized = gossip.clone().fragments(size, |_| 1);
+                        *violations |= check_fragments(&gossip, &resized, size);
                     }
                 }
-                cut.into_iter().map(|g| (to, Message::Gossip(g))).collect()
             }
-            other => vec![(to, other)],
-        };
-        sends.into_iter().flat_map(&mut whole).collect()
+
+            fragmented.extend(parts.into_iter().map(|part| (to, Message::Gossip(part))));
+        }
+        fragmented
     }
 
+    /// Returns the properties that the messages of a step violate, as bits of [`violation`].
     fn check_sends(
         &self,
-        before: &ReplicaNodeState,
-        next: &ReplicaNodeState,
+        before: &ModelReplicaState,
+        next: &ModelReplicaState,
         input: &Input<Application>,
         sends: &[Outgoing],
     ) -> u64 {
@@ -513,13 +549,13 @@ impl ReplicaNode {
                     if !records.all(|r| ts.covers(&r.ts)) {
                         found |= violation::REPLY;
                     }
-                    if !self.node.members(&before.state.replica).has_entry(self.node.id)
-                        && !before.state.replica.known(*id).executed
-                        && !before.state.replica.known(*id).waiting
+                    if !self.node.members(&before.state.durable).has_entry(self.node.id)
+                        && !before.state.durable.known(*id).executed
+                        && !before.state.durable.known(*id).waiting
                     {
                         found |= violation::READ_ONLY;
                     }
-                    if next.disk.count_of(self.node.id) < next.state.replica.count_of(self.node.id)
+                    if next.disk.count_of(self.node.id) < next.state.durable.count_of(self.node.id)
                     {
                         found |= violation::DURABLE;
                     }
@@ -530,6 +566,7 @@ impl ReplicaNode {
                 _ => {}
             }
         }
+
         if !self.serves_clients(before, input, sends) {
             found |= violation::AVAILABLE;
         }
@@ -539,15 +576,15 @@ impl ReplicaNode {
     /// Returns whether the replica serves all requests that it can serve alone.
     fn serves_clients(
         &self,
-        before: &ReplicaNodeState,
+        before: &ModelReplicaState,
         input: &Input<Application>,
         sends: &[Outgoing],
     ) -> bool {
-        let replica = &before.state.replica;
+        let replica = &before.state.durable;
         match input {
             Input::Message(_, Message::Update(update)) => {
                 let finished = replica.known(update.id).finished;
-                // An ordered update needs a majority.
+                // An ordered update needs a quorum.
                 let is_ordered = Application::order(&update.op) != Order::Causal;
                 finished
                     || is_ordered
@@ -567,8 +604,8 @@ impl ReplicaNode {
 
 /// Returns the timers that a replica needs after a step, and that neither still run nor were started.
 fn stopped_timers(
-    node: &ReplicaManager,
-    state: &ManagerState<Application>,
+    node: &ReplicaNode,
+    state: &ReplicaState<Application>,
     fx: &Effects<Application>,
     still_runs: impl Fn(Timer) -> bool,
 ) -> Vec<Timer> {
@@ -580,32 +617,33 @@ fn stopped_timers(
 }
 
 fn gossip_timers(
-    node: &ReplicaManager,
-    state: &ManagerState<Application>,
+    node: &ReplicaNode,
+    state: &ReplicaState<Application>,
 ) -> impl Iterator<Item = Timer> + use<> {
     let me = node.id;
-    node.members(&state.replica)
+    node.members(&state.durable)
         .members()
         .filter(move |to| *to != me)
         .map(|to| Timer::Gossip { to })
 }
 
-fn is_late_duplicate(local: &ReplicaNodeState, input: &Input<Application>) -> bool {
+fn is_late_duplicate(local: &ModelReplicaState, input: &Input<Application>) -> bool {
     match input {
         Input::Message(_, Message::Update(update)) => local.forgotten.contains(&update.id),
         _ => false,
     }
 }
 
-/// Returns whether the fragments have the same content as their message, and none claims more than it
-/// carries. Each has `records_max` records, and the last one can have fewer.
+/// Checks that the fragments add up to the whole message, and that only the last one claims more records than
+/// it carries. Each has `records_max` records, but the last can have fewer. Returns the violation's bit, or
+/// 0.
 fn check_fragments(
     whole: &Gossip<Application>,
-    cut: &[Gossip<Application>],
+    parts: &[Gossip<Application>],
     records_max: usize,
 ) -> u64 {
-    let Some((last, others)) = cut.split_last() else { return violation::FRAGMENTS };
-    let carries = |g: &Gossip<Application>| {
+    let Some((last, others)) = parts.split_last() else { return violation::FRAGMENTS };
+    let carried_ts = |g: &Gossip<Application>| {
         let mut ts = Timestamp::zero(whole.ts.len());
         for r in &g.log {
             ts.set(r.origin, r.key().seq);
@@ -613,14 +651,15 @@ fn check_fragments(
         ts
     };
     let is_part = |g: &Gossip<Application>| {
-        (g.complete, g.asks, &g.group) == (false, whole.asks, &whole.group)
+        (g.complete, g.asks, &g.configuration) == (false, whole.asks, &whole.configuration)
             && g.table.is_empty()
-            && g.ts == carries(g)
+            && g.ts == carried_ts(g)
             && g.log.len() == records_max
     };
+
     let rest = Gossip { log: last.log.clone(), ..whole.clone() };
-    let all = cut.iter().flat_map(|g| &g.log);
-    let holds = cut.iter().all(|g| g.log.len() <= records_max)
+    let all = parts.iter().flat_map(|g| &g.log);
+    let holds = parts.iter().all(|g| g.log.len() <= records_max)
         && others.iter().all(is_part)
         && *last == rest
         && all.eq(&whole.log);

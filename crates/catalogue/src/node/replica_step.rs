@@ -1,27 +1,30 @@
-//! The step properties of a replica. Each uses only one step: the state before and
-//! after it, the input and the effects.
+//! Checks each step of a replica against an independent description of what it should do. A check sees only
+//! one step: the states before and after it, the input and the effects. Each predicate's comment states the
+//! rule that it checks.
 //!
-//! `ReplicaNode` keeps the ghost state for properties over time.
+//! This module covers requests, gossip and garbage collection, and `vote_step.rs` covers consensus. A
+//! *partner* is a peer to which the replica gossips without being asked. A *pull* asks a peer for missing
+//! records. A record is *blocked* until its dependencies are applied.
 
 use super::{
     violation,
-    vote_step::{VoteStep, barrier},
+    vote_step::{ConsensusStep, barrier},
 };
 use crate::application::{Application, Value};
 use chinwag_proto::{
-    AppliedUpdate, Change, Destination, Effects, Event, Gossip, Input, LogRecord, ManagerState,
-    Message, Order, RecordKey, Refusal, ReplicaId, ReplicaManager, RequestId, Sender, Service,
-    Timer, Timestamp, Update,
+    AppliedUpdate, Change, Destination, Effects, Event, Gossip, Input, LogRecord, Message, Order,
+    RecordKey, Refusal, ReplicaId, ReplicaNode, ReplicaState, RequestId, Sender, Service, Timer,
+    Timestamp, Update,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
-type State = ManagerState<Application>;
+type State = ReplicaState<Application>;
 
 /// One step of a replica.
 #[derive(Clone, Copy)]
 pub struct ReplicaStep<'a> {
     /// The replica.
-    pub node: &'a ReplicaManager,
+    pub node: &'a ReplicaNode,
     /// The state before the step.
     pub before: &'a State,
     /// The input.
@@ -33,7 +36,7 @@ pub struct ReplicaStep<'a> {
 }
 
 impl ReplicaStep<'_> {
-    /// The properties that the step breaks, as bits of [`broken`].
+    /// Returns the properties that the step violates, as bits of [`violation`].
     pub fn check(&self) -> u64 {
         let invariants = [
             (self.replies_correctly() && self.keeps_queries(), violation::REPLIED),
@@ -50,12 +53,11 @@ impl ReplicaStep<'_> {
             (self.sends_full_batches(), violation::BATCH),
             (self.discards_all_it_can(), violation::COLLECTED),
             (self.timers_run(), violation::TIMERS),
-            (self.vote_timer_runs(), violation::VOTE_TIMER),
+            (self.consensus_timer_runs(), violation::CONSENSUS_TIMER),
         ];
-        invariants
-            .iter()
-            .filter(|(holds, _)| !holds)
-            .fold(VoteStep::check(self), |found, (_, invariant)| found | invariant)
+
+        let violated = invariants.iter().filter(|(holds, _)| !holds);
+        violated.fold(ConsensusStep::check(self), |found, (_, bit)| found | bit)
     }
 
     fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {
@@ -63,22 +65,23 @@ impl ReplicaStep<'_> {
         self.node.membership.members().filter(move |peer| *peer != me)
     }
 
+    /// Returns whether the replica has its own entry in timestamps, which a read replica lacks.
     fn has_entry(&self) -> bool {
         self.node.membership.has_entry(self.node.id)
     }
 
     /// Returns whether the timestamp counts more updates of this replica than the replica has.
-    pub(super) fn is_beyond(&self, ts: &Timestamp) -> bool {
-        self.has_entry() && ts.get(self.node.id) > self.before.replica.count_of(self.node.id)
+    pub(super) fn reveals_loss(&self, ts: &Timestamp) -> bool {
+        self.has_entry() && ts.get(self.node.id) > self.before.durable.count_of(self.node.id)
     }
 
-    /// Why an update must be refused, if it must.
+    /// Returns the reason for which a new update must be refused, or `None` if it must be accepted.
     fn refusal(&self, update: &Update<Application>) -> Option<Refusal> {
-        let replica = &self.before.replica;
+        let replica = &self.before.durable;
         let waits = !replica.value_ts().covers(&update.prev);
         if !self.has_entry() {
             Some(Refusal::ReadOnly)
-        } else if self.is_beyond(&update.prev) {
+        } else if self.reveals_loss(&update.prev) {
             Some(Refusal::MissingDependency)
         } else if waits && replica.pending_count() >= self.node.limits.pending_updates {
             Some(Refusal::Overloaded)
@@ -87,22 +90,24 @@ impl ReplicaStep<'_> {
         }
     }
 
-    /// A replica replies to every update, also to one that it knows already, and answers every query that its
-    /// value is new enough for. It refuses a request only for a reason.
+    /// A replica replies to every update, even to a duplicate, and answers every query whose dependencies it
+    /// has applied. It refuses a request only for the expected reason.
     fn replies_correctly(&self) -> bool {
+        // For each response to a request: whether it goes to the right client, and the reason of a refusal.
         let replies = |id: RequestId| {
             self.fx.sends.iter().filter_map(move |(to, message)| match message {
-                Message::UpdateReply { id: of, .. } | Message::QueryReply { id: of, .. }
-                    if *of == id =>
+                Message::UpdateReply { id: other, .. } | Message::QueryReply { id: other, .. }
+                    if *other == id =>
                 {
                     Some((*to == Destination::FrontEnd(id.client), None))
                 }
-                Message::Refused { id: of, reason } if *of == id => {
+                Message::Refused { id: other, reason } if *other == id => {
                     Some((*to == Destination::FrontEnd(id.client), Some(*reason)))
                 }
                 _ => None,
             })
         };
+
         match self.input {
             // `vote_step.rs` checks the replies to ordered updates.
             Input::Message(_, Message::Update(update))
@@ -111,8 +116,9 @@ impl ReplicaStep<'_> {
                 true
             }
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
-                let known = self.before.replica.known(update.id);
-                let expected = if (known.executed || known.waiting) && !self.node.is_reader() {
+                let known = self.before.durable.known(update.id);
+                let expected = if (known.executed || known.waiting) && !self.node.is_read_replica()
+                {
                     None
                 } else {
                     self.refusal(update)
@@ -122,7 +128,7 @@ impl ReplicaStep<'_> {
             Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
                 let waiting = &self.before.causal.waiting;
                 let is_full = waiting.len() >= self.node.limits.waiting_queries;
-                if self.before.replica.value_ts().covers(prev) {
+                if self.before.durable.value_ts().covers(prev) {
                     replies(*id).eq([(true, None)])
                 } else if is_full && !waiting.contains_key(id) {
                     replies(*id).eq([(true, Some(Refusal::Overloaded))])
@@ -139,51 +145,51 @@ impl ReplicaStep<'_> {
         let is_answered = |id: &RequestId| {
             let mut sent = self.fx.sends.iter();
             sent.any(
-                |(_, message)| matches!(message, Message::QueryReply { id: of, .. } if of == id),
+                |(_, message)| matches!(message, Message::QueryReply { id: other, .. } if other == id),
             )
         };
-        self.before
-            .causal
-            .waiting
-            .keys()
-            .all(|id| self.after.causal.waiting.contains_key(id) || is_answered(id))
+
+        let mut blocked = self.before.causal.waiting.keys();
+        blocked.all(|id| self.after.causal.waiting.contains_key(id) || is_answered(id))
     }
 
-    /// Is the state one that a replica can have, with its index of waiting updates?
+    /// The state is consistent, and its counters and indexes agree with the data that they describe.
     fn is_well_formed(&self) -> bool {
-        let replica = &self.after.replica;
+        let replica = &self.after.durable;
         replica.is_sound()
             && replica.pending_count() == replica.pending().count()
             && replica.executed().all(|(id, _)| replica.executed_in(id..=id).eq([id]))
             && replica.recently_executed_count() == replica.executed().count()
             && replica.log().map(|record| record.update.id.client).all(|client| {
                 let blocked = replica.pending().filter(|r| r.update.id.client == client);
-                replica.waiting_of(client).count() == blocked.count()
+                replica.pending_from(client).count() == blocked.count()
                     && replica.watermarks().any(|mark| mark == (client, replica.finished(client)))
             })
     }
 
-    /// A starting peer must have the records that it has confirmed, and those that it has made itself.
+    /// If a peer restarts, this replica expects it to have the records that it has acknowledged or created.
     fn expects_known_records(&self) -> bool {
         self.peers().all(|peer| {
             let expected = self.after.expected_at(peer);
             expected.covers(&self.after.causal.timestamp_table[peer.index()])
-                && expected.get(peer) >= self.after.replica.count_of(peer)
+                && expected.get(peer) >= self.after.durable.count_of(peer)
         })
     }
 
     /// A step without a durable change writes nothing, because each entry of the journal costs a sync.
     fn journals_only_changes(&self) -> bool {
-        self.fx.journal.is_empty() || self.before.replica != self.after.replica
+        self.fx.journal.is_empty() || self.before.durable != self.after.durable
     }
 
-    /// The runtime can drop each waiting request alone. No model has deadlines, so this is tried on a copy.
+    /// The runtime can drop a waiting request without affecting anything else. Requests have no deadlines in
+    /// a model, so the check tries this on a clone of the state.
     fn gives_up_requests(&self) -> bool {
-        let State { causal, sequencer, .. } = self.after;
+        let State { causal, consensus: sequencer, .. } = self.after;
         causal.waiting.keys().chain(sequencer.requests.keys()).all(|id| {
             let mut expected = self.after.clone();
             expected.causal.waiting.remove(id);
-            expected.sequencer.requests.remove(id);
+            expected.consensus.requests.remove(id);
+
             let mut state = self.after.clone();
             state.give_up(*id)
                 && !state.give_up(*id)
@@ -192,7 +198,7 @@ impl ReplicaStep<'_> {
         })
     }
 
-    /// A leader that has given up an immediate update prepares it no longer than until its next timeout.
+    /// A leader that has dropped an immediate update stops preparing it at its next timeout, at the latest.
     fn ends_barrier(&self, mut state: State, id: RequestId) -> bool {
         let prepares = |state: &State| barrier(state).is_some_and(|barrier| barrier.id == id);
         if prepares(&state) {
@@ -203,26 +209,28 @@ impl ReplicaStep<'_> {
 
     /// Returns whether a peer must get gossip although it has not asked for an acknowledgement.
     fn has_news(&self, state: &State, to: ReplicaId) -> bool {
-        // Without records, silence is harmless too, because a peer that needs the timestamp asks for it.
-        let is_needed = state.replica.log_len() > 0 || self.node.has_reason(state, to);
+        // With an empty log the replica may stay silent, because a peer that needs its timestamp asks for it.
+        let is_needed = state.durable.log_len() > 0 || self.node.should_gossip(state, to);
         self.node.partners.contains(&to) && is_needed && self.is_unconfirmed(state, to)
     }
 
-    /// Returns whether this peer may lack a record. For a relaying replica, every peer counts.
+    /// Returns whether `to` may lack a record. If this replica relays between its peers, returns whether any
+    /// peer may lack one.
     fn is_unconfirmed(&self, state: &State, to: ReplicaId) -> bool {
         let lacks = |peer: ReplicaId| {
-            !state.causal.timestamp_table[peer.index()].covers(state.replica.replica_ts())
+            !state.causal.timestamp_table[peer.index()].covers(state.durable.replica_ts())
         };
         lacks(to) || self.node.relays && self.peers().any(lacks)
     }
 
-    /// A timer sends gossip exactly if there is news or a requested acknowledgement. A replica owes an
-    /// acknowledgement only after a request, and until its next gossip.
+    /// The gossip timer sends a message if and only if there is news or an acknowledgement is owed. A replica
+    /// owes one from the moment when a peer asks for it until its next gossip to that peer.
     fn gossips_for_a_reason(&self) -> bool {
         let Self { before, after, .. } = *self;
         let has_reason = |state: &State, to: ReplicaId| {
             state.causal.pending_acks[to.index()] || self.has_news(state, to)
         };
+
         let sends_if_due = match self.input {
             Input::Timer(Timer::Gossip { to }) => {
                 let receivers = self.gossip().map(|(to, _)| to);
@@ -231,61 +239,67 @@ impl ReplicaStep<'_> {
             }
             _ => true,
         };
+
         sends_if_due
             && self.peers().all(|peer| {
                 let asks = self.accepted_gossip().is_some_and(|(from, g)| from == peer && g.asks);
                 let is_answered = self.gossip().any(|(to, _)| to == peer);
                 let is_owed = before.causal.pending_acks[peer.index()];
-                self.node.has_reason(after, peer) == has_reason(after, peer)
+                self.node.should_gossip(after, peer) == has_reason(after, peer)
                     && (is_owed || asks || !after.causal.pending_acks[peer.index()])
                     && (!is_owed || is_answered || has_reason(after, peer))
             })
     }
 
-    /// While its log is too long for one message, a replica keeps the timestamp of complete gossip that it
-    /// cannot learn from. Otherwise both sides would send the same first part forever.
+    /// If complete gossip claims records that this replica lacks, its timestamp cannot enter the timestamp
+    /// table. A replica whose own log is too long for one message remembers it in `claimed` instead, because
+    /// both sides would otherwise retransmit the start of their logs forever.
     fn remembers_claims(&self) -> bool {
         let mut claimed = self.before.claimed.clone();
         let limits = self.node.limits;
-        // A model that limits the bytes leaves room for no record.
+        // A model that limits the size of gossip sets the limit to one byte, which no record fits into.
         let room = if limits.gossip_bytes == 1 { 0 } else { limits.gossip_records };
-        let is_long = self.after.replica.log_len() > room;
+        let is_long = self.after.durable.log_len() > room;
+
         if let Some((from, gossip)) = self.accepted_gossip() {
-            if self.after.replica.replica_ts().covers(&gossip.ts) {
+            if self.after.durable.replica_ts().covers(&gossip.ts) {
                 claimed.remove(&from);
             } else if gossip.complete && is_long {
                 claimed.insert(from, gossip.ts.clone());
             }
         }
+
         self.after.claimed == claimed
     }
 
-    /// The records that were in the log before, or came in this step.
+    /// Returns the records that were in the log before the step, and those that the step has added.
     fn records(&self) -> impl Iterator<Item = Arc<LogRecord<Application>>> {
-        let came = self.fx.journal.iter().flat_map(|change| match change {
+        let added = self.fx.journal.iter().flat_map(|change| match change {
             Change::Log { records, .. } => records.as_slice(),
             _ => &[],
         });
-        self.before.replica.log().chain(came.cloned())
+        self.before.durable.log().chain(added.cloned())
     }
 
-    /// The value comes from the one before by the operations that ran, each with the dependencies and the
-    /// timestamp of its record. Not checked where an update has several records.
+    /// Applying this step's operations to the old value, each with the dependencies and timestamp of its
+    /// record, gives the new value. The check is skipped if an update has several records.
     fn computes_its_value(&self) -> bool {
-        let was = self.before.replica.value();
-        let is = self.after.replica.value();
-        let has_run = |r: &Arc<LogRecord<_>>| {
-            self.before.replica.record(r.key()).is_some()
-                && self.before.replica.pending().all(|waiting| waiting.key() != r.key())
+        let old = self.before.durable.value();
+        let new = self.after.durable.value();
+        let was_applied = |r: &Arc<LogRecord<_>>| {
+            self.before.durable.record(r.key()).is_some()
+                && self.before.durable.pending().all(|waiting| waiting.key() != r.key())
         };
-        let records: Vec<_> = self.records().filter(|r| !has_run(r)).collect();
+        let records: Vec<_> = self.records().filter(|r| !was_applied(r)).collect();
+
         let mut ids = BTreeSet::new();
-        let is_known = |id| self.before.replica.known(id).executed;
+        let is_known = |id| self.before.durable.known(id).executed;
         if records.iter().any(|r| is_known(r.update.id) || !ids.insert(r.update.id)) {
             return true;
         }
-        let mut value = was.clone();
-        for tag in is.order.iter().skip(was.order.len()) {
+
+        let mut value = old.clone();
+        for tag in new.order.iter().skip(old.order.len()) {
             let Some(record) = records.iter().find(|r| r.update.op.tag == *tag) else {
                 return false;
             };
@@ -298,21 +312,23 @@ impl ReplicaStep<'_> {
                 time_ms: record.update.time_ms,
             });
         }
+
         // `Service::settled` changes this value too, and has properties of its own.
-        value == *is || matches!(is.value, Value::Settled(_))
+        value == *new || matches!(new.value, Value::Settled(_))
     }
 
     /// Client requests do not exceed the limits. Updates from gossip were checked by another replica.
     fn keeps_limits(&self) -> bool {
-        let was = self.before;
-        let is = self.after;
+        let old = self.before;
+        let new = self.after;
         let limits = self.node.limits;
-        let pending = is.replica.pending_count();
+        let pending = new.durable.pending_count();
         let from_client = matches!(self.input, Input::Message(Sender::FrontEnd(_), _));
-        let ordered = is.sequencer.requests.len();
-        ordered <= limits.pending_updates.max(was.sequencer.requests.len())
-            && is.causal.waiting.len() <= limits.waiting_queries.max(was.causal.waiting.len())
-            && (!from_client || pending <= limits.pending_updates.max(was.replica.pending_count()))
+        let ordered = new.consensus.requests.len();
+
+        ordered <= limits.pending_updates.max(old.consensus.requests.len())
+            && new.causal.waiting.len() <= limits.waiting_queries.max(old.causal.waiting.len())
+            && (!from_client || pending <= limits.pending_updates.max(old.durable.pending_count()))
     }
 
     fn gossip(&self) -> impl Iterator<Item = (ReplicaId, &Gossip<Application>)> {
@@ -322,13 +338,14 @@ impl ReplicaStep<'_> {
         })
     }
 
-    /// A message of gossip carries each record that its receiver is not known to hold, the first ones of them
-    /// if there are too many, and no others. It claims all that the sender holds, and asks for an
-    /// acknowledgement as long as the sender cannot know that the receiver holds as much.
+    /// Gossip carries exactly the records that its receiver is not known to hold, or the first of them if
+    /// there are too many. It has the sender's replica timestamp, and asks for an acknowledgement until the
+    /// receiver is known to have caught up.
     fn gossip_is_exact(&self) -> bool {
-        let replica = &self.after.replica;
+        let replica = &self.after.durable;
         let limits = self.node.limits;
         let held = replica.replica_ts();
+
         self.gossip().all(|(to, gossip)| {
             let (known, max) = match self.input {
                 Input::Message(_, Message::Pull { replica_ts }) => {
@@ -343,6 +360,7 @@ impl ReplicaStep<'_> {
                 known.merge(claimed);
             }
             known.merge(replica.discarded());
+
             let lacking = replica.log().filter(|r| r.key().seq > known.get(r.origin)).count();
             let max = if limits.gossip_bytes == 1 { 1 } else { max };
             let keys: BTreeSet<_> = gossip.log.iter().map(|r| r.key()).collect();
@@ -353,22 +371,23 @@ impl ReplicaStep<'_> {
             });
             let table =
                 if self.node.relays { self.after.causal.timestamp_table.as_slice() } else { &[] };
+
             leaves_no_gap
                 && keys.len() == gossip.log.len()
                 && keys.len() == lacking.min(max)
                 && gossip.complete
                 && gossip.ts == *held
-                && gossip.group.is_founding()
+                && gossip.configuration.is_founding()
                 && gossip.asks == self.is_unconfirmed(self.after, to)
                 && gossip.table == table
         })
     }
 
-    /// Gossip from a peer, unless it shows that state was lost.
+    /// Returns the gossip that this step receives, unless it shows that this replica has lost state.
     fn accepted_gossip(&self) -> Option<(ReplicaId, &Gossip<Application>)> {
         match self.input {
             Input::Message(Sender::Replica(from), Message::Gossip(gossip))
-                if !self.is_beyond(&gossip.ts) =>
+                if !self.reveals_loss(&gossip.ts) =>
             {
                 Some((*from, gossip))
             }
@@ -376,78 +395,84 @@ impl ReplicaStep<'_> {
         }
     }
 
-    /// The replica accepts all records of gossip up to the first gap. A complete message without a gap also
-    /// shows the updates that its sender and others have. Requested acknowledgements are sent.
+    /// The replica accepts each origin's records up to the first missing one. If the message is complete and
+    /// nothing is missing, it also updates its timestamp table. It remembers a request for an
+    /// acknowledgement.
     fn accepts_gossip(&self) -> bool {
         let Some((from, gossip)) = self.accepted_gossip() else {
             return self.after.causal.timestamp_table == self.before.causal.timestamp_table;
         };
-        let mut reached = self.before.replica.replica_ts().clone();
+
+        let mut reached = self.before.durable.replica_ts().clone();
         for record in &gossip.log {
             if record.key().seq == reached.get(record.origin) + 1 {
                 reached.set(record.origin, record.key().seq);
             }
         }
+
         let mut table = self.before.causal.timestamp_table.clone();
         if gossip.complete && reached.covers(&gossip.ts) {
             table[from.index()].merge(&gossip.ts);
-            for (known, said) in table.iter_mut().zip(&gossip.table) {
-                known.merge(said);
+            for (known, reported) in table.iter_mut().zip(&gossip.table) {
+                known.merge(reported);
             }
         }
+
         let known = &self.before.causal.timestamp_table[from.index()];
         let is_old = known.covers(&gossip.ts) && *known != gossip.ts;
-        let answers = !gossip.asks || is_old || self.node.has_reason(self.after, from);
+        let answers = !gossip.asks || is_old || self.node.should_gossip(self.after, from);
         // Each change of the journal costs a sync.
         let is_empty = |change: &Change<_>| match change {
             Change::Log { records, .. } => records.is_empty(),
             _ => false,
         };
+
         !self.fx.journal.iter().any(is_empty)
-            && *self.after.replica.replica_ts() == reached
+            && *self.after.durable.replica_ts() == reached
             && self.after.causal.timestamp_table == table
             && answers
     }
 
-    /// A peer that knows more updates of this replica than the replica itself shows that the replica has
-    /// lost data. The replica reports it and ignores the message.
+    /// If a message refers to more of this replica's updates than the replica has, it has lost state. It must
+    /// report the loss and ignore the message.
     fn reports_loss(&self) -> bool {
-        let known = |id| {
-            let known = self.before.replica.known(id);
-            known.finished || known.executed || known.waiting
-        };
         let shows_loss = match self.input {
             Input::Message(Sender::Replica(_), Message::Gossip(gossip)) => {
-                self.is_beyond(&gossip.ts)
+                self.reveals_loss(&gossip.ts)
             }
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
-                !known(update.id) && self.is_beyond(&update.prev)
+                !super::vote_step::is_known(self.before, update.id)
+                    && self.reveals_loss(&update.prev)
             }
             _ => false,
         };
-        let own = self.before.replica.count_of(self.node.id);
+
+        let own = self.before.durable.count_of(self.node.id);
         let is_reported = self.fx.events.iter().any(|event| {
             matches!(event, Event::StateLost { known, remembered } if *remembered == own && *known > own)
         });
         shows_loss == is_reported && (!shows_loss || self.before == self.after)
     }
 
-    /// A replica requests the first missing dependency of a request from the replica that accepted it, and
-    /// answers such requests.
+    /// A replica pulls the first missing dependency of a request from its origin, and answers its peers'
+    /// pulls.
     fn pulls_missing_updates(&self) -> bool {
-        // The vote on ordered updates requests more: see `vote_step.rs`.
-        let is_vote = matches!(self.input, Input::Message(_, Message::Sequencing(_)));
-        if is_vote
-            || self.after.sequencer.offered.is_some()
-            || self.after.replica.votes().view.round > 0
+        // Consensus causes further pulls, which `vote_step.rs` checks.
+        let is_consensus = matches!(self.input, Input::Message(_, Message::Consensus(_)));
+        if is_consensus
+            || self.after.consensus.deferred_proposal.is_some()
+            || self.after.durable.acceptor().view.round > 0
         {
             return true;
         }
-        let held = self.before.replica.replica_ts();
+
+        let held = self.before.durable.replica_ts();
         let lacks = |prev: &Timestamp| {
             let missing = prev.entries().find(|(k, count)| *count > held.get(*k)).map(|(k, _)| k);
             missing.filter(|k| {
-                self.node.pulls && !self.node.is_reader() && self.peers().any(|peer| peer == *k)
+                self.node.pulls
+                    && !self.node.is_read_replica()
+                    && self.peers().any(|peer| peer == *k)
             })
         };
         let expected = match self.input {
@@ -461,11 +486,13 @@ impl ReplicaStep<'_> {
             }
             _ => None,
         };
+
         let pulls = self.fx.sends.iter().filter_map(|(to, message)| match message {
             Message::Pull { replica_ts } => Some((*to, replica_ts)),
             _ => None,
         });
-        let held = self.after.replica.replica_ts();
+
+        let held = self.after.durable.replica_ts();
         let is_answered = match self.input {
             Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
                 let answers = self.gossip().map(|(to, _)| to);
@@ -473,29 +500,32 @@ impl ReplicaStep<'_> {
             }
             _ => true,
         };
+
         is_answered && pulls.eq(expected.map(|origin| (Destination::Replica(origin), held)))
     }
 
-    /// Does this step record an update of a client?
+    /// Returns whether this step creates a record for a client's update.
     fn makes_record(&self) -> bool {
-        let count = |state: &State| state.replica.count_of(self.node.id);
+        let count = |state: &State| state.durable.count_of(self.node.id);
         matches!(self.input, Input::Message(Sender::FrontEnd(_), _))
             && count(self.after) > count(self.before)
     }
 
-    /// The update that fills a batch sends it to every partner that is not far behind.
+    /// When an update fills a batch, the replica gossips at once to every partner that is not far behind.
     fn sends_full_batches(&self) -> bool {
         let Input::Message(Sender::FrontEnd(_), Message::Update(_)) = self.input else {
             return true;
         };
+
         let unsent =
             self.before.causal.unsent + u32::from(self.makes_record() && self.node.batch > 0);
         let is_full = self.node.batch > 0 && unsent >= self.node.batch;
+
         let to: Vec<_> = self.gossip().map(|(to, _)| to).collect();
         if is_full {
             let is_near = |peer: &&ReplicaId| {
                 let known = &self.after.causal.timestamp_table[peer.index()];
-                let replica_ts = self.after.replica.replica_ts().entries();
+                let replica_ts = self.after.durable.replica_ts().entries();
                 let lag: u64 =
                     replica_ts.map(|(origin, n)| n.saturating_sub(known.get(origin))).sum();
                 lag <= self.node.limits.batch_lag
@@ -506,18 +536,19 @@ impl ReplicaStep<'_> {
         }
     }
 
-    /// Each record that is left in the log still waits here, or some peer is not known to hold it. If a
-    /// model limits the discards, each change discards one record, and the timer for gossip continues.
+    /// A record stays in the log only if it is blocked or a peer may lack it. If the model limits garbage
+    /// collection, each journal entry discards at most one record, and the gossip timer continues the work.
     fn discards_all_it_can(&self) -> bool {
-        let replica = &self.after.replica;
+        let replica = &self.after.durable;
         if limits_discards(self.node) {
-            let count = |state: &State| state.replica.discarded().counts().sum::<u64>();
+            let count = |state: &State| state.durable.discarded().counts().sum::<u64>();
             let changes = self.fx.journal.iter().filter(|c| matches!(c, Change::Discard { .. }));
             let discarded = count(self.after) - count(self.before);
             if discarded > 0 || !matches!(self.input, Input::Timer(Timer::Gossip { .. })) {
                 return discarded <= changes.count() as u64;
             }
         }
+
         replica.log().map(|record| record.key()).all(|key| {
             let lacks = |peer: ReplicaId| {
                 self.after.causal.timestamp_table[peer.index()].get(key.origin) < key.seq
@@ -536,30 +567,33 @@ impl ReplicaStep<'_> {
         restarts && self.fx.cancel_timers.is_empty()
     }
 
-    /// A step starts the timer of the vote if a wait for the vote begins, or goes on after a timeout.
-    fn vote_timer_runs(&self) -> bool {
+    /// A step starts the consensus timer if the replica begins to wait for consensus, or still waits after a
+    /// timeout.
+    fn consensus_timer_runs(&self) -> bool {
         let has_fired = *self.input == Input::Timer(Timer::Order);
         let still_runs = self.node.awaits_order(self.before) && !has_fired;
-        still_runs || starts_vote_timer(self.node, self.after, self.fx)
+        still_runs || starts_consensus_timer(self.node, self.after, self.fx)
     }
 }
 
-/// Returns whether the replica discards only one record with each change.
-pub(super) fn limits_discards(node: &ReplicaManager) -> bool {
+/// Returns whether garbage collection is limited to one record for each journal entry.
+pub(super) fn limits_discards(node: &ReplicaNode) -> bool {
     node.limits.discard_records == 1 || node.limits.discard_bytes == 1
 }
 
-/// Returns whether the effects start the timer of the vote, if the state needs it.
-fn starts_vote_timer(node: &ReplicaManager, state: &State, fx: &Effects<Application>) -> bool {
+/// Returns whether the effects start the consensus timer, or the state does not need it.
+fn starts_consensus_timer(node: &ReplicaNode, state: &State, fx: &Effects<Application>) -> bool {
     !node.awaits_order(state) || fx.start_timers.contains(&Timer::Order)
 }
 
-/// Does a replica that starts begin to gossip to every peer, and to wait for an unfinished vote?
-pub fn check_start_timers(node: &ReplicaManager, state: &State, fx: &Effects<Application>) -> u64 {
-    if !starts_vote_timer(node, state, fx) {
-        return violation::VOTE_TIMER;
+/// Checks that a starting replica starts a gossip timer for every peer, and the consensus timer if a round is
+/// unfinished. Returns the violation's bit, or 0.
+pub fn check_start_timers(node: &ReplicaNode, state: &State, fx: &Effects<Application>) -> u64 {
+    if !starts_consensus_timer(node, state, fx) {
+        return violation::CONSENSUS_TIMER;
     }
-    let mut peers = node.members(&state.replica).members().filter(|peer| *peer != node.id);
+
+    let mut peers = node.members(&state.durable).members().filter(|peer| *peer != node.id);
     if peers.all(|to| fx.start_timers.contains(&Timer::Gossip { to })) {
         0
     } else {

@@ -1,62 +1,71 @@
-//! Timestamps, logs, tables and the journal.
+//! Invariants of a replica's bookkeeping: its timestamps, its log, its tables and its journal.
+//!
+//! A timestamp has one *entry* for each member. The *replica timestamp* counts the records that a replica has
+//! received, and the *value timestamp* those that it has applied. A record is *blocked* while it waits for
+//! its dependencies. An identifier is *forgotten* once it has left the executed operation table.
 
 use super::step_properties::holds_in_steps;
 use crate::{
-    node::{Goal, ReplicaNodeState, violation},
+    node::{Goal, ModelReplicaState, violation},
     view::View,
 };
 use chinwag_proto::{RecordKey, ReplicaId, Timestamp};
 
-/// Timestamps have one entry for each founding member until the members change. Tables have one row
-/// for each entry, and the value agrees with the deduplication table.
+/// Timestamps have one entry for each founding member until the members change. Tables have one row for each
+/// entry, and the value agrees with the executed operation table.
 /// See `docs/properties.md#replica-state-is-well-formed`.
 pub fn is_well_formed(view: &View<'_>) -> bool {
     let entries = usize::from(view.constants.membership.replicas);
     holds_in_steps(view, violation::MALFORMED)
-        && view.replicas.iter().all(|(_, m)| {
-            let replica = &m.state.replica;
-            let table = &m.state.causal.timestamp_table;
+        && view.replicas.iter().all(|(_, node)| {
+            let replica = &node.state.durable;
+            let table = &node.state.causal.timestamp_table;
             let has_lengths = replica.value_ts().len() == entries
                 && replica.replica_ts().len() == entries
                 && replica.log().all(|r| r.ts.len() == entries && r.update.prev.len() == entries);
-            let membership =
-                replica.group().map_or(view.constants.membership, |group| group.membership());
-            (has_lengths || m.changes.is_some())
+            let membership = replica
+                .configuration()
+                .map_or(view.constants.membership, |current| current.membership());
+
+            (has_lengths || node.changes.is_some())
                 && table.len() == usize::from(membership.replicas)
                 && replica.executed().all(|(_, ts)| replica.value_ts().covers(&ts))
         })
 }
 
-/// No timestamp counts updates that its replica has not recorded.
+/// No timestamp counts more updates of a replica than that replica has recorded.
 /// See `docs/properties.md#timestamps-refer-only-to-existing-updates`.
 pub fn timestamps_count_existing_updates(view: &View<'_>) -> bool {
-    let issued = |k: ReplicaId, m: &ReplicaNodeState, ts: &Timestamp| {
-        // After its removal, the numbers of a member continue with a gap or with another member.
-        !view.constants.membership.has_entry(k)
-            || m.changes.as_ref().is_some_and(|state| state.goal != Goal::Member)
-            || ts.get(k) <= m.state.replica.replica_ts().get(k)
+    let issued = |id: ReplicaId, node: &ModelReplicaState, ts: &Timestamp| {
+        // After a member's removal, its entry skips sequence numbers or passes to another member.
+        !view.constants.membership.has_entry(id)
+            || node.changes.as_ref().is_some_and(|state| state.goal != Goal::Member)
+            || ts.get(id) <= node.state.durable.replica_ts().get(id)
     };
+
     let honest = view.constants.honest_clients;
-    let replicas = view.replica_pairs().all(|((_, a), (k, m))| {
-        let replica = &a.state.replica;
-        let log = replica.log().all(|r| !honest || issued(k, m, &r.update.prev));
-        issued(k, m, replica.replica_ts())
-            && (!honest || issued(k, m, replica.value_ts()))
-            && a.state.causal.timestamp_table.iter().all(|row| issued(k, m, row))
+    let replicas = view.replica_pairs().all(|((_, a), (id, node))| {
+        let replica = &a.state.durable;
+        let log = replica.log().all(|r| !honest || issued(id, node, &r.update.prev));
+        issued(id, node, replica.replica_ts())
+            && (!honest || issued(id, node, replica.value_ts()))
+            && a.state.causal.timestamp_table.iter().all(|row| issued(id, node, row))
             && log
     });
-    let clients = view.client_replica_pairs().all(|(c, k, m)| !honest || issued(k, m, &c.state.ts));
+    let clients =
+        view.client_replica_pairs().all(|(c, id, node)| !honest || issued(id, node, &c.state.ts));
+
     replicas && clients
 }
 
 /// The timestamp of a record contains the updates that its client had seen, and the record itself. It
-/// contains nothing else, except for ordered updates if a barrier was raised.
+/// contains nothing else, unless its replica had promised to place new records after an immediate update.
 /// See `docs/properties.md#an-updates-timestamp-is-its-dependencies-plus-itself`.
 pub fn timestamp_is_dependencies_plus_itself(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| {
-        m.records().all(|r| {
+    view.replicas.iter().all(|(_, node)| {
+        node.records().all(|r| {
             let RecordKey { origin, seq } = r.key();
-            r.update.prev.get(origin) < seq && r.is_stamped()
+            r.update.prev.get(origin) < seq && r.has_valid_timestamp()
         })
     })
 }
@@ -66,7 +75,7 @@ pub fn timestamp_is_dependencies_plus_itself(view: &View<'_>) -> bool {
 /// See `docs/properties.md#timestamps-are-unique`.
 pub fn timestamps_are_unique(view: &View<'_>) -> bool {
     view.all_pairs().all(|(a, b)| {
-        // Equal timestamps have equal weights, which are faster to compare.
+        // Equal timestamps have equal weights (sums of their entries), which are faster to compare.
         let others: Vec<_> = b.records().map(|s| (s.ts.weight(), s)).collect();
         a.received.iter().all(|(key, r)| b.received.get(key).is_none_or(|same| same == r))
             && a.records().all(|r| {
@@ -81,18 +90,20 @@ pub fn timestamps_are_unique(view: &View<'_>) -> bool {
 pub fn value_within_log(view: &View<'_>) -> bool {
     view.replicas
         .iter()
-        .all(|(_, m)| m.state.replica.replica_ts().covers(m.state.replica.value_ts()))
+        .all(|(_, node)| node.state.durable.replica_ts().covers(node.state.durable.value_ts()))
 }
 
-/// A replica has received exactly the updates in its replica timestamp. Its log contains those that
-/// collection has not passed, and the blocked ones.
+/// A replica has received exactly the records that its replica timestamp counts. Its log contains those that
+/// garbage collection has not reached yet, and the blocked ones.
 /// See `docs/properties.md#the-log-has-no-gaps`.
 pub fn log_has_no_gaps(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| {
-        let replica = &m.state.replica;
+    view.replicas.iter().all(|(_, node)| {
+        let replica = &node.state.durable;
         let replica_ts = replica.replica_ts();
-        let gone = replica.discarded();
+        let discarded = replica.discarded();
+
         let complete = replica_ts.entries().all(|(origin, count)| {
+            // Step over the sequence numbers that were skipped deliberately, such as those of a lost member.
             let gaps = || replica.gaps().iter().filter(move |gap| gap.origin == origin);
             let next =
                 |seq| gaps().fold(seq, |seq, gap| if gap.last == seq { gap.end } else { seq }) + 1;
@@ -101,10 +112,12 @@ pub fn log_has_no_gaps(view: &View<'_>) -> bool {
                 let key = RecordKey { origin, seq };
                 let logged = replica.record(key).is_some();
                 let is_blocked = replica.pending().any(|r| r.key() == key);
-                m.received.contains_key(&key) && logged == (seq > gone.get(origin) || is_blocked)
+                node.received.contains_key(&key)
+                    && logged == (seq > discarded.get(origin) || is_blocked)
             })
         });
-        complete && m.received.keys().all(|key| key.seq <= replica_ts.get(key.origin))
+
+        complete && node.received.keys().all(|key| key.seq <= replica_ts.get(key.origin))
     })
 }
 
@@ -117,42 +130,41 @@ pub fn timestamps_are_monotonic(view: &View<'_>) -> bool {
 /// A peer has all updates that the timestamp table lists for it, and this replica has them, too.
 /// See `docs/properties.md#a-replica-never-overestimates-the-data-of-a-peer`.
 pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
-    view.replica_pairs().all(|((_, a), (j, b))| {
-        let Some(known) = a.state.causal.timestamp_table.get(j.index()) else { return true };
+    view.replica_pairs().all(|((_, a), (peer, b))| {
+        let Some(known) = a.state.causal.timestamp_table.get(peer.index()) else { return true };
         // The row can belong to an earlier or a later member with this entry.
-        let is_its_row = a
-            .state
-            .replica
-            .group()
-            .map_or(b.state.replica.member_epoch().generation == 0, |group| {
-                b.changes.is_none() || group.name_of(j) == b.member_name()
+        let configuration = a.state.durable.configuration();
+        let is_its_row = configuration
+            .map_or(b.state.durable.member_epoch().generation == 0, |configuration| {
+                b.changes.is_none() || configuration.name_of(peer) == b.member_name()
             });
-        (!is_its_row || b.state.replica.replica_ts().covers(known))
-            && a.state.replica.replica_ts().covers(known)
+
+        (!is_its_row || b.state.durable.replica_ts().covers(known))
+            && a.state.durable.replica_ts().covers(known)
     })
 }
 
-/// A record is discarded only after every replica that needs it has it. No replica keeps records for a
-/// reader. Trimmed records do not count as discarded here.
+/// A record is discarded only after every replica that needs it has it. No replica keeps records for a read
+/// replica. Trimmed records do not count as discarded here.
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
-    view.replica_pairs().all(|((_, a), (j, b))| {
-        !view.waits_for(j)
+    view.replica_pairs().all(|((_, a), (peer, b))| {
+        !view.waits_for(peer)
             || a.has_removed(b)
-            || b.state.replica.replica_ts().covers(a.state.replica.everywhere())
+            || b.state.durable.replica_ts().covers(a.state.durable.everywhere())
     })
 }
 
 /// Discarded records are applied.
 /// See `docs/properties.md#a-log-record-is-discarded-only-after-it-is-applied`.
 pub fn discarded_is_applied(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| {
-        let ran = m.applied();
-        let replica = &m.state.replica;
-        let gone = |r: &&crate::view::Record| replica.record(r.key()).is_none();
-        m.records()
-            .filter(gone)
-            .all(|r| ran.contains(r.update.op.tag) && replica.value_ts().covers(&r.ts))
+    view.replicas.iter().all(|(_, node)| {
+        let applied = node.applied();
+        let replica = &node.state.durable;
+        let discarded = |r: &&crate::view::Record| replica.record(r.key()).is_none();
+        node.records()
+            .filter(discarded)
+            .all(|r| applied.contains(r.update.op.tag) && replica.value_ts().covers(&r.ts))
     })
 }
 
@@ -162,9 +174,9 @@ pub fn replies_cover(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::REPLY)
 }
 
-/// A reader takes no update: it has no entry to count it in.
-/// See `docs/properties.md#a-reader-records-no-updates`.
-pub fn reader_makes_no_record(view: &View<'_>) -> bool {
+/// A read replica accepts no update, because it has no entry in which to count it.
+/// See `docs/properties.md#a-read-replica-records-no-updates`.
+pub fn read_replica_makes_no_record(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::READ_ONLY)
 }
 
@@ -174,10 +186,10 @@ pub fn durable_before_sent(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::DURABLE)
 }
 
-/// The journal reproduces the replica from an empty one.
+/// Replaying the journal on an empty replica gives the replica's current durable state.
 /// See `docs/properties.md#the-journal-reproduces-the-replica`.
 pub fn journal_reproduces_replica(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| m.disk == m.state.replica)
+    view.replicas.iter().all(|(_, node)| node.disk == node.state.durable)
 }
 
 /// The replica replies to every update, and to every query whose dependencies it has applied, without
@@ -187,22 +199,22 @@ pub fn isolated_replica_serves(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::AVAILABLE)
 }
 
-/// However often an update is requested of one replica, it makes one record of it.
+/// A replica creates at most one record for an update, however often the client retries it there.
 /// See `docs/properties.md#a-replica-records-an-update-once`.
 pub fn one_record_each(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(i, m)| {
-        let own = || m.records().filter(|r| r.origin == *i).map(|r| r.update.id);
+    view.replicas.iter().all(|(i, node)| {
+        let own = || node.records().filter(|r| r.origin == *i).map(|r| r.update.id);
         own().collect::<std::collections::BTreeSet<_>>().len() == own().count()
     })
 }
 
-/// The log is a set: nothing is written twice.
+/// No record is written to the journal twice.
 /// See `docs/properties.md#a-record-is-journalled-once`.
 pub fn journalled_once(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::JOURNALLED_TWICE)
 }
 
-/// No record of a forgotten identifier comes in.
+/// A replica never logs a record of an update whose identifier it has forgotten.
 /// See `docs/properties.md#a-late-duplicate-is-never-applied-again`.
 pub fn late_duplicate_is_not_applied(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::LATE_DUPLICATE)

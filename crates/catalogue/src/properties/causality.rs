@@ -1,4 +1,7 @@
-//! Properties of applied updates: which, in which order, and how often.
+//! Properties that say which updates a replica applies, in which order, and how often.
+//!
+//! A *tag* identifies an update within a model. One update has several records if its client retried it at
+//! several replicas.
 
 use crate::{
     application::{FENCE, Tags},
@@ -7,13 +10,15 @@ use crate::{
 };
 use chinwag_proto::{ReplicaId, Timestamp};
 
-/// An executed record is covered, a covered record is executed, and nothing else is in the timestamp.
+/// A replica has applied every received record that its value timestamp covers. That timestamp contains
+/// nothing but these records and deliberately skipped sequence numbers.
 /// See `docs/properties.md#the-value-contains-exactly-the-updates-that-its-timestamp-covers`.
 pub fn value_matches_timestamp(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| {
-        let replica = &m.state.replica;
-        let ran = m.applied();
-        let covered = || m.records().filter(|r| replica.value_ts().covers(&r.ts));
+    view.replicas.iter().all(|(_, node)| {
+        let replica = &node.state.durable;
+        let applied = node.applied();
+        let covered = || node.records().filter(|r| replica.value_ts().covers(&r.ts));
+
         let mut merged = view.constants.membership.zero();
         for r in covered() {
             merged.merge(&r.ts);
@@ -21,7 +26,8 @@ pub fn value_matches_timestamp(view: &View<'_>) -> bool {
         for gap in replica.gaps() {
             merged.set(gap.origin, merged.get(gap.origin).max(gap.end));
         }
-        covered().all(|r| ran.contains(r.update.op.tag)) && merged == *replica.value_ts()
+
+        covered().all(|r| applied.contains(r.update.op.tag)) && merged == *replica.value_ts()
     })
 }
 
@@ -29,16 +35,20 @@ pub fn value_matches_timestamp(view: &View<'_>) -> bool {
 /// exempt.
 /// See `docs/properties.md#timestamps-are-causally-closed`.
 pub fn timestamps_are_closed(view: &View<'_>) -> bool {
+    if !view.constants.honest_clients {
+        return true;
+    }
+
     let closed = |ts: &Timestamp, r: &Record| ts.get(r.origin) != r.key().seq || ts.covers(&r.ts);
-    // Behind a barrier, a client learns a position before the dependencies of that position are decided.
+    // Ordered records are exempt for clients. While an immediate update is being prepared, a reply can name
+    // its position before the leader has decided its dependencies.
     let is_causal = |r: &&Record| r.origin != ReplicaId::SEQUENCER;
-    !view.constants.honest_clients
-        || view
-            .replica_pairs()
-            .all(|((_, a), (_, b))| b.records().all(|r| closed(a.state.replica.value_ts(), r)))
-            && view
-                .client_replica_pairs()
-                .all(|(c, _, m)| m.records().filter(is_causal).all(|r| closed(&c.state.ts, r)))
+
+    let mut replicas = view.replica_pairs();
+    let mut clients = view.client_replica_pairs();
+    replicas.all(|((_, a), (_, b))| b.records().all(|r| closed(a.state.durable.value_ts(), r)))
+        && clients
+            .all(|(c, _, node)| node.records().filter(is_causal).all(|r| closed(&c.state.ts, r)))
 }
 
 /// A replica applies an update after all updates in its dependencies.
@@ -49,8 +59,9 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
         let further =
             b.records().filter(|r| a.received.get(&r.key()).is_none_or(|same| **same != **r));
         let mut unapplied: Vec<_> = a.records().chain(further).collect();
-        // A fence has no effect, so the order of the applied operations omits it.
+        // A fence, the no-op with which a leader fills a position, never appears among the applied updates.
         unapplied.retain(|r| r.update.op.tag != FENCE && !a.has_skipped(r));
+
         a.order().iter().all(|tag| {
             let mut applied = own.iter().filter(|r| r.update.op.tag == *tag);
             let ordered =
@@ -61,7 +72,8 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
     })
 }
 
-/// Causal order, checked by the actions of the clients and without timestamps.
+/// A replica applies an update after all updates that its client had written, read or been told about. This
+/// checks causal order without relying on the protocol's timestamps.
 /// See `docs/properties.md#updates-are-applied-after-everything-their-clients-had-seen`.
 pub fn execution_respects_client_dependencies(view: &View<'_>) -> bool {
     applied_after(view, |cause| cause.own.union(cause.read).union(cause.told))
@@ -69,15 +81,16 @@ pub fn execution_respects_client_dependencies(view: &View<'_>) -> bool {
 
 /// Returns whether every replica applied the updates of each client after the updates in `past`.
 pub(super) fn applied_after(view: &View<'_>, past: fn(&Dependencies) -> Tags) -> bool {
-    view.client_replica_pairs().all(|(client, _, manager)| {
+    view.client_replica_pairs().all(|(client, _, node)| {
         client.dependencies.iter().all(|cause| {
-            let order = manager.order();
+            let order = node.order();
             let Some(at) = order.iter().position(|tag| *tag == cause.tag) else { return true };
-            // An acknowledged update is applied although its dependencies are lost with a member.
-            let mut own = manager.records().filter(|r| r.update.op.tag == cause.tag);
+
+            // As an exception, an update is applied without dependencies that were lost with a member.
+            let mut own = node.records().filter(|r| r.update.op.tag == cause.tag);
             past(cause).is_subset(order[..at].iter().copied().collect())
-                || manager.changes.is_some()
-                    && own.any(|r| manager.state.replica.has_lost(&r.update.prev))
+                || node.changes.is_some()
+                    && own.any(|r| node.state.durable.has_lost(&r.update.prev))
         })
     })
 }
@@ -85,15 +98,18 @@ pub(super) fn applied_after(view: &View<'_>, past: fn(&Dependencies) -> Tags) ->
 /// No replica applies an operation twice, however often it was sent.
 /// See `docs/properties.md#an-update-is-applied-at-most-once`.
 pub fn at_most_once(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| m.applied().0.count_ones() as usize == m.order().len())
+    view.replicas
+        .iter()
+        .all(|(_, node)| node.applied().0.count_ones() as usize == node.order().len())
 }
 
-/// A record that does not wait any more belongs to an operation that ran.
+/// Every received update is applied or waits for its dependencies, so none is dropped as a false duplicate.
 /// See `docs/properties.md#no-update-is-mistaken-for-another`.
 pub fn no_false_duplicate(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| {
-        let ran = m.applied();
-        let waiting = Tags::from_iter(m.state.replica.pending().map(|r| r.update.op.tag));
-        m.records().all(|r| ran.contains(r.update.op.tag) || waiting.contains(r.update.op.tag))
+    view.replicas.iter().all(|(_, node)| {
+        let applied = node.applied();
+        let waiting = Tags::from_iter(node.state.durable.pending().map(|r| r.update.op.tag));
+        node.records()
+            .all(|r| applied.contains(r.update.op.tag) || waiting.contains(r.update.op.tag))
     })
 }

@@ -1,34 +1,37 @@
-//! An invariant and a bound for each field of the durable state. A test fails if a field has no row here.
+//! Checks that no field of a replica's durable state is wrong or grows without limit. Each field has an
+//! invariant and a bound in the table below, and a test fails if a field is missing from it.
 //!
-//! The invariants compare the fields with the records that the replica has ever received, which only the
-//! ghost state has.
+//! The invariants compare the fields with all records that the replica has ever received. The replica
+//! discards these, but the model keeps them as *ghost state*. The fields' own comments explain their terms.
 
 use crate::{
     application::{Application, Tags},
-    node::ReplicaNodeState,
+    node::ModelReplicaState,
     view::{Record, View},
 };
 use chinwag_proto::{
-    ClientId, MEMBERS_MAX, Replica, ReplicaId, Timestamp, encoding, rules::STANDARD,
+    ClientId, DurableState, MEMBERS_MAX, ReplicaId, Timestamp, encoding, rules::STANDARD,
 };
 
-/// Returns the paths of the fields of [`Replica`] that have an invariant and a bound.
+/// Returns the paths of the fields of [`DurableState`] that have an invariant and a bound.
 pub fn checked_paths() -> impl Iterator<Item = &'static str> {
     FIELDS.iter().flat_map(|field| field.paths).copied()
 }
 
+/// The checks for one field, or for several fields that belong together.
 struct Field {
-    /// The paths in [`Replica`].
+    /// The paths in [`DurableState`].
     paths: &'static [&'static str],
     /// Holds after each step.
-    invariant: fn(&Durable<'_>) -> bool,
+    invariant: fn(&Inspected<'_>) -> bool,
     /// Holds at the end of a run.
-    bound: fn(&Durable<'_>) -> bool,
+    bound: fn(&Inspected<'_>) -> bool,
 }
 
-struct Durable<'a> {
-    replica: &'a Replica<Application>,
-    ghost: &'a ReplicaNodeState,
+/// The durable state of one replica, with the ghost state against which it is checked.
+struct Inspected<'a> {
+    replica: &'a DurableState<Application>,
+    ghost: &'a ModelReplicaState,
     applied: Vec<&'a Record>,
 }
 
@@ -61,12 +64,10 @@ const FIELDS: &[Field] = &[
     Field {
         paths: &["causal.log.records", "causal.log.bytes"],
         invariant: |d| {
+            let sizes =
+                d.replica.log().flat_map(|r| encoding::size::<Application, _>(&r.update.op));
             d.replica.log().all(|r| d.ghost.received.get(&r.key()) == Some(&r))
-                && d.replica.log_bytes()
-                    == d.replica
-                        .log()
-                        .flat_map(|r| encoding::size::<Application, _>(&r.update.op))
-                        .sum::<usize>()
+                && d.replica.log_bytes() == sizes.sum::<usize>()
         },
         bound: |d| d.replica.log_len() == d.replica.pending_count(),
     },
@@ -81,7 +82,8 @@ const FIELDS: &[Field] = &[
     Field {
         paths: &["causal.log.gaps"],
         invariant: |d| d.ghost.records().all(|r| !d.ghost.has_skipped(r)),
-        // Each change closes or opens each entry at most once, and a restore skips positions.
+        // A gap is a range of skipped sequence numbers. Each reconfiguration adds at most one for each
+        // member's entry, and a restore adds one more for the ordered updates.
         bound: |d| d.replica.gaps().len() as u64 <= d.changes() * (d.entries() as u64 + 1),
     },
     Field {
@@ -93,8 +95,8 @@ const FIELDS: &[Field] = &[
                         || d.may_forget(r)
                 })
         },
-        // `convergence.rs` has the bound for clients. Nobody repeats a tick or an expiry, so the next one
-        // must end it.
+        // `convergence.rs` has the bound for real clients. The replicas' own updates, which end leases and
+        // expire values, are never retried. Each must therefore displace the identifier of the previous one.
         bound: |d| {
             let clients = || d.replica.executed().map(|(id, _)| id.client);
             let is_bounded = |client: ClientId| {
@@ -135,11 +137,11 @@ const FIELDS: &[Field] = &[
         },
     },
     Field {
-        paths: &["membership_state.group", "membership_state.generation"],
+        paths: &["membership_state.configuration", "membership_state.generation"],
         invariant: |d| {
-            d.replica.group().is_none_or(|group| {
-                group.cut <= *d.replica.replica_ts()
-                    && d.ghost.member_name().is_none_or(|name| group.has_had(name))
+            d.replica.configuration().is_none_or(|configuration| {
+                configuration.cut <= *d.replica.replica_ts()
+                    && d.ghost.member_name().is_none_or(|name| configuration.was_ever_member(name))
             })
         },
         bound: |d| {
@@ -150,28 +152,26 @@ const FIELDS: &[Field] = &[
     Field {
         paths: &["membership_state.leave"],
         invariant: |d| {
-            let asked = d
-                .ghost
-                .changes
-                .as_ref()
-                .and_then(|state| Some((state.id, state.held_at_leave.as_ref()?)));
-            d.replica.leave().is_none()
+            let changes = d.ghost.changes.as_ref();
+            let asked = changes.and_then(|state| Some((state.id, state.held_at_leave.as_ref()?)));
+            d.replica.leave_request().is_none()
                 || d.ghost.has_removed(d.ghost)
                 || asked.is_some_and(|(id, held)| held.get(id) == d.replica.count_of(id))
         },
-        bound: |d| d.replica.leave().is_none(),
+        bound: |d| d.replica.leave_request().is_none(),
     },
     Field {
-        paths: &["votes.view", "votes.accepted", "votes.barrier"],
+        paths: &["acceptor.view", "acceptor.accepted", "acceptor.barrier"],
         invariant: |d| {
-            let votes = d.replica.votes();
+            let votes = d.replica.acceptor();
             let accepted = votes.accepted.as_ref().map_or(votes.view, |last| last.ballot.view);
             accepted <= votes.view
                 && [accepted.epoch(), votes.view.epoch()] == [d.replica.epoch(); 2]
         },
-        bound: |d| d.replica.votes().barrier <= d.replica.replica_ts().ordered(),
+        bound: |d| d.replica.acceptor().barrier <= d.replica.replica_ts().ordered(),
     },
-    // Only a host writes these. `node/handshake.rs` adds digests as a host does, but to the disk alone.
+    // Only the runtime writes these fields. `node/handshake.rs` adds digests too, but only to the model's
+    // disk.
     Field {
         paths: &["history", "causal.value.failures"],
         invariant: |d| d.replica.history.secret.is_none(),
@@ -203,16 +203,18 @@ pub fn large_fields(view: &View<'_>) -> Vec<String> {
     failures(view, "bound", |field, durable| (field.bound)(durable))
 }
 
-fn failures(view: &View<'_>, kind: &str, holds: fn(&Field, &Durable<'_>) -> bool) -> Vec<String> {
+fn failures(view: &View<'_>, kind: &str, holds: fn(&Field, &Inspected<'_>) -> bool) -> Vec<String> {
     let mut found = Vec::new();
     if !view.constants.durable_fields {
         return found;
     }
+
     for (id, ghost) in &view.replicas {
-        let replica = &ghost.state.replica;
+        let replica = &ghost.state.durable;
         let is_applied = |record: &&Record| replica.pending().all(|r| r.key() != record.key());
         let durable =
-            Durable { replica, ghost, applied: ghost.records().filter(is_applied).collect() };
+            Inspected { replica, ghost, applied: ghost.records().filter(is_applied).collect() };
+
         for field in FIELDS.iter().filter(|field| !holds(field, &durable)) {
             found.push(format!("{id:?} violates the {kind} of `{}`.", field.paths.join("` and `")));
         }
@@ -220,13 +222,13 @@ fn failures(view: &View<'_>, kind: &str, holds: fn(&Field, &Durable<'_>) -> bool
     found
 }
 
-impl Durable<'_> {
+impl Inspected<'_> {
     fn entries(&self) -> usize {
         self.ghost.state.causal.timestamp_table.len()
     }
 
     fn changes(&self) -> u64 {
-        self.replica.group().map_or(0, |group| group.changes)
+        self.replica.configuration().map_or(0, |configuration| configuration.changes)
     }
 
     /// Returns the least timestamp that covers these records and all gaps.
@@ -237,12 +239,15 @@ impl Durable<'_> {
         ts
     }
 
+    /// Returns whether replicas still keep the identifiers of the period that the record's update names.
     fn is_live(&self, record: &Record) -> bool {
-        self.replica.group().is_none_or(|group| group.is_live(&STANDARD, record.update.period))
+        self.replica
+            .configuration()
+            .is_none_or(|current| current.is_period_live(&STANDARD, record.update.period))
     }
 
-    /// Returns whether the period of an update has ended, or all members have an acknowledgement of it that
-    /// lasts as long as this period.
+    /// Returns whether the replica may forget the identifier of this record. Either its period has expired,
+    /// or all members have a later record of the same client and period that acknowledges it.
     fn may_forget(&self, record: &Record) -> bool {
         let is_proof = |later: &&Record| {
             later.update.id.client == record.update.id.client

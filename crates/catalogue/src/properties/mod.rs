@@ -1,8 +1,11 @@
 //! The properties of the protocol, one line each: scope, name and predicate. `docs/properties.md` explains
 //! them.
 //!
-//! The model checker and the simulator share this table. The simulator omits the step
-//! properties ([`is_step_property`]): it checks only the consequences of steps.
+//! The model checker and the simulator share this table. The simulator omits the properties for which
+//! [`is_step_property`] holds, because they need the details of each step or state that only a model has.
+//!
+//! A row with `Always` is an invariant. A row with `Sometimes` is a *witness*: a situation that a model must
+//! reach, to show that its invariants do not hold vacuously.
 
 pub mod absences;
 mod bookkeeping;
@@ -28,11 +31,12 @@ use crate::view::View;
 pub enum Scope {
     /// Each node by itself.
     Node,
-    /// Each two nodes.
+    /// Each pair of nodes.
     Pair,
     /// All nodes, when nothing is left to do.
     Idle,
-    /// All nodes, where a fair continuation ends: no new faults, everything delivered, gossip until silent.
+    /// All nodes at the end of a fair run, which injects no new faults, delivers every message and continues
+    /// until gossip stops.
     End,
 }
 
@@ -52,7 +56,7 @@ pub struct Property {
     pub name: &'static str,
     /// The kind of the property.
     pub kind: Kind,
-    /// The necessary part of the state.
+    /// The part of the state that the predicate reads.
     pub scope: Scope,
     /// The predicate.
     pub holds: fn(&View<'_>) -> bool,
@@ -101,12 +105,12 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Pair "a replica never overestimates the data of a peer"                               => bookkeeping::timestamp_table_is_sound;
     Always Pair "a log record is discarded only after every replica has it"                      => bookkeeping::discarded_is_everywhere;
     Always Node "a log record is discarded only after it is applied"                             => bookkeeping::discarded_is_applied;
-    Always Node "nothing stays blocked once its dependencies are met"                            => convergence::nothing_ready_is_blocked;
+    Always Node "nothing stays blocked once its dependencies are met"                            => convergence::nothing_stable_is_blocked;
     Always Pair "replicas with equal timestamps have equal values"                               => convergence::equal_timestamps_equal_values;
     Always Pair "replicas with equal updates give equal answers"                                 => convergence::equal_updates_equal_answers;
     Always Node "values have the properties of their service"                                    => convergence::service_invariants_hold;
     Always Node "a reply covers every record of its update"                                      => bookkeeping::replies_cover;
-    Always Node "a reader records no updates"                                                    => bookkeeping::reader_makes_no_record;
+    Always Node "a read replica records no updates"                                              => bookkeeping::read_replica_makes_no_record;
     Always Node "nothing is sent before it is durable"                                           => bookkeeping::durable_before_sent;
     Always Node "the journal reproduces the replica"                                             => bookkeeping::journal_reproduces_replica;
     Always Node "an isolated replica still serves clients"                                       => bookkeeping::isolated_replica_serves;
@@ -121,7 +125,7 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Node "a session's timestamp covers exactly its replies"                               => step_properties::sessions_cover_their_replies;
     Always Node "client requests never exceed a limit"                                           => step_properties::limits_are_kept;
     Always Node "a timer runs for each peer and each open request"                               => step_properties::timers_run;
-    Always Node "a timer runs while a replica waits for the vote"                                => step_properties::vote_timer_runs;
+    Always Node "a timer runs while a replica waits for consensus"                               => step_properties::consensus_timer_runs;
     Always Node "gossip carries exactly the records that a peer may lack"                        => step_properties::gossip_is_exact;
     Always Node "fragments have the same content as their message"                               => step_properties::fragments_match_their_message;
     Always Node "a replica accepts gossip up to the first gap"                                   => step_properties::gossip_is_accepted;
@@ -129,26 +133,26 @@ pub const PROPERTIES: &[Property] = properties! {
     Always Node "a replica requests missing updates at once"                                     => step_properties::missing_updates_are_fetched;
     Always Node "a full batch goes to every partner at once"                                     => step_properties::batches_are_sent;
     Always Node "a log record is discarded once every replica is known to have it"               => step_properties::logs_are_collected;
-    Always Node "a voter keeps its promises"                                                    => step_properties::promises_are_kept;
-    Always Node "a majority has accepted each recorded position"                                => step_properties::majority_has_accepted;
-    Always Node "a new leader completes the newest proposal of a majority"                      => step_properties::leaders_propose_correctly;
-    Always Node "an immediate update is proposed after all barriers are raised"                 => step_properties::barriers_are_awaited;
+    Always Node "an acceptor keeps its promises"                                                 => step_properties::promises_are_kept;
+    Always Node "a quorum has accepted each recorded position"                                   => step_properties::quorum_has_accepted;
+    Always Node "a new leader completes the newest proposal of a quorum"                         => step_properties::leaders_propose_correctly;
+    Always Node "an immediate update is proposed after all barriers are raised"                  => step_properties::barriers_are_awaited;
     Always Node "the reply to an immediate update waits for all members"                         => step_properties::immediate_replies_wait;
-    Always Node "the vote takes each step that is due"                                          => step_properties::vote_makes_progress;
-    Always Node "a reply waits until enough replicas have the update"                           => step_properties::replies_wait_for_replicas;
-    Always Node "a starting replica waits for the answers of its peers"                         => step_properties::starts_wait_for_answers;
-    Always Node "a replica stops if a peer knows that it has lost state"                        => step_properties::lost_state_stops_replicas;
-    Always Node "no handler panics"                                                             => step_properties::nothing_panics;
-    Always Pair "a leader and its voters agree on their votes"                                  => ordered::votes_agree;
-    Always Pair "higher ballots keep a chosen proposal"                                         => ordered::chosen_proposals_are_kept;
-    Always Pair "a ballot belongs to one proposal"                                              => ordered::ballots_are_unique;
-    Always Pair "a subscriber gets every update once and in order"                              => subscriptions::subscribers_get_every_update_once;
-    Always Pair "a settled update is applied everywhere"                                        => subscriptions::settled_updates_are_applied;
-    Always Pair "each epoch has one group"                                                      => changes::epochs_have_one_group;
-    Always Node "a group record makes one change"                                               => step_properties::groups_make_one_change;
-    Always Node "an invalid command has no effect"                                              => step_properties::invalid_commands_are_ignored;
-    Always Node "a reader takes a copy only if records are gone"                                => step_properties::readers_get_records;
-    Always Pair "one of two members can give the other a copy"                                  => absences::copies_are_possible;
+    Always Node "consensus takes each step that is due"                                          => step_properties::consensus_makes_progress;
+    Always Node "a reply waits until enough replicas have the update"                            => step_properties::replies_wait_for_replicas;
+    Always Node "a starting replica waits for the answers of its peers"                          => step_properties::starts_wait_for_answers;
+    Always Node "a replica stops if a peer knows that it has lost state"                         => step_properties::lost_state_stops_replicas;
+    Always Node "no handler panics"                                                              => step_properties::nothing_panics;
+    Always Pair "a leader and its acceptors agree on their votes"                                => ordered::votes_agree;
+    Always Pair "higher ballots keep a chosen proposal"                                          => ordered::chosen_proposals_are_kept;
+    Always Pair "a ballot belongs to one proposal"                                               => ordered::ballots_are_unique;
+    Always Pair "a subscriber gets every update once and in order"                               => subscriptions::subscribers_get_every_update_once;
+    Always Pair "a settled update is applied everywhere"                                         => subscriptions::settled_updates_are_applied;
+    Always Pair "each epoch has one configuration"                                               => changes::epochs_have_one_configuration;
+    Always Node "a reconfiguration makes one change"                                             => step_properties::configurations_make_one_change;
+    Always Node "an invalid command has no effect"                                               => step_properties::invalid_commands_are_ignored;
+    Always Node "a read replica takes a snapshot only if records are gone"                       => step_properties::read_replicas_get_records;
+    Always Pair "one of two members can give the other a snapshot"                               => absences::snapshots_are_usable;
     Always Pair "nothing expires early"                                                          => store::nothing_expires_early;
     Always Node "a lock has one holder at each position"                                         => store::locks_have_one_holder;
     Always Node "the store acts as a plain sequential store"                                     => step_properties::store_is_plain;
@@ -168,14 +172,14 @@ pub const PROPERTIES: &[Property] = properties! {
     Always End  "client histories are causally consistent"                                       => crate::histories::histories_are_causal;
     Always End  "every query is eventually answered"                                             => convergence::all_answered;
     Always End  "logs are eventually empty"                                                      => convergence::logs_become_empty;
-    Always End  "the deduplication table eventually holds only unacknowledged updates"           => convergence::deduplication_table_empties;
-    Always End  "every update is eventually settled"                                            => subscriptions::all_settled;
-    Always End  "a majority makes progress while a minority stays down"                         => ordered::majority_makes_progress;
-    Always End  "only a lost member loses records"                                              => changes::only_lost_members_lose_records;
-    Always End  "old identifiers eventually expire"                                             => absences::old_identifiers_expire;
+    Always End  "the executed operation table eventually holds only unacknowledged updates"      => convergence::executed_table_empties;
+    Always End  "every update is eventually settled"                                             => subscriptions::all_settled;
+    Always End  "a quorum makes progress while a minority stays down"                            => ordered::quorum_makes_progress;
+    Always End  "only a lost member loses records"                                               => changes::only_lost_members_lose_records;
+    Always End  "old identifiers eventually expire"                                              => absences::old_identifiers_expire;
     Always End  "each durable field ends within its bound"                                       => fields::end_within_bounds;
     Always End  "every deadline eventually passes"                                               => store::deadlines_pass;
-    Always End  "every change of the members is finished"                                       => changes::changes_are_finished;
+    Always End  "every reconfiguration is finished"                                              => changes::changes_are_finished;
 
     Sometimes Node "an update is applied"                                                           => witnesses::an_update_is_applied;
     Sometimes Pair "an update is applied at two replicas"                                           => witnesses::an_update_is_applied_at_two;
@@ -194,24 +198,24 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Pair "replicas apply concurrent updates in different orders"                          => witnesses::orders_differ;
     Sometimes Pair "one update is recorded twice"                                                   => witnesses::recorded_twice;
     Sometimes Node "a log record is discarded"                                                      => witnesses::a_record_is_discarded;
-    Sometimes Node "an identifier leaves the deduplication table"                                   => witnesses::an_identifier_is_dropped;
+    Sometimes Node "an identifier leaves the executed operation table"                              => witnesses::an_identifier_is_dropped;
     Sometimes Node "a late duplicate arrives"                                                       => witnesses::a_late_duplicate;
     Sometimes Node "a client is told about an update before it has read it"                         => witnesses::client_message_before_read;
     Sometimes Pair "a value timestamp covers an update that is not applied yet"                     => witnesses::covered_out_of_order;
-    Sometimes Pair "two proposals compete for one position"                                        => witnesses::proposals_compete;
-    Sometimes Pair "a new leader completes the proposal of another one"                            => witnesses::a_proposal_is_inherited;
-    Sometimes Pair "a subscriber can change to a replica with further updates"                     => witnesses::a_subscriber_can_change;
-    Sometimes Node "an update is settled"                                                          => witnesses::an_update_is_settled;
-    Sometimes Node "a reader takes a copy"                                                         => witnesses::a_reader_has_copied;
-    Sometimes Node "a reply waits for another replica"                                             => witnesses::a_reply_is_held;
-    Sometimes Node "a new member records an update"                                                => changes::a_new_member_records;
-    Sometimes Node "a member is removed"                                                           => changes::a_member_is_removed;
-    Sometimes Node "a new member takes the entry of an earlier one"                                => changes::an_entry_is_reused;
-    Sometimes Node "an update is applied without its lost dependency"                              => changes::an_orphan_is_applied;
-    Sometimes Node "a log is trimmed"                                                              => absences::a_log_is_trimmed;
-    Sometimes Node "a member takes a copy"                                                         => absences::a_member_has_copied;
-    Sometimes Node "the identifiers of a period expire"                                            => absences::a_period_has_expired;
-    Sometimes Node "an update of a later period is recorded"                                       => absences::a_later_period_is_used;
+    Sometimes Pair "two proposals compete for one position"                                         => witnesses::proposals_compete;
+    Sometimes Pair "a new leader completes the proposal of another one"                             => witnesses::a_proposal_is_inherited;
+    Sometimes Pair "a subscriber can change to a replica with further updates"                      => witnesses::a_subscriber_can_change;
+    Sometimes Node "an update is settled"                                                           => witnesses::an_update_is_settled;
+    Sometimes Node "a read replica takes a snapshot"                                                => witnesses::a_read_replica_installs_a_snapshot;
+    Sometimes Node "a reply waits for another replica"                                              => witnesses::a_reply_is_held;
+    Sometimes Node "a new member records an update"                                                 => changes::a_new_member_records;
+    Sometimes Node "a member is removed"                                                            => changes::a_member_is_removed;
+    Sometimes Node "a new member takes the entry of an earlier one"                                 => changes::an_entry_is_reused;
+    Sometimes Node "an update is applied without its lost dependency"                               => changes::an_orphan_is_applied;
+    Sometimes Node "a log is trimmed"                                                               => absences::a_log_is_trimmed;
+    Sometimes Node "a member takes a snapshot"                                                      => absences::a_member_installs_a_snapshot;
+    Sometimes Node "the identifiers of a period expire"                                             => absences::a_period_has_expired;
+    Sometimes Node "an update of a later period is recorded"                                        => absences::a_later_period_is_used;
     Sometimes Node "a key expires"                                                                  => store::a_key_expires;
     Sometimes Node "a lease is renewed"                                                             => store::a_lease_is_renewed;
     Sometimes Node "a second leader makes a tick"                                                   => store::a_second_leader_ticks;
@@ -224,37 +228,37 @@ pub const PROPERTIES: &[Property] = properties! {
     Sometimes Idle "two updates are applied everywhere"                                             => witnesses::two_updates_are_everywhere;
 };
 
-/// The property that the engine checks itself, because a run that violates it has no final state.
+/// The property that the model checker checks itself, because a run that violates it has no final state.
 pub const TERMINATION: Invariant = Invariant { name: "gossip terminates" };
 
 /// The property of final states that is also judged if some replicas cannot reach each other.
-pub const MAJORITY_PROGRESS: &str = "a majority makes progress while a minority stays down";
+pub const QUORUM_PROGRESS: &str = "a quorum makes progress while a minority stays down";
 
-/// A property and its explanation.
+/// A property that must always hold, identified by its name.
 #[derive(Clone, Copy, Debug)]
 pub struct Invariant {
     /// The property in words.
     pub name: &'static str,
 }
 
-/// Everything that is promised, [`TERMINATION`] last.
+/// Returns all invariants in the order of the table, followed by [`TERMINATION`].
 pub fn invariants() -> impl Iterator<Item = Invariant> {
     let table = PROPERTIES.iter().filter(|property| property.kind == Kind::Always);
     let table = table.map(|p| Invariant { name: p.name });
     table.chain([TERMINATION])
 }
 
-/// Returns whether only the models judge the property: by the input and the effects of each step, or by
-/// state that simulated and recorded replicas lack.
+/// Returns whether only the models check this property, because it needs the input and effects of each step,
+/// or state that simulated and recorded replicas lack. These properties form two ranges of [`PROPERTIES`].
 pub fn is_step_property(property_name: &str) -> bool {
     let first = index_of("an update acknowledges exactly the finished requests");
     let last = index_of("each request gets the correct reply");
     let is_final = index_of(property_name) >= index_of("every update is eventually settled")
-        && index_of(property_name) <= index_of("every change of the members is finished");
+        && index_of(property_name) <= index_of("every reconfiguration is finished");
     is_final || index_of(property_name).is_some_and(|at| first <= Some(at) && Some(at) <= last)
 }
 
-/// The place of a property in the table.
+/// Returns the index of the property with this name in [`PROPERTIES`].
 pub fn index_of(property_name: &str) -> Option<usize> {
     PROPERTIES.iter().position(|p| p.name == property_name)
 }

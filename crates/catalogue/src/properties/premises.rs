@@ -1,11 +1,14 @@
-//! Situations in which a property can be violated. A model without them does not test the property.
+//! Lists the *premise* of each invariant: the situation in which it could be violated.
+//!
+//! For example, "monotonic reads" holds vacuously unless a client reads twice. A model tests an invariant
+//! only if it reaches the premise.
 
 /// A situation that tests a property.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Premise {
-    /// This witness occurs.
+    /// The model reaches the witness (the `Sometimes` property) with this name.
     Witness(&'static str),
-    /// An action of this kind.
+    /// The model takes an action of this kind, such as a crash.
     Action(&'static str),
 }
 
@@ -46,23 +49,23 @@ pub const PREMISES: &[(Premise, &[&str])] = &[
             "ordered updates run in the same order everywhere",
             "an ordered update has one outcome",
             "an ordered update survives the loss of a replica",
-            "the vote takes each step that is due",
+            "consensus takes each step that is due",
         ],
     ),
     (Premise::Witness("a bank has money"), &["no balance is ever negative"]),
     (
         Premise::Witness("two proposals compete for one position"),
         &[
-            "a voter keeps its promises",
-            "a majority has accepted each recorded position",
+            "an acceptor keeps its promises",
+            "a quorum has accepted each recorded position",
             "a ballot belongs to one proposal",
-            "a leader and its voters agree on their votes",
+            "a leader and its acceptors agree on their votes",
         ],
     ),
     (
         Premise::Witness("a new leader completes the proposal of another one"),
         &[
-            "a new leader completes the newest proposal of a majority",
+            "a new leader completes the newest proposal of a quorum",
             "higher ballots keep a chosen proposal",
         ],
     ),
@@ -81,20 +84,20 @@ pub const PREMISES: &[(Premise, &[&str])] = &[
     (
         Premise::Witness("a member is removed"),
         &[
-            "each epoch has one group",
+            "each epoch has one configuration",
             "a restore keeps its backup and reuses no number",
             "removed members and lost updates have no effect",
-            "a group record makes one change",
+            "a reconfiguration makes one change",
             "an invalid command has no effect",
             "only a lost member loses records",
-            "every change of the members is finished",
+            "every reconfiguration is finished",
         ],
     ),
     (
-        Premise::Witness("a reader takes a copy"),
-        &["a reader takes a copy only if records are gone"],
+        Premise::Witness("a read replica takes a snapshot"),
+        &["a read replica takes a snapshot only if records are gone"],
     ),
-    (Premise::Witness("a log is trimmed"), &["one of two members can give the other a copy"]),
+    (Premise::Witness("a log is trimmed"), &["one of two members can give the other a snapshot"]),
     (
         Premise::Witness("the identifiers of a period expire"),
         &[
@@ -129,7 +132,7 @@ pub const PREMISES: &[(Premise, &[&str])] = &[
         Premise::Witness("a value stays after a checked update times out"),
         &["a deleted value never returns", "puts leave a value"],
     ),
-    (Premise::Action("lost"), &["a majority makes progress while a minority stays down"]),
+    (Premise::Action("lost"), &["a quorum makes progress while a minority stays down"]),
     (
         Premise::Witness("an immediate update is applied at two replicas"),
         &[
@@ -215,10 +218,10 @@ pub const PREMISES: &[(Premise, &[&str])] = &[
         ],
     ),
     (
-        Premise::Witness("an identifier leaves the deduplication table"),
+        Premise::Witness("an identifier leaves the executed operation table"),
         &[
             "a late duplicate is never recorded again",
-            "the deduplication table eventually holds only unacknowledged updates",
+            "the executed operation table eventually holds only unacknowledged updates",
         ],
     ),
     (Premise::Witness("a late duplicate arrives"), &["a late duplicate is never applied again"]),
@@ -232,9 +235,9 @@ pub const PREMISES: &[(Premise, &[&str])] = &[
     ),
     (
         Premise::Action("refused"),
-        &["a reader records no updates", "client requests never exceed a limit"],
+        &["a read replica records no updates", "client requests never exceed a limit"],
     ),
-    (Premise::Action("vote timer"), &["a timer runs while a replica waits for the vote"]),
+    (Premise::Action("consensus timer"), &["a timer runs while a replica waits for consensus"]),
     (Premise::Action("restored"), &["a replica that lost updates reports it"]),
     (
         Premise::Action("peers asked"),

@@ -1,5 +1,7 @@
-//! The session guarantees. Most are checked when an answer arrives, by the actions of the client and without
-//! timestamps.
+//! The session guarantees, such as read your writes and monotonic reads.
+//!
+//! Most are checked in `node/client.rs` when an answer arrives. They compare it with what the client has
+//! written and read, so they do not rely on the protocol's timestamps.
 
 use super::{causality::applied_after, step_properties::holds_in_steps};
 use crate::{
@@ -27,7 +29,7 @@ pub fn sees_updates_from_client_messages(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::CLIENT_MESSAGE)
 }
 
-/// A client's updates run in its order, everywhere.
+/// Every replica applies a client's updates in the order in which the client submitted them.
 /// See `docs/properties.md#monotonic-writes`.
 pub fn writes_are_monotonic(view: &View<'_>) -> bool {
     applied_after(view, |cause| cause.own)
@@ -48,14 +50,16 @@ pub fn answers_are_fresh(view: &View<'_>) -> bool {
 /// An answer contains all updates in its timestamp.
 /// See `docs/properties.md#an-answer-contains-the-updates-that-its-timestamp-covers`.
 pub fn answers_reflect_their_timestamp(view: &View<'_>) -> bool {
-    view.client_replica_pairs().all(|(client, _, manager)| {
+    view.client_replica_pairs().all(|(client, _, node)| {
         client.last_answer.as_ref().is_none_or(|seen| {
             let shown: Tags = seen.answer.order.iter().copied().collect();
-            // The timestamp of an answer also covers the gap in which a record is lost.
+
+            // After the loss of a member, its count jumps by about `GAP_NUMBERS`. The timestamp of an answer
+            // then covers the member's lost records too, although the answer cannot contain them.
             let may_be_lost = |r: &Record| {
-                seen.ts.get(r.origin) >= r.key().seq + GAP_NUMBERS / 2 && manager.changes.is_some()
+                seen.ts.get(r.origin) >= r.key().seq + GAP_NUMBERS / 2 && node.changes.is_some()
             };
-            let covered = manager.records().filter(|r| seen.ts.covers(&r.ts) && !may_be_lost(r));
+            let covered = node.records().filter(|r| seen.ts.covers(&r.ts) && !may_be_lost(r));
             covered.into_iter().all(|r| shown.contains(r.update.op.tag))
         })
     })

@@ -1,15 +1,19 @@
-//! Properties of the store: expiry, leases, conditions and batches.
+//! Properties of the key-value store: expiry, leases, conditions and batches.
+//!
+//! A *text* is one of the values of a key, or the name of a client in a lock's queue. A value with a time to
+//! live is removed by an *expiry*, which any replica can issue. A lease is ended by a *tick*, an ordered
+//! update from the leader. The *position* of an ordered update is its number in the total order.
 
 use crate::{
     application::{Tag, Value, name},
-    node::ReplicaNodeState,
+    node::ModelReplicaState,
     store::{LOCK, PAIR, TTL_MS, texts},
     view::{Record, View},
 };
 use chinwag_services::{Blob, Condition, Store, StoreOp};
 
-/// A text that no update has replaced stays until its duration has passed in true time, or forever. Only a
-/// replica that hears no peer may follow a wrong time of day.
+/// Unless an update replaces it, a text stays until its time to live has really passed, or forever if it has
+/// none. A wrong clock may cause an early expiry only at a replica that can reach no peer.
 /// See `docs/properties.md#nothing-expires-early`.
 pub fn nothing_expires_early(view: &View<'_>) -> bool {
     early_expiries(view).is_empty()
@@ -18,14 +22,15 @@ pub fn nothing_expires_early(view: &View<'_>) -> bool {
 /// Describes the texts that have expired early.
 pub fn early_expiries(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.replicas {
-        if m.clock.as_ref().is_some_and(|clock| clock.has_expired_early) {
+    for (id, node) in &view.replicas {
+        if node.clock.as_ref().is_some_and(|clock| clock.has_expired_early) {
             found.push(format!(
                 "{id:?} has removed a value by a clock that it could know to be wrong."
             ));
         }
-        for (record, text, has_duration) in missing_texts(m) {
-            if !has_duration || !applied(m).any(|later| may_end(view, later, record)) {
+
+        for (record, text, has_ttl) in missing_texts(node) {
+            if !has_ttl || !applied(node).any(|later| may_end(view, later, record)) {
                 let update = name(record.update.op.tag);
                 found.push(format!("{id:?} lacks the text {text:?} of update {update} too soon."));
             }
@@ -34,51 +39,54 @@ pub fn early_expiries(view: &View<'_>) -> Vec<String> {
     found
 }
 
-/// When the clocks keep running, every text with a duration disappears.
+/// If the clocks keep running, every text with a time to live eventually disappears.
 /// See `docs/properties.md#every-deadline-eventually-passes`.
 pub fn deadlines_pass(view: &View<'_>) -> bool {
-    view.replicas.iter().filter(|(_, m)| m.clock.is_some()).all(|(_, m)| {
-        let mut timed = m.records().filter_map(timed_write);
-        timed.all(|(key, text)| !texts_at(m, key).contains(text))
+    view.replicas.iter().filter(|(_, node)| node.clock.is_some()).all(|(_, node)| {
+        let mut timed = node.records().filter_map(timed_write);
+        timed.all(|(key, text)| !texts_at(node, key).contains(text))
     })
 }
 
 /// Clients hold a lock in the order in which they joined its queue. A renewal keeps the client's place and
-/// fencing number, and only the guarded writes of the first client take effect.
+/// fencing token, and only the guarded writes of the first client take effect.
 /// See `docs/properties.md#a-lock-has-one-holder-at-each-position`.
 pub fn locks_have_one_holder(view: &View<'_>) -> bool {
-    view.replicas.iter().filter(|(_, m)| store(m).is_some()).all(|(_, m)| {
-        let record_of = |tag: &Tag| m.records().find(|record| record.update.op.tag == *tag);
+    view.replicas.iter().filter(|(_, node)| store(node).is_some()).all(|(_, node)| {
+        let record_of = |tag: &Tag| node.records().find(|record| record.update.op.tag == *tag);
         let mut queue = Vec::new();
-        let are_allowed =
-            m.order().iter().filter_map(record_of).all(|record| apply_to_queue(&mut queue, record));
+        let are_allowed = node
+            .order()
+            .iter()
+            .filter_map(record_of)
+            .all(|record| apply_to_queue(&mut queue, record));
 
-        are_allowed && queue.iter().map(|place| place.holder).eq(texts_at(m, LOCK))
+        are_allowed && queue.iter().map(|entry| entry.holder).eq(texts_at(node, LOCK))
     })
 }
 
 /// A client in the queue of the lock.
-struct Place<'a> {
+struct QueueEntry<'a> {
     holder: &'a str,
     fence: u64,
     /// The position of the last renewal.
     position: u64,
 }
 
-/// Applies a record to the queue of the lock. Returns `false` if the leader should not have decided so.
-fn apply_to_queue<'a>(queue: &mut Vec<Place<'a>>, record: &'a Record) -> bool {
+/// Applies a record to the queue of the lock. Returns `false` if the leader should have declined it.
+fn apply_to_queue<'a>(queue: &mut Vec<QueueEntry<'a>>, record: &'a Record) -> bool {
     match operation(record) {
         Some(StoreOp::Lock { holder, fence, .. }) => {
             let position = record.ts.ordered();
-            match (queue.iter_mut().find(|place| place.holder == holder), fence) {
-                (None, None) => queue.push(Place { holder, fence: position, position }),
-                (Some(place), Some(fence)) if place.fence == *fence => place.position = position,
+            match (queue.iter_mut().find(|entry| entry.holder == holder), fence) {
+                (None, None) => queue.push(QueueEntry { holder, fence: position, position }),
+                (Some(entry), Some(fence)) if entry.fence == *fence => entry.position = position,
                 _ => return false,
             }
         }
-        Some(StoreOp::Unlock { holder, .. }) => queue.retain(|place| place.holder != holder),
+        Some(StoreOp::Unlock { holder, .. }) => queue.retain(|entry| entry.holder != holder),
         Some(StoreOp::Evict(all)) => {
-            queue.retain(|place| all.iter().all(|ended| ended.position != place.position))
+            queue.retain(|entry| all.iter().all(|ended| ended.position != entry.position))
         }
         Some(StoreOp::Batch { conditions, .. }) => {
             if let [Condition::Holder { holder, .. }] = &conditions[..] {
@@ -93,45 +101,45 @@ fn apply_to_queue<'a>(queue: &mut Vec<Place<'a>>, record: &'a Record) -> bool {
 /// Two keys that every update changes together always have the same texts.
 /// See `docs/properties.md#a-batch-takes-effect-whole-or-not-at-all`.
 pub fn batches_are_atomic(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| texts_at(m, PAIR[0]) == texts_at(m, PAIR[1]))
+    view.replicas.iter().all(|(_, node)| texts_at(node, PAIR[0]) == texts_at(node, PAIR[1]))
 }
 
 // ---- witnesses ----
 
 /// A text has expired.
 pub fn a_key_expires(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| missing_texts(m).next().is_some())
+    view.replicas.iter().any(|(_, node)| missing_texts(node).next().is_some())
 }
 
 /// A replica has applied a renewal.
 pub fn a_lease_is_renewed(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| {
-        applied(m)
+    view.replicas.iter().any(|(_, node)| {
+        applied(node)
             .any(|record| matches!(operation(record), Some(StoreOp::Lock { fence: Some(_), .. })))
     })
 }
 
-/// Another replica than the first leader has made a tick.
+/// A replica other than the first leader has proposed a tick.
 pub fn a_second_leader_ticks(view: &View<'_>) -> bool {
-    view.replicas
-        .iter()
-        .any(|(id, m)| id.0 > 0 && m.clock.as_ref().is_some_and(|clock| !clock.ticks.is_empty()))
+    view.replicas.iter().any(|(id, node)| {
+        id.0 > 0 && node.clock.as_ref().is_some_and(|clock| !clock.ticks.is_empty())
+    })
 }
 
 /// The queue of the lock has a second client.
 pub fn a_client_waits_for_a_lock(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| texts_at(m, LOCK).len() > 1)
+    view.replicas.iter().any(|(_, node)| texts_at(node, LOCK).len() > 1)
 }
 
 /// The leader has declined a conditional batch or a renewal.
 pub fn an_update_is_declined(view: &View<'_>) -> bool {
     let is_declined = |record| matches!(operation(record), Some(StoreOp::Unexpected(_)));
-    view.replicas.iter().any(|(_, m)| applied(m).any(is_declined))
+    view.replicas.iter().any(|(_, node)| applied(node).any(is_declined))
 }
 
 /// A replica shows a batch of two changes.
 pub fn a_batch_is_applied(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| !texts_at(m, PAIR[1]).is_empty())
+    view.replicas.iter().any(|(_, node)| !texts_at(node, PAIR[1]).is_empty())
 }
 
 // ---- records and values ----
@@ -146,12 +154,12 @@ pub fn is_lease(record: &Record) -> bool {
     matches!(operation(record), Some(StoreOp::Lock { .. }))
 }
 
-/// Returns the key and the text of a write with a duration.
+/// Returns the key and the text of a write that has a time to live.
 fn timed_write(record: &Record) -> Option<(&str, &String)> {
-    write(record).filter(|(.., has_duration)| *has_duration).map(|(key, text, _)| (key, text))
+    write(record).filter(|(.., has_ttl)| *has_ttl).map(|(key, text, _)| (key, text))
 }
 
-/// Returns the key and the text of a write of the presence or the lock, and whether it has a duration.
+/// Returns the key and the text of a write or a lock request, and whether it has a time to live.
 fn write(record: &Record) -> Option<(&str, &String, bool)> {
     match operation(record)? {
         StoreOp::Lock { key, holder, .. } => Some((key, holder, true)),
@@ -162,7 +170,8 @@ fn write(record: &Record) -> Option<(&str, &String, bool)> {
     }
 }
 
-/// Returns whether a record replaces a text that it has seen. In a lock, it replaces only its client's place.
+/// Returns whether a record would replace this text if it had seen it. A lock operation replaces only the
+/// text of its own client.
 fn replaces(record: &Record, key: &str, text: &str) -> bool {
     match operation(record) {
         Some(op @ (StoreOp::Lock { holder, .. } | StoreOp::Unlock { holder, .. })) => {
@@ -174,19 +183,20 @@ fn replaces(record: &Record, key: &str, text: &str) -> bool {
 }
 
 /// Returns the applied writes whose texts are missing, although no write has replaced them.
-fn missing_texts(m: &ReplicaNodeState) -> impl Iterator<Item = (&Record, &String, bool)> {
-    applied(m).filter_map(move |record| {
-        let (key, text, has_duration) = write(record)?;
-        let copies = || applied(m).filter(|copy| copy.update.id == record.update.id);
-        let is_replaced = applied(m).any(|later| {
+fn missing_texts(node: &ModelReplicaState) -> impl Iterator<Item = (&Record, &String, bool)> {
+    applied(node).filter_map(move |record| {
+        let (key, text, has_ttl) = write(record)?;
+        let copies = || applied(node).filter(|copy| copy.update.id == record.update.id);
+        let is_replaced = applied(node).any(|later| {
             replaces(later, key, text) && copies().any(|copy| later.update.prev.covers(&copy.ts))
         });
-        (!is_replaced && !texts_at(m, key).contains(text)).then_some((record, text, has_duration))
+        (!is_replaced && !texts_at(node, key).contains(text)).then_some((record, text, has_ttl))
     })
 }
 
-/// Returns whether `later` may remove a write with a duration: as an expiry that has seen it, or as a tick
-/// after the true time of its lease. A view without the maker of a tick cannot tell, and assumes the best.
+/// Returns whether `later` may remove a write that has a time to live. An expiry must have seen the write,
+/// and a tick must have been proposed after the lease really ran out. If the view does not include the
+/// replica that proposed the tick, the tick is assumed to be on time.
 fn may_end(view: &View<'_>, later: &Record, write: &Record) -> bool {
     match operation(later) {
         Some(StoreOp::Expire(_)) => !is_lease(write) && later.update.prev.covers(&write.ts),
@@ -200,20 +210,20 @@ fn may_end(view: &View<'_>, later: &Record, write: &Record) -> bool {
 }
 
 /// Returns the records of the updates of the store that a replica has applied.
-pub(super) fn applied(m: &ReplicaNodeState) -> impl Iterator<Item = &Record> {
-    m.records().filter(|r| operation(r).is_some() && m.order().contains(&r.update.op.tag))
+pub(super) fn applied(node: &ModelReplicaState) -> impl Iterator<Item = &Record> {
+    node.records().filter(|r| operation(r).is_some() && node.order().contains(&r.update.op.tag))
 }
 
 pub(crate) fn operation(record: &Record) -> Option<&StoreOp> {
-    record.update.op.of_store()
+    record.update.op.as_store_op()
 }
 
-pub(super) fn texts_at(m: &ReplicaNodeState, key: &str) -> Vec<String> {
-    store(m).map(|store| texts(store, key)).unwrap_or_default()
+pub(super) fn texts_at(node: &ModelReplicaState, key: &str) -> Vec<String> {
+    store(node).map(|store| texts(store, key)).unwrap_or_default()
 }
 
 /// Returns the value of a replica in a model of the store, after its first update.
-pub fn store(m: &ReplicaNodeState) -> Option<&Store> {
-    let Value::Store(store) = &m.state.replica.value().value else { return None };
+pub fn store(node: &ModelReplicaState) -> Option<&Store> {
+    let Value::Store(store) = &node.state.durable.value().value else { return None };
     Some(store)
 }

@@ -1,4 +1,5 @@
-//! Situations that must occur, because properties would otherwise be trivially true.
+//! *Witnesses*: situations that a model must reach, because its invariants would otherwise hold vacuously.
+//! Each predicate's comment describes its situation.
 
 use super::{
     ordered::{immediate, ordered, proposals},
@@ -6,23 +7,23 @@ use super::{
 };
 use crate::{
     application::Tags,
-    node::{Dependencies, ReplicaNodeState},
+    node::{Dependencies, ModelReplicaState},
     view::{Record, View},
 };
 use chinwag_proto::HeldReplies;
 
 /// A replica has applied an update.
 pub fn an_update_is_applied(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| !m.order().is_empty())
+    view.replicas.iter().any(|(_, node)| !node.order().is_empty())
 }
 
-/// Two replicas have executed one update.
+/// Two replicas have applied the same update.
 pub fn an_update_is_applied_at_two(view: &View<'_>) -> bool {
     let both = |a: Tags, b: Tags| a.0 & b.0 != 0;
     view.replica_pairs().any(|((_, a), (_, b))| both(a.applied(), b.applied()))
 }
 
-/// A timestamp table is not empty.
+/// A replica knows that a peer has an update.
 pub fn a_peer_is_known_to_hold(view: &View<'_>) -> bool {
     let zero = view.constants.membership.zero();
     view.replica_pairs().any(|((_, a), (j, _))| {
@@ -64,26 +65,27 @@ pub fn an_answer_shows_an_update(view: &View<'_>) -> bool {
         .any(|c| c.last_answer.as_ref().is_some_and(|seen| !seen.answer.order.is_empty()))
 }
 
-/// An update is logged and not stable.
+/// An update is in a log, but still waits for its dependencies.
 pub fn an_update_waits(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| m.state.replica.pending_count() > 0)
+    view.replicas.iter().any(|(_, node)| node.state.durable.pending_count() > 0)
 }
 
 /// A query is blocked.
 pub fn a_query_waits(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| !m.state.causal.waiting.is_empty())
+    view.replicas.iter().any(|(_, node)| !node.state.causal.waiting.is_empty())
 }
 
-/// Two replicas reflect the same updates and ran them in different orders.
+/// Two replicas have applied the same updates in different orders.
 pub fn orders_differ(view: &View<'_>) -> bool {
     view.replica_pairs()
         .any(|((_, a), (_, b))| a.applied() == b.applied() && a.order() != b.order())
 }
 
-/// Two replicas have applied the update at one position of the total order.
+/// Two replicas have applied the same ordered update.
 pub fn an_ordered_update_is_applied_at_two(view: &View<'_>) -> bool {
     view.replica_pairs().any(|((_, a), (_, b))| {
-        let has_run = |m: &ReplicaNodeState, r: &Record| m.applied().contains(r.update.op.tag);
+        let has_run =
+            |node: &ModelReplicaState, r: &Record| node.applied().contains(r.update.op.tag);
         ordered(a).any(|r| has_run(a, r) && has_run(b, r))
     })
 }
@@ -105,21 +107,21 @@ pub fn recorded_twice(view: &View<'_>) -> bool {
     })
 }
 
-/// A log has been collected.
+/// Garbage collection has discarded a record.
 pub fn a_record_is_discarded(view: &View<'_>) -> bool {
     view.replicas
         .iter()
-        .any(|(_, m)| *m.state.replica.discarded() != view.constants.membership.zero())
+        .any(|(_, node)| *node.state.durable.discarded() != view.constants.membership.zero())
 }
 
-/// An identifier has left a deduplication table.
+/// An identifier has left an executed operation table.
 pub fn an_identifier_is_dropped(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| !m.forgotten.is_empty())
+    view.replicas.iter().any(|(_, node)| !node.forgotten.is_empty())
 }
 
-/// A copy of a request arrived after both collections, and was refused.
+/// A duplicate of an update has arrived after the replica had forgotten its identifier.
 pub fn a_late_duplicate(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| m.late)
+    view.replicas.iter().any(|(_, node)| node.saw_late_duplicate)
 }
 
 /// A client was told about an update that it has not read.
@@ -127,23 +129,24 @@ pub fn client_message_before_read(view: &View<'_>) -> bool {
     view.clients.iter().any(|c| !c.told.is_subset(c.read.union(c.own)))
 }
 
-/// A value timestamp counts n updates of a replica, and one of the first n has not run.
+/// A value timestamp counts `n` updates of a replica, although one of the first `n` is not applied yet.
 pub fn covered_out_of_order(view: &View<'_>) -> bool {
     view.replica_pairs().any(|((_, a), (_, b))| {
-        let value_ts = a.state.replica.value_ts();
-        let ran = a.applied();
-        b.records().any(|r| r.key().seq <= value_ts.get(r.origin) && !ran.contains(r.update.op.tag))
+        let value_ts = a.state.durable.value_ts();
+        let applied = a.applied();
+        b.records()
+            .any(|r| r.key().seq <= value_ts.get(r.origin) && !applied.contains(r.update.op.tag))
     })
 }
 
 /// All replicas hold the same two updates or more, and there is nothing left to do.
 pub fn two_updates_are_everywhere(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, m)| m.order().len() >= 2)
+    view.replicas.iter().all(|(_, node)| node.order().len() >= 2)
 }
 
 /// Two replicas hold proposals with different updates for the same position.
 pub fn proposals_compete(view: &View<'_>) -> bool {
-    let records = |m| proposals(m).flat_map(|proposal| &proposal.records);
+    let records = |node| proposals(node).flat_map(|proposal| &proposal.records);
     view.replica_pairs().any(|((_, a), (_, b))| {
         records(a).any(|r| records(b).any(|s| r.key() == s.key() && r.update.id != s.update.id))
     })
@@ -169,19 +172,19 @@ pub fn a_subscriber_can_change(view: &View<'_>) -> bool {
 
 /// A service has learnt that an update is settled.
 pub fn an_update_is_settled(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| settled(m).next().is_some())
+    view.replicas.iter().any(|(_, node)| settled(node).next().is_some())
 }
 
 /// A replica holds a reply, because too few replicas have the update.
 pub fn a_reply_is_held(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(id, m)| {
-        m.held_replies
+    view.replicas.iter().any(|(id, node)| {
+        node.held_replies
             .as_ref()
             .is_some_and(|held| *held != HeldReplies::new(*id, held.ack_replicas()))
     })
 }
 
-/// A reader has installed a copy, because a member had discarded its next records.
-pub fn a_reader_has_copied(view: &View<'_>) -> bool {
-    view.replicas.iter().any(|(_, m)| m.has_copied)
+/// A read replica has installed a snapshot, because a member had discarded records that it needed.
+pub fn a_read_replica_installs_a_snapshot(view: &View<'_>) -> bool {
+    view.replicas.iter().any(|(_, node)| node.has_fetched_snapshot)
 }

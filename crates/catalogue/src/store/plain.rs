@@ -1,7 +1,10 @@
-//! A plain store, with which the models compare the real one. `sequences.rs` tries many operations on both.
+//! A simple reference implementation of the store, with which the models compare the real one. `sequences.rs`
+//! runs many operations on both.
 //!
-//! The plain store keeps a list of writes for each key, and takes one change at a time. It has no index, no
-//! tally and no shortcut. If each update has seen all earlier ones, it is an ordinary sequential store.
+//! The reference store keeps a list of writes for each key, and applies one change at a time. It has no
+//! indexes, statistics or optimisations. An update removes only writes that it has *seen*, which are those
+//! that its dependencies cover. If each update has seen all earlier ones, this is an ordinary sequential
+//! store.
 
 use chinwag_proto::{AppliedUpdate, ReplicaId, RequestId, Service, Timeout, Timestamp};
 use chinwag_services::{
@@ -14,15 +17,16 @@ use std::{
     mem::discriminant,
 };
 
-/// The number of keys after which an expiry ends.
-pub(super) const EXPIRY_KEYS: usize = 200;
+/// Maximum number of keys that one expiry update removes.
+pub(super) const EXPIRY_KEYS_MAX: usize = 200;
 
-/// The positions of an open proposal, which no client knows, count from here.
+/// The first placeholder fencing token for locks in a proposal that is not chosen yet. It is far above all
+/// real tokens, because no client can know these yet.
 const UNKNOWN_FENCES_FROM: u64 = 1 << 40;
 
-/// The writes that no later update has removed.
+/// The reference store: for each key, the writes that no later update has removed.
 #[derive(Clone, Default)]
-pub(crate) struct PlainStore {
+pub(crate) struct ReferenceStore {
     keys: BTreeMap<String, Vec<Write>>,
     /// The versions that the real store has shown, each with its writes.
     versions: Vec<(Version, Vec<(Source, Entry)>)>,
@@ -32,23 +36,24 @@ pub(crate) struct PlainStore {
 struct Write {
     entry: Entry,
     id: RequestId,
-    /// The order of concurrent writes: by their times, then by how much they have seen.
+    /// Orders concurrent writes: by time, then by the number of dependencies, then by identifier.
     rank: (u64, u128, RequestId),
     /// The timestamp of each record of the update.
     stamps: Vec<Timestamp>,
     ttl_ms: Option<u64>,
     deadline_ms: Option<u64>,
-    /// The fencing number, if the write is a place in the queue of a lock.
+    /// The fencing token, if the write is a client's place in the queue of a lock.
     fence: Option<u64>,
 }
 
-/// The part of a write that decides the version, beside its entry.
+/// The identity of a write. Together with its [`Entry`], it determines the version of the key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
     Update(RequestId),
     Expiring { ttl_ms: u64 },
 }
 
+/// The content of a write: a whole value, or one part of a counter, set, map or list.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Entry {
     Whole(Blob),
@@ -58,19 +63,20 @@ enum Entry {
     Item { place: Place, value: String },
 }
 
-impl PlainStore {
+impl ReferenceStore {
     /// Applies an update.
     pub fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
         let mut seen = update.prev.clone();
         if let StoreOp::WithContext { context, .. } = update.op {
             seen.meet(context.ts());
         }
+
         let is_seen =
             |write: &Write| write.id == update.id || write.stamps.iter().any(|ts| seen.covers(ts));
         self.apply_seeing(update, &is_seen);
     }
 
-    /// Notes a further record of an applied update.
+    /// Adds the timestamp of a duplicate record to the writes of an applied update.
     pub fn add_record(&mut self, id: RequestId, ts: &Timestamp) {
         for write in self.keys.values_mut().flatten().filter(|write| write.id == id) {
             write.stamps.push(ts.clone());
@@ -90,7 +96,8 @@ impl PlainStore {
         next
     }
 
-    /// Compares a decision of the real store with that of this one, which has applied `so_far`.
+    /// Checks that the real store was right to decide the operation `asked` as `decided`. `self` must already
+    /// include `so_far`, the earlier operations of the same proposal.
     pub fn check_decision(
         &self,
         so_far: &[StoreOp],
@@ -98,7 +105,7 @@ impl PlainStore {
         decided: &StoreOp,
     ) -> Result<(), String> {
         let (conditions, _) = asked.clone().into_parts();
-        let is_right = match decided {
+        let is_correct = match decided {
             _ if matches!(asked, StoreOp::Lock { .. } | StoreOp::Unlock { .. }) => {
                 *decided
                     == self.decide_lock(asked).unwrap_or(StoreOp::Unexpected(asked.key().into()))
@@ -109,7 +116,8 @@ impl PlainStore {
             }),
             _ => decided == asked && conditions.iter().all(|condition| self.holds(condition)),
         };
-        ensure!(is_right, "decides {asked:?} as {decided:?}, behind {so_far:?} in one proposal");
+
+        ensure!(is_correct, "decides {asked:?} as {decided:?}, behind {so_far:?} in one proposal");
         Ok(())
     }
 
@@ -126,11 +134,13 @@ impl PlainStore {
         for now_ms in deadlines.iter().flat_map(|ms| [ms - 1, *ms]).chain([u64::MAX]) {
             let overdue = writes().filter(|(_, write)| write.is_overdue(now_ms));
             let due: BTreeSet<_> = overdue.map(|(key, _)| key.as_str()).collect();
+
             let expiry = store.expiry(now_ms);
             let keys = expiry.iter().flat_map(Store::keys_of_update);
             let listed: BTreeSet<_> = keys.map(|key| key.prefix()).collect();
-            let is_right = listed.is_subset(&due) && listed.len() == due.len().min(EXPIRY_KEYS);
-            ensure!(is_right, "makes the expiry {expiry:?} at {now_ms} ms");
+            let is_correct =
+                listed.is_subset(&due) && listed.len() == due.len().min(EXPIRY_KEYS_MAX);
+            ensure!(is_correct, "makes the expiry {expiry:?} at {now_ms} ms");
         }
         Ok(())
     }
@@ -143,16 +153,19 @@ impl PlainStore {
         let keys: Vec<_> = self.keys.keys().collect();
         let shown: Vec<_> = items.iter().map(|item| &item.key).collect();
         ensure!(shown == keys, "has the keys {shown:?} in place of {keys:?}");
+
         for Item { key, version, values, .. } in items {
             let expected = self.values(&key);
             ensure!(values == expected, "has {values:?} at {key:?} in place of {expected:?}");
+
             let writes = self.sources_of(&key);
             let known = self.version(&key);
             let is_new = self.versions.iter().all(|(old, _)| *old != version);
             // Two keys that one batch writes can share their version.
             let is_shared = self.keys.len() > 1;
-            let is_right = known.map_or(is_new || is_shared, |known| known == version);
-            ensure!(is_right, "has a version at {key:?} that does not identify its writes");
+            let is_correct = known.map_or(is_new || is_shared, |known| known == version);
+            ensure!(is_correct, "has a version at {key:?} that does not identify its writes");
+
             if known.is_none() {
                 self.versions.push((version, writes));
             }
@@ -163,14 +176,15 @@ impl PlainStore {
     /// Returns the version of a key, if a client can know it.
     pub fn version(&self, key: &str) -> Option<Version> {
         match &self.sources_of(key)[..] {
-            [(Source::Update(id), Entry::Whole(_))] => Some(Version::of_write(*id)),
+            [(Source::Update(id), Entry::Whole(_))] => Some(Version::from_write(*id)),
             [(Source::Expiring { ttl_ms }, Entry::Whole(blob))] => {
-                Some(Version::of_expiring(blob, *ttl_ms))
+                Some(Version::from_expiring(blob, *ttl_ms))
             }
             writes => self.versions.iter().find(|(_, old)| old == writes).map(|(known, _)| *known),
         }
     }
 
+    /// Applies an update that has seen the writes for which `is_seen` holds.
     fn apply_seeing(
         &mut self,
         update: AppliedUpdate<'_, StoreOp>,
@@ -220,12 +234,14 @@ impl PlainStore {
             }
             op => change_key(self.writes_mut(op.key()), update, is_seen),
         }
+
         self.keys.retain(|_, writes| !writes.is_empty());
     }
 
     fn holds(&self, condition: &Condition) -> bool {
         let values = self.values(condition.key());
         let version = self.version(condition.key());
+
         match condition {
             Condition::Absent(_) => values.is_empty(),
             Condition::Present(_) => !values.is_empty(),
@@ -238,22 +254,24 @@ impl PlainStore {
         }
     }
 
-    /// Returns `None` if the update of a lock is declined.
+    /// Returns the decided form of a lock or unlock operation, or `None` if it is declined.
     fn decide_lock(&self, op: &StoreOp) -> Option<StoreOp> {
         let place_of =
             |holder: &str| self.keys.get(op.key())?.iter().find(|write| write.is_place_of(holder));
+
         match op.clone() {
             StoreOp::Unlock { holder, .. } => place_of(&holder).map(|_| op.clone()),
             StoreOp::Lock { key, holder, ttl_ms, fence: asked } => {
                 let place = place_of(&holder);
                 let fence = place.and_then(|place| place.fence);
-                let least_ms = place.filter(|_| asked.is_none()).and_then(|place| place.ttl_ms);
-                let ttl_ms = ttl_ms.max(least_ms.unwrap_or(0));
+                let ttl_ms_min = place.filter(|_| asked.is_none()).and_then(|place| place.ttl_ms);
+                let ttl_ms = ttl_ms.max(ttl_ms_min.unwrap_or(0));
+
                 let is_known = fence < Some(UNKNOWN_FENCES_FROM);
                 let is_first =
                     self.holds(&Condition::Holder { key: key.clone(), holder: holder.clone() });
-                (is_known && (asked.is_none() || asked == fence && is_first))
-                    .then_some(StoreOp::Lock { key, holder, ttl_ms, fence })
+                let is_granted = is_known && (asked.is_none() || asked == fence && is_first);
+                is_granted.then_some(StoreOp::Lock { key, holder, ttl_ms, fence })
             }
             _ => None,
         }
@@ -281,6 +299,7 @@ impl PlainStore {
                 }
             }
         }
+
         let collections = [
             sum.map(StoreValue::Counter),
             (!set.is_empty()).then_some(StoreValue::Set(set)),
@@ -327,7 +346,7 @@ fn change_key(
     is_seen: &dyn Fn(&Write) -> bool,
 ) {
     let AppliedUpdate { op, id, time_ms, .. } = update;
-    let new = match op.clone() {
+    let new_entry = match op.clone() {
         StoreOp::Put { value, .. } | StoreOp::CompareAndSet { value: Some(value), .. } => {
             Some(Entry::Whole(Blob::Text(value)))
         }
@@ -344,6 +363,7 @@ fn change_key(
         }
         _ => None,
     };
+
     let replaces = |old: &Entry| match (op, old) {
         (
             StoreOp::Insert { element: named, .. } | StoreOp::Remove { element: named, .. },
@@ -356,10 +376,11 @@ fn change_key(
         (StoreOp::Pull { place: named, .. }, Entry::Item { place, .. }) => **named == *place,
         _ if removes_element(op) => false,
         (_, Entry::Whole(_)) => true,
-        _ => new.as_ref().map(discriminant) != Some(discriminant(old)),
+        _ => new_entry.as_ref().map(discriminant) != Some(discriminant(old)),
     };
     writes.retain(|old| !is_seen(old) || !replaces(&old.entry));
-    if let Some(entry) = new {
+
+    if let Some(entry) = new_entry {
         let ttl_ms = if let StoreOp::Write { ttl_ms, .. } = op { *ttl_ms } else { None };
         let stamps = vec![update.ts.clone()];
         let rank = (time_ms, update.prev.weight(), id);
@@ -373,9 +394,11 @@ fn removes_element(op: &StoreOp) -> bool {
     matches!(op, StoreOp::Remove { .. } | StoreOp::DeleteField { .. } | StoreOp::Pull { .. })
 }
 
-/// The one known difference: if the last change of a key in the same proposal removes an element or changes a
-/// queue, the real store declines every condition on the values of that key, because it would have to read
-/// them.
+/// Returns whether the real store may decline a condition although it holds, which is the only known
+/// difference between the stores.
+///
+/// This happens if the last change of the key in the same proposal removes an element or changes a lock's
+/// queue. The real store would have to read all values of the key to know what remains.
 fn is_undecidable(so_far: &[StoreOp], condition: &Condition) -> bool {
     let mut changes = so_far.iter().flat_map(StoreOp::changes);
     let is_partial = |last: &StoreOp| {

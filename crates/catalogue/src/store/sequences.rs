@@ -1,12 +1,14 @@
-//! Tries all short sequences of operations on the store and on the plain store.
+//! Runs all short sequences of operations on the real store and on the reference store of `plain.rs`, and
+//! compares the two.
 //!
-//! A model can afford only three or four fixed updates, because it searches all of their messages. The store
-//! sees none of these messages, so the sequences here vary the operations, and what each one has seen.
-//! `tests/sequences.rs` runs them, and `scripts/mutation.py` measures their coverage.
+//! A model can afford only three or four fixed updates, because it searches every order of their messages.
+//! The store never sees messages. So this module leaves them out, and instead varies the operations and their
+//! dependencies (the updates that each has *seen*). `tests/sequences.rs` runs the sequences, and
+//! `scripts/mutation.py` measures their coverage.
 
 use super::{
     StoreBug, StoreUpdate,
-    plain::{EXPIRY_KEYS, PlainStore},
+    plain::{EXPIRY_KEYS_MAX, ReferenceStore},
     write,
 };
 use chinwag_proto::{
@@ -14,13 +16,15 @@ use chinwag_proto::{
 };
 use chinwag_reflect::ValueDigest;
 use chinwag_services::{
-    Blob, Condition, Context, ElementPage, FOLD_AFTER_MS, Page, Store, StoreOp, StoreQuery,
+    Blob, Condition, ElementPage, FOLD_AFTER_MS, Page, ReadContext, Store, StoreOp, StoreQuery,
     Version,
     data::{Expiring, Expiry, Field, Place},
 };
 
 const KEY: &str = "a";
 
+/// One step of a sequence. An *expiry* is an update that removes overdue values, a *tick* is the leader's
+/// update for due timeouts, and a *fold* merges the old additions of a counter.
 #[derive(Clone, Debug)]
 enum Step {
     /// An update that has seen all earlier ones.
@@ -33,31 +37,34 @@ enum Step {
     WithContext(StoreOp),
     /// An ordered update, as the leader decides it.
     Decided(StoreOp),
-    /// An update that has seen all earlier ones. The leader has not seen it when it renews the first place.
-    RenewalPast(StoreOp),
+    /// This update, followed by a concurrent renewal of Ann's lease.
+    RaceWithRenewal(StoreOp),
     /// An expiry at this time, in milliseconds.
     Expiry(u64),
-    /// An expiry of all values. It has not seen this update, which is applied before it.
-    ExpiryPast(StoreOp),
-    /// A tick for the timeouts of up to this number of milliseconds.
+    /// This update, followed by a concurrent expiry of all values that have a deadline.
+    RaceWithExpiry(StoreOp),
+    /// A tick for all timeouts that last at most this many milliseconds.
     Tick(u64),
     /// The store frees some deleted rows.
-    Collect,
-    /// All updates become old, and the leader folds counters. It has not seen this update, which has seen all
-    /// others, and is applied before the last fold.
-    FoldPast(StoreOp),
+    CollectGarbage,
+    /// The leader folds the counters once all updates are old enough. This update is applied just before the
+    /// last fold, and is concurrent with it.
+    RaceWithFold(StoreOp),
 }
 
 /// Both stores after some steps.
 #[derive(Clone)]
 struct Run {
     store: Store,
-    plain: PlainStore,
-    /// The map that shares its deadlines with the store, while it has all operations of the steps.
+    reference: ReferenceStore,
+    /// An [`Expiring`] map, which must expire values as the store does. It becomes `None` at the first
+    /// operation that the map does not support.
     map: Option<Expiring<Blob>>,
     bug: Option<StoreBug>,
-    /// Whether the store takes the smallest steps. Its timeouts then differ from those of the plain store.
+    /// Whether the store does its background work in the smallest possible steps. Its timeouts then differ
+    /// from those of the reference store.
     is_stepwise: bool,
+    /// The dependencies of an update that has seen all earlier ones.
     seen: Timestamp,
     /// The number of records so far. Each has an origin of its own.
     records: u16,
@@ -72,31 +79,37 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
     let seen = Timestamp::zero(1);
     let start = Run {
         store: Store::default(),
-        plain: PlainStore::default(),
+        reference: ReferenceStore::default(),
         map: Some(Expiring::default()),
         bug,
         is_stepwise: false,
         seen,
         records: 0,
     };
+
+    // Any two single changes, in each causal relation.
     let causal = causal_changes();
-    let singles = [&causal[..], &[swap(None, Some("x")), swap(Some("x"), None)]].concat();
-    let in_turn = steps(&singles, &[Step::Next]);
+    let singles =
+        [&causal[..], &[compare_and_set(None, Some("x")), compare_and_set(Some("x"), None)]]
+            .concat();
+    let sequential = steps(&singles, &[Step::Next]);
     let any = steps(&singles, &[Step::Next, Step::Concurrent, Step::RecordedTwice]);
     start.search(&[&any, &any], &Run::check_has_seen_enough)?;
     start.search(&[&any, &any], &|run| run.check_decisions(&[]))?;
 
+    // Batches of two and of three changes.
     let pairs = extended(&causal, &causal);
-    start.search(&[&in_turn, &steps(&pairs, &[Step::Next, Step::Concurrent])], &|_| Ok(()))?;
+    start.search(&[&sequential, &steps(&pairs, &[Step::Next, Step::Concurrent])], &|_| Ok(()))?;
     let triples = steps(&extended(&pairs, &causal), &[Step::RecordedTwice]);
     for op in causal.iter().chain(&pairs) {
-        ensure!(Store::order(op) == Order::Causal, "needs a majority for {op:?}");
+        ensure!(Store::order(op) == Order::Causal, "needs a quorum for {op:?}");
     }
     start.search(&[&triples], &Run::check_leftovers)?;
 
+    // Conditions that follow other operations in the same proposal.
     let decided = [&singles[..], &[StoreOp::Unexpected(KEY.into())]].concat();
     let proposals = extended(&decided, &decided);
-    start.search(&[&in_turn], &|run| {
+    start.search(&[&sequential], &|run| {
         proposals.iter().try_for_each(|proposal| run.check_decisions(proposal.changes()))
     })?;
     pairs.chunks(1).try_for_each(|proposal| start.check_decisions(proposal))?;
@@ -108,24 +121,32 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
     check_small_steps(stepwise.clone(), &causal)?;
     check_prefixes(stepwise)?;
 
-    start.search(&[&in_turn, &in_turn[..8], &steps(&causal, &[Step::WithContext])], &|_| Ok(()))?;
-    let ahead = StoreOp::DeleteAll.with_context(Context::of(Timestamp::from_iter([1])));
-    start.search(&[&in_turn, &[Step::Concurrent(ahead)]], &|_| Ok(()))?;
+    // Writes that replace only what an earlier read has seen.
+    start
+        .search(&[&sequential, &sequential[..8], &steps(&causal, &[Step::WithContext])], &|_| {
+            Ok(())
+        })?;
+    let ahead =
+        StoreOp::DeleteAll.with_context(ReadContext::from_timestamp(Timestamp::from_iter([1])));
+    start.search(&[&sequential, &[Step::Concurrent(ahead)]], &|_| Ok(()))?;
+
     check_locks(&start)?;
 
-    let in_context = |op: StoreOp| op.with_context(Context::default());
+    // Validation must accept the first list of operations, and reject the second.
+    let in_context = |op: StoreOp| op.with_context(ReadContext::default());
     let conditional = batch(causal.clone()).only_if(Condition::Absent(KEY.into()));
     let guarded = write("b", "x", None).only_if(is_holder("ann"));
     for op in [conditional.clone(), guarded, in_context(batch(causal)), lock("ann", None)] {
         ensure!(validate::<Store>(&op).is_ok(), "refuses {op:?}");
     }
+
     let expiry = StoreOp::Expire(Expiry { now_ms: 1, expired: Vec::new() });
     for op in [
         expiry.clone(),
         batch(vec![expiry]),
         StoreOp::Evict(Vec::new()),
         StoreOp::BeginFolds,
-        batch(vec![swap(None, None)]),
+        batch(vec![compare_and_set(None, None)]),
         batch(vec![conditional.clone()]),
         batch(vec![batch(Vec::new())]),
         batch(vec![in_context(StoreOp::DeleteAll)]),
@@ -140,7 +161,7 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
     Ok(())
 }
 
-/// Writes each kind of value with several times to live, beside expiries that have seen them or not.
+/// Writes each kind of value with several times to live, mixed with later and concurrent expiries.
 fn check_expiry(start: &Run) -> Result<(), String> {
     let kinds: [fn(Option<u64>) -> StoreOp; 5] = [
         |ttl_ms| write(KEY, &format!("{ttl_ms:?}"), ttl_ms),
@@ -154,20 +175,24 @@ fn check_expiry(start: &Run) -> Result<(), String> {
         },
         |ttl_ms| StoreOp::Push { key: KEY.into(), value: "x".into(), ttl_ms },
     ];
+
     for kind in kinds {
         let any = [
             Step::Next(kind(Some(2_000))),
             Step::Concurrent(kind(Some(1_500))),
             Step::Concurrent(kind(None)),
             Step::RecordedTwice(batch(vec![kind(None), kind(Some(1_200))])),
-            Step::ExpiryPast(kind(Some(1_000))),
+            Step::RaceWithExpiry(kind(Some(1_000))),
             Step::Expiry(1_600),
         ];
         start.search(&[&any[..4], &any, &any, &any[4..]], &Run::check_leftovers)?;
     }
 
     let expiry = [Step::Expiry(2_500)];
-    start.search(&[&[Step::Next(import())], &expiry, &expiry, &expiry], &Run::check_leftovers)
+    start.search(
+        &[&[Step::Next(large_expiring_batch())], &expiry, &expiry, &expiry],
+        &Run::check_leftovers,
+    )
 }
 
 /// Converts an expiry of the store's texts to that of an [`Expiring`] map.
@@ -176,7 +201,7 @@ fn for_map(op: &StoreOp) -> Expiry {
     Expiry { now_ms: *now_ms, expired: expired.iter().map(|one| one.key.clone()).collect() }
 }
 
-/// Lets two clients join, renew, leave and expire, beside deletions and writes of the lock's key.
+/// Lets two clients acquire, renew, release and lose a lock, while other updates write or delete its key.
 fn check_locks(start: &Run) -> Result<(), String> {
     let unlock = |holder: &str| StoreOp::Unlock { key: KEY.into(), holder: holder.into() };
     let requests =
@@ -188,22 +213,24 @@ fn check_locks(start: &Run) -> Result<(), String> {
         StoreOp::Add { key: KEY.into(), amount: 1, ttl_ms: None },
     ];
     let mut any = steps(&requests, &[Step::Decided]);
-    any.extend(steps(&others, &[Step::Concurrent, Step::RenewalPast]));
+    any.extend(steps(&others, &[Step::Concurrent, Step::RaceWithRenewal]));
     any.extend([Step::Tick(1_000), Step::Expiry(u64::MAX)]);
+
     let guarded = ["ann", "bob"].map(|holder| batch(Vec::new()).only_if(is_holder(holder)));
-    let check_behind = |run: &Run, so_far: &[StoreOp]| {
-        let plain = run.plain.after(so_far);
+    let check_after = |run: &Run, so_far: &[StoreOp]| {
+        let reference = run.reference.after(so_far);
         requests.iter().chain(&guarded).try_for_each(|op| {
             let decided = StoreUpdate { op: op.clone(), bug: run.bug }.decide(&run.store, so_far);
-            plain.check_decision(so_far, op, &decided.op)
+            reference.check_decision(so_far, op, &decided.op)
         })
     };
+
     let start = Run { map: None, ..start.clone() };
     start.search(&[&any[..2], &any, &any], &|run| {
-        check_behind(run, &[])?;
-        check_behind(run, &[StoreOp::Remove { key: KEY.into(), element: "e".into() }])?;
+        check_after(run, &[])?;
+        check_after(run, &[StoreOp::Remove { key: KEY.into(), element: "e".into() }])?;
         let mut earlier = requests.iter().chain(&others).map(|op| [run.store.decide(&[], op)]);
-        earlier.try_for_each(|so_far| check_behind(run, &so_far))
+        earlier.try_for_each(|so_far| check_after(run, &so_far))
     })
 }
 
@@ -216,7 +243,7 @@ fn is_holder(holder: &str) -> Condition {
     Condition::Holder { key: KEY.into(), holder: holder.into() }
 }
 
-/// Deletes a few keys with all kinds of values, and frees or folds their rows between any later steps.
+/// Deletes keys with all kinds of values, and interleaves garbage collection and folds with the later steps.
 fn check_small_steps(mut start: Run, causal: &[StoreOp]) -> Result<(), String> {
     let add = StoreOp::Add { key: KEY.into(), amount: 1, ttl_ms: None };
     let mut counter = start.clone();
@@ -224,18 +251,21 @@ fn check_small_steps(mut start: Run, causal: &[StoreOp]) -> Result<(), String> {
         counter.take(&step(add.clone()));
     }
     counter.take(&Step::Next(StoreOp::Add { key: KEY.into(), amount: 8, ttl_ms: Some(1) }));
+
     for op in causal {
         start.take(&Step::Concurrent(op.clone()));
     }
+
     let whole = [StoreOp::Delete(KEY.into()), StoreOp::DeletePrefix(KEY.into())];
     let deletions = [&whole[..], &[StoreOp::DeleteAll, add, write("b", "x", None)]].concat();
-    let mut first = steps(&deletions, &[Step::Next, Step::Concurrent, Step::FoldPast]);
-    first.extend([Step::Collect, Step::Expiry(60_000)]);
+    let mut first = steps(&deletions, &[Step::Next, Step::Concurrent, Step::RaceWithFold]);
+    first.extend([Step::CollectGarbage, Step::Expiry(60_000)]);
     let later = [&steps(causal, &[Step::Next])[..], &first].concat();
+
     counter.search(&[&first], &Run::check_has_seen_enough)?;
     start.search(&[&first], &Run::check_has_seen_enough)?;
-    counter.search(&[&first, &first], &Run::check_collection)?;
-    start.search(&[&first[..6], &later], &Run::check_collection)
+    counter.search(&[&first, &first], &Run::check_garbage_collection)?;
+    start.search(&[&first[..6], &later], &Run::check_garbage_collection)
 }
 
 /// Deletes prefixes that are nested, begin alike or are unrelated, before earlier rows are freed.
@@ -252,28 +282,30 @@ fn check_prefixes(mut start: Run) -> Result<(), String> {
     let mut any = deletions.clone();
     any.extend(steps(&prefixes, &[Step::Concurrent]));
     any.extend(steps(&writes, &[Step::Next]));
-    any.push(Step::Collect);
-    start.search(&[&deletions, &any, &deletions], &Run::check_collection)
+    any.push(Step::CollectGarbage);
+    start.search(&[&deletions, &any, &deletions], &Run::check_garbage_collection)
 }
 
 /// Returns a batch with more keys that expire than fit into two updates.
-pub(super) fn import() -> StoreOp {
-    batch((0..=2 * EXPIRY_KEYS).map(|key| write(&key.to_string(), "x", Some(2_000))).collect())
+pub(super) fn large_expiring_batch() -> StoreOp {
+    batch((0..=2 * EXPIRY_KEYS_MAX).map(|key| write(&key.to_string(), "x", Some(2_000))).collect())
 }
 
 impl Run {
-    /// Takes one step of each level in all ways. Compares the stores after each step, and runs `further`.
+    /// Tries every sequence that takes one step from each of `levels`. After each step, it compares the
+    /// stores and runs `extra_check`.
     fn search(
         &self,
         levels: &[&[Step]],
-        further: &dyn Fn(&Self) -> Result<(), String>,
+        extra_check: &dyn Fn(&Self) -> Result<(), String>,
     ) -> Result<(), String> {
-        further(self)?;
+        extra_check(self)?;
+
         let Some((steps, rest)) = levels.split_first() else { return Ok(()) };
         for step in *steps {
             let mut next = self.clone();
             next.take(step);
-            let result = next.compare().and_then(|()| next.search(rest, further));
+            let result = next.compare().and_then(|()| next.search(rest, extra_check));
             result.map_err(|difference| format!("takes {step:?}, and then {difference}"))?;
         }
         Ok(())
@@ -281,12 +313,13 @@ impl Run {
 
     fn compare(&mut self) -> Result<(), String> {
         if self.is_stepwise {
-            return self.plain.check_values(&self.store);
+            return self.reference.check_values(&self.store);
         }
-        self.plain.check(&self.store)?;
+        self.reference.check(&self.store)?;
+
         let Some(map) = &self.map else { return Ok(()) };
         let is_alike = map.expiry(1_600) == self.store.expiry(1_600).as_ref().map(for_map)
-            && map.get(&KEY.into()).map(Into::into) == self.plain.values(KEY).pop()
+            && map.get(&KEY.into()).map(Into::into) == self.reference.values(KEY).pop()
             && map.is_empty() == map.range(..).next().is_none();
         ensure!(is_alike, "differs from the map {map:?}");
         Ok(())
@@ -295,6 +328,7 @@ impl Run {
     fn take(&mut self, step: &Step) {
         let seen = self.seen.clone();
         let later_ms = 100 + u64::from(self.records);
+
         match step {
             Step::Next(op) => self.apply(op, &seen, later_ms, 1),
             Step::Concurrent(op) => self.apply(
@@ -305,24 +339,24 @@ impl Run {
             ),
             Step::RecordedTwice(op) => self.apply(op, &seen, later_ms, 2),
             Step::WithContext(op) => {
-                let context = Context::of(Timestamp::from_iter([1]));
+                let context = ReadContext::from_timestamp(Timestamp::from_iter([1]));
                 self.apply(&op.clone().with_context(context), &seen, later_ms, 1);
             }
             Step::Decided(op) => self.apply(&self.store.decide(&[], op), &seen, 0, 1),
-            Step::RenewalPast(op) => {
+            Step::RaceWithRenewal(op) => {
                 let renewal = self.store.decide(&[], &lock("ann", Some(1)));
                 self.apply(op, &seen, later_ms, 1);
                 self.apply(&renewal, &seen, 0, 1);
             }
             Step::Expiry(now_ms) => self.apply_own(self.store.expiry(*now_ms), &seen),
-            Step::ExpiryPast(op) => {
+            Step::RaceWithExpiry(op) => {
                 let expiry = self.store.expiry(60_000);
                 self.apply(op, &seen, later_ms, 1);
                 self.apply_own(expiry, &seen);
             }
             Step::Tick(elapsed_ms) => self.apply_own(self.tick(*elapsed_ms), &seen),
-            Step::Collect => _ = self.store.collect_garbage(),
-            Step::FoldPast(op) => {
+            Step::CollectGarbage => _ = self.store.collect_garbage(),
+            Step::RaceWithFold(op) => {
                 self.store.settled(&seen);
                 for elapsed_ms in [FOLD_AFTER_MS, FOLD_AFTER_MS, 0] {
                     self.take(&Step::Tick(elapsed_ms));
@@ -349,9 +383,11 @@ impl Run {
         }
     }
 
+    /// Applies an update to both stores, as if `records` replicas had each recorded it.
     fn apply(&mut self, op: &StoreOp, prev: &Timestamp, time_ms: u64, records: u16) {
         let seeded = StoreUpdate { op: op.clone(), bug: self.bug };
         let id = RequestId::in_model(0, self.records.into());
+
         for record in 0..records {
             let mut ts = prev.with(ReplicaId(self.records + record), 1);
             if matches!(op, StoreOp::Lock { .. }) {
@@ -359,6 +395,7 @@ impl Run {
                 self.seen.merge(&ts);
             }
             let update = AppliedUpdate { op, id, prev, ts: &ts, time_ms };
+
             match (&mut self.map, op) {
                 (Some(map), _) if record > 0 => map.add_timestamp(id, &ts),
                 (Some(map), StoreOp::Write { key, value, ttl_ms }) => {
@@ -368,23 +405,25 @@ impl Run {
                 (Some(map), StoreOp::Expire(_)) => map.expire(update, &for_map(op)),
                 _ => self.map = None,
             }
+
             if record == 0 {
                 self.store.apply(update.with_op(&seeded.applied()));
-                self.plain.apply(update);
+                self.reference.apply(update);
             } else {
-                self.store.merge_duplicate(update.with_op(&seeded.repeated()));
-                self.plain.add_record(id, &ts);
+                self.store.merge_duplicate(update.with_op(&seeded.for_duplicate()));
+                self.reference.add_record(id, &ts);
             }
         }
+
         self.records += records;
         self.seen.set(ReplicaId(self.records - 1), 1);
     }
 
-    /// Tries each kind of condition, behind these operations of the same proposal.
+    /// Checks the decision on each kind of condition, after the operations `so_far` of the same proposal.
     fn check_decisions(&self, so_far: &[StoreOp]) -> Result<(), String> {
         let key = || KEY.to_owned();
-        let first = Version::of_write(RequestId::in_model(0, 0));
-        let any_of: Vec<_> = [first].into_iter().chain(self.plain.version(KEY)).collect();
+        let first = Version::from_write(RequestId::in_model(0, 0));
+        let any_of: Vec<_> = [first].into_iter().chain(self.reference.version(KEY)).collect();
         let conditions = [
             vec![Condition::Present(key())],
             vec![
@@ -397,11 +436,15 @@ impl Run {
         ];
         let batches =
             conditions.map(|conditions| StoreOp::Batch { conditions, changes: Vec::new() });
-        let plain = self.plain.after(so_far);
-        for op in batches.into_iter().chain([swap(None, None), swap(Some("x"), None)]) {
+
+        let reference = self.reference.after(so_far);
+        for op in batches
+            .into_iter()
+            .chain([compare_and_set(None, None), compare_and_set(Some("x"), None)])
+        {
             let asked = StoreUpdate { op, bug: self.bug };
             let decided = asked.decide(&self.store, so_far);
-            plain.check_decision(so_far, &asked.op, &decided.op)?;
+            reference.check_decision(so_far, &asked.op, &decided.op)?;
             let is_forced = [asked.order(), decided.order()] == [Order::Forced; 2];
             let is_reported = Store::refusal(&decided.op).is_some() == (decided != asked);
             ensure!(is_forced && is_reported, "does not order or report {:?}", decided.op);
@@ -409,11 +452,12 @@ impl Run {
         Ok(())
     }
 
-    /// Tries each kind of change with fewer dependencies. If it has seen enough, it must have the same result
-    /// as with all of them.
+    /// Tries each kind of change with one dependency left out. Whenever `has_seen_enough` accepts it, the
+    /// result must be the same as with all dependencies.
     fn check_has_seen_enough(&self) -> Result<(), String> {
         let both_keys = batch(vec![write("b", "y", None), write(KEY, "y", None)]);
-        let in_context = both_keys.clone().with_context(Context::of(self.seen.clone()));
+        let in_context =
+            both_keys.clone().with_context(ReadContext::from_timestamp(self.seen.clone()));
         let ops = [causal_changes(), vec![both_keys, in_context, StoreOp::DeleteAll]].concat();
 
         let items_after = |op, prev: &Timestamp| {
@@ -434,8 +478,8 @@ impl Run {
         Ok(())
     }
 
-    /// Frees all deleted rows, step by step. No answer may change, nor the digest for audits.
-    fn check_collection(&self) -> Result<(), String> {
+    /// Runs garbage collection step by step, and checks that neither an answer nor the audit digest changes.
+    fn check_garbage_collection(&self) -> Result<(), String> {
         let queries = [
             StoreQuery::Keys(Page::default()),
             StoreQuery::Entries(Page::default()),
@@ -444,13 +488,15 @@ impl Run {
             StoreQuery::Element { key: KEY.into(), name: "e".into() },
         ];
         let observe = |store: &Store| queries.each_ref().map(|query| store.answer(query));
-        let digest = |store: &Store| ValueDigest::of(store, &self.seen).ok();
+        let digest = |store: &Store| ValueDigest::compute(store, &self.seen).ok();
+
         let before = observe(&self.store);
         let mut store = self.store.clone();
         while store.collect_garbage() {
             ensure!(observe(&store) == before, "changes an answer while it frees rows: {store:?}");
         }
         ensure!(digest(&store) == digest(&self.store), "changes its digest while it frees rows");
+
         self.check_decisions(&[])?;
         self.check_leftovers()
     }
@@ -460,6 +506,7 @@ impl Run {
         let mut run = self.clone();
         run.take(&Step::Next(StoreOp::DeleteAll));
         while run.store.collect_garbage() {}
+
         let mut filled = Vec::new();
         run.store.tables(&mut Tables {
             scope: None,
@@ -475,12 +522,14 @@ impl Run {
     }
 }
 
-/// Returns each kind of change for one key, and writes of a key with that prefix and of one without it.
+/// Returns each kind of causal change of [`KEY`], and writes of two other keys, one of which has [`KEY`] as a
+/// prefix.
 fn causal_changes() -> Vec<StoreOp> {
     let key = || KEY.to_owned();
     let prev = &Timestamp::zero(1);
     let first =
         AppliedUpdate { op: &(), id: RequestId::in_model(0, 0), prev, ts: prev, time_ms: 100 };
+
     vec![
         StoreOp::Put { key: key(), value: "x".into() },
         write(KEY, "y", Some(1_000)),
@@ -504,7 +553,7 @@ fn steps(ops: &[StoreOp], ways: &[fn(StoreOp) -> Step]) -> Vec<Step> {
     ways.iter().flat_map(|way| ops.iter().cloned().map(way)).collect()
 }
 
-/// Returns the batches of each operation or batch in `firsts`, followed by each one in `lasts`.
+/// Returns a batch for each way to append one of `lasts` to one of `firsts`.
 fn extended(firsts: &[StoreOp], lasts: &[StoreOp]) -> Vec<StoreOp> {
     let mut batches = Vec::new();
     for first in firsts {
@@ -519,7 +568,7 @@ fn batch(changes: Vec<StoreOp>) -> StoreOp {
     StoreOp::Batch { conditions: Vec::new(), changes }
 }
 
-fn swap(expected: Option<&str>, value: Option<&str>) -> StoreOp {
+fn compare_and_set(expected: Option<&str>, value: Option<&str>) -> StoreOp {
     let [expected, value] = [expected, value].map(|text| text.map(String::from));
     StoreOp::CompareAndSet { key: KEY.into(), expected, value }
 }

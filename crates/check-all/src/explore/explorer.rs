@@ -1,4 +1,6 @@
-//! Answers the requests of the page: the current state, the possible steps, and the way to a violation.
+//! The API behind the explorer's page: the current state, the possible steps, and the path to a violation.
+//!
+//! The parent module defines *location*, *position* and *fair continuation*.
 
 use super::{
     links,
@@ -9,7 +11,7 @@ use super::{
 };
 use crate::{CliError, actions, cli::Common, names, runner, show::Counterexample};
 use chinwag_catalogue::{
-    engine::{self, End, Expectation, Interned, Options, PropertyInfo, Target, Trace},
+    engine::{self, Expectation, InternedModel, Options, PropertyInfo, SearchEnd, Target, Trace},
     system::System,
 };
 use chinwag_models::mutants::Mutant;
@@ -26,17 +28,17 @@ const WALK_STEPS_MAX: usize = 100;
 /// Maximum number of models, with or without a seeded bug, whose tables are cached.
 const CACHED_MODELS_MAX: usize = 6;
 /// Maximum number of cached counterexamples.
-const FOUND_MAX: usize = 200;
+const CACHED_SEARCHES_MAX: usize = 200;
 /// How long a search for a counterexample may take.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
 /// The memory limit of a search, in bytes.
 const SEARCH_MEMORY_MAX: u64 = 4 << 30;
 
-/// A model, with a bug in it or not, and the tables that fill while it is explored.
+/// A model with an optional seeded bug, and the transitions that were cached while exploring it.
 struct ExploredModel {
     name: (&'static str, Option<&'static str>),
     mutant: Option<&'static Mutant>,
-    model: Interned<System>,
+    model: InternedModel<System>,
 }
 
 /// Answers the requests of the page.
@@ -44,7 +46,7 @@ pub struct Explorer {
     threads: usize,
     /// The cached models, oldest first.
     models: Mutex<VecDeque<Arc<ExploredModel>>>,
-    /// Places that searches led to: the model, the bug and the property, and the answer.
+    /// The results of earlier searches, oldest first. The key names the model, the bug and the property.
     found: Mutex<VecDeque<(Location, Value)>>,
 }
 
@@ -55,51 +57,54 @@ impl Explorer {
         Explorer { threads, models: Mutex::default(), found: Mutex::default() }
     }
 
-    /// Everything that the page links to.
+    /// Lists the models, seeded bugs and reachability checks that the page links to.
     pub fn catalogue(&self) -> Value {
         links::catalogue()
     }
 
     /// Describes a state and its possible steps.
-    pub fn state(&self, place: &Location) -> Result<Value, CliError> {
-        let explored = self.explored(place)?;
-        let view = view(&explored, place)?;
-        Ok(view::of(&explored.model, explored.mutant, &view))
+    pub fn state(&self, location: &Location) -> Result<Value, CliError> {
+        let explored = self.load_model(location)?;
+        let view = replay_location(&explored, location)?;
+        Ok(view::to_json(&explored.model, explored.mutant, &view))
     }
 
-    /// The file of a place in one of the formats: its name and its text.
-    pub fn export(&self, place: &Location, format: &str) -> Result<Value, CliError> {
-        let explored = self.explored(place)?;
-        let view = view(&explored, place)?;
+    /// Renders the run up to a location in `format`, and returns the file's name and content.
+    pub fn export(&self, location: &Location, format: &str) -> Result<Value, CliError> {
+        let explored = self.load_model(location)?;
+        let view = replay_location(&explored, location)?;
         let system = explored.model.tables().system();
         let shown =
-            Counterexample::of(system, &view.trace, explored.mutant, view.property.as_ref(), "");
-        let (name, text) = shown.exported(format)?;
+            Counterexample::new(system, &view.trace, explored.mutant, view.property.as_ref(), "");
+        let (name, text) = shown.export(format)?;
         Ok(json!({ "name": name, "text": text }))
     }
 
-    /// The way from the start to the violation of a property, or to a witness.
-    pub fn find(&self, place: &Location) -> Result<Value, CliError> {
-        let asked = Location { path: Vec::new(), at: None, ..place.clone() };
+    /// Finds the shortest path from the initial state that violates the property `location.until`, or that
+    /// satisfies it if it is a reachability check.
+    pub fn find(&self, location: &Location) -> Result<Value, CliError> {
+        let key = Location { path: Vec::new(), at: None, ..location.clone() };
         // Keep the lock during the search, so that only one search runs at a time.
         let mut found = locked(&self.found);
-        if let Some((_, answer)) = found.iter().find(|(known, _)| *known == asked) {
+        if let Some((_, answer)) = found.iter().find(|(known, _)| *known == key) {
             return Ok(answer.clone());
         }
-        let answer = self.search(&asked)?;
-        found.push_back((asked, answer.clone()));
-        if found.len() > FOUND_MAX {
+
+        let answer = self.search(&key)?;
+        found.push_back((key, answer.clone()));
+        if found.len() > CACHED_SEARCHES_MAX {
             found.pop_front();
         }
         Ok(answer)
     }
 
-    fn search(&self, place: &Location) -> Result<Value, CliError> {
-        let explored = self.explored(place)?;
-        let words = place.until.as_deref().unwrap_or_default();
-        let property = names::property(explored.model.tables().system(), words)?;
+    fn search(&self, location: &Location) -> Result<Value, CliError> {
+        let explored = self.load_model(location)?;
+        let property_name = location.until.as_deref().unwrap_or_default();
+        let property = names::property(explored.model.tables().system(), property_name)?;
+
         // Use separate tables, because those of a search are large and are not needed afterwards.
-        let model = names::model(&place.model)?;
+        let model = names::model(&location.model)?;
         let mutant = explored.mutant;
         let tables = runner::tables(model, mutant);
         let options = Options {
@@ -109,35 +114,39 @@ impl Explorer {
             memory_max: Some(SEARCH_MEMORY_MAX),
             ..Options::default()
         };
-        let bound = |end: End| {
-            let what = match end {
-                End::Memory => "memory",
+
+        let limit_error = |end: SearchEnd| {
+            let resource = match end {
+                SearchEnd::Memory => "memory",
                 _ => "time",
             };
             CliError(format!(
-                "not found before the bound on {what} was met; `check-all show {} \"{words}\"` has none",
-                place.model
+                "not found before the bound on {resource} was met; \
+                 `check-all show {} \"{property_name}\"` has none",
+                location.model
             ))
         };
-        let trace = engine::shortest(&tables, Target::of(&property), &options).map_err(bound)?;
+        let trace = engine::shortest(&tables, Target::from_property(&property), &options)
+            .map_err(limit_error)?;
         let trace = trace.ok_or_else(|| {
             CliError(format!(
-                "model {} has no state for \"{words}\": all states were searched",
-                place.model
+                "model {} has no state for \"{property_name}\": all states were searched",
+                location.model
             ))
         })?;
-        self.place(&explored, place, &trace.actions(), Some(&property))
-            .map(|place| json!({ "place": place }))
+
+        self.location_after(&explored, location, &trace.actions(), Some(&property))
+            .map(|location| json!({ "place": location }))
     }
 
-    /// The nearest violation from a place on.
-    pub fn nearest(&self, place: &Location) -> Result<Value, CliError> {
-        let explored = self.explored(place)?;
-        let path = path::follow(&explored.model, place.shown_path())?;
-        match nearest::violation(&explored.model, &path.state) {
+    /// Finds the nearest violation that is reachable from a location.
+    pub fn nearest(&self, location: &Location) -> Result<Value, CliError> {
+        let explored = self.load_model(location)?;
+        let path = path::follow(&explored.model, location.shown_path())?;
+        match nearest::find_violation(&explored.model, &path.state) {
             Nearest::Found(steps) => {
                 let actions = [path.actions, steps].concat();
-                Ok(json!({ "place": self.place(&explored, place, &actions, None)? }))
+                Ok(json!({ "place": self.location_after(&explored, location, &actions, None)? }))
             }
             Nearest::None => Ok(json!({
                 "note": "Nothing that can follow from here violates a property (all states were \
@@ -149,9 +158,9 @@ impl Explorer {
         }
     }
 
-    /// A random walk from a place on.
+    /// Extends a location's path by random steps.
     pub fn walk(&self, walk: &Walk) -> Result<Value, CliError> {
-        let explored = self.explored(&walk.place)?;
+        let explored = self.load_model(&walk.place)?;
         let mut path = walk.place.shown_path().to_vec();
         let mut walked = path::follow(&explored.model, &path)?;
         let steps = walk.steps.min(WALK_STEPS_MAX).min(PATH_MAX.saturating_sub(path.len()));
@@ -159,32 +168,34 @@ impl Explorer {
         Ok(json!({ "place": Location { path, until: None, at: None, ..walk.place.clone() } }))
     }
 
-    /// The place to which these steps lead, and the fair continuation if the violation needs one.
-    fn place(
+    /// Returns the location that `actions` reach from the initial state of the model that `from` names.
+    fn location_after(
         &self,
         explored: &ExploredModel,
         from: &Location,
         actions: &[Action],
         property: Option<&PropertyInfo>,
     ) -> Result<Location, CliError> {
-        let path = path::numbers(&explored.model, actions)?;
+        let path = path::step_numbers(&explored.model, actions)?;
         let until = property.map(|property| property.name.to_owned());
         Ok(Location { path, until, at: None, ..from.clone() })
     }
 
-    /// The tables of a place, which are made at the first visit.
-    fn explored(&self, place: &Location) -> Result<Arc<ExploredModel>, CliError> {
-        if place.path.len() > PATH_MAX {
+    /// Returns the model that a location names, and caches it on first use.
+    fn load_model(&self, location: &Location) -> Result<Arc<ExploredModel>, CliError> {
+        if location.path.len() > PATH_MAX {
             return Err(CliError(format!("a path has at most {PATH_MAX} steps")));
         }
-        let model = names::model(&place.model)?;
-        let mutant = names::optional_mutant(place.mutant.as_deref())?;
+        let model = names::model(&location.model)?;
+        let mutant = names::optional_mutant(location.mutant.as_deref())?;
         let name = (model.name, mutant.map(|mutant| mutant.name));
+
         let mut models = locked(&self.models);
         if let Some(known) = models.iter().find(|explored| explored.name == name) {
             return Ok(Arc::clone(known));
         }
-        let model = Interned::over(runner::tables(model, mutant));
+
+        let model = InternedModel::from_tables(runner::tables(model, mutant));
         let explored = Arc::new(ExploredModel { name, mutant, model });
         models.push_back(Arc::clone(&explored));
         if models.len() > CACHED_MODELS_MAX {
@@ -193,50 +204,58 @@ impl Explorer {
         Ok(explored)
     }
 
-    /// Forgets all tables, because tables must not be used after a panic.
-    pub fn forget(&self) {
+    /// Drops all cached models, because a panic can leave their transition tables inconsistent.
+    pub fn clear_models(&self) {
         locked(&self.models).clear();
     }
 }
 
-/// Replays the steps that lead to a place.
-fn view(explored: &ExploredModel, place: &Location) -> Result<View, CliError> {
+/// Replays the steps that lead to a location.
+fn replay_location(explored: &ExploredModel, location: &Location) -> Result<View, CliError> {
     let model = &explored.model;
     let tables = explored.model.tables();
-    let whole = path::follow(model, &place.path)?;
-    let goal = place.until.as_deref().map(|words| names::property(tables.system(), words));
+    let whole = path::follow(model, &location.path)?;
+    let goal = location
+        .until
+        .as_deref()
+        .map(|property_name| names::property(tables.system(), property_name));
     let goal = goal.transpose()?;
     let replayed = match &goal {
-        Some(goal) => engine::replay_to(tables, &whole.actions, Target::of(goal)),
+        Some(goal) => engine::replay_to(tables, &whole.actions, Target::from_property(goal)),
         None => engine::replay(tables, &whole.actions),
     };
     let trace = replayed.map_err(|error| CliError(error.to_string()))?;
-    let ends = path::positions(&trace);
+
+    let ends = path::position_ends(&trace);
     let mut texts = whole.texts;
     let fair = ends.iter().skip(texts.len()).map(|end| &trace.steps[end - 1].action);
     texts
         .extend(fair.map(|action| format!("fair: {}", actions::describe(tables.system(), action))));
-    let at = place.at.unwrap_or(usize::MAX).min(ends.len());
+
+    let at = location.at.unwrap_or(usize::MAX).min(ends.len());
     let is_whole = at == ends.len();
-    let here = path::follow(model, &place.path[..at.min(place.path.len())])?;
+    let here = path::follow(model, &location.path[..at.min(location.path.len())])?;
     let trace = if is_whole {
         trace
     } else {
-        cut(trace, &ends, at, || engine::replay(tables, &here.actions))?
+        truncate(trace, &ends, at, || engine::replay(tables, &here.actions))?
     };
+
     let all = names::properties(tables.system());
     let found = |p: &PropertyInfo| p.is_found_by(trace.verdict);
-    let is_bad = |p: &PropertyInfo| p.expectation != Expectation::Sometimes && found(p);
+    let is_violated = |p: &PropertyInfo| p.expectation != Expectation::Sometimes && found(p);
     let unmet = goal.filter(|goal| is_whole && !found(goal));
-    let property = goal.filter(found).or_else(|| all.into_iter().find(is_bad));
-    // In a fair continuation nothing is chosen.
+    let property = goal.filter(found).or_else(|| all.into_iter().find(is_violated));
+
+    // A fair continuation is deterministic, so the user has no steps to choose from there.
     let choices =
-        if at <= place.path.len() { path::choices(model, &here.state) } else { Vec::new() };
+        if at <= location.path.len() { path::choices(model, &here.state) } else { Vec::new() };
     Ok(View { texts, at, length: ends.len(), choices, property, unmet, ends, trace })
 }
 
-/// The first part of a trace, checked by itself.
-fn cut(
+/// Truncates a trace to its first `at` positions. The verdict of the whole trace no longer applies, so it is
+/// replaced by that of `chosen`, which replays only the remaining steps.
+fn truncate(
     mut trace: Trace<System>,
     ends: &[usize],
     at: usize,
@@ -247,6 +266,7 @@ fn cut(
         Some(last) => ends[last],
         None => chosen.steps.len(), // The eager deliveries at the start.
     };
+
     trace.steps.truncate(steps);
     trace.verdict = chosen.verdict;
     trace.is_endless = false;

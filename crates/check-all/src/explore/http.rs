@@ -1,7 +1,7 @@
 //! A small HTTP server that answers only this machine. `page.rs` has the content.
 //!
-//! `tiny_http` reads the head of a request, and limits neither its size nor its time, nor the number of
-//! connections. The explorer of stateright in the same process has the same server.
+//! `tiny_http` limits neither the number of connections, nor the size of a request's headers, nor the time to
+//! read them. We accept this because stateright's explorer exposes the same server in this process anyway.
 
 use std::{
     io::{self, Read, Write},
@@ -14,7 +14,7 @@ use tiny_http::{Method, Server, StatusCode};
 /// The media type of JSON.
 pub const JSON: &str = "application/json";
 
-/// Maximum size of the address and the headers of a request that is answered, in bytes.
+/// Maximum combined size of a request's URL and headers, in bytes.
 const HEAD_BYTES_MAX: usize = 8_192;
 
 /// Maximum number of headers in a request that is answered.
@@ -23,7 +23,7 @@ const HEADERS_MAX: usize = 64;
 /// Maximum size of the body of a request, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// A page can load only files of the same server, nothing inline, and nothing in a frame.
+/// The Content Security Policy: only files of this server, no inline code, and no embedding in frames.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -66,10 +66,11 @@ pub fn serve(
     let address = listener.local_addr()?;
     let server = Server::from_listener(listener, None).map_err(io::Error::other)?;
     let respond = Arc::new(respond);
+
     thread::Builder::new().spawn(move || {
         for mut request in server.incoming_requests() {
             let respond = Arc::clone(&respond);
-            // Without a thread, the request is dropped, and `tiny_http` answers with the status 500.
+            // If no thread can be spawned, the request is dropped, and `tiny_http` answers with status 500.
             let _ = thread::Builder::new().spawn(move || {
                 let response = answer(&mut request, address, &*respond);
                 let _ = send(request, &response); // The client may have gone.
@@ -93,6 +94,7 @@ fn answer(
         let reason = "only for this machine, as its loopback address or localhost, with the port";
         return Response::text(403, reason);
     }
+
     let mut body = Vec::new();
     let read = request.as_reader().take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut body);
     let is_incomplete = request.body_length().is_some_and(|length| body.len() < length);
@@ -100,6 +102,7 @@ fn answer(
         let reason = format!("the body is incomplete, or has more than {BODY_BYTES_MAX} bytes");
         return Response::text(413, &reason);
     }
+
     let url = request.url();
     respond(&Request {
         method: if *request.method() == Method::Head { "GET" } else { request.method().as_str() },
@@ -113,9 +116,10 @@ fn answer(
 /// name resolves to 127.0.0.1 (DNS rebinding) sends the name of that site.
 fn is_local(request: &tiny_http::Request, address: SocketAddr) -> bool {
     let ours = [address.to_string(), format!("localhost:{}", address.port())];
-    let is_ours = header(request, "host").is_some_and(|host| ours.iter().any(|ours| ours == host));
-    let is_near = request.remote_addr().is_some_and(|from| from.ip().is_loopback());
-    is_ours && is_near && address.ip().is_loopback()
+    let is_our_host =
+        header(request, "host").is_some_and(|host| ours.iter().any(|ours| ours == host));
+    let is_from_loopback = request.remote_addr().is_some_and(|from| from.ip().is_loopback());
+    is_our_host && is_from_loopback && address.ip().is_loopback()
 }
 
 /// Returns the value of a header that the request has exactly once.
@@ -141,6 +145,7 @@ fn send(request: tiny_http::Request, response: &Response) -> io::Result<()> {
     if *request.method() != Method::Head {
         text += body;
     }
+
     let mut writer = request.into_writer();
     writer.write_all(text.as_bytes())?;
     writer.flush()

@@ -1,4 +1,4 @@
-//! The links of the page: every model, every seeded bug with its counterexample, and every corner case.
+//! The index on the explorer's page, which links to models, seeded bugs and reachability checks.
 
 use super::FIRST_MODEL;
 use crate::names;
@@ -9,7 +9,7 @@ use chinwag_catalogue::{
 use chinwag_models::mutants::{Expected, MUTANTS};
 use serde_json::{Value, json};
 
-/// Everything that the page lists.
+/// Returns the index as JSON. It omits the largest models and the generated pairs of features.
 pub fn catalogue() -> Value {
     let is_listed = |model: &&Model| model.tier() != Tier::All && model.family() != Family::Pairs;
     let models = names::models().filter(is_listed).map(|model| {
@@ -19,6 +19,7 @@ pub fn catalogue() -> Value {
         };
         json!({ "name": model.name, "purpose": model.purpose, "refutes": refutes })
     });
+
     let mutants = MUTANTS.iter().map(|mutant| {
         let (model, by, reason) = match mutant.expected {
             Expected::Killed { model, by } => (model, Some(by), None),
@@ -29,6 +30,7 @@ pub fn catalogue() -> Value {
             "why": reason,
         })
     });
+
     let witnesses = PROPERTIES.iter().filter(|p| p.kind == Kind::Sometimes).map(|p| {
         let listed = WITNESS_MODELS.iter().find(|(property_name, _)| *property_name == p.name);
         let model = listed.map_or(FIRST_MODEL, |(_, model)| *model);
@@ -41,7 +43,7 @@ pub fn catalogue() -> Value {
     })
 }
 
-/// In which model each corner case is found soonest, if not in [`FIRST_MODEL`].
+/// For each reachability check, the model that reaches it fastest. The default is [`FIRST_MODEL`].
 const WITNESS_MODELS: &[(&str, &str)] = &[
     ("a client reads twice", "monotonic-reads"),
     ("a client reads after it was told about an update", "client-messages"),
@@ -52,7 +54,7 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("an immediate update is applied at two replicas", "bank-interest"),
     ("a bank has money", "bank"),
     ("one update is recorded twice", "retry"),
-    ("an identifier leaves the deduplication table", "loss"),
+    ("an identifier leaves the executed operation table", "loss"),
     ("a late duplicate arrives", "late-duplicates"),
     ("a client is told about an update before it has read it", "client-messages"),
     ("a value timestamp covers an update that is not applied yet", "loss"),
@@ -65,10 +67,10 @@ const WITNESS_MODELS: &[(&str, &str)] = &[
     ("a new member takes the entry of an earlier one", "replace"),
     ("an update is applied without its lost dependency", "remove"),
     ("a log is trimmed", "trim"),
-    ("a member takes a copy", "repair"),
+    ("a member takes a snapshot", "repair"),
     ("the identifiers of a period expire", "periods"),
     ("an update of a later period is recorded", "periods"),
-    ("a reader takes a copy", "reader"),
+    ("a read replica takes a snapshot", "read-replica"),
     ("a reply waits for another replica", "held-replies"),
     ("a key expires", "expiry"),
     ("the store declines an update", "versions"),

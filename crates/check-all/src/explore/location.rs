@@ -1,4 +1,4 @@
-//! A place in the explorer: a model, an optional seeded bug, and a path. Each URL and each request names one.
+//! Identifies what the explorer shows. Every URL and API request contains a [`Location`].
 
 use chinwag_catalogue::model::Model;
 use chinwag_models::mutants::Mutant;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of steps in a path.
 pub const PATH_MAX: usize = 500;
 
-/// A place in a model, as the address of the page contains it.
+/// A model, an optional seeded bug, and a path from the model's initial state.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct Location {
@@ -16,11 +16,11 @@ pub struct Location {
     /// The name of the enabled seeded bug.
     #[serde(default)]
     pub mutant: Option<String>,
-    /// The numbers of the steps.
+    /// For each step, its index among the steps that were possible at that point (see `path.rs`).
     #[serde(default)]
     pub path: Vec<usize>,
-    /// The property that the steps violate, possibly after a fair continuation, or the witness that they
-    /// reach.
+    /// The property that the path should violate, or the reachability check that it should satisfy. For a
+    /// liveness property, the explorer appends fault-free steps that show the violation.
     #[serde(default)]
     pub until: Option<String>,
     /// How many steps to show. The default is all.
@@ -29,7 +29,7 @@ pub struct Location {
 }
 
 impl Location {
-    /// The part of the path that it shows.
+    /// Returns the first `at` steps of the path.
     pub fn shown_path(&self) -> &[usize] {
         &self.path[..self.at.unwrap_or(usize::MAX).min(self.path.len())]
     }
@@ -41,7 +41,7 @@ pub fn start_fragment(model: &Model, mutant: Option<&Mutant>) -> String {
     format!("#model={}{}", model.name.replace('+', "%2B"), bug.unwrap_or_default())
 }
 
-/// A random walk.
+/// A request for a random walk.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Walk {

@@ -1,7 +1,12 @@
-//! The explorer: a page that shows the states of a model to people, and beside it stateright's own.
+//! A web page for stepping through the states of a model. Stateright's own explorer runs on a second port.
 //!
-//! `page` handles HTTP, `explorer` answers, `path` takes steps, and `view` describes states. The server
-//! stores nothing for a browser, because every request contains its place.
+//! `page` routes HTTP requests, `explorer` answers them, `path` executes steps, and `view` describes states.
+//! The server keeps no sessions, because every request contains its *location*: a model, an optional seeded
+//! bug, and a path from the initial state.
+//!
+//! The page moves through a path by *positions*. A position is one step together with its *eager* deliveries,
+//! which the model performs immediately. A liveness counterexample ends with a *fair continuation*: the
+//! deterministic, fault-free steps in which the replicas should have converged.
 
 mod explorer;
 mod http;
@@ -38,12 +43,13 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     let mutant = names::optional_mutant(args.mutant.as_deref())?;
     let start_page = location::start_fragment(model, mutant);
 
-    let unusable = |error: io::Error| {
+    let port_error = |error: io::Error| {
         CliError(format!("port {} cannot be used: {error}; try --port", args.port))
     };
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).map_err(unusable)?;
-    let port = listener.local_addr().map_err(unusable)?.port();
-    end_at_memory_limit(SearchRunner::new(common).memory_max());
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).map_err(port_error)?;
+    let port = listener.local_addr().map_err(port_error)?.port();
+
+    exit_at_memory_limit(SearchRunner::new(common).memory_max());
     let explorer = Explorer::new(common);
     let no_port = |error| CliError(format!("no port for stateright's explorer: {error}"));
     let reserved = reserve_port_after(args.port).map_err(no_port)?;
@@ -57,15 +63,16 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
         "http://127.0.0.1:{stateright_port}/  stateright's own explorer, of the model {name}"
     ));
 
-    progress::end_on_interrupt();
-    let setting = page::PageSettings { stateright_port, start_page, model };
-    page::serve(listener, setting, explorer).map_err(unusable)?;
+    progress::exit_on_interrupt();
+    let settings = page::PageSettings { stateright_port, start_page, model };
+    page::serve(listener, settings, explorer).map_err(port_error)?;
     stateright::serve(model, mutant, reserved, threads).map_err(no_port)?;
     Ok(Exit::Passed)
 }
 
-/// Stateright's explorer searches on after a counterexample, and a seeded bug can make a model endless.
-fn end_at_memory_limit(bytes_max: u64) {
+/// Starts a thread that exits the process once it uses more than `bytes_max`. Stateright's explorer keeps
+/// searching after a counterexample, and a seeded bug can make the state space infinite.
+fn exit_at_memory_limit(bytes_max: u64) {
     std::thread::spawn(move || {
         while resident_bytes() <= bytes_max {
             std::thread::sleep(Duration::from_millis(500));

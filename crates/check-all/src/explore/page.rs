@@ -1,7 +1,7 @@
 //! Serves the page and answers its requests, over HTTP on the loopback.
 //!
-//! Any program that can reach the port can send requests. So `http.rs` requires that a request names this
-//! host, and only scripts of this page can send JSON.
+//! Any website that the user has open can send requests to this port. So `http.rs` checks the `Host` header,
+//! and a POST must contain JSON, which browsers allow only for scripts of our own page.
 
 use super::{
     explorer::Explorer,
@@ -24,73 +24,75 @@ const BAD_REQUEST: u16 = 400;
 pub struct PageSettings {
     /// The port of stateright's explorer.
     pub stateright_port: u16,
-    /// The default content: the last part of an address.
+    /// The URL fragment to open if the user's URL has none.
     pub start_page: String,
     /// The model of stateright's explorer.
     pub model: &'static Model,
 }
 
 /// Serves on this socket, on threads that end with the process.
-pub fn serve(listener: TcpListener, setting: PageSettings, explorer: Explorer) -> io::Result<()> {
-    http::serve(listener, move |request| reply(request, &setting, &explorer))
+pub fn serve(listener: TcpListener, settings: PageSettings, explorer: Explorer) -> io::Result<()> {
+    http::serve(listener, move |request| reply(request, &settings, &explorer))
 }
 
-fn reply(request: &Request<'_>, setting: &PageSettings, explorer: &Explorer) -> Response {
+fn reply(request: &Request<'_>, settings: &PageSettings, explorer: &Explorer) -> Response {
     match (request.method, request.path) {
         ("GET", "/") => Response::ok("text/html; charset=utf-8", include_str!("assets/page.html")),
         ("GET", "/page.css") => Response::ok("text/css", STYLE),
         ("GET", "/page.js") => Response::ok("text/javascript", include_str!("assets/page.js")),
         ("GET", "/cards.js") => Response::ok("text/javascript", CARDS),
         ("GET", "/api/catalogue") => {
-            let mut all = explorer.catalogue();
-            all["stateright"] = json!(format!("http://127.0.0.1:{}/", setting.stateright_port));
-            all["stateright_model"] = json!(setting.model.name);
-            all["opening"] = json!(setting.start_page);
-            Response::ok(JSON, all.to_string())
+            let mut catalogue = explorer.catalogue();
+            catalogue["stateright"] =
+                json!(format!("http://127.0.0.1:{}/", settings.stateright_port));
+            catalogue["stateright_model"] = json!(settings.model.name);
+            catalogue["opening"] = json!(settings.start_page);
+            Response::ok(JSON, catalogue.to_string())
         }
-        // A form of another site cannot send this type.
+        // This prevents cross-site request forgery, because an HTML form cannot send JSON's media type.
         ("POST", _) if request.content_type != Some(JSON) => {
             Response::text(415, "the body must be application/json")
         }
         ("POST", path) => match str::from_utf8(request.body) {
-            Ok(body) => parse_request(path, body, explorer),
+            Ok(body) => handle_api_request(path, body, explorer),
             Err(error) => Response::text(BAD_REQUEST, &format!("the body is not text: {error}")),
         },
         _ => Response::text(404, "there is no such page"),
     }
 }
 
-/// A place and the format of the file that is wanted.
+/// A request to download the run up to a location as a file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Export {
+struct ExportRequest {
     place: Location,
     format: String,
 }
 
-fn parse_request(path: &str, body: &str, explorer: &Explorer) -> Response {
-    let answered = runner::catch_panic(|| match path {
-        "/api/state" => explorer.state(&read(body)?),
-        "/api/find" => explorer.find(&read(body)?),
-        "/api/nearest" => explorer.nearest(&read(body)?),
-        "/api/walk" => explorer.walk(&read::<Walk>(body)?),
+fn handle_api_request(path: &str, body: &str, explorer: &Explorer) -> Response {
+    let result = runner::catch_panic(|| match path {
+        "/api/state" => explorer.state(&parse_body(body)?),
+        "/api/find" => explorer.find(&parse_body(body)?),
+        "/api/nearest" => explorer.nearest(&parse_body(body)?),
+        "/api/walk" => explorer.walk(&parse_body::<Walk>(body)?),
         "/api/export" => {
-            let export: Export = read(body)?;
+            let export: ExportRequest = parse_body(body)?;
             explorer.export(&export.place, &export.format)
         }
         _ => Err(CliError("there is no such request".to_owned())),
     });
-    match answered {
+
+    match result {
         Ok(Ok(value)) => Response::ok(JSON, value.to_string()),
         Ok(Err(CliError(text))) => Response::text(BAD_REQUEST, &text),
         Err(Panicked(text)) => {
-            explorer.forget();
+            explorer.clear_models();
             let text = format!("an assertion failed: {text}");
             Response::text(500, &text)
         }
     }
 }
 
-fn read<T: DeserializeOwned>(body: &str) -> Result<T, CliError> {
+fn parse_body<T: DeserializeOwned>(body: &str) -> Result<T, CliError> {
     serde_json::from_str(body).map_err(|error| CliError(format!("the request: {error}")))
 }

@@ -1,17 +1,18 @@
-//! Takes steps from the start of a model, by their numbers among the steps that are possible.
+//! Encodes a path through a model as a list of numbers, so that it fits in a URL. Each number is an index
+//! into the steps that are possible at that point.
 //!
 //! The steps of a state are sorted by their text, so a list of numbers leads to the same state in every
 //! process of one version. Eager deliveries happen at once and have no number.
 
 use crate::{CliError, actions};
 use chinwag_catalogue::{
-    engine::{Interned, InternedState, Move, Stage, Trace},
+    engine::{InternedAction, InternedModel, InternedState, Stage, Trace},
     system::System,
 };
 use chinwag_runs::explain::Action;
 use stateright::Model as _;
 
-/// A step that is possible.
+/// A step that the user can choose in the current state.
 pub struct Choice {
     /// The text of the step.
     pub text: String,
@@ -31,57 +32,60 @@ pub struct Path {
     pub state: InternedState<System>,
 }
 
-/// Takes the steps with these numbers.
-pub fn follow(model: &Interned<System>, path: &[usize]) -> Result<Path, CliError> {
+/// Executes the numbered steps from the initial state. Fails if a number is out of range.
+pub fn follow(model: &InternedModel<System>, path: &[usize]) -> Result<Path, CliError> {
     let state = start(model);
     let mut walked = Path { actions: Vec::new(), texts: Vec::new(), state };
-    for (place, number) in path.iter().enumerate() {
+
+    for (step_index, number) in path.iter().enumerate() {
         let mut choices = choices(model, &walked.state);
         if *number >= choices.len() {
-            let there = choices.len();
+            let possible = choices.len();
             return Err(CliError(format!(
-                "step {} of the path has number {number}, but {there} steps are possible there: the link \
+                "step {} of the path has number {number}, but {possible} steps are possible there: the link \
                  is mistyped, or was made by another version",
-                place + 1
+                step_index + 1
             )));
         }
-        walked.take(choices.swap_remove(*number));
+        walked.push(choices.swap_remove(*number));
     }
     Ok(walked)
 }
 
 impl Path {
     /// Appends a step that is possible in the last state.
-    pub fn take(&mut self, choice: Choice) {
+    pub fn push(&mut self, choice: Choice) {
         self.actions.push(choice.action);
         self.texts.push(choice.text);
         self.state = choice.next;
     }
 }
 
-/// The state in which a model begins.
-pub fn start(model: &Interned<System>) -> InternedState<System> {
-    settled(model, model.init_states().swap_remove(0))
+/// Returns the model's initial state, after its eager deliveries.
+pub fn start(model: &InternedModel<System>) -> InternedState<System> {
+    deliver_eager(model, model.init_states().swap_remove(0))
 }
 
-/// The steps of a state in the order of their numbers.
-pub fn choices(model: &Interned<System>, state: &InternedState<System>) -> Vec<Choice> {
+/// Returns the possible steps in `state`. A step's index in the result is its number.
+pub fn choices(model: &InternedModel<System>, state: &InternedState<System>) -> Vec<Choice> {
     let system = model.tables().system();
     let mut moves = Vec::new();
     model.actions(state, &mut moves);
-    let choice = |chosen: Move<System>| {
+
+    let choice = |chosen: InternedAction<System>| {
         let action = chosen.action();
-        let next = settled(model, model.next_state(state, chosen)?);
+        let next = deliver_eager(model, model.next_state(state, chosen)?);
         Some(Choice { text: actions::describe(system, &action), action, next })
     };
+
     let mut choices: Vec<_> = moves.into_iter().filter_map(choice).collect();
     choices.sort_by_cached_key(|c| (c.text.clone(), c.next.fingerprint()));
     choices
 }
 
-/// The state after all eager deliveries.
-pub fn settled(
-    model: &Interned<System>,
+/// Performs eager deliveries until none is left, and returns the resulting state.
+pub fn deliver_eager(
+    model: &InternedModel<System>,
     mut state: InternedState<System>,
 ) -> InternedState<System> {
     loop {
@@ -91,6 +95,7 @@ pub fn settled(
         if !actions::is_eager(model.tables().system(), &state.snapshot(), &only.action()) {
             return state;
         }
+
         match model.next_state(&state, only.clone()) {
             Some(next) => state = next,
             None => return state,
@@ -98,8 +103,11 @@ pub fn settled(
     }
 }
 
-/// The numbers of these steps.
-pub fn numbers(model: &Interned<System>, actions: &[Action]) -> Result<Vec<usize>, CliError> {
+/// Converts actions to step numbers, as the inverse of [`follow`]. Fails if an action is not enabled.
+pub fn step_numbers(
+    model: &InternedModel<System>,
+    actions: &[Action],
+) -> Result<Vec<usize>, CliError> {
     let mut state = start(model);
     let mut numbers = Vec::new();
     for action in actions {
@@ -107,24 +115,25 @@ pub fn numbers(model: &Interned<System>, actions: &[Action]) -> Result<Vec<usize
         let text = actions::describe(model.tables().system(), action);
         let found = choices.iter().position(|choice| choice.action == *action);
         let number = found.ok_or_else(|| {
-            let place = numbers.len() + 1;
-            CliError(format!("step {place}, \"{text}\", is not possible in this version"))
+            let step_index = numbers.len() + 1;
+            CliError(format!("step {step_index}, \"{text}\", is not possible in this version"))
         })?;
+
         state = choices.swap_remove(number).next;
         numbers.push(number);
     }
     Ok(numbers)
 }
 
-/// Where each position of a trace ends: after a chosen step with its eager ones, or after one fair step.
-pub fn positions(trace: &Trace<System>) -> Vec<usize> {
+/// Splits a trace into the positions that the page moves through, and returns the exclusive end index of
+/// each. A position is a chosen or fair step together with the eager deliveries after it.
+pub fn position_ends(trace: &Trace<System>) -> Vec<usize> {
     let mut ends = Vec::new();
     for (index, step) in trace.steps.iter().enumerate() {
-        let is_news = !(step.stage == Stage::Fair && matches!(step.action, Action::Drop(_)));
         match step.stage {
             Stage::Eager => {}
             // A message without receivers belongs to the previous step.
-            Stage::Fair if !is_news => {}
+            Stage::Fair if matches!(step.action, Action::Drop(_)) => {}
             Stage::Chosen | Stage::Fair => ends.push(index + 1),
         }
         if let Some(last) = ends.last_mut() {

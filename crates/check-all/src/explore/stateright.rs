@@ -1,10 +1,10 @@
-//! stateright's explorer over a model of the catalogue, with states and diagrams for people.
+//! Adapts a model of the catalogue to stateright's explorer, with readable states and sequence diagrams.
 
 use crate::{actions, names, runner, vacuity};
 use chinwag_catalogue::{
     engine::{
-        Expectation, Interned, InternedState, Judge, Move, Options, PathStep, PropertyInfo, Stage,
-        System as _, Tables, Target, Trace, stateright_properties,
+        EvaluatedModel, Expectation, InternedAction, InternedModel, InternedState, Options,
+        PathStep, PropertyInfo, Stage, System as _, Tables, Target, Trace, stateright_properties,
     },
     model::{Model, SMALL_STATES_MAX},
     properties::is_step_property,
@@ -13,7 +13,7 @@ use chinwag_catalogue::{
 };
 use chinwag_models::mutants::{Expected, Mutant};
 use chinwag_render as render;
-use chinwag_runs::explain::{self, Action, Context};
+use chinwag_runs::explain::{self, Action, RunContext};
 use serde_json::Value;
 use stateright::{Model as _, Path, Property};
 use std::{
@@ -34,7 +34,8 @@ pub fn serve(
     reserved: TcpListener,
     threads: usize,
 ) -> io::Result<()> {
-    // Stateright binds the port itself. The model takes seconds, in which another socket could take the port.
+    // Stateright binds the port itself. Building the model takes seconds, so we hold the port until the last
+    // moment to keep other programs from taking it.
     let checker = ExplorerModel::new(model, mutant).checker().threads(threads);
     let address = reserved.local_addr()?;
     drop(reserved);
@@ -42,9 +43,9 @@ pub fn serve(
     Ok(())
 }
 
-/// Returns the properties that apply to a model: a property whose situation occurs there, with or without the
-/// seeded bug, or that the bug violates. If the model is too large to tell, all of them apply.
-fn applicable(
+/// Returns the properties that are worth listing for a model: those whose premise occurs in it, and those
+/// that the seeded bug violates. For a model that is too large to search here, returns all properties.
+fn applicable_properties(
     model: &Model,
     mutant: Option<&Mutant>,
     tables: &Tables<System>,
@@ -53,6 +54,7 @@ fn applicable(
     if !model.is_small() {
         return properties;
     }
+
     let search = |tables: &Tables<System>, states_max| {
         let options = Options {
             liveness: true,
@@ -67,16 +69,17 @@ fn applicable(
         return properties;
     }
     if mutant.is_some() {
-        // A bug can violate several properties, and make the model endless.
+        // A seeded bug can make the state space infinite, so this search needs a limit.
         reports.push(search(tables, (2 * reports[0].unique).max(50_000)));
     }
-    // A model with a seeded bug may not look at single steps, so these properties could not fail there.
-    let has_steps = mutant.is_none() || tables.system().model.step_properties;
+
+    // With a seeded bug, checks of single transitions may be disabled, and then they cannot fail.
+    let checks_steps = mutant.is_none() || tables.system().model.step_properties;
     properties.retain(|property| {
         reports.iter().any(|report| {
             report.finding(property.name).is_some_and(|finding| finding.depth.is_some())
                 || vacuity::is_premise_met(report, property.name)
-                    && (has_steps || !is_step_property(property.name))
+                    && (checks_steps || !is_step_property(property.name))
         })
     });
     properties
@@ -88,28 +91,29 @@ fn shortest_counterexample(tables: &Tables<System>, mutant: &Mutant) -> Option<V
     if model != tables.system().model.name {
         return None;
     }
+
     let property = names::property(tables.system(), by).ok()?;
     let liveness = property.expectation == Expectation::Finally;
     let options = Options { liveness, states_max: Some(STATES_MAX), ..Options::default() };
-    let trace = system::shortest(tables, Target::of(&property), &options).ok()??;
+    let trace = system::shortest(tables, Target::from_property(&property), &options).ok()??;
     Some(trace.steps.into_iter().map(|step| step.action).collect())
 }
 
-/// The model that the explorer shows. Its name stands on the page.
+/// The model that stateright's explorer shows. The page displays the name of this type.
 #[derive(Clone)]
 struct ExplorerModel {
-    inner: Interned<System>,
+    inner: InternedModel<System>,
     mutant: Option<&'static Mutant>,
-    /// The steps that stateright tries first. Its explorer goes into the depth, and in a large or endless
-    /// model it may never return to a short counterexample. The hint changes only the order of the search.
+    /// The shortest counterexample, whose steps stateright tries first. Its explorer searches depth-first,
+    /// and could otherwise miss it in a large model. The hint changes only the order of the search.
     hint: Vec<Action>,
     /// The names of the nodes.
     names: Arc<[String]>,
 }
 
-/// A state that people can read.
+/// A model state whose `Debug` output is formatted for the explorer's page.
 #[derive(Clone, PartialEq)]
-struct Readable {
+struct ReadableState {
     state: InternedState<System>,
     /// The number of steps so far, if all have followed the hint. It is hashed, because the search would lose
     /// the hint at a state that it has reached in another way.
@@ -117,13 +121,13 @@ struct Readable {
     names: Arc<[String]>,
 }
 
-impl Hash for Readable {
+impl Hash for ReadableState {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (&self.state, self.hinted).hash(hasher);
     }
 }
 
-impl fmt::Debug for Readable {
+impl fmt::Debug for ReadableState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let snapshot = self.state.snapshot();
         for (name, local) in self.names.iter().zip(&snapshot.locals) {
@@ -133,6 +137,7 @@ impl fmt::Debug for Readable {
                 writeln!(f, "  {field}: {}", value.to_string().replace('"', ""))?;
             }
         }
+
         for envelope in &snapshot.in_flight {
             writeln!(f, "in flight: {}", explain::describe_envelope(envelope, &self.names))?;
         }
@@ -149,8 +154,9 @@ impl ExplorerModel {
         let tables = runner::tables(model, mutant);
         let hint =
             mutant.and_then(|mutant| shortest_counterexample(&tables, mutant)).unwrap_or_default();
-        let properties = applicable(model, mutant, &tables);
-        let inner = Interned::over(tables).judging(properties);
+        let properties = applicable_properties(model, mutant, &tables);
+
+        let inner = InternedModel::from_tables(tables).with_properties(properties);
         let system = inner.tables().system();
         let names = (0..system.nodes()).map(|node| system.node_name(node)).collect();
         Self { inner, mutant, hint, names }
@@ -160,51 +166,54 @@ impl ExplorerModel {
         self.inner.tables().system()
     }
 
-    fn readable(&self, state: InternedState<System>, hinted: Option<usize>) -> Readable {
-        Readable { state, hinted, names: Arc::clone(&self.names) }
+    fn readable(&self, state: InternedState<System>, hinted: Option<usize>) -> ReadableState {
+        ReadableState { state, hinted, names: Arc::clone(&self.names) }
     }
 
-    fn follows_hint(&self, state: &Readable, action: &Move<System>) -> bool {
+    fn follows_hint(&self, state: &ReadableState, action: &InternedAction<System>) -> bool {
         state
             .hinted
             .and_then(|steps| self.hint.get(steps))
             .is_some_and(|next| *next == action.action())
     }
 
-    fn trace(&self, path: Path<Readable, Move<System>>) -> Option<Trace<System>> {
+    fn trace(&self, path: Path<ReadableState, InternedAction<System>>) -> Option<Trace<System>> {
         let path = path.into_vec();
-        let shots: Vec<_> = path.iter().map(|(s, _)| Arc::new(s.state.snapshot())).collect();
-        let actions = path.iter().filter_map(|(_, action)| action.as_ref().map(Move::action));
-        let step = |(action, pair): (Action, &[Arc<explain::Snapshot>])| PathStep {
+        let states: Vec<_> = path.iter().map(|(s, _)| Arc::new(s.state.snapshot())).collect();
+        let actions =
+            path.iter().filter_map(|(_, action)| action.as_ref().map(InternedAction::action));
+
+        let step = |(action, pair): (Action, &[Arc<explain::ModelState>])| PathStep {
             action,
             stage: Stage::Chosen,
             before: Arc::clone(&pair[0]),
             after: Arc::clone(&pair[1]),
         };
-        let steps = actions.zip(shots.windows(2)).map(step).collect();
+        let steps = actions.zip(states.windows(2)).map(step).collect();
+
         let verdict = self.inner.check(&path.last()?.0.state);
-        Some(Trace { start: shots.first()?.clone(), steps, verdict, is_endless: false })
+        Some(Trace { start: states.first()?.clone(), steps, verdict, is_endless: false })
     }
 }
 
 impl stateright::Model for ExplorerModel {
-    type State = Readable;
-    type Action = Move<System>;
+    type State = ReadableState;
+    type Action = InternedAction<System>;
 
-    fn init_states(&self) -> Vec<Readable> {
+    fn init_states(&self) -> Vec<ReadableState> {
         let hinted = (!self.hint.is_empty()).then_some(0);
         self.inner.init_states().into_iter().map(|state| self.readable(state, hinted)).collect()
     }
 
-    fn actions(&self, state: &Readable, actions: &mut Vec<Self::Action>) {
+    fn actions(&self, state: &ReadableState, actions: &mut Vec<Self::Action>) {
         self.inner.actions(&state.state, actions);
-        // The search continues with the last action.
-        if let Some(place) = actions.iter().position(|action| self.follows_hint(state, action)) {
-            actions[place..].rotate_left(1);
+        // Move the hinted action to the end, because the search explores the last action first.
+        if let Some(index) = actions.iter().position(|action| self.follows_hint(state, action)) {
+            actions[index..].rotate_left(1);
         }
     }
 
-    fn next_state(&self, last: &Readable, action: Self::Action) -> Option<Readable> {
+    fn next_state(&self, last: &ReadableState, action: Self::Action) -> Option<ReadableState> {
         let hinted = if self.follows_hint(last, &action) {
             last.hinted.map(|steps| steps + 1)
         } else {
@@ -217,14 +226,15 @@ impl stateright::Model for ExplorerModel {
         actions::describe(self.system(), &action.action())
     }
 
-    fn format_step(&self, last: &Readable, action: Self::Action) -> Option<String> {
+    fn format_step(&self, last: &ReadableState, action: Self::Action) -> Option<String> {
         let before = last.state.snapshot();
         let (node, words, _) = explain::describe_action(self.system(), &action.action(), &before);
         let after = self.inner.next_state(&last.state, action)?.snapshot();
-        let was = explain::describe(&before.locals[node]);
-        let is = explain::describe(&after.locals[node]);
+        let old_fields = explain::describe(&before.locals[node]);
+        let new_fields = explain::describe(&after.locals[node]);
+
         let mut text = format!("{} {words}\n", self.system().node_name(node));
-        for change in render::diff(&was, &is) {
+        for change in render::diff(&old_fields, &new_fields) {
             let side = |value: Option<String>| value.unwrap_or_else(|| "nothing".to_owned());
             let before = side(change.before);
             let after = side(change.after);
@@ -233,19 +243,19 @@ impl stateright::Model for ExplorerModel {
         Some(text)
     }
 
-    fn as_svg(&self, path: Path<Readable, Self::Action>) -> Option<String> {
+    fn as_svg(&self, path: Path<ReadableState, Self::Action>) -> Option<String> {
         let trace = self.trace(path)?;
-        let about = Context { mutant: self.mutant, property: None, replay: "" };
-        Some(render::svg(&explain::build_run(self.system(), &trace, &about)))
+        let context = RunContext { mutant: self.mutant, property: None, replay: "" };
+        Some(render::svg(&explain::build_run(self.system(), &trace, &context)))
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        stateright_properties(self.inner.judged())
+        stateright_properties(self.inner.checked_properties())
     }
 }
 
-impl Judge for ExplorerModel {
-    fn is_found(&self, state: &Readable, is_witness: bool, bit: u32) -> bool {
+impl EvaluatedModel for ExplorerModel {
+    fn is_found(&self, state: &ReadableState, is_witness: bool, bit: u32) -> bool {
         self.inner.is_found(&state.state, is_witness, bit)
     }
 }

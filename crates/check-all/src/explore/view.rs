@@ -1,23 +1,29 @@
-//! Describes a place: the nodes before and after the last step, the messages, the steps and the diagram.
+//! Builds the JSON that the explorer's page displays: the nodes before and after the last step, the messages
+//! in flight, the possible next steps, and the diagram.
+//!
+//! The page moves through a trace by *positions*: one step together with the deliveries that follow it
+//! immediately.
 
 use super::path::Choice;
 use chinwag_catalogue::{
     application::Application,
-    engine::{Envelope, Expectation, Interned, PathStep, PropertyInfo, Stage, System as _, Trace},
+    engine::{
+        Envelope, Expectation, InternedModel, PathStep, PropertyInfo, Stage, System as _, Trace,
+    },
     node::NodeState,
     system::System,
 };
 use chinwag_models::mutants::Mutant;
 use chinwag_proto::Message;
 use chinwag_render::{self as render, Run};
-use chinwag_runs::explain::{self, Action, Context};
+use chinwag_runs::explain::{self, Action, RunContext};
 use serde_json::{Value, json};
 
-/// A place in a model, after replaying its steps.
+/// The result of replaying the path in a URL.
 pub struct View {
     /// The steps so far.
     pub trace: Trace<System>,
-    /// Where each position of the whole trace ends.
+    /// For each position of the whole trace, the index after its last step.
     pub ends: Vec<usize>,
     /// The position that is shown.
     pub at: usize,
@@ -29,28 +35,35 @@ pub struct View {
     pub choices: Vec<Choice>,
     /// The violated property, or the situation that was searched for.
     pub property: Option<PropertyInfo>,
-    /// The property in the address, if the path does not lead to its violation.
+    /// The property that the URL names, if the path does not in fact lead to it.
     pub unmet: Option<PropertyInfo>,
 }
 
-/// The place as the page reads it.
-pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, view: &View) -> Value {
+/// Converts a view to the JSON that the page's script expects.
+pub fn to_json(
+    model: &InternedModel<System>,
+    mutant: Option<&'static Mutant>,
+    view: &View,
+) -> Value {
     let system = model.tables().system();
     let names: Vec<_> = (0..system.nodes()).map(|node| system.node_name(node)).collect();
     let trace = &view.trace;
-    let about = Context { mutant, property: view.property.as_ref(), replay: "" };
-    let run = explain::build_run(system, trace, &about);
-    let last = last_steps(view);
+    let context = RunContext { mutant, property: view.property.as_ref(), replay: "" };
+    let run = explain::build_run(system, trace, &context);
+
+    let last = last_position_start(view);
     let after = trace.end();
     let before = trace.steps.get(last).map_or(after, |step| &step.before);
     let nodes = before.locals.iter().zip(&after.locals).enumerate();
-    let told = crate::names::properties(system);
-    let (seen, violated): (Vec<_>, Vec<_>) = told
+
+    let properties = crate::names::properties(system);
+    let (seen, violated): (Vec<_>, Vec<_>) = properties
         .iter()
         .filter(|p| p.is_found_by(trace.verdict))
         .partition(|p| p.expectation == Expectation::Sometimes);
     let property_names =
-        |of: Vec<&PropertyInfo>| of.into_iter().map(|p| p.name).collect::<Vec<_>>();
+        |list: Vec<&PropertyInfo>| list.into_iter().map(|p| p.name).collect::<Vec<_>>();
+
     let choices = view.choices.iter().enumerate();
     json!({
         "about": explain::describe_model(&system.model, mutant),
@@ -62,10 +75,10 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, view: &View
         "last": describe_last_steps(system, trace, last),
         "parties": nodes.map(|(i, (was, is))| node_view(&names[i], was, is)).collect::<Vec<_>>(),
         "messages": messages(system, &before.in_flight, &after.in_flight, &names),
-        "choices": choices.map(|(i, choice)| step(system, i, choice, &names)).collect::<Vec<_>>(),
+        "choices": choices.map(|(i, choice)| describe_choice(system, i, choice, &names)).collect::<Vec<_>>(),
         "found": view.property.map(|property| property.name),
         "violated": property_names(violated),
-        "note": view.unmet.map(not_met),
+        "note": view.unmet.map(unmet_note),
         "claim": run.claim,
         "verdict": run.verdict,
         "explain": run.explain,
@@ -76,7 +89,7 @@ pub fn of(model: &Interned<System>, mutant: Option<&'static Mutant>, view: &View
 }
 
 /// Explains that the path does not lead to this property.
-fn not_met(property: PropertyInfo) -> String {
+fn unmet_note(property: PropertyInfo) -> String {
     let what = match property.expectation {
         Expectation::Sometimes => "is not seen on this path",
         Expectation::Always | Expectation::Finally => "holds all along this path",
@@ -85,7 +98,7 @@ fn not_met(property: PropertyInfo) -> String {
 }
 
 /// The index of the first step of the trace that belongs to the last position.
-fn last_steps(view: &View) -> usize {
+fn last_position_start(view: &View) -> usize {
     match view.at {
         0 => view.trace.steps.len(),
         1 => {
@@ -133,19 +146,23 @@ fn messages(system: &System, before: &Envelopes, after: &Envelopes, names: &[Str
         let kind = system.message_kind(&envelope.message);
         json!({ "text": explain::describe_envelope(envelope, names), "kind": kind, "mark": mark })
     };
+
     let mut old: Vec<_> = before.iter().collect();
     let mut rows = Vec::new();
     for envelope in after {
         let known = old.iter().position(|was| *was == envelope);
-        known.map(|place| old.remove(place));
+        if let Some(index) = known {
+            old.remove(index);
+        }
         rows.push(row(envelope, if known.is_some() { "" } else { "new" }));
     }
+
     rows.extend(old.into_iter().map(|envelope| row(envelope, "gone")));
     json!(rows)
 }
 
-/// Describes a possible step and its group.
-fn step(system: &System, number: usize, choice: &Choice, names: &[String]) -> Value {
+/// Describes a possible step, with the kind and the node by which the page groups steps.
+fn describe_choice(system: &System, number: usize, choice: &Choice, names: &[String]) -> Value {
     let (kind, actor) = match &choice.action {
         Action::Deliver { envelope, node } => {
             (system.message_kind(&envelope.message).to_owned(), *node)

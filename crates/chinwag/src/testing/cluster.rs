@@ -4,12 +4,12 @@
 use super::{network::Network, world::World};
 use chinwag_node::{
     config::Config,
-    protocol::{ErasedService, Replica, ServiceTable},
+    protocol::{DurableState, ErasedService, ServiceVTable},
     session::Route,
     transport::Clock,
 };
 use chinwag_proto::{ReplicaId, Service, encoding::Origin};
-use chinwag_reflect::{DigestComparison, erased::Earlier};
+use chinwag_reflect::{DigestComparison, erased::EarlierVersion};
 use chinwag_runtime::client::{Client, blocking};
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
@@ -59,7 +59,7 @@ pub struct Cluster<S: Service>(Arc<Network>, PhantomData<fn() -> S>);
 impl<S: Service> Cluster<S> {
     /// Starts a cluster with 1 to 16 replicas, and waits until it is ready.
     pub fn new(replicas: u16) -> Self {
-        let world = World::new(ServiceTable::of::<S>(), replicas);
+        let world = World::new(ServiceVTable::for_service::<S>(), replicas);
         let cluster = Self(Network::start(world), PhantomData);
         cluster.advance(STARTUP_TIME);
         cluster
@@ -137,7 +137,7 @@ impl<S: Service> Cluster<S> {
 
         let world = &mut self.0.world();
         world.crash(replica);
-        let migrated = world.migrate(replica, ServiceTable::of::<New>());
+        let migrated = world.migrate(replica, ServiceVTable::for_service::<New>());
         migrated.unwrap_or_else(|reason| panic!("rm{replica} cannot start: {reason}"));
         world.start(replica);
         Cluster(Arc::clone(&self.0), PhantomData)
@@ -171,7 +171,7 @@ impl<S: Service> Cluster<S> {
 
         let found = world.running().find(|(id, _)| id.0 == replica);
         let (_, state) = found.unwrap_or_else(|| panic!("rm{replica} is down"));
-        migrated_value(ServiceTable::of::<S>(), state).into_typed::<S>()
+        migrated_value(ServiceVTable::for_service::<S>(), state).into_typed::<S>()
     }
 
     /// Waits until all running replicas have applied the same updates, and compares them.
@@ -214,7 +214,7 @@ impl<S: Service> fmt::Debug for Cluster<S> {
     }
 }
 
-fn version(replica: &Replica) -> u32 {
+fn version(replica: &DurableState) -> u32 {
     replica.value().service().version
 }
 
@@ -231,13 +231,13 @@ fn has_converged(world: &World) -> bool {
 }
 
 /// Returns the value of a replica with the types of this version of the service.
-fn migrated_value(service: &'static ServiceTable, replica: &Replica) -> ErasedService {
+fn migrated_value(service: &'static ServiceVTable, replica: &DurableState) -> ErasedService {
     let found = version(replica);
     if found == service.version {
         return replica.value().clone();
     }
 
-    let Some(earlier) = Earlier::find(service, found) else {
+    let Some(earlier) = EarlierVersion::find(service, found) else {
         panic!("the replica has version {found}: use the cluster that `upgrade` has returned")
     };
     // A compatible version has its own Rust types, and reads the bytes of the earlier one.
@@ -252,7 +252,10 @@ fn migrated_value(service: &'static ServiceTable, replica: &Replica) -> ErasedSe
 
 /// Compares two replicas that have applied the same updates.
 #[track_caller]
-fn assert_same((one, first): (ReplicaId, &Replica), (other, second): (ReplicaId, &Replica)) {
+fn assert_same(
+    (one, first): (ReplicaId, &DurableState),
+    (other, second): (ReplicaId, &DurableState),
+) {
     let service = std::cmp::max_by_key(first, second, |state| version(state)).value().service();
     let values = [first, second].map(|replica| migrated_value(service, replica));
 

@@ -2,16 +2,16 @@
 
 use chinwag_node::{
     config::Config,
-    host::{Host, HostConfig, Input, replica_manager},
-    protocol::{Replica, ServiceTable},
+    host::{Host, HostConfig, Input, replica_node},
+    protocol::{DurableState, ServiceVTable},
     storage::{
         Checkpoint, MemoryStorage, Storage, StorageError, migration::recover_from,
-        write_first_state,
+        write_initial_state,
     },
     transport::Address,
     wire::Schema,
 };
-use chinwag_proto::{ClusterSecret, Group, Membership, ReplicaId, Service, ServicePanic};
+use chinwag_proto::{ClusterSecret, Configuration, Membership, ReplicaId, Service, ServicePanic};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,
@@ -45,7 +45,7 @@ pub(super) struct World {
 pub(super) struct Node {
     pub config: Config,
     /// The version of the service that the replica runs, and that its data have.
-    pub service: &'static ServiceTable,
+    pub service: &'static ServiceVTable,
     /// `None` while the replica is down.
     host: Option<Host>,
     /// The data of a replica that is down.
@@ -63,9 +63,9 @@ pub(super) struct Inbox {
 
 impl World {
     /// Starts the replicas of a new cluster.
-    pub fn new(service: &'static ServiceTable, replicas: u16) -> Self {
+    pub fn new(service: &'static ServiceVTable, replicas: u16) -> Self {
         let addresses: Vec<_> = (0..replicas).map(|id| address_of(id).to_string()).collect();
-        let group = Group::founding(Membership::of(replicas), &addresses);
+        let configuration = Configuration::founding(Membership::new(replicas), &addresses);
         let node = |id| {
             let text = format!(
                 "cluster = \"test\"\nservice = {:?}\nreplicas = {addresses:?}\n\
@@ -76,12 +76,12 @@ impl World {
                 .unwrap_or_else(|reason| panic!("{reason}"));
 
             let mut storage = MemoryStorage::default();
-            write_first_state(service, &mut storage, &group, ClusterSecret::new([1; 24]))
+            write_initial_state(service, &mut storage, &configuration, ClusterSecret::new([1; 24]))
                 .unwrap_or_else(|reason| panic!("rm{id} cannot start: {reason}"));
             Node { config, service, host: None, storage, wake_at: Duration::ZERO, side: 0 }
         };
 
-        assert!(replicas > 0, "a cluster needs one replica at least");
+        assert!(replicas > 0, "a cluster needs at least one replica");
         let mut world = Self {
             now: Duration::ZERO,
             nodes: (0..replicas).map(node).collect(),
@@ -126,15 +126,15 @@ impl World {
     pub fn migrate(
         &mut self,
         replica: u16,
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
     ) -> Result<(), StorageError> {
         let node = self.node(replica);
         let own = node.config.replica.as_ref().expect("it is the configuration of a replica");
-        let manager = replica_manager(&node.config, own);
+        let protocol_node = replica_node(&node.config, own);
 
-        let stored = Schema::of_table(node.service);
-        let mut migrated = recover_from(service, &stored, &manager, &node.storage.load()?)?;
-        service.scope(|| node.storage.checkpoint(Checkpoint::of(&mut migrated)?))?;
+        let stored = Schema::from_vtable(node.service);
+        let mut migrated = recover_from(service, &stored, &protocol_node, &node.storage.load()?)?;
+        service.scope(|| node.storage.checkpoint(Checkpoint::new(&mut migrated)?))?;
         node.service = service;
         Ok(())
     }
@@ -144,7 +144,7 @@ impl World {
         let replicas = self.nodes.len();
         let node = self.node(replica);
 
-        let config = HostConfig::of(&node.config, node.service, process);
+        let config = HostConfig::from_config(&node.config, node.service, process);
         let host = Host::open(config, std::mem::take(&mut node.storage), (), now);
         let mut host = host.unwrap_or_else(|reason| panic!("rm{replica} cannot start: {reason}"));
         for peer in (0..).take(replicas) {
@@ -155,9 +155,9 @@ impl World {
         node.wake_at = now;
     }
 
-    pub fn running(&self) -> impl Iterator<Item = (ReplicaId, &Replica)> {
+    pub fn running(&self) -> impl Iterator<Item = (ReplicaId, &DurableState)> {
         let all = (0..).map(ReplicaId).zip(&self.nodes);
-        all.filter_map(|(id, node)| Some((id, &node.host.as_ref()?.state().replica)))
+        all.filter_map(|(id, node)| Some((id, &node.host.as_ref()?.state().durable)))
     }
 
     /// Returns the time of the next message or timer.
@@ -253,7 +253,7 @@ impl World {
 
 /// Returns whether the value has deadlines or timeouts. The host itself reports a panic of the service.
 fn depends_on_time(host: &Host) -> bool {
-    let value = host.state().replica.value();
+    let value = host.state().durable.value();
     let has_any = || value.expiry(u64::MAX).is_some() || !value.timeouts().is_empty();
     ServicePanic::catch("expiry", &(), has_any).unwrap_or(true)
 }

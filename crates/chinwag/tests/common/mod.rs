@@ -1,4 +1,4 @@
-//! The parts that several tests share.
+//! Helpers that these tests share with the tests of other crates.
 #![allow(dead_code, reason = "each test file uses its part")]
 
 #[path = "../../../simulator/tests/support/blocking.rs"]

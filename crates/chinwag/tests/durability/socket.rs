@@ -1,4 +1,4 @@
-//! The batches of the event loop, and errors of the operating system when it sends or receives (fault 14).
+//! Tests how the server's event loop batches requests, and how it handles socket errors.
 
 use super::{address, config, is_reply, open, query, update};
 use chinwag::{ReplicaId, ServerError};
@@ -25,30 +25,30 @@ use std::{
     time::Duration,
 };
 
-/// The errors that Linux reports for a UDP socket: a refused port, a filter, no buffers, too large, no route,
-/// a signal.
+/// The error codes that Linux reports for a UDP socket: `ECONNREFUSED`, `EPERM` (from a firewall), `ENOBUFS`,
+/// `EMSGSIZE`, `ENETUNREACH` and `EINTR`.
 const ERRORS: [i32; 6] = [111, 1, 105, 90, 101, 4];
 
-/// A socket that alternates between errors and datagrams, and then stops the server. Each error of sending
-/// occurs once.
-struct Struck<'a> {
-    arrives: VecDeque<Result<Vec<u8>, i32>>,
-    fails: VecDeque<i32>,
+/// A socket that delivers a fixed sequence of datagrams and errors, and then stops the server.
+struct ScriptedSocket<'a> {
+    incoming: VecDeque<Result<Vec<u8>, i32>>,
+    /// The error codes with which the next sends fail.
+    send_errors: VecDeque<i32>,
     sent: Vec<Vec<u8>>,
     /// The length of `sent` at each flush.
     flushes: Vec<usize>,
     stop: &'a AtomicBool,
 }
 
-impl<'a> Struck<'a> {
-    fn new(arrives: VecDeque<Result<Vec<u8>, i32>>, stop: &'a AtomicBool) -> Self {
-        Self { arrives, fails: VecDeque::new(), sent: Vec::new(), flushes: vec![0], stop }
+impl<'a> ScriptedSocket<'a> {
+    fn new(incoming: VecDeque<Result<Vec<u8>, i32>>, stop: &'a AtomicBool) -> Self {
+        Self { incoming, send_errors: VecDeque::new(), sent: Vec::new(), flushes: vec![0], stop }
     }
 }
 
-impl Transport for Struck<'_> {
+impl Transport for ScriptedSocket<'_> {
     fn send(&mut self, _: Address, bytes: Vec<u8>) -> io::Result<()> {
-        match self.fails.pop_front() {
+        match self.send_errors.pop_front() {
             Some(code) => Err(io::Error::from_raw_os_error(code)),
             None => {
                 self.sent.push(bytes);
@@ -63,12 +63,12 @@ impl Transport for Struck<'_> {
     }
 
     fn take_read(&mut self) -> Option<(Address, Vec<u8>)> {
-        let index = self.arrives.iter().position(|next| next.as_deref().is_ok_and(is_read))?;
-        Some((address(9).into(), self.arrives.remove(index)?.ok()?))
+        let index = self.incoming.iter().position(|next| next.as_deref().is_ok_and(is_read))?;
+        Some((address(9).into(), self.incoming.remove(index)?.ok()?))
     }
 
     fn receive(&mut self, _: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
-        match self.arrives.pop_front() {
+        match self.incoming.pop_front() {
             None => self.stop.store(true, Ordering::Relaxed),
             Some(Err(code)) => return Err(io::Error::from_raw_os_error(code)),
             Some(Ok(bytes)) => {
@@ -82,25 +82,27 @@ impl Transport for Struck<'_> {
 #[test]
 fn socket_errors_are_counted_and_fatal_only_if_persistent() {
     let stop = AtomicBool::new(false);
-    let (_addresses, none) = channel::<(ReplicaId, SocketAddr)>();
+    let (_addresses, no_addresses) = channel::<(ReplicaId, SocketAddr)>();
     let clock = SystemClock::default();
     let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
 
     let each = ERRORS.into_iter().map(Err);
-    let arrives = (1..=9).flat_map(|n| each.clone().chain([Ok(update(n))])).collect();
-    let mut struck = Struck { fails: ERRORS.into(), ..Struck::new(arrives, &stop) };
-    serve(&mut host, &mut struck, &clock, &none, &stop).unwrap();
+    let incoming = (1..=9).flat_map(|n| each.clone().chain([Ok(update(n))])).collect();
+    let mut socket =
+        ScriptedSocket { send_errors: ERRORS.into(), ..ScriptedSocket::new(incoming, &stop) };
+    serve(&mut host, &mut socket, &clock, &no_addresses, &stop).unwrap();
+
     let dropped = &host.observer::<Counters>().dropped;
     assert_eq!(dropped[&DropReason::NotReceived], 9 * ERRORS.len() as u64);
-    assert_eq!(host.state().replica.replica_ts().get(ReplicaId(0)), 9);
+    assert_eq!(host.state().durable.replica_ts().get(ReplicaId(0)), 9);
     let codec = super::codec();
-    let packets = struck.sent.iter().map(|bytes| codec.decode(bytes).unwrap().1);
+    let packets = socket.sent.iter().map(|bytes| codec.decode(bytes).unwrap().1);
     assert!(packets.filter(is_reply).count() >= 9 - ERRORS.len());
 
     stop.store(false, Ordering::Relaxed);
-    let arrives = vec![Err(9); RECEIVE_FAILURES_MAX as usize + 1].into();
-    let mut closed = Struck::new(arrives, &stop);
-    let ended = serve(&mut host, &mut closed, &clock, &none, &stop);
+    let incoming = vec![Err(9); RECEIVE_FAILURES_MAX as usize + 1].into();
+    let mut closed = ScriptedSocket::new(incoming, &stop);
+    let ended = serve(&mut host, &mut closed, &clock, &no_addresses, &stop);
     assert!(matches!(ended, Err(ServerError::Io(error)) if error.raw_os_error() == Some(9)));
 }
 
@@ -123,13 +125,15 @@ const SLOW: Duration = Duration::from_millis(60);
 /// for a query.
 fn batches(step: Duration, messages: impl IntoIterator<Item = Vec<u8>>) -> Vec<String> {
     let stop = AtomicBool::new(false);
-    let (_addresses, none) = channel();
+    let (_addresses, no_addresses) = channel();
     let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
-    let mut socket = Struck::new(messages.into_iter().map(Ok).collect(), &stop);
-    // The first round of the loop only sends the messages of the start.
-    socket.arrives.push_front(Err(ERRORS[0]));
+    let mut socket = ScriptedSocket::new(messages.into_iter().map(Ok).collect(), &stop);
+    // This error ends the first round of the loop, which therefore sends only the startup messages.
+    socket.incoming.push_front(Err(ERRORS[0]));
     let clock = SteppingClock { now: Cell::default(), step };
-    serve(&mut host, &mut socket, &clock, &none, &stop).unwrap();
+
+    serve(&mut host, &mut socket, &clock, &no_addresses, &stop).unwrap();
+
     let letter = |bytes: &Vec<u8>| match super::codec().decode(bytes).unwrap().1 {
         Packet::Message(Message::UpdateReply { .. }) => Some('u'),
         Packet::Message(Message::QueryReply { .. }) => Some('q'),
@@ -164,17 +168,18 @@ fn reads_do_not_starve_a_write() {
     assert_eq!(overtaking, [Some(BATCH_INPUTS_MAX), Some(1)]);
 }
 
-/// The timers are due at the start. They can write too, for example when they discard a backlog.
+/// All timers are due at startup. A read must not wait for them, because they may write to the disk, for
+/// example to discard a backlog of records.
 #[test]
 fn read_does_not_wait_for_due_timers() {
     let stop = AtomicBool::new(false);
     let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
-    let mut socket = Struck::new([Ok(query(1))].into(), &stop);
+    let mut socket = ScriptedSocket::new([Ok(query(1))].into(), &stop);
 
     serve(&mut host, &mut socket, &SystemClock::default(), &channel().1, &stop).unwrap();
 
-    let [_, before_timers, _, _of_stop] = socket.flushes[..] else {
-        panic!("the round has no two commits")
+    let [_, before_timers, _, _at_stop] = socket.flushes[..] else {
+        panic!("expected one commit before the timers, and one after them")
     };
     let mut early = socket.sent[..before_timers].iter().map(|bytes| super::codec().decode(bytes));
     assert!(early.any(|sent| matches!(sent, Ok((_, Packet::Message(Message::QueryReply { .. }))))));

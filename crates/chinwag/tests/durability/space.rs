@@ -1,4 +1,4 @@
-//! The behaviour of a replica with a full disk, and its recovery.
+//! Tests how a replica behaves while its disk is full, and that it recovers once there is space again.
 
 use super::*;
 use chinwag_node::{
@@ -8,16 +8,17 @@ use chinwag_node::{
 use chinwag_proto::Refusal;
 use std::sync::Arc;
 
-/// Room for the reserve, one extent of the journal and a little more.
+/// The size of the disk in bytes: enough for the storage's reserve, one journal extent and a little more.
 const SPACE: usize = 8_700;
 
-/// All updates are of one client, so that only the log grows.
+/// Returns a request id. All ids belong to one client, so the log grows but the executed operation table
+/// doesn't.
 fn request(number: u64) -> chinwag::RequestId {
     chinwag::RequestId::in_model(1, number)
 }
 
 fn update(number: u64) -> Vec<u8> {
-    hosts::update(GROUP, request(number), GROUP.zero(), 1)
+    hosts::update(MEMBERSHIP, request(number), MEMBERSHIP.zero(), 1)
 }
 
 /// Sends updates, beginning with this number, until the replica rejects one for lack of space. Returns the
@@ -43,8 +44,9 @@ fn gossip(host: &mut Host, from: u16, replica_ts: [u64; 2], log: Vec<Arc<LogReco
         complete: true,
         asks: false,
         table: Vec::new(),
-        group: Default::default(),
+        configuration: Default::default(),
     };
+
     let packet = Packet::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(from)), &packet).unwrap();
     host.handle(MS, Input::Message { from: address(from).into(), bytes: &bytes }).unwrap();
@@ -57,16 +59,16 @@ fn full_disk_refuses_updates_until_there_is_space() {
 
     let refused = fill(&mut host, MS, 1);
     let was_full = host.status().full;
-    let repeated = send(&mut host, MS, &update(refused - 1)).unwrap().swap_remove(0).1;
+    let retried = send(&mut host, MS, &update(refused - 1)).unwrap().swap_remove(0).1;
     let answered = send(&mut host, MS, &query(1_000)).unwrap().swap_remove(0).1;
     host.storage_mut::<OnDisk>().disk().space = None;
     let told = tick(&mut host, MS + SPACE_RETRY_INTERVAL);
 
     assert!(refused > 10 && was_full);
-    assert!(is_reply(&repeated), "it is there already");
+    assert!(is_reply(&retried), "the retry of a stored update needs no space");
     let Packet::Message(Message::QueryReply { answer, .. }) = answered else { panic!("no answer") };
     assert_eq!(answer.into_typed::<Counter>(), i128::from(refused) - 1);
-    assert!(told.iter().any(|(_, packet)| claimed(packet).is_some()), "it is mute");
+    assert!(told.iter().any(|(_, packet)| claimed(packet).is_some()), "no gossip was sent");
     assert!(!host.status().full, "it recovers without a further update");
     assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap()[0].1));
     assert_eq!(durable(&mut host).get(ReplicaId(0)), refused);
@@ -79,7 +81,7 @@ fn gossip_is_taken_although_the_disk_is_full() {
     let refused = fill(&mut host, MS, 1);
 
     let id = request(9_999);
-    let prev = GROUP.zero();
+    let prev = MEMBERSHIP.zero();
     let update = Update {
         id,
         period: 0,
@@ -117,9 +119,11 @@ fn full_disk_drains_when_absent_replicas_return() {
 fn checkpoint_is_postponed_on_a_full_disk() {
     let mut host = on_disk();
     send(&mut host, MS, &update(1)).unwrap();
+
     host.storage_mut::<OnDisk>().disk().space = Some(0);
     let full = host.checkpoint();
     assert!(matches!(full, Err(HostError::Storage(StorageError::NoSpace { .. }))));
+
     host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
     assert!(is_reply(&send(&mut host, MS, &update(2)).unwrap()[0].1));
     assert_eq!(durable(&mut host).get(ReplicaId(0)), 2);

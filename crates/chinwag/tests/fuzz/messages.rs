@@ -1,4 +1,4 @@
-//! Valid messages of every kind.
+//! Valid messages of every kind, which serve as seed inputs for the fuzz targets.
 
 use chinwag::{
     ReplicaId, RequestId, Service, Timestamp,
@@ -6,23 +6,24 @@ use chinwag::{
 };
 use chinwag_node::{
     protocol::{
-        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ServiceTable, Update,
+        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ServiceVTable, Update,
     },
     wire::{
-        AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, Flow,
-        GroupReply, GroupRequest, InstanceId, LinkError, LostPeer, NoDigest, Packet, PeerLink,
-        PeerReport, Rejection, Schema, Status, TRANSFER_ID_BYTES, ValueReport,
+        AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, ConfigurationReply,
+        ConfigurationRequest, Conflict, Divergence, Flow, InstanceId, LinkError, LostPeer,
+        NoDigest, Packet, PeerLink, PeerReport, Rejection, Schema, Status, TRANSFER_ID_BYTES,
+        ValueReport,
     },
 };
 use chinwag_proto::{
-    ClientId, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch, Membership, Promises,
-    RecordKey, Refusal, Sender, Serial, Timeline, Timelines,
+    ClientId, Configuration, ConfigurationAction, ConfigurationCommand, ConfigurationReport,
+    MemberEpoch, Membership, Promises, RecordKey, Refusal, Sender, Serial, Timeline, Timelines,
 };
 use chinwag_reflect::ValueDigest;
 use std::sync::Arc;
 
-/// The cluster of the messages.
-pub const GROUP: Membership = Membership::of(3);
+/// The membership of the cluster that the messages belong to.
+pub const MEMBERSHIP: Membership = Membership::new(3);
 
 /// Returns the codec of this cluster.
 pub fn codec() -> Codec {
@@ -31,7 +32,7 @@ pub fn codec() -> Codec {
 
 /// Returns the codec of the same cluster with any service.
 pub fn codec_of<S: Service>() -> Codec {
-    Codec::new(ClusterId::of("test", "kv"), GROUP, ServiceTable::of::<S>())
+    Codec::new(ClusterId::new("test", "kv"), MEMBERSHIP, ServiceVTable::for_service::<S>())
 }
 
 /// Returns the message with this name.
@@ -47,7 +48,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
     packets().into_iter().map(encoded).chain([with_flow()]).collect()
 }
 
-/// Returns gossip as a replica sends it: with digests, and with the state of the flow.
+/// Returns gossip as a replica sends it to a peer, with digests and flow control state.
 fn with_flow() -> (String, Vec<u8>) {
     let gossip = gossip(2, false);
     let wanted = [ReplicaId(0), ReplicaId::SEQUENCER].into_iter().collect();
@@ -63,29 +64,39 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
     let ts = Timestamp::from_iter([5, 700, 2]);
     let replica = Sender::Replica(ReplicaId(1));
     let client = Sender::FrontEnd(front_end);
+
     let values = ["open", "", "ü"].map(StoreValue::from).to_vec();
     let answer = StoreAnswer::Values(values);
     let query = StoreQuery::Get("door".into());
+
     let transfer = [3; TRANSFER_ID_BYTES];
     let bytes = vec![7; 40];
-    let copy = Chunk { transfer, total: 1_000, offset: 900, bytes };
+    let chunk = Chunk { transfer, total: 1_000, offset: 900, bytes };
     let wanted = ChunkRequest { transfer, offset: 900, length: 40 };
+
     let timeline = Timeline { start: 1 << 51, random: 7 };
     let to = InstanceId { directory: 7, process: 1 };
     let timelines = Timelines { current: timeline, earlier: vec![(Timeline::FIRST, ts.clone())] };
-    let later = Group { timelines: timelines.clone(), ..Group::founding(GROUP, &[]) };
+    let later =
+        Configuration { timelines: timelines.clone(), ..Configuration::founding(MEMBERSHIP, &[]) };
     let other = Some(([10, 0, 0, 1], 4_001).into());
     let rejected = Packet::Rejected { to, reason: Rejection::SecondProcess, other };
     let digests = vec![(ReplicaId(1), value_report(&ts).digest.unwrap())];
     let message = Packet::Message;
-    let command = GroupCommand { changes: 0, action: GroupAction::RemoveLost { id: ReplicaId(2) } };
-    let record = Some(Group { epoch: 1, ..Group::founding(Membership::of(3), &[]) }.into());
-    let group = GroupReport {
+
+    let command = ConfigurationCommand {
+        changes: 0,
+        action: ConfigurationAction::RemoveLost { id: ReplicaId(2) },
+    };
+    let record =
+        Some(Configuration { epoch: 1, ..Configuration::founding(Membership::new(3), &[]) }.into());
+    let group = ConfigurationReport {
         leaving: Default::default(),
         sender: MemberEpoch { timeline, epoch: 1, generation: 0 },
         record,
         trimmed: None,
     };
+
     vec![
         ("update", Sender::FrontEnd(update(300).id.client), message(Message::Update(update(300)))),
         (
@@ -132,10 +143,10 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ),
         ("known", replica, Packet::HeartbeatReply(report(ts, 7))),
         ("copy-request", replica, Packet::SnapshotRequest(wanted)),
-        ("copy-part", replica, Packet::SnapshotChunk(copy.clone())),
+        ("copy-part", replica, Packet::SnapshotChunk(chunk.clone())),
         ("backup-request", client, Packet::BackupRequest(wanted)),
-        ("backup-part", replica, Packet::BackupChunk(copy)),
-        ("superseded", replica, Packet::Superseded { to, group: later.into() }),
+        ("backup-part", replica, Packet::BackupChunk(chunk)),
+        ("superseded", replica, Packet::Superseded { to, configuration: later.into() }),
         ("losses-request", client, Packet::LossesRequest),
         (
             "losses",
@@ -143,16 +154,24 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
             Packet::Losses(chinwag_node::wire::Losses { timelines, ..Default::default() }),
         ),
         ("removed", replica, Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
-        ("group-request", replica, Packet::GroupRequest(GroupRequest::Submit(timeline, command))),
-        ("group-reply", replica, Packet::GroupReply(GroupReply::Submitted)),
-        ("gossip-group", replica, message(Message::Gossip(Gossip { group, ..gossip(1, false) }))),
+        (
+            "group-request",
+            replica,
+            Packet::ConfigurationRequest(ConfigurationRequest::Submit(timeline, command)),
+        ),
+        ("group-reply", replica, Packet::ConfigurationReply(ConfigurationReply::Submitted)),
+        (
+            "gossip-group",
+            replica,
+            message(Message::Gossip(Gossip { configuration: group, ..gossip(1, false) })),
+        ),
         ("rejected", replica, rejected),
     ]
 }
 
 fn value_report(ts: &Timestamp) -> ValueReport {
-    let digest = ValueDigest::of(&Store::default(), ts).unwrap().ok_or(NoDigest::OptedOut);
-    ValueReport { types: Schema::of::<Store>().types(), value_ts: ts.clone(), digest }
+    let digest = ValueDigest::compute(&Store::default(), ts).unwrap().ok_or(NoDigest::OptedOut);
+    ValueReport { types: Schema::for_service::<Store>().types(), value_ts: ts.clone(), digest }
 }
 
 fn update(number: u64) -> Update {
@@ -169,6 +188,7 @@ fn update(number: u64) -> Update {
     }
 }
 
+/// Returns gossip with this many records of rm0, and optionally with a timestamp table.
 pub fn gossip(records: u64, with_table: bool) -> Gossip {
     let ts = Timestamp::from_iter([records, 700, 2]);
     let record = |seq| {
@@ -177,13 +197,14 @@ pub fn gossip(records: u64, with_table: bool) -> Gossip {
         Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     };
     let table = if with_table { vec![ts.clone(); 3] } else { Vec::new() };
+
     Gossip {
         log: (1..=records).map(record).collect(),
         ts,
         complete: true,
         asks: true,
         table,
-        group: Default::default(),
+        configuration: Default::default(),
     }
 }
 
@@ -196,14 +217,14 @@ fn status(ts: &Timestamp) -> Status {
         log: 1,
         pending: 300,
         waiting: 70_000,
-        dedup_entries: 1 << 33,
+        executed_operations: 1 << 33,
         dropped: u64::MAX,
         other_versions: 0,
         ack_replicas: 2,
         full: true,
         was_full: true,
         unreachable: vec![ReplicaId(2)],
-        needs_copy: false,
+        needs_snapshot: false,
         cannot_acknowledge: false,
         recovering: true,
         updates: 1,
@@ -239,7 +260,7 @@ fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
     let promises = Promises { barrier: number, ..Default::default() };
     PeerReport {
         moved: Vec::new(),
-        has_majority: true,
+        has_quorum: true,
         overdue: Vec::new(),
         clock: None,
         replica_ts,

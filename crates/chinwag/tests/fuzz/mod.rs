@@ -1,7 +1,8 @@
-//! One check for each decoder of untrusted or stored bytes.
+//! The fuzz targets: one check for each decoder of untrusted or stored bytes.
 //!
-//! `crates/fuzz` passes the inputs of libFuzzer to these checks, and `crates/chinwag/tests/corpus.rs` passes
-//! their seeds, so that they stay up to date. A check returns whether the decoder has accepted the input.
+//! `crates/fuzz` calls these checks with inputs from libFuzzer. `crates/chinwag/tests/corpus.rs` calls them
+//! with their seed inputs in every test run, which keeps the seeds valid. A check panics if it finds a bug,
+//! and otherwise returns whether the decoder accepted the input.
 
 pub mod messages;
 mod network;
@@ -44,7 +45,7 @@ pub const TARGETS: &[Target] = &[
 /// Bytes that a decoder may allocate for any input. Serde reserves up to 1 MiB for an announced length.
 const ALLOCATED_ALWAYS: u64 = 4 << 20;
 
-/// Bytes that a decoder may allocate in addition for each byte of its input. The trees of TOML need most.
+/// Additional bytes that a decoder may allocate per input byte. The TOML parser needs the most.
 const ALLOCATED_PER_BYTE: u64 = 1_000;
 
 /// Runs a decoder, and checks that its memory is in proportion to the input.

@@ -1,15 +1,15 @@
-//! Bytes from the network: messages and tokens. The library for QUIC has fuzz targets of its own.
+//! Fuzz targets for bytes from the network: messages and tokens. The QUIC library has its own fuzz targets.
 
 use super::{
     bounded,
-    messages::{GROUP, codec, codec_of, seeds},
+    messages::{MEMBERSHIP, codec, codec_of, seeds},
     within,
 };
 use chinwag::{
     ReplicaId, RequestId, Service, SessionToken,
     data::Place,
     services::{BankAccount, BulletinBoard, Counter, OrSet, Store, StoreOp, StoreQuery},
-    subscription::{Position, Since},
+    subscription::{Since, WatchCursor},
 };
 use chinwag_node::{
     host::{Counters, Host, HostConfig, HostError, Input},
@@ -18,7 +18,7 @@ use chinwag_node::{
     storage::MemoryStorage,
     wire::{Packet, description},
 };
-use chinwag_proto::{ClientId, ReplicaManager, Sender, Serial};
+use chinwag_proto::{ClientId, ReplicaNode, Sender, Serial};
 use std::{
     fmt::{Debug, Display},
     net::SocketAddr,
@@ -36,6 +36,7 @@ const ALLOCATED_ALWAYS: u64 = 256;
 /// Separates the messages in an input of [`replica`].
 const SEPARATOR: &[u8] = b"\n--\n";
 
+/// Decodes the input as a message of each built-in service.
 pub fn message(bytes: &[u8]) -> bool {
     decodes::<Store>(bytes)
         | decodes::<Counter>(bytes)
@@ -54,7 +55,8 @@ fn decodes<S: Service>(bytes: &[u8]) -> bool {
     let Ok((sender, packet)) = within(bytes_max, || codec.decode(bytes)) else {
         return false;
     };
-    // No program writes a packet of another version, so the check cannot write it again.
+
+    // `OtherVersion` is only a result of decoding. It is never encoded, so it has no round trip to check.
     if !matches!(packet, Packet::OtherVersion { .. }) {
         let written = codec.encode(sender, &packet).expect("a decoded packet can be encoded");
         assert_eq!(codec.decode(&written), Ok((sender, packet)));
@@ -69,7 +71,7 @@ fn long_update() -> Vec<u8> {
         id,
         period: 0,
         acknowledged: id.serial,
-        prev: GROUP.zero(),
+        prev: MEMBERSHIP.zero(),
         op: ErasedOp::new::<Store>(op),
         time_ms: 0,
     };
@@ -77,28 +79,31 @@ fn long_update() -> Vec<u8> {
     codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
-/// A replica receives several messages. Returns whether it has
-/// accepted an update.
+/// Splits the input into messages, and feeds them to a replica. Returns whether the replica accepted an
+/// update.
 pub fn replica(mut input: &[u8]) -> bool {
     let config = HostConfig {
         grace: Duration::ZERO,
-        ..HostConfig::new(ReplicaManager::new(ReplicaId(0), GROUP), codec())
+        ..HostConfig::new(ReplicaNode::new(ReplicaId(0), MEMBERSHIP), codec())
     };
     let storage = MemoryStorage::default();
     let mut now = Duration::ZERO;
     let mut host = Host::open(config, storage, Counters::default(), now).unwrap();
-    for peer in GROUP.members() {
+    for peer in MEMBERSHIP.members() {
         host.set_peer(peer, address(peer.0));
     }
+
     while !input.is_empty() {
         let end = input.windows(SEPARATOR.len()).position(|bytes| bytes == SEPARATOR);
         let (bytes, rest) = input.split_at(end.unwrap_or(input.len()));
         input = rest.get(SEPARATOR.len()..).unwrap_or_default();
+
         now += Duration::from_millis(60);
         for input in [Input::Message { from: address(1).into(), bytes }, Input::Tick] {
             let output = match host.handle(now, input) {
                 Ok(output) => output,
-                // A peer can report updates or votes that this replica has lost, or its removal.
+                // These stops are legitimate: a peer may report that this replica has lost updates or votes,
+                // or that it is no longer a member.
                 Err(
                     HostError::StateLost { .. }
                     | HostError::VotesLost { .. }
@@ -108,6 +113,7 @@ pub fn replica(mut input: &[u8]) -> bool {
                 ) => return false,
                 Err(error) => panic!("a message stops the replica: {error}"),
             };
+
             for (_, bytes) in output.messages {
                 if description::read_reply(&bytes).is_none() {
                     codec().decode(&bytes).expect("the replica sends valid messages");
@@ -115,7 +121,8 @@ pub fn replica(mut input: &[u8]) -> bool {
             }
         }
     }
-    host.state().replica.replica_ts().weight() > 0
+
+    host.state().durable.replica_ts().weight() > 0
 }
 
 pub fn replica_seeds() -> Vec<Vec<u8>> {
@@ -124,22 +131,25 @@ pub fn replica_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Texts that clients of the HTTP API send back: session tokens, positions, and identifiers.
+/// Parses the input as each text that HTTP clients send back: session tokens, watch cursors and identifiers.
 pub fn token(bytes: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(bytes) else { return false };
     let mut session = session();
+
     let merged = parse::<SessionToken>(text).is_some_and(|token| {
         let is_merged = bounded(bytes, || session.merge_token(&token)).is_ok();
         assert!(self::session().merge_token(&session.token()).is_ok(), "its own token is rejected");
         is_merged
     });
-    let subscribed = parse::<Position>(text).is_some_and(|position| {
+
+    let subscribed = parse::<WatchCursor>(text).is_some_and(|position| {
         let query = StoreQuery::Get("door".into());
         bounded(bytes, || {
             session.subscribe(&ErasedQuery::new::<Store>(query), Since::Position(position))
         })
         .is_ok()
     });
+
     merged | subscribed | parse::<RequestId>(text).is_some() | parse::<Place>(text).is_some()
 }
 
@@ -163,12 +173,12 @@ fn session() -> Session {
         client: ClientId(7),
         incarnation: 0,
         codec: codec(),
-        replicas: GROUP.members().map(|id| Some(address(id.0))).collect(),
+        replicas: MEMBERSHIP.members().map(|id| Some(address(id.0))).collect(),
         retry_after: Duration::from_secs(1),
         give_up_after: Duration::from_secs(1),
         update_copies: 1,
     };
-    Session::new(setup, GROUP.zero())
+    Session::new(setup, MEMBERSHIP.zero())
 }
 
 fn address(number: u16) -> SocketAddr {

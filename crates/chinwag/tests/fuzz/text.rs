@@ -1,4 +1,5 @@
-//! Text files that operators and the users of the tools supply.
+//! Fuzz targets for text that users supply: config files, key rings, API tokens, idempotency keys and
+//! simulation plans.
 
 use super::bounded;
 use chinwag::{
@@ -7,7 +8,7 @@ use chinwag::{
 };
 use chinwag_node::{
     pool::parse_idempotency_key,
-    protocol::{ErasedOp, ServiceTable},
+    protocol::{ErasedOp, ServiceVTable},
     transport::KeyRole,
 };
 use chinwag_runtime::{http::Tokens, net::KeyRing};
@@ -18,7 +19,7 @@ use tempfile::NamedTempFile;
 pub fn config(bytes: &[u8]) -> bool {
     let parse = |text: &str| Config::parse(Path::new("rm0.toml"), text).map_err(|e| e.to_string());
     let Some(config) = decode(bytes, |text| parse(text).ok()) else { return false };
-    assert_eq!(config.codec(ServiceTable::of::<Store>()).membership, config.membership());
+    assert_eq!(config.codec(ServiceVTable::for_service::<Store>()).membership, config.membership());
     assert_eq!(parse(&toml::to_string(&config).unwrap()), Ok(config));
     true
 }
@@ -46,6 +47,7 @@ pub fn key_ring_seeds() -> Vec<Vec<u8>> {
     let named = ring.issue("ann", KeyRole::Client).unwrap();
     ring.add().and_then(|id| ring.make_primary(id)).unwrap();
     let rotated = ring.issue("paris", KeyRole::Member).unwrap();
+
     let file = NamedTempFile::new().unwrap();
     let written = |ring: KeyRing| ring.write(file.path()).map(|()| fs::read(&file).unwrap());
     [ring, named, rotated].map(|ring| written(ring).unwrap()).into()
@@ -82,7 +84,7 @@ pub fn plan(bytes: &[u8]) -> bool {
 }
 
 pub fn plan_seeds() -> Vec<Vec<u8>> {
-    (0..8).map(|seed| Plan::of_seed(seed).to_string().into_bytes()).collect()
+    (0..8).map(|seed| Plan::from_seed(seed).to_string().into_bytes()).collect()
 }
 
 fn decode<T>(bytes: &[u8], parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {

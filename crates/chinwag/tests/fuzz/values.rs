@@ -1,4 +1,4 @@
-//! The data of a service, in both binary encodings and in the JSON of the HTTP API.
+//! Fuzz targets for the data of a service, in both binary encodings and in the JSON of the HTTP API.
 
 use super::bounded;
 use chinwag::{

@@ -1,4 +1,5 @@
-//! Copies of a directory that is in use, whose files are from different moments.
+//! Tests copies of a data directory that were taken while the replica was running, so that their files date
+//! from different moments. Such a copy must either load a consistent state or be refused.
 
 use super::identity;
 use chinwag_node::storage::{Disk, FaultyDisk, FileStorage, Storage, StorageError, journal_number};
@@ -6,8 +7,9 @@ use chinwag_node::storage::{Disk, FaultyDisk, FileStorage, Storage, StorageError
 /// Returns the disk after each step of two checkpoints, with the number of batches that it has.
 fn moments() -> Vec<(FaultyDisk, usize)> {
     let mut storage =
-        FileStorage::on(FaultyDisk::default(), &identity(), Some(9)).unwrap().with_extent(96);
+        FileStorage::open_on(FaultyDisk::default(), &identity(), Some(9)).unwrap().with_extent(96);
     storage.load().unwrap();
+
     let mut moments = Vec::new();
     let mut batches = 0;
     for step in 0..11 {
@@ -24,12 +26,13 @@ fn moments() -> Vec<(FaultyDisk, usize)> {
     moments
 }
 
-/// The checkpoint and the first file of the journal are copied at any two moments, and the other files at a
-/// third one.
+/// Splits the files into three sets (even journal files, odd journal files, and all others), and tries every
+/// combination of moments at which the sets could have been copied.
 #[test]
 fn mixed_copy_is_refused_or_has_all_that_its_oldest_file_had() {
     let moments = moments();
     let mut outcomes = [0, 0];
+
     for choice in 0..moments.len().pow(3) {
         let chosen =
             [0, 1, 2].map(|digit| &moments[choice / moments.len().pow(digit) % moments.len()]);
@@ -43,12 +46,12 @@ fn mixed_copy_is_refused_or_has_all_that_its_oldest_file_had() {
             }
         }
 
-        let loaded = FileStorage::on(copy, &identity(), None).unwrap().load();
+        let loaded = FileStorage::open_on(copy, &identity(), None).unwrap().load();
 
         outcomes[usize::from(loaded.is_ok())] += 1;
         match loaded {
             Ok(saved) => {
-                let count = saved.snapshot.unwrap_or_default().len() + saved.batches.len();
+                let count = saved.root.unwrap_or_default().len() + saved.batches.len();
                 assert!(
                     chosen.iter().any(|(_, batches)| *batches == count),
                     "copy {choice}: {count}"
@@ -59,6 +62,7 @@ fn mixed_copy_is_refused_or_has_all_that_its_oldest_file_had() {
             }
         }
     }
+
     assert!(outcomes.iter().all(|count| *count > 100), "{outcomes:?}");
 }
 
@@ -69,10 +73,11 @@ fn copy_without_one_of_its_files_is_refused() {
             let mut copy = disk.clone();
             copy.remove(&name).unwrap();
 
-            let loaded =
-                FileStorage::on(copy, &identity(), None).and_then(|mut storage| storage.load());
+            let loaded = FileStorage::open_on(copy, &identity(), None)
+                .and_then(|mut storage| storage.load());
 
-            // The tables have the summary too, and the identity has a copy.
+            // These files are redundant: the tables also contain the summary, and the identity is stored
+            // twice.
             let is_redundant = name == "summary" || name.starts_with("identity");
             assert_eq!(loaded.is_ok(), is_redundant, "without {name} at moment {moment}");
         }

@@ -1,4 +1,4 @@
-//! Versions that only add to their types, and so need no migration.
+//! Tests new versions of a service that only add fields or variants to its types, and so need no migration.
 
 use super::{codec_of, open, send, value};
 use chinwag::{AppliedUpdate, Encoding, ReplicaId, RequestId, Service, Table, testing::Cluster};
@@ -9,7 +9,7 @@ use chinwag_node::{
 use chinwag_proto::{Membership, Sender};
 use serde::{Deserialize, Serialize};
 
-/// Defines a service that stores each note, with these further fields of a note and further variants.
+/// Defines a service that stores notes. The two blocks list the fields of a note and additional operations.
 macro_rules! service {
     ($module:ident $version:literal since $since:literal $encoding:ident
      { $($field:tt)* } { $($variant:tt)* }) => {
@@ -89,6 +89,7 @@ fn other_changes_are_refused_with_their_place() {
     fn reason<S: Service>(directory: &tempfile::TempDir) -> String {
         open::<S>(directory.path(), false).map(drop).unwrap_err().to_string()
     }
+
     let named = written::<first::Notes>(first::Op::Add(first::Note { size: 7 }));
     let unnamed = written::<compact::Notes>(compact::Op::Clear);
 
@@ -117,11 +118,12 @@ fn other_changes_are_refused_with_their_place() {
 #[test]
 fn old_client_updates_and_reads_a_grown_version() {
     let id = crate::common::hosts::request(1);
-    let prev = Membership::of(1).zero();
+    let prev = Membership::new(1).zero();
     let op = ErasedOp::new::<first::Notes>(first::Op::Add(first::Note { size: 7 }));
     let update =
         Update { id, period: 0, time_ms: 0, acknowledged: id.serial, prev: prev.clone(), op };
     let answer = ErasedAnswer::new::<grown::Notes>(grown::Note { stars: 5, size: 7 });
+
     let [old, new] =
         [codec_of::<first::Notes>().with_types(), codec_of::<grown::Notes>().with_types()];
     let request =
@@ -176,6 +178,7 @@ fn new_field_of_an_answer_needs_no_default() {
             }
         };
     }
+
     counter!(Old 1 Short { sum });
     counter!(New 2 Long { sum, count });
     let directory = written::<Old>(());

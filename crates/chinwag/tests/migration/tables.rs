@@ -1,4 +1,5 @@
-//! Services whose rows are on disk: changes of their types, and rows that are larger than their operations.
+//! Tests services that keep their rows in a `Table` on disk: migrations of these rows, and checkpoints when
+//! small operations create large rows.
 
 use super::{open, send};
 use chinwag::{AppliedUpdate, MigrateFrom, Service, Table, Tables};
@@ -69,7 +70,7 @@ fn extend<S: Service<Op = u8, Query = (), Answer = String>>(path: &Path, first: 
     send::<S>(&mut host, first.into(), first);
     host.checkpoint().unwrap();
     send::<S>(&mut host, (first + 1).into(), first + 1);
-    host.state().replica.value().get::<S>().answer(&())
+    host.state().durable.value().get::<S>().answer(&())
 }
 
 #[test]

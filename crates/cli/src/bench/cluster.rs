@@ -2,13 +2,13 @@
 
 use chinwag_node::{
     host::{Counters, Host, HostConfig},
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     session::ClientSetup,
     storage::Identity,
     transport::{Address, Link, Transport},
     wire::{ClusterId, Codec, Schema},
 };
-use chinwag_proto::{Membership, ReplicaId, ReplicaManager};
+use chinwag_proto::{Membership, ReplicaId, ReplicaNode};
 use chinwag_runtime::{
     client::{self, AnyTransport, ClientClock, QuicConnection},
     files::{self, DirectoryStorage},
@@ -65,10 +65,13 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the replicas. They cannot reach each other until you call [`Self::connect`].
     pub fn start(gossip: GossipSettings, directory: &Path) -> Result<Self, Box<dyn Error>> {
-        let membership = Membership::of(gossip.replicas);
+        let membership = Membership::new(gossip.replicas);
         // All replicas run in this program, so their types are equal.
-        let codec =
-            Codec::new(ClusterId::of("bench", "kv"), membership, ServiceTable::of::<Store>());
+        let codec = Codec::new(
+            ClusterId::new("bench", "kv"),
+            membership,
+            ServiceVTable::for_service::<Store>(),
+        );
 
         let bind = |id| {
             let request_bytes_max = codec.request_bytes_max();
@@ -107,12 +110,12 @@ impl Cluster {
         directory: &Path,
     ) -> Result<(), Box<dyn Error>> {
         let Codec { cluster, membership, .. } = self.codec;
-        let mut manager = ReplicaManager::new(replica, membership);
-        manager.batch = gossip.batch;
+        let mut node = ReplicaNode::new(replica, membership);
+        node.batch = gossip.batch;
         let config = HostConfig {
             gossip_interval: gossip.interval,
             grace: Duration::ZERO,
-            ..HostConfig::new(manager, self.codec)
+            ..HostConfig::new(node, self.codec)
         };
 
         let identity = Identity {
@@ -120,7 +123,7 @@ impl Cluster {
             service: "kv".into(),
             cluster_id: cluster,
             replica,
-            types: Schema::of::<Store>(),
+            types: Schema::for_service::<Store>(),
         };
         let data = directory.join(format!("rm{}", replica.0));
         let storage = files::open_storage(&data, &identity, true)?;

@@ -36,7 +36,7 @@ pub struct Measurement {
     /// Requests answered.
     pub answered: u64,
     /// The number of retries.
-    pub repeated: u64,
+    pub retried: u64,
     /// Requests that were due and had no reply at the end.
     pub open: u64,
     /// The duration of the measurement.
@@ -121,7 +121,7 @@ impl Run {
             in_flight: (0..load.clients).map(|_| None).collect(),
             idle: (0..load.clients).collect(),
             issued: 0,
-            measured: Measurement { latency, answered: 0, repeated: 0, open: 0, time: load.time },
+            measured: Measurement { latency, answered: 0, retried: 0, open: 0, time: load.time },
             load,
         }
     }
@@ -180,7 +180,7 @@ impl Run {
         for request in self.in_flight.iter_mut().flatten() {
             if request.sent + RETRY_AFTER <= self.now {
                 request.sent = self.now;
-                self.measured.repeated += 1;
+                self.measured.retried += 1;
                 transport.send(request.to.into(), request.bytes.clone())?;
             }
         }

@@ -34,7 +34,7 @@ const CLIENT_PLACEHOLDER: char = '%';
 const SECONDS_MAX: f64 = 3_600.0;
 
 /// How long to wait for the members before the first case.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+const CLUSTER_VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The kind of measurement.
 #[derive(Subcommand)]
@@ -262,11 +262,11 @@ fn measure_cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
 
 /// Returns the addresses of the members to load: all of them, or only the one with the number `at`.
 fn addresses(config: &Config, at: Option<u16>) -> Result<Vec<SocketAddr>, CliError> {
-    let survey = terminal::survey(config, SURVEY_TIMEOUT)?;
-    let members: Vec<_> = survey.group.members().map(|(name, _)| name).collect();
+    let view = terminal::fetch_cluster_view(config, CLUSTER_VIEW_TIMEOUT)?;
+    let members: Vec<_> = view.configuration.members().map(|(name, _)| name).collect();
     let chosen = members.iter().filter(|name| at.is_none_or(|at| at == name.id.0));
     let address = |name: &MemberName| {
-        let address = survey.address_of(*name);
+        let address = view.address_of(*name);
         net::locate(address)
             .ok_or_else(|| CliError::usage(format!("{name}: {address:?} has no address")))
     };

@@ -25,7 +25,7 @@ pub struct Row {
     /// Requests answered.
     pub answered: u64,
     /// The number of retries.
-    pub repeated: u64,
+    pub retried: u64,
     /// The number of requests still unanswered at the end. Each counts with its latency up to then.
     pub open: u64,
     /// The median latency.
@@ -50,7 +50,7 @@ impl Row {
             rate: load.rate,
             per_second: measured.per_second(),
             answered: measured.answered,
-            repeated: measured.repeated,
+            retried: measured.retried,
             open: measured.open,
             p50_us: at(0.5),
             p90_us: at(0.9),
@@ -63,7 +63,7 @@ impl Row {
 
 /// The header above the rows that [`line()`] formats.
 pub const HEADER: &str = "case             clients  asked/s  answered/s   p50 us   p90 us   p99 us \
-                        p99.9 us   max us  repeated  open";
+ p99.9 us   max us   retried  open";
 
 /// Formats one row of the latency table.
 pub fn line(row: &Row) -> String {
@@ -78,7 +78,7 @@ pub fn line(row: &Row) -> String {
         row.p99_us,
         row.p999_us,
         row.max_us,
-        row.repeated,
+        row.retried,
         row.open
     )
 }
@@ -86,15 +86,15 @@ pub fn line(row: &Row) -> String {
 /// Formats all rows as comma-separated values, with a header.
 pub fn csv(rows: &[Row]) -> String {
     let mut text = String::from(
-        "case,clients,rate,per_second,answered,repeated,open,p50_us,p90_us,p99_us,p999_us,max_us\n",
+        "case,clients,rate,per_second,answered,retried,open,p50_us,p90_us,p99_us,p999_us,max_us\n",
     );
     for row in rows {
         let rate = row.rate.map_or(String::new(), |rate| rate.to_string());
-        let Row { case, clients, per_second, answered, repeated, open, .. } = row;
+        let Row { case, clients, per_second, answered, retried, open, .. } = row;
         let Row { p50_us, p90_us, p99_us, p999_us, max_us, .. } = row;
         let _ = writeln!(
             text,
-            "{case},{clients},{rate},{per_second:.1},{answered},{repeated},{open},\
+            "{case},{clients},{rate},{per_second:.1},{answered},{retried},{open},\
              {p50_us},{p90_us},{p99_us},{p999_us},{max_us}"
         );
     }

@@ -143,7 +143,9 @@ impl Links {
         let all: Vec<_> = self.delays().keys().copied().collect();
         let selected: Vec<_> = all.iter().filter(|(a, b)| crosses(a, b) || crosses(b, a)).collect();
         if selected.is_empty() {
-            return Err("no link leads from these replicas to others. Name fewer of them".into());
+            return Err(
+                "there are no links between these replicas and others. Name fewer of them".into()
+            );
         }
 
         self.delays().extend(selected.into_iter().map(|ends| (*ends, delay)));

@@ -52,7 +52,7 @@ const KEY_FILE: &str = "keys.pem";
 const LEFT_EXTENSION: &str = "left";
 
 /// How long to wait for the other members to say whether a member that has exited was removed.
-const SURVEY_TIMEOUT: Duration = Duration::from_millis(500);
+const CLUSTER_VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The default number of members in a new cluster.
 const REPLICAS_DEFAULT: u16 = 3;
@@ -65,9 +65,9 @@ pub struct ClusterArgs {
     /// Number of members. The default is 3, or the number in an existing cluster.
     #[arg(long)]
     replicas: Option<u16>,
-    /// Number of readers, which answer only queries.
+    /// Number of read replicas, which answer only queries.
     #[arg(long)]
-    readers: Option<u16>,
+    read_replicas: Option<u16>,
     #[command(flatten)]
     choice: IfOffered<ChoiceArgs>,
     /// Directory for configurations and data. An existing cluster in it continues.
@@ -185,7 +185,7 @@ fn print_instructions(
 
 /// Changes the links of a running cluster, and prints all of them.
 fn change_links(args: &ClusterArgs, change: &Change) -> Result<(), CliError> {
-    let has_numbers = [args.replicas, args.readers, args.api].iter().any(Option::is_some);
+    let has_numbers = [args.replicas, args.read_replicas, args.api].iter().any(Option::is_some);
     if has_numbers || args.choice.0.service.is_some() || args.watch || !args.api_origin.is_empty() {
         return Err(CliError::usage(
             "`cut`, `delay` and `heal` take only --dir and --json. The other options start a cluster",
@@ -285,8 +285,8 @@ fn note_departure(id: ReplicaId, dir: &Path) -> bool {
 
     // Look for the address, because a restore gives the same replica another name.
     let is_gone = config.replicas.get(id.index()).is_some_and(|address| {
-        terminal::survey(&config, SURVEY_TIMEOUT)
-            .is_ok_and(|survey| survey.group.find(address).is_none())
+        terminal::fetch_cluster_view(&config, CLUSTER_VIEW_TIMEOUT)
+            .is_ok_and(|view| view.configuration.find(address).is_none())
     });
 
     if is_gone {
@@ -302,7 +302,7 @@ fn exit_message(replica: ReplicaId, dir: &Path, links: &Links, status: ExitStatu
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     let may_have_left = matches!(code, Some(exit::SUCCESS | exit::DATA_LOST)) || !has_data;
     if may_have_left && note_departure(replica, dir) {
-        return format!("{replica:?}: ended ({status}), because it is no member any more");
+        return format!("{replica:?}: ended ({status}), because it is no longer a member");
     }
 
     let reason = match code {
@@ -361,7 +361,7 @@ fn supervise(
     for (replica, child) in children {
         while child.try_wait().is_ok_and(|status| status.is_none()) {
             if clock.now() > STOP_TIMEOUT {
-                eprintln!("{replica:?}: does not stop; killed");
+                eprintln!("{replica:?}: did not stop in time, and was killed");
                 let _ = child.kill();
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -399,8 +399,8 @@ fn existing_configs(
     }
 
     let members = found.membership().replicas;
-    let readers = found.replica_count() - members;
-    for (wanted, actual) in [(args.replicas, members), (args.readers, readers)] {
+    let read_replicas = found.replica_count() - members;
+    for (wanted, actual) in [(args.replicas, members), (args.read_replicas, read_replicas)] {
         if let Some(wanted) = wanted.filter(|wanted| *wanted != actual) {
             return Err(CliError::usage(format!(
                 "{}: has {actual} such replicas, not {wanted}. Name another --dir, or leave out \
@@ -432,7 +432,7 @@ fn create_cluster(args: &ClusterArgs, main: &Path) -> Result<Vec<(ReplicaId, Pat
     // The first half of these addresses serves the metrics, and the second half the HTTP API.
     let http = net::free_addresses(2 * count).map_err(io)?;
     let mut replicas: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
-    let readers = replicas.split_off(args.replicas.unwrap_or(REPLICAS_DEFAULT).into());
+    let read_replicas = replicas.split_off(args.replicas.unwrap_or(REPLICAS_DEFAULT).into());
 
     let ring = net::KeyRing::generate().map_err(CliError::usage)?;
     ring.write(&args.dir.join(KEY_FILE)).map_err(CliError::usage)?;
@@ -441,8 +441,8 @@ fn create_cluster(args: &ClusterArgs, main: &Path) -> Result<Vec<(ReplicaId, Pat
         cluster: format!("local-{:08x}", getrandom::u32().map_err(CliError::usage)?),
         service: service.into(),
         replicas,
-        readers,
-        group: None,
+        read_replicas,
+        configuration: None,
         value_bytes_max: None,
         described_by: None,
         network: None,
@@ -472,7 +472,7 @@ fn create_cluster(args: &ClusterArgs, main: &Path) -> Result<Vec<(ReplicaId, Pat
         } else {
             let source = config.replicas[id.index() % config.replicas.len()].clone();
             let listen = Some(addresses[id.index()].to_string());
-            ReplicaConfig { listen, data_dir, ..ReplicaConfig::reader(source) }
+            ReplicaConfig { listen, data_dir, ..ReplicaConfig::read_replica(source) }
         };
         let api_origins = args.api_origin.clone();
         config.replica = Some(ReplicaConfig { http_listen: http, api, api_origins, ..replica });
@@ -508,17 +508,17 @@ pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
     main.with_file_name(format!("{id:?}.toml"))
 }
 
-/// Returns the number of members plus readers. Fails if either number is out of range.
+/// Returns the number of members plus read replicas. Fails if either number is out of range.
 fn replica_count(args: &ClusterArgs) -> Result<u16, CliError> {
     let replicas = args.replicas.unwrap_or(REPLICAS_DEFAULT);
-    let readers = args.readers.unwrap_or(0);
+    let read_replicas = args.read_replicas.unwrap_or(0);
     if !(1..=ENTRIES_MAX).contains(&replicas.into()) {
         return Err(CliError::usage(format!("--replicas: use 1 to {ENTRIES_MAX}")));
     }
 
-    let readers_max = REPLICAS_MAX - usize::from(replicas);
-    if usize::from(readers) > readers_max {
-        return Err(CliError::usage(format!("--readers: use 0 to {readers_max}")));
+    let read_replicas_max = REPLICAS_MAX - usize::from(replicas);
+    if usize::from(read_replicas) > read_replicas_max {
+        return Err(CliError::usage(format!("--read-replicas: use 0 to {read_replicas_max}")));
     }
-    Ok(replicas + readers)
+    Ok(replicas + read_replicas)
 }

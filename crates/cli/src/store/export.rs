@@ -60,9 +60,9 @@ fn export_in_pages(
     mut ask: impl FnMut(StoreQuery) -> Result<StoreAnswer, ClientError>,
 ) -> Result<(), ExportError> {
     export_elements(lines, None, &mut ask)?;
-    export_elements(lines, Some(Cursor::of_counter()), &mut ask)?;
+    export_elements(lines, Some(Cursor::before_counter()), &mut ask)?;
     if values.iter().any(is_too_large) {
-        return export_elements(lines, Some(Cursor::of_values()), &mut ask);
+        return export_elements(lines, Some(Cursor::before_values()), &mut ask);
     }
 
     values.retain(is_whole);

@@ -3,7 +3,9 @@
 use super::line::{Line, Number, Value};
 use chinwag_node::{session::ClientError, wire::Codec};
 use chinwag_proto::{encoding, validate};
-use chinwag_services::{BATCH_LEN_MAX, Blob, Context, PAGE_BYTES, Store, StoreOp, checked_ttl_ms};
+use chinwag_services::{
+    BATCH_LEN_MAX, Blob, PAGE_BYTES, ReadContext, Store, StoreOp, checked_ttl_ms,
+};
 use std::{
     io::{BufRead, Read},
     iter, mem,
@@ -218,7 +220,9 @@ impl Batch<'_> {
 
         let op = match changes.len() {
             0 => return Ok(()),
-            _ if !self.replaces => StoreOp::WithContext { context: Context::default(), changes },
+            _ if !self.replaces => {
+                StoreOp::WithContext { context: ReadContext::default(), changes }
+            }
             // Send a single change by itself, because the largest value leaves no room for a batch around it.
             1 => changes.remove(0),
             _ => StoreOp::Batch { conditions: Vec::new(), changes },

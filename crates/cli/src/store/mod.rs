@@ -5,7 +5,7 @@ mod import;
 mod line;
 
 use crate::{CliError, call::to_cli_error, config_with, error::exit, progress::Bar};
-use chinwag_node::{config::Config, protocol::ServiceTable, session::ClientError};
+use chinwag_node::{config::Config, protocol::ServiceVTable, session::ClientError};
 use chinwag_proto::Service;
 use chinwag_runtime::client::blocking::Client;
 use chinwag_services::Store;
@@ -78,7 +78,7 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
 
     // An update replaces only the values that its session has seen.
     client.catch_up().map_err(|error| to_cli_error(&error))?;
-    let codec = config.codec(ServiceTable::of::<Store>());
+    let codec = config.codec(ServiceVTable::for_service::<Store>());
     let result = import::import(input, codec, &mut |op| client.update(op).map(drop));
     bar.clear();
 
@@ -88,10 +88,11 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
                 cause @ (ClientError::OutcomeUnknown { .. } | ClientError::SessionLost { .. }),
             ) => (
                 to_cli_error(cause).code,
-                "A key could get its content twice, so wait until all replicas answer. Then repeat it",
+                "A key could get its content twice, so wait until all replicas answer. Then run the \
+                 import again",
             ),
-            ImportError::Request(cause) => (to_cli_error(cause).code, "Repeat it"),
-            ImportError::BadLine { .. } => (exit::USAGE, "Correct the line, and repeat it"),
+            ImportError::Request(cause) => (to_cli_error(cause).code, "Run the import again"),
+            ImportError::BadLine { .. } => (exit::USAGE, "Correct the line, and run the import again"),
         };
         CliError::new(code, format!("{name}: {error}. The import is incomplete. {remedy}"))
     })?;

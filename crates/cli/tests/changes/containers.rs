@@ -1,4 +1,4 @@
-//! The start script of the container, as a StatefulSet runs it.
+//! Tests the container's start script by running it as a Kubernetes StatefulSet would.
 #![cfg(target_os = "linux")]
 
 use super::{free_address, run, spawn, wait_for_members};
@@ -11,11 +11,13 @@ fn pod(cluster: &Cluster, number: u16, address: &str) -> Process {
     spawn(&mut script(cluster, number, address))
 }
 
-/// Returns the start script in the pod with this number. Its volume is a directory.
+/// Returns the command that runs the start script as the pod with this number. A directory stands in for the
+/// pod's volume.
 fn script(cluster: &Cluster, number: u16, address: &str) -> Command {
     let volume = cluster.file(&format!("volume{number}"));
     fs::create_dir_all(&volume).unwrap();
     let path = format!("{}:{}", cluster.file("bin").display(), env::var("PATH").unwrap());
+
     let mut start =
         Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging/start.sh"));
     start
@@ -34,7 +36,7 @@ fn script(cluster: &Cluster, number: u16, address: &str) -> Command {
 
 #[test]
 fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
-    let cluster = Cluster::of::<Store>(3).with_keys();
+    let cluster = Cluster::on_free_ports::<Store>(3).with_keys();
     cluster.configure(|_| {});
     fs::write(
         cluster.file("cluster.toml"),

@@ -1,4 +1,5 @@
-//! Fails each file operation of the deployed engine in turn, and kills the process there or soon afterwards.
+//! Tests that the storage engine loses no data when a system call fails. A preloaded library
+//! (`failing_calls.c`) fails each file operation in turn, and kills the process there or soon afterwards.
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
 use crate::common::processes::copy_directory;
@@ -12,7 +13,8 @@ use std::{
     process::Command,
 };
 
-/// The rounds before the faults. The next one begins a compaction, and the last one replaces all files.
+/// The number of rounds of writes before faults are injected. The following round begins a compaction, and
+/// round [`LAST`] replaces all files.
 const PREPARED: u8 = 8;
 const LAST: u8 = PREPARED + 3;
 
@@ -27,17 +29,18 @@ fn ingestion(round: u8) -> Ingestion {
     })
 }
 
-/// Reports a step in one write, between those of the preloaded library.
+/// Reports a step with a single write, so that the line does not mix with the preloaded library's output.
 fn report(step: &str, round: u8) {
     io::stderr().write_all(format!("{step} {round}\n").as_bytes()).unwrap();
 }
 
-/// The process with the faults, which the other tests start.
+/// Writes to the storage engine under injected faults. The other tests run this one as a child process.
 #[test]
 fn writer() {
     let Some(directory) = env::var_os("FAIL_IN") else { return };
     let Ok(mut disk) = DirectoryDisk::open(directory.as_ref(), false) else { return };
     let Ok(mut engine) = disk.engine(false) else { return };
+
     for round in PREPARED + 1..=LAST {
         report("begins", round);
         if round == LAST {
@@ -45,14 +48,16 @@ fn writer() {
         } else {
             engine.begin(ingestion(round))
         }
+
         match engine.finish(&mut disk, true).unwrap() {
             Ok(()) => report("stored", round),
-            Err(error) if error.is_undone() => report("undone", round),
+            Err(error) if error.is_rolled_back() => report("undone", round),
             Err(_) if round < LAST => assert!(engine.check().is_err()),
             Err(_) => {}
         }
+
         if let Err(error) = engine.check() {
-            assert!(round == LAST || !error.is_undone(), "no damage: {error}");
+            assert!(round == LAST || !error.is_rolled_back(), "no damage: {error}");
             return;
         }
     }

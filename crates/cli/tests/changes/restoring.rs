@@ -1,4 +1,5 @@
-//! Real processes: backups of running clusters, and new clusters that start from them.
+//! Tests backup and restore with real processes: a running cluster is backed up, and a new one starts from
+//! the backup.
 
 use crate::common::history::{History, Outcome};
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
@@ -33,7 +34,7 @@ struct Step {
     begun: Instant,
     ended: Instant,
     key: usize,
-    /// Whether it wrote the value. Otherwise, it read the value.
+    /// Whether the operation wrote the value, rather than read it.
     wrote: bool,
     value: Option<String>,
     seen: SessionToken,
@@ -64,7 +65,8 @@ fn data_dir(cluster: &Cluster, id: u16) -> PathBuf {
 
 fn start_again(cluster: &mut Cluster) {
     for id in cluster.ids() {
-        // One after the other, so that each gets the entry of its number.
+        // Start the replicas one after the other, so that replica `n` gets entry `n` of the vector
+        // timestamps.
         cluster.run(id);
         let address = &cluster.config.replicas[usize::from(id)];
         super::wait_for_members(cluster, address, &["rm0", "rm1.1", "rm2.1"][..=usize::from(id)]);
@@ -97,6 +99,7 @@ fn work(client: Client<Store>, own: usize, steps: &Mutex<Vec<Step>>, stop: &Atom
         } else {
             read(&client, key)
         };
+
         let step = Step { begun, ended: Instant::now(), key, wrote, value, seen: client.token() };
         steps.lock().unwrap().push(step);
         if stop.load(Ordering::Relaxed) {
@@ -112,6 +115,7 @@ fn back_up_under_load(cluster: &Cluster) -> (Vec<Vec<Step>>, Instant, Instant) {
     let stop = AtomicBool::new(false);
     let least = |count| all.iter().all(|steps| steps.lock().unwrap().len() >= count);
     let mut when = None;
+
     thread::scope(|scope| {
         for (own, steps) in all.iter().enumerate() {
             let client = cluster.client(TIMEOUT);
@@ -119,14 +123,17 @@ fn back_up_under_load(cluster: &Cluster) -> (Vec<Vec<Step>>, Instant, Instant) {
             scope.spawn(move || work(client, own, steps, stop));
         }
         wait_until("all clients have done something", || least(OPERATIONS));
+
         let begun = Instant::now();
         let made = run(cluster, &["backup", "monday", "--config", "rm1.toml", "--replica", "0"]);
         when = Some((begun, Instant::now()));
+
         let so_far = all.iter().map(|steps| steps.lock().unwrap().len()).max().unwrap();
         wait_until("all clients have gone on", || least(so_far + OPERATIONS));
         stop.store(true, Ordering::Relaxed);
         text(&made);
     });
+
     let (begun, ended) = when.expect("the backup was made");
     (all.into_iter().map(|steps| steps.into_inner().unwrap()).collect(), begun, ended)
 }
@@ -254,7 +261,8 @@ fn old_member_ends_and_second_restore_is_reported() {
         cluster.kill(id);
     }
 
-    // The restored replicas have fewer addresses in their files, and each gets a timeline of its own.
+    // The config files of the restored replicas list fewer addresses. Each restore begins a separate history
+    // of updates, called a timeline.
     for id in [0, 1] {
         fs::remove_dir_all(data_dir(&cluster, id)).unwrap();
         let mut config = Config::read(cluster.path(id)).unwrap();

@@ -1,4 +1,4 @@
-//! A store whose rows are in the storage engine: copies of it, damage, and a full disk.
+//! Tests a store whose rows are in the storage engine: backups, snapshots, damaged files and a full disk.
 #![cfg(target_os = "linux")]
 
 use super::{replace_first, run, said};
@@ -77,7 +77,7 @@ fn backup_has_the_rows_on_disk_and_the_recent_changes() {
 }
 
 #[test]
-fn new_replica_keeps_the_rows_of_its_copy() {
+fn new_replica_keeps_the_rows_of_its_snapshot() {
     let mut cluster = filled(3);
     cluster.kill(0);
 
@@ -132,8 +132,9 @@ fn single_replica_refuses_only_the_queries_for_lost_rows() {
     }
 }
 
-/// The kinds of files in a data directory, by the beginnings of their paths. The journal has no parity, so it
-/// needs an odd index: [`survive_damages`] gives rm2 only the even ones.
+/// The kinds of files in a data directory, as path prefixes. The journal must have an odd index: it has no
+/// parity data for repairs, and [`survive_damages`] damages the even kinds at rm2, which must stay
+/// repairable.
 const KINDS: [&str; 10] = [
     "tables/tables/",
     "tables/blobs/",
@@ -157,6 +158,7 @@ fn damage(start: &Path, is_large: bool, random: &mut Xoshiro256PlusPlus) -> Stri
     files.sort_by_key(|file| file.metadata().unwrap().len());
     // Most of the small files have no rows that are still needed.
     let file = &files[random.random_range(0..2 * files.len()).min(files.len() - 1)];
+
     let mut bytes = fs::read(file).unwrap();
     let length = bytes.iter().rposition(|byte| *byte != 0).map_or(bytes.len(), |last| last + 1);
     let at = random.random_range(0..length.max(1));
@@ -167,11 +169,13 @@ fn damage(start: &Path, is_large: bool, random: &mut Xoshiro256PlusPlus) -> Stri
         2 => bytes[length / 4..length / 2].fill(0xff),
         _ => bytes.truncate(at),
     }
+
     if way == 4 { fs::remove_file(file) } else { fs::write(file, bytes) }.unwrap();
     format!("{}: {}", file.display(), ["a bit", "a block", "a quarter", "the end", "all"][way])
 }
 
-/// Each round damages one, two or three replicas. Only rm2 never loses more than its parity can repair.
+/// Damages one, two or three replicas in each round. The damage at rm2 is always small enough for its parity
+/// data to repair, so one intact replica remains.
 fn survive_damages(count: usize) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(46);
     let mut cluster = Cluster::start::<Store>(3, 0);
@@ -189,14 +193,14 @@ fn survive_damages(count: usize) {
     });
     let mut damages = 0;
     while damages < count {
-        // A journal may lose only updates that a peer has.
+        // Let all updates spread first, because those in a damaged journal can only be recovered from a peer.
         cluster.wait_until_all_agree::<Store>();
         let victims = [&[0, 1, 2][..], &[0, 1], &[1]][(keys - 100) % 3];
         for &id in victims {
             let kind = KINDS[damages % KINDS.len()];
             assert!(cluster.terminate(id).success());
             if !["journal.", "stopped"].contains(&kind) && random.random() {
-                // As after a crash under load.
+                // Remove the marker file, so that the directory looks as it does after a crash under load.
                 let _ = fs::remove_file(cluster.file(&format!("rm{id}/stopped")));
             }
             let is_large = id != 2 && (damages < 2 || random.random());
@@ -205,7 +209,7 @@ fn survive_damages(count: usize) {
         }
         victims.iter().for_each(|id| cluster.run(*id));
 
-        // An ordered update needs the votes of a majority.
+        // An ordered update succeeds only if a quorum takes part in consensus.
         client.set_route(Route::Only(ReplicaId(2)));
         let value = Some(value_of(keys).into());
         client.update(StoreOp::CompareAndSet { key: name(keys), expected: None, value }).unwrap();
@@ -223,7 +227,7 @@ fn survive_damages(count: usize) {
                         .eq(expected.map(|text| [text.into()])),
                     "rm{id}"
                 );
-                cluster.status::<Store>(id).is_some_and(|status| !status.needs_copy)
+                cluster.status::<Store>(id).is_some_and(|status| !status.needs_snapshot)
             });
         }
     }
@@ -298,7 +302,7 @@ fn salvage_names_the_lost_rows_or_takes_them_from_another_directory() {
     destroy_rows(&cluster, 1, &rows[500].1[0]);
     fs::remove_dir_all(cluster.file("rm2/tables")).unwrap();
 
-    // No member is intact, so none can heal.
+    // Every member is damaged, so none can repair itself from a peer.
     (0..3).for_each(|id| cluster.run(id));
     wait_until("`doctor` names the remedy for each member", || {
         assert!([0, 1].iter().all(|id| read_small_rows(&cluster, *id).is_none()));
@@ -430,7 +434,7 @@ fn update_when_there_is_space(client: &Client<Store>, op: &StoreOp) {
 /// Small rows free their space only in a compaction, which needs room for the remaining ones.
 #[test]
 fn deleting_keys_frees_a_disk_that_another_program_filled() {
-    let cluster = Cluster::of::<Store>(1);
+    let cluster = Cluster::on_free_ports::<Store>(1);
     let Some(replica) = serve_on_small_disk(&cluster) else { return };
     let text = value(0);
     let put = |key: usize| StoreOp::Put {
@@ -461,7 +465,7 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
 
 #[test]
 fn deleting_keys_frees_a_full_disk() {
-    let cluster = Cluster::of::<Store>(1);
+    let cluster = Cluster::on_free_ports::<Store>(1);
     let Some(_replica) = serve_on_small_disk(&cluster) else { return };
     let try_put = |key| match put(&client_of(&cluster, 0, Duration::from_secs(2)), key) {
         Ok(()) => true,

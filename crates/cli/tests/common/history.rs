@@ -97,7 +97,7 @@ impl History {
         Ok(())
     }
 
-    /// Returns the past of each operation. It visits an operation once it has visited all of its causes.
+    /// Returns the causal past of each operation, by visiting the operations in topological order.
     fn causal_pasts(&self) -> Result<Vec<Past>, Violation> {
         let count = self.operations.len();
         let mut effects = vec![Vec::new(); count];

@@ -27,7 +27,7 @@ pub fn may(through: &[&str], what: &str) -> bool {
 
 /// Returns the script for [`in_own_namespaces`] that puts a directory on a disk of this size, in MiB.
 pub fn move_to_small_disk(directory: &Path, size: u32) -> String {
-    // The working directory stays the one below the mount.
+    // The working directory still refers to the original directory, which the mount hides.
     format!(
         "cd {directory:?} && mount -t tmpfs -o size={size}m tmpfs \"$PWD\" && cp -a . \"$PWD\" && exec \"$@\""
     )

@@ -8,6 +8,7 @@ pub fn read(text: &str) -> BTreeMap<String, f64> {
     let mut samples = BTreeMap::new();
     let mut types: BTreeMap<&str, &str> = BTreeMap::new();
     let mut family = "";
+
     for line in body.lines() {
         if let Some(said) = line.strip_prefix("# ") {
             let [what, name, rest] = said.splitn(3, ' ').collect::<Vec<_>>()[..] else {
@@ -18,6 +19,7 @@ pub fn read(text: &str) -> BTreeMap<String, f64> {
                 family = name;
                 types.insert(family, "");
             }
+
             match what {
                 "TYPE" => drop(types.insert(family, rest)),
                 "UNIT" => assert!(name.ends_with(&format!("_{rest}")), "{name} is not in {rest}"),
@@ -26,10 +28,12 @@ pub fn read(text: &str) -> BTreeMap<String, f64> {
             }
             continue;
         }
+
         let (series, value) = line.rsplit_once(' ').expect("a sample has a value");
         let name = series.split('{').next().unwrap();
         let plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
         assert!(name.chars().all(plain), "{line}");
+
         let suffix = name.strip_prefix(family).unwrap_or_else(|| panic!("{line} is in {family}"));
         let allowed: &[&str] = match types[family] {
             "counter" => &["_total"],
@@ -38,9 +42,11 @@ pub fn read(text: &str) -> BTreeMap<String, f64> {
             other => panic!("{family} is a {other:?}"),
         };
         assert!(allowed.contains(&suffix), "{line} is a {}", types[family]);
+
         let value = value.parse().unwrap_or_else(|_| panic!("{line} has no number"));
         assert!(samples.insert(series.to_string(), value).is_none(), "{series} comes twice");
     }
+
     check_histograms(&samples, &types);
     samples
 }

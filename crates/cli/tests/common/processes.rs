@@ -2,7 +2,7 @@
 
 use chinwag_node::{
     config::{Config, DurabilityConfig, ReplicaConfig},
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     session::Route,
     wire::Status,
 };
@@ -26,18 +26,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The path of an optimised `chinwag`, which the environment can name. So the long tests need no optimised
-/// build of their own.
+/// The path of an optimised `chinwag`, if the environment names one. With it, the long tests run fast
+/// replicas without being built with optimisation themselves.
 static OPTIMISED_PROGRAM: LazyLock<Option<String>> =
     LazyLock::new(|| env::var("CHINWAG_TESTED_PROGRAM").ok());
 
-/// The time limit for every expected event. After it, the test fails.
+/// The timeout for every expected event. After it, the test fails.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The interval between gossip messages, unless a test sets another one.
 const GOSSIP_INTERVAL_MS: u64 = 20;
 
-/// How long a replica has for the answer to one request for its status.
+/// The timeout of one status request.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The longest pause between two checks of a condition.
@@ -133,7 +133,7 @@ pub struct Cluster {
     /// Declared first, so that the processes end before their directory is deleted.
     processes: BTreeMap<u16, Process>,
     pub directory: tempfile::TempDir,
-    /// The configuration of the clients.
+    /// The settings that clients use.
     pub config: Config,
 }
 
@@ -143,18 +143,18 @@ impl Cluster {
     }
 
     pub fn start_at<S: Service>(replicas: u16, readers: u16, durability: DurabilityConfig) -> Self {
-        let mut cluster = Self::of::<S>(replicas + readers);
-        cluster.config.readers = cluster.config.replicas.split_off(replicas.into());
+        let mut cluster = Self::on_free_ports::<S>(replicas + readers);
+        cluster.config.read_replicas = cluster.config.replicas.split_off(replicas.into());
         cluster.launch::<S>(|replica| replica.durability = durability)
     }
 
     /// Starts a cluster with a key ring, which is required on all networks except loopback.
     pub fn start_with_keys<S: Service>(replicas: u16) -> Self {
-        Self::of::<S>(replicas).with_keys().launch::<S>(|_| {})
+        Self::on_free_ports::<S>(replicas).with_keys().launch::<S>(|_| {})
     }
 
     /// Creates a cluster on free ports, without files or processes.
-    pub fn of<S: Service>(replicas: u16) -> Self {
+    pub fn on_free_ports<S: Service>(replicas: u16) -> Self {
         Self::new(config::<S>(&net::free_addresses(replicas).unwrap()))
     }
 
@@ -162,20 +162,20 @@ impl Cluster {
         Self { processes: BTreeMap::new(), directory: tempfile::tempdir().unwrap(), config }
     }
 
-    /// Generates a key ring in the file `ring`, and adds it to the configuration.
+    /// Generates a key ring in the file `ring`, and adds it to the settings.
     pub fn with_keys(mut self) -> Self {
         text(&chinwag().arg("keygen").arg(self.file("ring")).output().unwrap());
         self.config.key_file = Some(self.file("ring"));
         self
     }
 
-    /// Writes the configuration file of each replica. `adjust` changes the default settings.
+    /// Writes the config file of each replica. `adjust` changes the default settings.
     pub fn configure(&self, adjust: impl Fn(&mut ReplicaConfig)) {
         for id in self.ids() {
             let mut replica = ReplicaConfig::new(id, format!("rm{id}").into());
             if let Some(own) = usize::from(id).checked_sub(self.config.replicas.len()) {
-                let listen = Some(self.config.readers[own].clone());
-                let reader = ReplicaConfig::reader(self.config.replicas[0].clone());
+                let listen = Some(self.config.read_replicas[own].clone());
+                let reader = ReplicaConfig::read_replica(self.config.replicas[0].clone());
                 replica = ReplicaConfig { listen, data_dir: replica.data_dir, ..reader };
             }
             adjust(&mut replica);
@@ -205,7 +205,7 @@ impl Cluster {
         self
     }
 
-    /// Returns the numbers of the members and the readers.
+    /// Returns the numbers of the members and the read replicas.
     pub fn ids(&self) -> Vec<u16> {
         (0..self.config.replica_count()).collect()
     }
@@ -215,7 +215,7 @@ impl Cluster {
         self.directory.path().join(name)
     }
 
-    /// Returns the path of a replica's configuration file.
+    /// Returns the path of a replica's config file.
     pub fn path(&self, id: u16) -> PathBuf {
         self.file(&format!("rm{id}.toml"))
     }
@@ -281,7 +281,7 @@ impl Cluster {
     }
 
     pub fn wait_until_all_agree<S: Service>(&self) {
-        // One client for all attempts, because each new one needs a handshake with every replica.
+        // Use one client for all attempts, because each new client needs a handshake with every replica.
         let client = self.client::<S>(TIMEOUT);
         wait_until("all replicas hold and reflect the same", || {
             self.statuses_through(&client).is_some_and(|all| {
@@ -312,7 +312,7 @@ impl Cluster {
         self.ids().into_iter().map(ask).collect()
     }
 
-    /// Returns a command with the configuration of the first replica.
+    /// Returns a command that uses the config file of the first replica.
     pub fn command(&self, words: &[&str]) -> Command {
         let mut command = chinwag();
         command.args(words).env("CHINWAG_CONFIG", self.path(0));
@@ -334,7 +334,7 @@ pub fn chinwag() -> Command {
     command
 }
 
-/// Returns the clients' configuration for replicas at these addresses.
+/// Returns the clients' settings for replicas at these addresses.
 pub fn config<S: Service>(addresses: &[SocketAddr]) -> Config {
     let replicas: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let service = S::name();
@@ -344,10 +344,11 @@ pub fn config<S: Service>(addresses: &[SocketAddr]) -> Config {
     toml::from_str(&text).unwrap()
 }
 
-/// Does `chinwag init` with these files, without its search for a running cluster.
+/// Initialises a cluster from these config files like `chinwag init`, but without first looking for a running
+/// cluster.
 pub fn create<S: Service>(files: impl Iterator<Item = PathBuf>) {
     let configs: Vec<_> = files.map(|file| Config::read(file).unwrap()).collect();
-    creation::create(ServiceTable::of::<S>(), &configs).unwrap();
+    creation::create(ServiceVTable::for_service::<S>(), &configs).unwrap();
 }
 
 /// Starts a new session.

@@ -1,4 +1,4 @@
-//! Changes of the members, one after the other. The faults of `faults.rs` occur during them.
+//! Reconfigures the cluster, one change at a time, while `faults.rs` injects faults.
 
 use super::{
     deployment::{Deployment, MACHINES, REPLICAS},
@@ -11,17 +11,18 @@ use rand::seq::{IndexedRandom, SliceRandom};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Change {
-    /// `serve --join` on a free machine.
+    /// A new replica runs `serve --join` on a free machine.
     Join,
-    /// `remove`.
+    /// The operator removes a running member with `remove`.
     Leave,
-    /// A member gets SIGKILL and loses its data, and then `remove --yes`.
+    /// A member gets SIGKILL and loses its data. The operator then runs `remove --yes`.
     RemoveLost,
-    /// A member gets SIGKILL and loses its data, and then both `serve --join` and `remove --yes`.
+    /// A member gets SIGKILL and loses its data. The operator then runs both `serve --join` and `remove
+    /// --yes`.
     Replace,
 }
 
-/// Makes the changes.
+/// A simulated operator who adds and removes members.
 pub struct Operator {
     rng: TestRng,
     pending: Option<Pending>,
@@ -46,6 +47,7 @@ impl Operator {
         if !self.is_idle(deployment, report) {
             return;
         }
+
         let mut members = deployment.replicas();
         members.shuffle(&mut self.rng);
         let change = self.choose(members.len(), report);
@@ -66,6 +68,7 @@ impl Operator {
                 )
             }
         };
+
         let removal = removal.map(|arguments| (arguments.clone(), deployment.remove(&arguments)));
         self.pending = Some(Pending { change, machine, removal });
     }
@@ -98,23 +101,25 @@ impl Operator {
         machine
     }
 
-    /// Counts the pending change if it has ended, and repeats a command that a fault has defeated. Returns
-    /// whether no change is pending now.
+    /// Returns whether no change is pending any more. Also counts a change that has just ended, and retries a
+    /// command that failed because of a fault.
     fn is_idle(&mut self, deployment: &mut Deployment, report: &mut Report) -> bool {
         let Some(Pending { change, machine, removal }) = &mut self.pending else { return true };
         deployment.assert_running();
+
         if let Some((arguments, command)) = removal {
             match command.status().map(|status| status.code()) {
                 None => {}
                 Some(Some(0)) => *removal = None,
-                // The command was refused, or has waited in vain.
+                // The command was refused or timed out.
                 Some(Some(1 | 3)) => {
-                    report.count_repeated_command();
+                    report.count_retried_command();
                     *command = deployment.remove(arguments);
                 }
                 Some(code) => panic!("`remove` with {arguments:?} has ended with {code:?}"),
             }
         }
+
         let has_ended = removal.is_none()
             && match change {
                 Change::Join | Change::Replace => deployment.has_joined(*machine),

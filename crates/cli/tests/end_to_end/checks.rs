@@ -1,4 +1,5 @@
-//! Judges the history of a round and the data of the replicas. No check depends on the speed of the machine.
+//! Checks the history of a round and the data of the replicas. No check depends on the speed of the machine.
+//! `workload.rs` describes the kinds of keys: counters, texts and chains.
 
 use super::{
     clients::{Reply, Request},
@@ -27,7 +28,7 @@ pub enum Problem {
     TwoWinners,
     /// Two clients held one lock at the same time.
     TwoHolders,
-    /// A text was gone before its duration had passed.
+    /// A text expired before its time to live had passed.
     EarlyExpiry,
     /// A state had only one of the changes of a batch.
     HalfBatch,
@@ -49,7 +50,7 @@ pub enum Problem {
 pub type Violations = Vec<(Problem, String)>;
 
 /// Checks the replies that the clients got in one round.
-pub fn of_answers(events: &[Event]) -> Violations {
+pub fn check_answers(events: &[Event]) -> Violations {
     let mut found = Violations::new();
     for event in events {
         let verdicts = [
@@ -67,7 +68,7 @@ pub fn of_answers(events: &[Event]) -> Violations {
 }
 
 /// Checks that all replicas have the same data.
-pub fn of_replicas(replicas: &[Data]) -> Violations {
+pub fn check_replicas(replicas: &[Data]) -> Violations {
     let keys: BTreeSet<_> = replicas.iter().flat_map(Data::keys).collect();
     let mut found = Violations::new();
     for key in keys {
@@ -81,13 +82,15 @@ pub fn of_replicas(replicas: &[Data]) -> Violations {
 
 /// Checks that each acknowledged update counts once in the final data, each update with an unknown outcome at
 /// most once, and no other update at all.
-pub fn of_data(events: &[Event], data: &Data) -> Violations {
+pub fn check_data(events: &[Event], data: &Data) -> Violations {
     let mut found = Violations::new();
     let mut unexplained = BTreeMap::new();
+
     for (event, op) in updates(events) {
         let values = data.get(op.key()).map_or(&[][..], Vec::as_slice);
         let is_due = outcome(event) == Outcome::Committed;
         let mut report = |problem| found.push((problem, format!("{event:?} left {values:?}")));
+
         let count = match op {
             StoreOp::Add { key, amount, .. } => {
                 let count = digit(values, *amount);
@@ -113,6 +116,7 @@ pub fn of_data(events: &[Event], data: &Data) -> Violations {
             }
             _ => unreachable!("the workload has no {op:?}"),
         };
+
         match count {
             0 if is_due => report(Problem::LostUpdate),
             1 if outcome(event) == Outcome::Failed => report(Problem::PhantomUpdate),
@@ -120,6 +124,7 @@ pub fn of_data(events: &[Event], data: &Data) -> Violations {
             _ => report(Problem::DuplicateUpdate),
         }
     }
+
     for (key, rest) in unexplained.into_iter().filter(|(_, rest)| *rest != 0) {
         found.push((Problem::PhantomUpdate, format!("no client added {rest} to {key}")));
     }
@@ -127,7 +132,7 @@ pub fn of_data(events: &[Event], data: &Data) -> Violations {
 }
 
 /// Checks the logs of the servers, because a panic in one request looks like a lost connection to its client.
-pub fn of_logs(logs: &str) -> Violations {
+pub fn check_logs(logs: &str) -> Violations {
     let panics = logs.lines().filter(|line| line.contains("panicked"));
     panics.map(|line| (Problem::Panic, line.into())).collect()
 }
@@ -184,7 +189,7 @@ fn is_stale(read: &Event, events: &[Event]) -> bool {
     })
 }
 
-/// Returns the complaint of the history checker.
+/// Returns the violation of causal consistency in these events, if there is one.
 ///
 /// For the checker, a chain is one register. Each addition and each other text is a register of its own,
 /// which is written once.
@@ -205,6 +210,7 @@ fn inconsistency(events: &[Event]) -> Option<String> {
             history.read_all(&event.session, registers_in(event, answer, events));
         }
     }
+
     history.check().err().map(|violation| violation.to_string())
 }
 
@@ -216,6 +222,7 @@ fn registers_in(
 ) -> Vec<(String, Option<String>)> {
     let mut found = Vec::new();
     let wanted = read.request.key();
+
     if let StoreAnswer::Entries(entries) = answer {
         for (update, op) in updates(events) {
             if let StoreOp::Add { key, amount, .. } = op
@@ -229,7 +236,8 @@ fn registers_in(
             }
         }
     } else if wanted.ends_with("chain") {
-        // Several texts become a value that no client wrote.
+        // A chain must never have several texts. Joining them gives a value that no client wrote, which the
+        // checker rejects.
         let text = answer.texts().join(" and ");
         found.push((wanted.into(), (!text.is_empty()).then_some(text)));
     } else {
@@ -336,9 +344,9 @@ fn wrong_histories_are_detected() {
     for (requests, value, expected) in cases {
         let events: Vec<_> = (0..).zip(requests).map(event).collect();
         let data = Data::from([(KEY.into(), vec![value])]);
-        let found = [of_answers(&events), of_data(&events, &data)].concat();
+        let found = [check_answers(&events), check_data(&events, &data)].concat();
 
         assert!(found.iter().map(|(problem, _)| problem).eq(&expected), "{expected:?}: {found:?}");
-        assert_eq!(of_replicas(&[data, Data::new()])[0].0, Divergence);
+        assert_eq!(check_replicas(&[data, Data::new()])[0].0, Divergence);
     }
 }

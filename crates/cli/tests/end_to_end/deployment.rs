@@ -1,8 +1,8 @@
 //! The servers: three to five members of the store and a gateway, all with a key ring and the HTTP API.
 //!
-//! Each server runs on a *machine*, which has fixed addresses and a site. Later members reuse machines, as
-//! they reuse entries of timestamps. Datagrams between machines pass through the network of
-//! `proxy.rs`. HTTP connections are direct.
+//! Each server runs on a simulated *machine*, which has fixed addresses and belongs to a site. A new member
+//! can reuse the machine of a removed one. Datagrams between machines pass through the faulty network of
+//! `proxy.rs`, while HTTP connections are direct.
 
 use super::{
     proxy::{End, LinkFaults, Network},
@@ -64,7 +64,7 @@ pub const SECRET: &str = "secret/";
 /// stays free.
 const FIRST_PORT: u16 = 21_000;
 
-/// How long one round of questions to the members can take.
+/// The timeout for asking all members for their status once.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All keys of one replica, with their values.
@@ -80,7 +80,8 @@ pub struct Deployment {
     directory: TempDir,
     network: Network,
     senders: Senders,
-    /// The configuration of clients. It names the machines of the founders, of which one has a member.
+    /// The clients' settings. They list only the founders' machines, at least one of which always runs a
+    /// member.
     config: Config,
     /// The address at which the server of each machine listens, for datagrams and for HTTP.
     listen: Vec<SocketAddr>,
@@ -114,6 +115,7 @@ impl Deployment {
         let mut network = Network::new(seed);
         let known = senders.clone();
         let public = network.publish(&listen[..MACHINES.into()], move |from| known.end_of(from));
+
         let config = Config {
             // A separate name, because a process from an earlier run may still send to one of our ports.
             cluster: format!("failing-{}", listen[0].ip()),
@@ -134,11 +136,13 @@ impl Deployment {
             logs,
             paused: Vec::new(),
         };
+
         deployment.write_shared_files();
         for id in 0..REPLICAS {
             deployment.configure(id, ReplicaConfig::new(id, PathBuf::new()));
         }
         create::<Store>((0..REPLICAS).map(|id| deployment.path(&format!("{}.toml", name_of(id)))));
+
         for id in 0..REPLICAS {
             let command = deployment.command(id);
             deployment.spawn(
@@ -148,6 +152,7 @@ impl Deployment {
             );
         }
         deployment.wait_until_settled();
+
         deployment.spawn(GATEWAY, Role::Gateway, deployment.command(GATEWAY));
         deployment.update_urls();
         deployment.heal();
@@ -159,7 +164,7 @@ impl Deployment {
         self.directory.path().join(name)
     }
 
-    /// Returns the configuration file of clients.
+    /// Returns the config file of clients.
     pub fn client_config(&self) -> PathBuf {
         self.path("client.toml")
     }
@@ -224,7 +229,7 @@ impl Deployment {
         }
     }
 
-    // ---- changes of the members ----
+    // ---- reconfiguration ----
 
     /// Starts a new replica on a free machine. It joins through the member on the machine `through`.
     pub fn begin_join(&mut self, machine: u16, through: u16) {
@@ -243,7 +248,7 @@ impl Deployment {
         }
         let address = self.public[usize::from(machine)].to_string();
         let own = settings::describe(&address, self.config.key_file.as_deref(), TIMEOUT).unwrap();
-        let name = own.group.name_of(own.replica).expect("only a member has the API");
+        let name = own.configuration.name_of(own.replica).expect("only a member has the API");
         self.servers.get_mut(&machine).expect("it has begun to join").role = Role::Member(name);
         self.update_urls();
         true
@@ -258,8 +263,8 @@ impl Deployment {
 
     /// Kills a member and deletes its data, as soon as the others have its updates. Returns its name.
     ///
-    /// No request may be open meanwhile. Then no client has seen an update that is lost, and so the checks
-    /// need no exception.
+    /// No request may be in flight meanwhile. This ensures that no client has seen an update that is lost
+    /// with the member, so the checks need not allow for such a loss.
     pub fn destroy(&mut self, machine: u16) -> MemberName {
         let name = self.member_on(machine);
         // Requests that their clients have given up can still arrive.
@@ -267,6 +272,7 @@ impl Deployment {
             let cut = from == End::Replica(machine) && matches!(to, End::Client(_));
             LinkFaults { cut, ..LinkFaults::default() }
         });
+
         let mut held = None;
         wait_until("the other members have all updates of one", || {
             let all = self.replica_timestamps(machine);
@@ -274,6 +280,7 @@ impl Deployment {
             let held = held.get_or_insert_with(|| own.clone());
             self.members().all(|(_, other)| all.get(&other).is_some_and(|ts| ts.covers(held)))
         });
+
         self.kill(machine);
         self.clear(machine);
         self.network.calm();
@@ -424,7 +431,7 @@ impl Deployment {
 
     // ---- servers ----
 
-    /// Returns the members that do not leave, each after its machine.
+    /// Returns the machine and the name of each member that is not leaving.
     fn members(&self) -> impl Iterator<Item = (u16, MemberName)> {
         self.servers.iter().filter_map(|(machine, server)| match server.role {
             Role::Member(name) => Some((*machine, name)),
@@ -447,7 +454,7 @@ impl Deployment {
         fs::write(self.client_config(), toml_of(&self.config)).unwrap();
     }
 
-    /// Writes the configuration file of a machine, with its directory and its addresses.
+    /// Writes the config file of a machine, with its directory and its addresses.
     fn configure(&self, machine: u16, replica: ReplicaConfig) {
         let listen = Some(self.listen[usize::from(machine)].to_string());
         let replica = ReplicaConfig {

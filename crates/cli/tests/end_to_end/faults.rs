@@ -15,7 +15,7 @@ use rand::{
 };
 use std::{thread, time::Duration};
 
-/// The delay of a slow link in one direction. Clients repeat a request sooner, so they get several replies.
+/// The one-way delay of a slow link. Clients retry sooner than this, so they get several replies.
 const LATENCY_MS: u64 = 300;
 
 /// A fault lasts until at least this number of requests have ended, also on a slow machine.
@@ -37,18 +37,18 @@ pub enum Fault {
     Partition,
     /// One replica receives datagrams, but its own are lost.
     OneWay,
-    /// Datagrams are lost, repeated and reordered.
+    /// Datagrams are lost, duplicated and reordered.
     Loss,
 }
 
-const OF_PROCESSES: [Fault; 3] = [Fault::KillReplica, Fault::KillSeveral, Fault::Pause];
+const PROCESS_FAULTS: [Fault; 3] = [Fault::KillReplica, Fault::KillSeveral, Fault::Pause];
 
-const OF_NETWORK: [Fault; 5] =
+const NETWORK_FAULTS: [Fault; 5] =
     [Fault::Delay, Fault::SlowReplies, Fault::Partition, Fault::OneWay, Fault::Loss];
 
 /// Causes every kind of fault, in a random order. Sometimes a process fails during a fault of the network.
 ///
-/// Changes of the members begin between the faults, and all have ended when this function returns.
+/// Reconfigurations begin between the faults, and all have ended when this function returns.
 pub fn inject_all(
     deployment: &mut Deployment,
     operator: &mut Operator,
@@ -56,20 +56,24 @@ pub fn inject_all(
     rng: &mut TestRng,
     report: &mut Report,
 ) {
-    let mut schedule = [&OF_PROCESSES[..], &OF_NETWORK].concat();
+    let mut schedule = [&PROCESS_FAULTS[..], &NETWORK_FAULTS].concat();
     schedule.shuffle(rng);
-    // The first faults meet a cluster without a group record. The last ones leave time for the last change.
+
+    // Begin no reconfiguration during the very first faults, so that they hit the initial configuration, nor
+    // during the last ones, so that the pending change has time to finish.
     let with_changes = if round.is_first() { 2 } else { 0 }..schedule.len() - 2;
     for (place, first) in schedule.into_iter().enumerate() {
         if with_changes.contains(&place) {
             operator.begin_next(deployment, round, report);
         }
-        let overlaps = OF_NETWORK.contains(&first) && rng.random_bool(0.25);
-        let second = overlaps.then(|| *OF_PROCESSES.choose(rng).unwrap());
+
+        let overlaps = NETWORK_FAULTS.contains(&first) && rng.random_bool(0.25);
+        let second = overlaps.then(|| *PROCESS_FAULTS.choose(rng).unwrap());
         for fault in [first].into_iter().chain(second) {
             fault.begin(deployment, rng);
             let requests = round.requests();
             let before = deployment.network().counts(|_, _| true);
+
             thread::sleep(fault.duration(rng));
             wait_until(&format!("{fault:?} meets requests"), || {
                 let now = deployment.network().counts(|_, _| true);
@@ -77,9 +81,11 @@ pub fn inject_all(
             });
             report.count_fault(fault);
         }
+
         deployment.heal();
         thread::sleep(Duration::from_millis(rng.random_range(0..=400)));
     }
+
     operator.finish(deployment, report);
 }
 
@@ -91,6 +97,7 @@ impl Fault {
         let calm = LinkFaults::default();
         let slow = LinkFaults { latency_ms: LATENCY_MS, ..calm };
         let network = deployment.network();
+
         match self {
             Self::KillReplica => deployment.kill(replica),
             Self::KillSeveral => {
@@ -130,12 +137,13 @@ impl Fault {
         Duration::from_millis(match self {
             Self::KillReplica | Self::KillSeveral | Self::Pause => rng.random_range(100..=1_200),
             Self::Delay | Self::OneWay | Self::Loss => rng.random_range(1_000..=2_500),
-            // A fresh read needs three replies in sequence, and a repeated update must visit both sides.
+            // These faults last longer, because a fresh read needs three replies in sequence, and a retried
+            // update must reach both sides of the partition.
             Self::SlowReplies | Self::Partition => rng.random_range(3_000..=4_000),
         })
     }
 
-    /// Returns whether the fault has met datagrams between these two counts, if it is a fault of the network.
+    /// Returns whether a network fault has affected any datagram between these two readings of the counters.
     fn had_effect(self, before: Counts, now: Counts) -> bool {
         match self {
             Self::KillReplica | Self::KillSeveral | Self::Pause => true,

@@ -1,4 +1,5 @@
-//! The requests with durations, conditions and batches, and their checks. `checks.rs` judges the other keys.
+//! Builds and checks the requests that use leases, expiry, conditions and batches. `checks.rs` checks the
+//! other keys.
 //!
 //! Each round has these keys, both in the public and in the secret area:
 //!
@@ -9,8 +10,8 @@
 //! - `batch/setting`: a key whose text is always the same, and which changes only with a condition on its
 //!   version.
 //!
-//! A check of time uses only that a request takes effect between its beginning and its end, so it holds on a
-//! machine of any speed.
+//! The checks of timing assume only that a request takes effect between its invocation and its reply, so they
+//! hold on a machine of any speed.
 
 use super::{
     checks::{Problem, Violations},
@@ -68,9 +69,10 @@ pub fn replace(key: &str, version: Option<Version>) -> StoreOp {
 }
 
 /// Checks the replies that the clients got in one round.
-pub fn of_answers(events: &[Event]) -> Violations {
+pub fn check_answers(events: &[Event]) -> Violations {
     let events: Vec<_> = events.iter().filter(|event| owns(&event.request)).collect();
     let mut found = Violations::new();
+
     for (at, event) in events.iter().enumerate() {
         let mut report = |problem, other| found.push((problem, format!("{event:?} and {other:?}")));
         if let Some(entries) = entries(event) {
@@ -78,11 +80,13 @@ pub fn of_answers(events: &[Event]) -> Violations {
                 report(problem, None);
             }
         }
+
         for other in &events {
             if misses_early(event, other, &events) {
                 report(Problem::EarlyExpiry, Some(other));
             }
         }
+
         for other in &events[..at] {
             if hold_together([event, other], &events) {
                 report(Problem::TwoHolders, Some(other));
@@ -96,7 +100,7 @@ pub fn of_answers(events: &[Event]) -> Violations {
 }
 
 /// Checks the final data of a replica.
-pub fn of_data(data: &Data) -> Violations {
+pub fn check_data(data: &Data) -> Violations {
     let own = |(key, _): &(&String, _)| key.contains("/batch/");
     let entries: Data = data.iter().filter(own).map(|(k, v)| (k.clone(), v.clone())).collect();
     problems_of(&entries).into_iter().map(|problem| (problem, format!("{entries:?}"))).collect()
@@ -119,7 +123,8 @@ fn problems_of(entries: &Data) -> Vec<Problem> {
     found
 }
 
-/// Returns whether a read lacks a text that its session has written or read, before its duration can be over.
+/// Returns whether a read misses a text that cannot have expired yet, although the same session has written
+/// or read that text before.
 fn misses_early(read: &Event, write: &Event, events: &[&Event]) -> bool {
     let Some((key, text)) = timed_write(write) else { return false };
     let is_released = |event: &&Event| match &event.request {
@@ -130,10 +135,12 @@ fn misses_early(read: &Event, write: &Event, events: &[&Event]) -> bool {
     {
         return false;
     }
+
     let shows = |event: &Event| {
         let text = StoreValue::from(text);
         entries(event).map(|all| all.get(key).is_some_and(|values| values.contains(&text)))
     };
+
     // An earlier read can have shown the acquisition, but not yet a renewal.
     let has_read = |earlier: &&Event| {
         earlier.session == read.session
@@ -252,9 +259,9 @@ fn wrong_leases_and_batches_are_detected() {
     };
 
     for (requests, expected) in cases {
-        let found = of_answers(&requests.into_iter().map(event).collect::<Vec<_>>());
+        let found = check_answers(&requests.into_iter().map(event).collect::<Vec<_>>());
 
         assert!(found.iter().map(|(problem, _)| problem).eq(&expected), "{expected:?}: {found:?}");
     }
-    assert_eq!(of_data(&Data::from([(TWIN.into(), vec!["1".into()])]))[0].0, HalfBatch);
+    assert_eq!(check_data(&Data::from([(TWIN.into(), vec!["1".into()])]))[0].0, HalfBatch);
 }

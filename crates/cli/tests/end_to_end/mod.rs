@@ -1,11 +1,14 @@
-//! Three to five members, a gateway and every kind of client, as real processes under random faults.
+//! Tests the whole product under random faults: three to five members, a gateway and every kind of client, as
+//! real processes.
 //!
 //! The test runs in rounds. In each round, the clients work on new keys while every kind of fault occurs.
 //! Then the faults end, every client must succeed again, and the checks run. Old keys are deleted, so a round
-//! takes the same memory and time however long the test runs. Data directories and sessions continue.
+//! takes the same memory and time however long the test runs. Data directories and sessions carry over to the
+//! next round.
+//!
 //! During the faults, members join, leave, are lost and are replaced. Before the checks of the first round, a
-//! majority is lost, and then the whole cluster.
-//! In the first round and every second one after it, the processes are at three distant sites.
+//! quorum is lost, and then the whole cluster. In the first round and every second one after it, the network
+//! simulates three distant sites.
 //!
 //! [`deployment`] has the processes, [`faults`] disturbs them, [`changes`] adds and removes them,
 //! [`workload`] chooses requests, [`clients`] sends them, [`checks`] and [`leases`] judge the results, and
@@ -36,15 +39,15 @@ use std::{
 };
 use workload::{Round, Workload};
 
-/// The time limit of a request. It is near the duration of a fault, so that some outcomes stay unknown.
+/// The timeout of a request. It is near the duration of a fault, so that some outcomes stay unknown.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How many rounds the test adds to its duration while a kind of client has not succeeded under faults. Each
-/// of them has a longer time limit for requests, because the machine may be slow.
+/// of them has a longer timeout for requests, because the machine may be slow.
 const EXTRA_ROUNDS_MAX: u32 = 10;
 
-/// How many changes follow the other faults of a round, if a setting asks for more. They take far less time
-/// than changes during faults.
+/// The maximum number of reconfigurations that run after a round's faults, if a setting asks for additional
+/// ones. They take far less time than reconfigurations during faults.
 const EXTRA_CHANGES_MAX: u64 = 12;
 
 #[test]
@@ -81,14 +84,14 @@ fn all_clients_keep_their_guarantees_under_faults() {
 
         let events = round.events();
         let replicas = deployment.read_replicas();
-        let mut violations = checks::of_answers(&events);
-        violations.extend(leases::of_answers(&events));
-        violations.extend(leases::of_data(&replicas[0]));
-        violations.extend(checks::of_replicas(&replicas));
-        violations.extend(checks::of_data(&events, &replicas[0]));
+        let mut violations = checks::check_answers(&events);
+        violations.extend(leases::check_answers(&events));
+        violations.extend(leases::check_data(&replicas[0]));
+        violations.extend(checks::check_replicas(&replicas));
+        violations.extend(checks::check_data(&events, &replicas[0]));
         // A late copy of an update can arrive after the checks of its round.
-        violations.extend(checks::of_data(&previous, &replicas[0]));
-        violations.extend(checks::of_logs(&deployment.new_logs()));
+        violations.extend(checks::check_data(&previous, &replicas[0]));
+        violations.extend(checks::check_logs(&deployment.new_logs()));
         deployment.assert_running();
         if !violations.is_empty() {
             let lines: Vec<_> = events.iter().map(|event| format!("{event:?}\n")).collect();

@@ -1,11 +1,13 @@
-//! The network between the processes. It loses, repeats, delays and drops datagrams. Each link has its own
-//! random numbers.
+//! A faulty network between the processes, which loses, duplicates and delays datagrams. Each link has its
+//! own random number generator.
 //!
-//! Each replica has a socket that represents it, its *door*. A datagram for a peer arrives at the door of the
-//! receiver, and leaves through that of the sender. Replies and address validation therefore work.
+//! The proxy has one socket that stands in for each replica, called its *door*. A datagram between peers
+//! arrives at the receiver's door and is forwarded from the sender's door. Each replica therefore sees its
+//! peers at their published addresses, so replies and address validation work.
 //!
-//! One end can have many client sockets, such as the sessions of an HTTP server. As behind a NAT, each of
-//! them gets a separate socket towards the replica, so that it receives its own replies.
+//! An *end* of a link is a replica or a location of clients. One end can have many client sockets, such as
+//! the sessions of an HTTP server. As behind a NAT, each gets a separate socket towards the replica, so that
+//! it receives its own replies.
 
 use super::seeds::{TestRng, rng_of};
 use chinwag_cli::relay::{self, BUFFER_BYTES, Relay};
@@ -87,7 +89,7 @@ impl LongLink {
 /// these tests.
 const LATE: (u64, u64) = (1_000, 2_500);
 
-/// The numbers of datagrams so far, by their fate.
+/// How many datagrams have been forwarded, dropped or duplicated so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub passed: u64,
@@ -97,7 +99,7 @@ pub struct Counts {
 }
 
 /// One direction of a link.
-struct Way {
+struct Direction {
     faults: Mutex<LinkFaults>,
     /// `None` if both ends are at one site.
     long_link: Mutex<Option<LongLink>>,
@@ -108,7 +110,7 @@ struct Way {
 /// The path of a datagram from its arrival to its receiver.
 #[derive(Clone)]
 struct Path {
-    way: Arc<Way>,
+    way: Arc<Direction>,
     out: Arc<UdpSocket>,
     to: SocketAddr,
 }
@@ -116,7 +118,7 @@ struct Path {
 /// All links.
 pub struct Network {
     seed: u64,
-    ways: BTreeMap<(End, End), Arc<Way>>,
+    ways: BTreeMap<(End, End), Arc<Direction>>,
     relay: Relay,
 }
 
@@ -129,16 +131,17 @@ impl Network {
     /// Links the replicas at these addresses with each other and with the clients. Returns the addresses at
     /// which all ends reach them.
     ///
-    /// A datagram does not show the end of a client socket, so `end_of` must tell it.
+    /// A client's address does not reveal which end it belongs to, so `end_of` must look that up.
     pub fn publish(
         &mut self,
         replicas: &[SocketAddr],
         end_of: impl Fn(SocketAddr) -> End + Clone + Send + 'static,
     ) -> Vec<SocketAddr> {
         let doors: Vec<_> = replicas.iter().map(|_| bind()).collect();
-        let of_replicas = || (0..).map(End::Replica).zip(replicas).zip(&doors);
-        for ((to, _), _) in of_replicas() {
-            for ((from, _), _) in of_replicas() {
+        let replica_ends = || (0..).map(End::Replica).zip(replicas).zip(&doors);
+
+        for ((to, _), _) in replica_ends() {
+            for ((from, _), _) in replica_ends() {
                 self.add_way(from, to);
             }
             for client in (0..CLIENTS).map(End::Client) {
@@ -146,7 +149,8 @@ impl Network {
                 self.add_way(to, client);
             }
         }
-        for ((to, at), door) in of_replicas() {
+
+        for ((to, at), door) in replica_ends() {
             let ways = self.ways.clone();
             let path = |from, out: &Arc<UdpSocket>| Path {
                 way: ways[&(from, to)].clone(),
@@ -154,13 +158,14 @@ impl Network {
                 to: *at,
             };
             let peers =
-                of_replicas().map(|((from, source), out)| (*source, path(from, out))).collect();
+                replica_ends().map(|((from, source), out)| (*source, path(from, out))).collect();
             let end_of = end_of.clone();
             self.listen(door.clone(), *at, peers, move |socket| {
                 let from = end_of(socket);
                 [(from, to), (to, from)].map(|ends| ways[&ends].clone())
             });
         }
+
         doors.iter().map(|door| door.local_addr().expect("it is bound")).collect()
     }
 
@@ -169,7 +174,7 @@ impl Network {
             End::Replica(id) => u64::from(id),
             End::Client(number) => 1_000 + number as u64,
         };
-        let way = Arc::new(Way {
+        let way = Arc::new(Direction {
             faults: Mutex::default(),
             long_link: Mutex::default(),
             rng: Mutex::new(rng_of([self.seed, name(from), name(to)])),
@@ -185,14 +190,14 @@ impl Network {
         door: Arc<UdpSocket>,
         to: SocketAddr,
         peers: BTreeMap<SocketAddr, Path>,
-        ways_of: impl Fn(SocketAddr) -> [Arc<Way>; 2] + Send + 'static,
+        ways_of: impl Fn(SocketAddr) -> [Arc<Direction>; 2] + Send + 'static,
     ) {
         // Clients have a thread of their own, so that peers never wait for the setup of a new client.
-        let (of_clients, requests) = sync_channel::<(SocketAddr, Vec<u8>)>(WAITING_REQUESTS_MAX);
+        let (client_queue, requests) = sync_channel::<(SocketAddr, Vec<u8>)>(WAITING_REQUESTS_MAX);
         let relay = self.relay.clone();
         let facing_clients = door.clone();
         thread::spawn(move || {
-            let mut mappings = BTreeMap::<SocketAddr, (Arc<Way>, Weak<UdpSocket>)>::new();
+            let mut mappings = BTreeMap::<SocketAddr, (Arc<Direction>, Weak<UdpSocket>)>::new();
             for (from, bytes) in requests {
                 let known =
                     mappings.get(&from).and_then(|(way, out)| Some((way.clone(), out.upgrade()?)));
@@ -207,10 +212,11 @@ impl Network {
                 Path { way, out, to }.enter(&bytes, &relay);
             }
         });
+
         let relay = self.relay.clone();
         self.relay.listen(door, move |from, bytes| match peers.get(&from) {
             Some(path) => path.enter(bytes, &relay),
-            None => drop(of_clients.try_send((from, bytes.to_vec()))),
+            None => drop(client_queue.try_send((from, bytes.to_vec()))),
         });
     }
 
@@ -295,6 +301,7 @@ impl Path {
             cut.fetch_add(1, Relaxed);
             return;
         }
+
         let mut rng = self.way.rng.lock().unwrap();
         let now = Instant::now();
         let mut long_link = self.way.long_link.lock().unwrap();
@@ -305,6 +312,7 @@ impl Path {
             return;
         };
         passed.fetch_add(1, Relaxed);
+
         let mut delays = vec![rng.random_range(0..=faults.delay_ms)];
         if rng.random_ratio(faults.twice, 1_000) {
             twice.fetch_add(1, Relaxed);
@@ -313,6 +321,7 @@ impl Path {
         if rng.random_ratio(faults.late, 1_000) {
             delays.push(rng.random_range(LATE.0..=LATE.1));
         }
+
         for delay in delays {
             let delay = travel + Duration::from_millis(faults.latency_ms + delay);
             relay.send(&self.out, self.to, bytes, delay);

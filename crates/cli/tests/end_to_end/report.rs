@@ -22,7 +22,7 @@ const EXAMPLES_MAX: usize = 3;
 /// A column of the totals: its heading, and the requests that it counts.
 type Column = (&'static str, fn(&Event) -> bool);
 
-/// Each column must count a request of some client, or else the run has shown too little.
+/// The columns of the totals. If one of them stays zero, the run has not exercised enough.
 const COLUMNS: [Column; 9] = [
     ("updates", |event| event.reply == Reply::Acknowledged),
     ("answers", |event| matches!(event.reply, Reply::Answer(_))),
@@ -45,7 +45,7 @@ const COLUMNS: [Column; 9] = [
     ("requests", |_| true),
 ];
 
-/// The number of leading columns that must count a request of every kind of client.
+/// The number of leading columns that must be nonzero for every kind of client.
 const COLUMNS_OF_ALL: usize = 2;
 
 /// The results so far. They are printed when this value is dropped, so also after a panic.
@@ -56,10 +56,10 @@ pub struct Report {
     requests: BTreeMap<Kind, [u64; COLUMNS.len()]>,
     faults: BTreeMap<Fault, u64>,
     changes: BTreeMap<Change, u64>,
-    /// The number of those changes that have met no other fault.
+    /// The number of reconfigurations that ran without a concurrent fault.
     undisturbed_changes: u64,
     /// How often `chinwag remove` has failed, and was started again.
-    repeated_commands: u64,
+    retried_commands: u64,
     violations: BTreeMap<Problem, (u64, Vec<String>)>,
 }
 
@@ -73,7 +73,7 @@ impl Report {
             faults: BTreeMap::new(),
             changes: BTreeMap::new(),
             undisturbed_changes: 0,
-            repeated_commands: 0,
+            retried_commands: 0,
             violations: BTreeMap::new(),
         }
     }
@@ -90,15 +90,15 @@ impl Report {
         self.undisturbed_changes += 1;
     }
 
-    pub fn count_repeated_command(&mut self) {
-        self.repeated_commands += 1;
+    pub fn count_retried_command(&mut self) {
+        self.retried_commands += 1;
     }
 
     pub fn has_counted(&self, change: Change) -> bool {
         self.changes.contains_key(&change)
     }
 
-    /// Returns the number of changes of the members that have ended.
+    /// Returns the number of completed reconfigurations.
     pub fn changes(&self) -> u64 {
         self.changes.values().sum()
     }
@@ -152,18 +152,21 @@ impl fmt::Display for Report {
         fn cells(row: [impl fmt::Display; COLUMNS.len()]) -> String {
             row.map(|cell| format!("{cell:>10}")).concat()
         }
-        let Self { seed, rounds, faults, changes, undisturbed_changes, repeated_commands, .. } =
+
+        let Self { seed, rounds, faults, changes, undisturbed_changes, retried_commands, .. } =
             self;
         let seconds = self.start.elapsed().as_secs();
         writeln!(f, "\nCHINWAG_FAULTS_SEED={seed}, rounds: {rounds}, seconds: {seconds}")?;
+
         writeln!(f, "{:24}{}", "under faults", cells(COLUMNS.map(|(heading, _)| heading)))?;
         for (kind, row) in &self.requests {
             writeln!(f, "{:24}{}", format!("{kind:?}"), cells(*row))?;
         }
         writeln!(f, "{:24}{}", "total", cells(std::array::from_fn(|column| self.total(column))))?;
+
         writeln!(f, "faults: {faults:?}")?;
         writeln!(f, "changes: {changes:?}, {undisturbed_changes} of them without other faults")?;
-        writeln!(f, "repeated commands: {repeated_commands}")?;
+        writeln!(f, "repeated commands: {retried_commands}")?;
         for (problem, (count, examples)) in &self.violations {
             writeln!(f, "VIOLATION {problem:?}: {count}\n  {}", examples.join("\n  "))?;
         }

@@ -1,4 +1,4 @@
-//! Single faults of the network, with expectations that random faults cannot check.
+//! Tests single, scripted faults, with expectations that are too specific to check under random faults.
 
 use super::{
     deployment::Deployment,

@@ -1,7 +1,9 @@
-//! Tells the network on which machine a datagram has begun.
+//! Finds out which simulated machine has sent a datagram, so that `proxy.rs` can apply the faults of the
+//! right link.
 //!
-//! All processes send to the same addresses, because group records name them. And a server has many client
-//! sockets, with ports that the system chooses. So only the system can tell which process owns a socket.
+//! The destination does not tell, because all processes send to the addresses in the cluster configuration.
+//! Nor does the source, because a server has many client sockets with ephemeral ports. So this module asks
+//! the operating system which process owns a socket.
 
 use super::proxy::{CLIENTS, End};
 use std::{
@@ -12,15 +14,16 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// The number of sockets after which all known ends are forgotten.
+/// The number of cached sockets at which the cache is cleared.
 const KNOWN_SOCKETS_MAX: usize = 1_024;
 
-/// The ends of the network at which processes and their sockets are.
+/// Maps processes and their sockets to their [`End`] in the simulated network.
 #[derive(Clone, Default)]
 pub struct Senders {
     /// The processes that have a fixed end, by their identifiers.
     processes: Arc<Mutex<BTreeMap<u32, End>>>,
-    /// The results so far, by the links to the sockets. A client asks for one end at each replica.
+    /// Cached results, keyed by the sockets' link targets in `/proc`. The same socket is looked up once for
+    /// each replica that it contacts.
     sockets: Arc<Mutex<BTreeMap<Vec<PathBuf>, End>>>,
 }
 

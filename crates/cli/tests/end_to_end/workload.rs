@@ -153,7 +153,7 @@ impl Workload {
 
     /// Lets each client write and read successfully. Panics if a client does not recover from the faults.
     pub fn run_until_all_succeed(&mut self, round: &Round) {
-        // One client after the other, because concurrent compare-and-set operations defeat each other.
+        // Run one client at a time, because concurrent compare-and-set operations make each other fail.
         for worker in &mut self.0 {
             for action in [Action::CompareAndSet, Action::Add, Action::ReadCounters] {
                 worker.insist(round, action);
@@ -187,7 +187,7 @@ enum Action {
 
 /// The habits of a client. Probabilities are in thousandths.
 struct Profile {
-    /// The actions that the client chooses with the probability 500. Otherwise it chooses among all.
+    /// The actions that the client chooses from half of the time. Otherwise it chooses among all actions.
     favourites: &'static [Action],
     /// The probability that a request is for the secret area.
     secret: u32,
@@ -213,14 +213,15 @@ impl Action {
 }
 
 impl Profile {
-    fn of(kind: Kind) -> Self {
+    fn for_kind(kind: Kind) -> Self {
         use Action::{Add, Overwrite, ReadChain, ReadCounters};
         let usual =
             Self { favourites: &[Add, ReadCounters], secret: 500, fresh: 300, pause_ms_max: 800 };
+
         match kind {
             Kind::RustBlocking | Kind::RustAsync | Kind::CommandLine => usual,
-            // Long reads of secrets beside short reads with few rights show any state that a server carries
-            // from one request to the next.
+            // Mixing long reads of secret keys with short reads by a restricted token reveals any state that
+            // a server leaks from one request to the next.
             Kind::Http => Self { favourites: &[ReadCounters], secret: 900, fresh: 800, ..usual },
             Kind::HttpLimited => {
                 Self { favourites: &[ReadChain], secret: 50, fresh: 50, pause_ms_max: 500 }
@@ -245,7 +246,7 @@ struct Worker {
 
 impl Worker {
     fn act_randomly(&mut self, round: &Round, stop: &AtomicBool) {
-        let profile = Profile::of(self.kind);
+        let profile = Profile::for_kind(self.kind);
         while !stop.load(SeqCst) {
             let is_secret = self.rng.random_ratio(profile.secret, 1_000);
             let actions = match self.rng.random_range(0..12) {
@@ -262,7 +263,7 @@ impl Worker {
     fn insist(&mut self, round: &Round, action: Action) {
         let start = Instant::now();
         loop {
-            // The time limit grows, because the machine may be slow.
+            // The timeout grows, because the machine may be slow.
             let waited = Duration::from_secs(start.elapsed().as_secs());
             let reply = self.act(round, action, PUBLIC, round.timeout + waited);
             if matches!(reply, Reply::Acknowledged | Reply::Answer(_) | Reply::Unexpected(_)) {
@@ -278,9 +279,10 @@ impl Worker {
     }
 
     fn act(&mut self, round: &Round, action: Action, area: &str, timeout: Duration) -> Reply {
-        let fresh = self.rng.random_ratio(Profile::of(self.kind).fresh, 1_000);
+        let fresh = self.rng.random_ratio(Profile::for_kind(self.kind).fresh, 1_000);
         let read = |query| Request::Query { query, fresh };
         let put = |key: String| Request::Update(StoreOp::Put { value: round.new_text(&key), key });
+
         let request = match action {
             Action::Add => Request::Update(round.new_addition(area)),
             Action::Put => put(round.text_key(area)),
@@ -310,6 +312,7 @@ impl Worker {
                 if reply != Reply::Acknowledged {
                     return reply;
                 }
+
                 self.act(round, Action::ReadBatches, area, timeout);
                 self.send(round, Request::Update(leases::join(&key, &holder)), timeout);
                 let reply = self.send(
@@ -341,6 +344,7 @@ impl Worker {
                 ..Page::default()
             })),
         };
+
         self.send(round, request, timeout)
     }
 
@@ -348,6 +352,7 @@ impl Worker {
         let _open = round.open.read();
         let begun = round.start.elapsed();
         let reply = self.client.send(&request, timeout);
+
         let mut events = round.events.lock().unwrap();
         let mut session = format!("client {}", self.number);
         if !self.client.continued_session() {
@@ -360,7 +365,7 @@ impl Worker {
             ended: round.start.elapsed(),
             request,
             reply: reply.clone(),
-            repeated: self.client.repeated_elsewhere(),
+            repeated: self.client.retried_elsewhere(),
         });
         reply
     }

@@ -1,4 +1,4 @@
-//! Replicas with separate network stacks: see `namespaces.sh`.
+//! Tests partitions between replicas in separate network namespaces, which `namespaces.sh` sets up.
 
 use crate::common::{namespaces::may, processes::program};
 use std::{collections::BTreeSet, fs, path::Path, process::Command};

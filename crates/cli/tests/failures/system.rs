@@ -1,5 +1,4 @@
-//! An operating system without memory, file descriptors or a writable directory for a replica (faults 21,
-//! 34).
+//! Tests a replica that runs out of memory or file descriptors, or cannot write to its directory.
 
 use super::memory_kib;
 use crate::common::{
@@ -9,10 +8,10 @@ use crate::common::{
 use chinwag_services::{OrSet, OrSetOp};
 use std::{collections::BTreeSet, fs, os::unix::fs::symlink, process::Command, time::Duration};
 
-/// Gives a replica a limit, which is an option of `prlimit`. The replica must end with exit code 4 and these
-/// words, and then restart with all acknowledged updates.
-fn ends_and_comes_back(limit: impl FnOnce(&Cluster) -> String, words: &[&str]) {
-    let mut cluster = Cluster::of::<OrSet>(1);
+/// Restricts a replica with the `prlimit` option that `limit` returns. The replica must exit with code 4 and
+/// an error that contains `words`, and then restart with all acknowledged updates.
+fn assert_exits_and_recovers(limit: impl FnOnce(&Cluster) -> String, words: &[&str]) {
+    let mut cluster = Cluster::on_free_ports::<OrSet>(1);
     cluster.configure(|_| {});
     cluster.create::<OrSet>();
     let log = open_log(cluster.directory.path(), "rm0");
@@ -49,19 +48,20 @@ fn ends_and_comes_back(limit: impl FnOnce(&Cluster) -> String, words: &[&str]) {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn replica_out_of_memory_exits_without_data_loss() {
     let limits = |cluster: &Cluster| format!("--as={}", memory_kib(cluster, "VmSize:") << 10);
-    // The allocator has reserved its addresses in advance, so a stack is the first thing that finds no room.
-    ends_and_comes_back(limits, &["checkpoint: start a thread"]);
+    // The allocator has reserved its address space in advance, so the first allocation to fail is a new
+    // thread's stack.
+    assert_exits_and_recovers(limits, &["checkpoint: start a thread"]);
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn replica_out_of_descriptors_exits_without_data_loss() {
-    ends_and_comes_back(|_| "--nofile=3".into(), &["Too many open files", "rm0"]);
+    assert_exits_and_recovers(|_| "--nofile=3".into(), &["Too many open files", "rm0"]);
 }
 
 #[test]
 fn unusable_directory_is_reported_at_the_start() {
-    let cluster = Cluster::of::<OrSet>(1);
+    let cluster = Cluster::on_free_ports::<OrSet>(1);
     cluster.configure(|_| {});
     let directory = cluster.file("rm0");
     let elsewhere = cluster.file("elsewhere");

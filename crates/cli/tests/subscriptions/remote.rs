@@ -1,4 +1,4 @@
-//! Subscribers that reach their replicas over the network.
+//! Tests subscribers that reach their replicas over the network.
 
 use super::Site;
 use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
@@ -31,9 +31,9 @@ fn subscribed<S: Service>(client: Client<S>, query: &S::Query) -> Client<S> {
     client
 }
 
-/// One session adds 1, 2, 3 and so on, and finally 0. So this is the only causal order.
+/// One session adds 1, 2, 3 and so on, and finally 0, so causal consistency allows only this order of events.
 #[test]
-fn killed_replicas_lose_and_repeat_no_event() {
+fn killed_replicas_lose_and_duplicate_no_event() {
     const KILLS: u16 = 6;
     const SUBSCRIBERS: usize = 3;
     let mut cluster = Cluster::start_with_keys::<Counter>(3);
@@ -66,7 +66,8 @@ fn killed_replicas_lose_and_repeat_no_event() {
         });
         while !killer.is_finished() {
             writer.update(written.fetch_add(1, Relaxed) + 1).unwrap();
-            // A faster writer could fill a journal. After a checkpoint and a crash, positions are too old.
+            // A faster writer could fill a journal and trigger a checkpoint. After a crash, the subscriber's
+            // cursor would then be too old to resume from.
             thread::sleep(Duration::from_millis(5));
         }
     });
@@ -110,7 +111,7 @@ fn subscriber_leaves_a_dead_replica() {
 
 #[test]
 fn long_backlog_becomes_the_current_answer() {
-    let (mut site, _) = Site::of::<Store>(1);
+    let (mut site, _) = Site::new::<Store>(1);
     site.stop();
     let config = fs::read_to_string(site.path(0)).unwrap();
     fs::write(site.path(0), format!("value_bytes_max = 20000\n{config}")).unwrap();

@@ -1,4 +1,4 @@
-//! The settings for clients in a configuration file.
+//! The settings for clients in a config file.
 
 use crate::config::interval::interval_problem;
 use serde::{Deserialize, Serialize};
@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of replicas that get one update at once.
 pub const COPIES_MAX: u16 = 8;
 
-/// The section `[client]` of a configuration file.
+/// The section `[client]` of a config file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClientConfig {
     /// How long to wait for a reply before turning to the next replica: milliseconds, 1 to
     /// [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
     pub retry_after_ms: u64,
-    /// How many replicas get each update at once: 1 to [`COPIES_MAX`]. The update runs once, but each of
-    /// them makes a record of it.
+    /// How many replicas the client sends each update to at once: 1 to [`COPIES_MAX`]. The update is applied
+    /// only once, but each of these replicas logs its own record of it.
     pub update_copies: u16,
 }
 
@@ -25,6 +25,7 @@ impl Default for ClientConfig {
 }
 
 impl ClientConfig {
+    /// Returns the key of the first invalid setting and an error message, if there is one.
     pub(crate) fn problem(&self) -> Option<(String, String)> {
         if let Some(problem) = interval_problem(self.retry_after_ms) {
             return Some(("client.retry_after_ms".into(), problem));

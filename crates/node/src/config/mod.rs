@@ -1,10 +1,11 @@
-//! The configuration file for replicas and clients.
-//! `docs/configuration.md` is generated from the comments of the keys.
+//! Reads and validates the config file of replicas and clients. `docs/configuration.md` is generated from the
+//! doc comments of the settings.
 //!
-//! A replica that has peers of both IPv4 and IPv6 must listen at `[::]`: a socket at one address reaches
-//! only that address's kind. Of a name with several addresses, the first is used.
+//! A replica with both IPv4 and IPv6 peers must listen on `[::]`, because a socket that is bound to a
+//! specific address reaches only that address family. If a host name resolves to several addresses, the first
+//! is used.
 
-// A truncated length makes stored or sent data unreadable.
+// A cast that silently truncates a length would make stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod client;
@@ -12,7 +13,7 @@ pub(crate) mod interval;
 mod origin;
 mod toml_reader;
 
-use crate::{protocol::ServiceTable, wire::limits::request_bytes_max};
+use crate::{protocol::ServiceVTable, wire::limits::request_bytes_max};
 pub use client::{COPIES_MAX, ClientConfig};
 pub use interval::INTERVAL_MS_MAX;
 pub use origin::Origin;
@@ -24,7 +25,7 @@ use crate::{
     transport::{CongestionControl, VirtualNetwork},
     wire::{ClusterId, Codec, ENTRIES_MAX, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE},
 };
-use chinwag_proto::{ADDRESS_BYTES_MAX, Group, Membership, ReplicaId, Setting, Settings};
+use chinwag_proto::{ADDRESS_BYTES_MAX, Configuration, Membership, ReplicaId, Setting, Settings};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -36,13 +37,13 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of replicas and readers in a configuration.
+/// Maximum total number of members and read replicas in a config file.
 pub const REPLICAS_MAX: usize = 256;
 
 /// Maximum number of characters in the name of a cluster.
 pub const NAME_MAX: usize = 64;
 
-/// A configuration file, read and checked.
+/// The parsed and validated settings of a config file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -52,14 +53,14 @@ pub struct Config {
     pub service: String,
     /// The addresses at which to look for members: `host:port`. The first one creates the cluster.
     pub replicas: Vec<String>,
-    /// The addresses of the readers that clients with this configuration use for queries: `host:port`. Their
-    /// numbers follow those of the replicas. No replica needs this list.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub readers: Vec<String>,
-    /// The group as a member has just described it. No file has this setting.
+    /// The addresses of the read replicas that clients with this config file use for queries: `host:port`.
+    /// They are numbered after the addresses in `replicas`. Only clients need this list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", alias = "readers")]
+    pub read_replicas: Vec<String>,
+    /// The cluster configuration, as a member has just reported it. No file has this setting.
     #[serde(skip)]
     #[doc(hidden)]
-    pub group: Option<Group>,
+    pub configuration: Option<Configuration>,
     /// The key ring that authenticates connections, relative to the file. Without one, everybody is accepted,
     /// and only loopback addresses are allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,7 +68,7 @@ pub struct Config {
     /// The size of the largest value, in bytes: 16 KiB to 8 MiB. The default is 1 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_bytes_max: Option<usize>,
-    /// The entry of the member that has described `group`. No file has this setting.
+    /// The member that has reported the cluster configuration. No file has this setting.
     #[serde(skip)]
     #[doc(hidden)]
     pub described_by: Option<ReplicaId>,
@@ -79,7 +80,7 @@ pub struct Config {
     #[serde(skip)]
     #[doc(hidden)]
     pub network: Option<Arc<dyn VirtualNetwork>>,
-    /// How this process finds the rate at which it sends: `"cubic"`, the default, or `"bbr"`.
+    /// The congestion control algorithm of this process: `"cubic"`, the default, or `"bbr"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub congestion_control: Option<CongestionControl>,
@@ -93,17 +94,17 @@ pub struct Config {
     pub client: ClientConfig,
 }
 
-/// The section `[replica]` of a configuration file.
+/// The section `[replica]` of a config file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// The place of this replica's address in `replicas`, from 0. It is required without `join` or `follow`.
+    /// The index of this replica's address in `replicas`, from 0. It is required without `join` or `follow`.
     ///
-    /// If it is absent, it is [`ReplicaId::READER`]. A server replaces it by the number in the member's data
-    /// directory.
+    /// If it is absent, it is [`ReplicaId::READ_REPLICA`]. A server replaces it by the number in the member's
+    /// data directory.
     #[serde(default = "no_id", skip_serializing_if = "is_no_id")]
     pub id: u16,
-    /// Makes this process a reader: the address of the member that it polls first.
+    /// Makes this process a read replica: the address of the member that it polls first.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follow: Option<String>,
     /// Makes this process a new member: the address of any present one. If that does not answer, the
@@ -113,7 +114,7 @@ pub struct ReplicaConfig {
     /// The address at which others reach this member, if it differs from `listen`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<String>,
-    /// The data directory, relative to the file. Without one, a reader uses a temporary directory.
+    /// The data directory, relative to the file. Without one, a read replica uses a temporary directory.
     #[serde(default, skip_serializing_if = "is_no_path")]
     pub data_dir: PathBuf,
     /// The UDP address to listen on, if it differs from the address in `replicas`.
@@ -149,23 +150,23 @@ pub struct ReplicaConfig {
     /// The origins of the web pages that may use the HTTP API, such as `https://app.example`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub api_origins: Vec<Origin>,
-    /// The number of log records that the replica keeps for an absent member, which otherwise returns by a
-    /// copy. Default: 500,000.
+    /// The maximum number of log records that the replica keeps for an absent member. A member that falls
+    /// further behind catches up from a snapshot. Default: 500,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backlog_records_max: Option<NonZeroU64>,
-    /// For how many seconds an update can be repeated at least. Default: 60.
+    /// The minimum time during which a client can retry an update, in seconds. Default: 60.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_window_s: Option<NonZeroU64>,
     /// The number of remembered updates after which the replicas begin to forget old sessions. Default:
     /// 100,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub period_updates_min: Option<NonZeroU64>,
-    /// The meaning of an acknowledgement.
+    /// How durable an update must be before it is acknowledged.
     #[serde(default)]
     pub durability: DurabilityConfig,
 }
 
-/// The section `[replica.durability]` of a configuration file.
+/// The section `[replica.durability]` of a config file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DurabilityConfig {
@@ -175,7 +176,7 @@ pub struct DurabilityConfig {
 }
 
 fn no_id() -> u16 {
-    ReplicaId::READER.0
+    ReplicaId::READ_REPLICA.0
 }
 
 fn is_no_id(id: &u16) -> bool {
@@ -194,7 +195,7 @@ fn gossip_interval_ms() -> u64 {
     100
 }
 
-/// An error in a configuration, with its remedy.
+/// An error in a config file, with advice on how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {}{problem}", path.display(), with_colon(key))]
 #[non_exhaustive]
@@ -212,13 +213,14 @@ fn with_colon(key: &str) -> String {
 }
 
 impl Config {
-    /// Reads and checks a file.
+    /// Reads and validates a config file. Relative paths in it are resolved against the file's directory.
     pub fn read(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
         let error = |problem| ConfigError { path: path.into(), key: String::new(), problem };
         let text = fs::read_to_string(path)
             .map_err(|e| error(format!("cannot be read: {e}. Name another with --config")))?;
         let mut config = Self::parse(path, &text)?;
+
         let base = path.parent().unwrap_or(Path::new("."));
         if let Some(replica) = &mut config.replica {
             if !is_no_path(&replica.data_dir) {
@@ -233,7 +235,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Checks the text of a file; the path is for errors.
+    /// Parses and validates the text of a config file. `path` is used only in error messages.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let error =
             |key: &str, problem| ConfigError { path: path.into(), key: key.into(), problem };
@@ -242,51 +244,58 @@ impl Config {
         Ok(config)
     }
 
-    /// Checks the values, for example after a change; the path is for errors.
+    /// Validates the settings, for example after a change. `path` is used only in error messages.
     #[doc(hidden)]
     pub fn check(&self, path: &Path) -> Result<(), ConfigError> {
-        let error = |(key, problem)| ConfigError { path: path.into(), key, problem };
-        self.problem().map_or(Ok(()), |found| Err(error(found)))
+        match self.problem() {
+            Some((key, problem)) => Err(ConfigError { path: path.into(), key, problem }),
+            None => Ok(()),
+        }
     }
 
+    /// Returns the key of the first invalid setting and an error message, if there is one.
     fn problem(&self) -> Option<(String, String)> {
-        let found = |key: &str, problem: String| Some((key.to_string(), problem));
-        let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        let invalid = |key: &str, problem: String| Some((key.to_string(), problem));
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         let name = &self.cluster;
         let count = self.replicas.len();
-        if name.is_empty() || name.len() > NAME_MAX || !name.chars().all(plain) {
+
+        if name.is_empty() || name.len() > NAME_MAX || !name.chars().all(is_name_char) {
             let what = format!("use 1 to {NAME_MAX} letters, digits, `-`, `_` or `.`");
-            return found("cluster", format!("{what}, not {name:?}"));
+            return invalid("cluster", format!("{what}, not {name:?}"));
         }
+
         if count == 0 || count > ENTRIES_MAX {
-            return found("replicas", format!("name 1 to {ENTRIES_MAX} addresses, not {count}"));
+            return invalid("replicas", format!("name 1 to {ENTRIES_MAX} addresses, not {count}"));
         }
-        let mut seen = BTreeSet::new();
-        if count + self.readers.len() > REPLICAS_MAX {
+        if count + self.read_replicas.len() > REPLICAS_MAX {
             let most = REPLICAS_MAX - count;
-            return found(
-                "readers",
+            return invalid(
+                "read_replicas",
                 format!("name at most {most} addresses, those near this client"),
             );
         }
+
+        let mut seen = BTreeSet::new();
         for (i, address) in self.addresses().iter().enumerate() {
             let key = match i.checked_sub(count) {
                 None => format!("replicas[{i}]"),
-                Some(i) => format!("readers[{i}]"),
+                Some(i) => format!("read_replicas[{i}]"),
             };
             if let Some(problem) = address_problem(address) {
-                return found(&key, problem);
+                return invalid(&key, problem);
             }
             if !seen.insert(address) {
-                return found(
+                return invalid(
                     &key,
                     format!("{address} is listed twice; give each replica its own address"),
                 );
             }
         }
+
         if let Some(bytes) = self.value_bytes_max.filter(|n| !VALUE_BYTES_RANGE.contains(n)) {
             let (least, most) = VALUE_BYTES_RANGE.into_inner();
-            return found("value_bytes_max", format!("use {least} to {most}, not {bytes}"));
+            return invalid("value_bytes_max", format!("use {least} to {most}, not {bytes}"));
         }
         if let Some(problem) = self.client.problem() {
             return Some(problem);
@@ -296,37 +305,39 @@ impl Config {
             .and_then(|replica| replica.role_problem(self).or_else(|| replica.problem()))
     }
 
-    /// Returns the members that `replicas` suggests, until a group record tells the real ones.
+    /// Returns the membership that `replicas` implies. It is only a guess, for use until the cluster
+    /// configuration is known.
     #[doc(hidden)]
     pub fn membership(&self) -> Membership {
-        Membership::of(u16::try_from(self.replicas.len()).unwrap_or(u16::MAX))
+        Membership::new(u16::try_from(self.replicas.len()).unwrap_or(u16::MAX))
     }
 
-    /// Returns the member that the reader of this configuration polls first.
+    /// Returns the member that this process polls first, if the process is a read replica.
     #[doc(hidden)]
     pub fn followed_member(&self) -> Option<ReplicaId> {
         let address = self.replica.as_ref()?.follow.as_ref()?;
-        self.described_by
-            .or_else(|| Some(Group::founding(self.membership(), &self.replicas).find(address)?.id))
+        self.described_by.or_else(|| {
+            Some(Configuration::founding(self.membership(), &self.replicas).find(address)?.id)
+        })
     }
 
-    /// Returns the number of addresses in `replicas` and `readers`.
+    /// Returns the number of addresses in `replicas` and `read_replicas`.
     #[doc(hidden)]
     pub fn replica_count(&self) -> u16 {
-        u16::try_from(self.replicas.len() + self.readers.len()).unwrap_or(u16::MAX)
+        u16::try_from(self.replicas.len() + self.read_replicas.len()).unwrap_or(u16::MAX)
     }
 
-    /// Returns the addresses of the replicas and the readers, by their numbers.
+    /// Returns the addresses in `replicas`, followed by those of the read replicas.
     #[doc(hidden)]
     pub fn addresses(&self) -> Vec<String> {
-        [&self.replicas[..], &self.readers].concat()
+        [&self.replicas[..], &self.read_replicas].concat()
     }
 
     /// Returns the encoding of the cluster's messages.
     #[doc(hidden)]
-    pub fn codec(&self, service: &'static ServiceTable) -> Codec {
+    pub fn codec(&self, service: &'static ServiceVTable) -> Codec {
         let membership = self.membership();
-        Codec::new(ClusterId::of(&self.cluster, &self.service), membership, service)
+        Codec::new(ClusterId::new(&self.cluster, &self.service), membership, service)
             .with_value_bytes_max(self.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT))
     }
 
@@ -338,36 +349,39 @@ impl Config {
 
     /// Returns the identity of a replica's data directory, with the types of this service.
     #[doc(hidden)]
-    pub fn identity(&self, service: &'static ServiceTable, replica: ReplicaId) -> Identity {
+    pub fn identity(&self, service: &'static ServiceVTable, replica: ReplicaId) -> Identity {
         Identity {
             cluster: self.cluster.clone(),
             service: self.service.clone(),
             cluster_id: self.codec(service).cluster,
             replica,
-            types: Schema::of_table(service),
+            types: Schema::from_vtable(service),
         }
     }
 
-    /// Takes over the settings that all processes share. Errors: they are those of another cluster.
+    /// Adopts the cluster-wide settings that a member has reported. Fails if the member belongs to another
+    /// cluster or service.
     #[doc(hidden)]
-    pub fn take_settings(&mut self, shared: Self) -> Result<(), String> {
+    pub fn adopt_shared_settings(&mut self, shared: Self) -> Result<(), String> {
         if (&shared.cluster, &shared.service) != (&self.cluster, &self.service) {
             return Err(format!(
                 "cluster: {:?} with the service {:?}, but the member belongs to {:?} with {:?}",
                 self.cluster, self.service, shared.cluster, shared.service
             ));
         }
+
         self.value_bytes_max = self.value_bytes_max.or(shared.value_bytes_max);
         self.described_by = shared.described_by;
-        self.group = shared.group;
+        self.configuration = shared.configuration;
         Ok(())
     }
 
-    /// Returns the part of this configuration that a member tells all processes.
+    /// Returns the cluster-wide settings, which a member reports to other processes. Local settings are left
+    /// out.
     #[doc(hidden)]
     pub fn shared(&self) -> Self {
         Self {
-            readers: Vec::new(),
+            read_replicas: Vec::new(),
             key_file: None,
             congestion_control: None,
             replica: None,
@@ -409,9 +423,9 @@ impl ReplicaConfig {
         }
     }
 
-    /// Creates the default settings for a reader that follows the member at this address. It still needs
-    /// [`ReplicaConfig::listen`].
-    pub fn reader(follow: String) -> Self {
+    /// Creates the default settings for a read replica that follows the member at this address. The caller
+    /// must still set [`ReplicaConfig::listen`].
+    pub fn read_replica(follow: String) -> Self {
         Self { follow: Some(follow), ..Self::new(no_id(), PathBuf::new()) }
     }
 
@@ -432,7 +446,7 @@ impl ReplicaConfig {
         self.advertise.as_ref().or(listed).or(self.listen.as_ref()).map(String::as_str)
     }
 
-    /// Returns the shared settings that this section names.
+    /// Returns the cluster-wide settings that this section sets explicitly.
     pub fn shared_settings(&self) -> Settings {
         let value_of = |setting| match setting {
             Setting::AckReplicas => NonZeroU64::new(self.durability.ack_replicas?.into()),
@@ -440,6 +454,7 @@ impl ReplicaConfig {
             Setting::RetryWindowS => self.retry_window_s,
             Setting::PeriodUpdatesMin => self.period_updates_min,
         };
+
         let named =
             Setting::ALL.into_iter().filter_map(|setting| Some((setting, value_of(setting)?)));
         Settings { values: named.collect(), ..Settings::default() }
@@ -447,44 +462,50 @@ impl ReplicaConfig {
 
     /// Returns the address for metrics and health pages, if there is one.
     pub fn http_address(&self) -> Option<SocketAddr> {
-        page_address(self.http_listen.as_deref()?)
+        parse_http_address(self.http_listen.as_deref()?)
     }
 
     /// Returns the address of the HTTP API, if there is one.
     pub fn api_address(&self) -> Option<SocketAddr> {
-        page_address(self.api.as_deref()?)
+        parse_http_address(self.api.as_deref()?)
     }
 
-    /// Checks the settings in which a member and a reader differ.
+    /// Validates the settings that depend on the role: founding member, joining member or read replica.
     fn role_problem(&self, config: &Config) -> Option<(String, String)> {
-        let found =
+        let invalid =
             |key: &str, problem: &str| Some((format!("replica.{key}"), problem.to_string()));
+
         if let Some(address) = &self.join {
             return self
                 .join_problem(address, config)
-                .and_then(|(key, problem)| found(key, &problem));
+                .and_then(|(key, problem)| invalid(key, &problem));
         }
         if let Some(problem) = self.advertise.as_deref().and_then(advertise_problem) {
-            return found("advertise", &problem);
+            return invalid("advertise", &problem);
         }
+
         let Some(address) = &self.follow else {
             let most = config.replicas.len() - 1;
             return if usize::from(self.id) > most {
-                found("id", &format!("use 0 to {most}, its place in `replicas`; --id overrides it"))
+                invalid(
+                    "id",
+                    &format!("use 0 to {most}, its place in `replicas`; --id overrides it"),
+                )
             } else if is_no_path(&self.data_dir) {
-                found("data_dir", "missing; name a directory")
+                invalid("data_dir", "missing; name a directory")
             } else {
                 None
             };
         };
+
         if let Some(problem) = address_problem(address) {
-            found("follow", &problem)
+            invalid("follow", &problem)
         } else if !is_no_id(&self.id) {
-            found("id", "a reader has no number; leave it out")
+            invalid("id", "a read replica has no number; leave it out")
         } else if self.advertise.is_some() {
-            found("advertise", "only for a member; leave it out")
+            invalid("advertise", "only for a member; leave it out")
         } else if self.listen.is_none() {
-            found("listen", "missing; a reader needs its own address, here or as --listen")
+            invalid("listen", "missing; a read replica needs its own address, here or as --listen")
         } else {
             None
         }
@@ -494,7 +515,7 @@ impl ReplicaConfig {
         let (key, problem) = match self.address(config) {
             _ if let Some(problem) = address_problem(member) => return Some(("join", problem)),
             _ if self.follow.is_some() => {
-                ("follow", "not together with `join`; a replica is a reader or a member")
+                ("follow", "not together with `join`; a replica is a read replica or a member")
             }
             _ if is_no_path(&self.data_dir) => {
                 ("data_dir", "missing; name a directory, here or as --data-dir")
@@ -510,28 +531,32 @@ impl ReplicaConfig {
         Some((key, problem.into()))
     }
 
+    /// Returns the key of the first invalid setting and an error message, if there is one.
     fn problem(&self) -> Option<(String, String)> {
-        let found = |key: &str, problem: String| Some((format!("replica.{key}"), problem));
+        let invalid = |key: &str, problem: String| Some((format!("replica.{key}"), problem));
+
         if let Some(problem) = self.listen.as_deref().and_then(address_problem) {
-            return found("listen", problem);
+            return invalid("listen", problem);
         }
         for (key, text) in [("http_listen", &self.http_listen), ("api", &self.api)] {
-            if text.as_deref().is_some_and(|text| page_address(text).is_none()) {
+            if text.as_deref().is_some_and(|text| parse_http_address(text).is_none()) {
                 let reason = "use a port, or a literal `address:port`; not port 0";
-                return found(key, reason.into());
+                return invalid(key, reason.into());
             }
         }
         if let Some(problem) = interval_problem(self.gossip_interval_ms) {
-            return found("gossip_interval_ms", problem);
+            return invalid("gossip_interval_ms", problem);
         }
+
         let ack_replicas = self.durability.ack_replicas?;
-        let problem = || format!("use 1 to {ENTRIES_MAX}, not {ack_replicas}");
-        let sound = (1..=ENTRIES_MAX).contains(&ack_replicas.into());
-        (!sound).then(problem).and_then(|problem| found("durability.ack_replicas", problem))
+        if (1..=ENTRIES_MAX).contains(&ack_replicas.into()) {
+            return None;
+        }
+        invalid("durability.ack_replicas", format!("use 1 to {ENTRIES_MAX}, not {ack_replicas}"))
     }
 }
 
-/// Returns the reason why others cannot use a text as the address of a member, if there is one.
+/// Returns an error message if other processes could not reach a member at `address`, such as `0.0.0.0:7400`.
 pub fn advertise_problem(address: &str) -> Option<String> {
     if address.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified()) {
         return Some(
@@ -542,12 +567,12 @@ pub fn advertise_problem(address: &str) -> Option<String> {
 }
 
 /// Parses the address of an HTTP server. A port alone means loopback.
-fn page_address(text: &str) -> Option<SocketAddr> {
+fn parse_http_address(text: &str) -> Option<SocketAddr> {
     let port = text.parse().map(|port: u16| (Ipv4Addr::LOCALHOST, port).into());
     port.or_else(|_| text.parse()).ok().filter(|address: &SocketAddr| address.port() != 0)
 }
 
-/// Returns the reason why a text is no valid address of the form `host:port`, if it is none.
+/// Returns an error message unless `address` has the form `host:port`.
 pub fn address_problem(address: &str) -> Option<String> {
     let port = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
     match port {
@@ -596,6 +621,7 @@ mod tests {
             ("id = 1", "id = 1\nunknown = 1", "unknown"),
             ("id = 1", "id = ", "f.toml"),
         ];
+
         for (from, to, expected) in cases {
             let found = problem(from, to);
             assert!(found.contains(expected), "{to}: {found}");
@@ -605,7 +631,7 @@ mod tests {
     #[test]
     fn omitted_settings_have_defaults() {
         let config = Config::parse(Path::new("f.toml"), GOOD).unwrap();
-        assert_eq!(config.membership(), Membership::of(2));
+        assert_eq!(config.membership(), Membership::new(2));
         assert_eq!(config.replica.unwrap().gossip_interval_ms, 100);
     }
 }

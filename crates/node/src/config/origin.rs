@@ -1,4 +1,5 @@
-//! The origins of web pages in the setting `api_origins`. The HTTP API compares requests with them.
+//! Parses the setting `api_origins`, which lists the web pages that may call the HTTP API from a browser
+//! (CORS).
 
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
@@ -26,10 +27,11 @@ impl FromStr for Origin {
         };
         let is_valid = text.split_once("://").is_some_and(|(scheme, host)| {
             let port = host.rsplit_once(':').map(|(_, port)| port);
-            let is_default =
+            let has_default_port =
                 matches!((scheme, port), ("http", Some("80")) | ("https", Some("443")));
-            is_plain(scheme) && is_plain(host) && !is_default
+            is_plain(scheme) && is_plain(host) && !has_default_port
         });
+
         if !is_valid {
             return Err(format!(
                 "{text:?} is not an origin: use the form `https://app.example` or `http://localhost:3000`, \

@@ -1,12 +1,13 @@
 //! Reads TOML, with errors that are safe to log.
 //!
-//! The errors of the parser quote lines and values. Any file can contain a secret, if only because an
-//! operator has named the wrong file.
+//! The TOML parser quotes lines and values in its errors, so this module redacts them. Even a file that
+//! should have no secrets may contain one, because an operator can pass the wrong file.
 
 use serde::de::DeserializeOwned;
 use std::path::Path;
 
-/// A name is shown only if its words are shorter than this, which is the length of the shortest token.
+/// An error quotes a name only if each of its words is shorter than this. No access token is shorter, so none
+/// can leak.
 const WORD_LENGTH_LIMIT: usize = 16;
 
 /// Parses a file with secrets. An error has the line number and the reason, and no text of the file.
@@ -14,7 +15,8 @@ pub fn from_secret_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     parse(text, |_| false)
 }
 
-/// Parses settings. An error also names the key, and a misspelled word.
+/// Parses a config file. An error has the line number and the reason. It also quotes the key or a misspelled
+/// name, if that consists of ordinary words.
 pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     let is_word = |word: &str| {
         (1..WORD_LENGTH_LIMIT).contains(&word.len())
@@ -27,7 +29,8 @@ fn parse<T: DeserializeOwned>(text: &str, may_show: impl Fn(&str) -> bool) -> Re
     toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = before.split('\n').count();
-        let reason = reason(error.message(), &may_show);
+        let reason = redact(error.message(), &may_show);
+
         let key = before.rsplit('\n').next().and_then(|line| line.split_once('='));
         match key.map(|(key, _)| key.trim()).filter(|key| may_show(key)) {
             Some(key) => format!("line {line}: {key}: {reason}"),
@@ -37,10 +40,11 @@ fn parse<T: DeserializeOwned>(text: &str, may_show: impl Fn(&str) -> bool) -> Re
 }
 
 /// Removes the found value from a message such as `invalid type: string "a", expected a sequence`.
-fn reason(message: &str, may_show: impl Fn(&str) -> bool) -> String {
+fn redact(message: &str, may_show: impl Fn(&str) -> bool) -> String {
     let end = message.rfind(", expected ").unwrap_or(message.len());
     let (found, expected) = message.split_at(end);
     let Some((kind, quoted)) = found.split_once(['`', '"']) else { return message.into() };
+
     let is_typo = kind.starts_with("unknown ") && may_show(quoted.trim_end_matches('`'));
     if is_typo || kind == "missing field " {
         return message.into();

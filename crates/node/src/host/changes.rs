@@ -1,51 +1,64 @@
-//! Changes of the members at a member: the requests of operators and new replicas, and the end of a removed
-//! replica. `readers/joining.rs` has the side of the new replica, and the protocol makes all decisions.
+//! A member's own part in reconfigurations: it checks commands before it submits them, asks to leave or to
+//! change its address, and shuts down once it has been removed. `readers/joining.rs` has the side of a
+//! joining replica, and the protocol makes all decisions.
+//!
+//! An *entry* is a member's index in the vector timestamps. A later member can reuse the entry of a removed
+//! one. It then continues after a *gap*: a range of record numbers that its predecessor may have used.
 
 use super::{HostConfig, HostError, state_machine::StateMachine};
 use crate::{
-    protocol::{Gossip, Message, Replica},
+    protocol::{DurableState, Gossip, Message},
     wire::Packet,
 };
 use chinwag_proto::{
-    ChangeRefusal, Group, GroupAction, GroupCommand, KeyId, Phase, ReplicaId, ReplicaManager,
+    ChangeRefusal, Configuration, ConfigurationAction, ConfigurationCommand, KeyId, Phase,
+    ReplicaId, ReplicaNode,
 };
 use std::{collections::BTreeSet, time::Duration};
 
-/// How long a member keeps a command after it has arrived last. Otherwise a command that found no majority
-/// could take effect days later, when the member that it removes is back.
+/// How long a member keeps a pending reconfiguration command after it last received it. Without this limit, a
+/// command that found no quorum could take effect days later, when the member that it removes is back.
 pub const COMMAND_KEPT_FOR: Duration = Duration::from_secs(10);
 
 /// How often a member that leaves or has moved sends its request to the leader.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The progress of a member towards its end.
+/// Tracks a member that is leaving or has been removed, until it may shut down.
 #[derive(Debug, Default)]
 pub(super) struct Departure {
     /// The members that have told this replica of its removal.
     told_by: BTreeSet<ReplicaId>,
-    repeat_at: Option<Duration>,
+    retry_at: Option<Duration>,
 }
 
 impl Departure {
-    /// Returns the request of this member to leave, if it is time to repeat it.
+    /// Returns this member's request to leave, if it is time to retry it.
     ///
-    /// The first request can be lost, and the operator's command can have ended. The timeout for the leader
-    /// does not help then, because each proposal of an ordered update restarts it.
-    pub fn next_request(&mut self, now: Duration, machine: &StateMachine) -> Option<GroupCommand> {
+    /// The first request may have been lost, and the operator's command may have exited. The leader timeout
+    /// does not trigger a retry in a busy cluster, because each proposal of an ordered update restarts it.
+    pub fn next_request(
+        &mut self,
+        now: Duration,
+        machine: &StateMachine,
+    ) -> Option<ConfigurationCommand> {
         let state = machine.state();
-        let leave = state.replica.leave()?;
-        // Each command would extend the time for which another one is kept.
-        if state.sequencer.phase != Phase::Follower || ReplicaManager::keeps_change(state) {
+        let leave = state.durable.leave_request()?;
+        // Do not retry while a reconfiguration is pending here, because each retry would postpone its expiry.
+        if state.consensus.phase != Phase::Follower
+            || ReplicaNode::has_pending_reconfiguration(state)
+        {
             return None;
         }
-        self.repeat_at.get_or_insert(now + REPEAT_INTERVAL);
-        self.repeat_at.take_if(|at| now >= *at)?;
+
+        self.retry_at.get_or_insert(now + RETRY_INTERVAL);
+        self.retry_at.take_if(|at| now >= *at)?;
         Some(leave.clone())
     }
 
-    /// Handles the notice of one of this number of members, which has `kept` records of this replica and
-    /// knows this number of `changes`. Errors:
-    /// the replica must end now.
+    /// Handles a peer's notice that this replica has been removed. The cluster now has `members` members and
+    /// has been reconfigured `changes` times, and the peer has `kept` of this replica's records.
+    ///
+    /// Returns an error if this replica must shut down now.
     pub fn on_notice(
         &mut self,
         from: ReplicaId,
@@ -55,22 +68,26 @@ impl Departure {
         machine: &StateMachine,
     ) -> Result<(), HostError> {
         self.told_by.insert(from);
-        let replica = machine.replica();
-        // A member that wanted to leave can have been removed as lost first.
-        if replica.count_of(machine.manager().id) > kept {
+        let replica = machine.durable();
+        // The cluster lacks some of this replica's records, so it was removed as lost, even if it had asked
+        // to leave.
+        if replica.count_of(machine.node().id) > kept {
             return Err(HostError::Removed { peer: machine.name_of(from) });
         }
-        let manager = machine.manager();
-        // Until then, this directory has one of the promised copies.
-        let known = manager.membership.members().filter(|id| *id != manager.id).count();
+
+        let node = machine.node();
+        // Clients were promised `ack_replicas` copies of each update. This replica holds one of them until
+        // that many remaining members have confirmed the removal.
+        let known = node.membership.members().filter(|id| *id != node.id).count();
         let copies = known.min(machine.settings().ack_replicas().min(members).into());
-        let is_needed = replica.leave().is_some() && self.told_by.len() < copies;
-        if (is_needed || !manager.may_end(replica, self.told_by.len(), members.into()))
-            && !manager.is_superseded(replica, changes)
+        let is_needed = replica.leave_request().is_some() && self.told_by.len() < copies;
+        if (is_needed || !node.may_shut_down(replica, self.told_by.len(), members.into()))
+            && !node.is_superseded(replica, changes)
         {
             return Ok(());
         }
-        Err(if replica.leave().is_some() {
+
+        Err(if replica.leave_request().is_some() {
             HostError::Left
         } else {
             HostError::Removed { peer: machine.name_of(from) }
@@ -78,12 +95,13 @@ impl Departure {
     }
 }
 
-/// Brings the address and the key with which a member has started into the group record.
+/// Requests a reconfiguration if a member has started with another address or key than the cluster
+/// configuration lists for it.
 #[derive(Debug)]
 pub(super) struct Relocation {
     address: Option<String>,
     key: Option<KeyId>,
-    /// [`Group::changes`] in the last request, and its time.
+    /// The value of [`Configuration::changes`] in the last request, and when that request was made.
     asked: Option<(u64, Duration)>,
 }
 
@@ -92,52 +110,59 @@ impl Relocation {
         Self { address: config.address.clone(), key: config.key, asked: None }
     }
 
-    /// Returns the request that is due. `answers` tells whether a peer is reachable.
+    /// Returns the request to update the address or the key, if one is due and would not be refused.
     pub fn next_request(
         &mut self,
         now: Duration,
         machine: &StateMachine,
-        group: &Group,
-        answers: impl Fn(ReplicaId) -> bool,
-    ) -> Option<GroupCommand> {
-        let id = machine.manager().id;
-        let recorded = group.entries.get(id.index())?;
+        configuration: &Configuration,
+        is_reachable: impl Fn(ReplicaId) -> bool,
+    ) -> Option<ConfigurationCommand> {
+        let id = machine.node().id;
+        let recorded = configuration.entries.get(id.index())?;
         let address = self.address.as_ref().unwrap_or(&recorded.address);
-        // A start with the operator's key does not end the member's own one.
+        // A member that is started with the operator's key keeps its own key in the configuration.
         let key = self.key.or(recorded.key);
-        let has_asked = self
-            .asked
-            .is_some_and(|(changes, at)| changes == group.changes && now < at + REPEAT_INTERVAL);
-        if *address == recorded.address && key == recorded.key
-            || has_asked
-            || machine.replica().leave().is_some()
-        {
+
+        let has_asked = self.asked.is_some_and(|(changes, at)| {
+            changes == configuration.changes && now < at + RETRY_INTERVAL
+        });
+        let is_up_to_date = *address == recorded.address && key == recorded.key;
+        if is_up_to_date || has_asked || machine.durable().leave_request().is_some() {
             return None;
         }
-        self.asked = Some((group.changes, now));
-        let action = GroupAction::Move { id, address: address.clone(), key };
-        let command = GroupCommand { changes: group.changes, action };
-        objection(&command, machine, answers).is_none().then_some(command)
+
+        self.asked = Some((configuration.changes, now));
+        let action = ConfigurationAction::Move { id, address: address.clone(), key };
+        let command = ConfigurationCommand { changes: configuration.changes, action };
+        objection(&command, machine, is_reachable).is_none().then_some(command)
     }
 }
 
-/// Fails if a member cannot have this key. One that was removed still hands over its group record.
+/// Fails if this member's key is revoked or belongs to another member. A removed member is exempt, because it
+/// must still pass on the configuration that removes it.
 pub(super) fn check_key(
     key: KeyId,
     machine: &StateMachine,
-    group: &Group,
+    configuration: &Configuration,
 ) -> Result<(), HostError> {
-    match group.holder_of(key) {
-        _ if machine.manager().is_removed(machine.replica()) => Ok(()),
+    match configuration.holder_of(key) {
+        _ if machine.node().is_removed(machine.durable()) => Ok(()),
         Some(holder) if holder != machine.name() => Err(HostError::KeyInUse(holder)),
-        None if group.settings.revoked.contains(&key) => Err(HostError::KeyRevoked),
+        None if configuration.settings.revoked.contains(&key) => Err(HostError::KeyRevoked),
         Some(_) | None => Ok(()),
     }
 }
 
-/// Returns the number of the last record of a former member that this replica has, if its packet tells which
-/// numbers it has used. Later members with its entry continue after a gap.
-pub(super) fn kept_of(former: ReplicaId, packet: &Packet, replica: &Replica) -> Option<u64> {
+/// Returns the number of the last record that this replica has from the removed member `former`, without
+/// counting the records of later members with the same entry.
+///
+/// Returns `None` if `packet`, which that member sent, has no timestamp that shows which numbers it has used.
+pub(super) fn last_kept_record(
+    former: ReplicaId,
+    packet: &Packet,
+    replica: &DurableState,
+) -> Option<u64> {
     let (Packet::Heartbeat { replica_ts: peer_ts, .. }
     | Packet::Message(
         Message::Pull { replica_ts: peer_ts }
@@ -146,36 +171,45 @@ pub(super) fn kept_of(former: ReplicaId, packet: &Packet, replica: &Replica) -> 
     else {
         return None;
     };
+
     let gap =
         replica.gaps().iter().find(|gap| gap.origin == former && gap.end > peer_ts.get(former));
     Some(gap.map_or(replica.replica_ts().get(former), |gap| gap.last))
 }
 
-/// Returns whether gossip counts further records with the entry of this replica, and the entry may belong to
-/// a later member. Such gossip is no evidence of lost data. It arrives if another member has the address of
-/// this one, which was removed. If the replica is still a member, the reply to its heartbeat shows the loss.
+/// Returns whether gossip may be meant for a later member that has taken over this replica's entry and
+/// address.
+///
+/// Such gossip counts more records in that entry than this replica has made, which would normally prove that
+/// it has lost data. It is safe to ignore: if this replica is still a member and really has lost data, the
+/// reply to its next heartbeat shows that.
 pub(super) fn may_be_for_successor(gossip: &Gossip, machine: &StateMachine) -> bool {
-    let me = machine.manager().id;
-    let replica = machine.replica();
-    gossip.group.sender.epoch > replica.epoch() && gossip.ts.get(me) > replica.count_of(me)
+    let me = machine.node().id;
+    let replica = machine.durable();
+    gossip.configuration.sender.epoch > replica.epoch() && gossip.ts.get(me) > replica.count_of(me)
 }
 
-/// Returns the reason why this member does not submit a command. `answers` tells whether a peer is reachable.
+/// Returns the reason why this member refuses to submit a reconfiguration command, if there is one.
 pub(super) fn objection(
-    command: &GroupCommand,
+    command: &ConfigurationCommand,
     machine: &StateMachine,
-    answers: impl Fn(ReplicaId) -> bool,
+    is_reachable: impl Fn(ReplicaId) -> bool,
 ) -> Option<ChangeRefusal> {
-    let manager = machine.manager();
-    let group = manager.group(machine.replica());
-    let risk = || match command.action {
-        GroupAction::Leave { id, .. } if id != manager.id => Some(ChangeRefusal::NoMember),
-        // A leave cannot be cancelled, so a refusal would be misleading.
-        GroupAction::Leave { .. } if machine.replica().leave().is_some() => None,
-        _ => group.risk(&command.action, |id| id == manager.id || answers(id)),
-    };
-    if manager.is_removed(machine.replica()) {
+    let node = machine.node();
+    let configuration = node.configuration(machine.durable());
+    if node.is_removed(machine.durable()) {
         return Some(ChangeRefusal::Changed);
     }
-    group.objection(manager.rules(), command).or_else(risk)
+    if let Some(refusal) = configuration.validation_error(node.rules(), command) {
+        return Some(refusal);
+    }
+
+    match command.action {
+        ConfigurationAction::Leave { id, .. } if id != node.id => Some(ChangeRefusal::NoMember),
+        // This member is already leaving, which cannot be cancelled, so a refusal would be misleading.
+        ConfigurationAction::Leave { .. } if machine.durable().leave_request().is_some() => None,
+        _ => {
+            configuration.availability_risk(&command.action, |id| id == node.id || is_reachable(id))
+        }
+    }
 }

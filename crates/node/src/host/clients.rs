@@ -1,12 +1,12 @@
 //! The clients of a replica: their addresses, their held replies, and the deadline of their blocked requests.
 //! `admission` decides which requests are accepted.
 //!
-//! To the protocol, a held reply is a delayed message. A dropped reply or request is a lost one, and its
-//! client repeats the request.
+//! A reply is *held* until `ack_replicas` replicas have the update. To the protocol, a held reply is a
+//! delayed message, and a dropped reply or request is a lost one, which the client retries.
 
-use super::{Context, Envelope};
+use super::{Envelope, HostParts};
 use crate::{
-    protocol::{ManagerState, Message},
+    protocol::{Message, ReplicaState},
     transport::Address,
 };
 use chinwag_proto::{ClientId, Destination, HeldReplies, ReplicaId, RequestId, Sender, Timestamp};
@@ -15,20 +15,21 @@ use std::{
     mem,
     time::Duration,
 };
+use tracing::debug;
 
-/// How long a query or an ordered update is blocked at least before it is dropped as if it had been lost. A
-/// client that still wants the reply repeats it.
+/// How long a query or an ordered update may stay blocked. It is dropped after one to two times this timeout,
+/// as if it had been lost, and a client that still wants the reply retries.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum number of client addresses to remember. The most recently active half is never evicted. A
-/// forgotten client gets its answer after it repeats the request.
+/// Maximum number of client addresses to remember. The most recently active half is never evicted. An evicted
+/// client gets its answer when it retries.
 const CLIENTS_MAX: usize = 65_536;
 
 /// The state that a host keeps for clients outside the protocol.
 #[derive(Debug)]
 pub(super) struct Clients {
-    /// The latest address and the service version of the clients that were active since `earlier` was last
-    /// replaced: at most half of all.
+    /// The address and the service version of each recently active client. When this map reaches half of
+    /// [`CLIENTS_MAX`], it replaces `earlier` and starts empty again.
     recent: BTreeMap<ClientId, (Address, u32)>,
     /// The previous generation of `recent`.
     earlier: BTreeMap<ClientId, (Address, u32)>,
@@ -37,7 +38,7 @@ pub(super) struct Clients {
     /// The requests that were blocked at the last check, and the time of the next check.
     blocked: BTreeSet<RequestId>,
     check_at: Duration,
-    /// The requests for a status since the last commit, each with its round.
+    /// The status requests since the last commit, each with the round number that its reply must echo.
     status_requests: Vec<(Address, u32)>,
 }
 
@@ -70,6 +71,7 @@ impl Clients {
             *known = (address, version);
             return;
         }
+
         if self.recent.len() == CLIENTS_MAX / 2 {
             self.earlier = mem::take(&mut self.recent);
         }
@@ -87,7 +89,7 @@ impl Clients {
         now: Duration,
         id: RequestId,
         ts: &Timestamp,
-        state: &ManagerState,
+        state: &ReplicaState,
     ) -> bool {
         self.held_replies.hold(id, ts, now, state)
     }
@@ -97,24 +99,27 @@ impl Clients {
     pub fn take_acknowledged(
         &mut self,
         now: Duration,
-        state: &ManagerState,
+        state: &ReplicaState,
     ) -> Vec<(Destination, Message)> {
         self.held_replies.release(state, |since| now < *since + QUERY_TIMEOUT)
     }
 
     /// Drops queries and ordered updates that have been blocked for too long. Clients can disappear or claim
     /// false dependencies, and their requests would use up the limits.
-    pub fn expire_blocked(&mut self, cx: &mut Context) {
+    pub fn expire_blocked(&mut self, cx: &mut HostParts) {
         let now = cx.now;
         if now < self.check_at {
             return;
         }
+
         let mut blocked: BTreeSet<_> = cx.machine.state().causal.waiting.keys().copied().collect();
-        blocked.extend(cx.machine.manager().stalled_requests(cx.machine.state()));
+        blocked.extend(cx.machine.node().stalled_requests(cx.machine.state()));
         let expired: Vec<_> = blocked.extract_if(.., |id| self.blocked.contains(id)).collect();
         if !expired.is_empty() {
+            debug!(ids = ?expired, "blocked requests timed out");
             cx.machine.give_up(&expired, &mut cx.observer);
         }
+
         self.blocked = blocked;
         self.check_at = now + QUERY_TIMEOUT;
     }
@@ -142,15 +147,20 @@ mod tests {
         let at = |n: u64| address(u16::try_from(n % 65_536).unwrap()).into();
         let mut clients = Clients::new(ReplicaId(0), 1, Duration::ZERO);
         let half = (CLIENTS_MAX / 2) as u64;
+
         for n in 0..3 * half {
             clients.set_address(ClientId(n), at(n), 1);
             // An active client is never evicted, and its latest address counts.
             clients.set_address(ClientId(u64::MAX), at(n), 1);
             assert_eq!(clients.route(ClientId(u64::MAX)), Some((at(n), 1)));
         }
+
         let remembered = |n: &u64| clients.route(ClientId(*n)).is_some();
         let count = (0..3 * half).filter(remembered).count();
-        assert!((2 * half + 1..3 * half).all(|n| remembered(&n)), "of the last half, all");
+        assert!(
+            (2 * half + 1..3 * half).all(|n| remembered(&n)),
+            "the most recent half is never evicted"
+        );
         assert!(count < CLIENTS_MAX, "{count}");
     }
 
@@ -160,7 +170,7 @@ mod tests {
         let mut clients = Clients::new(ReplicaId(0), 2, Duration::ZERO);
         parts.record(update(1, 0));
         let mut state = parts.machine.state().clone();
-        let ts = state.replica.replica_ts().clone();
+        let ts = state.durable.replica_ts().clone();
 
         assert!(clients.hold_reply(Duration::ZERO, update(1, 0).id, &ts, &state));
         assert_eq!(clients.take_acknowledged(Duration::ZERO, &state), []);

@@ -1,61 +1,66 @@
-//! The settings of a host, and how they follow from a configuration file.
+//! The settings of a host, and how they follow from a config file.
 
 use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX};
 use crate::{
     config::{Config, ReplicaConfig, advertise_problem},
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     storage::Background,
     wire::Codec,
 };
-use chinwag_proto::{Group, KeyId, ReplicaId, ReplicaManager};
+use chinwag_proto::{Configuration, KeyId, ReplicaId, ReplicaNode};
 use std::time::Duration;
 
-/// How long a replica takes no updates after its start: some round trips on any network.
+/// How long a starting replica waits for its peers to report that it has lost data, before it accepts updates
+/// without their answers.
 pub const START_GRACE: Duration = Duration::from_millis(300);
 
 /// Everything that [`Host::open`](super::Host::open) needs besides the storage. No setting changes later.
 #[derive(Clone, Debug)]
 pub struct HostConfig {
-    /// The constants of the protocol. Its members count only while the storage has no group record.
-    pub manager: ReplicaManager,
+    /// The constants of the protocol. Their membership is used only until the storage has a cluster
+    /// configuration.
+    pub node: ReplicaNode,
     /// The encoding of messages. Peers count as supporting its version until they say otherwise.
     pub codec: Codec,
     /// How often each peer is considered for gossip.
     pub gossip_interval: Duration,
-    /// The time between two comparisons of values that a member begins. With `None`, it begins none.
+    /// The time between the audits in which members compare their values. With `None`, this member starts no
+    /// regular audits.
     pub audit_interval: Option<Duration>,
-    /// How long the replica refuses updates after a start, so that peers can report lost data.
-    /// Zero disables these questions, and the digests in gossip.
+    /// How long the replica accepts no updates after a start, so that peers can report that it has lost data.
+    /// Zero disables this handshake, and also the digests in gossip.
     pub grace: Duration,
-    /// The address at which others reach this member. It asks for a group record that has it.
+    /// The address at which others reach this member. If the cluster configuration lists another one, the
+    /// member requests a reconfiguration.
     pub address: Option<String>,
     /// The key of this replica, if it has one of its own.
     pub key: Option<KeyId>,
-    /// Whether the replica trims its log and ends periods.
+    /// Whether the replica limits the growth of its log and its executed operation table. See `retention.rs`.
     pub has_retention: bool,
     /// A random number, with which peers tell this process from another one with a copy of its directory.
     pub process_id: u16,
-    /// The size of the batches after which a checkpoint begins, in bytes.
+    /// How much the journal must grow before its size triggers a checkpoint, in bytes.
     pub checkpoint_bytes_min: usize,
-    /// Where backups, copies and digests read the tables.
+    /// Whether snapshots, backups and digests read the tables inline or on background threads.
     pub background: Background,
-    /// The memory for the latest records, which a member keeps for its readers, in bytes.
+    /// How much memory a member uses to keep recent records for its read replicas, in bytes.
     pub recent_bytes_max: usize,
-    /// The member that a reader polls first.
+    /// The member that a read replica polls first.
     pub first_source: ReplicaId,
-    /// The members that a reader polls until its own data name later ones. `None`: those of `manager`.
-    pub first_group: Option<Group>,
-    /// `Some` if a reader wants to become a member.
+    /// The cluster configuration that a read replica uses until its data contain a newer one. With `None`, it
+    /// uses the membership in `node`.
+    pub first_configuration: Option<Configuration>,
+    /// The request to join, if this read replica wants to become a member.
     pub applicant: Option<Applicant>,
-    /// The text of a configuration file with the settings that all processes of the cluster share.
+    /// The text of a config file with the settings that all processes of the cluster share.
     pub description: String,
 }
 
 impl HostConfig {
-    /// Returns the defaults, on which [`HostConfig::of`] builds. They have no audits or retention.
-    pub fn new(manager: ReplicaManager, codec: Codec) -> Self {
+    /// Returns the defaults, on which [`HostConfig::from_config`] builds. Audits and retention are off.
+    pub fn new(manager: ReplicaNode, codec: Codec) -> Self {
         Self {
-            manager,
+            node: manager,
             codec,
             gossip_interval: Duration::from_millis(100),
             audit_interval: None,
@@ -68,19 +73,19 @@ impl HostConfig {
             background: Background::Inline,
             recent_bytes_max: RECENT_BYTES_MAX,
             first_source: ReplicaId(0),
-            first_group: None,
+            first_configuration: None,
             applicant: None,
             description: String::new(),
         }
     }
 
-    /// Returns the settings of the replica that a configuration file describes. Each process needs another
+    /// Returns the settings of the replica that a config file describes. Each process needs another
     /// random `process_id`.
     ///
     /// # Panics
     ///
-    /// If the configuration has no section `[replica]`.
-    pub fn of(config: &Config, service: &'static ServiceTable, process_id: u16) -> Self {
+    /// If the config file has no section `[replica]`.
+    pub fn from_config(config: &Config, service: &'static ServiceVTable, process_id: u16) -> Self {
         let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
         Self {
             gossip_interval: Duration::from_millis(replica.gossip_interval_ms),
@@ -93,22 +98,23 @@ impl HostConfig {
             has_retention: true,
             process_id,
             first_source: config.followed_member().unwrap_or(ReplicaId(0)),
-            first_group: config.group.clone(),
+            first_configuration: config.configuration.clone(),
             description: toml::to_string(&config.shared()).expect("it has only text and numbers"),
-            ..Self::new(replica_manager(config, replica), config.codec(service))
+            ..Self::new(replica_node(config, replica), config.codec(service))
         }
     }
 }
 
-/// Returns the protocol's settings for the replica that a configuration describes.
-pub fn replica_manager(config: &Config, replica: &ReplicaConfig) -> ReplicaManager {
-    let mut manager = ReplicaManager::new(ReplicaId(replica.id), config.membership());
-    manager.addresses = config.replicas.clone();
-    manager.batch = replica.gossip_batch;
-    manager.settings = replica.shared_settings();
-    if let Some(first) = &config.group {
-        manager.addresses = first.entries.iter().map(|member| member.address.clone()).collect();
-        manager.settings = first.settings.clone();
+/// Returns the protocol's settings for the replica that a config file describes.
+pub fn replica_node(config: &Config, replica: &ReplicaConfig) -> ReplicaNode {
+    let mut node = ReplicaNode::new(ReplicaId(replica.id), config.membership());
+    node.addresses = config.replicas.clone();
+    node.batch = replica.gossip_batch;
+    node.settings = replica.shared_settings();
+
+    if let Some(first) = &config.configuration {
+        node.addresses = first.entries.iter().map(|member| member.address.clone()).collect();
+        node.settings = first.settings.clone();
     }
-    manager
+    node
 }

@@ -1,10 +1,11 @@
-//! The parts of a host that most other parts need. `mod.rs` passes them on as one value.
+//! Bundles the parts of a host that most other parts need, so that they can be passed as one argument.
 
 use super::{journal::Journal, observer::Observers, outbox::Outbox, state_machine::StateMachine};
 use std::time::Duration;
 
-/// The time, the replica, and the three destinations of its effects.
-pub(super) struct Context {
+/// The current time, the protocol's state, and the destinations of a step's effects: the journal for changes,
+/// the outbox for messages, and the observers for events.
+pub(super) struct HostParts {
     /// The time of the input or the commit that the host is handling.
     pub now: Duration,
     pub machine: StateMachine,

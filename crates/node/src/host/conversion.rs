@@ -1,48 +1,52 @@
-//! Changes the identity of a storage that no host has open: its version of the service, or its member.
+//! Converts the storage of a stopped replica: to a new version of the service, or from a read replica's
+//! storage to a member's. Both change the [`Identity`] that says whom the stored data belong to.
 
 use crate::{
     host::HostError,
-    protocol::{Replica, ServiceTable},
+    protocol::{DurableState, ServiceVTable},
     storage::{
         Checkpoint, Disk, FileStorage, Identity, Storage, background::catch_panic,
         migration::recover_from,
     },
 };
-use chinwag_proto::{MemberName, ReplicaManager};
+use chinwag_proto::{MemberName, ReplicaNode};
 
-/// Migrates a storage on any disk: the storage of `manager` becomes that of `next`. Returns the disk.
+/// Migrates the stored data to the version of the service in `next`, and returns the disk.
 pub fn migrate_in<D: Disk>(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     storage: FileStorage<D>,
-    manager: &ReplicaManager,
+    node: &ReplicaNode,
     next: &Identity,
 ) -> Result<D, HostError> {
-    rewrite(service, storage, manager, next, |_| {})
+    rewrite(service, storage, node, next, |_| {})
 }
 
-/// Turns the storage of a reader into that of the member in [`HostError::Joined`], whose identity is `next`.
-/// Returns the disk.
+/// Converts a read replica's storage for the member `name` that it has become, as reported by
+/// [`HostError::Joined`]. `next` is that member's identity. Returns the disk.
 pub fn promote_in<D: Disk>(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     storage: FileStorage<D>,
-    reader: &ReplicaManager,
+    read_replica: &ReplicaNode,
     name: MemberName,
     next: &Identity,
 ) -> Result<D, HostError> {
-    rewrite(service, storage, reader, next, |replica| reader.promote(replica, name))
+    rewrite(service, storage, read_replica, next, |replica| read_replica.promote(replica, name))
 }
 
-/// Recovers the replica of `manager`, changes it, and stores it together with its next identity.
+/// Recovers the stored state, applies `change` to it, and writes it back under the identity `next`.
+///
+/// Fails if the state cannot be read, migrated or written.
 pub fn rewrite<D: Disk>(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     mut storage: FileStorage<D>,
-    manager: &ReplicaManager,
+    node: &ReplicaNode,
     next: &Identity,
-    change: impl FnOnce(&mut Replica),
+    change: impl FnOnce(&mut DurableState),
 ) -> Result<D, HostError> {
     let saved = storage.load()?;
-    let mut replica = recover_from(service, storage.types(), manager, &saved)?;
+    let mut replica = recover_from(service, storage.types(), node, &saved)?;
     service.scope(|| change(&mut replica));
-    let checkpoint = catch_panic(|| Ok(Checkpoint::of(&mut replica)?))?;
+
+    let checkpoint = catch_panic(|| Ok(Checkpoint::new(&mut replica)?))?;
     Ok(storage.change_identity(next, checkpoint)?)
 }

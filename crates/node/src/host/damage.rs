@@ -1,44 +1,50 @@
-//! The reaction to damage that the storage cannot repair: the replica takes a copy of a peer.
+//! Recovers from corruption that the storage cannot repair, by fetching a snapshot from a peer.
 //!
-//! If only a query or work in the background has met the damage, the replica keeps serving until then. If a
-//! change has, the state in memory is useless. The replica then waits with its
-//! [summary](chinwag_proto::Replica::summary), as if it were absent.
+//! If a query or a background task found the corruption, the replica keeps serving until the snapshot
+//! arrives. If it was found in the middle of a change, the state in memory is unusable. The replica then
+//! stops serving, and keeps only its [summary](chinwag_proto::DurableState::summary): its timestamps,
+//! configuration and acceptor state, which ensure that it never reuses a record number or forgets a vote.
 
-use super::{Context, Host, HostError, Role, journal::Journal};
+use super::{Host, HostError, HostParts, Role, journal::Journal};
 use crate::{
-    protocol::{Replica, ServiceTable},
+    protocol::{DurableState, ServiceVTable},
     storage::{StorageError, catch_read_failure, recovery::replay_summary},
 };
-use chinwag_proto::ReplicaManager;
+use chinwag_proto::ReplicaNode;
 use tracing::error;
 
-/// Runs an entry point of a host in the scope of its service. A row that cannot be read becomes an error.
+/// Calls `run` with `service` set as the thread's current service, which type-erased values need. If `run`
+/// meets an unreadable row, this returns an error.
 pub(super) fn guard<T>(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     run: impl FnOnce() -> Result<T, HostError>,
 ) -> Result<T, HostError> {
     service.scope(|| catch_read_failure(run))?
 }
 
-/// Returns the summary of a replica that has failed with this error, and a description of the damage.
-/// Errors: it is no damage, the votes may be lost too, or no peer could give a copy.
+/// Recovers the summary of a replica that has failed with `error`, and returns it with a description of the
+/// damage.
+///
+/// Returns `error` itself if it is not caused by corruption, if the acceptor state may be lost too, or if
+/// there is no peer that could send a snapshot.
 pub(super) fn summary_after(
     error: HostError,
-    service: &'static ServiceTable,
-    manager: &ReplicaManager,
+    service: &'static ServiceVTable,
+    node: &ReplicaNode,
     journal: &mut Journal,
-) -> Result<(Replica, String), HostError> {
+) -> Result<(DurableState, String), HostError> {
     let is_damage = match &error {
         HostError::Storage(StorageError::Corrupt { .. }) => true,
-        // A row is also unreadable if the service cannot decode it.
+        // Ask the storage too, because an intact row is also unreadable if the service cannot decode it.
         HostError::Storage(StorageError::Unreadable(failure)) => {
             !failure.is_transient && journal.damage()?.is_some()
         }
         _ => false,
     };
+
     if is_damage && let Some(saved) = journal.load_remains()? {
-        let summary = replay_summary(service, manager, &saved)?;
-        if manager.members(&summary).members().any(|peer| peer != manager.id) {
+        let summary = replay_summary(service, node, &saved)?;
+        if node.members(&summary).members().any(|peer| peer != node.id) {
             return Ok((summary, error.to_string()));
         }
     }
@@ -46,7 +52,8 @@ pub(super) fn summary_after(
 }
 
 impl Host {
-    /// Does [`guard`], but continues with the summary after damage. To the protocol, this is a crash.
+    /// Calls `run` under [`guard`]. If it meets corruption, the replica falls back to its summary instead of
+    /// stopping. To the protocol, this is a crash.
     pub(super) fn surviving_damage<T: Default>(
         &mut self,
         run: impl FnOnce(&mut Self) -> Result<T, HostError>,
@@ -62,35 +69,38 @@ impl Host {
 
     fn continue_with_summary(&mut self, error: HostError) -> Result<(), HostError> {
         let service = self.service();
-        let Context { now, machine, journal, outbox, observer } = &mut self.cx;
+        let HostParts { now, machine, journal, outbox, observer } = &mut self.cx;
         journal.damage()?;
-        // The queued changes are those of complete steps, which the other parts have seen.
+        // Keep the queued changes: they come from completed steps, and other parts have already acted on
+        // them.
         journal.write(*now, observer)?;
-        let (summary, damage) = summary_after(error, service, machine.manager(), journal)?;
+        let (summary, damage) = summary_after(error, service, machine.node(), journal)?;
+
         machine.restart(summary);
         outbox.messages_mut().clear();
         self.installer.give_up(*now);
         self.timers.cancel_all();
         self.lifecycle.on_data_lost();
-        self.follow_group(false);
+        self.adopt_configuration(false);
         self.on_damage(damage);
         Ok(())
     }
 
-    /// Looks for problems that other threads have met, and begins the copy of a damaged member.
+    /// Checks for storage errors that other threads have met. A damaged member starts to fetch a snapshot.
     pub(super) fn check_storage(&mut self) -> Result<(), HostError> {
         if let Some(damage) = self.cx.journal.damage()?
             && self.damage.is_none()
         {
             self.on_damage(damage.to_string());
         }
+
         if self.damage.is_none() {
             self.snapshots.on_intact();
         } else if self.role.is_member() {
             let now = self.cx.now;
-            let manager = self.cx.machine.manager();
-            let mut peers: Vec<_> = manager.membership.members().collect();
-            peers.retain(|peer| *peer != manager.id && self.peers.answers(*peer, now));
+            let node = self.cx.machine.node();
+            let mut peers: Vec<_> = node.membership.members().collect();
+            peers.retain(|peer| *peer != node.id && self.peers.is_responsive(*peer, now));
             self.installer.on_damage(now, &peers);
         }
         Ok(())
@@ -99,8 +109,8 @@ impl Host {
     pub(super) fn on_damage(&mut self, damage: String) {
         error!("{:?}: {damage}", self.cx.machine.name());
         self.damage = Some(damage);
-        if let Role::Reader(reader) = &mut self.role {
-            reader.following.on_damage(&mut self.cx, &mut self.installer);
+        if let Role::ReadReplica(read_replica) = &mut self.role {
+            read_replica.following.on_damage(&mut self.cx, &mut self.installer);
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Holds updates and gossip while the changes in memory wait for a slow checkpoint. To the protocol, they are
-//! delayed in the network.
+//! Applies backpressure when checkpoints cannot keep up: incoming updates and gossip are queued here, because
+//! handling them would pile up more changed rows in memory. To the protocol, they are delayed in the network.
 
 use crate::transport::Address;
 use std::collections::VecDeque;
 
-/// Maximum size of the held messages in bytes, apart from the last one. Further messages count as lost.
+/// Once the held messages have reached this size in bytes, further messages are dropped.
 const DEFERRED_BYTES_MAX: usize = 32 << 20;
 
 /// The memory of a held message besides its content, in bytes.

@@ -4,7 +4,9 @@ use crate::{storage::StorageError, wire::StateError};
 use chinwag_proto::{MemberName, ReplicaId};
 use std::{fmt, net::SocketAddr};
 
-/// Why a host stops. Nothing was sent that is not durable.
+/// The reason why a host has stopped. No message that it has sent depends on a change that is not durable.
+///
+/// [`HostError::Left`] and [`HostError::Joined`] are planned exits, and all other variants are failures.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
     /// The storage failed.
@@ -13,37 +15,40 @@ pub enum HostError {
     /// The replica cannot be encoded, decoded or replayed.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The service has the compact encoding, but its schema is opaque at this place.
+    /// The service uses the compact encoding, but the structure of the named part of its types is unknown.
     #[error(
         "the structure of `{0}` is unknown, so the compact encoding could misread it. Remove \
          `Service::ENCODING` to use the self-describing encoding"
     )]
     OpaqueType(String),
     /// This member has left the cluster, as an operator has asked. The other members have all of its updates.
-    #[error("this replica has left its cluster. Its data directory is of no use any more")]
+    #[error("this replica has left its cluster. Its data directory is no longer needed")]
     Left,
     /// A peer says that this replica was removed as lost.
     #[error(
-        "this replica was removed as lost, as {peer:?} says, and must not serve. `chinwag dump` shows the \
-         updates in its data directory. To make it a member again, start it with --join and an empty \
+        "this replica was removed as lost, according to {peer:?}, and must not serve. `chinwag dump` shows \
+         the updates in its data directory. To make it a member again, start it with --join and an empty \
          directory"
     )]
     Removed {
         /// The peer.
         peer: MemberName,
     },
-    /// This reader is now the member with this name. It must start again as that member.
+    /// This read replica has joined the cluster under the given name, and must restart as a member.
     #[error("this replica has joined its cluster as {0}, and must start again")]
     Joined(MemberName),
     /// The cluster has revoked the key of this replica.
-    #[error("the key of this replica is revoked. Make one with a new name by `chinwag keys issue`")]
-    KeyRevoked,
-    /// This other member has the key of this replica.
     #[error(
-        "this key belongs to {0}, and ends with it. Make one with a new name by `chinwag keys issue`"
+        "the key of this replica is revoked. Use `chinwag keys issue` to create one with a new name"
+    )]
+    KeyRevoked,
+    /// The key of this replica belongs to the named other member.
+    #[error(
+        "this key belongs to {0}, and is revoked when that member is removed. Use `chinwag keys \
+         issue` to create one with a new name"
     )]
     KeyInUse(MemberName),
-    /// No majority of the members has reached the address of a new replica.
+    /// A joining replica could not be reached at its address by a quorum of the members.
     #[error(
         "the members {by:?} do not reach this replica at {address}, so it has not joined. Check that they \
          run and can resolve this address, and correct --listen or --advertise"
@@ -73,26 +78,27 @@ pub enum HostError {
     /// A peer has other updates of this replica under the same numbers: this replica, or a copy of it, has
     /// accepted updates with an old copy of the data directory.
     #[error(
-        "state was lost: {peer:?} has other updates of this replica under the same numbers, because \
-         an old copy of the data directory has served. Keep this directory: `chinwag dump` shows its \
-         updates. Put back the newest copy; if there is none, run \
-         `chinwag remove` for this member, and let it --join with an empty directory"
+        "state was lost: {peer:?} has other updates of this replica under the same numbers, because this \
+         replica has run with an old copy of its data directory. Keep this directory: `chinwag dump` shows \
+         its updates. Put back the newest copy; if there is none, run `chinwag remove` for this member, and \
+         let it --join with an empty directory"
     )]
     NumbersReused {
         /// The peer.
         peer: MemberName,
     },
-    /// The cluster continues in a later timeline, without this replica.
+    /// The cluster was restored from a backup, and continues in a new timeline without this replica.
     #[error(
-        "the cluster was restored at {address}, and this member of the earlier timeline hears no majority. \
-         Keep its data directory, which can have further updates: `chinwag dump` shows them. Start it with \
-         an empty directory and --join {address}. If the restore was a mistake, stop that replica instead"
+        "the cluster was restored at {address}, and this member of the earlier timeline cannot reach a \
+         quorum. Keep its data directory, which may have further updates: `chinwag dump` shows them. Start \
+         it with an empty directory and --join {address}. If the restore was a mistake, stop that replica \
+         instead"
     )]
     Superseded {
         /// The address of a present member.
         address: String,
     },
-    /// This reader has updates that its cluster has given up, and a new copy would destroy them.
+    /// This read replica has updates that its cluster has lost, and installing a snapshot would destroy them.
     #[error(
         "this replica has updates that its cluster has lost in a restore or with a removed member, so it \
          keeps its data directory. `chinwag dump` shows them. To continue, start it with an empty directory"
@@ -109,7 +115,7 @@ pub enum HostError {
         peer: MemberName,
     },
     /// Another process serves as this replica, usually with a copy of its data directory.
-    #[error(fmt = second_process)]
+    #[error(fmt = fmt_second_process)]
     SecondProcess {
         /// The peer that receives messages from both processes.
         peer: MemberName,
@@ -136,7 +142,7 @@ impl From<StorageError> for HostError {
     }
 }
 
-fn second_process(
+fn fmt_second_process(
     peer: &MemberName,
     other: &Option<SocketAddr>,
     f: &mut fmt::Formatter<'_>,

@@ -1,7 +1,9 @@
-//! When a member removes overdue values, and which clocks it compares for that. The protocol decides which
-//! time to trust, and makes the update.
+//! Schedules the *sweeps* in which a member removes *overdue* values, whose time to live has passed.
+//!
+//! A wrong clock could remove values too early, so the member also tracks the clocks of its peers. The
+//! protocol decides which time to trust, and makes the update that removes the values.
 
-use super::{context::Context, peers::Peers};
+use super::{context::HostParts, peers::Peers};
 use crate::{transport::TimeOfDay, wire::ClockReading};
 use chinwag_proto::{CLOCK_TOLERANCE_MS, ReplicaId, TrustedTime};
 use std::{collections::BTreeMap, time::Duration};
@@ -9,16 +11,18 @@ use std::{collections::BTreeMap, time::Duration};
 /// How often a member looks for overdue values. Each removal costs a write to the journal.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The pause between the removals of a backlog, in which clients have their turn.
+/// The pause between sweeps while overdue values remain, during which clients are served.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
-/// How much longer each further member waits, beside a round trip, so that usually only one removes a value.
+/// A member delays its removals by this time plus a round trip for each reachable member with a lower id, so
+/// that usually only one member removes a value.
 const STAGGER: Duration = Duration::from_millis(400);
 
-/// How long a member that starts waits for the clock of a peer, before it trusts its own one.
+/// How long a starting member waits for a peer's clock reading before it trusts its own clock alone.
 const COMPARISON_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long clients wait at most for the removal of the values that became overdue during a stop.
+/// The longest time for which a starting member ignores clients, while it removes the values that expired
+/// when it was down.
 const FIRST_SWEEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The clocks that a member knows, and the schedule of its removals.
@@ -30,7 +34,7 @@ pub(super) struct Expiry {
     started_at: Duration,
     sweep_at: Duration,
     has_backlog: bool,
-    /// Whether the member has been without overdue values at some time since its start.
+    /// True once a sweep since the start has left no overdue values.
     has_swept: bool,
 }
 
@@ -41,7 +45,7 @@ impl Expiry {
         }
     }
 
-    /// Returns the reading of the own clock for the reply to a heartbeat.
+    /// Reads this member's clock, for the reply to a heartbeat.
     pub fn reading(&self, now: Duration, asked_at: Duration) -> Option<ClockReading> {
         Some(ClockReading { asked_at, time_ms: self.own_clock?.at(now) })
     }
@@ -55,36 +59,39 @@ impl Expiry {
         }
     }
 
-    /// Returns the time that follows from the own clock and from those of the members that answer.
-    pub fn time(&self, cx: &Context, peers: &Peers) -> Option<TrustedTime> {
+    /// Returns the time to trust, given this member's clock and those of the reachable peers.
+    pub fn time(&self, cx: &HostParts, peers: &Peers) -> Option<TrustedTime> {
         let own_ms = self.own_clock?.at(cx.now);
-        let clocks = answering(cx, peers).filter_map(|peer| self.peer_clocks.get(&peer));
+        let clocks = reachable_peers(cx, peers).filter_map(|peer| self.peer_clocks.get(&peer));
         let peers_ms: Vec<_> = clocks.map(|clock| clock.at(cx.now)).collect();
-        Some(cx.machine.manager().trusted_time(own_ms, &peers_ms))
+        Some(cx.machine.node().trusted_time(own_ms, &peers_ms))
     }
 
     /// Returns whether the member has just started, and a peer may still contradict its clock.
-    pub fn awaits_comparison(&self, cx: &Context) -> bool {
+    pub fn awaits_comparison(&self, cx: &HostParts) -> bool {
         self.peer_clocks.is_empty()
-            && cx.machine.manager().membership.members().count() > 1
+            && cx.machine.node().membership.members().count() > 1
             && cx.now < self.started_at + COMPARISON_TIMEOUT
     }
 
-    /// Returns the latest deadline that this member should act on, if it is time to look for overdue values.
-    pub fn begin_sweep(&mut self, cx: &Context, peers: &Peers) -> Option<u64> {
+    /// Begins a sweep if one is due, and returns its cutoff in milliseconds since 1970. This member should
+    /// remove the values that have expired by then.
+    pub fn begin_sweep(&mut self, cx: &HostParts, peers: &Peers) -> Option<u64> {
         if cx.now < self.sweep_at {
             return None;
         }
+
         self.has_backlog = false;
         self.sweep_at =
             cx.now + if self.delays_clients(cx.now) { BACKLOG_PAUSE } else { SWEEP_INTERVAL };
 
-        // The time of an update is rounded down.
+        // Wait one more millisecond, because the time of an update is rounded down.
         let mut delay = Duration::from_millis(1);
-        for _ in answering(cx, peers).filter(|peer| *peer < cx.machine.manager().id) {
+        for _ in reachable_peers(cx, peers).filter(|peer| *peer < cx.machine.node().id) {
             delay += STAGGER + peers.longest_round_trip();
         }
-        Some(self.time(cx, peers)?.earliest_ms.saturating_sub(delay.as_millis().try_into().ok()?))
+        let delay_ms: u64 = delay.as_millis().try_into().ok()?;
+        Some(self.time(cx, peers)?.earliest_ms.saturating_sub(delay_ms))
     }
 
     /// Notes that a removal has left overdue values.
@@ -98,7 +105,8 @@ impl Expiry {
         self.has_swept = true;
     }
 
-    /// Returns whether clients must wait, because they could get values whose time has passed during a stop.
+    /// Returns whether clients must wait, because they could read values that expired while the member was
+    /// down.
     pub fn delays_clients(&self, now: Duration) -> bool {
         self.own_clock.is_some() && !self.has_swept && now < self.started_at + FIRST_SWEEP_TIMEOUT
     }
@@ -109,8 +117,8 @@ impl Expiry {
     }
 }
 
-/// Returns the other members whose contact is not lost.
-fn answering(cx: &Context, peers: &Peers) -> impl Iterator<Item = ReplicaId> {
-    let manager = cx.machine.manager();
-    manager.membership.members().filter(|peer| *peer != manager.id && peers.answers(*peer, cx.now))
+/// Returns the other members that this one is in contact with.
+fn reachable_peers(cx: &HostParts, peers: &Peers) -> impl Iterator<Item = ReplicaId> {
+    let node = cx.machine.node();
+    node.membership.members().filter(|peer| *peer != node.id && peers.is_responsive(*peer, cx.now))
 }

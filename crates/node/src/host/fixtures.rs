@@ -1,30 +1,34 @@
-//! The values and the neighbouring parts that the tests of a part need.
+//! Shared fixtures for the unit tests of the host's parts: a cluster of two replicas that runs a counter.
 
 use super::{
-    Context, Envelope, HostConfig, journal::Journal, observer::Observers, outbox::Outbox,
-    state_machine::StateMachine, status::Statistics,
+    Envelope, HostConfig, HostParts,
+    journal::Journal,
+    observer::Observers,
+    outbox::Outbox,
+    state_machine::{StateMachine, StepLimits},
+    status::Statistics,
 };
 use crate::{
     protocol::{
-        Change, Effects, ErasedOp, ErasedQuery, Input, LogRecord, Message, ServiceTable, Update,
+        Change, Effects, ErasedOp, ErasedQuery, Input, LogRecord, Message, ServiceVTable, Update,
     },
-    storage::{Checkpoint, MemoryStorage, Saved, Storage, StorageError},
+    storage::{Checkpoint, MemoryStorage, SavedState, Storage, StorageError},
     transport::Address,
     wire::{ClusterId, Codec, Header, Packet, payload::Kind},
 };
 use chinwag_proto::{
-    ClientId, Membership, ReplicaId, ReplicaManager, RequestId, Rows, Sender, Serial,
+    ClientId, Membership, ReplicaId, ReplicaNode, RequestId, Rows, Sender, Serial,
 };
 use chinwag_services::{Counter, Store, StoreOp};
 use std::{any::Any, net::SocketAddr, sync::Arc, time::Duration};
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const SECOND: Duration = Duration::from_secs(1);
-pub const MEMBERS: Membership = Membership::of(2);
+pub const MEMBERS: Membership = Membership::new(2);
 pub const PEER: ReplicaId = ReplicaId(1);
 
-pub const COUNTER: &ServiceTable = ServiceTable::of::<Counter>();
-pub const STORE: &ServiceTable = ServiceTable::of::<Store>();
+pub const COUNTER: &ServiceVTable = ServiceVTable::for_service::<Counter>();
+pub const STORE: &ServiceVTable = ServiceVTable::for_service::<Store>();
 
 /// Returns the operation that adds this amount to the counter.
 pub fn add(amount: i64) -> ErasedOp {
@@ -45,20 +49,20 @@ pub fn config() -> HostConfig {
     HostConfig {
         grace: Duration::ZERO,
         ..HostConfig::new(
-            ReplicaManager::new(ReplicaId(0), MEMBERS),
+            ReplicaNode::new(ReplicaId(0), MEMBERS),
             Codec::new(ClusterId(7), MEMBERS, COUNTER),
         )
     }
 }
 
 /// Returns the first update of a client, which depends on this number of the peer's updates.
-pub fn update(client: u64, of_peer: u64) -> Update {
+pub fn update(client: u64, peer_updates: u64) -> Update {
     let id = RequestId { client: ClientId(client), serial: Serial::default() };
     Update {
         id,
         period: 0,
         acknowledged: id.serial,
-        prev: MEMBERS.zero().with(PEER, of_peer),
+        prev: MEMBERS.zero().with(PEER, peer_updates),
         op: add(1),
         time_ms: 0,
     }
@@ -97,7 +101,7 @@ pub struct TestStorage {
 }
 
 impl Storage for TestStorage {
-    fn load(&mut self) -> Result<Saved, StorageError> {
+    fn load(&mut self) -> Result<SavedState, StorageError> {
         self.memory.load()
     }
 
@@ -124,16 +128,16 @@ impl Storage for TestStorage {
 }
 
 /// The parts on which most other parts depend, for an empty replica.
-pub(super) type Parts = Context;
+pub(super) type Parts = HostParts;
 
 impl Parts {
     pub fn new(config: &HostConfig) -> Self {
-        let statistics = Statistics::new(config.manager.id);
+        let statistics = Statistics::new(config.node.id);
         let mut observer = Observers { statistics, outside: Box::new(()) };
         let journal = Journal::new(Box::new(TestStorage::default()), config, Duration::ZERO);
         let replica =
-            crate::protocol::empty_replica(COUNTER, config.manager.membership.replicas.into());
-        let (machine, _) = StateMachine::start(config.manager.clone(), replica, &mut observer);
+            crate::protocol::empty_replica(COUNTER, config.node.membership.replicas.into());
+        let (machine, _) = StateMachine::start(config.node.clone(), replica, &mut observer);
         Self { now: Duration::ZERO, machine, journal, outbox: Outbox::new(config, 0), observer }
     }
 
@@ -145,7 +149,9 @@ impl Parts {
     pub fn step(&mut self, sender: Sender, message: Message) {
         let mut fx = Effects::default();
         let input = Input::Message(sender, message);
-        COUNTER.scope(|| self.machine.step(input, &mut fx, &mut self.observer)).unwrap();
+        let limits =
+            StepLimits { window: None, discard_records_max: usize::MAX, holds_proposals: false };
+        COUNTER.scope(|| self.machine.step(input, limits, &mut fx, &mut self.observer)).unwrap();
         self.journal.queue(&mut fx.journal);
     }
 

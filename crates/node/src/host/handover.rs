@@ -1,26 +1,28 @@
-//! The clean stop of a replica. It takes no more updates, finishes its votes, and sends gossip until its
-//! peers have all of its records. Otherwise, sessions that have seen these records could continue nowhere.
+//! The graceful shutdown of a replica. It accepts no more updates, finishes its consensus rounds, and gossips
+//! until its peers have all of its records. Otherwise, a session that has seen one of these records would
+//! block at every other replica.
 //!
 //! To the protocol, this is early gossip and then a crash. So the time limits here affect no guarantee.
 
-use super::{Context, lifecycle::Lifecycle, peers::Peers, timers::Timers};
+use super::{HostParts, lifecycle::Lifecycle, peers::Peers, timers::Timers};
 use crate::wire::Packet;
 use chinwag_proto::{Timer, Timestamp};
 use std::time::Duration;
-use tracing::warn;
+use tracing::{debug, warn};
 
-/// How long a replica hands over at most.
+/// The longest time that a replica spends on handing its records over before it shuts down.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often the replica sends gossip, and asks for the confirmation.
+/// How often the replica retransmits gossip, and asks its peers to confirm it.
 const ASK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The progress of a clean stop.
+/// The progress of a graceful shutdown.
 #[derive(Debug)]
 pub(super) struct Handover {
     began_at: Duration,
     ask_at: Duration,
-    /// The records that the peers must confirm, once no vote is open. Later ones come from a peer.
+    /// The records that the peers must confirm. This is fixed once no ordered update is waiting here, or no
+    /// quorum is reachable. Any later record comes from a peer, so it needs no handover.
     target: Option<Timestamp>,
     is_finished: bool,
 }
@@ -38,10 +40,10 @@ impl Handover {
         (!self.is_finished).then_some(self.ask_at)
     }
 
-    /// Asks the peers that lack records, or finishes.
+    /// Gossips to the peers that have not confirmed all records. Finishes if all have, or after the timeout.
     pub fn advance(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         peers: &mut Peers,
         timers: &mut Timers,
         lifecycle: &Lifecycle,
@@ -51,11 +53,11 @@ impl Handover {
         }
 
         let now = cx.now;
-        let replica_ts = cx.machine.replica().replica_ts();
+        let replica_ts = cx.machine.durable().replica_ts();
         let reachable = peers.reachable_in_handover(now, self.began_at, lifecycle);
-        let members = cx.machine.manager().membership.members().count();
-        let can_vote = 2 * (reachable.len() + 1) > members;
-        if cx.machine.state().sequencer.requests.is_empty() || !can_vote {
+        let members = cx.machine.node().membership.members().count();
+        let has_quorum = 2 * (reachable.len() + 1) > members;
+        if cx.machine.state().consensus.requests.is_empty() || !has_quorum {
             self.target.get_or_insert_with(|| replica_ts.clone());
         }
 
@@ -74,6 +76,7 @@ impl Handover {
         }
 
         if is_late || awaited.is_empty() || lifecycle.awaits_data() {
+            debug!(unconfirmed = ?awaited, "handover finished");
             self.is_finished = true;
             for peer in reachable {
                 cx.outbox.queue_packet(peer, Packet::Stopped);

@@ -1,51 +1,60 @@
-//! Makes the changes of a replica durable: reserves space, appends, syncs, and writes checkpoints. The layer
-//! `storage` has the files and their format.
+//! Makes the changes of a replica durable. The module `storage` has the files and their format.
+//!
+//! The journal is a write-ahead log. Each commit appends one *batch* of changes and syncs it. Disk space is
+//! reserved before a handler runs, so that a full disk causes a refusal and not a crash.
+//!
+//! A *checkpoint* replaces the batches so far. It writes the changed *rows* of the on-disk tables, and the
+//! *root*, which is all state outside the tables. Between checkpoints, the journal also gets *summaries*: the
+//! few facts that a replica needs to rejoin safely after corruption (see `damage.rs`).
 
 use super::{HostConfig, HostError, Observer};
 use crate::{
     protocol::{
-        Change, ErasedService, ManagerState, Message, Proposal, Replica, Sequencing, Update,
+        Change, ConsensusMessage, DurableState, ErasedService, Message, Proposal, ReplicaState,
+        Update,
     },
     storage::{
-        Background, CHANGE_BYTES_EXTRA, Checkpoint, Saved, Storage, StorageError, StreamWriter,
-        checkpoint::{Changes, Frozen},
+        Background, CHANGE_BYTES_EXTRA, Checkpoint, SavedState, SnapshotWriter, Storage,
+        StorageError,
+        checkpoint::{ChangeStats, FrozenChanges},
         encode_changes,
         engine::MemoryRows,
         migration::check_sound,
         snapshot::encode_summary,
     },
-    wire::{StateError, group_bytes_max},
+    wire::{StateError, configuration_bytes_max},
 };
 use chinwag_proto::{
     ClientId, Order, Phase, ReadFailure, Rows, Service, ServicePanic, encoding::DataError,
 };
 use std::{any::Any, mem, sync::Arc, time::Duration};
-use tracing::error;
+use tracing::{debug, error};
 
-/// A checkpoint begins when the batches since the last one exceed this size and that of the root, in bytes.
-/// This bounds the replay at a start.
+/// A checkpoint begins when the journal has grown by more than this many bytes, and by more than the size of
+/// the root. This bounds the time for replaying the journal at a start.
 pub const CHECKPOINT_BYTES_MIN: usize = 8 << 20;
 
-/// A checkpoint also begins after this number of changed rows, or when they had or have this size in
-/// bytes. This bounds the memory.
+/// A checkpoint also begins when this many rows have changed, because changed rows stay in memory until then.
 const CHANGED_ROWS_MAX: usize = 50_000;
+/// A checkpoint also begins when the old or the new size of the changed rows exceeds this many bytes.
 const CHANGED_BYTES_MAX: usize = 32 << 20;
 
 /// A checkpoint also begins after this time without a batch, so that removed rows free their space.
 pub const CHECKPOINT_WHEN_IDLE_FOR: Duration = Duration::from_secs(20);
 
-/// Ticks alone cause that checkpoint only from this size of their batches and rows on, in bytes.
+/// An idle replica skips its checkpoint if all new records are ticks, and their batches and rows take fewer
+/// bytes than this. A *tick* is an update with which the leader ends a timeout, such as a lease.
 const TICK_BYTES_MIN: usize = 16 << 10;
 
-/// After this time without a batch, the end of the journal is marked as at a clean stop. So the replica knows
-/// all of its votes if the journal is damaged then. The next batch needs one more sync.
+/// After this time without a batch, the end of the journal is marked as in a graceful shutdown. If the
+/// journal is corrupted later, the mark shows that no vote is missing. It costs the next batch one more sync.
 const MARK_END_AFTER: Duration = Duration::from_millis(1_500);
 
-/// The journal gets a summary when the batches since the last one have this multiple of its size. After a
-/// crash, the replica survives damage to all batches before the last summary.
+/// How many bytes of batches are written between two summaries, for each byte of a summary. After a crash,
+/// the replica survives corruption in any batch before the last summary.
 const BATCH_BYTES_PER_SUMMARY_BYTE: usize = 16;
 
-/// The size of a small summary, in bytes.
+/// When the next summary is scheduled, a summary counts as at least this many bytes.
 const SUMMARY_BYTES_MIN: usize = 256;
 
 /// After a checkpoint found no space, how long to wait before another one is tried.
@@ -62,65 +71,67 @@ const WORTH_A_CHECKPOINT_ONE_IN: usize = 8;
 /// checkpoint, so that updates are accepted and refused by turns.
 const REPORT_FULL_FOR: Duration = Duration::from_secs(60);
 
-/// A failed snapshot is tried again one second later for each this many bytes of the root and the batches,
-/// because every attempt encodes about as many.
+/// After the state could not be encoded, the backoff grows by one second for this many bytes of the root and
+/// the batches, because each attempt costs more if the state is large.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// A storage that a host can take to another thread, and give back with its type.
+/// A storage that can move to another thread with its host, and can be downcast to its concrete type.
 pub(super) trait OwnedStorage: Storage + Any + Send {}
 
 impl<D: Storage + Any + Send> OwnedStorage for D {}
 
-/// The storage of a replica, and the changes that it does not have yet.
+/// The storage of a replica, and the changes that are waiting to be written to it.
 pub(super) struct Journal {
     storage: Box<dyn OwnedStorage>,
     /// The changes of all steps since the last write.
     queued: Vec<Change>,
-    /// Bytes that the queued changes take at most.
+    /// The disk space that is reserved for the queued changes, in bytes.
     reserved: usize,
-    /// The part of these bytes that is for open proposals.
-    reserved_for_votes: usize,
-    /// The disk space for updates and for gossip. Only gossip and removals may use the reserve.
+    /// The part of `reserved` that is for proposals which are not yet chosen.
+    reserved_for_consensus: usize,
+    /// Whether there is space for updates, and for gossip. Updates run out first, because the storage keeps a
+    /// reserve that only messages of peers, internal steps and removals may use.
     update_space: DiskSpace,
     gossip_space: DiskSpace,
     background: Background,
     checkpoint_bytes_min: usize,
     /// The rows of the last checkpoint.
     rows: Arc<dyn Rows>,
-    /// The size of the last root, and of the batches after the last checkpoint that has begun.
+    /// The size of the last checkpoint's root.
     root_bytes: usize,
+    /// The size of the batches that were written since the last checkpoint began.
     batch_bytes: usize,
-    /// The changes in the tables since then.
-    changes: Changes,
-    /// Whether a batch was written since they were counted.
+    /// The number and size of the rows that have changed since the last checkpoint began.
+    changes: ChangeStats,
+    /// True if `changes` is stale, because the tables may have changed after the last count.
     must_recount: bool,
-    running: Option<Running>,
+    running: Option<RunningCheckpoint>,
     /// The time of the last batch, or of the last step that has freed rows.
     written_at: Duration,
     /// Whether all records since the last checkpoint are ticks. `None` without any record.
     has_only_ticks: Option<bool>,
     /// Whether nothing has changed since the end was marked.
     is_end_marked: bool,
-    /// The size of the further batches after which the journal gets a summary, in bytes.
+    /// How many more bytes of batches may be written before the next summary is due.
     bytes_until_summary: usize,
     /// When the next checkpoint may be tried.
     checkpoint_from: Duration,
-    /// Why the last snapshot could not be encoded.
+    /// Why the state could not be encoded for the last checkpoint or snapshot.
     snapshot_failure: Option<String>,
 }
 
 /// A checkpoint that is being written.
 #[derive(Debug)]
-struct Running {
-    frozen: Frozen,
+struct RunningCheckpoint {
+    frozen: FrozenChanges,
     root_bytes: usize,
     /// The size of the batches that it replaces.
     batch_bytes: usize,
 }
 
-/// The end of a checkpoint. After a failure, the journal and the tables still have all changes.
+/// The outcome of a checkpoint. After a failure, the journal and the tables still have all changes.
 #[derive(Debug)]
-pub(super) enum CheckpointEnd {
+pub(super) enum CheckpointOutcome {
     Durable,
     NoSpace(StorageError),
     Unencodable(StateError),
@@ -144,15 +155,15 @@ impl Journal {
             storage,
             queued: Vec::new(),
             reserved: 0,
-            reserved_for_votes: 0,
+            reserved_for_consensus: 0,
             update_space: DiskSpace::default(),
             gossip_space: DiskSpace::default(),
             background: config.background,
             checkpoint_bytes_min: config.checkpoint_bytes_min,
-            rows: MemoryRows::none(),
+            rows: MemoryRows::empty(),
             root_bytes: 0,
             batch_bytes: 0,
-            changes: Changes::default(),
+            changes: ChangeStats::default(),
             must_recount: true,
             running: None,
             written_at: now,
@@ -164,19 +175,20 @@ impl Journal {
         }
     }
 
-    /// Returns the content of the storage, for the first replica or for one that replaces the present one.
-    pub fn load(&mut self) -> Result<Saved, HostError> {
+    /// Loads the last checkpoint and the batches after it, at a start or for a rollback.
+    pub fn load(&mut self) -> Result<SavedState, HostError> {
         let saved = self.storage.load()?;
         self.on_loaded(&saved);
         Ok(saved)
     }
 
-    /// See [`Storage::load_remains`].
-    pub fn load_remains(&mut self) -> Result<Option<Saved>, HostError> {
-        Ok(self.storage.load_remains()?.inspect(|saved| self.on_loaded(saved)))
+    /// Loads whatever is still readable in a damaged storage. See [`Storage::load_after_corruption`].
+    pub fn load_remains(&mut self) -> Result<Option<SavedState>, HostError> {
+        Ok(self.storage.load_after_corruption()?.inspect(|saved| self.on_loaded(saved)))
     }
 
-    /// Returns a damage that only a copy can repair. Errors: the disk has failed in any thread.
+    /// Returns any corruption that only a peer's snapshot can repair. Fails if any thread has met a disk
+    /// failure.
     pub fn damage(&self) -> Result<Option<ReadFailure>, HostError> {
         match self.storage.check() {
             Ok(()) => Ok(None),
@@ -187,19 +199,24 @@ impl Journal {
 
     /// Marks the end of the journal, unless the disk is full. The journal must have all changes of this
     /// replica.
-    pub fn close(&mut self, replica: &Replica) -> Result<(), HostError> {
+    pub fn close(&mut self, replica: &DurableState) -> Result<(), HostError> {
         self.is_end_marked = true;
         had_space(self.storage.close(&encode_summary(replica)?).map_err(HostError::from)).map(drop)
     }
 
     /// Stores the summary of a replica that has no queued changes, if that is due.
-    pub fn store_summary(&mut self, now: Duration, replica: &Replica) -> Result<(), HostError> {
+    pub fn store_summary(
+        &mut self,
+        now: Duration,
+        replica: &DurableState,
+    ) -> Result<(), HostError> {
         if self.bytes_until_summary == 0 {
             let summary = encode_summary(replica)?;
             self.bytes_until_summary =
                 summary.len().max(SUMMARY_BYTES_MIN) * BATCH_BYTES_PER_SUMMARY_BYTE;
             had_space(self.storage.append_summary(&summary).map_err(HostError::from))?;
         }
+
         let is_idle = now >= self.written_at + MARK_END_AFTER && self.running.is_none();
         if is_idle && !self.is_end_marked {
             self.close(replica)?;
@@ -207,7 +224,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Returns whether changed rows that no batch causes have room in memory, and delay no update.
+    /// Returns whether the service may collect garbage now. That changes rows, which must neither exceed the
+    /// memory limit nor make updates wait for a checkpoint.
     pub fn has_room_for_garbage(&self) -> bool {
         self.running.is_none() && !self.has_many_changes()
     }
@@ -218,8 +236,8 @@ impl Journal {
         self.must_recount = true;
     }
 
-    fn on_loaded(&mut self, saved: &Saved) {
-        self.root_bytes = saved.snapshot.as_ref().map_or(0, Vec::len);
+    fn on_loaded(&mut self, saved: &SavedState) {
+        self.root_bytes = saved.root.as_ref().map_or(0, Vec::len);
         self.rows = Arc::clone(&saved.rows);
         self.batch_bytes = saved.batches.iter().map(Vec::len).sum();
         self.forget_changes();
@@ -253,7 +271,7 @@ impl Journal {
     /// Appends the queued changes as one batch, and syncs it. After an error, the host must stop.
     pub fn write(&mut self, now: Duration, observer: &mut dyn Observer) -> Result<(), HostError> {
         self.reserved = 0;
-        self.reserved_for_votes = 0;
+        self.reserved_for_consensus = 0;
         if self.queued.is_empty() {
             return Ok(());
         }
@@ -271,6 +289,9 @@ impl Journal {
         self.bytes_until_summary = self.bytes_until_summary.saturating_sub(batch.len());
         for change in self.queued.drain(..) {
             if let Change::Log { records, .. } = change {
+                for record in &records {
+                    debug!(id = ?record.update.id, "update durable");
+                }
                 let are_ticks =
                     records.iter().all(|record| record.update.id.client == ClientId::LEADER);
                 *self.has_only_ticks.get_or_insert(true) &= are_ticks;
@@ -286,28 +307,36 @@ impl Journal {
     pub fn reserve(
         &mut self,
         now: Duration,
-        state: &ManagerState,
+        state: &ReplicaState,
         message: &Message,
         bytes: usize,
     ) -> Result<bool, HostError> {
         match message {
             Message::Gossip(gossip) => {
-                let group =
-                    gossip.group.record.as_ref().map_or(0, |group| group_bytes_max(Some(group)));
+                let configuration = gossip
+                    .configuration
+                    .record
+                    .as_ref()
+                    .map_or(0, |configuration| configuration_bytes_max(Some(configuration)));
                 let records = gossip.log.iter().map(|record| record_bytes_max(&record.update));
-                self.reserve_for_step(now, state, group + records.sum::<usize>())
+                self.reserve_for_step(now, state, configuration + records.sum::<usize>())
             }
-            Message::Sequencing(
-                Sequencing::Propose(proposal) | Sequencing::Joined { accepted: Some(proposal), .. },
+            Message::Consensus(
+                ConsensusMessage::Propose(proposal)
+                | ConsensusMessage::Joined { accepted: Some(proposal), .. },
             ) => self.reserve_for_step(now, state, proposal_bytes_max(proposal)),
-            Message::Sequencing(_) => self.reserve_for_step(now, state, bytes),
+            Message::Consensus(_) => self.reserve_for_step(now, state, bytes),
             Message::Update(Update { op, .. }) => {
                 let bytes =
                     if ErasedService::order(op) == Order::Causal { bytes } else { 2 * bytes };
+                if self.reserve_for_update(now, bytes)? {
+                    return Ok(true);
+                }
+
+                // An update that frees space may use the reserve, or nobody could clean up a full disk.
                 let frees_space =
-                    || ServicePanic::catch("frees_space", op, || ErasedService::frees_space(op));
-                Ok(self.reserve_for_update(now, bytes)?
-                    || frees_space() == Ok(true) && self.reserve_for_step(now, state, bytes)?)
+                    ServicePanic::catch("frees_space", op, || ErasedService::frees_space(op));
+                Ok(frees_space == Ok(true) && self.reserve_for_step(now, state, bytes)?)
             }
             Message::Query { .. }
             | Message::Pull { .. }
@@ -318,19 +347,20 @@ impl Journal {
         }
     }
 
-    /// Reserves space for a step of gossip or of the vote that brings these bytes.
+    /// Reserves `bytes` for a step that may use the storage's reserve, such as gossip or consensus, plus
+    /// space for the open proposals. Returns false if the disk is full.
     pub fn reserve_for_step(
         &mut self,
         now: Duration,
-        state: &ManagerState,
+        state: &ReplicaState,
         bytes: usize,
     ) -> Result<bool, HostError> {
-        let votes = vote_bytes_max(state).saturating_sub(self.reserved_for_votes);
+        let votes = consensus_bytes_max(state).saturating_sub(self.reserved_for_consensus);
         let needed = self.reserved + bytes + votes + CHANGE_BYTES_EXTRA;
         let is_reserved = self.gossip_space.try_reserve(now, || self.storage.reserve(needed))?;
         if is_reserved {
             self.reserved = needed;
-            self.reserved_for_votes += votes;
+            self.reserved_for_consensus += votes;
         }
         Ok(is_reserved)
     }
@@ -375,7 +405,7 @@ impl Journal {
     /// be one of the same replica.
     pub fn checkpoint(
         &mut self,
-        replica: &mut Replica,
+        replica: &mut DurableState,
         observer: &mut dyn Observer,
     ) -> Result<(), HostError> {
         self.finish_checkpoint(replica, true, observer)?;
@@ -384,16 +414,17 @@ impl Journal {
             failure => failure,
         };
         match end.expect("the checkpoint was awaited") {
-            CheckpointEnd::Durable => Ok(()),
-            CheckpointEnd::NoSpace(error) => Err(error.into()),
-            CheckpointEnd::Unencodable(error) => Err(error.into()),
+            CheckpointOutcome::Durable => Ok(()),
+            CheckpointOutcome::NoSpace(error) => Err(error.into()),
+            CheckpointOutcome::Unencodable(error) => Err(error.into()),
         }
     }
 
-    /// Does [`Journal::checkpoint`]. Returns false if the disk is full and nothing has changed.
+    /// Writes a checkpoint like [`Journal::checkpoint`], but returns false if the disk is full. Nothing has
+    /// changed in that case.
     pub fn try_checkpoint(
         &mut self,
-        replica: &mut Replica,
+        replica: &mut DurableState,
         observer: &mut dyn Observer,
     ) -> Result<bool, HostError> {
         had_space(self.checkpoint(replica, observer))
@@ -403,58 +434,62 @@ impl Journal {
     pub fn advance_checkpoint(
         &mut self,
         now: Duration,
-        replica: &mut Replica,
+        replica: &mut DurableState,
         observer: &mut dyn Observer,
     ) -> Result<(), HostError> {
         if mem::take(&mut self.must_recount) {
             self.changes.recount(replica);
         }
+
         let mut end = None;
         if self.running.is_none() && now >= self.checkpoint_from && self.is_checkpoint_due(now) {
             end = self.begin_checkpoint(replica, |checkpoint, _| checkpoint)?;
         }
-        match end
-            .map_or_else(|| self.finish_checkpoint(replica, false, observer), |end| Ok(Some(end)))?
-        {
+        if end.is_none() {
+            end = self.finish_checkpoint(replica, false, observer)?;
+        }
+
+        match end {
             None => {}
-            Some(CheckpointEnd::Durable) => {
+            Some(CheckpointOutcome::Durable) => {
                 self.snapshot_failure = None;
                 if self.is_disk_full() {
                     self.checkpoint_from = now + SPACE_RETRY_INTERVAL;
                 }
             }
             // The replica keeps appending to the journal.
-            Some(CheckpointEnd::NoSpace(_)) => {
+            Some(CheckpointOutcome::NoSpace(_)) => {
                 self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL
             }
-            Some(CheckpointEnd::Unencodable(error)) => self.on_unencodable(now, &error),
+            Some(CheckpointOutcome::Unencodable(error)) => self.on_unencodable(now, &error),
         }
         Ok(())
     }
 
     fn is_checkpoint_due(&self, now: Duration) -> bool {
-        let Changes { rows, loaded_bytes, .. } = self.changes;
+        let ChangeStats { rows, loaded_bytes, .. } = self.changes;
         // A short batch can remove large rows.
         let is_worth_it =
             self.batch_bytes + loaded_bytes > self.root_bytes / WORTH_A_CHECKPOINT_ONE_IN;
         let is_idle = now >= self.written_at + CHECKPOINT_WHEN_IDLE_FOR;
-        let is_trifle =
+        let is_negligible =
             self.has_only_ticks == Some(true) && self.batch_bytes + loaded_bytes < TICK_BYTES_MIN;
+
         self.has_many_changes()
             || self.is_disk_full() && is_worth_it
-            || is_idle && is_worth_it && rows > 0 && !is_trifle
+            || is_idle && is_worth_it && rows > 0 && !is_negligible
             || self.snapshot_failure.is_some()
     }
 
     fn has_many_changes(&self) -> bool {
-        let Changes { rows, loaded_bytes, estimated_bytes, .. } = self.changes;
+        let ChangeStats { rows, loaded_bytes, estimated_bytes, .. } = self.changes;
         self.batch_bytes > self.root_bytes.max(self.checkpoint_bytes_min)
             || rows > CHANGED_ROWS_MAX
             || loaded_bytes.max(estimated_bytes) > CHANGED_BYTES_MAX
     }
 
     fn forget_changes(&mut self) {
-        self.changes = Changes::default();
+        self.changes = ChangeStats::default();
         self.must_recount = true;
     }
 
@@ -473,24 +508,25 @@ impl Journal {
         self.running.is_some()
     }
 
-    /// Begins the checkpoint of a replica that a peer has sent. Returns its end if it fails at once.
-    pub fn begin_checkpoint_of_copy(
+    /// Begins to store a peer's snapshot as a checkpoint. Returns an outcome only if that fails at once.
+    pub fn begin_checkpoint_from_snapshot(
         &mut self,
-        replica: &mut Replica,
-    ) -> Result<Option<CheckpointEnd>, HostError> {
+        replica: &mut DurableState,
+    ) -> Result<Option<CheckpointOutcome>, HostError> {
         self.begin_checkpoint(replica, |checkpoint, replica| {
             let replica = replica.clone();
-            checkpoint.of_copy(move || check_sound(&replica))
+            checkpoint.with_snapshot_check(move || check_sound(&replica))
         })
     }
 
-    /// Returns the end of the running checkpoint of this replica, if it has come.
+    /// Completes the running checkpoint if it has been written, and returns its outcome. If `wait` is true,
+    /// this blocks until then.
     pub fn finish_checkpoint(
         &mut self,
-        replica: &mut Replica,
+        replica: &mut DurableState,
         wait: bool,
         observer: &mut dyn Observer,
-    ) -> Result<Option<CheckpointEnd>, HostError> {
+    ) -> Result<Option<CheckpointOutcome>, HostError> {
         if self.running.is_none() {
             return Ok(None);
         }
@@ -499,63 +535,79 @@ impl Journal {
             Ok(Some(rows)) => rows,
             Err(error) => return self.abandon_checkpoint(replica, error).map(Some),
         };
-        let Running { frozen, root_bytes, .. } = self.running.take().expect("it is running");
+
+        let RunningCheckpoint { frozen, root_bytes, .. } =
+            self.running.take().expect("a checkpoint is running");
         frozen.rebase(replica, &rows);
         let garbage = (frozen, mem::replace(&mut self.rows, rows));
-        // Freeing so much memory is slow, and dropping the last snapshot of a file deletes the file.
+        // Drop these in the background, because freeing so much memory is slow, and dropping the last
+        // reference to an old file deletes it.
         self.background.start("cleanup", move || {
             drop(garbage);
             Ok(())
         });
+
         self.root_bytes = root_bytes;
         observer.checkpointed(root_bytes);
-        Ok(Some(CheckpointEnd::Durable))
+        Ok(Some(CheckpointOutcome::Durable))
     }
 
-    /// Freezes the tables, encodes the root, and passes both to the storage. Returns the end of a checkpoint
-    /// that fails at once.
+    /// Freezes the tables, encodes the root, and passes both to the storage. Returns an outcome only if the
+    /// checkpoint fails at once.
     fn begin_checkpoint(
         &mut self,
-        replica: &mut Replica,
-        amend: impl FnOnce(Checkpoint, &Replica) -> Checkpoint,
-    ) -> Result<Option<CheckpointEnd>, HostError> {
+        replica: &mut DurableState,
+        amend: impl FnOnce(Checkpoint, &DurableState) -> Checkpoint,
+    ) -> Result<Option<CheckpointOutcome>, HostError> {
         assert!(self.queued.is_empty(), "a checkpoint would be ahead of its journal");
+
         self.is_end_marked = false;
         self.has_only_ticks = None;
         let batch_bytes = mem::take(&mut self.batch_bytes);
-        let frozen = Frozen::of(replica);
-        let checkpoint = Checkpoint::of(replica);
+        let frozen = FrozenChanges::freeze(replica);
+        let checkpoint = Checkpoint::new(replica);
         let root_bytes = checkpoint.as_ref().map_or(0, Checkpoint::root_bytes);
-        self.running = Some(Running { frozen, root_bytes, batch_bytes });
+        self.running = Some(RunningCheckpoint { frozen, root_bytes, batch_bytes });
         self.forget_changes();
+
         let begun = checkpoint.map_err(StorageError::from);
         let begun =
             begun.and_then(|checkpoint| self.storage.begin_checkpoint(amend(checkpoint, replica)));
-        begun.err().map(|error| self.abandon_checkpoint(replica, error)).transpose()
+        match begun {
+            Ok(()) => Ok(None),
+            Err(error) => self.abandon_checkpoint(replica, error).map(Some),
+        }
     }
 
     fn abandon_checkpoint(
         &mut self,
-        replica: &mut Replica,
+        replica: &mut DurableState,
         error: StorageError,
-    ) -> Result<CheckpointEnd, HostError> {
-        let Running { frozen, batch_bytes, .. } = self.running.take().expect("it is running");
+    ) -> Result<CheckpointOutcome, HostError> {
+        let RunningCheckpoint { frozen, batch_bytes, .. } =
+            self.running.take().expect("a checkpoint is running");
+        debug!("checkpoint abandoned; the journal keeps its changes");
         frozen.thaw(replica);
         self.batch_bytes += batch_bytes;
         self.forget_changes();
+
         match error {
-            StorageError::NoSpace { .. } => Ok(CheckpointEnd::NoSpace(error)),
-            StorageError::State(error) => Ok(CheckpointEnd::Unencodable(error)),
+            StorageError::NoSpace { .. } => Ok(CheckpointOutcome::NoSpace(error)),
+            StorageError::State(error) => Ok(CheckpointOutcome::Unencodable(error)),
             error => Err(error.into()),
         }
     }
 
-    /// Begins the stream of the replica for a new peer or a backup, unless encoding has failed recently.
-    pub fn stream(&mut self, now: Duration, replica: &mut Replica) -> Option<StreamWriter> {
+    /// Begins a snapshot for a peer or a backup. Returns `None` if encoding fails, or has failed recently.
+    pub fn begin_snapshot(
+        &mut self,
+        now: Duration,
+        replica: &mut DurableState,
+    ) -> Option<SnapshotWriter> {
         if self.snapshot_failure.is_some() && now < self.checkpoint_from {
             return None;
         }
-        StreamWriter::new(replica, &self.rows)
+        SnapshotWriter::new(replica, &self.rows)
             .inspect_err(|error| self.on_unencodable(now, error))
             .ok()
     }
@@ -567,6 +619,7 @@ impl Journal {
             error!("this replica has a problem: {text}");
         }
         self.snapshot_failure = Some(text);
+
         let seconds = (self.root_bytes + self.batch_bytes) as u64 / SNAPSHOT_BYTES_PER_SECOND;
         self.checkpoint_from = now + CHECKPOINT_RETRY_INTERVAL + Duration::from_secs(seconds);
     }
@@ -587,6 +640,7 @@ impl DiskSpace {
             self.is_full = !had_space(attempt().map_err(HostError::from))?;
             self.retry_at = now + SPACE_RETRY_INTERVAL;
         }
+
         if self.is_full {
             self.was_full = true;
             self.full_at = now;
@@ -604,25 +658,36 @@ fn had_space(result: Result<(), HostError>) -> Result<bool, HostError> {
     }
 }
 
-/// Returns the space for the open proposals, because a short message can complete them.
-fn vote_bytes_max(state: &ManagerState) -> usize {
-    let ManagerState { replica, sequencer, .. } = state;
-    let own = match &sequencer.phase {
+/// Returns the journal space for the proposals that are not yet chosen. It must be reserved for every step,
+/// because even a short message can complete their consensus round.
+fn consensus_bytes_max(state: &ReplicaState) -> usize {
+    let ReplicaState { durable: replica, consensus, .. } = state;
+    let own = match &consensus.phase {
         Phase::Leader { proposal, .. } => proposal,
         Phase::Follower | Phase::Candidate { .. } => &None,
     };
-    let all = [own, &sequencer.offered, &replica.votes().accepted].into_iter().flatten();
-    let open = all.filter(|proposal| proposal.last() > replica.replica_ts().ordered());
-    // A step can accept a group record, enter it, and do the same with one that closes entries.
-    let has_group = replica.epoch() > 0 || sequencer.command.is_some();
-    let groups = if has_group { 4 * group_bytes_max(state.replica.group()) } else { 0 };
-    groups + open.map(|proposal| proposal_bytes_max(proposal)).sum::<usize>()
+    let all =
+        [own, &consensus.deferred_proposal, &replica.acceptor().accepted].into_iter().flatten();
+    let open = all.filter(|proposal| proposal.last_position() > replica.replica_ts().ordered());
+
+    // One step can write four configurations: it accepts and enters one, and then does the same with a second
+    // one that closes the timestamp entries of removed members.
+    let has_configuration = replica.epoch() > 0 || consensus.command.is_some();
+    let configuration_bytes = if has_configuration {
+        4 * configuration_bytes_max(state.durable.configuration())
+    } else {
+        0
+    };
+    configuration_bytes + open.map(|proposal| proposal_bytes_max(proposal)).sum::<usize>()
 }
 
 /// Returns the space for a proposal, which enters the journal twice: as a vote, and as log records.
 fn proposal_bytes_max(proposal: &Proposal) -> usize {
-    let group = proposal.group.as_ref().map_or(0, |group| 2 * group_bytes_max(Some(group)));
-    group
+    let configuration = proposal
+        .configuration
+        .as_ref()
+        .map_or(0, |configuration| 2 * configuration_bytes_max(Some(configuration)));
+    configuration
         + proposal.records.iter().map(|record| 2 * record_bytes_max(&record.update)).sum::<usize>()
 }
 
@@ -641,12 +706,12 @@ mod tests {
     };
 
     #[test]
-    fn unsound_copy_is_not_stored() {
+    fn unsound_snapshot_is_not_stored() {
         let mut journal = Parts::new(&config()).journal;
 
-        let end = journal.begin_checkpoint_of_copy(&mut empty_replica(COUNTER, 17)).unwrap();
+        let end = journal.begin_checkpoint_from_snapshot(&mut empty_replica(COUNTER, 17)).unwrap();
 
-        assert!(matches!(end, Some(CheckpointEnd::Unencodable(_))), "{end:?}");
-        assert_eq!(journal.load().unwrap().snapshot, None);
+        assert!(matches!(end, Some(CheckpointOutcome::Unencodable(_))), "{end:?}");
+        assert_eq!(journal.load().unwrap().root, None);
     }
 }

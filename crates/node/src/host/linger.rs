@@ -1,20 +1,22 @@
-//! Lets the leader of a distant vote wait briefly for further ordered updates, as a database does in a group
-//! commit. `src/replica_manager/positions.rs` makes the proposals.
+//! Lets a leader whose acceptors are far away wait briefly for further ordered updates before it proposes, as
+//! a database does in a group commit. `src/replica_node/positions.rs` makes the proposals.
 //!
-//! One vote is open at a time. If the next one began at once, the clients that have just got their replies
-//! would always miss it, and each of their updates would take two round trips.
+//! Only one consensus round runs at a time. If the next one began at once, the clients that have just got
+//! their replies would always miss it, and each of their updates would take two round trips.
 //!
-//! To the protocol, proposals have room for no update during the wait. Then a copy of the leader's own
-//! message `Chosen` arrives, and the leader continues. `proofs/coq/ForcedClaim.v` allows both at any time.
+//! The protocol knows nothing of the wait. The host sets the batch limit for proposals to zero, and later
+//! wakes the leader with a duplicate of its own `Chosen` message. The proof in `proofs/coq/ForcedClaim.v`
+//! allows both at any time.
 
-use crate::protocol::{ManagerState, Sequencing};
+use crate::protocol::{ConsensusMessage, ReplicaState};
 use chinwag_proto::{Ballot, Phase};
 use std::time::Duration;
 
-/// The leader waits at most for this part of the round trip of its last vote.
+/// The longest wait is the round-trip time of the last consensus round divided by this number.
 const WAIT_ONE_IN: u32 = 4;
 
-/// With a shorter round trip, the clients would not be back in time.
+/// The leader does not wait below this round-trip time, because clients could not send their next updates in
+/// time.
 const ROUND_TRIP_MIN: Duration = Duration::from_millis(8);
 
 /// A wait of the leader between two proposals.
@@ -22,41 +24,45 @@ const ROUND_TRIP_MIN: Duration = Duration::from_millis(8);
 pub(super) struct Linger {
     /// The proposal before the wait.
     ballot: Ballot,
-    /// The wait ends with this number of requests, or at `until`.
+    /// The wait ends as soon as this many requests are queued, and at `until` at the latest.
     requests: usize,
     until: Duration,
 }
 
 impl Linger {
-    /// Returns the wait that is worthwhile if a voter with this round trip completes the open vote.
-    pub fn after_vote(now: Duration, state: &ManagerState, round_trip: Duration) -> Option<Self> {
-        let Phase::Leader { proposal: Some(open), .. } = &state.sequencer.phase else {
+    /// Returns the wait to begin if the vote of an acceptor at the distance `round_trip` completes the
+    /// current round, or `None` if waiting would not pay off.
+    pub fn after_vote(now: Duration, state: &ReplicaState, round_trip: Duration) -> Option<Self> {
+        let Phase::Leader { proposal: Some(open), .. } = &state.consensus.phase else {
             return None;
         };
         if round_trip < ROUND_TRIP_MIN {
             return None;
         }
-        let requests = &state.sequencer.requests;
+
+        let requests = &state.consensus.requests;
         let proposed = open.records.iter().filter_map(|record| requests.get(&record.update.id));
         let waiting = requests.len() - proposed.clone().count();
-        // The clients of other replicas need a further round trip to come back.
+        // Count only the leader's own clients, because those of other replicas need another round trip to
+        // send their next update.
         let returning = proposed.filter(|request| request.replies).count();
         // The wait must not delay more clients than it can help.
         if returning < waiting.max(1) {
             return None;
         }
+
         let until = now + round_trip / WAIT_ONE_IN;
         Some(Self { ballot: open.ballot, requests: waiting + returning, until })
     }
 
     /// Returns whether the replica leads and has no open proposal. Any other state ends a wait.
-    pub fn is_possible(state: &ManagerState) -> bool {
-        matches!(state.sequencer.phase, Phase::Leader { proposal: None, .. })
+    pub fn is_possible(state: &ReplicaState) -> bool {
+        matches!(state.consensus.phase, Phase::Leader { proposal: None, .. })
     }
 
     /// Returns the end of the wait, which is `now` if all clients are back.
-    pub fn deadline(&self, now: Duration, state: &ManagerState) -> Duration {
-        if state.sequencer.requests.len() >= self.requests { now } else { self.until }
+    pub fn deadline(&self, now: Duration, state: &ReplicaState) -> Duration {
+        if state.consensus.requests.len() >= self.requests { now } else { self.until }
     }
 
     /// Returns a wait that lasts until this time, even if all clients are back.
@@ -65,8 +71,8 @@ impl Linger {
     }
 
     /// Returns the message with which the leader continues.
-    pub fn end(self) -> Sequencing {
-        Sequencing::Chosen { ballot: self.ballot }
+    pub fn end(self) -> ConsensusMessage {
+        ConsensusMessage::Chosen { ballot: self.ballot }
     }
 }
 
@@ -79,7 +85,7 @@ mod tests {
             Host, HostConfig, Input,
             fixtures::{MEMBERS, MS, PEER, SECOND, TestStorage, address, config, update},
         },
-        protocol::{ErasedOp, Message, ServiceTable, Update},
+        protocol::{ErasedOp, Message, ServiceVTable, Update},
         transport::Link,
         wire::{ClusterId, Codec},
     };
@@ -87,7 +93,7 @@ mod tests {
     use chinwag_services::{BankAccount, BankOp};
 
     fn codec() -> Codec {
-        Codec::new(ClusterId(7), MEMBERS, ServiceTable::of::<BankAccount>())
+        Codec::new(ClusterId(7), MEMBERS, ServiceVTable::for_service::<BankAccount>())
     }
 
     fn deliver(host: &mut Host, sender: Sender, message: &Message) {
@@ -95,8 +101,8 @@ mod tests {
         host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes }).unwrap();
     }
 
-    fn from_voter(host: &mut Host, message: Sequencing) {
-        deliver(host, Sender::Replica(PEER), &Message::Sequencing(message));
+    fn from_acceptor(host: &mut Host, message: ConsensusMessage) {
+        deliver(host, Sender::Replica(PEER), &Message::Consensus(message));
     }
 
     fn withdraw(host: &mut Host, client: u64) {
@@ -106,24 +112,25 @@ mod tests {
     }
 
     fn open_ballot(host: &Host) -> Option<Ballot> {
-        let Phase::Leader { proposal, .. } = &host.state().sequencer.phase else {
+        let Phase::Leader { proposal, .. } = &host.state().consensus.phase else {
             panic!("the replica does not lead")
         };
         proposal.as_ref().map(|proposal| proposal.ballot)
     }
 
-    /// Returns a leader and the ballot of its first vote, which has just ended. A second update is waiting.
+    /// Returns a leader and the ballot of its first round, which has just ended. A second update is waiting.
     fn leader_after_vote(round_trip: Duration) -> (Host, Ballot) {
         let config = HostConfig { codec: codec(), ..config() };
         let mut host = Host::open(config, TestStorage::default(), (), Duration::ZERO).unwrap();
         host.set_peer(PEER, address(1));
         host.measure_links(MS, |_| Some(Link { round_trip, ..Link::default() }));
+
         withdraw(&mut host, 1);
-        let view = host.state().replica.votes().view;
-        from_voter(&mut host, Sequencing::Joined { view, accepted: None });
+        let view = host.state().durable.acceptor().view;
+        from_acceptor(&mut host, ConsensusMessage::Joined { view, accepted: None });
         let ballot = open_ballot(&host).unwrap();
         withdraw(&mut host, 2);
-        from_voter(&mut host, Sequencing::Accepted { ballot });
+        from_acceptor(&mut host, ConsensusMessage::Accepted { ballot });
         (host, ballot)
     }
 
@@ -141,7 +148,7 @@ mod tests {
         withdraw(&mut host, 3);
         host.handle(MS, Input::Tick).unwrap();
 
-        from_voter(&mut host, Sequencing::Accepted { ballot });
+        from_acceptor(&mut host, ConsensusMessage::Accepted { ballot });
 
         assert!(open_ballot(&host).is_some() && host.linger.is_none());
     }

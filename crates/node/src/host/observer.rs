@@ -1,9 +1,10 @@
-//! The interface for logs and metrics. `Telemetry` implements it.
+//! The events that a host reports for logs and metrics. The server's `Telemetry` implements [`Observer`], and
+//! tests use [`Counters`].
 
 use super::status::Statistics;
 use crate::{
-    protocol::{Change, Event, Input, ManagerState, Message},
-    storage::Saved,
+    protocol::{Change, Event, Input, Message, ReplicaState},
+    storage::SavedState,
     wire::{Conflict, DecodeError, Divergence, LostPeer, Names, PeerLink, Readiness},
 };
 use chinwag_proto::{Destination, Membership, Refusal, ReplicaId, RequestId, Sender};
@@ -12,7 +13,7 @@ use std::{any::Any, collections::BTreeMap, net::SocketAddr};
 /// Observes a host. All methods do nothing by default, and none can change the host.
 pub trait Observer: Any + Send {
     /// The replica was recovered from this data.
-    fn recovered(&mut self, saved: &Saved) {
+    fn recovered(&mut self, saved: &SavedState) {
         let _ = saved;
     }
 
@@ -31,7 +32,7 @@ pub trait Observer: Any + Send {
         let _ = reason;
     }
 
-    /// Changes became durable in one batch of this size, in bytes.
+    /// A batch of changes was appended to the journal, and is about to be synced. `bytes` is its size.
     fn journalled(&mut self, changes: &[Change], bytes: usize) {
         let _ = (changes, bytes);
     }
@@ -56,19 +57,19 @@ pub trait Observer: Any + Send {
         let _ = (membership, names);
     }
 
-    /// These are all peers without contact. Called when that changes, and every second while there are any.
+    /// Reports all unreachable peers. Called when the list changes, and every second while it is not empty.
     fn peers_lost(&mut self, peers: &[LostPeer]) {
         let _ = peers;
     }
 
-    /// These are the measurements of the links to the peers, and this is the number of changes of the leader
-    /// since the start. Called about four times a second.
+    /// Reports the measurements of the links to the peers, and how often the leader has changed since the
+    /// start. Called about four times a second.
     fn links_measured(&mut self, links: &[PeerLink], leader_changes: u64) {
         let _ = (links, leader_changes);
     }
 
-    /// A peer is not accepted as the replica that it claims to be, or does not accept this one. `at` is the
-    /// address of the process that is refused or refuses.
+    /// This replica has rejected a peer's identity, or the peer has rejected this replica's. `at` is the
+    /// address of the other process.
     fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
         let _ = (peer, at, conflict);
     }
@@ -84,7 +85,7 @@ pub trait Observer: Any + Send {
     }
 
     /// All inputs are committed. These are the new state and its readiness.
-    fn committed(&mut self, state: &ManagerState, readiness: Readiness) {
+    fn committed(&mut self, state: &ReplicaState, readiness: Readiness) {
         let _ = (state, readiness);
     }
 
@@ -94,7 +95,7 @@ pub trait Observer: Any + Send {
     }
 
     /// One atomic step was taken. Nothing of it is durable yet, and nothing has been sent. The host does not
-    /// report the installation of a copy, a rollback after a panic, or the expiry of a command.
+    /// report the installation of a snapshot, a rollback after a panic, or the expiry of a command.
     fn stepped(&mut self, step: &Step<'_>) {
         let _ = step;
     }
@@ -115,7 +116,7 @@ pub struct Step<'a> {
     /// The messages to send.
     pub sends: &'a [(Destination, Message)],
     /// The state after the step.
-    pub state: &'a ManagerState,
+    pub state: &'a ReplicaState,
 }
 
 /// The cause of a step.
@@ -129,15 +130,14 @@ pub enum StepInput<'a> {
     GaveUp(&'a [RequestId]),
 }
 
-/// A pair of observers passes every event to both.
-/// The observers of a host. Each event goes to both.
+/// The two observers of a host: its own statistics, and the caller's observer. Each event goes to both.
 pub(super) struct Observers {
     pub statistics: Statistics,
     pub outside: Box<dyn Observer>,
 }
 
 impl Observer for Observers {
-    fn recovered(&mut self, saved: &Saved) {
+    fn recovered(&mut self, saved: &SavedState) {
         self.statistics.recovered(saved);
         self.outside.recovered(saved);
     }
@@ -207,7 +207,7 @@ impl Observer for Observers {
         self.outside.query_blocked(id);
     }
 
-    fn committed(&mut self, state: &ManagerState, readiness: Readiness) {
+    fn committed(&mut self, state: &ReplicaState, readiness: Readiness) {
         self.statistics.committed(state, readiness);
         self.outside.committed(state, readiness);
     }
@@ -241,22 +241,24 @@ pub enum DropReason {
     Unexpected,
     /// The key of the sender is revoked, or does not permit this message.
     NotPermitted,
-    /// The sender or the receiver is no member of the cluster any more.
+    /// The sender or the receiver is no longer a member of the cluster.
     NoMember,
     /// The receiver's address is not known: a peer's name was not resolved yet, or a client has sent nothing
     /// recently.
     NoAddress,
     /// The message cannot be encoded.
     Unencodable,
-    /// An update arrived before the peers had time to report that this replica lost data.
+    /// The replica is not ready for this message, because it is still starting or installing a snapshot.
     Starting,
     /// A client asked for a backup while the backup of another client is in progress.
     BackupInProgress,
-    /// A replica asked for a copy, and a majority of the members has another value than this one.
+    /// A replica asked for a snapshot, but an audit has shown that this replica's value differs from the
+    /// majority's.
     Diverged,
     /// A message of a peer arrived while a repair replaces the value of this replica.
     Repairing,
-    /// Too many requests or subscribers wait, or too many records wait behind a failed one.
+    /// Too many requests or subscribers are waiting, or too many records are blocked behind an update on
+    /// which the service has panicked.
     Overloaded,
     /// A request was refused for its content or its session, and its client got the reason.
     Refused,
@@ -312,7 +314,7 @@ impl From<Refusal> for DropReason {
             Refusal::Encoding => Self::Undecodable(DecodeError::Data),
             Refusal::OtherVersion { .. } => Self::Undecodable(DecodeError::ServiceVersion),
             Refusal::ReadOnly
-            | Refusal::NoMajority
+            | Refusal::NoQuorum
             | Refusal::Outdated
             | Refusal::Restored
             | Refusal::KeyReused
@@ -349,7 +351,7 @@ pub struct Counters {
 }
 
 impl Observer for Counters {
-    fn recovered(&mut self, saved: &Saved) {
+    fn recovered(&mut self, saved: &SavedState) {
         self.torn_bytes += saved.torn_bytes;
     }
 

@@ -5,7 +5,7 @@
 
 use super::{DropReason, HostConfig, Observer};
 use crate::{
-    protocol::{ErasedService, Gossip, Message, Replica},
+    protocol::{DurableState, ErasedService, Gossip, Message},
     transport::Address,
     wire::{Codec, EncodeError, Flow, InstanceId, Packet, payload},
 };
@@ -23,23 +23,26 @@ pub(super) struct Outbox {
     sends_digests: bool,
     /// The messages of the protocol.
     messages: Vec<(Destination, Message)>,
-    /// The packets of the runtime for peers.
+    /// Packets for peers that are not part of the protocol, such as heartbeats.
     packets: Vec<(ReplicaId, Packet)>,
-    /// Encoded packets for a certain address, each with the name of its kind.
+    /// Encoded packets for an explicit address, each with the name of its kind.
     addressed: Vec<(Address, &'static str, Vec<u8>)>,
     /// The messages that the current commit has released. Empty between commits.
     released: Vec<(Address, Vec<u8>)>,
 }
 
 impl Outbox {
-    /// Creates an empty outbox. Its messages name this process and its data directory, unless that is zero.
+    /// Creates an empty outbox. `directory` is the number that identifies the replica's data directory.
+    /// Unless it is zero, each message carries it with the process id, so that peers can detect a second
+    /// process.
     pub fn new(config: &HostConfig, directory: u32) -> Self {
-        let me = config.manager.id;
+        let me = config.node.id;
         let instance = if directory == 0 {
             InstanceId::default()
         } else {
             InstanceId { directory, process: config.process_id }
         };
+
         Self {
             me,
             codec: Codec { instance, ..config.codec.with_types() },
@@ -55,18 +58,20 @@ impl Outbox {
         &self.codec
     }
 
-    /// Adds the secret and the timeline of the cluster to further replies. Both must be durable.
+    /// Sets the cluster secret and the timeline (the cluster's history since its last restore) for future
+    /// replies. Both must be durable.
     pub fn set_issuer(&mut self, secret: Option<ClusterSecret>, timeline: Timeline) {
         self.codec.secret = secret;
         self.codec.timeline = timeline;
     }
 
-    /// Writes further messages as this replica, which has these members.
-    pub fn set_group(&mut self, membership: Membership, replica: &Replica) {
+    /// Makes the headers of future messages reflect the replica's current cluster configuration.
+    pub fn set_configuration(&mut self, membership: Membership, replica: &DurableState) {
         self.codec.membership = membership;
         self.codec.member_epoch = replica.member_epoch();
         self.codec.period = replica.period_of(self.me);
-        self.codec.is_group_unchanged = replica.group().is_none_or(|group| group.changes == 0);
+        self.codec.has_original_members =
+            replica.configuration().is_none_or(|configuration| configuration.changes == 0);
     }
 
     // ---- queueing ----
@@ -85,7 +90,7 @@ impl Outbox {
         self.packets.push((peer, packet));
     }
 
-    /// Queues a packet for a certain address.
+    /// Queues a packet for an explicit address.
     pub fn queue_addressed(&mut self, to: Address, packet: &Packet) {
         if let Some(bytes) = self.encode(packet) {
             self.queue_bytes(to, payload::name(packet), bytes);
@@ -97,7 +102,7 @@ impl Outbox {
         self.codec.encode(Sender::Replica(self.me), packet).ok()
     }
 
-    /// Queues an encoded message of this kind for a certain address.
+    /// Queues an encoded message of this kind for an explicit address.
     pub fn queue_bytes(&mut self, to: Address, kind: &'static str, bytes: Vec<u8>) {
         self.addressed.push((to, kind, bytes));
     }
@@ -119,13 +124,13 @@ impl Outbox {
         digests: &Digests<'_, ErasedService>,
         observer: &mut dyn Observer,
     ) -> usize {
-        let digests = if self.sends_digests { digests.of_gossip(&fragment) } else { Vec::new() };
+        let digests = if self.sends_digests { digests.for_gossip(&fragment) } else { Vec::new() };
         let packet = Packet::Message(Message::Gossip(fragment));
         let encoded = self.codec.encode_for_peer(self.me, peer, &packet, || flow, digests);
         self.release(to.into(), payload::name(&packet), encoded, observer)
     }
 
-    /// Releases any other packet for a peer.
+    /// Releases a packet other than gossip for a peer.
     pub fn release_to_peer(
         &mut self,
         peer: ReplicaId,
@@ -156,7 +161,7 @@ impl Outbox {
         self.release(to, reply.kind(), encoded, observer);
     }
 
-    /// Releases any other packet for a client.
+    /// Releases a packet for a client that is not a reply of the protocol, such as a status.
     pub fn release_to_client(&mut self, to: Address, packet: &Packet, observer: &mut dyn Observer) {
         let encoded = self.codec.encode(Sender::Replica(self.me), packet);
         self.release(to, payload::name(packet), encoded, observer);
@@ -182,6 +187,7 @@ impl Outbox {
             observer.dropped(DropReason::Unencodable);
             return 0;
         };
+
         let size = bytes.len();
         observer.packet_sent(kind, size);
         self.released.push((to, bytes));

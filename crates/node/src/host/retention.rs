@@ -1,105 +1,116 @@
-//! Decides when a replica trims its log, and when a period ends, so that nothing grows with age.
-//! The protocol decides whether such a step is safe: see `src/replica_manager/absences.rs` and
-//! `src/components/executed.rs`.
+//! Schedules garbage collection, so that neither the log nor the executed operation table grows forever.
 //!
-//! Both need a group record, and so a majority. A small or healthy cluster never asks for one.
+//! A record is *discarded* once every member has it. If a member stays away for long, the others *trim* their
+//! logs: they remove records that it lacks, and it needs a snapshot when it returns. They may trim only up to
+//! the *cut*, a timestamp in the cluster configuration that a replica must hold to enter that configuration.
+//!
+//! Each update names a *period*. Ending a period lets the replicas forget the identifiers of old updates.
+//!
+//! Advancing the cut or ending a period takes a *renewal*: a new configuration with the same members, which
+//! needs a quorum. This file only decides when to act. The protocol decides whether a step is safe: see
+//! `src/replica_node/absences.rs` and `src/components/executed.rs`.
 
 use super::state_machine::StateMachine;
 use crate::wire::TransferId;
 use chinwag_proto::{
-    BACKLOG_RECORDS_MIN, GroupAction, GroupCommand, Period, ReplicaId, STEP_RECORDS_MAX, Setting,
-    Timestamp,
+    BACKLOG_RECORDS_MIN, ConfigurationAction, ConfigurationCommand, Period, ReplicaId,
+    STEP_RECORDS_MAX, Setting, Timestamp,
 };
 use std::{collections::BTreeMap, time::Duration};
+use tracing::debug;
 
 /// The size of the operations that a replica keeps for an absent member, in bytes.
 pub const BACKLOG_BYTES_MAX: usize = 1 << 30;
 
-/// A member that answers but lags gets this multiple of the backlog of an absent one.
+/// For a member that is reachable but lags, the log may grow this many times as long as for an absent one.
 const SLOW_FACTOR: u64 = 4;
 
-/// A newer cut must let this part of the log go, or the vote is not worth it.
+/// A newer cut is worth a consensus round only if it frees more than one in this many records of the log.
 const WORTH_A_CUT_ONE_IN: u64 = 4;
 
 /// After a step of trimming, a replica serves its clients for this multiple of the time that the step took.
-const TRIM_REST_FACTOR: u32 = 3;
+const TRIM_BACKOFF_FACTOR: u32 = 3;
 
-/// The same factor for discarding, if that needs several steps. Without a rest, the return of a member would
-/// keep the others from their clients until their logs are empty.
-const DISCARD_REST_FACTOR: u32 = 1;
+/// After a step of discarding a backlog, a replica serves its clients for this multiple of the time that the
+/// step took. Otherwise, when an absent member returns, the others would stall until their logs are empty.
+const DISCARD_BACKOFF_FACTOR: u32 = 1;
 
 /// How long a member waits for a renewal before it asks again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// After the last request for a chunk, the source keeps the records that follow the copy for this time and
-/// twice the time of the transfer. The receiver installs the copy meanwhile.
-const KEPT_AFTER_COPY_FOR: Duration = Duration::from_secs(30);
+/// A replica that has sent a snapshot keeps all later records while the receiver installs it. It keeps them
+/// for this time plus twice the duration of the transfer, counted from the last request for a chunk.
+const KEPT_AFTER_SNAPSHOT_FOR: Duration = Duration::from_secs(30);
 
 /// The progress of trimming and of renewals at one replica.
 #[derive(Debug)]
 pub(super) struct LogRetention {
-    is_on: bool,
+    is_enabled: bool,
     /// The newest period, and when this process has learnt of it.
     period: (Period, Duration),
     /// The records to trim, until they have left the log.
     target: Option<Timestamp>,
-    /// Whether the replica is discarding a backlog, of which all members have further records.
+    /// True while the replica is discarding a backlog in small steps, and more records can be discarded.
     is_discarding: bool,
-    /// When the last step of trimming or of paced discarding began, and the factor for the rest after it. A
-    /// host reads no clock, so its next call tells the duration.
+    /// When the last step of trimming or discarding began, and the factor for the backoff after it. The host
+    /// reads no clock, so the step's duration is known only when the driver next passes in the time.
     work: Option<(Duration, u32)>,
-    rests_until: Duration,
-    /// The size of the cut and the period at the last request for a renewal, and its time.
+    backoff_until: Duration,
+    /// The size of the cut and the period when this member last requested a renewal, and when that was.
     asked: Option<((u128, Period), Duration)>,
-    /// The latest copy that each member has got from this replica.
-    copies: BTreeMap<ReplicaId, SentCopy>,
+    /// The latest snapshot that each member has got from this replica.
+    snapshots: BTreeMap<ReplicaId, SentSnapshot>,
 }
 
 #[derive(Debug)]
-struct SentCopy {
+struct SentSnapshot {
     id: TransferId,
-    /// The copy has these records. Its receiver needs all later ones from the log.
+    /// The records that the snapshot includes. Its receiver needs all later ones from the log.
     replica_ts: Timestamp,
     began_at: Duration,
     asked_at: Duration,
 }
 
 impl LogRetention {
-    pub fn new(is_on: bool, period: Period, now: Duration) -> Self {
+    pub fn new(is_enabled: bool, period: Period, now: Duration) -> Self {
         Self {
-            is_on,
+            is_enabled,
             period: (period, now),
             target: None,
             is_discarding: false,
             work: None,
-            rests_until: now,
+            backoff_until: now,
             asked: None,
-            copies: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
         }
     }
 
-    /// Notes that a member has asked for a chunk. `replica_ts` are the records of this replica.
-    pub fn on_copy_request(
+    /// Notes that a member has requested a chunk of a snapshot. `replica_ts` is this replica's timestamp.
+    pub fn on_snapshot_request(
         &mut self,
         now: Duration,
         member: ReplicaId,
         id: TransferId,
         replica_ts: &Timestamp,
     ) {
-        match self.copies.get_mut(&member) {
-            Some(copy) if copy.id == id => copy.asked_at = now,
+        match self.snapshots.get_mut(&member) {
+            Some(snapshot) if snapshot.id == id => snapshot.asked_at = now,
             _ => {
-                let copy =
-                    SentCopy { id, replica_ts: replica_ts.clone(), began_at: now, asked_at: now };
-                self.copies.insert(member, copy);
+                let snapshot = SentSnapshot {
+                    id,
+                    replica_ts: replica_ts.clone(),
+                    began_at: now,
+                    asked_at: now,
+                };
+                self.snapshots.insert(member, snapshot);
             }
         }
     }
 
-    /// Begins the rest after the last step, whose end is now.
+    /// Begins the backoff after a step of trimming or discarding, taking `now` as the end of that step.
     pub fn on_time(&mut self, now: Duration) {
         if let Some((began_at, factor)) = self.work.take() {
-            self.rests_until = now + now.saturating_sub(began_at) * factor;
+            self.backoff_until = now + now.saturating_sub(began_at) * factor;
         }
     }
 
@@ -108,41 +119,45 @@ impl LogRetention {
         if !self.has_backlog(machine) {
             return usize::MAX;
         }
-        if machine.manager().has_records_to_discard(machine.state()) {
-            if !self.is_rested(now) {
+
+        if machine.node().has_records_to_discard(machine.state()) {
+            if !self.is_backoff_over(now) {
                 return 0;
             }
-            self.work = Some((now, DISCARD_REST_FACTOR));
+            self.work = Some((now, DISCARD_BACKOFF_FACTOR));
             self.is_discarding = true;
         }
         STEP_RECORDS_MAX
     }
 
-    /// Returns the peer whose timer for gossip should fire now, because that step continues to discard.
+    /// Returns a peer whose gossip timer should fire now, if discarding should continue. The protocol
+    /// discards records when it handles that timer, so any peer will do.
     pub fn next_discard(&mut self, now: Duration, machine: &StateMachine) -> Option<ReplicaId> {
-        let manager = machine.manager();
-        let peer = manager.membership.members().find(|peer| *peer != manager.id);
+        let node = machine.node();
+        let peer = node.membership.members().find(|peer| *peer != node.id);
         self.is_discarding = self.has_backlog(machine)
-            && manager.has_records_to_discard(machine.state())
+            && node.has_records_to_discard(machine.state())
             && peer.is_some();
-        peer.filter(|_| self.is_discarding && self.is_rested(now))
+        peer.filter(|_| self.is_discarding && self.is_backoff_over(now))
     }
 
-    /// The last records of a backlog are on disk too, so the small steps continue to its end.
+    /// Returns whether records must be discarded in small steps. That stays true until the whole backlog is
+    /// gone, because even its last records must be read from disk.
     fn has_backlog(&self, machine: &StateMachine) -> bool {
-        self.is_discarding || machine.replica().log_len() > BACKLOG_RECORDS_MIN
+        self.is_discarding || machine.durable().log_len() > BACKLOG_RECORDS_MIN
     }
 
-    fn is_rested(&self, now: Duration) -> bool {
-        self.work.is_none() && now >= self.rests_until
+    fn is_backoff_over(&self, now: Duration) -> bool {
+        self.work.is_none() && now >= self.backoff_until
     }
 
     /// Returns when to call [`LogRetention::next_trim`] and [`LogRetention::next_discard`].
     pub fn deadline(&self) -> Option<Duration> {
-        (self.target.is_some() || self.is_discarding).then_some(self.rests_until)
+        (self.target.is_some() || self.is_discarding).then_some(self.backoff_until)
     }
 
-    /// Removes the deadline until the next call of these two methods, because no step is possible now.
+    /// Clears the deadline, because no step is possible now. [`LogRetention::next_trim`] and
+    /// [`LogRetention::next_discard`] set it again.
     pub fn pause(&mut self) {
         self.target = None;
         self.is_discarding = false;
@@ -155,15 +170,16 @@ impl LogRetention {
         machine: &StateMachine,
         is_present: &impl Fn(ReplicaId) -> bool,
     ) -> Option<Timestamp> {
-        let replica = machine.replica();
-        let target = self.target.take().or_else(|| self.needless(now, machine, is_present))?;
-        let target = machine.manager().trimmable(replica, &target);
+        let replica = machine.durable();
+        let target = self.target.take().or_else(|| self.unneeded(now, machine, is_present))?;
+        let target = machine.node().trimmable(replica, &target);
         self.target = (!replica.discarded().covers(&target)).then_some(target);
-        if !self.is_rested(now) {
+        if !self.is_backoff_over(now) {
             return None;
         }
+
         let due = self.target.clone()?;
-        self.work = Some((now, TRIM_REST_FACTOR));
+        self.work = Some((now, TRIM_BACKOFF_FACTOR));
         Some(due)
     }
 
@@ -173,76 +189,90 @@ impl LogRetention {
         now: Duration,
         machine: &StateMachine,
         is_present: &impl Fn(ReplicaId) -> bool,
-    ) -> Option<GroupCommand> {
-        let manager = machine.manager();
-        let replica = machine.replica();
+    ) -> Option<ConfigurationCommand> {
+        let node = machine.node();
+        let replica = machine.durable();
         let epoch = replica.epoch();
         if self.period.0 != replica.period() {
             self.period = (replica.period(), now);
         }
-        // A leader that lacks the records of this member renews the group without a newer cut.
-        let progress = (replica.group().map_or(0, |group| group.cut.weight()), replica.period());
+
+        // A new epoch alone is no progress, because a leader that lacks this member's records renews the
+        // configuration without advancing the cut.
+        let progress = (
+            replica.configuration().map_or(0, |configuration| configuration.cut.weight()),
+            replica.period(),
+        );
         let has_asked =
-            self.asked.is_some_and(|(of, at)| of == progress && now < at + ASK_AGAIN_AFTER);
-        if !self.is_on || has_asked || manager.is_reader() || manager.is_removed(replica) {
+            self.asked.is_some_and(|(then, at)| then == progress && now < at + ASK_AGAIN_AFTER);
+        if !self.is_enabled || has_asked || node.is_read_replica() || node.is_removed(replica) {
             return None;
         }
-        let settings = manager.settings(replica);
+
+        let settings = node.settings(replica);
         let retry_window = Duration::from_secs(settings.get(Setting::RetryWindowS));
         let ends_period = now >= self.period.1.saturating_add(retry_window)
             && replica.recently_executed_count() as u64 >= settings.get(Setting::PeriodUpdatesMin);
         let needs_cut = self.target.is_none()
-            && self.needless(now, machine, is_present).is_some_and(|needless| {
+            && self.unneeded(now, machine, is_present).is_some_and(|unneeded| {
                 let all = replica.count_beyond(replica.discarded());
-                all.saturating_sub(replica.count_beyond(&needless)) * WORTH_A_CUT_ONE_IN > all
+                all.saturating_sub(replica.count_beyond(&unneeded)) * WORTH_A_CUT_ONE_IN > all
             });
         if !ends_period && !needs_cut {
             return None;
         }
+
         self.asked = Some((progress, now));
-        let group = manager.group(replica);
-        let action = GroupAction::Renew { epoch, ends_period };
-        let risk = group.risk(&action, |id| id == manager.id || is_present(id));
-        risk.is_none().then_some(GroupCommand { changes: group.changes, action })
+        let configuration = node.configuration(replica);
+        let action = ConfigurationAction::Renew { epoch, ends_period };
+        let risk = configuration.availability_risk(&action, |id| id == node.id || is_present(id));
+        debug!(ends_period, needs_cut, refusal = ?risk, "configuration renewal due");
+        risk.is_none().then_some(ConfigurationCommand { changes: configuration.changes, action })
     }
 
     /// Returns the records that no present member needs from this replica, if its log is too long.
-    fn needless(
+    fn unneeded(
         &mut self,
         now: Duration,
         machine: &StateMachine,
         is_present: &impl Fn(ReplicaId) -> bool,
     ) -> Option<Timestamp> {
-        // An outvoted member gives no copy. After the loss of the others, an absent one could never return.
-        if !machine.replica().history.outvoted_by.is_empty() {
+        // A member whose value has failed an audit sends no snapshots. It must keep its log, or an absent
+        // member could never catch up if the other members were lost.
+        if !machine.durable().history.outvoted_by.is_empty() {
             return None;
         }
-        let manager = machine.manager();
-        let replica = machine.replica();
-        let backlog_max = manager.settings(replica).get(Setting::BacklogRecordsMax);
+
+        let node = machine.node();
+        let replica = machine.durable();
+        let backlog_max = node.settings(replica).get(Setting::BacklogRecordsMax);
         let records = replica.log_len() as u64;
         let bytes = replica.log_bytes() as u64;
         let exceeds = |factor: u64| {
             records >= backlog_max.saturating_mul(factor)
                 || bytes >= BACKLOG_BYTES_MAX as u64 * factor
         };
-        if !self.is_on || !exceeds(1) {
+        if !self.is_enabled || !exceeds(1) {
             return None;
         }
-        let mut needless = replica.replica_ts().clone();
-        if !exceeds(SLOW_FACTOR) && !manager.is_reader() {
-            let peers = manager.membership.members().filter(|peer| *peer != manager.id);
+
+        let mut unneeded = replica.replica_ts().clone();
+        if !exceeds(SLOW_FACTOR) && !node.is_read_replica() {
+            let peers = node.membership.members().filter(|peer| *peer != node.id);
             for peer in peers.filter(|peer| is_present(*peer)) {
-                needless.meet(&machine.state().causal.timestamp_table[peer.index()]);
+                unneeded.meet(&machine.state().causal.timestamp_table[peer.index()]);
             }
         }
-        self.copies.retain(|_, copy| {
-            now < copy.asked_at + KEPT_AFTER_COPY_FOR + (copy.asked_at - copy.began_at) * 2
+
+        self.snapshots.retain(|_, snapshot| {
+            now < snapshot.asked_at
+                + KEPT_AFTER_SNAPSHOT_FOR
+                + (snapshot.asked_at - snapshot.began_at) * 2
         });
-        for copy in self.copies.values() {
-            needless.meet(&copy.replica_ts);
+        for snapshot in self.snapshots.values() {
+            unneeded.meet(&snapshot.replica_ts);
         }
-        Some(needless)
+        Some(unneeded)
     }
 }
 
@@ -259,7 +289,7 @@ mod tests {
     fn with_records(count: u64) -> (LogRetention, StateMachine) {
         let mut config = config();
         for setting in [Setting::BacklogRecordsMax, Setting::PeriodUpdatesMin] {
-            config.manager.settings.values.insert(setting, RECORDS.try_into().unwrap());
+            config.node.settings.values.insert(setting, RECORDS.try_into().unwrap());
         }
         let mut parts = Parts::new(&config);
         for client in 1..=count {
@@ -273,27 +303,27 @@ mod tests {
     }
 
     #[test]
-    fn records_after_a_copy_stay_for_its_receiver() {
+    fn records_after_a_snapshot_stay_for_its_receiver() {
         let (mut retention, machine) = with_records(3);
 
         for (now, replica_ts) in [(Duration::ZERO, 1), (SECOND, 2)] {
-            retention.on_copy_request(now, PEER, [1; _], &MEMBERS.zero().with(ME, replica_ts));
+            retention.on_snapshot_request(now, PEER, [1; _], &MEMBERS.zero().with(ME, replica_ts));
         }
 
-        let end = KEPT_AFTER_COPY_FOR + 3 * SECOND;
-        let needless = |now| retention.needless(now, &machine, &among(&[])).unwrap().get(ME);
-        assert_eq!([end - MS, end].map(needless), [1, 3]);
+        let end = KEPT_AFTER_SNAPSHOT_FOR + 3 * SECOND;
+        let unneeded = |now| retention.unneeded(now, &machine, &among(&[])).unwrap().get(ME);
+        assert_eq!([end - MS, end].map(unneeded), [1, 3]);
     }
 
     #[test]
     fn lagging_member_gets_a_longer_backlog() {
         let limit = RECORDS * SLOW_FACTOR;
 
-        let needless = [limit - 1, limit].map(with_records).map(|(mut retention, machine)| {
-            retention.needless(MS, &machine, &among(&[PEER])).unwrap().get(ME)
+        let unneeded = [limit - 1, limit].map(with_records).map(|(mut retention, machine)| {
+            retention.unneeded(MS, &machine, &among(&[PEER])).unwrap().get(ME)
         });
 
-        assert_eq!(needless, [0, limit]);
+        assert_eq!(unneeded, [0, limit]);
     }
 
     #[test]
@@ -303,6 +333,9 @@ mod tests {
         let actions = [RETRY_WINDOW - MS, RETRY_WINDOW]
             .map(|now| Some(retention.next_renewal(now, &machine, &among(&[PEER]))?.action));
 
-        assert_eq!(actions, [None, Some(GroupAction::Renew { epoch: 0, ends_period: true })]);
+        assert_eq!(
+            actions,
+            [None, Some(ConfigurationAction::Renew { epoch: 0, ends_period: true })]
+        );
     }
 }

@@ -1,59 +1,67 @@
-//! The parts that only a member has, and those that only a reader has. A host never changes its role: a
-//! reader that has joined ends, and starts again as a member.
+//! Separates the parts of a host that depend on its role. A *member* accepts updates and takes part in
+//! consensus. A *read replica* follows a member and only answers queries.
+//!
+//! A host never changes its role: a read replica that has joined the cluster stops, and restarts as a member.
 
 use super::{
-    Context, Envelope, HostConfig, HostError,
+    Envelope, HostConfig, HostError, HostParts,
     changes::{Departure, Relocation},
     installer::{SnapshotInstaller, SnapshotProgress},
-    readers::{Following, Joining, Readers},
+    readers::{Following, Joining, ReadReplicas},
 };
 use crate::{
     protocol::Gossip,
     wire::{NameProbe, Packet},
 };
-use chinwag_proto::{Group, MemberName, ReplicaId};
+use chinwag_proto::{Configuration, MemberName, ReplicaId};
 use std::time::Duration;
 
-/// Whether a replica is a member or a reader.
+/// Whether a replica is a member or a read replica.
 #[derive(Debug)]
 pub(super) enum Role {
     Member(Box<Member>),
-    Reader(Box<Reader>),
+    ReadReplica(Box<ReadReplica>),
 }
 
 /// The parts that only a member has.
 #[derive(Debug)]
 pub(super) struct Member {
-    pub readers: Readers,
+    pub read_replicas: ReadReplicas,
     pub departure: Departure,
     pub relocation: Relocation,
-    /// The last probe whose name the driver has yet to look up. New replicas repeat theirs.
+    /// The latest request to probe a joining replica, until the driver resolves its host name. One slot is
+    /// enough, because joining replicas retry.
     pub name_probe: Option<NameProbe>,
 }
 
-/// The parts that only a reader has.
+/// The parts that only a read replica has.
 #[derive(Debug)]
-pub(super) struct Reader {
+pub(super) struct ReadReplica {
     pub following: Following,
-    /// `Some` if this reader wants to become a member.
+    /// `Some` if this read replica wants to become a member.
     joining: Option<Joining>,
 }
 
-/// The work that remains for the host after a reader has handled a packet.
-pub(super) enum ReaderOutcome {
+/// The work that remains for the host after a read replica has handled a packet.
+pub(super) enum ReadReplicaOutcome {
     Done,
     /// The protocol must handle this gossip.
     Gossip(Gossip),
     Snapshot(SnapshotProgress),
-    /// Readers do not handle this kind of packet.
+    /// Read replicas do not handle this kind of packet.
     Unexpected,
 }
 
 impl Role {
-    pub fn new(config: &HostConfig, group: &Group, now: Duration, has_data: bool) -> Self {
-        if config.manager.is_reader() {
-            Self::Reader(Box::new(Reader {
-                following: Following::new(config, group, now, has_data),
+    pub fn new(
+        config: &HostConfig,
+        configuration: &Configuration,
+        now: Duration,
+        has_data: bool,
+    ) -> Self {
+        if config.node.is_read_replica() {
+            Self::ReadReplica(Box::new(ReadReplica {
+                following: Following::new(config, configuration, now, has_data),
                 joining: config
                     .applicant
                     .clone()
@@ -61,7 +69,7 @@ impl Role {
             }))
         } else {
             Self::Member(Box::new(Member {
-                readers: Readers::new(config),
+                read_replicas: ReadReplicas::new(config),
                 departure: Departure::default(),
                 relocation: Relocation::new(config),
                 name_probe: None,
@@ -73,31 +81,31 @@ impl Role {
         matches!(self, Self::Member(_))
     }
 
-    /// Returns whether this is a reader that wants to become a member.
+    /// Returns whether this is a read replica that wants to become a member.
     pub fn is_joining(&self) -> bool {
-        matches!(self, Self::Reader(reader) if reader.joining.is_some())
+        matches!(self, Self::ReadReplica(read_replica) if read_replica.joining.is_some())
     }
 
-    /// Returns the member that this reader becomes when its journal is durable.
+    /// Returns the member that this read replica becomes when its journal is durable.
     pub fn joined(&self) -> Option<MemberName> {
-        let Self::Reader(reader) = self else { return None };
-        reader.joining.as_ref()?.joined()
+        let Self::ReadReplica(read_replica) = self else { return None };
+        read_replica.joining.as_ref()?.joined()
     }
 
-    /// Queues the answers of a member to its readers, or the requests of a reader. Errors: a join cannot
-    /// succeed.
+    /// Queues a member's answers to its read replicas, or a read replica's requests. Fails if this replica is
+    /// trying to join and cannot succeed.
     pub fn advance(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         installer: &mut SnapshotInstaller,
     ) -> Result<(), HostError> {
         match self {
-            Self::Member(member) => member.readers.answer(cx),
-            Self::Reader(reader) => {
-                reader.following.ask(cx, installer);
-                reader.following.report_lost(cx, installer);
-                if let Some(joining) = &mut reader.joining {
-                    joining.ask(cx, &reader.following, installer)?;
+            Self::Member(member) => member.read_replicas.answer(cx),
+            Self::ReadReplica(read_replica) => {
+                read_replica.following.send_requests(cx, installer);
+                read_replica.following.report_lost(cx, installer);
+                if let Some(joining) = &mut read_replica.joining {
+                    joining.send_requests(cx, &read_replica.following, installer)?;
                 }
             }
         }
@@ -105,49 +113,49 @@ impl Role {
     }
 
     /// Returns the earliest time at which a part of this role has work to do.
-    pub fn deadline(&self, cx: &Context, installer: &SnapshotInstaller) -> Option<Duration> {
+    pub fn deadline(&self, cx: &HostParts, installer: &SnapshotInstaller) -> Option<Duration> {
         match self {
-            Self::Member(member) => member.readers.deadline(cx.now),
-            Self::Reader(reader) => {
-                let joining = reader.joining.iter().map(Joining::deadline);
-                joining.chain([reader.following.deadline(cx, installer)]).min()
+            Self::Member(member) => member.read_replicas.deadline(cx.now),
+            Self::ReadReplica(read_replica) => {
+                let joining = read_replica.joining.iter().map(Joining::deadline);
+                joining.chain([read_replica.following.deadline(cx, installer)]).min()
             }
         }
     }
 }
 
-impl Reader {
+impl ReadReplica {
     /// Handles the packet of a member.
     pub fn on_packet(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         installer: &mut SnapshotInstaller,
         envelope: Envelope<'_>,
         member: ReplicaId,
         packet: Packet,
-    ) -> Result<ReaderOutcome, HostError> {
+    ) -> Result<ReadReplicaOutcome, HostError> {
         self.following.on_heard(member, envelope);
         Ok(match packet {
-            Packet::ReaderAnswer(answer) => {
+            Packet::ReadReplicaAnswer(answer) => {
                 let gossip = self.following.on_answer(cx, installer, member, envelope, *answer);
-                gossip.map_or(ReaderOutcome::Done, ReaderOutcome::Gossip)
+                gossip.map_or(ReadReplicaOutcome::Done, ReadReplicaOutcome::Gossip)
             }
             Packet::SnapshotChunk(chunk) => {
                 let progress = installer.on_chunk(cx, member, &chunk, |packet, outbox| {
                     self.following.send_to_source(&packet, outbox);
                 })?;
-                ReaderOutcome::Snapshot(progress)
+                ReadReplicaOutcome::Snapshot(progress)
             }
-            Packet::GroupReply(reply) if let Some(joining) = &mut self.joining => {
-                joining.on_group_reply(cx.now, cx.machine.name_of(member), reply);
-                ReaderOutcome::Done
+            Packet::ConfigurationReply(reply) if let Some(joining) = &mut self.joining => {
+                joining.on_configuration_reply(cx.now, cx.machine.name_of(member), reply);
+                ReadReplicaOutcome::Done
             }
-            _ => ReaderOutcome::Unexpected,
+            _ => ReadReplicaOutcome::Unexpected,
         })
     }
 
     /// Notes that the protocol has handled the gossip of a member, which is given without its records.
-    pub fn on_gossip_handled(&mut self, cx: &Context, gossip: &Gossip, has_advanced: bool) {
+    pub fn on_gossip_handled(&mut self, cx: &HostParts, gossip: &Gossip, has_advanced: bool) {
         if let Some(joining) = &mut self.joining {
             joining.on_reply(gossip, &cx.machine);
         }

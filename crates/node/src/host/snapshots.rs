@@ -1,34 +1,36 @@
-//! Sends the replica in chunks: to readers and members, and to a client as a backup.
-//! `storage/stream.rs` makes the bytes, and `installer/download.rs` receives them.
+//! Sends snapshots of the replica's state: to read replicas, to members, and to a client as a backup.
+//!
+//! The receiver requests one chunk at a time, and ends the transfer with a request of length zero.
+//! `storage/stream.rs` produces the bytes, and `installer/download.rs` receives them.
 
-use super::{Context, DropReason, HostError, outbox::Outbox};
+use super::{DropReason, HostError, HostParts, outbox::Outbox};
 use crate::{
-    storage::{Background, StorageError, StreamWriter, background::Task},
+    storage::{Background, SnapshotWriter, StorageError, background::Task},
     transport::Address,
     wire::{CHUNK_BYTES_MAX, Chunk, ChunkRequest, Packet, SNAPSHOT_IDLE_TIMEOUT, TransferId},
 };
 use chinwag_proto::ClientId;
 use std::{collections::VecDeque, time::Duration};
-use tracing::warn;
+use tracing::{debug, warn};
 
-/// Maximum number of readers that get a copy at once, and of members. The others repeat their requests.
-const COPIES_MAX: usize = 2;
+/// Maximum number of concurrent transfers to read replicas, and separately to members. Other receivers retry.
+const TRANSFERS_MAX: usize = 2;
 
 /// The snapshots in transfer. Each holds up to three chunks in memory.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     background: Background,
-    /// Whether a snapshot has met damage, which each further one would meet too.
+    /// True if a transfer has met corrupt data. No new transfer starts then, because it would fail too.
     is_unreadable: bool,
     backup: Option<Transfer>,
-    for_readers: [Option<Transfer>; COPIES_MAX],
-    for_members: [Option<Transfer>; COPIES_MAX],
+    for_read_replicas: [Option<Transfer>; TRANSFERS_MAX],
+    for_members: [Option<Transfer>; TRANSFERS_MAX],
 }
 
 /// The receiver of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Receiver {
-    Reader(Address),
+    ReadReplica(Address),
     Member(Address),
     Client(ClientId, Address),
 }
@@ -38,9 +40,9 @@ struct Transfer {
     id: TransferId,
     to: Receiver,
     asked_at: Duration,
-    /// The estimated size of the stream, in bytes.
+    /// The estimated size of the snapshot, in bytes.
     total: u64,
-    /// The parts of the stream that the receiver may still ask for, and the offset of the first one.
+    /// The parts of the snapshot that the receiver may still ask for, and the offset of the first one.
     parts: VecDeque<Vec<u8>>,
     start: u64,
     /// The latest request, and whether it still needs its chunk.
@@ -50,8 +52,8 @@ struct Transfer {
 }
 
 enum Source {
-    Idle(Box<StreamWriter>),
-    Reading(Task<(Box<StreamWriter>, Vec<u8>)>),
+    Idle(Box<SnapshotWriter>),
+    Reading(Task<(Box<SnapshotWriter>, Vec<u8>)>),
     Ended,
 }
 
@@ -61,50 +63,55 @@ impl Snapshots {
             background,
             is_unreadable: false,
             backup: None,
-            for_readers: Default::default(),
+            for_read_replicas: Default::default(),
             for_members: Default::default(),
         }
     }
 
-    /// Notes a request, which [`Snapshots::advance`] answers. The snapshot is made at the first request of a
-    /// transfer, so it has all that its receiver saw before.
+    /// Notes a request for a chunk, which [`Snapshots::advance`] answers. Returns a reason if the request is
+    /// dropped. The snapshot is taken at the first request of a transfer, so it includes every update that
+    /// the receiver has seen here before.
     ///
     /// The replica keeps only one backup. Another client waits until this one has all chunks, or is silent
     /// for [`SNAPSHOT_IDLE_TIMEOUT`].
     pub fn on_request(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         to: Receiver,
         request: ChunkRequest,
     ) -> Option<DropReason> {
         let now = cx.now;
         self.expire(now);
-        let place = match (to, self.backup.as_ref().map(|transfer| transfer.to)) {
+
+        let slot = match (to, self.backup.as_ref().map(|transfer| transfer.to)) {
             (Receiver::Client(client, _), Some(Receiver::Client(owner, _))) if owner != client => {
                 return Some(DropReason::BackupInProgress);
             }
             (Receiver::Client(..), _) => &mut self.backup,
-            (Receiver::Reader(_) | Receiver::Member(_), _) => {
+            (Receiver::ReadReplica(_) | Receiver::Member(_), _) => {
                 let is_member = matches!(to, Receiver::Member(_));
-                let places = if is_member { &mut self.for_members } else { &mut self.for_readers };
+                let slots =
+                    if is_member { &mut self.for_members } else { &mut self.for_read_replicas };
                 let is_own =
-                    |place: &Option<Transfer>| place.as_ref().is_some_and(|own| own.to == to);
-                let own = places.iter().position(is_own);
-                match own.or_else(|| places.iter().position(Option::is_none)) {
-                    Some(place) => &mut places[place],
+                    |slot: &Option<Transfer>| slot.as_ref().is_some_and(|own| own.to == to);
+                let own = slots.iter().position(is_own);
+                match own.or_else(|| slots.iter().position(Option::is_none)) {
+                    Some(slot) => &mut slots[slot],
                     None => return Some(DropReason::Overloaded),
                 }
             }
         };
-        match place {
-            // The thread of an abandoned transfer runs on, so a receiver could start threads without end.
+
+        match slot {
+            // Keep the slot until its background read has finished. That thread cannot be cancelled, so a
+            // receiver could otherwise start any number of threads by abandoning transfers.
             Some(Transfer { id, source: Source::Reading(_), .. })
                 if *id != request.transfer || request.length == 0 =>
             {
                 return Some(DropReason::BackupInProgress);
             }
             Some(transfer) if transfer.id == request.transfer && request.length == 0 => {
-                *place = None
+                *slot = None
             }
             Some(transfer) if transfer.id == request.transfer => {
                 transfer.on_request(now, to, request)
@@ -114,37 +121,42 @@ impl Snapshots {
                 send(to, Chunk::gone(request), &mut cx.outbox)
             }
             _ => {
-                let Some(writer) = cx.journal.stream(now, cx.machine.replica_mut()) else {
+                let Some(writer) = cx.journal.begin_snapshot(now, cx.machine.durable_mut()) else {
                     return Some(DropReason::Unencodable);
                 };
-                *place = Some(Transfer::new(now, to, request, writer));
+                debug!(receiver = ?to, "snapshot transfer started");
+                *slot = Some(Transfer::new(now, to, request, writer));
             }
         }
         None
     }
 
     /// Queues the chunks that are ready, and begins to read the next ones.
-    pub fn advance(&mut self, cx: &mut Context) -> Result<(), HostError> {
+    pub fn advance(&mut self, cx: &mut HostParts) -> Result<(), HostError> {
         let background = self.background;
         let mut is_unreadable = self.is_unreadable;
-        for place in self.places() {
-            let Some(transfer) = place else { continue };
+        for slot in self.slots() {
+            let Some(transfer) = slot else { continue };
             match transfer.advance(background) {
                 Ok(Some(chunk)) => send(transfer.to, chunk, &mut cx.outbox),
                 Ok(None) => {}
                 Err(StorageError::State(error)) => {
                     cx.journal.on_unencodable(cx.now, &error);
-                    *place = None;
+                    *slot = None;
                 }
                 Err(StorageError::Unreadable(damage)) => {
-                    warn!("{:?}: breaks off a copy or a backup: {damage}", cx.machine.name());
+                    warn!(
+                        "{:?}: aborts a snapshot transfer or a backup: {damage}",
+                        cx.machine.name()
+                    );
                     send(transfer.to, Chunk::gone(transfer.request), &mut cx.outbox);
                     is_unreadable = true;
-                    *place = None;
+                    *slot = None;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
+
         self.is_unreadable = is_unreadable;
         Ok(())
     }
@@ -156,24 +168,27 @@ impl Snapshots {
 
     /// Returns whether a receiver waits for a chunk that is being read.
     pub fn is_busy(&self) -> bool {
-        let copies = self.for_readers.iter().chain(&self.for_members).flatten();
-        self.backup.iter().chain(copies).any(|transfer| transfer.is_unanswered)
+        let to_replicas = self.for_read_replicas.iter().chain(&self.for_members).flatten();
+        self.backup.iter().chain(to_replicas).any(|transfer| transfer.is_unanswered)
     }
 
     /// Frees snapshots that nobody asks for.
     pub fn expire(&mut self, now: Duration) {
-        for place in self.places() {
-            place.take_if(|transfer| now >= transfer.asked_at + SNAPSHOT_IDLE_TIMEOUT);
+        for slot in self.slots() {
+            slot.take_if(|transfer| now >= transfer.asked_at + SNAPSHOT_IDLE_TIMEOUT);
         }
     }
 
-    fn places(&mut self) -> impl Iterator<Item = &mut Option<Transfer>> {
-        [&mut self.backup].into_iter().chain(&mut self.for_readers).chain(&mut self.for_members)
+    fn slots(&mut self) -> impl Iterator<Item = &mut Option<Transfer>> {
+        [&mut self.backup]
+            .into_iter()
+            .chain(&mut self.for_read_replicas)
+            .chain(&mut self.for_members)
     }
 }
 
 impl Transfer {
-    fn new(now: Duration, to: Receiver, request: ChunkRequest, writer: StreamWriter) -> Self {
+    fn new(now: Duration, to: Receiver, request: ChunkRequest, writer: SnapshotWriter) -> Self {
         Self {
             id: request.transfer,
             to,
@@ -192,10 +207,12 @@ impl Transfer {
         if request.offset < self.request.offset {
             return;
         }
+
         self.asked_at = now;
         self.to = to;
         self.request = request;
         self.is_unanswered = true;
+
         let is_passed = |start, part: &Vec<u8>| start + part.len() as u64 <= request.offset;
         while let Some(part) = self.parts.pop_front_if(|part| is_passed(self.start, part)) {
             self.start += part.len() as u64;
@@ -206,19 +223,22 @@ impl Transfer {
     fn advance(&mut self, background: Background) -> Result<Option<Chunk>, StorageError> {
         let ChunkRequest { transfer, offset, length, .. } = self.request;
         let length = length.min(CHUNK_BYTES_MAX) as usize;
-        self.collect()?;
-        let Some(ahead) = self.end().checked_sub(offset) else {
+
+        self.poll_read()?;
+        let Some(buffered_bytes) = self.end().checked_sub(offset) else {
             // The receiver has bytes of another snapshot, from before a restart.
             return Ok(std::mem::take(&mut self.is_unanswered).then(|| Chunk::gone(self.request)));
         };
-        if ahead < 2 * length as u64 {
+        if buffered_bytes < 2 * length as u64 {
             self.read(background, length);
-            self.collect()?;
+            self.poll_read()?;
         }
+
         let is_ready = self.end() - offset >= length as u64 || matches!(self.source, Source::Ended);
         if !self.is_unanswered || !is_ready {
             return Ok(None);
         }
+
         self.is_unanswered = false;
         let mut bytes = Vec::with_capacity(length);
         let mut skipped = usize::try_from(offset - self.start).expect("these bytes are in memory");
@@ -240,7 +260,7 @@ impl Transfer {
         };
     }
 
-    fn collect(&mut self) -> Result<(), StorageError> {
+    fn poll_read(&mut self) -> Result<(), StorageError> {
         if let Source::Reading(task) = &mut self.source
             && let Some((writer, part)) = task.poll().transpose()?
         {
@@ -268,7 +288,7 @@ impl std::fmt::Debug for Source {
 
 fn send(to: Receiver, chunk: Chunk, outbox: &mut Outbox) {
     match to {
-        Receiver::Reader(address) | Receiver::Member(address) => {
+        Receiver::ReadReplica(address) | Receiver::Member(address) => {
             outbox.queue_addressed(address, &Packet::SnapshotChunk(chunk))
         }
         Receiver::Client(_, address) => {
@@ -299,9 +319,11 @@ mod tests {
             let Self(snapshots, parts) = self;
             let request = ChunkRequest { transfer: [client; 16], offset, length: 8 };
             let to = Receiver::Client(ClientId(client.into()), address(9).into());
+
             parts.now = now;
             let dropped = snapshots.on_request(parts, to, request);
             snapshots.advance(parts).unwrap();
+
             let chunk = parts.sent().pop().map(|(_, packet)| match packet {
                 Packet::BackupChunk(chunk) => chunk.bytes,
                 other => panic!("{other:?}"),

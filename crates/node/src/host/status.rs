@@ -2,10 +2,10 @@
 
 use super::{DropReason, Observer};
 use crate::{
-    protocol::{Change, Event, ManagerState, Message, Replica},
+    protocol::{Change, DurableState, Event, Message, ReplicaState},
     wire::{DecodeError, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Readiness, Status},
 };
-use chinwag_proto::{Destination, Membership, Phase, ReplicaId, ServicePanic, Timestamp, View};
+use chinwag_proto::{Destination, Membership, Phase, ReplicaId, ServicePanic, View};
 
 /// The observer that every host has: it keeps the events that the status reports.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Statistics {
     last_panic: Option<ServicePanic>,
     /// The peers without contact, as of the last report.
     lost: Vec<LostPeer>,
-    /// The view of the vote at the last commit, and how often it has changed.
+    /// The consensus view at the last commit. Each change of it counts in `leader_changes`.
     view: Option<View>,
     leader_changes: u64,
 }
@@ -49,12 +49,13 @@ impl Statistics {
         self.transport_drops = count;
     }
 
-    /// Returns a status with these figures and those of the protocol. The fields of the other parts are those
-    /// of a healthy replica with default settings.
-    pub fn status(&self, membership: Membership, state: &ManagerState) -> Status {
-        let ManagerState { replica, causal, sequencer, .. } = state;
+    /// Returns a status with these counters and the figures of the protocol's state. All other fields have
+    /// the values of a healthy replica, and `Host::status` fills them in.
+    pub fn status(&self, membership: Membership, state: &ReplicaState) -> Status {
+        let ReplicaState { durable: replica, causal, consensus, .. } = state;
         let waiting = &causal.waiting;
         let lags = lags(self.me, membership, state).take(LAGS_MAX.into());
+
         Status {
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),
@@ -62,8 +63,8 @@ impl Statistics {
             log: replica.log_len() as u64,
             pending: replica.pending_count() as u64,
             waiting: waiting.len() as u64,
-            dedup_entries: replica.executed_count() as u64,
-            leads: matches!(sequencer.phase, Phase::Leader { .. }),
+            executed_operations: replica.executed_count() as u64,
+            leads: matches!(consensus.phase, Phase::Leader { .. }),
             lag: lags.map(|lag| u32::try_from(lag).unwrap_or(u32::MAX)).collect(),
             service_version: replica.value().service().version,
             dropped: self.dropped + self.transport_drops,
@@ -76,7 +77,7 @@ impl Statistics {
             ack_replicas: 1,
             full: false,
             was_full: false,
-            needs_copy: false,
+            needs_snapshot: false,
             cannot_acknowledge: false,
             recovering: false,
             data_problem: None,
@@ -89,7 +90,7 @@ impl Statistics {
         }
     }
 
-    fn worst_panic(&self, replica: &Replica) -> Option<PanicReport> {
+    fn worst_panic(&self, replica: &DurableState) -> Option<PanicReport> {
         if let Some((record, panic)) = replica.failed_records().next() {
             return Some(PanicReport::Blocked { record: record.key(), panic: panic.clone() });
         }
@@ -116,8 +117,8 @@ impl Observer for Statistics {
         self.queries += u64::from(matches!(message, Message::QueryReply { .. }));
     }
 
-    fn committed(&mut self, state: &ManagerState, _readiness: Readiness) {
-        let view = state.replica.votes().view;
+    fn committed(&mut self, state: &ReplicaState, _readiness: Readiness) {
+        let view = state.durable.acceptor().view;
         self.leader_changes += u64::from(self.view.replace(view).is_some_and(|last| last != view));
     }
 
@@ -141,15 +142,14 @@ pub fn recorded_by(me: ReplicaId, changes: &[Change]) -> u64 {
     own.sum::<usize>() as u64
 }
 
-/// Returns for each replica how many updates it is not known to hold, of those that `me` holds. Zero for `me`
-/// and for entries without a member.
+/// Returns the lag of each replica, in the order of their ids: the number of updates that `me` has and that
+/// replica is not known to have. The lag is zero for `me`, and for ids that no member has.
 pub fn lags(
     me: ReplicaId,
     membership: Membership,
-    state: &ManagerState,
+    state: &ReplicaState,
 ) -> impl Iterator<Item = u64> + '_ {
-    let lag = move |row: &Timestamp| state.replica.count_beyond(row);
-    let counts = move |place: ReplicaId| place != me && membership.is_member(place);
+    let is_peer = move |id: ReplicaId| id != me && membership.is_member(id);
     let rows = (0..).map(ReplicaId).zip(&state.causal.timestamp_table);
-    rows.map(move |(place, row)| if counts(place) { lag(row) } else { 0 })
+    rows.map(move |(id, row)| if is_peer(id) { state.durable.count_beyond(row) } else { 0 })
 }

@@ -1,30 +1,35 @@
-//! The timers of the protocol and their durations. The other parts have deadlines of their own.
+//! Gives the protocol's timers their durations, because the protocol itself only starts and cancels them.
+//!
+//! This file also measures the elapsed time for the *service's timeouts*, such as leases. The other parts of
+//! the host keep their own deadlines.
 
-use crate::protocol::{Effects, ManagerState};
+use crate::protocol::{Effects, ReplicaState};
 use chinwag_proto::{Phase, ReplicaId, Timer, View};
 use std::{collections::BTreeMap, mem, time::Duration};
 
-/// How long an ordered update may wait before its replica tries to replace the leader, beside four round
-/// trips. The time doubles with each further leader that orders nothing, up to 32 times.
+/// How long an ordered update may wait before its replica tries to replace the leader. Four round trips are
+/// added. The total doubles with each successive leader that orders nothing, up to a factor of 32.
 pub const LEADER_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// An update is forwarded, and waits for an election, for the open proposal and for its own one.
+/// The round trips that an ordered update can need: one each for forwarding it, for an election, for the
+/// proposal in progress, and for its own proposal.
 const LEADER_ROUND_TRIPS: u32 = 4;
 
-/// How much longer each following replica waits, so that two of them rarely try at the same time, beside half
-/// a round trip.
+/// The leader timeout grows by this time plus half a round trip from each replica id to the next, so that two
+/// replicas rarely start an election at once.
 pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
 
-/// How often a leader asks again for missing votes, beside a time that follows from the round trip.
+/// How long a leader waits before it asks again for missing votes. An allowance for the round trip is added.
 pub const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often a member whose value has timeouts reads its clock. Folds follow at this interval.
+/// How often a member reports the elapsed time to the protocol while the service has running timeouts.
 const CLOCK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The interval grows by this time with each timeout, because each reading visits all of them.
+/// [`CLOCK_INTERVAL`] grows by this time for each running timeout, because each report visits all of them.
 const CLOCK_INTERVAL_PER_TIMEOUT: Duration = Duration::from_micros(20);
 
-/// How much of the delay of a reading counts. A suspended process could not take the renewals of leases.
+/// If the clock is read late, at most this much of the delay counts against leases. The process may have been
+/// suspended, and clients could not renew their leases during that time.
 const CLOCK_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// How often the timeout for a leader doubles at most.
@@ -35,10 +40,10 @@ const DOUBLINGS_MAX: u64 = 5;
 pub(super) struct Timers {
     me: ReplicaId,
     gossip_interval: Duration,
-    /// The round trip to the most distant voter.
+    /// The round-trip time to the most distant acceptor.
     round_trip: Duration,
     deadlines: BTreeMap<Timer, Duration>,
-    back_off: LeaderBackOff,
+    backoff: LeaderBackoff,
     /// The end of the last interval that was measured for timeouts.
     clock_read_at: Duration,
     clock_interval: Duration,
@@ -47,21 +52,22 @@ pub(super) struct Timers {
 /// Doubles the timeout for a leader with each leader that has ordered nothing. Otherwise replicas would
 /// replace each other forever if a large proposal or a long link takes more time than the timeout.
 #[derive(Debug, Default)]
-struct LeaderBackOff {
-    /// The last position and the round in which the replica had it first, or `None` before the first step.
+struct LeaderBackoff {
+    /// The number of the latest ordered update, and the round of the view in which this replica first had it.
+    /// `None` before the first step.
     progress: Option<(u64, u64)>,
     round: u64,
 }
 
 impl Timers {
     pub fn new(me: ReplicaId, gossip_interval: Duration) -> Self {
-        let back_off = LeaderBackOff::default();
+        let backoff = LeaderBackoff::default();
         Self {
             me,
             gossip_interval,
             round_trip: Duration::ZERO,
             deadlines: BTreeMap::new(),
-            back_off,
+            backoff,
             clock_read_at: Duration::ZERO,
             clock_interval: CLOCK_INTERVAL,
         }
@@ -76,16 +82,17 @@ impl Timers {
     }
 
     /// Starts and cancels the timers of a step that has led to this state, and removes them from its effects.
-    pub fn on_step(&mut self, now: Duration, state: &ManagerState, fx: &mut Effects) {
-        let timeouts = state.sequencer.stopwatch.as_ref().map_or(0, |own| own.elapsed_ms.len());
+    pub fn on_step(&mut self, now: Duration, state: &ReplicaState, fx: &mut Effects) {
+        let timeouts = state.consensus.stopwatch.as_ref().map_or(0, |own| own.elapsed_ms.len());
         self.clock_interval =
             CLOCK_INTERVAL + CLOCK_INTERVAL_PER_TIMEOUT * timeouts.try_into().unwrap_or(u32::MAX);
-        self.back_off.update(state.replica.replica_ts().ordered(), state.replica.votes().view);
+        self.backoff.update(state.durable.replica_ts().ordered(), state.durable.acceptor().view);
+
         for timer in fx.start_timers.drain(..) {
-            let duration = match (timer, &state.sequencer.phase) {
+            let duration = match (timer, &state.consensus.phase) {
                 (Timer::Order, Phase::Follower) => self.leader_timeout(),
-                // The leader declines an immediate update after a fixed number of these intervals, and causal
-                // updates wait until then. Together they last five round trips.
+                // While the barrier of an immediate update is raised, causal updates wait. The leader gives
+                // up after a fixed number of these intervals, which together allow for five round trips.
                 (Timer::Order, Phase::Leader { barrier: Some(_), .. }) => {
                     VOTE_RETRY_INTERVAL + self.round_trip / 4
                 }
@@ -96,6 +103,7 @@ impl Timers {
             };
             self.deadlines.insert(timer, now + duration);
         }
+
         for timer in fx.cancel_timers.drain(..) {
             self.cancel(timer);
         }
@@ -140,12 +148,12 @@ impl Timers {
         self.deadlines.values().min().copied()
     }
 
-    /// Returns when the next interval for timeouts ends.
+    /// Returns when to call [`Timers::read_clock`] next.
     pub fn clock_deadline(&self) -> Duration {
         self.clock_read_at + self.clock_interval
     }
 
-    /// Ends the interval for timeouts, and returns its length in milliseconds, rounded down.
+    /// Returns the time since the last call that counts for the service's timeouts, in whole milliseconds.
     pub fn read_clock(&mut self, now: Duration) -> u64 {
         let began = mem::replace(&mut self.clock_read_at, now);
         let elapsed = now.saturating_sub(began).min(self.clock_interval + CLOCK_DELAY_MAX);
@@ -154,14 +162,15 @@ impl Timers {
 
     fn leader_timeout(&self) -> Duration {
         let stagger = (LEADER_STAGGER + self.round_trip / 2) * u32::from(self.me.0);
-        (LEADER_TIMEOUT + self.round_trip * LEADER_ROUND_TRIPS + stagger) * self.back_off.factor()
+        (LEADER_TIMEOUT + self.round_trip * LEADER_ROUND_TRIPS + stagger) * self.backoff.factor()
     }
 }
 
-impl LeaderBackOff {
+impl LeaderBackoff {
     fn update(&mut self, position: u64, view: View) {
-        // A group record is progress too, and the rounds of its epoch begin far above the earlier ones.
-        let is_new_epoch = View::first_of(view.epoch()).round > self.round;
+        // A new configuration is progress too. The rounds of its epoch begin far above the earlier ones, and
+        // that jump must not count as a series of failed leaders.
+        let is_new_epoch = View::first_in_epoch(view.epoch()).round > self.round;
         self.round = view.round;
         if is_new_epoch || self.progress.is_none_or(|(known, _)| known != position) {
             self.progress = Some((position, view.round));
@@ -183,7 +192,7 @@ mod tests {
     fn leader_timeout_doubles_until_an_update_is_ordered() {
         let mut timers = Timers::new(ReplicaId(0), SECOND);
         let mut timeout = |position, round| {
-            timers.back_off.update(position, View { round, ..View::NONE });
+            timers.backoff.update(position, View { round, ..View::NONE });
             timers.leader_timeout()
         };
 
@@ -196,9 +205,9 @@ mod tests {
     #[test]
     fn new_epoch_resets_the_leader_timeout() {
         let mut timers = Timers::new(ReplicaId(0), SECOND);
-        timers.back_off.update(0, View::NONE);
+        timers.backoff.update(0, View::NONE);
 
-        timers.back_off.update(0, View { round: View::first_of(1).round + 1, ..View::NONE });
+        timers.backoff.update(0, View { round: View::first_in_epoch(1).round + 1, ..View::NONE });
 
         assert_eq!(timers.leader_timeout(), LEADER_TIMEOUT);
     }

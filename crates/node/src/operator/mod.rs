@@ -1,4 +1,5 @@
-//! The decisions of an operator's commands: `remove`, `set`, `keys revoke`, and the advice of `doctor`.
+//! The logic of the operator's commands `remove`, `set` and `keys revoke`, and of the advice that `doctor`
+//! gives.
 //!
 //! A command reaches the clock, the network and the operator only through [`Environment`]. The program
 //! `chinwag` implements that with sockets and a terminal, and the simulator with virtual ones.
@@ -11,11 +12,11 @@ mod survey;
 pub use configure::Configure;
 pub use remove::Remove;
 pub use restore::RestoreAdvice;
-pub use survey::{Survey, Surveyor};
+pub use survey::{ClusterView, ClusterViewBuilder};
 
 use crate::{
     config::Config,
-    wire::{GroupReply, GroupRequest},
+    wire::{ConfigurationReply, ConfigurationRequest},
 };
 use chinwag_proto::MemberName;
 use std::time::Duration;
@@ -26,32 +27,38 @@ const MEMBERS_NOTICE_WITHIN: Duration = Duration::from_secs(12);
 /// The pause between two checks whether a change has taken effect.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The surroundings of a command. Each method that waits for a replica has a timeout.
+// The values of `CommandError::code`.
+const EXIT_FAILED: u8 = 1;
+const EXIT_USAGE: u8 = 2;
+const EXIT_OUTCOME_UNKNOWN: u8 = 3;
+
+/// The I/O that an operator's command needs. Each method that waits for a replica has a timeout.
 pub trait Environment {
-    /// Returns the configuration with which the command was started.
+    /// Returns the config file with which the command was started.
     fn config(&self) -> &Config;
 
     /// Returns the reading of a monotonic clock.
     fn now(&self) -> Duration;
 
-    /// Lets this time pass.
+    /// Blocks for the given time.
     fn sleep(&mut self, time: Duration);
 
-    /// Asks the addresses of a surveyor for their descriptions, until it is done or the others stay silent.
-    fn describe(&mut self, surveyor: &mut Surveyor);
+    /// Asks each address that `builder` names for its description, and passes the results back to it. Returns
+    /// when the builder is done, or the remaining addresses have timed out.
+    fn describe(&mut self, builder: &mut ClusterViewBuilder);
 
     /// Sends a request to a member, and returns the reply if one arrives in time.
     fn ask(
         &mut self,
-        survey: &Survey,
+        view: &ClusterView,
         to: MemberName,
-        request: GroupRequest,
-    ) -> Result<Option<GroupReply>, CommandError>;
+        request: ConfigurationRequest,
+    ) -> Result<Option<ConfigurationReply>, CommandError>;
 
     /// Shows a text to the operator.
     fn tell(&mut self, text: &str);
 
-    /// Asks the operator to accept a loss of data. Errors: the reason for a refusal.
+    /// Asks the operator to accept a loss of data. Fails with the reason if there is no confirmation.
     fn confirm(&mut self, question: &str) -> Result<(), &'static str>;
 }
 
@@ -74,7 +81,7 @@ impl CommandError {
     }
 }
 
-/// Returns the names as texts.
-pub fn texts(names: &[MemberName]) -> Vec<String> {
+/// Formats each member's name, for use in a message.
+pub fn to_strings(names: &[MemberName]) -> Vec<String> {
     names.iter().map(MemberName::to_string).collect()
 }

@@ -1,13 +1,13 @@
-//! Chooses the data directory to restore after the loss of a majority. `chinwag doctor` prints the commands.
+//! Chooses the data directory to restore after the loss of a quorum. `chinwag doctor` prints the commands.
 
-use super::{CHECK_INTERVAL, Environment, Survey};
+use super::{CHECK_INTERVAL, ClusterView, Environment};
 use crate::{
     host::{HEARTBEAT_INTERVAL, LOST_AFTER},
     wire::Description,
 };
 use chinwag_proto::ReplicaId;
 
-/// The way out for a cluster without a majority.
+/// The recommendation of which replica's data to restore, for a cluster that has lost its quorum.
 #[derive(Debug)]
 pub struct RestoreAdvice {
     /// The address and the description of the replica with the best data. `None` if none has intact data.
@@ -17,34 +17,40 @@ pub struct RestoreAdvice {
 }
 
 impl RestoreAdvice {
-    /// Returns the advice, or `None` if the cluster has a majority.
-    pub fn find(env: &mut dyn Environment, mut survey: Survey) -> Option<Self> {
-        // A member can reach peers that this command does not, but it notices their loss only after a while.
+    /// Returns the advice, or `None` if the cluster has a quorum.
+    pub fn find(env: &mut dyn Environment, mut view: ClusterView) -> Option<Self> {
+        // A member may reach a quorum although this command does not. Its report can be stale, though, so
+        // wait until it would have noticed dead peers.
         let deadline = env.now() + LOST_AFTER + HEARTBEAT_INTERVAL;
-        while !survey.has_majority() && survey.hears_majority() && env.now() < deadline {
+        while !view.has_quorum() && view.hears_quorum() && env.now() < deadline {
             env.sleep(CHECK_INTERVAL);
-            survey.refresh(env);
+            view.refresh(env);
         }
-        if survey.has_majority() || survey.hears_majority() {
+        if view.has_quorum() || view.hears_quorum() {
             return None;
         }
 
-        // While clients write, a later answer has more updates. So the members must answer last.
-        let mut replicas = survey.readers(env);
+        // Ask the members last. While clients write, a later answer has more updates, so a read replica would
+        // otherwise seem to be ahead of them.
+        let mut replicas = view.fetch_read_replicas(env);
         if !replicas.is_empty() {
-            survey.refresh(env);
+            view.refresh(env);
         }
-        let members = survey.members().into_iter().rev();
-        replicas.extend(members.filter_map(|name| survey.answer_at(name).cloned()));
+        let members = view.members().into_iter().rev();
+        replicas.extend(members.filter_map(|name| view.address_and_answer(name).cloned()));
 
-        let intact = replicas.iter().filter(|(_, own)| !own.is_damaged && !own.awaits_data);
-        let best = intact.max_by_key(|(_, own)| {
-            let is_member = own.replica != ReplicaId::READER;
-            (!own.is_outvoted, own.group.epoch, own.replica_ts.weight(), is_member)
+        // Prefer data whose digest agrees with the other replicas, then the latest configuration, then the
+        // most updates, and finally a member.
+        let intact =
+            replicas.iter().filter(|(_, answer)| !answer.is_damaged && !answer.awaits_data);
+        let best = intact.max_by_key(|(_, answer)| {
+            let is_member = answer.replica != ReplicaId::READ_REPLICA;
+            (!answer.is_outvoted, answer.configuration.epoch, answer.replica_ts.weight(), is_member)
         });
         let ahead = replicas.iter().filter(|(_, other)| {
             best.is_some_and(|(_, best)| !best.replica_ts.covers(&other.replica_ts))
         });
+
         Some(Self {
             best: best.cloned(),
             ahead: ahead.map(|(address, _)| address.clone()).collect(),

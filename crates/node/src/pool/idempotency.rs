@@ -1,4 +1,5 @@
-//! Turns the text of an idempotency key, and the operation that it belongs to, into the key of a session.
+//! Parses the HTTP header `Idempotency-Key`, and computes a digest of the operation that it belongs to. The
+//! digest lets replicas tell a retry from a different update that reuses the key.
 
 use crate::{protocol::ErasedOp, session::IdempotencyKey};
 use chinwag_proto::RequestId;
@@ -11,8 +12,10 @@ use sha2::{Digest, Sha256};
 /// Maximum number of characters in an idempotency key.
 pub const KEY_LENGTH_MAX: usize = 255;
 
-/// Returns the key in the text of the header, or the reason why the text is invalid. `owner` separates users
-/// that do not trust each other.
+/// Parses the text of the header, such as `order-17`, or `alice;n=3` with a sequence number.
+///
+/// `owner` gives users that do not trust each other separate namespaces. `source` is the JSON from which `op`
+/// was parsed, if any. Fails with a message for the user if the text is invalid or `op` cannot be encoded.
 pub fn parse_idempotency_key(
     text: &str,
     owner: &str,
@@ -22,6 +25,7 @@ pub fn parse_idempotency_key(
     if text.is_empty() || text.len() > KEY_LENGTH_MAX {
         return Err(format!("use one text with 1 to {KEY_LENGTH_MAX} characters of ASCII"));
     }
+
     let (client, number) = match text.rsplit_once(";n=") {
         None => (text, 0),
         Some((client, number)) => match number.parse() {
@@ -29,12 +33,13 @@ pub fn parse_idempotency_key(
             _ => return Err(format!("`n` is a number up to {}", RequestId::KEY_NUMBER_MAX)),
         },
     };
-    // A header has no line breaks, so no key can stand for the key of another owner.
+
+    // A header cannot contain a line break, so nobody can craft a key that collides with another owner's.
     let name = format!("{owner}\n{client}");
     Ok(IdempotencyKey { name, number, operation: digest(op, source)?, version: None })
 }
 
-/// Returns a digest that is equal for repetitions, and different for different operations.
+/// Returns a digest that is equal for retries, and different for different operations.
 fn digest(op: &ErasedOp, source: Option<&[u8]>) -> Result<[u8; 32], String> {
     // The operations of the store have no hash tables and no random defaults, so each has one encoding. It
     // changes only with the version of the store, which the identifier of an update covers anyway.
@@ -50,8 +55,9 @@ fn digest(op: &ErasedOp, source: Option<&[u8]>) -> Result<[u8; 32], String> {
 
 /// Returns the digest of an operation of any service.
 ///
-/// The source alone is not enough, because a field can have a random default. The operation alone is not
-/// enough, because a `HashSet` is written in random order, and the order of a `Vec` counts.
+/// The digest covers both the parsed operation and its JSON source. The source alone would miss a field with
+/// a random default. The operation must be hashed without regard to order, because a `HashSet` is serialized
+/// in random order, so it alone would miss a reordered `Vec`.
 fn json_digest(op: &impl Serialize, source: Option<&[u8]>) -> serde_json::Result<[u8; 32]> {
     let written = json::write(op)?;
     let source = serde_json::from_slice::<Value>(source.unwrap_or(&written))?.to_string();
@@ -60,7 +66,7 @@ fn json_digest(op: &impl Serialize, source: Option<&[u8]>) -> serde_json::Result
 }
 
 /// Returns whether a field has the usual default of its type.
-fn is_empty(value: &Value) -> bool {
+fn is_default(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(is_set) => !is_set,
@@ -73,7 +79,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Returns a digest that ignores the order of all fields and elements. It also ignores empty fields, because
-/// a compatible version of the service can add them between two repetitions.
+/// a compatible version of the service can add them between two retries.
 fn unordered_digest(value: &Value) -> [u8; 32] {
     let field = |(name, value): (&String, &Value)| {
         Sha256::new().chain_update(unordered_digest(value)).chain_update(name).finalize().into()
@@ -81,10 +87,11 @@ fn unordered_digest(value: &Value) -> [u8; 32] {
     let (kind, mut parts): (_, Vec<[u8; 32]>) = match value {
         Value::Array(items) => ("[", items.iter().map(unordered_digest).collect()),
         Value::Object(fields) => {
-            ("{", fields.iter().filter(|(_, value)| !is_empty(value)).map(field).collect())
+            ("{", fields.iter().filter(|(_, value)| !is_default(value)).map(field).collect())
         }
         plain => return Sha256::digest(plain.to_string()).into(),
     };
+
     parts.sort_unstable();
     Sha256::new().chain_update(kind).chain_update(parts.as_flattened()).finalize().into()
 }
@@ -96,31 +103,31 @@ mod tests {
 
     #[test]
     fn digest_of_a_write_ignores_only_its_spelling() {
-        let of = |source: &str| {
+        let hash = |source: &str| {
             let op = ErasedOp::new::<Store>(json::parse(source.as_bytes()).unwrap());
             digest(&op, Some(source.as_bytes())).unwrap()
         };
-        let first = of(r#"{"add":{"key":"a","amount":1}}"#);
+        let first = hash(r#"{"add":{"key":"a","amount":1}}"#);
 
-        assert_eq!(of(r#"{"add": {"amount": "1", "key": "a", "ttl_ms": null}}"#), first);
-        assert_ne!(of(r#"{"add":{"key":"a","amount":2}}"#), first);
-        assert_ne!(of(r#"{"add":{"key":"a","amount":1,"ttl_ms":0}}"#), first);
+        assert_eq!(hash(r#"{"add": {"amount": "1", "key": "a", "ttl_ms": null}}"#), first);
+        assert_ne!(hash(r#"{"add":{"key":"a","amount":2}}"#), first);
+        assert_ne!(hash(r#"{"add":{"key":"a","amount":1,"ttl_ms":0}}"#), first);
     }
 
     #[test]
     fn digest_ignores_only_layout_and_hash_order() {
-        let of = |op: Value, source: &str| json_digest(&op, Some(source.as_bytes())).unwrap();
-        let first = of(json!({ "a": [1, 2], "id": 7 }), r#"{"a":[1,2]}"#);
+        let hash = |op: Value, source: &str| json_digest(&op, Some(source.as_bytes())).unwrap();
+        let first = hash(json!({ "a": [1, 2], "id": 7 }), r#"{"a":[1,2]}"#);
 
-        assert_eq!(of(json!({ "a": [2, 1], "id": 7 }), r#"{ "a": [1, 2] }"#), first, "a set");
+        assert_eq!(hash(json!({ "a": [2, 1], "id": 7 }), r#"{ "a": [1, 2] }"#), first, "a set");
         assert_eq!(
-            of(json!({ "a": [1, 2], "id": 7, "b": 0 }), r#"{"a":[1,2]}"#),
+            hash(json!({ "a": [1, 2], "id": 7, "b": 0 }), r#"{"a":[1,2]}"#),
             first,
             "a new field"
         );
-        assert_ne!(of(json!({ "a": [2, 1], "id": 7 }), r#"{"a":[2,1]}"#), first, "a list");
+        assert_ne!(hash(json!({ "a": [2, 1], "id": 7 }), r#"{"a":[2,1]}"#), first, "a list");
         assert_ne!(
-            of(json!({ "a": [1, 2], "id": 8 }), r#"{"a":[1,2]}"#),
+            hash(json!({ "a": [1, 2], "id": 8 }), r#"{"a":[1,2]}"#),
             first,
             "a random default"
         );

@@ -1,5 +1,8 @@
-//! The decisions of the HTTP server about its sessions, without I/O: which session serves a request, how it
-//! is prepared, and which operation it runs. The simulator drives this code too.
+//! The session pool of the HTTP server, without I/O, so that the simulator can run it too.
+//!
+//! An HTTP client keeps its session in a *token*, a signed timestamp of the updates that it has seen. For
+//! each request, the server borrows a session from the pool and merges the token into it. Without a token,
+//! the session first *catches up*: it adopts the timestamp of the nearby members (its *site*).
 //!
 //! The HTTP API in `chinwag-runtime` adds the waiting, and the limits for each client.
 
@@ -14,13 +17,14 @@ use crate::session::{
 use chinwag_proto::{Order, Refusal, Service, Timestamp};
 use std::time::Duration;
 
-/// A connection whose session can begin again.
+/// A connection that can be reset for another user.
 pub trait Reusable {
-    /// Begins a session that has seen nothing, and that no reply to an earlier one reaches.
+    /// Begins a new session that has seen nothing, and ignores all replies to earlier sessions.
     fn restart(&mut self);
 }
 
-/// The idle sessions of a server. They are reused, because each session costs a row at every replica.
+/// The idle sessions of a server. They are reused because every replica keeps state for each client
+/// identifier.
 #[derive(Debug)]
 pub struct Pool<C> {
     idle: Vec<C>,
@@ -34,7 +38,8 @@ impl<C: Reusable> Pool<C> {
         Self { idle: Vec::new(), served: zero }
     }
 
-    /// Returns an idle session that carries nothing of its earlier users. With `None`, the caller opens one.
+    /// Returns an idle session, reset so that nothing of its earlier users remains. If there is none, the
+    /// caller must open a new one.
     pub fn lend(&mut self) -> Option<C> {
         let mut connection = self.idle.pop()?;
         connection.restart();
@@ -47,17 +52,19 @@ impl<C: Reusable> Pool<C> {
     }
 
     /// Notes that the cluster has answered a session that has seen these updates.
-    pub fn note_served(&mut self, seen: &Timestamp) {
+    pub fn record_served(&mut self, seen: &Timestamp) {
         self.served.merge(seen);
     }
 
-    /// Returns whether earlier responses covered these dependencies, so that a request will hardly wait.
+    /// Returns whether earlier responses covered these dependencies, in which case a request is unlikely to
+    /// block on them.
     pub fn has_served(&self, seen: &Timestamp) -> bool {
         self.served.covers(seen)
     }
 }
 
-/// The last catch-up of a server for one kind of request. Only one runs at a time, and the others wait.
+/// The start time and the result of a server's latest catch-up for one kind of request. Only one catch-up
+/// runs at a time, and the requests that have waited for it share its result.
 #[derive(Debug, Default)]
 pub struct SharedCatchUp(Option<(Duration, Result<CausalContext, ClientError>)>);
 
@@ -65,13 +72,13 @@ impl SharedCatchUp {
     /// The number of kinds: queries, and the updates of each order.
     pub const KINDS: usize = 4;
 
-    /// Returns the kind of an update of this order, or with `None` of a query.
+    /// Returns the index, below [`Self::KINDS`], for an update of this order. `None` stands for a query.
     pub fn index(order: Option<Order>) -> usize {
         order.map_or(0, |order| 1 + order as usize)
     }
 
-    /// Returns the result for a request that arrived at this time. A catch-up that began earlier can miss an
-    /// update that was acknowledged before the request.
+    /// Returns the stored result, if its catch-up began after the request `arrived`. An earlier catch-up
+    /// could miss an update that was acknowledged before the request.
     pub fn result_for(&self, arrived: Duration) -> Option<Result<CausalContext, ClientError>> {
         self.0.as_ref().filter(|(begun, _)| *begun > arrived).map(|(_, result)| result.clone())
     }
@@ -82,14 +89,14 @@ impl SharedCatchUp {
     }
 }
 
-/// Where a request has its session tokens.
+/// The part of an HTTP request that carries its session tokens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenSource {
     /// The request has no token.
     None,
-    /// A browser changes its cookies between two repetitions.
+    /// The tokens are in cookies, which a browser may change between retries.
     Cookie,
-    /// The header is the same in every repetition.
+    /// The tokens are in a header, which is the same in every retry.
     Header,
 }
 
@@ -100,11 +107,12 @@ pub enum ApiRequest {
     Update {
         /// The operation of the service.
         op: ErasedOp,
-        /// The key under which the client can repeat the update.
+        /// The key under which the client can retry the update.
         key: Option<IdempotencyKey>,
-        /// `Some` if the client of a keyed update has not asked for a new token first.
+        /// `Some` if the update has a key, and the client reuses the token of its last response instead of
+        /// fetching a new one.
         reuse: Option<TokenReuse>,
-        /// The place of the tokens.
+        /// Where the request carries its session tokens.
         tokens: TokenSource,
     },
     /// Reads the value.
@@ -113,12 +121,12 @@ pub enum ApiRequest {
         query: ErasedQuery,
         /// Whether the answer must reflect every ordered update that was acknowledged before.
         is_fresh: bool,
-        /// The place of the tokens.
+        /// Where the request carries its session tokens.
         tokens: TokenSource,
     },
 }
 
-/// The work of a session before it sends a request.
+/// The step that a session must complete before it sends a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preparation {
     /// [`Operation::CatchUp`] with the site, or the result of a [`SharedCatchUp`].
@@ -128,9 +136,9 @@ pub enum Preparation {
 }
 
 impl ApiRequest {
-    /// Returns the work that must succeed first.
+    /// Returns the step that must succeed before the request is sent, if any.
     ///
-    /// Without a token, a request builds on all that its site holds. Otherwise, an update would replace
+    /// A request without a token first catches up with the nearby members. Otherwise, an update would replace
     /// nothing, and a query directly after an update could miss it.
     pub fn preparation(&self) -> Option<Preparation> {
         match self {
@@ -145,26 +153,27 @@ impl ApiRequest {
 
     /// Returns the operation for the prepared session.
     ///
-    /// Returns `None` for a key without a token in the header. The token fixes the dependencies of the
-    /// update. If each server chose them, a repetition would be another update.
+    /// Returns `None` if an update has an idempotency key but no token in the header. The token fixes the
+    /// update's dependencies. If each server chose them, a retry would count as a different update.
     pub fn into_operation(self) -> Option<Operation> {
         match self {
             Self::Query { query, .. } => Some(Operation::Query(query)),
             Self::Update { op, key: None, .. } => Some(Operation::Update(op)),
             Self::Update { op, key: Some(key), reuse, tokens } => {
-                let is_repeatable = tokens == TokenSource::Header;
+                let is_retryable = tokens == TokenSource::Header;
                 #[cfg(feature = "mutants")]
-                let is_repeatable =
-                    is_repeatable || crate::seeded::SeededBug::KeyOmitsDependencies.is_active();
+                let is_retryable =
+                    is_retryable || crate::seeded::SeededBug::KeyOmitsDependencies.is_active();
                 let reuse = reuse.unwrap_or_default();
-                is_repeatable.then_some(Operation::Keyed { key, op, reuse })
+                is_retryable.then_some(Operation::Keyed { key, op, reuse })
             }
         }
     }
 }
 
 /// Returns whether a result tells the client about the data, so that the response needs the session's token.
-/// The decision on a declined update and a failed check do so as an answer does.
+/// This includes an update that was declined or refused as outdated, because both depend on the stored
+/// values.
 pub fn reveals_data<T>(result: &Result<T, ClientError>) -> bool {
     matches!(
         result,
@@ -172,7 +181,8 @@ pub fn reveals_data<T>(result: &Result<T, ClientError>) -> bool {
     )
 }
 
-/// How long a request waits for its turn, and then for the cluster, beside its round trips.
+/// How long an HTTP request may wait for a session, and then again for the cluster's reply. An allowance for
+/// round trips is added.
 pub const ANSWER_TIMEOUT: Duration = REQUEST_TIMEOUT;
 
 #[cfg(test)]

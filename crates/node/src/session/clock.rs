@@ -1,35 +1,41 @@
-//! The time of a session's updates. It comes from the members, because deadlines count from it, and nobody
-//! checks the clock of a client.
+//! Provides the wall-clock time that a session puts into its updates.
+//!
+//! A value's time to live counts from this time. The session therefore follows the clocks of the members,
+//! which compare them with each other, and uses the unchecked local clock only until a member has answered.
 
 use crate::transport::TimeOfDay;
 use std::time::Duration;
 
-/// The time goes back only by more than this, in milliseconds, because statuses have different delays.
+/// Differences up to this many milliseconds count as noise, because status replies have varying delays. The
+/// session's time moves backwards only for a larger difference.
 const JITTER_MS: u64 = 250;
 
-/// The clocks of the program and of the members.
+/// The latest readings of the local wall clock and of a member's, each advanced by the monotonic clock.
 #[derive(Default)]
 pub(super) struct SessionClock {
-    own: Option<TimeOfDay>,
+    local: Option<TimeOfDay>,
     members: Option<TimeOfDay>,
-    /// When the program made the next update, by its own clock, if that was before the submission.
+    /// The local time at which the program created the next update, if it was queued before its submission.
     posted_ms: Option<u64>,
 }
 
 impl SessionClock {
-    pub fn set_own(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
-        // The monotonic clock stops while the machine sleeps, so deadlines would be early until a status.
-        let slept_ms = self.own.map_or(0, |own| time_ms.saturating_sub(own.at(now)));
+    /// Records a reading of the local wall clock, in milliseconds since 1970.
+    pub fn set_local_time(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
+        // The monotonic clock stops while the machine is suspended. Add the missed time, or else values
+        // written before the next status would expire too early.
+        let slept_ms = self.local.map_or(0, |local| time_ms.saturating_sub(local.at(now)));
         if let Some(members) = &mut self.members
             && slept_ms > JITTER_MS
         {
             *members = TimeOfDay::new(now, members.at(now).saturating_add(slept_ms));
         }
 
-        self.own = Some(TimeOfDay::new(now, time_ms));
+        self.local = Some(TimeOfDay::new(now, time_ms));
         self.posted_ms = posted_ms;
     }
 
+    /// Returns whether a member has reported its time.
     pub fn follows_members(&self) -> bool {
         self.members.is_some()
     }
@@ -44,9 +50,9 @@ impl SessionClock {
 
     /// Returns the time for an update that is first sent now, in milliseconds since 1970.
     pub fn time_ms(&self, now: Duration) -> u64 {
-        let own_ms = self.own.map_or(0, |own| own.at(now));
-        let age_ms = self.posted_ms.map_or(0, |posted_ms| own_ms.saturating_sub(posted_ms));
-        self.members.map_or(own_ms, |members| members.at(now)).saturating_sub(age_ms)
+        let local_ms = self.local.map_or(0, |local| local.at(now));
+        let age_ms = self.posted_ms.map_or(0, |posted_ms| local_ms.saturating_sub(posted_ms));
+        self.members.map_or(local_ms, |members| members.at(now)).saturating_sub(age_ms)
     }
 }
 
@@ -57,11 +63,11 @@ mod tests {
     #[test]
     fn time_of_the_members_passes_during_a_sleep() {
         let mut clock = SessionClock::default();
-        clock.set_own(Duration::ZERO, 0, None);
+        clock.set_local_time(Duration::ZERO, 0, None);
         clock.on_status(Duration::ZERO, 500_000);
 
         let now = Duration::from_secs(1);
-        clock.set_own(now, 60_000, None);
+        clock.set_local_time(now, 60_000, None);
 
         assert_eq!(clock.time_ms(now), 560_000);
     }

@@ -1,28 +1,35 @@
-//! Finds out whether a session depends on updates that no reachable replica can get. Each replica tells in
-//! its status whose updates are out of its reach, and `Session::begin_again` draws the consequence.
+//! Finds out whether a session depends on updates that no reachable replica can get.
 //!
-//! A wrong verdict costs an error, but breaks no guarantee, because the session reports its end.
+//! This happens if a replica acknowledges an update and crashes before it gossips it. All later requests of
+//! the session would block. So the session asks all replicas for their status, which says whose updates they
+//! cannot reach. If none can help, it calls `Session::start_over`.
+//!
+//! A false alarm causes an unnecessary error but breaks no guarantee, because the caller is told that its
+//! session has ended.
 
 use super::{Contact, Replicas};
 use crate::wire::Status;
 use chinwag_proto::Timestamp;
 use std::{collections::BTreeMap, time::Duration};
 
-/// How long a round of status requests lasts, beside half a round trip. All rounds together so leave time
-/// for a handshake and a reply.
-const ROUND: Duration = Duration::from_millis(200);
+/// The duration of a round of status requests, to which half a round trip is added. [`SILENT_ROUNDS`] rounds
+/// thus allow for two round trips: a handshake and a request.
+const ROUND_DURATION: Duration = Duration::from_millis(200);
 
-/// A replica that answers in none of this many rounds counts as unreachable.
+/// A replica counts as unreachable if it stays silent for this many rounds.
 const SILENT_ROUNDS: u32 = 4;
 
-/// Who decides about a session whose updates are out of reach.
+/// Determines what a session does when no reachable replica can get the updates that it has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionKind {
-    /// The caller has named the session by a token, so its requests wait until their timeout.
+    /// The caller has explicitly asked for these updates by passing a token. The session never drops them,
+    /// and its requests wait until they time out.
     Named,
-    /// The session belongs to the client, which reports the loss and begins again. A token makes it named.
+    /// The client's implicit session, which reports the loss and starts over. Merging a token turns it into
+    /// [`SessionKind::Named`].
     Own,
-    /// A server runs the session for one request. It reports the loss, and the sender of the token decides.
+    /// A pooled session that a server uses for one request. It reports the loss, and the server's client
+    /// decides whether to drop its token.
     Lent,
 }
 
@@ -38,6 +45,7 @@ pub(super) struct DependencyCheck {
     answers: BTreeMap<Contact, Answer>,
 }
 
+/// The part of a replica's status that concerns the needed updates.
 struct Answer {
     round: u32,
     has_updates: bool,
@@ -45,7 +53,7 @@ struct Answer {
 }
 
 /// The state of a [`DependencyCheck`].
-pub(super) enum Finding {
+pub(super) enum Availability {
     Undecided,
     Available,
     Unreachable,
@@ -69,46 +77,55 @@ impl DependencyCheck {
         self.answers.insert(replica, answer);
     }
 
-    /// Judges by the answer of one replica alone, for a server that uses no other one.
+    /// Returns whether this replica has said that it cannot get the updates. That settles the matter for a
+    /// session that may use no other replica.
     pub fn is_unreachable_at(&self, replica: Contact) -> bool {
         self.answers.get(&replica).is_some_and(|answer| answer.cannot_get_updates)
     }
 
-    /// Judges the answers, and begins the next round when it is due. With `needs_member`, it does not help
-    /// that a reader has the updates.
-    pub fn poll(&mut self, now: Duration, replicas: &mut Replicas, needs_member: bool) -> Finding {
-        let serves = |(replica, answer): (&Contact, &Answer)| {
+    /// Evaluates the answers so far, and begins the next round when it is due. If `needs_member` is set, an
+    /// update is waiting, so a read replica with the dependencies does not count.
+    pub fn poll(
+        &mut self,
+        now: Duration,
+        replicas: &mut Replicas,
+        needs_member: bool,
+    ) -> Availability {
+        let can_serve = |(replica, answer): (&Contact, &Answer)| {
             answer.has_updates && (!needs_member || replicas.directory().is_member(*replica))
         };
-        if self.answers.iter().any(serves) {
-            return Finding::Available;
+        if self.answers.iter().any(can_serve) {
+            return Availability::Available;
         }
 
         match self.round_ends_at {
-            Some(end) if now < end => return Finding::Undecided,
-            Some(end) if now < end + ROUND => {
+            Some(end) if now < end => return Availability::Undecided,
+            Some(end) if now < end + ROUND_DURATION => {
                 self.round += 1;
                 self.answers.retain(|_, answer| answer.round + SILENT_ROUNDS >= self.round);
+
                 if self.is_unreachable(replicas) {
                     replicas.avoid_silent(|replica| self.answers.contains_key(&replica));
                     if self.answers.values().any(|answer| answer.has_updates) {
                         replicas.set_stranded(Some(self.needed.clone()));
                     }
-                    return Finding::Unreachable;
+                    return Availability::Unreachable;
                 }
             }
-            // The session was idle, so the answers are old. The round is repeated.
+            // Either this is the first round, or the session was idle and its answers are stale, so the last
+            // round does not count.
             Some(_) | None => {}
         }
 
-        self.round_ends_at = Some(now + ROUND + replicas.longest_round_trip() / 2);
+        self.round_ends_at = Some(now + ROUND_DURATION + replicas.longest_round_trip() / 2);
         replicas.request_all_statuses();
-        Finding::Undecided
+        Availability::Undecided
     }
 
+    /// Returns whether no answering member can get the updates, and starting over would help.
     fn is_unreachable(&self, replicas: &Replicas) -> bool {
         let answers = || self.answers.iter();
-        // A reader gets its updates from the members.
+        // A read replica gets its updates from the members.
         let may_arrive = answers().any(|(replica, answer)| {
             replicas.directory().is_member(*replica) && !answer.cannot_get_updates
         });

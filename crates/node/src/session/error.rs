@@ -7,7 +7,7 @@ use crate::{
 use chinwag_proto::{Refusal, ReplicaId, RequestId, encoding::DataError};
 use std::{borrow::Cow, fmt};
 
-/// Updates that a session has seen, and for which its request waits in vain.
+/// Updates that a session has seen, but that the replicas lack, so that its request cannot be served.
 ///
 /// The updates may still arrive: after a partition, or with a replica that did not answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,13 +32,14 @@ pub struct MissingUpdates {
     pub to: u64,
 }
 
-/// `rm2 has not received rm0's updates 4..5, which this session has seen`.
+/// Prints, for example, `rm2 has not received rm0's updates 4..5, which this session has seen`.
 impl fmt::Display for UnavailableDependencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.waiting_at {
             Some(replica) => write!(f, "{replica:?} has not received ")?,
             None => write!(f, "this session depends on missing updates: ")?,
         }
+
         for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
             let and = if i == 0 { "" } else { " and " };
             let whose = if *origin == ReplicaId::SEQUENCER {
@@ -52,13 +53,16 @@ impl fmt::Display for UnavailableDependencies {
                 write!(f, "{and}{whose} updates {from}..{to}")?
             }
         }
+
         if self.waiting_at.is_some() {
             return write!(f, ", which this session has seen");
         }
-        let one = matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
-        let who: Vec<_> = self.answered.iter().map(|replica| format!("{replica:?}")).collect();
-        let are = if one { "is" } else { "are" };
-        write!(f, " {are} on no replica that answered ({})", who.join(", "))
+
+        let is_single_update =
+            matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
+        let answered: Vec<_> = self.answered.iter().map(|replica| format!("{replica:?}")).collect();
+        let are = if is_single_update { "is" } else { "are" };
+        write!(f, " {are} on no replica that answered ({})", answered.join(", "))
     }
 }
 
@@ -94,9 +98,9 @@ pub enum ClientError {
     /// [`Service::refusal`](chinwag_proto::Service::refusal). It has no effect, and never will have.
     #[error("declined, without effect: {0}")]
     Declined(String),
-    /// Nothing was sent: none of these names of replicas has an address.
+    /// Nothing was sent: none of these host names of replicas could be resolved.
     #[error(
-        "not sent: {}. Correct `replicas` in the configuration, or check the name server",
+        "not sent: {}. Correct `replicas` in the config file, or check the name server",
         no_address(.0)
     )]
     NoAddress(Vec<String>),
@@ -123,7 +127,8 @@ pub enum ClientError {
         /// The number of later updates that failed as well.
         further: usize,
     },
-    /// Nothing was sent: the task of the client has ended, usually with the tokio runtime of `connect`.
+    /// Nothing was sent: the client's background task has ended, usually because the tokio runtime in which
+    /// `connect` ran was shut down.
     #[error(
         "not sent: the task of this client has ended with its tokio runtime, or by a panic. Connect again, \
          and pass the `token` of this client to `merge_token`"
@@ -139,12 +144,12 @@ pub enum ClientError {
         /// The host names of the replicas, each with its addresses: `tokyo:4001 (2001:db8::1, 192.0.2.1)`.
         tried: Vec<String>,
     },
-    /// A replica answered, but no majority confirmed a fresh read in time. The read may be tried again.
+    /// A replica answered, but no quorum confirmed a fresh read in time. The read may be tried again.
     #[error(
-        "no majority of the replicas confirmed the fresh read in time. `chinwag doctor` shows which replicas \
-         answer. An ordinary read needs only one"
+        "no quorum confirmed the fresh read in time. `chinwag doctor` shows which replicas answer. An \
+         ordinary read needs only one"
     )]
-    NoMajority,
+    NoQuorum,
     /// Nothing was sent: an immediate update or a fresh read needs a service with an ordered
     /// [`fence`](chinwag_proto::Service::fence).
     #[error(
@@ -163,7 +168,8 @@ pub enum ClientError {
     /// The client has begun a new session, so further requests work, but can read older data. The earlier
     /// updates of the old session may still appear.
     ///
-    /// A session that has got a token never begins again: see [`ClientError::DependencyUnavailable`].
+    /// A session that has merged a token never starts over. It reports [`ClientError::DependencyUnavailable`]
+    /// instead.
     #[error(
         "the session is lost, because it has seen updates that no reachable replica can get. {}. Further \
          requests use a new session, which can read older data",
@@ -185,7 +191,8 @@ pub enum ClientError {
     },
     /// An update was not answered in time: **it may or may not be in effect, now or later**. The session
     /// retries for as long as it is used; the update takes effect at most once. Later requests wait for it,
-    /// but queries and causal updates do not wait for an ordered one. `flush` does.
+    /// except that queries and causal updates do not wait for an ordered update. `flush` waits for both
+    /// kinds.
     ///
     /// This includes a refused update, if another copy of it got no reply. The session does not retry after
     /// [`Refusal::ServiceFailed`], [`Refusal::Invalid`] and [`Refusal::OutsideWindow`], so its later updates
@@ -194,7 +201,7 @@ pub enum ClientError {
     OutcomeUnknown {
         /// The update.
         id: RequestId,
-        /// Whether the update is forced or immediate, so that its reply needs a vote.
+        /// Whether the update is forced or immediate, so that it needs a consensus round.
         is_ordered: bool,
         /// Why a replica refused it, if one did.
         refused: Option<Refusal>,
@@ -207,6 +214,15 @@ impl ClientError {
     /// Returns whether the request certainly has no effect, now or later.
     pub fn had_no_effect(&self) -> bool {
         !matches!(self, Self::OutcomeUnknown { .. } | Self::SessionLost { may_take_effect: true })
+    }
+
+    /// Returns a text for the log. It omits texts of the service, because they can quote the user's data.
+    pub(super) fn redacted(&self) -> String {
+        match self {
+            Self::Invalid(_) | Self::Declined(_) => "rejected by the service".into(),
+            Self::UnencodableRequest(_) | Self::UnreadableAnswer(_) => "encoding error".into(),
+            _ => format!("{self:?}"),
+        }
     }
 
     /// Turns the error of an earlier update into the error of a request that has waited for it.
@@ -229,6 +245,7 @@ fn no_address(names: &[String]) -> String {
     format!("{} {has} no address", names.join(", "))
 }
 
+/// Explains to the user why the outcome of an update is unknown.
 fn unknown_cause(
     is_ordered: bool,
     refused: &Option<Refusal>,
@@ -236,19 +253,21 @@ fn unknown_cause(
 ) -> String {
     let cause = match refused {
         None if is_ordered => {
-            "no reply in time. An ordered update waits until its replica reaches a majority of the members, \
-             and `chinwag doctor` shows the broken links"
+            "no reply in time. An ordered update waits until its replica reaches a quorum, and `chinwag \
+             doctor` shows the broken links"
                 .into()
         }
         None => "no reply in time".into(),
-        Some(reason) => format!("a copy was refused: {}", explain(*reason)),
+        Some(reason) => format!("one attempt was refused: {}", explain(*reason)),
     };
+
     match missing {
         None => cause,
         Some(missing) => format!("{cause}; {missing}"),
     }
 }
 
+/// Explains a refusal to the user, with a remedy where there is one.
 fn explain(reason: Refusal) -> Cow<'static, str> {
     let text = match reason {
         Refusal::OtherVersion { client, replica } => {
@@ -265,11 +284,11 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::KeyReused => {
             "another update has the same idempotency key. Use a new key for each update, and the same one \
-             only to repeat an update with the same content and the same session token"
+             only to retry an update with the same content and the same session token"
         }
         Refusal::NotPermitted => {
-            "the key is missing, revoked, of another cluster, or only for a reader. `chinwag keys issue` \
-             makes a new one"
+            "the key is missing, revoked, of another cluster, or only for a read replica. `chinwag keys \
+             issue` makes a new one"
         }
         Refusal::Encoding => {
             "the replica cannot decode the request, or cannot encode the answer. Check that it has the same \
@@ -287,15 +306,16 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
              shows that update"
         }
         Refusal::ReadOnly => {
-            "the replica takes no updates, because it is a reader, stops, or leaves the cluster"
+            "the replica takes no updates, because it is a read replica, is stopping, or is leaving \
+             the cluster"
         }
         Refusal::Outdated => {
             "the replica has a value that the update should replace, but its session token does not cover \
              that value. Send a new update with the token of this response"
         }
-        Refusal::NoMajority => {
-            "the replica reaches no majority of the members, which conditions, locks, fresh reads and other \
-             ordered updates need. `chinwag doctor` shows the broken links"
+        Refusal::NoQuorum => {
+            "the replica cannot reach a quorum, which conditions, locks, fresh reads and other ordered \
+             updates need. `chinwag doctor` shows the broken links"
         }
         Refusal::MissingDependency => {
             "this session has seen an update that the replica lacks: the replica cannot reach its origin or \
@@ -307,7 +327,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::OutsideWindow { .. } => {
             "the update or its session token is too old for the replica, or the replica has been cut off \
-             from the others for long. The replica cannot tell whether an earlier attempt has taken effect"
+             from the others for too long. The replica cannot tell whether an earlier attempt has taken \
+             effect"
         }
         Refusal::Damaged => "its rows for this query are damaged; see `chinwag doctor`",
         Refusal::DiskFull => "its disk is full",

@@ -1,17 +1,30 @@
-//! A client's session, without sockets and clocks. The real and the simulated clients only move its bytes and
-//! its time, so they all have the same timeouts and errors.
+//! The client as a state machine without I/O. The real client and the simulated one only pass it bytes and
+//! the time, so both have the same retries, timeouts and errors.
 //!
-//! | Part | Owns |
+//! A *session* remembers the updates that its client has seen, as a vector timestamp. These are the
+//! *dependencies* of its next request, so it never reads older data, whichever replica answers.
+//!
+//! | Part | Responsibility |
 //! |---|---|
-//! | `Requests` | for each operation: catch-up, attempts, deadline and result; the protocol's client |
-//! | `ReplicaDirectory` | addresses, the group, and the replica behind each address |
-//! | `Replicas` | response times, status, and the selection of a replica |
-//! | `DependencyCheck` | the search for a replica that can get the updates which the session has seen |
-//! | `Subscription` | the position of the subscription, and its poll |
-//! | `TimelineGuard` | the search for a majority, before the session changes to another timeline |
-//! | `Trust` | the secret and the timeline of the cluster, and the tokens that are not verified yet |
+//! | `Requests` | takes each operation from its submission to its result, with retries and a deadline |
+//! | `ReplicaDirectory` | knows the cluster configuration, and which replica is behind each address |
+//! | `Replicas` | measures response times, collects statuses, and selects the replica for a request |
+//! | `DependencyCheck` | finds out whether any reachable replica can get the session's dependencies |
+//! | `Subscription` | long-polls a replica for notifications |
+//! | `TimelineGuard` | keeps the session from following a replica that was restored by mistake |
+//! | `TokenVerifier` | checks that tokens come from this cluster, and that their updates are not lost |
+//!
+//! These terms occur throughout the module:
+//!
+//! - A *token* is a signed timestamp, with which another session can continue this one.
+//! - A *member* is a replica that accepts updates and takes part in consensus, unlike a read replica.
+//! - A *status* is a replica's report of its timestamps, its clock and its links to peers.
+//! - To *catch up*, a session asks for statuses and adds a replica's applied updates to its dependencies.
+//! - A *timeline* is one history of the cluster. Each restore from a backup begins a new one.
+//! - A *period* is a counter in each update, which lets replicas forget the identifiers of old updates.
+//! - A session is *lost* if no reachable replica can get its dependencies: see [`SessionKind`].
 
-// A truncated length makes stored or sent data unreadable.
+// Forbid lossy casts, because a truncated length would make a message unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod clock;
@@ -29,27 +42,27 @@ mod trust;
 
 use crate::protocol::{ErasedOp, ErasedQuery, ErasedService};
 pub use dependencies::SessionKind;
-pub use directory::{KnownGroup, KnownReplica};
+pub use directory::{KnownConfiguration, KnownReplica};
 pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
 pub use operation::{
     Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
     TokenReuse,
 };
 pub use replicas::{PROBE_INTERVAL, Route};
-pub use requests::{Scope, may_be_checked};
+pub use requests::Scope;
 
 use self::{
     clock::SessionClock,
-    dependencies::{DependencyCheck, Finding},
+    dependencies::{Availability, DependencyCheck},
     directory::{Contact, ReplicaDirectory, SenderInfo},
     replicas::Replicas,
-    requests::Requests,
+    requests::{Requests, may_be_checked},
     subscription::Subscription,
     timeline_guard::TimelineGuard,
-    trust::{Issuer, Trust, Verdict},
+    trust::{Issuer, TokenVerifier, Verdict},
 };
 use crate::{
-    lease::Holding,
+    lease::HeldLease,
     protocol::{FrontEndState, Message, Request},
     transport::Link,
     wire::{
@@ -73,8 +86,11 @@ use tracing::debug;
 /// [`ClientError::QueueFull`].
 pub const OPERATIONS_MAX: usize = 10_000;
 
+/// The default timeout of a request. A client adds [`TIMEOUT_ROUND_TRIPS`] round trips to it.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How many round trips [`Session::allow_for_distance`] adds to a timeout. A value of 1 MiB needs about
-/// ten of them, because a connection begins slowly.
+/// ten of them, because of the slow start of a new connection.
 pub const TIMEOUT_ROUND_TRIPS: u32 = 20;
 
 /// The identity and the settings of a client.
@@ -82,12 +98,14 @@ pub const TIMEOUT_ROUND_TRIPS: u32 = 20;
 pub struct ClientSetup {
     /// The client identifier: random, or that of a stored session.
     pub client: ClientId,
-    /// The incarnation. It must exceed all earlier ones of this client identifier.
+    /// Distinguishes the runs of one client, so that their request identifiers never collide. It must exceed
+    /// all earlier incarnations of this client identifier.
     pub incarnation: u32,
     /// The encoding of the cluster's messages.
     pub codec: Codec,
-    /// The addresses to start from, or `None` before their lookup: one for each place in the membership of
-    /// `codec`, and then those of readers. The session learns the present members by itself.
+    /// The seed addresses: one for each replica id in the membership of `codec`, followed by those of read
+    /// replicas. `None` stands for a host name that is not resolved yet. The session discovers the current
+    /// members by itself.
     pub replicas: Vec<Option<SocketAddr>>,
     /// How long to wait for a reply before asking another replica.
     pub retry_after: Duration,
@@ -97,7 +115,7 @@ pub struct ClientSetup {
     pub update_copies: u16,
 }
 
-/// A message to send. A message that cannot be sent counts as lost, because timers repeat it.
+/// A message for the caller to send. The caller may drop it if sending fails, because the session retries.
 #[derive(Debug)]
 pub struct Transmit {
     /// The address of a replica.
@@ -120,7 +138,7 @@ pub struct Transmit {
 /// use chinwag_services::Counter;
 /// use std::time::Duration;
 ///
-/// let membership = Membership::of(3);
+/// let membership = Membership::new(3);
 /// let setup = ClientSetup {
 ///     client: ClientId(1),
 ///     incarnation: 0,
@@ -143,37 +161,40 @@ pub struct Transmit {
 /// assert!(matches!(completion.result, Err(ClientError::OutcomeUnknown { .. })));
 /// ```
 pub struct Session {
-    /// The settings. The present identifier and addresses are in the parts.
+    /// The initial settings. The current client identifier is in `requests`, and the current addresses are in
+    /// `replicas`.
     setup: ClientSetup,
     requests: Requests,
     replicas: Replicas,
     subscription: Subscription,
-    trust: Trust,
+    trust: TokenVerifier,
     guard: TimelineGuard,
     clock: SessionClock,
     dependency_check: Option<DependencyCheck>,
-    /// How often the session was lost, and has begun again.
+    /// How many times the session was lost and started over.
     loss_count: u64,
     /// The leases that end with the session.
-    leases: Vec<Weak<Holding>>,
+    leases: Vec<Weak<HeldLease>>,
     outbox: VecDeque<Transmit>,
     next_operation: u64,
-    /// The version of the roster for which the requests and the subscription have their receivers.
-    roster_version: u64,
+    /// The version of the replica directory at the last `advance`. When it changes, the requests and the poll
+    /// in flight may need other receivers.
+    directory_version: u64,
 }
 
-/// The time, and the parts that both requests and the subscription use.
-struct Context<'a> {
+/// The current time, and the parts of a [`Session`] that it lends to its requests and to its subscription.
+struct SessionParts<'a> {
     now: Duration,
     setup: &'a ClientSetup,
     replicas: &'a mut Replicas,
-    trust: &'a mut Trust,
+    trust: &'a mut TokenVerifier,
     outbox: &'a mut VecDeque<Transmit>,
 }
 
-impl Context<'_> {
-    /// Asks all replicas for their status, to find one with a majority. Returns how long to wait for them.
-    fn search_majority(&mut self) -> Duration {
+impl SessionParts<'_> {
+    /// Asks all replicas for their status, to find one that reaches a quorum. Returns the deadline for their
+    /// replies.
+    fn search_quorum(&mut self) -> Duration {
         self.replicas.request_all_statuses();
         self.now + self.setup.retry_after + self.replicas.longest_round_trip() * 2
     }
@@ -195,7 +216,7 @@ impl Session {
             requests: Requests::new(&setup, seen),
             replicas: Replicas::new(&setup),
             subscription: Subscription::default(),
-            trust: Trust::default(),
+            trust: TokenVerifier::default(),
             guard: TimelineGuard::default(),
             clock: SessionClock::default(),
             outbox: VecDeque::new(),
@@ -203,34 +224,43 @@ impl Session {
             loss_count: 0,
             leases: Vec::new(),
             next_operation: 0,
-            roster_version: 0,
+            directory_version: 0,
             setup,
         }
     }
 
     // ---- inputs and outputs ----
 
-    /// Tells the program's time of day, in milliseconds since 1970, which counts until a member tells its
-    /// own. `posted_ms` is the time at which the program made the next update, if that has waited in a queue.
+    /// Sets the local wall-clock time, in milliseconds since 1970. Updates carry this time until a member
+    /// reports its own.
+    ///
+    /// If the next update has waited in a queue, `posted_ms` is the local time at which the program created
+    /// it.
     pub fn set_time(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
-        self.clock.set_own(now, time_ms, posted_ms);
+        self.clock.set_local_time(now, time_ms, posted_ms);
     }
 
     /// Begins an operation, which ends with exactly one [`Completion`].
     ///
-    /// After an error, nothing was sent and no completion follows. Errors: the request is invalid, too large
-    /// or cannot be encoded; an immediate update has no fence ([`ClientError::NoFence`]); the session has
-    /// [`OPERATIONS_MAX`] operations; a keyed update meets another operation.
+    /// After an error, nothing was sent and no completion follows. The call fails if:
+    ///
+    /// - the request is invalid, too large, or cannot be encoded;
+    /// - the update is immediate, and the service has no fence ([`ClientError::NoFence`]);
+    /// - the session already has [`OPERATIONS_MAX`] open operations;
+    /// - an [`Operation::Keyed`] would overlap with another operation.
     pub fn submit(
         &mut self,
         now: Duration,
         operation: Operation,
     ) -> Result<OperationId, ClientError> {
         if self.requests.count() + self.subscription.waiter_count() >= OPERATIONS_MAX {
+            debug!(client = ?self.requests.dispatcher().client_id(), "too many open operations");
             return Err(ClientError::QueueFull);
         }
+
         let id = OperationId(self.next_operation);
         self.next_operation += 1;
+
         let (requests, subscription, mut cx) = self.split(now);
         match operation {
             Operation::Update(op) => requests.submit_request(&mut cx, id, Request::Update(op))?,
@@ -255,6 +285,7 @@ impl Session {
             }
             Operation::AwaitNotification => subscription.add_waiter(id),
         }
+
         self.advance(now);
         Ok(id)
     }
@@ -267,19 +298,21 @@ impl Session {
         self.advance(now);
     }
 
-    /// Stops repeating an update with an unknown outcome, because no copy of it has left this process.
+    /// Stops retrying an update that has ended with an unknown outcome. The caller must know that no copy of
+    /// the update has left this process.
     pub fn retract(&mut self, now: Duration, id: RequestId) {
         let (requests, _, mut cx) = self.split(now);
         requests.dispatcher_mut().retract(&mut cx, id);
         self.advance(now);
     }
 
-    /// Handles a message of a member. Messages for other receivers are dropped.
+    /// Handles a message from a member whose source address is unknown. Drops messages that are not meant for
+    /// a client.
     pub fn handle_message(&mut self, now: Duration, bytes: &[u8]) {
         self.on_bytes(now, None, bytes);
     }
 
-    /// Handles a message of a member or a reader, which has arrived from this address.
+    /// Handles a message that a member or a read replica has sent from the address `from`.
     pub fn handle_message_from(&mut self, now: Duration, from: SocketAddr, bytes: &[u8]) {
         self.on_bytes(now, Some(from), bytes);
     }
@@ -298,21 +331,24 @@ impl Session {
                 None => self.on_unreadable(bytes),
             },
         }
+
         self.advance(now);
     }
 
-    /// Takes over the measurements of the connection to each replica's address. Call this before
-    /// [`Session::handle_timeout`], which then allows for long round trips and for long messages in transit.
+    /// Reads the transport's measurements of the connection to each replica. Call this before
+    /// [`Session::handle_timeout`], so that it does not mistake a long round trip or a large message in
+    /// transit for a failure.
     pub fn measure_links(&mut self, link: impl Fn(SocketAddr) -> Option<Link>) {
         self.replicas.measure_links(link);
     }
 
-    /// Gives up the operations whose time is over, repeats late requests, and measures response times.
+    /// Fails the operations that have timed out, retries unanswered requests, and probes response times.
     pub fn handle_timeout(&mut self, now: Duration) {
         let (requests, _, mut cx) = self.split(now);
         // Deadlines come first, because a further copy of an update can make its outcome unknown.
         requests.advance(&mut cx);
         requests.dispatcher_mut().on_timeout(&mut cx);
+
         if self.probe_deadline().is_some_and(|deadline| deadline <= now) {
             self.replicas.probe(now);
         }
@@ -341,8 +377,10 @@ impl Session {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Returns whether messages may have arrived since the last operation ended. Their age is unknown, so a
-    /// caller that does not read its socket all the time has to handle them before it submits a request.
+    /// Returns whether replies may have arrived while the session was idle.
+    ///
+    /// A caller that reads its socket only during operations must then drain it before the next request.
+    /// Otherwise, the session would take old replies for fresh ones.
     pub fn expects_messages(&self) -> bool {
         !self.trust.is_verified() || self.replicas.awaits_probe()
     }
@@ -364,19 +402,22 @@ impl Session {
         self.token_at(TokenTime::default())
     }
 
-    /// Returns the token for an HTTP response. It also has the present time.
-    pub fn dated_token(&self, now: Duration) -> SessionToken {
+    /// Returns a token that also contains the current time, for use in an HTTP response.
+    pub fn token_with_time(&self, now: Duration) -> SessionToken {
         self.token_at(TokenTime { ms: self.clock.time_ms(now), is_for_update: false })
     }
 
     /// Returns the token for a client that is about to send an update with an idempotency key. The session
-    /// must just have caught up, because deadlines count from this token.
+    /// must just have caught up, because the update takes its time from this token, and a time to live counts
+    /// from that time.
     pub fn token_for_update(&self, now: Duration) -> SessionToken {
         self.token_at(TokenTime { ms: self.clock.time_ms(now), is_for_update: true })
     }
 
-    /// Returns whether the merged tokens can give this update with an idempotency key its time and its
-    /// dependencies. Otherwise, its client needs a [`Session::token_for_update`].
+    /// Returns whether the merged tokens are suitable for sending `op` with an idempotency key.
+    ///
+    /// Such an update takes its time and its dependencies from the tokens alone, so that all retries are
+    /// identical. If the result is false, the client must first fetch a [`Session::token_for_update`].
     pub fn has_token_for(&self, op: &ErasedOp, reuse: Option<TokenReuse>) -> bool {
         let time = self.requests.token_time();
         let is_suitable = match reuse {
@@ -403,7 +444,8 @@ impl Session {
         Ok(())
     }
 
-    /// Merges the token of a session that works for the same client. This does not name the session.
+    /// Merges the token of another session of the same client. Unlike [`Session::merge_token`], this does not
+    /// turn the session into a [`SessionKind::Named`] one.
     pub fn merge_own_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
         self.requests.merge_token(&self.setup, &mut self.trust, token)
     }
@@ -414,7 +456,7 @@ impl Session {
     }
 
     /// Returns the context in which another session can send the next request of this one. `None` while a
-    /// token is not verified, because the other session believes the context.
+    /// token is unverified, because the other session would accept the context without verifying it.
     pub fn delegate(&mut self) -> Option<CausalContext> {
         if !self.trust.is_verified() {
             return None;
@@ -424,22 +466,27 @@ impl Session {
         Some(context)
     }
 
-    /// Catches up without a round trip. Ignores the context of a session with another cluster.
+    /// Adds the updates that another session of this process has seen to the dependencies, without a round
+    /// trip. Ignores a context from another cluster.
     pub fn adopt(&mut self, context: &CausalContext) {
         let dispatcher = self.requests.dispatcher_mut();
         let seen = &dispatcher.state().ts;
-        if context.issuer.is_none_or(|issuer| self.trust.adopt(issuer, &context.seen, seen)) {
-            dispatcher.observe(&context.seen);
-            dispatcher.observe_period(context.period);
-            if let Some(group) = &context.group {
-                self.replicas.adopt_group(group);
-            }
-            let contact = context.replica.and_then(|at| self.replicas.directory().contact_at(at));
-            self.replicas.set_first_choice(contact.or(self.replicas.first_choice()));
+        if context.issuer.is_some_and(|issuer| !self.trust.adopt(issuer, &context.seen, seen)) {
+            return;
         }
+
+        dispatcher.observe(&context.seen);
+        dispatcher.observe_period(context.period);
+
+        if let Some(configuration) = &context.configuration {
+            self.replicas.adopt_configuration(configuration);
+        }
+        let contact = context.replica.and_then(|at| self.replicas.directory().contact_at(at));
+        self.replicas.set_first_choice(contact.or(self.replicas.first_choice()));
     }
 
-    /// Adopts the result of a catch-up that has just ended, and with it the time of the members.
+    /// Adopts the result of a catch-up that another session has just finished, including the members'
+    /// wall-clock time.
     pub fn adopt_catch_up(&mut self, now: Duration, context: &CausalContext) {
         self.adopt(context);
         self.clock.on_status(now, context.time_ms);
@@ -466,45 +513,53 @@ impl Session {
 
     // ---- the loss of the session ----
 
-    /// Returns who decides if the updates of the session are out of reach.
+    /// Returns the session's kind, which determines what happens if its dependencies are unreachable.
     pub fn kind(&self) -> SessionKind {
         self.requests.kind()
     }
 
-    /// Sets who decides if the updates of the session are out of reach. A new session counts as named.
+    /// Sets the session's kind, which determines what happens if its dependencies are unreachable. The
+    /// default is [`SessionKind::Named`].
     pub fn set_kind(&mut self, kind: SessionKind) {
         self.requests.set_kind(kind);
         self.dependency_check = None;
     }
 
-    /// Returns how often the session was lost, and has begun again.
+    /// Returns how many times the session was lost and started over.
     pub fn loss_count(&self) -> u64 {
         self.loss_count
     }
 
-    /// Returns the updates of a lost session that only a reader has. The session avoids readers meanwhile.
+    /// Returns the dependencies of a lost session, if a read replica has them but no member can get them.
+    /// While there are any, the session avoids read replicas, so that it is not lost again.
     pub fn stranded_updates(&self) -> Option<Timestamp> {
         self.replicas.stranded().cloned()
     }
 
-    /// Takes over [`Session::stranded_updates`] from another session of the same server.
+    /// Adopts [`Session::stranded_updates`] from another session of the same server.
     pub fn set_stranded_updates(&mut self, updates: Option<Timestamp>) {
         self.replicas.set_stranded(updates);
     }
 
-    /// Lets a lease end when the session is lost.
-    pub fn add_lease(&mut self, holding: &Arc<Holding>) {
+    /// Registers a lease that must end if the session is lost.
+    pub fn add_lease(&mut self, holding: &Arc<HeldLease>) {
         self.leases.retain(|lease| lease.strong_count() > 0);
         self.leases.push(Arc::downgrade(holding));
     }
 
     /// Ends all operations with [`ClientError::SessionLost`], and all leases, and continues as a session that
-    /// has seen nothing. Does nothing to a named session.
-    pub fn begin_again(&mut self, now: Duration) {
+    /// has seen nothing. Does nothing if the session is [`SessionKind::Named`].
+    pub fn start_over(&mut self, now: Duration) {
         if self.kind() == SessionKind::Named {
             return;
         }
-        debug!("a session is lost, because no reachable replica can get {:?}", self.seen());
+
+        let client = self.requests.dispatcher().client_id();
+        debug!(
+            ?client,
+            "a session is lost, because no reachable replica can get {:?}",
+            self.seen()
+        );
         self.loss_count += 1;
         for lease in self.leases.drain(..).filter_map(|lease| lease.upgrade()) {
             lease.on_session_lost();
@@ -517,20 +572,22 @@ impl Session {
         self.advance(now);
     }
 
+    /// Returns whether a caller waits for an operation that can fail with [`ClientError::SessionLost`].
     fn can_report_loss(&self) -> bool {
-        self.requests.can_fail() || self.subscription.waiter_count() > 0
+        self.requests.can_report_loss() || self.subscription.waiter_count() > 0
     }
 
-    /// Looks for the updates of the session, if an operation may be waiting for them. Returns whether they
-    /// are out of reach, so that the session must begin again.
+    /// Looks for a replica with the session's dependencies, if an operation may be blocked on them. Returns
+    /// true if they are unreachable, so that the session must start over.
     fn check_dependencies(&mut self, now: Duration) -> bool {
-        let waits = self.kind() == SessionKind::Named;
+        let keeps_waiting = self.kind() == SessionKind::Named;
         #[cfg(feature = "mutants")]
-        let waits = waits || crate::seeded::SeededBug::AwaitsUnreachableUpdates.is_active();
+        let keeps_waiting =
+            keeps_waiting || crate::seeded::SeededBug::AwaitsUnreachableUpdates.is_active();
 
         if self.replicas.take_dependency_check() {
-            if waits || !self.can_report_loss() {
-                // The statuses explain a timeout.
+            if keeps_waiting || !self.can_report_loss() {
+                // If the request times out, its error can then name the missing updates.
                 self.replicas.request_all_statuses();
             } else if self.dependency_check.is_none() {
                 self.dependency_check = Some(DependencyCheck::new(self.seen().clone()));
@@ -542,28 +599,31 @@ impl Session {
             return false;
         };
         if self.requests.kind() == SessionKind::Lent
-            && self.replicas.only().is_some_and(|only| check.is_unreachable_at(only))
+            && self.replicas.pinned_replica().is_some_and(|only| check.is_unreachable_at(only))
         {
             return true;
         }
+
         match check.poll(now, &mut self.replicas, self.requests.needs_member()) {
-            Finding::Undecided => {}
-            Finding::Available => self.dependency_check = None,
-            Finding::Unreachable => return true,
+            Availability::Undecided => {}
+            Availability::Available => self.dependency_check = None,
+            Availability::Unreachable => return true,
         }
         false
     }
 
-    /// Turns the refusals that say that the cluster has given up updates of the client's own session into
-    /// [`ClientError::SessionLost`]. Returns whether there were any.
+    /// Turns each [`Refusal::Restored`] into [`ClientError::SessionLost`], if the session is
+    /// [`SessionKind::Own`]. That refusal means that some dependencies are permanently lost. Returns whether
+    /// there was any.
     fn report_final_loss(&mut self) -> bool {
         if self.kind() != SessionKind::Own {
             return false;
         }
+
         let mut is_lost = false;
-        for ended in self.requests.completions().chain(self.subscription.own_completions()) {
-            if matches!(ended.result, Err(ClientError::Refused(Refusal::Restored))) {
-                ended.result = Err(ClientError::SessionLost { may_take_effect: false });
+        for completion in self.requests.completions().chain(self.subscription.own_completions()) {
+            if matches!(completion.result, Err(ClientError::Refused(Refusal::Restored))) {
+                completion.result = Err(ClientError::SessionLost { may_take_effect: false });
                 is_lost = true;
             }
         }
@@ -572,18 +632,23 @@ impl Session {
 
     // ---- the subscription ----
 
-    /// Replaces the subscription. [`Operation::AwaitNotification`] contacts the replicas.
+    /// Subscribes to a query, replacing any earlier subscription. Nothing is sent until the caller submits
+    /// [`Operation::AwaitNotification`].
+    ///
+    /// Fails if the query is invalid or too large, or if the token or cursor in `since` is invalid.
     pub fn subscribe(&mut self, query: &ErasedQuery, since: Since) -> Result<(), SubscribeError> {
         ErasedService::validate_subscription(query).map_err(SubscribeError::Invalid)?;
         let query = query.encode_checked().map_err(SubscribeError::Encoding)?;
         if query.len() > POLL_QUERY_BYTES_MAX {
             return Err(SubscribeError::QueryTooLarge);
         }
+
         if let Since::Session(token) = &since
             && *token != self.token()
         {
             self.merge_token(token).map_err(SubscribeError::Token)?;
         }
+
         let id = self.requests.dispatcher().id(0);
         let types = ServiceTypes {
             version: self.setup.codec.service.version,
@@ -598,25 +663,29 @@ impl Session {
             query,
             last_key: None,
         };
+
         let mut resumed = None;
-        if let Since::Position(position) = since {
-            let opened = position.open(self.setup.codec);
-            let (place, proof) = opened.map_err(SubscribeError::Token)?;
-            // Without a certain secret, the replica decides.
-            let secret = self.trust.certain_secret(self.seen());
-            if secret.is_some() && !place.is_issued_with(secret, proof) {
+        if let Since::Position(cursor) = since {
+            let opened = cursor.open(self.setup.codec);
+            let (resume_point, proof) = opened.map_err(SubscribeError::Token)?;
+
+            // If we are not sure of the cluster's secret, we leave the verification to the replica.
+            let secret = self.trust.confirmed_secret(self.seen());
+            if secret.is_some() && !resume_point.is_issued_with(secret, proof) {
                 return Err(SubscribeError::Token(SessionError::NotIssued));
             }
+
             resumed =
-                position.session().claims(self.setup.codec).map_err(SubscribeError::Token)?.pop();
+                cursor.session().claims(self.setup.codec).map_err(SubscribeError::Token)?.pop();
             poll = Poll {
-                ts: place.ts,
-                answer: Some(place.answer),
+                ts: resume_point.ts,
+                answer: Some(resume_point.answer),
                 proof,
-                last_key: place.last_key,
+                last_key: resume_point.last_key,
                 ..poll
             };
         }
+
         if let Some(claim) = &resumed {
             self.guard.expect(claim.timeline());
         }
@@ -636,25 +705,26 @@ impl Session {
 
     // ---- members ----
 
-    /// Returns the members and the configured readers, as far as the replies so far have shown them.
+    /// Returns the members and the configured read replicas, as far as the replies so far have shown them.
     pub fn known_replicas(&self) -> Vec<KnownReplica> {
         self.replicas.directory().list()
     }
 
-    /// Returns a bound above the numbers of all [`Session::known_replicas`].
-    pub fn number_count(&self) -> u16 {
-        self.replicas.directory().number_count()
+    /// Returns the number of replica ids, including unused ones. All [`Session::known_replicas`] have lower
+    /// ids.
+    pub fn replica_id_count(&self) -> u16 {
+        self.replicas.directory().replica_id_count()
     }
 
-    /// Returns the group, if the session has had to learn it.
-    pub fn known_group(&self) -> Option<&KnownGroup> {
-        self.replicas.directory().known_group()
+    /// Returns the cluster configuration, or `None` if the seed addresses have been sufficient so far.
+    pub fn known_configuration(&self) -> Option<&KnownConfiguration> {
+        self.replicas.directory().known_configuration()
     }
 
-    /// Takes over the group of another session if it is newer. So a session that was idle finds the cluster,
-    /// even if all members that it knew have left.
-    pub fn adopt_group(&mut self, group: &KnownGroup) {
-        self.replicas.adopt_group(group);
+    /// Adopts the cluster configuration that another session knows, if it is newer. This lets an idle session
+    /// find the cluster even if all members that it knew have left.
+    pub fn adopt_configuration(&mut self, configuration: &KnownConfiguration) {
+        self.replicas.adopt_configuration(configuration);
     }
 
     /// Returns the timeline of the replicas that the session uses, once one has answered.
@@ -662,13 +732,17 @@ impl Session {
         self.trust.issuer().map(|issuer| issuer.timeline)
     }
 
-    /// Lets a new session begin in this timeline. It changes to another one only if it finds no majority.
+    /// Tells a new session which timeline to expect. It switches to another timeline only if it finds no
+    /// quorum in this one.
     pub fn expect_timeline(&mut self, timeline: Timeline) {
         self.guard.expect(timeline);
     }
 
-    /// Adds a timeline that the members have refused, as another session has learnt, and returns the latest
-    /// such timeline. The session changes to it only if it answers at most addresses of the members.
+    /// Records a timeline that the members refuse to follow, as learnt by another session, and returns the
+    /// latest such timeline.
+    ///
+    /// The session switches to a refused timeline only if more than half of the members' addresses answer
+    /// from other timelines.
     pub fn merge_refused_timeline(&mut self, timeline: Option<Timeline>) -> Option<Timeline> {
         self.guard.merge_refused(timeline)
     }
@@ -681,7 +755,7 @@ impl Session {
 
     // ---- settings and addresses ----
 
-    /// Selects the replicas for all further requests, and for repetitions.
+    /// Sets which replicas may get later requests and retries.
     pub fn set_route(&mut self, route: Route) {
         self.replicas.set_route(route);
     }
@@ -692,63 +766,71 @@ impl Session {
         self.requests.forget_replica();
     }
 
-    /// Sets the total time after which the session gives up each further operation.
+    /// Sets the total time after which the session gives up each later operation.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.setup.give_up_after = timeout;
         self.requests.allow_for_distance(false);
     }
 
-    /// Returns the total time after which the session gives up an operation, by the present round trips.
+    /// Returns the timeout of an operation, including any allowance for the currently measured round trips.
     pub fn timeout(&self) -> Duration {
         self.setup.give_up_after.saturating_add(self.requests.allowance(&self.replicas))
     }
 
-    /// Prolongs the timeout of each further operation by [`TIMEOUT_ROUND_TRIPS`] round trips to the most
+    /// Extends the timeout of each later operation by [`TIMEOUT_ROUND_TRIPS`] round trips to the most
     /// distant member, until [`Session::set_timeout`] sets an exact one.
     pub fn allow_for_distance(&mut self) {
         self.requests.allow_for_distance(true);
     }
 
     /// Lets several callers use the session at once: a request no longer waits for the open ones of others.
-    /// It still follows an update whose outcome is unknown, unless only that one needs a majority.
+    /// It still waits for an update with an unknown outcome, except that queries and causal updates never
+    /// wait for an ordered update.
     pub fn share(&mut self) {
         self.requests.dispatcher_mut().share();
     }
 
-    /// Sets whether the first update of a session that has seen nothing catches up with its site first. A new
-    /// session does not. In a client's own session, this also holds for the first query.
+    /// Sets whether a session that has seen nothing catches up with the nearby members before its first
+    /// update. The default is `false`. A [`SessionKind::Own`] session then also catches up before its first
+    /// query.
     ///
-    /// With `true`, the first update replaces all values that a reader sees, which costs one round trip.
+    /// The catch-up costs one round trip. It lets the first update replace all values that a query would
+    /// return.
     pub fn build_on_latest(&mut self, builds_on_latest: bool) {
         self.requests.build_on_latest(builds_on_latest);
     }
 
-    /// Turns [`Service::REPLACES_LATEST`] off. The renewals of a
-    /// lease need this, because they must not depend on updates that only an isolated replica has.
+    /// Turns [`Service::REPLACES_LATEST`] off, so that the session does not catch up before each update. The
+    /// renewals of a lease need this, because they must not depend on updates that only an isolated replica
+    /// has.
     pub fn replace_only_seen(&mut self) {
         self.requests.replace_only_seen();
     }
 
-    /// Lets the first request wait for the first replica that tells its status, and go there. This costs one
-    /// round trip to the nearest replica. Otherwise, the client's identifier decides until it has measured.
+    /// Makes the session ask all replicas for their status, and send its first request to the one that
+    /// answers first. This costs one round trip to the nearest replica. By default, the session derives its
+    /// first replica from the client identifier.
     pub fn begin_at_nearest(&mut self) {
         self.replicas.search_nearest();
     }
 
-    /// Returns whether a replica is silent, so that the caller should look the names of replicas up again.
+    /// Returns whether the caller should resolve the replicas' host names again, because a replica does not
+    /// answer.
     pub fn needs_lookup(&self) -> bool {
         self.replicas.needs_lookup()
     }
 
-    /// Returns the host names of the members that the configuration lacks, if they have changed since the
-    /// last call. The caller looks them up, and passes each with its number to [`Session::handle_lookup`].
-    pub fn take_names(&mut self) -> Option<Vec<(u16, String)>> {
-        let names = self.replicas.take_names()?;
+    /// Returns the host names of the members that are not among the seed addresses, if these names have
+    /// changed since the last call. The caller resolves them, and passes each result with its number to
+    /// [`Session::handle_lookup`].
+    pub fn take_host_names(&mut self) -> Option<Vec<(u16, String)>> {
+        let names = self.replicas.take_host_names()?;
         Some(names.into_iter().map(|(contact, name)| (contact.0, name)).collect())
     }
 
-    /// Handles the result of the lookup of a name. `number` is its place in [`ClientSetup::replicas`], or
-    /// comes from [`Session::take_names`]. Requests in flight go to a new address at once.
+    /// Handles the result of resolving a host name: `address` is `None` after a failure. `number` is an index
+    /// into [`ClientSetup::replicas`], or comes from [`Session::take_host_names`]. Requests in flight
+    /// are sent to a new address at once.
     pub fn handle_lookup(
         &mut self,
         now: Duration,
@@ -765,9 +847,9 @@ impl Session {
 
     // ---- for `chinwag-runtime`, whose background sender and tools have their own messages ----
 
-    /// Returns the settings, with the present client identifier and the present addresses of their names.
+    /// Returns the settings, updated with the current client identifier and the latest resolved addresses.
     pub fn setup(&self) -> ClientSetup {
-        let configured = self.replicas.directory().configured();
+        let configured = self.replicas.directory().seeds();
         let replicas = configured.map(|contact| self.replicas.address(contact)).collect();
         let client = self.requests.dispatcher().client_id();
         ClientSetup { client, replicas, ..self.setup.clone() }
@@ -783,9 +865,9 @@ impl Session {
         self.replicas.route()
     }
 
-    /// Returns the place of the preferred replica in [`ClientSetup::replicas`].
+    /// Returns the index of the preferred replica in [`ClientSetup::replicas`].
     pub fn preferred(&self) -> Option<ReplicaId> {
-        let is_configured = |contact: &Contact| self.replicas.directory().is_configured(*contact);
+        let is_configured = |contact: &Contact| self.replicas.directory().is_seed(*contact);
         self.replicas.preferred().filter(is_configured).map(|contact| ReplicaId(contact.0))
     }
 
@@ -801,17 +883,19 @@ impl Session {
 
     // ---- arriving packets ----
 
-    /// Decodes a reply for a tool. Its sender has the number that its address has in this session.
+    /// Decodes a reply to a packet that the caller has sent itself. Also returns the id under which this
+    /// session knows the sender.
     pub fn decode(&self, from: SocketAddr, bytes: &[u8]) -> Option<(ReplicaId, Packet)> {
         let (header, packet) = self.setup.codec.decode_with_header(bytes).ok()?;
         let Header { sender: Sender::Replica(id), generation, .. } = header else { return None };
+
         let directory = self.replicas.directory();
-        Some((
-            directory.id_of(directory.sender(MemberName { id, generation }, Some(from))?)?,
-            packet,
-        ))
+        let sender = directory.sender(MemberName { id, generation }, Some(from))?;
+        Some((directory.id_of(sender)?, packet))
     }
 
+    /// Checks that a packet comes from the session's cluster and timeline, learns from its header, and passes
+    /// it to the part that waits for it.
     fn on_packet(
         &mut self,
         now: Duration,
@@ -823,16 +907,17 @@ impl Session {
         let Header { secret, timeline, epoch, generation, period, .. } = *header;
         let name = MemberName { id, generation };
         let Some(sender) = self.replicas.directory().sender(name, from) else { return };
-        let is_reader = id == ReplicaId::READER;
+        let is_read_replica = id == ReplicaId::READ_REPLICA;
         let issuer = secret.map(|secret| Issuer { secret, timeline });
 
         let status = match &packet {
-            Packet::Status(_, status) if !is_reader => Some(&**status),
+            Packet::Status(_, status) if !is_read_replica => Some(&**status),
             _ => None,
         };
         let Self { setup, replicas, trust, outbox, guard, .. } = self;
-        let mut cx = Context { now, setup, replicas, trust, outbox };
+        let mut cx = SessionParts { now, setup, replicas, trust, outbox };
         if issuer.is_some_and(|issuer| !guard.admits(&mut cx, sender, issuer, status)) {
+            debug!(peer = %name, ?timeline, "ignored a reply from another timeline");
             return;
         }
 
@@ -840,40 +925,48 @@ impl Session {
             self.trust.on_losses(losses);
         }
         let was_verified = self.trust.is_verified();
-        let verdict = self.verify(now, is_reader, issuer);
-        // A replica that is behind would give the same reply again.
+        let verdict = self.verify(now, is_read_replica, issuer);
+
+        // Ask which updates are lost, unless this packet is already the answer: a lagging replica would only
+        // give the same answer again.
         if verdict == Verdict::NeedsLosses
             && !matches!(packet, Packet::Losses(_))
             && let Some(address) = self.replicas.address(sender)
         {
             self.send(self.setup.codec, address, &Packet::LossesRequest);
         }
+
         if !matches!(verdict, Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)) {
-            let entries = if is_reader { None } else { entries_in(&packet, self.setup.codec) };
-            self.on_sighting(now, sender, SenderInfo { name, epoch, issuer, entries });
+            let entries =
+                if is_read_replica { None } else { entry_count_in(&packet, self.setup.codec) };
+            self.on_sender_info(now, sender, SenderInfo { name, epoch, issuer, entries });
         }
         if verdict == Verdict::Accepted {
             let (requests, _, cx) = self.split(now);
             requests.dispatcher_mut().on_period(&cx, period);
         }
-        if !was_verified && issuer.is_some() && !(verdict == Verdict::Outdated && is_reader) {
+        if !was_verified && issuer.is_some() && !(verdict == Verdict::Outdated && is_read_replica) {
             let (requests, _, mut cx) = self.split(now);
             requests.dispatcher_mut().release_held(&mut cx, sender);
         }
+
         let is_usable = match (verdict, &packet) {
             (Verdict::Accepted, _) => true,
             (Verdict::Outdated, _) => false,
             // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
             (_, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. }) => true,
-            // A request that was sent before the session got its lost updates must still end.
+            // A request that was sent before the session merged a token with lost updates must still get its
+            // reply.
             (Verdict::Refuted(Refusal::Restored), packet) => {
                 !matches!(packet, Packet::Status(..) | Packet::Relay(_))
             }
             (Verdict::NeedsLosses | Verdict::Refuted(_), _) => false,
         };
         if !is_usable {
+            debug!(peer = %name, ?verdict, "ignored a reply that does not fit the session");
             return;
         }
+
         let (requests, subscription, mut cx) = self.split(now);
         let dispatcher = requests.dispatcher_mut();
         match packet {
@@ -897,22 +990,27 @@ impl Session {
         }
     }
 
-    /// Verifies the session with the cluster that a reply names.
-    fn verify(&mut self, now: Duration, is_reader: bool, issuer: Option<Issuer>) -> Verdict {
+    /// Checks the session's dependencies against the cluster and the timeline from which a reply comes.
+    fn verify(&mut self, now: Duration, is_read_replica: bool, issuer: Option<Issuer>) -> Verdict {
         let Some(issuer) = issuer else { return Verdict::Accepted };
         let known = self.trust.issuer();
-        let on_reply = if is_reader { Trust::on_reader_reply } else { Trust::on_reply };
-        let verdict =
-            on_reply(&mut self.trust, now, issuer, &self.requests.dispatcher().state().ts);
+        let seen = &self.requests.dispatcher().state().ts;
+        let verdict = if is_read_replica {
+            self.trust.on_read_replica_reply(now, issuer, seen)
+        } else {
+            self.trust.on_reply(now, issuer, seen)
+        };
+
         if known.is_some() && known != self.trust.issuer() {
+            debug!(timeline = ?issuer.timeline, "the session switched its cluster or timeline");
             self.replicas.forget_statuses();
         }
         verdict
     }
 
-    /// Asks the sender of a reply for the group, if the reply shows that the session lacks it.
-    fn on_sighting(&mut self, now: Duration, sender: Contact, sighting: SenderInfo) {
-        if self.replicas.on_reply(now, sender, sighting, self.setup.retry_after)
+    /// Asks the sender of a reply for the cluster configuration, if the reply shows that ours is outdated.
+    fn on_sender_info(&mut self, now: Duration, sender: Contact, sender_info: SenderInfo) {
+        if self.replicas.on_reply(now, sender, sender_info, self.setup.retry_after)
             && let Some(to) = self.replicas.address(sender)
         {
             let bytes = description::request();
@@ -925,11 +1023,13 @@ impl Session {
             check.on_status(replica, &status);
         }
 
-        // Without an operation nobody reads the messages, so it is unknown how long this one has waited.
-        let is_prompt = self.requests.count() + self.subscription.waiter_count() > 0;
-        // A member that starts has not compared its clock with those of its peers.
+        // The caller may not read its socket while no operation is open, so the status could then be
+        // arbitrarily old.
+        let is_fresh = self.requests.count() + self.subscription.waiter_count() > 0;
+        // A recovering member has not yet compared its clock with those of its peers, so we use its time only
+        // if we have no other member's.
         if let Some(time_ms) = status.time_ms
-            && is_prompt
+            && is_fresh
             && self.replicas.is_current_round(round)
             && !(status.recovering && self.clock.follows_members())
         {
@@ -939,7 +1039,7 @@ impl Session {
         let (requests, _, mut cx) = self.split(now);
         requests.on_status(&mut cx, replica, &status);
         let dispatcher = requests.dispatcher_mut();
-        cx.replicas.on_status(is_prompt.then_some(now), replica, round, status);
+        cx.replicas.on_status(is_fresh.then_some(now), replica, round, status);
         if cx.trust.is_verified() {
             dispatcher.release_held(&mut cx, replica);
         }
@@ -957,15 +1057,17 @@ impl Session {
 
     // ---- after each input ----
 
-    /// Lets every part do what it can do now, and encodes the packets that the parts ask for.
+    /// Makes all progress that is possible now, and queues the resulting polls and status requests.
     fn advance(&mut self, now: Duration) {
         let version = self.replicas.directory().version();
-        let has_other_members = std::mem::replace(&mut self.roster_version, version) != version;
+        let have_members_changed =
+            std::mem::replace(&mut self.directory_version, version) != version;
         let (requests, subscription, mut cx) = self.split(now);
-        if has_other_members {
+        if have_members_changed {
             requests.dispatcher_mut().on_members_changed(&mut cx);
             subscription.on_members_changed(cx.replicas);
         }
+
         requests.advance(&mut cx);
         let poll = subscription
             .advance(&mut cx, |cx, token| requests.merge_token(cx.setup, cx.trust, token));
@@ -973,11 +1075,13 @@ impl Session {
             let codec = self.trust.request_codec(self.setup.codec, self.seen());
             self.send(self.subscription.poll_codec(codec), address, &Packet::Poll(poll));
         }
+
         if self.report_final_loss() || self.check_dependencies(now) {
-            return self.begin_again(now);
+            return self.start_over(now);
         }
+
         for (address, request) in self.replicas.take_status_requests(now) {
-            self.trust.on_question();
+            self.trust.on_status_request();
             self.send(self.setup.codec, address, &request);
         }
         self.requests.end_keyed();
@@ -998,16 +1102,21 @@ impl Session {
         }
     }
 
-    fn split(&mut self, now: Duration) -> (&mut Requests, &mut Subscription, Context<'_>) {
+    /// Splits the session into parts that can be borrowed independently. Also refreshes the time that new
+    /// updates will carry.
+    fn split(&mut self, now: Duration) -> (&mut Requests, &mut Subscription, SessionParts<'_>) {
         self.requests.dispatcher_mut().set_time(self.clock.time_ms(now));
         let Self { setup, requests, replicas, subscription, trust, outbox, .. } = self;
-        (requests, subscription, Context { now, setup, replicas, trust, outbox })
+        (requests, subscription, SessionParts { now, setup, replicas, trust, outbox })
     }
 }
 
-/// Returns the number of entries in the group of a member, or a lower bound above the number of configured
-/// members, if its reply shows one.
-fn entries_in(packet: &Packet, codec: Codec) -> Option<usize> {
+/// Returns how many timestamp entries (slots for members) the sender's configuration has, if the packet
+/// reveals it.
+///
+/// The timestamp in a reply gives only a lower bound, which is returned only if it exceeds the expected
+/// number.
+fn entry_count_in(packet: &Packet, codec: Codec) -> Option<usize> {
     match packet {
         Packet::Status(_, status) => Some(status.lag.len()).filter(|count| *count > 0),
         Packet::Message(Message::UpdateReply { ts, .. } | Message::QueryReply { ts, .. }) => {
@@ -1016,7 +1125,3 @@ fn entries_in(packet: &Packet, codec: Codec) -> Option<usize> {
         _ => None,
     }
 }
-
-/// How long a client waits for the result of a request, beside 20 round trips, unless its builder sets
-/// another time.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,6 +1,6 @@
 //! The operations that a caller submits to a session, and their results.
 
-use super::{directory::KnownGroup, trust::Issuer};
+use super::{directory::KnownConfiguration, trust::Issuer};
 use crate::{
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery},
     session::{ClientError, Scope},
@@ -17,35 +17,40 @@ pub struct OperationId(pub(super) u64);
 /// The work that a caller asks of a session.
 ///
 /// Operations begin in the order of their submission, except for [`Operation::AwaitNotification`], and for
-/// the queries of a shared session, which pass a catch-up. The timeout counts from the submission.
+/// the queries of a shared session, which may overtake another caller's catch-up. The timeout counts from the
+/// submission.
 #[derive(Debug)]
 pub enum Operation {
     /// Sends an update after all earlier requests have ended. Ends with [`Output::Acknowledged`].
     Update(ErasedOp),
     /// Sends an update without waiting for earlier updates. Replicas may apply these updates in any order.
     Independent(ErasedOp),
-    /// Sends an update without a timeout. It ends only when the session stops repeating it.
+    /// Sends an update without a timeout. It ends only when the session stops retrying it.
     Persistent(ErasedOp),
-    /// Sends an update that any client can repeat. The session does not repeat it after an error.
+    /// Sends an update with an idempotency key, so that any client can safely retry it. The session itself
+    /// stops retrying once it has reported an error.
     ///
-    /// The session uses another identifier meanwhile, so it must have no other operation.
+    /// During this operation, the session uses a client identifier derived from the key, so it must have no
+    /// other open operation.
     Keyed {
         /// The key, from which the session derives the identifier of the update.
         key: IdempotencyKey,
         /// The operation of the service.
         op: ErasedOp,
-        /// The default, unless the client has not asked for a new token first.
+        /// How the client reuses the token of its last response. Pass the default if it has fetched a new
+        /// token for this update.
         reuse: TokenReuse,
     },
     /// Sends a query after all earlier requests have ended. Ends with [`Output::Answer`].
     Query(ErasedQuery),
-    /// Makes the session see the updates of the replicas in a scope, and selects the replica for an update of
-    /// this order, or with `None` for a query. Ends with [`Output::CaughtUp`].
+    /// Adds the updates of the replicas in the [`Scope`] to the session's dependencies, and selects the
+    /// replica for the next request. That request is an update of the given [`Order`], or a query for `None`.
+    /// Ends with [`Output::CaughtUp`].
     CatchUp(Option<Order>, Scope),
-    /// Catches up, and then sends the fence of the service with a timeout of its own. Ends with
-    /// [`Output::Done`].
+    /// Prepares a fresh read: catches up with the cluster, and then sends [`Service::fence`], an ordered
+    /// update without effect. The timeout restarts for the fence. Ends with [`Output::Done`].
     Synchronize,
-    /// Waits for the updates that the session repeats after an unknown outcome. Ends with [`Output::Done`].
+    /// Waits for the updates that the session retries after an unknown outcome. Ends with [`Output::Done`].
     Flush,
     /// Asks replicas for their status. Ends with [`Output::Statuses`].
     Status {
@@ -54,8 +59,8 @@ pub enum Operation {
         /// How long to wait for them.
         wait: Duration,
     },
-    /// Asks all members and readers for their status, also those that the session learns of meanwhile. Ends
-    /// with [`Output::Statuses`].
+    /// Asks all members and read replicas for their status, also those that the session learns of meanwhile.
+    /// Ends with [`Output::Statuses`].
     StatusOfAll {
         /// How long to wait for them.
         wait: Duration,
@@ -134,31 +139,34 @@ pub struct CausalContext {
     pub(super) seen: Timestamp,
     /// The address of a replica that has applied these updates, if one is known.
     pub(super) replica: Option<SocketAddr>,
-    pub(super) group: Option<KnownGroup>,
+    pub(super) configuration: Option<KnownConfiguration>,
     pub(super) issuer: Option<Issuer>,
     pub(super) period: Period,
-    /// The time that an update would have got when the context was made, in milliseconds since 1970.
+    /// The session's wall-clock time when the context was created, in milliseconds since 1970.
     pub(super) time_ms: u64,
 }
 
-/// How an update with an idempotency key continues from the token of its client's last response.
+/// The parameters of an update with an idempotency key whose client reuses the token of its last response, to
+/// save the round trip for a new token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TokenReuse {
     /// The milliseconds from that response to the call. They are added to the time in the token, and must be
-    /// equal in all repetitions.
+    /// equal in all retries.
     pub age_ms: u16,
-    /// Whether the update asks for a [`Check`](chinwag_proto::Check), which only its first attempt may do. It
-    /// can then end with [`Refusal::Outdated`](chinwag_proto::Refusal::Outdated).
+    /// Whether the replica should check that the token covers all values that the update is meant to replace.
+    /// If it does not, the update ends with [`Refusal::Outdated`](chinwag_proto::Refusal::Outdated). Only the
+    /// first attempt may ask for this check.
     pub is_checked: bool,
 }
 
-/// The name under which any client of the cluster can repeat an update.
+/// Identifies an update, so that it takes effect at most once, whichever client retries it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
-    /// The name, which must also distinguish users that do not trust each other.
+    /// The name that the user has chosen. It must include the user's identity if users do not trust each
+    /// other.
     pub name: String,
-    /// Counts the updates with this name, up to [`RequestId::KEY_NUMBER_MAX`]. Replicas forget and ignore the
-    /// updates with lower numbers.
+    /// A sequence number among the updates with this name, up to [`RequestId::KEY_NUMBER_MAX`]. Once a
+    /// replica has seen a number, it forgets and ignores the updates with lower ones.
     pub number: u64,
     /// A collision-resistant digest of the operation. Replicas can differ permanently if two different
     /// operations have the same one.
@@ -172,8 +180,9 @@ impl IdempotencyKey {
     /// Returns the identifier of the update with these dependencies, this period, this time, and this
     /// version of the service.
     ///
-    /// Each replica applies the first record of an identifier that it gets. So the identifier covers all that
-    /// `Service::apply` can see, including the version that gives the operation its meaning.
+    /// Among records with the same identifier, each replica applies the first that it gets, so these records
+    /// must be interchangeable. The identifier is therefore a digest of everything that `Service::apply` can
+    /// see, and of the version that gives the operation its meaning.
     pub fn identifier(
         &self,
         prev: &Timestamp,
@@ -191,16 +200,19 @@ impl IdempotencyKey {
         digest.update(version.to_be_bytes());
         #[cfg(feature = "mutants")]
         if crate::seeded::SeededBug::KeyOmitsDependencies.is_active() {
-            return RequestId::of_key(client, self.number, digest.finalize().into());
+            return RequestId::from_key(client, self.number, digest.finalize().into());
         }
+
         digest.update(period.to_be_bytes());
         digest.update(time_ms.to_be_bytes());
-        // A new member adds a zero, which must not change the identifier.
+        // Skip zeros, because a joining member adds a zero to each timestamp, which must not change the
+        // identifier.
         for (origin, count) in prev.entries().filter(|(_, count)| *count > 0) {
             digest.update(origin.0.to_be_bytes());
             digest.update(count.to_be_bytes());
         }
-        RequestId::of_key(client, self.number, digest.finalize().into())
+
+        RequestId::from_key(client, self.number, digest.finalize().into())
     }
 }
 
@@ -210,7 +222,7 @@ mod tests {
 
     #[test]
     fn identifier_keeps_158_bits_of_a_digest() {
-        let id = |number, digest| RequestId::of_key(ClientId(1), number, digest);
+        let id = |number, digest| RequestId::from_key(ClientId(1), number, digest);
         let with_bit =
             |bit: usize| id(5, std::array::from_fn(|at| u8::from(at == bit / 8) << (bit % 8)));
 

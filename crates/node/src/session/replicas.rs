@@ -1,7 +1,11 @@
-//! A session's measurements of the replicas: response times and status. It selects the replica for each
-//! request, and leaves the addresses to `directory.rs` and the requests themselves to `requests/`.
+//! Selects the replica for each request of a session. `directory.rs` keeps the addresses, and `requests/`
+//! sends the requests.
+//!
+//! The session prefers the replica with the lowest *cost*: its smoothed response time, plus a penalty after a
+//! timeout or a refusal. It also collects each replica's *status*, a report of its timestamps and links.
+//! Status requests are numbered in *rounds*, so that stale replies can be ignored.
 
-use super::directory::{Contact, KnownGroup, ReplicaDirectory, SenderInfo};
+use super::directory::{Contact, KnownConfiguration, ReplicaDirectory, SenderInfo};
 use crate::{
     session::{ClientError, ClientSetup, MissingUpdates, UnavailableDependencies},
     transport::Link,
@@ -17,21 +21,23 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of replicas that a session probes at once. The others follow in later rounds.
 const PROBES_AT_ONCE: usize = 8;
 
-/// How often a session asks all addresses for their status while a replica is silent, to find a newer group.
-const GROUP_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a session asks all addresses for their status while a replica is silent, to find a newer
+/// configuration.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The assumed response time of a silent replica, at least and at most.
+/// The bounds of the penalty, which doubles each time that a replica times out or refuses a request.
 const PENALTY_MIN: Duration = Duration::from_secs(1);
 const PENALTY_MAX: Duration = Duration::from_secs(1_000);
 
-/// The assumed response time of an avoided reader. It is tried after each member has been silent twice.
-const AVOIDED_READER_COST: Duration = PENALTY_MIN.saturating_mul(2);
+/// The cost of a read replica that the session avoids (see [`Replicas::is_avoided`]). With this cost, it is
+/// tried once each member has timed out twice.
+const AVOIDED_READ_REPLICA_COST: Duration = PENALTY_MIN.saturating_mul(2);
 
 /// The assumed response time of an unknown replica. It is tried before silent ones.
 const UNKNOWN_RESPONSE_TIME: Duration = Duration::from_millis(500);
 
-/// A client changes to a replica that takes less than the current response time divided by this. A change
-/// has a cost, because the session's own updates may not have arrived there yet.
+/// A session switches only to a replica that is this many times faster than its current one, because its own
+/// updates may not have arrived at the other replica yet.
 const STICKINESS: u32 = 2;
 
 /// The replicas that a client uses.
@@ -44,12 +50,14 @@ pub enum Route {
     Only(ReplicaId),
 }
 
+/// A session's knowledge of the replicas, and its policy for choosing among them.
 pub(super) struct Replicas {
     directory: ReplicaDirectory,
     /// The measurements of each contact.
-    replicas: Vec<Replica>,
+    replicas: Vec<ReplicaStats>,
     route: Route,
-    /// Selects the first choice without measurements. It is the client's identifier, to distribute the load.
+    /// Breaks ties between replicas of equal cost. It is the client's identifier, so that clients spread over
+    /// the replicas.
     rotation: u64,
     /// The replica that answered last.
     current: Option<Contact>,
@@ -62,14 +70,14 @@ pub(super) struct Replicas {
     /// Whether a replica is silent, so that its name may have another address now.
     needs_lookup: bool,
     /// Whether a replica has become silent since the last status requests, so that it may have left.
-    needs_group_search: bool,
-    group_search_at: Duration,
+    needs_discovery: bool,
+    next_discovery_at: Duration,
     /// Whether an operation may be waiting for missing dependencies.
     needs_dependency_check: bool,
-    /// Updates of a crashed member that only a reader has. A session that reads them can write nowhere, so it
-    /// avoids readers until a member can get these updates.
+    /// Updates of a crashed member that only a read replica has. After reading them, a session could not
+    /// write to any member. So it avoids read replicas until a member can get these updates.
     stranded: Option<Timestamp>,
-    /// The number in the status requests since [`Replicas::forget_statuses`].
+    /// The number of the current round of status requests. [`Replicas::forget_statuses`] begins the next one.
     status_round: u32,
     /// Whether the replicas should send their gossip together with the statuses of this round.
     hurries_gossip: bool,
@@ -80,14 +88,14 @@ pub(super) struct Replicas {
 }
 
 #[derive(Default)]
-struct Replica {
+struct ReplicaStats {
     /// The smoothed response time.
     response_time: Option<Duration>,
     /// Added to the response time while the replica does not answer.
     penalty: Duration,
-    /// The status since [`Replicas::forget_statuses`].
+    /// The replica's status, if it has answered in the current round.
     status: Option<Box<Status>>,
-    /// When the probe without an answer was sent.
+    /// When the outstanding probe was sent, if there is one.
     probed_at: Option<Duration>,
     /// When the first request for a status was sent. Its answer gives the first response time.
     first_asked_at: Option<Duration>,
@@ -103,8 +111,9 @@ impl Replicas {
             setup.codec.listed_members,
             &setup.replicas,
         );
+
         Self {
-            replicas: (0..directory.len()).map(|_| Replica::default()).collect(),
+            replicas: (0..directory.len()).map(|_| ReplicaStats::default()).collect(),
             directory,
             route: Route::Fastest,
             rotation: setup.client.0,
@@ -113,11 +122,11 @@ impl Replicas {
             first_choice: None,
             is_searching: false,
             needs_lookup: false,
-            needs_group_search: false,
-            group_search_at: Duration::ZERO,
+            needs_discovery: false,
+            next_discovery_at: Duration::ZERO,
             needs_dependency_check: false,
             stranded: None,
-            // An earlier client can have used the same port.
+            // Start at an arbitrary number, so that we ignore replies to an earlier client on the same port.
             status_round: (setup.client.0 >> 32) as u32,
             hurries_gossip: false,
             status_requests: Vec::new(),
@@ -136,61 +145,69 @@ impl Replicas {
         self.directory.address(replica)
     }
 
-    /// Handles the sender of a reply. Returns whether to ask it for the group.
+    /// Handles the sender of a reply. Returns whether to ask it for the configuration.
     pub fn on_reply(
         &mut self,
         now: Duration,
         from: Contact,
-        sighting: SenderInfo,
+        sender_info: SenderInfo,
         retry_after: Duration,
     ) -> bool {
-        let patience = retry_after + self.link(from).round_trip;
-        let must_ask = self.directory.on_reply(now, from, sighting, patience);
-        self.follow_roster();
+        let timeout = retry_after + self.link(from).round_trip;
+        let must_ask = self.directory.on_reply(now, from, sender_info, timeout);
+        self.sync_with_directory();
         must_ask
     }
 
     pub fn on_description(&mut self, from: Option<SocketAddr>, description: Description) {
-        self.change_group(|directory| directory.on_description(from, description));
+        self.change_configuration(|directory| directory.on_description(from, description));
     }
 
-    pub fn adopt_group(&mut self, group: &KnownGroup) {
-        self.change_group(|directory| directory.adopt(group));
+    pub fn adopt_configuration(&mut self, configuration: &KnownConfiguration) {
+        self.change_configuration(|directory| directory.adopt(configuration));
     }
 
-    fn change_group(&mut self, change: impl FnOnce(&mut ReplicaDirectory)) {
+    /// Applies `change` to the directory, and adapts the route and the probes if the configuration has
+    /// changed.
+    fn change_configuration(&mut self, change: impl FnOnce(&mut ReplicaDirectory)) {
         let version = self.directory.version();
-        let is_chosen_reader =
-            |only: &Contact| self.directory.is_confirmed() && self.directory.is_reader(*only);
-        let reader = self.only().filter(is_chosen_reader);
+        let is_read_replica =
+            |only: &Contact| self.directory.is_confirmed() && self.directory.is_read_replica(*only);
+        let routed_read_replica = self.pinned_replica().filter(is_read_replica);
+
         change(&mut self.directory);
         if self.directory.version() == version {
             return;
         }
-        self.follow_roster();
-        // A new member takes the number of the first reader.
-        if let Some(id) = reader.and_then(|reader| self.directory.id_of(reader)) {
+
+        self.sync_with_directory();
+        // The ids of read replicas shift when a member joins, so keep the route pointing at the same read
+        // replica.
+        if let Some(id) = routed_read_replica.and_then(|contact| self.directory.id_of(contact)) {
             self.route = Route::Only(id);
         }
         self.probe_at = Duration::ZERO;
-        // A configured address can be the only way to its member.
-        let unknown = self.directory.leads().filter(|contact| {
-            !self.directory.is_in_use(*contact) && !self.directory.is_heard(*contact)
+
+        // Find out who is behind the unused seed addresses, because one of them may be the only way to reach
+        // a member from here.
+        let unknown = self.directory.discovery_contacts().filter(|contact| {
+            !self.directory.is_in_use(*contact) && !self.directory.has_answered(*contact)
         });
         self.status_requests.extend(unknown.map(|contact| (contact, self.status_round)));
     }
 
-    fn follow_roster(&mut self) {
-        self.replicas.resize_with(self.directory.len(), Replica::default);
+    /// Creates empty measurements for the directory's new and reused contacts.
+    fn sync_with_directory(&mut self) {
+        self.replicas.resize_with(self.directory.len(), ReplicaStats::default);
         for contact in self.directory.take_reused() {
-            self.replicas[contact.index()] = Replica::default();
+            self.replicas[contact.index()] = ReplicaStats::default();
         }
     }
 
     /// Records the result of a lookup. Returns whether the requests in flight must go to the new address.
     pub fn on_lookup(&mut self, replica: Contact, name: String, found: Option<SocketAddr>) -> bool {
         let has_changed = self.directory.on_lookup(replica, name, found);
-        self.follow_roster();
+        self.sync_with_directory();
         if has_changed {
             // Earlier measurements say nothing about the new address.
             self.replicas[replica.index()].response_time = None;
@@ -199,21 +216,22 @@ impl Replicas {
         has_changed
     }
 
-    pub fn take_names(&mut self) -> Option<Vec<(Contact, String)>> {
-        self.directory.take_names()
+    pub fn take_host_names(&mut self) -> Option<Vec<(Contact, String)>> {
+        self.directory.take_host_names()
     }
 
-    /// Returns an error if no replica of the route has an address, and all names were looked up, or if the
-    /// cluster has no replica with the number in the route.
+    /// Returns an error if requests have nowhere to go: either the route names a replica that does not exist,
+    /// or the lookup has failed for every replica on the route.
     pub fn address_error(&self) -> Option<ClientError> {
         if let Route::Only(id) = self.route
             && self.is_unknown(id)
         {
             return Some(ClientError::NoSuchReplica(id));
         }
+
         let is_allowed =
             |replica: &Contact| self.route == Route::Fastest || self.is_on_route(*replica);
-        let allowed = self.directory.leads().filter(is_allowed);
+        let allowed = self.directory.discovery_contacts().filter(is_allowed);
         let names: Option<Vec<_>> =
             allowed.map(|replica| self.directory.unresolved(replica).cloned()).collect();
         names.filter(|names| !names.is_empty()).map(ClientError::NoAddress)
@@ -230,10 +248,11 @@ impl Replicas {
         self.needs_lookup
     }
 
-    /// Asks for lookups of all names, until a replica answers a request, and looks for a newer group.
+    /// Reacts to a silent replica, which may have moved or left: looks for a newer configuration, and has the
+    /// caller resolve all host names again until a replica answers.
     pub fn request_lookup(&mut self) {
         self.needs_lookup = true;
-        self.needs_group_search = true;
+        self.needs_discovery = true;
     }
 
     // ---- selection ----
@@ -252,26 +271,27 @@ impl Replicas {
         self.prefer(member);
     }
 
-    /// Returns whether an update first goes to one replica only. Otherwise it cannot be checked, because the
-    /// check of one copy says nothing about the others.
+    /// Returns whether each update is initially sent to a single replica. Checked updates (see `recent.rs`)
+    /// require this, because one replica's check says nothing about the other copies.
     pub fn sends_one_copy(&self, setup: &ClientSetup) -> bool {
         setup.update_copies <= 1 || self.route != Route::Fastest
     }
 
+    /// Returns whether the session's [`Route`] allows this replica.
     pub fn is_on_route(&self, replica: Contact) -> bool {
         let id = self.directory.id_of(replica);
         id.is_some_and(|id| self.route == Route::Fastest || self.route == Route::Only(id))
     }
 
     /// Returns the replica of [`Route::Only`], if the session knows it.
-    pub fn only(&self) -> Option<Contact> {
+    pub fn pinned_replica(&self) -> Option<Contact> {
         match self.route {
             Route::Fastest => None,
             Route::Only(id) => self.directory.contact_of(id),
         }
     }
 
-    /// Returns whether the number in the route may stand for another replica than the session thinks.
+    /// Returns whether the id in [`Route::Only`] may belong to a different replica than the session assumes.
     pub fn is_route_unsure(&self) -> bool {
         self.route != Route::Fastest && self.directory.is_misnumbered()
     }
@@ -297,7 +317,7 @@ impl Replicas {
     }
 
     /// Returns whether a request must wait for a status, which shows the nearest replica.
-    pub fn is_searching(&self) -> bool {
+    pub fn is_searching_nearest(&self) -> bool {
         self.is_searching && self.may_choose() && self.directory.in_use().count() > 1
     }
 
@@ -315,14 +335,17 @@ impl Replicas {
             self.is_searching = false;
             return Some(first);
         }
+
         if let (Destination::Replica(id), _) | (_, Route::Only(id)) = (to, self.route) {
             let Some(only) = self.directory.contact_of(id) else {
-                // Each status shows whether there is a newer group.
+                // The id may belong to a new member. Any status reveals whether there is a newer
+                // configuration.
                 self.request_all_statuses();
                 return None;
             };
             return Some(only).filter(is_allowed);
         }
+
         let is_able =
             |replica: &Contact| to != Destination::AnyMember || self.directory.is_member(*replica);
         let allowed = || self.directory.in_use().filter(is_allowed).filter(is_able);
@@ -332,23 +355,25 @@ impl Replicas {
 
     /// Returns the fastest of these replicas.
     pub fn fastest(&self, candidates: impl Iterator<Item = Contact>) -> Option<Contact> {
-        candidates.min_by_key(|replica| (self.cost(*replica), self.turn(*replica)))
+        candidates.min_by_key(|replica| (self.cost(*replica), self.tie_break_rank(*replica)))
     }
 
-    fn turn(&self, replica: Contact) -> u64 {
+    /// Returns the rank of a replica in this client's order for breaking ties.
+    fn tie_break_rank(&self, replica: Contact) -> u64 {
         let count = self.replicas.len() as u64;
         (u64::from(replica.0) + count - self.rotation % count) % count
     }
 
     /// Returns the time that a request at this replica is expected to take.
     pub fn cost(&self, replica: Contact) -> Duration {
-        let Replica { response_time, penalty, .. } = self.replicas[replica.index()];
+        let ReplicaStats { response_time, penalty, .. } = self.replicas[replica.index()];
         if self.is_avoided(replica) {
-            return penalty + AVOIDED_READER_COST;
+            return penalty + AVOIDED_READ_REPLICA_COST;
         }
         if self.preferred == Some(replica) {
             return penalty;
         }
+
         let time = response_time.unwrap_or(UNKNOWN_RESPONSE_TIME);
         penalty + if self.current == Some(replica) { time / STICKINESS } else { time }
     }
@@ -361,7 +386,7 @@ impl Replicas {
         self.stranded = updates;
     }
 
-    /// Returns whether a replica is a reader that may have updates which no member can get.
+    /// Returns whether a replica is a read replica that may have updates which no member can get.
     pub fn is_avoided(&self, replica: Contact) -> bool {
         self.stranded.is_some() && !self.directory.is_member(replica)
     }
@@ -399,8 +424,9 @@ impl Replicas {
         }
     }
 
-    /// Records that a replica had not answered after this time, while another one had.
-    pub fn on_outrun(&mut self, replica: Contact, after: Duration) {
+    /// Records that another replica answered first. `after` is a lower bound for this replica's response
+    /// time.
+    pub fn on_slower_than(&mut self, replica: Contact, after: Duration) {
         let replica = &mut self.replicas[replica.index()];
         if replica.penalty.is_zero() && replica.response_time.is_none_or(|time| time < after) {
             replica.measure(after);
@@ -417,34 +443,36 @@ impl Replicas {
         !self.replicas[replica.index()].penalty.is_zero()
     }
 
-    /// Prefers the replicas that have answered to all others. It was not their fault that requests waited.
+    /// Penalises the silent replicas and clears the penalties of all others, whose requests timed out only
+    /// because dependencies were missing.
     pub fn avoid_silent(&mut self, has_answered: impl Fn(Contact) -> bool) {
         for (contact, replica) in (0..).map(Contact).zip(&mut self.replicas) {
             replica.penalty = if has_answered(contact) { Duration::ZERO } else { PENALTY_MIN };
         }
     }
 
-    /// Returns whether the member with this status has contact with a majority.
+    /// Returns whether the member with this status has contact with a quorum.
     ///
-    /// A session doubts this a little sooner than the member refuses ordered updates, so that it turns to
-    /// another member before it depends on many updates that no leader can get.
-    pub fn has_majority(&self, status: &Status) -> bool {
+    /// This turns false a little before the member starts to refuse ordered updates. The session can then
+    /// switch to another member before it depends on many updates that no leader can get.
+    pub fn has_quorum(&self, status: &Status) -> bool {
         2 * status.lost.len() < self.directory.members().count()
             && !status.unreachable.contains(&ReplicaId::SEQUENCER)
     }
 
-    /// Turns away from a replica without a majority, once another member has shown that it has a majority and
-    /// all updates in `seen`. At a site that is cut off, the session so stays with the only replica in reach.
+    /// Penalises a replica that reaches no quorum, but only if another member has a quorum and all updates in
+    /// `seen`. If the client is partitioned together with the replica, it thus keeps using it.
     pub fn leave_isolated(&mut self, isolated: Contact, seen: &Timestamp) {
         let is_better = |&(replica, status): &(Contact, &Status)| {
             replica != isolated
                 && self.directory.is_member(replica)
-                && self.has_majority(status)
+                && self.has_quorum(status)
                 && status.value_ts.covers(seen)
         };
         let costs = self.statuses().filter(is_better).map(|(replica, _)| self.cost(replica));
+
         if let Some(cost) = costs.min() {
-            // The better member can still count as slow after an earlier failure.
+            // Exceed the better member's cost, which can still include a penalty from an earlier failure.
             self.replicas[isolated.index()].penalty = cost + PENALTY_MIN;
         } else {
             self.request_all_statuses();
@@ -473,25 +501,26 @@ impl Replicas {
     /// Requests that depend on this update are then blocked at all other replicas. So a session asks all
     /// replicas for their status when a request takes long, and reports the missing updates when it gives up.
     pub fn missing_dependencies(&self, prev: &Timestamp) -> Option<UnavailableDependencies> {
-        let missing_in = |held: &Timestamp| {
-            let range = |(origin, to)| MissingUpdates { origin, from: held.get(origin) + 1, to };
-            prev.entries().map(range).filter(|range| range.from <= range.to).collect::<Vec<_>>()
-        };
         let id_of = |replica| self.directory.id_of(replica);
         let answered = self.statuses().filter_map(|(replica, _)| id_of(replica)).collect();
-        let mut anywhere = self.statuses().next()?.1.replica_ts.clone();
+
+        let mut held_anywhere = self.statuses().next()?.1.replica_ts.clone();
         for (_, status) in self.statuses() {
-            anywhere.merge(&status.replica_ts);
+            held_anywhere.merge(&status.replica_ts);
         }
-        let mut missing = missing_in(&anywhere);
+
+        let mut missing = missing_ranges(prev, &held_anywhere);
         let mut waiting_at = None;
         if missing.is_empty() {
-            // One replica must have all updates. After writes on both sides of a partition, none does.
+            // Each update exists somewhere, but a single replica must have all of them. After writes on both
+            // sides of a partition none does, so report the one that comes closest.
             let usable = self.statuses().filter(|(replica, _)| self.is_on_route(*replica));
-            let lacks =
-                usable.map(|(replica, status)| (id_of(replica), missing_in(&status.replica_ts)));
+            let lacks = usable.map(|(replica, status)| {
+                (id_of(replica), missing_ranges(prev, &status.replica_ts))
+            });
             (waiting_at, missing) = lacks.min_by_key(|(_, missing)| missing.len())?;
         }
+
         (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered, waiting_at })
     }
 
@@ -509,18 +538,20 @@ impl Replicas {
         self.hurries_gossip = false;
     }
 
-    /// Lets the status requests of this round cause gossip, so that one replica gets the updates of all.
+    /// Makes each replica gossip as soon as it gets a status request of this round, so that one replica soon
+    /// has the updates of all.
     pub fn hurry_gossip(&mut self) {
         self.hurries_gossip = true;
     }
 
     pub fn request_status(&mut self, replica: Contact) {
-        // The next answer cannot be matched to one request.
+        // Discard an outstanding probe, because we could not tell which of the two requests a reply answers.
         self.replicas[replica.index()].probed_at = None;
         self.status_requests.push((replica, self.status_round));
     }
 
-    /// Asks all replicas, except in a session that is bound to a member, because no other one can serve it.
+    /// Asks all replicas for their status. A session that is bound to a member asks only that member, because
+    /// no other one can serve it.
     pub fn request_all_statuses(&mut self) {
         if let Some(member) = self.directory.relay() {
             return self.request_status(member);
@@ -542,35 +573,41 @@ impl Replicas {
     /// Returns the status requests to send now. Each client asks another replica first, so that equally near
     /// replicas share the clients.
     pub fn take_status_requests(&mut self, now: Duration) -> Vec<(SocketAddr, Packet)> {
-        self.search_group(now);
+        self.discover_configuration(now);
         let mut requests = std::mem::take(&mut self.status_requests);
-        requests.sort_by_key(|(replica, _)| self.turn(*replica));
-        let addressed = requests.into_iter().filter_map(|(replica, round)| {
-            let address = self.directory.address(replica)?;
+        requests.sort_by_key(|(replica, _)| self.tie_break_rank(*replica));
+
+        let mut packets = Vec::new();
+        for (replica, round) in requests {
+            let Some(address) = self.directory.address(replica) else { continue };
             self.replicas[replica.index()].first_asked_at.get_or_insert(now);
+
             let request = if self.directory.relay().is_some_and(|relay| relay != replica) {
-                Packet::Relay(Relay::FromClient { peer: self.directory.id_of(replica)?, round })
+                let Some(peer) = self.directory.id_of(replica) else { continue };
+                Packet::Relay(Relay::FromClient { peer, round })
             } else {
                 Packet::StatusRequest { round, hurries_gossip: self.hurries_gossip }
             };
-            Some((address, request))
-        });
-        addressed.collect()
+            packets.push((address, request));
+        }
+        packets
     }
 
-    /// Asks all addresses after a silence, unless the replies so far have come from the listed members.
-    fn search_group(&mut self, now: Duration) {
+    /// Asks all known addresses for their status after a replica has gone silent, to discover a
+    /// reconfiguration. This is skipped if the replies so far have confirmed the seed addresses.
+    fn discover_configuration(&mut self, now: Duration) {
         let may_have_left =
-            self.directory.known_group().is_some() || !self.directory.is_confirmed();
-        if std::mem::take(&mut self.needs_group_search)
+            self.directory.known_configuration().is_some() || !self.directory.is_confirmed();
+        if std::mem::take(&mut self.needs_discovery)
             && may_have_left
             && self.directory.len() > 1
-            && now >= self.group_search_at
+            && now >= self.next_discovery_at
         {
-            self.group_search_at = now + GROUP_SEARCH_INTERVAL;
+            self.next_discovery_at = now + DISCOVERY_INTERVAL;
+
             let is_new =
                 |contact: &Contact| self.status_requests.iter().all(|(to, _)| to != contact);
-            let new: Vec<_> = self.directory.leads().filter(is_new).collect();
+            let new: Vec<_> = self.directory.discovery_contacts().filter(is_new).collect();
             for contact in new {
                 self.request_status(contact);
             }
@@ -607,6 +644,7 @@ impl Replicas {
         {
             replica.measure(arrived.saturating_sub(sent));
         }
+
         // A reply to an earlier request can lack updates that were acknowledged since.
         if round == self.status_round {
             replica.status = Some(status);
@@ -623,6 +661,7 @@ impl Replicas {
     pub fn probe(&mut self, now: Duration) {
         let all: Vec<_> = self.directory.in_use().collect();
         self.probe_at = now + PROBE_INTERVAL;
+
         for _ in 0..PROBES_AT_ONCE.min(all.len()) {
             self.next_to_probe %= all.len();
             let replica = all[self.next_to_probe];
@@ -639,18 +678,25 @@ impl Replicas {
     }
 }
 
-impl Replica {
-    /// Adds a sample to the estimate, as TCP does (Jacobson and Karels; RFC 6298).
+impl ReplicaStats {
+    /// Adds a sample to the moving average with a weight of 1/8, as TCP does (RFC 6298).
     fn measure(&mut self, sample: Duration) {
         if !std::mem::take(&mut self.penalty).is_zero() {
             // Measurements from before the silence are useless.
             self.response_time = None;
         }
+
         self.response_time = Some(match self.response_time {
             None => sample,
             Some(time) => (time * 7 + sample) / 8,
         });
     }
+}
+
+/// Returns the updates in `needed` that `held` lacks, as one range for each origin.
+fn missing_ranges(needed: &Timestamp, held: &Timestamp) -> Vec<MissingUpdates> {
+    let range = |(origin, to)| MissingUpdates { origin, from: held.get(origin) + 1, to };
+    needed.entries().map(range).filter(|range| range.from <= range.to).collect()
 }
 
 #[cfg(test)]
@@ -670,15 +716,16 @@ mod tests {
     const NEAR: Contact = Contact(0);
     const FAR: Contact = Contact(1);
 
-    fn two_at(address: Option<SocketAddr>) -> Replicas {
-        let codec = Codec::new(ClusterId(7), Membership::of(2), COUNTER);
+    fn two_replicas_at(address: Option<SocketAddr>) -> Replicas {
+        let codec = Codec::new(ClusterId(7), Membership::new(2), COUNTER);
         let replicas = vec![address; 2];
         Replicas::new(&ClientSetup { client: ClientId(0), codec, replicas, ..setup(None) })
     }
 
+    /// Returns two replicas whose response times are 4 ms (`NEAR`) and 50 ms (`FAR`).
     fn measured() -> Replicas {
         let address = Some(([127, 0, 0, 1], 9).into());
-        let mut replicas = two_at(address);
+        let mut replicas = two_replicas_at(address);
         replicas.on_answer(FAR, Some(50 * MS));
         replicas.on_answer(NEAR, Some(4 * MS));
         assert_eq!(selected(&mut replicas), NEAR);
@@ -692,8 +739,10 @@ mod tests {
     #[test]
     fn preferred_replica_is_used_while_it_answers() {
         let mut replicas = measured();
+
         replicas.prefer(ReplicaId(1));
         assert_eq!(selected(&mut replicas), FAR);
+
         replicas.penalise(FAR);
         assert_eq!(selected(&mut replicas), NEAR);
     }
@@ -701,17 +750,21 @@ mod tests {
     #[test]
     fn repeatedly_slower_replica_is_abandoned() {
         let mut replicas = measured();
+
         for _ in 0..100 {
-            replicas.on_outrun(NEAR, 150 * MS);
+            replicas.on_slower_than(NEAR, 150 * MS);
         }
+
         assert_eq!(selected(&mut replicas), FAR);
     }
 
     #[test]
     fn measurements_before_a_silence_are_ignored() {
         let mut replicas = measured();
+
         replicas.penalise(NEAR);
         assert_eq!(selected(&mut replicas), FAR);
+
         replicas.on_answer(NEAR, Some(150 * MS));
         assert_eq!(selected(&mut replicas), FAR);
     }
@@ -730,7 +783,7 @@ mod tests {
 
     #[test]
     fn replica_without_address_is_not_probed() {
-        let mut replicas = two_at(None);
+        let mut replicas = two_replicas_at(None);
 
         replicas.probe(Duration::ZERO);
 

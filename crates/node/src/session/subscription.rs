@@ -1,9 +1,14 @@
-//! The subscription of a session: polls for one notification after the other, and changes the replica when a
-//! reply is missing. `wire/poll.rs` has the messages.
+//! The client's side of a subscription. `wire/poll.rs` defines the messages.
+//!
+//! The session long-polls: it sends its query with a *cursor*, which says how far it has read, and the
+//! replica replies when there is news or after [`POLL_HELD_FOR`]. Each poll is self-contained, so the session
+//! can switch to another replica when a reply is missing.
 
 use crate::{
     protocol::ErasedService,
-    session::{ClientError, Completion, Contact, Context, OperationId, Output, Replicas, Route},
+    session::{
+        ClientError, Completion, Contact, OperationId, Output, Replicas, Route, SessionParts,
+    },
     wire::{Claim, Codec},
     wire::{
         Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll, PollError,
@@ -16,14 +21,17 @@ use std::{
     net::SocketAddr,
     time::Duration,
 };
+use tracing::debug;
 
-/// The time for a reply after [`POLL_HELD_FOR`] is at least this, because replicas release polls in batches.
+/// The minimum time to wait for a reply beyond [`POLL_HELD_FOR`]. Replicas release polls in batches, so a
+/// reply can be slightly late.
 const REPLY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// Polls are sent only while an operation waits, so a slow reader causes no backlog.
+/// A session's subscription, and the operations that wait for it. Polls are sent only while an operation
+/// waits, so a slow consumer causes no backlog.
 #[derive(Default)]
 pub(super) struct Subscription {
-    state: Option<State>,
+    state: Option<PollState>,
     /// The notifications of the last reply that the caller has not taken yet, at most two. They belong to no
     /// operation, so a cancellation cannot lose them.
     notifications: VecDeque<Notification>,
@@ -32,18 +40,20 @@ pub(super) struct Subscription {
     completions: VecDeque<Completion>,
     /// The number of the last poll, in all subscriptions of this session.
     polls: u64,
-    /// Whether the session has begun again, and no operation has reported this yet.
+    /// Whether the session was lost and started over, and no operation has reported this yet.
     is_session_lost: bool,
 }
 
-struct State {
-    /// The request for the next notification. Its identifier changes with its position, so that only one
-    /// reply for each position counts.
+struct PollState {
+    /// The request for the next notification. It gets a new identifier whenever the cursor advances, so
+    /// duplicate replies are ignored.
     poll: Poll,
-    /// The claim in the position from which the subscription resumes, until its first notification.
-    /// The session does not merge it before that, because a false position must end only the subscription.
+    /// The signed timestamp of the cursor that the caller has passed in, until the first notification
+    /// arrives. The session does not merge it earlier, because an invalid cursor should end only the
+    /// subscription, not the session.
     resumed: Option<Claim>,
-    /// The replica that got the poll last, if any has an address, and the deadline for its reply.
+    /// The receiver of the latest poll, or `None` if there was no suitable one, and the deadline for the
+    /// reply.
     sent: Option<(Option<Contact>, Duration)>,
     /// Whether the poll waits for the first status, which shows the nearest replica.
     is_held: bool,
@@ -52,10 +62,11 @@ struct State {
     /// The number of polls without a notification since the last notification or error.
     failures: u32,
     refusal: Option<Refusal>,
-    /// The number of updates in the last position that the caller got. `None` after a timeout, because the
-    /// caller must learn that a replica answers again.
+    /// How many updates the last cursor given to the caller covers. This limits the rate of progress
+    /// notifications. It is `None` after a timeout, so that the caller learns at once when a replica answers
+    /// again.
     reported: Option<u128>,
-    /// Whether the last reply came from a replica without contact to a majority.
+    /// Whether the last reply came from a replica without contact to a quorum.
     is_isolated: bool,
 }
 
@@ -65,9 +76,10 @@ impl Subscription {
         self.polls += 1;
         poll.id.serial.number = self.polls;
         let reported = Some(poll.ts.weight());
+
         self.notifications.clear();
         self.is_session_lost = false;
-        self.state = Some(State {
+        self.state = Some(PollState {
             poll,
             resumed,
             sent: None,
@@ -85,23 +97,25 @@ impl Subscription {
         self.notifications.clear();
     }
 
-    /// Lets the next wait fail, and then continues as a new subscription to the same query. One that still
-    /// waits at the position that its caller has named stays there.
+    /// Makes the next wait fail with [`ClientError::SessionLost`], and restarts the subscription from
+    /// scratch. A subscription that is still at a cursor passed in by the caller keeps that cursor.
     pub fn on_session_lost(&mut self, zero: &Timestamp) {
-        if let Some(State { poll, .. }) = self.state.take_if(|state| state.resumed.is_none()) {
+        if let Some(PollState { poll, .. }) = self.state.take_if(|state| state.resumed.is_none()) {
             self.start(
                 Poll { ts: zero.clone(), answer: None, proof: 0, last_key: None, ..poll },
                 None,
             );
         }
-        let is_told = self
+
+        let is_reported = self
             .completions
             .iter()
-            .any(|ended| matches!(ended.result, Err(ClientError::SessionLost { .. })));
-        self.is_session_lost = self.is_active() && !is_told;
+            .any(|completion| matches!(completion.result, Err(ClientError::SessionLost { .. })));
+        self.is_session_lost = self.is_active() && !is_reported;
     }
 
-    /// Returns the results that no caller has got yet, except for a position that a caller has named.
+    /// Returns the results that the caller has not taken yet. Returns nothing while the subscription is at a
+    /// cursor passed in by the caller, because errors then concern that cursor and not the session.
     pub fn own_completions(&mut self) -> impl Iterator<Item = &mut Completion> {
         let is_own = self.state.as_ref().is_some_and(|state| state.resumed.is_none());
         self.completions.iter_mut().filter(move |_| is_own)
@@ -111,15 +125,15 @@ impl Subscription {
         self.state.is_some()
     }
 
-    /// Returns the encoding of the poll, which names the cluster and the timeline of its position.
-    pub fn poll_codec(&self, of_session: Codec) -> Codec {
+    /// Returns the codec for the poll, whose header names the cluster and the timeline of its cursor.
+    pub fn poll_codec(&self, session_codec: Codec) -> Codec {
         match self.state.as_ref().and_then(|state| state.resumed.as_ref()) {
             Some(claim) => Codec {
-                identity: of_session.identity.or(Some(claim.identity())),
+                identity: session_codec.identity.or(Some(claim.identity())),
                 timeline: claim.timeline(),
-                ..of_session
+                ..session_codec
             },
-            None => of_session,
+            None => session_codec,
         }
     }
 
@@ -150,10 +164,11 @@ impl Subscription {
             return None;
         }
         let state = self.state.as_ref()?;
-        // A subscription that replaces another one under a waiting operation has to send its first poll.
+        // If the subscription was replaced while an operation was waiting, its first poll is due at once.
         Some(state.sent.map_or(Duration::ZERO, |(_, deadline)| deadline))
     }
 
+    /// Stores the reply to the current poll, and ignores replies to earlier ones.
     pub fn on_reply(
         &mut self,
         replica: Contact,
@@ -175,15 +190,16 @@ impl Subscription {
     }
 
     /// Ends the waiting operations if a notification has arrived, or returns the poll that is due and its
-    /// receiver. `merge_token` makes the session see a notification.
+    /// receiver. `merge_token` adds the updates of a notification to the session's dependencies.
     pub fn advance(
         &mut self,
-        cx: &mut Context<'_>,
-        merge_token: impl FnOnce(&mut Context<'_>, &SessionToken) -> Result<(), SessionError>,
+        cx: &mut SessionParts<'_>,
+        merge_token: impl FnOnce(&mut SessionParts<'_>, &SessionToken) -> Result<(), SessionError>,
     ) -> Option<(SocketAddr, Poll)> {
         if self.waiting.is_empty() {
             return None;
         }
+
         let mut result = Ok(());
         if std::mem::take(&mut self.is_session_lost) {
             result = Err(ClientError::SessionLost { may_take_effect: false });
@@ -196,6 +212,7 @@ impl Subscription {
                 read => read,
             };
         }
+
         for id in std::mem::take(&mut self.waiting) {
             self.completions.push_back(Completion::new(id, result.clone().map(|()| Output::Done)));
         }
@@ -205,14 +222,15 @@ impl Subscription {
     /// Queues the notifications of the reply, if there is one.
     fn read_reply(
         &mut self,
-        cx: &mut Context<'_>,
-        merge_token: impl FnOnce(&mut Context<'_>, &SessionToken) -> Result<(), SessionError>,
+        cx: &mut SessionParts<'_>,
+        merge_token: impl FnOnce(&mut SessionParts<'_>, &SessionToken) -> Result<(), SessionError>,
     ) -> Result<(), ClientError> {
         let Some(state) = &mut self.state else { return Ok(()) };
         let Some((replica, timeline, bytes)) = state.reply.take() else { return Ok(()) };
         let Ok((result, rest)) = postcard::take_from_bytes::<PollResult>(&bytes) else {
             return Ok(());
         };
+
         let notification: Notification = match result {
             PollResult::Served | PollResult::ServedInIsolation => {
                 let decode = || encoding::decode::<ErasedService, _>(rest);
@@ -222,7 +240,10 @@ impl Subscription {
                 return Err(ClientError::AnswerTooLarge { bytes });
             }
             PollResult::Failed(PollError::Refused(reason)) => {
-                // Another replica can have the timeline of the position.
+                let peer = cx.replicas.address(replica);
+                debug!(id = ?state.poll.id, ?peer, ?reason, "a replica refused a poll");
+
+                // This replica may be from before a restore, while another one is in the cursor's timeline.
                 let is_outdated =
                     state.resumed.as_ref().is_some_and(|claim| timeline < claim.timeline());
                 if reason.ends_session() && !is_outdated
@@ -234,45 +255,53 @@ impl Subscription {
                 return Ok(());
             }
         };
-        let Ok((place, proof)) = notification.position.open(cx.setup.codec) else {
+
+        let Ok((resume_point, proof)) = notification.position.open(cx.setup.codec) else {
             return Ok(());
         };
         merge_token(cx, notification.position.session())
             .map_err(|_| ClientError::Refused(Refusal::UnknownSession))?;
         cx.replicas.on_answer(replica, None);
+
         self.polls += 1;
         state.poll.id.serial.number = self.polls;
-        state.poll.ts = place.ts;
-        state.poll.answer = Some(place.answer);
-        state.poll.last_key = place.last_key;
+        state.poll.ts = resume_point.ts;
+        state.poll.answer = Some(resume_point.answer);
+        state.poll.last_key = resume_point.last_key;
         state.poll.proof = proof;
         state.resumed = None;
         state.sent = None;
         state.failures = 0;
         state.refusal = None;
+
+        // Skip a progress notification if the cursor has hardly moved since the last one.
         let updates = state.poll.ts.weight();
-        let is_near =
+        let has_hardly_moved =
             state.reported.is_some_and(|last| updates < last + u128::from(PROGRESS_INTERVAL_MIN));
+
         let is_isolated = matches!(result, PollResult::ServedInIsolation);
         if is_isolated && cx.replicas.route() == Route::Fastest {
             cx.replicas.leave_isolated(replica, &state.poll.ts);
         }
-        let contact = (std::mem::replace(&mut state.is_isolated, is_isolated) != is_isolated)
-            .then(|| Notification::of_contact(is_isolated, notification.position.clone()));
-        if notification.kind != NotificationKind::Progress || !is_near {
+        let was_isolated = std::mem::replace(&mut state.is_isolated, is_isolated);
+        let contact_change = (was_isolated != is_isolated)
+            .then(|| Notification::contact_changed(is_isolated, notification.position.clone()));
+
+        if notification.kind != NotificationKind::Progress || !has_hardly_moved {
             state.reported = Some(updates);
             self.notifications.push_back(notification);
         }
-        self.notifications.extend(contact);
+        self.notifications.extend(contact_change);
         Ok(())
     }
 
     /// Returns the poll to send now and its receiver, unless a replica still has time to reply.
     ///
-    /// Errors: no replica has served the subscription within the session's timeout.
+    /// Fails if the session's tokens were rejected, or if no replica has served the subscription within the
+    /// session's timeout.
     fn next_poll(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
     ) -> Result<Option<(SocketAddr, Poll)>, ClientError> {
         let Some(state) = &mut self.state else { return Ok(None) };
         if let Some(reason) = cx.trust.refutation()
@@ -280,36 +309,42 @@ impl Subscription {
         {
             return Err(ClientError::Refused(reason));
         }
+
         let timeout = poll_timeout(cx);
-        if state.is_held && !cx.replicas.is_searching() {
+        if state.is_held && !cx.replicas.is_searching_nearest() {
             state.sent = None;
         }
+
         if let Some((replica, deadline)) = &mut state.sent {
             let replica = *replica;
             if replica.is_some_and(|replica| cx.replicas.link(replica).is_busy()) {
-                // A long reply is on its way.
+                // A large reply may be in transit, so keep waiting.
                 *deadline = cx.now + timeout;
             }
             if cx.now < *deadline {
                 return Ok(None);
             }
+
             if let Some(replica) = replica {
+                debug!(id = ?state.poll.id, peer = ?cx.replicas.address(replica), "a poll timed out");
                 cx.replicas.penalise(replica);
             }
             cx.replicas.request_lookup();
+
             // The first failure does not count, because the caller may not have waited for the reply.
             if timeout * state.failures > cx.setup.give_up_after {
                 state.sent = None;
                 state.failures = 0;
                 state.reported = None;
-                let error = state.refusal.take().map(ClientError::Refused);
-                let missing = cx.replicas.missing_dependencies(&state.poll.ts);
-                let silence = missing.map_or(
-                    ClientError::TimedOut { tried: Vec::new() },
-                    ClientError::DependencyUnavailable,
-                );
-                return Err(error.or(cx.replicas.address_error()).unwrap_or(silence));
+
+                let refusal = state.refusal.take().map(ClientError::Refused);
+                let fallback = match cx.replicas.missing_dependencies(&state.poll.ts) {
+                    Some(missing) => ClientError::DependencyUnavailable(missing),
+                    None => ClientError::TimedOut { tried: Vec::new() },
+                };
+                return Err(refusal.or(cx.replicas.address_error()).unwrap_or(fallback));
             }
+
             // The replica may be waiting for dependencies. Only new statuses can show that.
             if state.poll.ts.weight() > 0 {
                 if state.failures == 0 {
@@ -319,26 +354,30 @@ impl Subscription {
             }
             state.failures += 1;
         }
+
         // A poll has no effect, so it need not wait for the verification of its dependencies.
-        state.is_held = cx.replicas.is_searching();
-        let is_unknown = cx.replicas.route() != Route::Fastest && cx.replicas.only().is_none();
-        if !cx.trust.is_verified() || state.is_held || is_unknown {
+        state.is_held = cx.replicas.is_searching_nearest();
+        let is_target_unknown =
+            cx.replicas.route() != Route::Fastest && cx.replicas.pinned_replica().is_none();
+        if !cx.trust.is_verified() || state.is_held || is_target_unknown {
             cx.replicas.request_all_statuses();
         }
+
         let address = |replica: Contact| cx.replicas.address(replica);
         let replica = match cx.replicas.route() {
-            Route::Only(_) => cx.replicas.only(),
+            Route::Only(_) => cx.replicas.pinned_replica(),
             Route::Fastest if state.is_held => None,
             Route::Fastest => {
-                let members = cx.replicas.directory().in_use();
-                cx.replicas.fastest(members.filter(|replica| address(*replica).is_some()))
+                let candidates = cx.replicas.directory().in_use();
+                cx.replicas.fastest(candidates.filter(|replica| address(*replica).is_some()))
             }
         };
+
         state.sent = Some((replica, cx.now + timeout));
         Ok(replica.and_then(address).map(|address| (address, state.poll.clone())))
     }
 }
 
-fn poll_timeout(cx: &Context<'_>) -> Duration {
+fn poll_timeout(cx: &SessionParts<'_>) -> Duration {
     POLL_HELD_FOR + cx.setup.retry_after.max(REPLY_TIMEOUT_MIN) + cx.replicas.longest_round_trip()
 }

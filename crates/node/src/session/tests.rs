@@ -1,3 +1,8 @@
+//! Tests of a session against hand-written replies: ordering, cancellation, and tokens after a restore.
+//!
+//! An update is *abandoned* if its caller has given up while it may still take effect. A restore from a
+//! backup begins a new *timeline*, and loses the updates that the backup lacks.
+
 mod checks;
 mod members;
 mod periods;
@@ -8,13 +13,13 @@ use crate::{
         Host, HostConfig,
         fixtures::{COUNTER, add, total},
     },
-    protocol::{ServiceTable, Update},
+    protocol::{ServiceVTable, Update},
     storage::MemoryStorage,
     wire::Losses,
-    wire::{Claim, ClusterId, Position, ResumePoint},
+    wire::{Claim, ClusterId, ResumePoint, WatchCursor},
 };
 use chinwag_proto::{
-    ClusterSecret, GAP_NUMBERS, Gap, Membership, ReplicaManager, Timeline, Timelines,
+    ClusterSecret, GAP_NUMBERS, Gap, Membership, ReplicaNode, Timeline, Timelines,
 };
 use chinwag_services::{BankAccount, BankOp, Counter};
 
@@ -26,7 +31,7 @@ pub(crate) fn setup(port: Option<u16>) -> ClientSetup {
     ClientSetup {
         client: ClientId(1),
         incarnation: 0,
-        codec: Codec::new(ClusterId(7), Membership::of(1), COUNTER),
+        codec: Codec::new(ClusterId(7), Membership::new(1), COUNTER),
         replicas: vec![port.map(address)],
         retry_after: Duration::from_millis(200),
         give_up_after: TIMEOUT,
@@ -39,14 +44,13 @@ fn address(port: u16) -> SocketAddr {
 }
 
 fn session(port: Option<u16>) -> Session {
-    Session::new(setup(port), Membership::of(1).zero())
+    Session::new(setup(port), Membership::new(1).zero())
 }
 
 /// Returns the status of a single replica without updates.
 fn empty_status() -> Status {
-    let manager = ReplicaManager::new(ReplicaId(0), Membership::of(1));
-    let config =
-        HostConfig { grace: Duration::ZERO, ..HostConfig::new(manager, setup(None).codec) };
+    let node = ReplicaNode::new(ReplicaId(0), Membership::new(1));
+    let config = HostConfig { grace: Duration::ZERO, ..HostConfig::new(node, setup(None).codec) };
     Host::open(config, MemoryStorage::default(), (), START).unwrap().status()
 }
 
@@ -82,7 +86,7 @@ fn session_with_abandoned_update() -> (Session, RequestId) {
     let mut session = session(Some(1));
     let operation = session.submit(START, Operation::Update(add(1))).unwrap();
     session.cancel(START, operation);
-    let ClientError::OutcomeUnknown { id, .. } = error(&mut session) else { panic!("it was sent") };
+    let ClientError::OutcomeUnknown { id, .. } = error(&mut session) else { panic!("not sent") };
     transmits(&mut session);
     (session, id)
 }
@@ -111,6 +115,7 @@ fn only_the_default_timeout_grows_with_the_round_trip() {
         session.measure_links(|_| {
             Some(Link { round_trip: Duration::from_secs(1), ..Link::default() })
         });
+
         loop {
             let now = session.next_deadline().unwrap();
             session.handle_timeout(now);
@@ -178,8 +183,14 @@ fn later_update_depends_on_an_abandoned_one() {
 
 #[test]
 fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
+    // Returns how many messages a later withdrawal (ordered) and deposit (causal) send at once, and how many
+    // follow when `first` is acknowledged.
     let sent_after = |first: BankOp, is_abandoned: bool| {
-        let codec = Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<BankAccount>());
+        let codec = Codec::new(
+            ClusterId(7),
+            Membership::new(1),
+            ServiceVTable::for_service::<BankAccount>(),
+        );
         let mut session =
             Session::new(ClientSetup { codec, ..setup(Some(1)) }, codec.membership.zero());
         let submit = |session: &mut Session, op| {
@@ -187,11 +198,13 @@ fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
                 session.submit(START, Operation::Update(ErasedOp::new::<BankAccount>(op))).unwrap();
             (id, sent_updates(session))
         };
+
         session.share();
         let (operation, first) = submit(&mut session, first);
         if is_abandoned {
             session.cancel(START, operation);
         }
+
         let later =
             [BankOp::Withdraw(1), BankOp::Deposit(1)].map(|op| submit(&mut session, op).1.len());
         acknowledge(&mut session, first[0].id);
@@ -204,7 +217,7 @@ fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
 }
 
 #[test]
-fn abandoned_update_that_fails_for_good_blocks_nothing() {
+fn permanently_refused_abandoned_update_blocks_nothing() {
     let (mut session, id) = session_with_abandoned_update();
     session.submit(START, Operation::Update(add(2))).unwrap();
 
@@ -225,7 +238,7 @@ fn flush_ends_with_the_abandoned_update() {
 }
 
 #[test]
-fn flush_repeats_an_update_that_its_only_replica_has_refused() {
+fn flush_retries_an_update_that_its_only_replica_refused() {
     let (mut session, id) = session_with_abandoned_update();
     session.set_route(Route::Only(ReplicaId(0)));
     reply(&mut session, Message::Refused { id, reason: Refusal::Overloaded });
@@ -260,7 +273,7 @@ fn new_subscription_serves_the_waiting_operation() {
     assert_eq!(transmits(&mut session).len(), 1);
 }
 
-/// The start of a restore whose backup has 5 updates.
+/// The update number at which the restored timeline starts. Its backup contains the first 5 updates.
 const RESTORED: u64 = 1_000;
 
 fn secret() -> ClusterSecret {
@@ -271,10 +284,11 @@ fn timeline_at(start: u64) -> Timeline {
     Timeline { start, random: 0 }
 }
 
+/// Returns the token of a session that has seen `count` updates, in the timeline that starts at `timeline`.
 fn token(timeline: u64, count: u64) -> SessionToken {
     let claim = Claim::new(Some(secret()), &Timestamp::from_iter([count]))
         .in_timeline(timeline_at(timeline));
-    SessionToken::of(ClusterId(7), &[claim])
+    SessionToken::from_claims(ClusterId(7), &[claim])
 }
 
 /// Delivers a packet from the cluster in this timeline.
@@ -284,14 +298,16 @@ fn reply_in(timeline: u64, session: &mut Session, packet: &Packet) {
     session.handle_message(START, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
 }
 
-/// Lets the restored cluster send any reply, and then its restores if the session asks for them.
+/// Delivers an arbitrary reply from the restored cluster, and then its list of losses if the session asks for
+/// it.
 fn contact_restored_cluster(session: &mut Session) {
     let id = session.requests.dispatcher().id(99);
     reply_in(RESTORED, session, &Packet::AnswerTooLarge { id, bytes: 0 });
+
     let codec = session.setup.codec;
     let asks = |sent: &Transmit| codec.decode(&sent.bytes).unwrap().1 == Packet::LossesRequest;
     if transmits(session).iter().any(asks) {
-        reply_in(RESTORED, session, &timelines(&[(5, RESTORED)]));
+        reply_in(RESTORED, session, &losses_after(&[(5, RESTORED)]));
     }
 }
 
@@ -299,7 +315,7 @@ fn contact_restored_cluster(session: &mut Session) {
 fn session_before_the_restore(count: u64) -> Session {
     let mut session = session(Some(1));
     session.merge_token(&token(0, count)).unwrap();
-    reply_in(0, &mut session, &timelines(&[]));
+    reply_in(0, &mut session, &losses_after(&[]));
     session.check_tokens().unwrap();
     session
 }
@@ -325,7 +341,7 @@ fn newer_token_does_not_hide_the_update_of_a_lost_member() {
         let mut session = session_before_the_restore(first);
         session.merge_token(&token(0, second)).unwrap();
         // This replica does not know the gap yet.
-        reply_in(0, &mut session, &timelines(&[]));
+        reply_in(0, &mut session, &losses_after(&[]));
         reply_in(0, &mut session, &Packet::Losses(losses.clone()));
         session.check_tokens().is_err()
     });
@@ -382,8 +398,9 @@ fn reply_from_before_the_restore_acknowledges_nothing() {
     assert!(session.poll_completion().is_none());
 }
 
-/// Returns the reply of a cluster after these restores, each with the updates of its backup and its start.
-fn timelines(restores: &[(u64, u64)]) -> Packet {
+/// Returns the list of losses after these restores. Each pair has the number of updates in the backup, and
+/// the start of the new timeline.
+fn losses_after(restores: &[(u64, u64)]) -> Packet {
     let mut timelines = Timelines::default();
     for (kept, start) in restores {
         timelines.begin(timeline_at(*start), Timestamp::from_iter([*kept]));
@@ -412,7 +429,7 @@ fn outdated_restores_do_not_hide_the_loss_in_a_later_one() {
     let id = session.requests.dispatcher().id(99);
     reply_in(second, &mut session, &Packet::AnswerTooLarge { id, bytes: 0 });
     let restores = [(5, RESTORED), (RESTORED + 1, second)];
-    reply_in(second, &mut session, &timelines(&restores));
+    reply_in(second, &mut session, &losses_after(&restores));
 
     assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
 }
@@ -423,19 +440,19 @@ fn later_restore_does_not_hide_the_loss_in_an_earlier_one() {
     let second = 2 * RESTORED;
 
     let restores = [(5, RESTORED), (RESTORED + 1, second)];
-    reply_in(second, &mut session, &timelines(&restores));
+    reply_in(second, &mut session, &losses_after(&restores));
 
     assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
 }
 
-/// Otherwise a catch-up would merge the lost updates into a session of the new timeline.
+/// With the old status, a catch-up would merge lost updates into a session of the new timeline.
 #[test]
 fn status_from_before_the_restore_is_forgotten() {
     let mut session = session_before_the_restore(5);
     session.submit(START, Operation::CatchUp(None, Scope::Cluster)).unwrap();
     let sent = transmits(&mut session);
     let request = session.setup.codec.decode(&sent[0].bytes);
-    let Packet::StatusRequest { round, .. } = request.unwrap().1 else { panic!("it asks") };
+    let Packet::StatusRequest { round, .. } = request.unwrap().1 else { panic!("wrong packet") };
     let status = Status { replica_ts: Timestamp::from_iter([7]), ..empty_status() };
     reply_in(0, &mut session, &Packet::Status(round, status.into()));
     assert!(session.replicas.status(Contact(0)).is_some());
@@ -445,16 +462,18 @@ fn status_from_before_the_restore_is_forgotten() {
     assert!(session.replicas.status(Contact(0)).is_none());
 }
 
-/// Otherwise each notification of a restored cluster would cost a further round trip.
+/// Without the timeline in the cursor, each notification from a restored cluster would cost an extra round
+/// trip.
 #[test]
-fn position_names_its_timeline() {
+fn cursor_names_its_timeline() {
     let codec =
         Codec { secret: Some(secret()), timeline: timeline_at(RESTORED), ..setup(None).codec };
-    let place = ResumePoint { ts: Timestamp::from_iter([RESTORED + 1]), answer: 0, last_key: None };
+    let resume_point =
+        ResumePoint { ts: Timestamp::from_iter([RESTORED + 1]), answer: 0, last_key: None };
 
-    let position = Position::new(codec, &place);
+    let cursor = WatchCursor::new(codec, &resume_point);
 
-    assert_eq!(*position.session(), token(RESTORED, RESTORED + 1));
+    assert_eq!(*cursor.session(), token(RESTORED, RESTORED + 1));
 }
 
 #[test]
@@ -463,7 +482,7 @@ fn reply_from_before_the_restore_refutes_no_token() {
     session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
     session.submit(START, Operation::Query(total())).unwrap();
 
-    reply_in(0, &mut session, &timelines(&[]));
+    reply_in(0, &mut session, &losses_after(&[]));
 
     assert!(session.poll_completion().is_none());
     assert!(matches!(session.check_tokens(), Err(SessionError::Unverified)));

@@ -1,40 +1,44 @@
-//! Keeps a session in its timeline while a majority of that one works. `trust.rs` decides whether the session
-//! can continue after a change.
+//! Keeps a session in its timeline as long as that timeline has a working quorum. `trust.rs` decides whether
+//! the session can continue after a switch.
 //!
-//! A machine that was restored by mistake answers at the address of a member. So a session ignores the
-//! replies from another timeline, and asks its members. It changes only if none of them has a majority.
+//! A *timeline* is one history of the cluster, and each restore from a backup begins a new one. If an
+//! operator restores one machine by mistake, it answers from a new timeline at a member's address. So the
+//! session at first ignores such replies and asks the other members. It switches only if none of them reaches
+//! a quorum.
 
-use super::{Contact, Context, Issuer};
+use super::{Contact, Issuer, SessionParts};
 use crate::wire::{Conflict, Status};
 use chinwag_proto::Timeline;
 use std::{collections::BTreeSet, time::Duration};
 
-/// How long the members of a session have to show their majority, beside two round trips.
-const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the session waits for a member that reaches a quorum, in addition to two round trips.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often they are asked at least. Time alone proves nothing, because an idle session reads no replies.
-const QUESTIONS_MIN: u32 = 3;
+/// The minimum number of times that the session asks the members before it switches. A timeout alone proves
+/// nothing, because an idle session reads no replies.
+const STATUS_ROUNDS_MIN: u32 = 3;
 
+/// Filters out replies from other timelines, until the session's own timeline has proved dead.
 #[derive(Debug, Default)]
 pub(super) struct TimelineGuard {
     /// The timeline of the session until its first reply.
     expected: Option<Timeline>,
-    /// The other timeline that has answered last.
+    /// The timeline of the latest reply that was not from the session's own timeline.
     last_foreign: Option<Timeline>,
-    /// A timeline that the members of the session have refused. Their silence is no reason to change to it,
-    /// because a short outage would then move the session there for good.
+    /// A timeline that the members have refused to follow. The session does not switch to it just because
+    /// they are silent, since a short outage would then move the session there permanently.
     refused: Option<Timeline>,
-    search: Option<Search>,
-    /// The earliest time for the next question to the members.
+    search: Option<QuorumSearch>,
+    /// The earliest time at which the members may be asked for their status again.
     ask_at: Duration,
 }
 
-/// The search for a majority in the timeline `own`, since the first reply from another one.
+/// The search for a quorum in the timeline `own`, since the first reply from another one.
 #[derive(Debug)]
-struct Search {
+struct QuorumSearch {
     own: Option<Timeline>,
     since: Duration,
-    questions: u32,
+    status_rounds: u32,
     /// The addresses that have answered from other timelines.
     foreign: BTreeSet<Contact>,
 }
@@ -53,15 +57,16 @@ impl TimelineGuard {
     /// Returns whether the session may handle a reply. `status` is its content, if it is a member's status.
     pub fn admits(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         sender: Contact,
         issuer: Issuer,
         status: Option<&Status>,
     ) -> bool {
-        // A member passes on nothing from another timeline.
+        // A member that relays for the session already drops everything from other timelines.
         if cx.replicas.directory().relay().is_some() {
             return true;
         }
+
         let own = match cx.trust.issuer() {
             Some(known) if known.secret != issuer.secret => return true,
             Some(known) => Some(known.timeline),
@@ -73,10 +78,12 @@ impl TimelineGuard {
             if status.is_some_and(refuses_timeline) {
                 self.merge_refused(self.last_foreign);
             }
-            // Against the address of a removed member, one present member is enough.
+
+            // If the foreign replies came only from addresses of non-members, any member's status ends the
+            // search, even without a quorum.
             let is_member = |contact: &Contact| cx.replicas.directory().is_member(*contact);
             self.search.take_if(|search| status.is_some() && !search.foreign.iter().any(is_member));
-            if status.is_some_and(|status| cx.replicas.has_majority(status)) {
+            if status.is_some_and(|status| cx.replicas.has_quorum(status)) {
                 self.search = None;
             }
             return true;
@@ -84,22 +91,25 @@ impl TimelineGuard {
 
         self.last_foreign = Some(issuer.timeline);
 
-        // A new session takes the first timeline that answers, unless nobody has joined that one yet.
+        // A new session accepts the first timeline that answers, unless that is a freshly restored replica
+        // which no peer has joined yet.
         let is_alone = status.is_some_and(|status| status.links.is_empty());
         let is_just_restored = is_alone && issuer.timeline != Timeline::FIRST;
         own.is_none() && !is_just_restored || self.search_fails(cx, sender, own)
     }
 
-    /// Continues the search after a reply from another timeline. Returns whether it has found no majority.
+    /// Continues the search for a quorum after a reply from another timeline. Returns true if the search has
+    /// failed, so that the session should switch.
     fn search_fails(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         sender: Contact,
         own: Option<Timeline>,
     ) -> bool {
-        let new = Search { own, since: cx.now, questions: 0, foreign: BTreeSet::new() };
+        let new = QuorumSearch { own, since: cx.now, status_rounds: 0, foreign: BTreeSet::new() };
         let search = self.search.get_or_insert(new);
         search.foreign.insert(sender);
+
         let (foreign, others): (Vec<_>, Vec<_>) =
             cx.replicas.directory().members().partition(|member| search.foreign.contains(member));
         if foreign.len() > others.len() {
@@ -109,24 +119,28 @@ impl TimelineGuard {
             return false;
         }
 
-        let distance = cx.replicas.longest_round_trip() * 2;
+        let network_delay = cx.replicas.longest_round_trip() * 2;
         let has_waited = match own {
             Some(_) => {
-                search.questions >= QUESTIONS_MIN
-                    && cx.now >= search.since + MAJORITY_TIMEOUT + distance
+                search.status_rounds >= STATUS_ROUNDS_MIN
+                    && cx.now >= search.since + QUORUM_TIMEOUT + network_delay
             }
-            None => search.questions > 0,
+            None => search.status_rounds > 0,
         };
+
         if !has_waited {
-            search.questions += 1;
-            self.ask_at = cx.now + cx.setup.retry_after + distance;
-            others.into_iter().for_each(|member| cx.replicas.request_status(member));
+            search.status_rounds += 1;
+            self.ask_at = cx.now + cx.setup.retry_after + network_delay;
+            for member in others {
+                cx.replicas.request_status(member);
+            }
         }
         has_waited
     }
 }
 
-/// Returns whether a member has heard a majority since the restore, even if a peer is restarting now.
+/// Returns whether a member refuses to follow another timeline. It does so if it has heard from a quorum
+/// since the restore, even if it has no quorum right now.
 fn refuses_timeline(status: &Status) -> bool {
     status.conflicts.iter().any(|(_, conflict)| *conflict == Conflict::OtherTimeline)
 }

@@ -1,12 +1,15 @@
 //! Decides whether the tokens of a session were issued by the cluster that answers it. `wire/token.rs` has
 //! the format of tokens, and `requests/` holds requests back until their dependencies are verified.
 //!
-//! Each reply contains the secret of its cluster. A session that knows the secret verifies a token at once.
-//! Otherwise it keeps the token until the first reply.
+//! A token consists of *claims*: timestamps that are signed with the cluster's secret. Each reply contains
+//! that secret. A session that already knows it verifies a token at once, and otherwise keeps the claims
+//! until the first reply.
 //!
-//! The numbers after a loss are higher than all earlier ones. Merging them into an earlier timestamp would
-//! hide that some of its updates are lost. So a session checks each of its timestamps against the losses of
-//! the cluster, before it continues in a later timeline or beyond a gap.
+//! A genuine token can still refer to updates that the cluster has lost. This happens after a restore from a
+//! backup, which begins a new *timeline*, and after the removal of a dead member, which leaves a *gap* in
+//! that member's update numbers. In both cases, numbering continues far above all earlier numbers. Merging
+//! such a number into an older timestamp would hide the loss, so the session first checks each timestamp
+//! separately against the cluster's list of [`Losses`].
 
 use crate::wire::{Claim, ClusterId, Codec, Losses, SessionError, SessionToken, Signer, TokenTime};
 use chinwag_proto::{ClusterSecret, GAP_NUMBERS, Period, Refusal, Timeline, Timestamp};
@@ -15,35 +18,37 @@ use std::time::Duration;
 /// Maximum number of tokens that a session keeps until a replica answers. Each takes less than 300 bytes.
 const UNVERIFIED_TOKENS_MAX: usize = 1_024;
 
-/// How long after a reply a session ignores earlier timelines, even if it has seen nothing. They come from
-/// delayed messages and from forgotten replicas. Only if the restore is undone, they are the only ones.
-const TIMELINE_KEPT_FOR: Duration = Duration::from_secs(10);
+/// For this long after a member's reply, a session ignores earlier timelines, even if it has no dependencies.
+/// Such replies are usually delayed, or come from a replica that the operator forgot to stop. The time is
+/// limited because the operator may have undone the restore.
+const EARLIER_TIMELINES_IGNORED_FOR: Duration = Duration::from_secs(10);
 
-/// How long a session looks for a member of its timeline, while only those of earlier ones answer. After
-/// that, its timeline counts as given up.
-const TIMELINE_SOUGHT_FOR: Duration = Duration::from_secs(5);
+/// If only members of earlier timelines answer for this long, the session concludes that its own timeline was
+/// abandoned.
+const TIMELINE_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The knowledge of a session about the cluster whose updates it has seen.
+/// Verifies and issues the tokens of a session, and remembers which cluster its dependencies belong to.
 #[derive(Debug, Default)]
-pub(super) struct Trust {
+pub(super) struct TokenVerifier {
+    /// The cluster and the timeline that the session uses, once it has learnt them.
     issuer: Option<Issuer>,
     /// The time of the last reply in which a member has named `issuer`.
     heard_at: Option<Duration>,
-    /// The losses of the cluster, if the session has needed them. They can be outdated.
+    /// The cluster's restores and gaps. They are fetched on demand, and can be outdated.
     losses: Losses,
-    /// Since when all replies of members are from earlier timelines than that of the session.
+    /// The time since which members have replied only from timelines earlier than the session's.
     outdated_since: Option<Duration>,
-    /// Claims that are part of the session's timestamp, but not verified. All name the same identity.
+    /// Claims that are merged into the session's timestamp, but not verified yet. All name the same cluster.
     unverified: Vec<Claim>,
-    /// Whether a replica was asked since the first unverified claim. Earlier messages refute nothing,
-    /// because they can be from a cluster that was deleted since.
+    /// Whether the session has sent a status request since it got the first unverified claim. Until then, no
+    /// reply can reject the claim, because it may be an old one from a cluster that no longer exists.
     has_asked: bool,
     /// Why the last replica that answered cannot continue this session.
     refutation: Option<Refusal>,
     signer: Signer,
 }
 
-/// A cluster, as its replies name it.
+/// The cluster and the timeline from which a reply comes, and for which tokens are signed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Issuer {
     pub secret: ClusterSecret,
@@ -62,29 +67,36 @@ pub(super) enum Verdict {
     Accepted,
     /// The session must first ask which updates are lost.
     NeedsLosses,
-    /// The reply is from an earlier timeline, or from a reader with other data, and so proves nothing.
+    /// The reply is from an earlier timeline, or from a read replica with other data, and so proves nothing.
     Outdated,
+    /// The session belongs to another cluster, has a forged token, or depends on lost updates.
     Refuted(Refusal),
 }
 
-impl Trust {
-    /// Forgets all tokens, for a session that begins again.
+impl TokenVerifier {
+    /// Forgets all tokens, for a session that starts over.
     pub fn restart(&mut self) {
         let Self { issuer, heard_at, losses, signer, .. } = std::mem::take(self);
         *self = Self { issuer, heard_at, losses, signer, ..Self::default() };
     }
 
-    /// Admits the claims of a token to a session that has seen `seen`. After an error, nothing has changed.
+    /// Verifies the claims of a token, or keeps them for later verification. `seen` is the session's
+    /// timestamp before the merge.
+    ///
+    /// Fails without changing anything if a claim is forged or from another cluster, or if too many claims
+    /// are waiting.
     pub fn admit(&mut self, claims: &[Claim], seen: &Timestamp) -> Result<(), SessionError> {
         #[cfg(feature = "mutants")]
         if crate::seeded::SeededBug::TrustsTokens.is_active() {
             return Ok(());
         }
+
         let Some(first) = claims.first() else { return Ok(()) };
         let identity = self.identity(seen).unwrap_or(first.identity());
         if claims.iter().any(|claim| claim.identity() != identity) {
             return Err(SessionError::NotIssued);
         }
+
         if let Some(issuer) = self.issuer.filter(|issuer| issuer.secret.identity == identity) {
             claims.iter().try_for_each(|claim| claim.verify(&self.signer, issuer.secret))?;
             if let [claim] = claims
@@ -95,10 +107,12 @@ impl Trust {
                 return Ok(());
             }
         }
+
         let new: Vec<_> = claims.iter().filter(|claim| !self.unverified.contains(claim)).collect();
         if self.unverified.len() + new.len() > UNVERIFIED_TOKENS_MAX {
             return Err(SessionError::TooMany);
         }
+
         self.has_asked &= !self.is_verified();
         self.keep_own_claim(seen);
         self.unverified.extend(new.into_iter().cloned());
@@ -108,14 +122,17 @@ impl Trust {
     /// Admits the updates that another session of this process has seen with `issuer`. Returns false if they
     /// belong to another cluster.
     pub fn adopt(&mut self, issuer: Issuer, other_ts: &Timestamp, seen: &Timestamp) -> bool {
-        if self.judge(issuer, seen) == Verdict::Accepted && self.may_merge(issuer, other_ts, seen) {
+        if self.evaluate(issuer, seen) == Verdict::Accepted
+            && self.may_merge(issuer, other_ts, seen)
+        {
             self.accept(issuer);
             return true;
         }
         self.admit(&[issuer.claim(other_ts)], seen).is_ok()
     }
 
-    /// Admits the updates that a replica has applied, before a session catches up with them.
+    /// Prepares the merge of a replica's `applied` timestamp into `seen`. If the merge could hide a loss,
+    /// both are kept as claims to verify.
     pub fn on_catch_up(&mut self, applied: &Timestamp, seen: &Timestamp) {
         if let Some(issuer) = self.issuer
             && !self.may_merge(issuer, applied, seen)
@@ -125,18 +142,27 @@ impl Trust {
         }
     }
 
-    /// Handles the cluster that the reply of a reader names. A reader can still have the data of a cluster
-    /// that no longer exists, so it never contradicts a member, and never refutes a token of another cluster.
-    pub fn on_reader_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
+    /// Decides whether the session can use a reply from a read replica.
+    ///
+    /// A read replica can still have the data of a cluster that no longer exists. So it never overrules a
+    /// member, and never causes a token to be rejected as foreign.
+    pub fn on_read_replica_reply(
+        &mut self,
+        now: Duration,
+        issuer: Issuer,
+        seen: &Timestamp,
+    ) -> Verdict {
         let is_known = self.issuer == Some(issuer);
-        if !is_known && self.is_recently_heard(now)
-            || matches!(
-                self.judge(issuer, seen),
-                Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)
-            )
+        if !is_known && self.is_recently_heard(now) {
+            return Verdict::Outdated;
+        }
+        if let Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession) =
+            self.evaluate(issuer, seen)
         {
             return Verdict::Outdated;
         }
+
+        // Only the replies of members count for `heard_at`.
         let heard_at = if is_known { self.heard_at } else { None };
         let verdict = self.on_reply(now, issuer, seen);
         self.heard_at = heard_at;
@@ -144,25 +170,28 @@ impl Trust {
     }
 
     fn is_recently_heard(&self, now: Duration) -> bool {
-        self.heard_at.is_some_and(|at| now < at + TIMELINE_KEPT_FOR)
+        self.heard_at.is_some_and(|at| now < at + EARLIER_TIMELINES_IGNORED_FOR)
     }
 
-    /// Handles the cluster that the reply of a member names.
+    /// Decides whether the session can use a reply from a member, and verifies the waiting claims.
     pub fn on_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
         if self.issuer.is_some_and(|known| known.secret != issuer.secret) {
             self.losses = Losses::default();
         }
+
         let is_later =
             |known: Issuer| known.secret == issuer.secret && known.timeline > issuer.timeline;
         if self.issuer.is_some_and(is_later) && self.is_recently_heard(now) {
             return Verdict::Outdated;
         }
-        let mut verdict = self.judge(issuer, seen);
+
+        let mut verdict = self.evaluate(issuer, seen);
         if verdict != Verdict::Outdated {
             self.outdated_since = None;
-        } else if now >= *self.outdated_since.get_or_insert(now) + TIMELINE_SOUGHT_FOR {
+        } else if now >= *self.outdated_since.get_or_insert(now) + TIMELINE_SEARCH_TIMEOUT {
             verdict = Verdict::Refuted(Refusal::Restored);
         }
+
         match verdict {
             Verdict::Outdated => return verdict,
             Verdict::Accepted => self.accept(issuer),
@@ -176,6 +205,7 @@ impl Trust {
                 self.refutation = (self.has_asked || self.is_verified()).then_some(reason);
             }
         }
+
         if !self.is_verified() {
             self.issuer = Some(issuer);
         }
@@ -191,7 +221,8 @@ impl Trust {
         self.refutation = None;
     }
 
-    /// Makes the updates of a verified session a claim, so that they are checked by themselves.
+    /// Saves the timestamp of a verified session as a separate claim, so that it can still be checked for
+    /// losses after a merge.
     fn keep_own_claim(&mut self, seen: &Timestamp) {
         if let Some(issuer) = self.issuer
             && self.is_verified()
@@ -205,7 +236,8 @@ impl Trust {
         self.losses.clone_from(losses);
     }
 
-    fn judge(&self, issuer: Issuer, seen: &Timestamp) -> Verdict {
+    /// Decides whether the session could continue with `issuer`, without changing any state.
+    fn evaluate(&self, issuer: Issuer, seen: &Timestamp) -> Verdict {
         let is_same_cluster =
             self.identity(seen).is_none_or(|identity| identity == issuer.secret.identity)
                 && self
@@ -218,13 +250,15 @@ impl Trust {
         if self.parts(seen).any(|(timeline, _)| timeline > issuer.timeline) {
             return Verdict::Outdated;
         }
+
         let mut verdicts =
-            self.parts(seen).map(|(timeline, ts)| self.judge_part(issuer, timeline, ts, seen));
+            self.parts(seen).map(|(timeline, ts)| self.check_losses(issuer, timeline, ts, seen));
         verdicts.find(|verdict| *verdict != Verdict::Accepted).unwrap_or(Verdict::Accepted)
     }
 
-    /// Judges a timestamp of this or an earlier timeline, which a session merges with `other`.
-    fn judge_part(
+    /// Checks `ts` for lost updates, before it is merged with `other`. `timeline` is the timeline of `ts`,
+    /// and is not later than the issuer's.
+    fn check_losses(
         &self,
         issuer: Issuer,
         timeline: Timeline,
@@ -232,19 +266,23 @@ impl Trust {
         other: &Timestamp,
     ) -> Verdict {
         let Losses { timelines, gaps, known } = &self.losses;
-        // No member makes so many updates in isolation, so a lost number is far below the end of its gap.
+
+        // A gap skips `GAP_NUMBERS` numbers, and no isolated member accepts even half as many updates. So the
+        // merge can hide a lost update only where it raises a count by at least that half.
         let is_far_below = |low: u64, high: u64| high.saturating_sub(low) >= GAP_NUMBERS / 2;
         let entries = ts.counts().zip(other.counts()).enumerate();
-        let mut hidden =
+        let mut large_jumps =
             entries.filter(|(_, (own, other))| *own > 0 && is_far_below(*own, *other)).peekable();
-        if timeline == issuer.timeline && hidden.peek().is_none() {
+        if timeline == issuer.timeline && large_jumps.peek().is_none() {
             return Verdict::Accepted;
         }
-        let lacks_gap = hidden
+
+        let may_have_unknown_gap = large_jumps
             .any(|(entry, (_, other))| is_far_below(known.get(entry).copied().unwrap_or(0), other));
-        if timelines.current != issuer.timeline || lacks_gap {
+        if timelines.current != issuer.timeline || may_have_unknown_gap {
             return Verdict::NeedsLosses;
         }
+
         if !timelines.keeps(timeline, ts) || gaps.iter().any(|gap| gap.has_lost(ts)) {
             return Verdict::Refuted(Refusal::Restored);
         }
@@ -253,11 +291,11 @@ impl Trust {
 
     /// Returns whether merging two timestamps of the issuer's timeline is known to hide no loss.
     fn may_merge(&self, issuer: Issuer, one: &Timestamp, other: &Timestamp) -> bool {
-        self.judge_part(issuer, issuer.timeline, one, other) == Verdict::Accepted
-            && self.judge_part(issuer, issuer.timeline, other, one) == Verdict::Accepted
+        self.check_losses(issuer, issuer.timeline, one, other) == Verdict::Accepted
+            && self.check_losses(issuer, issuer.timeline, other, one) == Verdict::Accepted
     }
 
-    /// Returns the timestamps that `seen` has merged, each with its timeline.
+    /// Returns the non-zero timestamps that were merged into `seen`, each with its timeline.
     fn parts<'a>(&'a self, seen: &'a Timestamp) -> impl Iterator<Item = (Timeline, &'a Timestamp)> {
         // While there are claims, one of them has the session's own updates.
         let own = self.issuer.filter(|_| self.is_verified()).map(|own| (own.timeline, seen));
@@ -266,7 +304,7 @@ impl Trust {
     }
 
     /// Notes that the session has asked a replica for its status.
-    pub fn on_question(&mut self) {
+    pub fn on_status_request(&mut self) {
         self.has_asked = true;
     }
 
@@ -279,7 +317,7 @@ impl Trust {
         (seen.weight() > 0).then_some(issuer.secret.identity)
     }
 
-    /// Returns the encoding of requests, which name the cluster and the timeline of their dependencies.
+    /// Returns the codec for requests, whose headers name the cluster and the timeline of their dependencies.
     pub fn request_codec(&self, codec: Codec, seen: &Timestamp) -> Codec {
         let timeline = self.parts(seen).map(|(timeline, _)| timeline).max().unwrap_or_default();
         Codec { identity: self.identity(seen), timeline, ..codec }
@@ -295,8 +333,9 @@ impl Trust {
         }
     }
 
-    /// Returns the secret, unless it can be outdated because the session has seen no verified update.
-    pub fn certain_secret(&self, seen: &Timestamp) -> Option<ClusterSecret> {
+    /// Returns the cluster's secret, if verified dependencies tie the session to that cluster. Otherwise the
+    /// secret may be that of a cluster which has been replaced.
+    pub fn confirmed_secret(&self, seen: &Timestamp) -> Option<ClusterSecret> {
         let issuer = self.issuer?;
         (self.is_verified() && seen.weight() > 0).then_some(issuer.secret)
     }
@@ -339,13 +378,14 @@ impl Trust {
                 }
                 None => Claim::new(None, seen),
             };
-            return SessionToken::of(cluster, &[claim.in_period(period).at(time)]);
+            return SessionToken::from_claims(cluster, &[claim.in_period(period).with_time(time)]);
         }
+
         let mut claims = self.unverified.clone();
         if !Claim::merged(&claims, seen.len()).covers(seen) {
             claims.push(Claim::new(None, seen));
         }
-        SessionToken::of(cluster, &claims)
+        SessionToken::from_claims(cluster, &claims)
     }
 }
 
@@ -357,38 +397,51 @@ mod tests {
 
     #[test]
     fn token_contains_the_seen_ordered_updates() {
-        let codec = Codec::new(ClusterId(7), Membership::of(2), COUNTER);
+        let codec = Codec::new(ClusterId(7), Membership::new(2), COUNTER);
         for ordered in [0, 3] {
             let ts = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, ordered);
-            let token: SessionToken = SessionToken::of(codec.cluster, &[Claim::new(None, &ts)])
-                .to_string()
-                .parse()
-                .unwrap();
+
+            let token: SessionToken =
+                SessionToken::from_claims(codec.cluster, &[Claim::new(None, &ts)])
+                    .to_string()
+                    .parse()
+                    .unwrap();
+
             assert_eq!(token.claims(codec).unwrap(), [Claim::new(None, &ts)]);
         }
     }
 
     #[test]
-    fn reader_of_another_cluster_or_timeline_never_overrules_a_member() {
+    fn foreign_read_replica_never_overrules_a_member() {
         let member = Issuer {
             secret: ClusterSecret::new([1; 24]),
             timeline: Timeline { start: 0, random: 0 },
         };
         let nothing = Timestamp::from_iter([0]);
         let foreign = Issuer { secret: ClusterSecret::new([2; 24]), ..member };
-        for reader in [foreign, Issuer { timeline: Timeline { start: 7, random: 0 }, ..member }] {
-            let mut trust = Trust::default();
-            assert_eq!(trust.on_reader_reply(Duration::ZERO, reader, &nothing), Verdict::Accepted);
+
+        for other in [foreign, Issuer { timeline: Timeline { start: 7, random: 0 }, ..member }] {
+            let mut trust = TokenVerifier::default();
+            assert_eq!(
+                trust.on_read_replica_reply(Duration::ZERO, other, &nothing),
+                Verdict::Accepted
+            );
             assert_eq!(trust.on_reply(Duration::ZERO, member, &nothing), Verdict::Accepted);
-            assert_eq!(trust.on_reader_reply(Duration::ZERO, reader, &nothing), Verdict::Outdated);
-            assert_eq!(trust.on_reader_reply(Duration::ZERO, member, &nothing), Verdict::Accepted);
+            assert_eq!(
+                trust.on_read_replica_reply(Duration::ZERO, other, &nothing),
+                Verdict::Outdated
+            );
+            assert_eq!(
+                trust.on_read_replica_reply(Duration::ZERO, member, &nothing),
+                Verdict::Accepted
+            );
         }
 
         let seen = Timestamp::from_iter([1]);
-        let mut trust = Trust::default();
+        let mut trust = TokenVerifier::default();
         trust.admit(&[member.claim(&seen)], &nothing).unwrap();
-        trust.on_question();
-        assert_eq!(trust.on_reader_reply(Duration::ZERO, foreign, &seen), Verdict::Outdated);
+        trust.on_status_request();
+        assert_eq!(trust.on_read_replica_reply(Duration::ZERO, foreign, &seen), Verdict::Outdated);
         assert_eq!(trust.refutation(), None);
     }
 
@@ -398,9 +451,9 @@ mod tests {
         let forged = ClusterSecret { key: [2; 16], ..secret };
         let seen = Timestamp::from_iter([1]);
         let claims = [secret, forged].map(|secret| Claim::new(Some(secret), &seen));
-        let mut trust = Trust {
+        let mut trust = TokenVerifier {
             issuer: Some(Issuer { secret, timeline: Timeline { start: 0, random: 0 } }),
-            ..Trust::default()
+            ..TokenVerifier::default()
         };
 
         let admitted = trust.admit(&claims, &seen);

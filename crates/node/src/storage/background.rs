@@ -1,4 +1,5 @@
-//! Work whose duration depends on the size of the data, and which must therefore leave the replica's thread.
+//! Runs work in the background if its duration grows with the size of the data, so that it does not block the
+//! replica's thread. Also converts panics and failed table reads, which both unwind, into errors.
 
 use crate::{storage::StorageError, wire::StateError};
 use chinwag_proto::{ReadFailure, panic_message};
@@ -8,27 +9,29 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// The stack of a background thread, in bytes. It is that of a main thread, which encodes the same data.
+/// The stack size of a background thread, in bytes. It matches that of a main thread, because both encode the
+/// same nested data.
 const STACK_BYTES: usize = 8 << 20;
 
 /// Where long work runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Background {
-    /// At once, in the thread of the caller. Simulated runs need this to be repeatable.
+    /// Synchronously, in the caller's thread. Simulations need this to be deterministic.
     #[default]
     Inline,
     /// In a thread of its own.
     Threads,
 }
 
-/// Work that has begun. If this value is dropped, the work still runs to its end.
+/// A handle to background work. Dropping the handle does not cancel the work.
 pub struct Task<T> {
     thread: Option<JoinHandle<Result<T, StorageError>>>,
     result: Option<Result<T, StorageError>>,
 }
 
 impl Background {
-    /// Begins some work. A panic or a failed read in it becomes its error.
+    /// Starts `work`. If it panics or fails to read a table, the task ends with an error. `name` names the
+    /// thread.
     pub fn start<T: Send + 'static>(
         self,
         name: &str,
@@ -38,6 +41,7 @@ impl Background {
         if self == Self::Inline {
             return Task { thread: None, result: Some(work()) };
         }
+
         match thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(work) {
             Ok(thread) => Task { thread: Some(thread), result: None },
             Err(error) => {
@@ -49,7 +53,8 @@ impl Background {
 }
 
 impl<T> Task<T> {
-    /// Returns the result if the work has ended, and only once.
+    /// Takes the result without blocking. Returns `None` if the work is still running, or the result was
+    /// already taken.
     pub fn poll(&mut self) -> Option<Result<T, StorageError>> {
         if self.thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return None;
@@ -57,7 +62,7 @@ impl<T> Task<T> {
         self.wait()
     }
 
-    /// Waits for the end of the work, and returns the result only once.
+    /// Blocks until the work has finished, and takes the result. Returns `None` if it was already taken.
     pub fn wait(&mut self) -> Option<Result<T, StorageError>> {
         let joined = self.thread.take().map(|thread| thread.join().expect("panics are caught"));
         joined.or_else(|| self.result.take())
@@ -70,7 +75,7 @@ impl<T> fmt::Debug for Task<T> {
     }
 }
 
-/// Runs code that reads tables, and turns a failed read into an error. Other panics continue.
+/// Runs code that reads tables, and turns a failed read into an error. Other panics propagate.
 pub fn catch_read_failure<T>(read: impl FnOnce() -> T) -> Result<T, StorageError> {
     // Unwinding is safe, because the caller stops after this error.
     catch_unwind(AssertUnwindSafe(read)).map_err(|cause| match cause.downcast::<ReadFailure>() {

@@ -1,24 +1,24 @@
 //! Backup files: the state of one replica at one moment, from which a new cluster can start.
 //!
-//! The file begins with some lines of text, so that `head` describes it. Their checksum follows, and then the
-//! stream of `stream.rs`.
+//! A backup file begins with a [`BackupHeader`] as text, so that an operator can inspect it with `head`. The
+//! checksum of the header follows, and then a snapshot of the replica in the format of `stream.rs`.
 
 use crate::{
-    protocol::{Change, Replica, ServiceTable, empty_replica},
+    protocol::{Change, DurableState, ServiceVTable, empty_replica},
     storage::{
-        Checkpoint, Disk, FileStorage, Identity, Progress, ReadAt, Saved, Storage, StorageError,
-        StreamReader,
+        Checkpoint, Disk, FileStorage, Identity, Progress, ReadAt, SavedState, SnapshotReader,
+        Storage, StorageError,
         background::catch_panic,
-        checkpoint::Frozen,
-        migration::{check_sound, conversion, recover_from, recover_rows},
+        checkpoint::FrozenChanges,
+        migration::{check_sound, find_migration, recover_from, recover_rows},
         no_progress,
-        progress::counted,
+        progress::with_progress,
         recovery::catch_interruption,
     },
     wire::{Schema, StateError},
 };
 use chinwag_proto::{
-    ClusterSecret, Group, Membership, ReplicaId, ReplicaManager, Rows, Settings, Timeline,
+    ClusterSecret, Configuration, Membership, ReplicaId, ReplicaNode, Rows, Settings, Timeline,
     Timestamp, rules::STANDARD,
 };
 use serde::{Deserialize, Serialize};
@@ -36,10 +36,10 @@ pub const BACKUP_VERSION: u16 = 12;
 
 const TITLE: &str = "chinwag backup\n";
 
-/// The number of bytes that are read at a time. The text at the beginning is shorter.
+/// How many bytes of a backup file are read at a time. The header always fits into the first read.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The origin of a backup.
+/// Describes when and from which replica a backup was taken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BackupHeader {
@@ -57,27 +57,27 @@ pub struct BackupHeader {
     pub cluster_id: String,
     /// The replica that provided the backup.
     pub replica: u16,
-    /// The number of updates in the backup, for each origin.
+    /// The replica's timestamp: how many updates the backup contains from each origin.
     pub holds: Timestamp,
 }
 
-/// A backup whose checksums are correct. Its rows stay in the file.
+/// An open backup whose checksums were verified. Its rows are read from disk on demand.
 pub struct Backup {
-    /// The origin of the backup.
+    /// When and from which replica the backup was taken.
     pub header: BackupHeader,
     source: Source,
-    /// Gets the size of the rows that are read.
+    /// Receives the size of each row that is read.
     progress: Progress,
 }
 
-/// The choices of the operator for the only member of a restored cluster.
+/// What the operator has chosen for the single member with which a restored cluster starts.
 #[derive(Debug)]
 pub struct FirstMember<'a> {
     /// The address at which others reach the member: `host:port`.
     pub address: &'a str,
     /// The shared settings, which take precedence over those in a backup.
     pub settings: Settings,
-    /// A random secret, in case the backup is that of a cluster with another name.
+    /// A fresh random secret. It replaces the one in the backup if the new cluster has a different name.
     pub secret: ClusterSecret,
 }
 
@@ -86,7 +86,7 @@ pub struct StoredReplica {
     /// The identity of the directory.
     pub identity: Identity,
     /// Its checkpoint and its journal.
-    pub saved: Saved,
+    pub saved: SavedState,
     /// The size of the files with the rows, in bytes.
     pub table_bytes: u64,
     /// Keeps the directory locked while the backup exists.
@@ -94,7 +94,7 @@ pub struct StoredReplica {
 }
 
 enum Source {
-    Stream(Schema, Arc<dyn Rows>),
+    File(Schema, Arc<dyn Rows>),
     Directory(Box<StoredReplica>),
 }
 
@@ -119,14 +119,12 @@ pub enum BackupError {
          program that made it, or a newer one"
     )]
     Version(PathBuf, u16),
-    /// The backup is of another service.
-    #[error(
-        "the backup is of service {found:?}, and the configuration says service = {expected:?}"
-    )]
+    /// The backup belongs to a different service.
+    #[error("the backup is of service {found:?}, and the config file says service = {expected:?}")]
     Service {
         /// The service in the backup.
         found: String,
-        /// The service in the configuration.
+        /// The service in the config file.
         expected: String,
     },
     /// The data directory cannot be made.
@@ -137,17 +135,17 @@ pub enum BackupError {
     State(#[from] StateError),
     /// The replica did not answer.
     #[error(
-        "{0:?} cannot provide a backup: it does not answer, is still starting, cannot encode its \
-         data, or another backup of it is being taken. `chinwag doctor` shows the cause; --replica \
-         asks another one. A reader's key permits no backup"
+        "{0:?} cannot provide a backup: it does not answer, is still starting, cannot encode its data, or \
+         another backup of it is being taken. `chinwag doctor` shows the cause; --replica asks another one. \
+         A read replica's key permits no backup"
     )]
-    Silent(ReplicaId),
-    /// The replica has lost the backup while it was sent, or has sent invalid data.
+    TimedOut(ReplicaId),
+    /// The replica abandoned the transfer, for example because it restarted, or it sent invalid data.
     #[error(
-        "the backup of {0:?} broke off: the replica has restarted or has damaged data, or the output has \
+        "the backup of {0:?} was aborted: the replica has restarted or has damaged data, or the output has \
          blocked for too long. Try again, or name another --replica"
     )]
-    BrokenOff(ReplicaId),
+    Aborted(ReplicaId),
 }
 
 impl From<StorageError> for BackupError {
@@ -159,25 +157,26 @@ impl From<StorageError> for BackupError {
     }
 }
 
-/// Writes the stream that a replica sends as a backup file, and verifies it.
+/// Writes a backup file from the snapshot that a replica sends, and verifies the snapshot as it arrives.
 #[derive(Debug)]
 pub struct BackupWriter<W> {
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     source: Identity,
     out: W,
     /// The name of the output, for messages.
     path: PathBuf,
-    reader: StreamReader,
-    /// The beginning of the stream, which waits until the header is known.
-    first: Vec<u8>,
+    reader: SnapshotReader,
+    /// The first bytes of the snapshot. They are buffered until its preamble is complete, because the header
+    /// of the file is derived from the preamble.
+    buffered: Vec<u8>,
     header: Option<BackupHeader>,
 }
 
 impl<W: Write> BackupWriter<W> {
     /// Prepares the backup of the replica with this identity. `path` names the output in errors.
-    pub fn new(service: &'static ServiceTable, source: Identity, out: W, path: &Path) -> Self {
-        let reader = StreamReader::default();
-        Self { service, source, out, path: path.into(), reader, first: Vec::new(), header: None }
+    pub fn new(service: &'static ServiceVTable, source: Identity, out: W, path: &Path) -> Self {
+        let reader = SnapshotReader::default();
+        Self { service, source, out, path: path.into(), reader, buffered: Vec::new(), header: None }
     }
 
     /// Returns the replica that provides the backup.
@@ -185,27 +184,34 @@ impl<W: Write> BackupWriter<W> {
         self.source.replica
     }
 
-    /// Writes the next bytes of the stream. Returns the header after the last ones. Fails if the service
-    /// could not restore the backup.
+    /// Writes the next bytes of the snapshot. Returns the header once the backup is complete, and `None`
+    /// before.
+    ///
+    /// Fails if the bytes are corrupted, if the output fails, or if this version of the service could not
+    /// restore the backup.
     pub fn push(&mut self, bytes: &[u8]) -> Result<Option<BackupHeader>, BackupError> {
-        self.reader.push(bytes).map_err(|_| BackupError::BrokenOff(self.source.replica))?;
+        self.reader.push(bytes).map_err(|_| BackupError::Aborted(self.source.replica))?;
+
         let failed = |error| BackupError::Io(self.path.clone(), error);
         if self.header.is_some() {
             self.out.write_all(bytes).map_err(failed)?;
         } else {
-            self.first.extend_from_slice(bytes);
+            self.buffered.extend_from_slice(bytes);
             let Some(preamble) = self.reader.preamble() else { return Ok(None) };
-            conversion(self.service, &preamble.types())?;
+            find_migration(self.service, &preamble.types())?;
+
             let source = Identity { types: preamble.types(), ..self.source.clone() };
-            let header = BackupHeader::of(&source, &preamble.holds, SystemTime::now());
+            let header = BackupHeader::new(&source, &preamble.holds, SystemTime::now());
             let text = toml::to_string(&header).expect("it has only text and numbers");
             let text = format!("{TITLE}{text}\n");
             let checksum = crc32fast::hash(text.as_bytes()).to_le_bytes();
+
             self.out
-                .write_all(&[text.as_bytes(), &checksum, &self.first].concat())
+                .write_all(&[text.as_bytes(), &checksum, &self.buffered].concat())
                 .map_err(failed)?;
             self.header = Some(header);
         }
+
         if !self.reader.is_complete() {
             return Ok(None);
         }
@@ -220,8 +226,9 @@ impl<W: Write> BackupWriter<W> {
 }
 
 impl BackupHeader {
-    /// Describes the backup of a replica that has these updates.
-    pub fn of(identity: &Identity, holds: &Timestamp, made: SystemTime) -> Self {
+    /// Creates the header for a backup that is taken at the time `made` from a replica with the timestamp
+    /// `holds`.
+    pub fn new(identity: &Identity, holds: &Timestamp, made: SystemTime) -> Self {
         Self {
             format: BACKUP_VERSION,
             made: httpdate::fmt_http_date(made.max(UNIX_EPOCH)),
@@ -236,17 +243,19 @@ impl BackupHeader {
 }
 
 impl Backup {
-    /// Uses the content of a data directory as a backup. Its rows report their own progress.
-    pub fn of_replica(header: BackupHeader, stored: StoredReplica) -> Self {
+    /// Treats the content of a data directory as a backup. To report progress, wrap the rows of `stored`
+    /// beforehand.
+    pub fn from_stored_replica(header: BackupHeader, stored: StoredReplica) -> Self {
         Self { header, source: Source::Directory(Box::new(stored)), progress: no_progress() }
     }
 
-    /// Verifies the bytes of a file; the path is for errors.
+    /// Verifies and opens a backup that is in memory. `path` is used only in error messages.
     pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, BackupError> {
         Self::open(path, Arc::new(bytes.to_vec()), bytes.len() as u64, &no_progress())
     }
 
-    /// Verifies a file of this length in bytes; the path is for errors.
+    /// Opens a backup file of `length` bytes, and reads all of it to verify its checksums. `path` is used
+    /// only in error messages.
     pub fn open(
         path: &Path,
         file: Arc<dyn ReadAt>,
@@ -261,8 +270,9 @@ impl Backup {
                 .map_err(|error| BackupError::Io(path.into(), error))?;
             Ok::<_, BackupError>(bytes)
         };
+
         let (header, start) = parse_header(path, &read(0)?)?;
-        let mut reader = StreamReader::default();
+        let mut reader = SnapshotReader::default();
         let mut offset = start;
         while offset < length {
             let bytes = read(offset)?;
@@ -274,44 +284,49 @@ impl Backup {
             let reason = format!("damaged: its end is missing after {length} bytes");
             return Err(BackupError::Damaged(path.into(), reason));
         }
+
         let (schema, rows) = reader.into_rows(file, start, path.into());
-        Ok(Self { header, source: Source::Stream(schema, rows), progress: Arc::clone(progress) })
+        Ok(Self { header, source: Source::File(schema, rows), progress: Arc::clone(progress) })
     }
 
     /// Returns the size of the rows, in bytes.
     pub fn bytes(&self) -> u64 {
         match &self.source {
-            Source::Stream(_, rows) => rows.bytes(),
+            Source::File(_, rows) => rows.bytes(),
             Source::Directory(found) => found.table_bytes,
         }
     }
 
-    /// Decodes the replica in the backup. Its tables read the backup. Fails if the service cannot read its
-    /// types. The name of the service is not compared: see [`Backup::check_service`].
-    pub fn replica(&self, service: &'static ServiceTable) -> Result<Replica, BackupError> {
+    /// Decodes the replica's state, whose tables keep reading their rows from the backup. Fails if the
+    /// service cannot read the stored types. This does not compare the service's name: see
+    /// [`Backup::check_service`].
+    pub fn replica(&self, service: &'static ServiceVTable) -> Result<DurableState, BackupError> {
         let replica = match &self.source {
-            Source::Stream(schema, rows) => {
-                recover_rows(service, schema, counted(Arc::clone(rows), &self.progress))?
+            Source::File(schema, rows) => {
+                recover_rows(service, schema, with_progress(Arc::clone(rows), &self.progress))?
             }
             Source::Directory(found) => {
                 let Identity { replica, ref types, .. } = found.identity;
                 recover_from(
                     service,
                     types,
-                    &ReplicaManager::new(replica, Membership::of(1)),
+                    &ReplicaNode::new(replica, Membership::new(1)),
                     &found.saved,
                 )?
             }
         };
+
         catch_panic(|| Ok(check_sound(&replica)?))?;
         Ok(replica)
     }
 
-    /// Makes the storage of the only member of a new timeline on an empty disk, and returns the disk. No
-    /// other directory has this `number`.
+    /// Restores the backup to an empty disk, as the only member of a new cluster, and returns the disk.
+    ///
+    /// `timeline` distinguishes the history after this restore from that of the original cluster. `number` is
+    /// a random number that identifies the new data directory.
     pub fn restore_on<D: Disk>(
         &self,
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
         disk: D,
         identity: &Identity,
         number: u64,
@@ -324,23 +339,28 @@ impl Backup {
             // Users of the new cluster must not be able to sign tokens of the old one.
             saved.history.secret = Some(first.secret);
         }
-        let mut manager =
-            ReplicaManager::new(identity.replica, Membership::of(identity.replica.0 + 1));
-        manager.settings = first.settings.clone();
+
+        let mut node = ReplicaNode::new(identity.replica, Membership::new(identity.replica.0 + 1));
+        node.settings = first.settings.clone();
+
         let fill = |storage: &mut FileStorage<D>| {
-            // Blocked updates read single rows, which the engine finds faster than the file.
-            write_rows(storage, &mut saved)?;
+            // Load the rows into the storage engine first. The restore applies updates that were waiting for
+            // dependencies, and their point lookups would be slow in the backup file.
+            write_checkpoint(storage, &mut saved)?;
             let new = catch_interruption(|| {
-                manager.restore(saved, timeline, first.address, storage.number())
+                node.restore(saved, timeline, first.address, storage.number())
             })?;
-            write_rows(storage, &mut new.map_err(|stop| StateError::ServiceFailed(stop.panic))?)
+            write_checkpoint(
+                storage,
+                &mut new.map_err(|stop| StateError::ServiceFailed(stop.panic))?,
+            )
         };
         Ok(FileStorage::restore_on(disk, identity, number, |storage| {
             catch_panic(|| service.scope(|| fill(storage)))
         })?)
     }
 
-    /// Checks that the backup is of the service with this name.
+    /// Checks that the backup belongs to the service with this name.
     pub fn check_service(&self, name: &str) -> Result<(), BackupError> {
         let found = self.header.service.clone();
         let expected = name.to_owned();
@@ -348,62 +368,71 @@ impl Backup {
     }
 }
 
-/// Makes the storage of a member of a new cluster on an empty disk, and returns the disk. `number` is the
-/// random number of the directory. [`write_first_state`] has the other arguments.
+/// Creates the data directory of a founding member on an empty disk, and returns the disk. `number` is a
+/// random number that identifies the directory. See [`write_initial_state`] for the other arguments.
 pub fn create_on<D: Disk>(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     disk: D,
     identity: &Identity,
     number: u64,
-    group: &Group,
+    configuration: &Configuration,
     secret: ClusterSecret,
 ) -> Result<D, StorageError> {
     FileStorage::restore_on(disk, identity, number, |storage| {
-        write_first_state(service, storage, group, secret)
+        write_initial_state(service, storage, configuration, secret)
     })
 }
 
-/// Gives an empty storage the first group record of a cluster, and its random secret. All members of this
-/// group must get the same ones, and each only once.
-pub fn write_first_state(
-    service: &'static ServiceTable,
+/// Writes the initial configuration and the secret of a new cluster to an empty storage. All founding members
+/// must get the same values, and no member may be initialised twice.
+pub fn write_initial_state(
+    service: &'static ServiceVTable,
     storage: &mut impl Storage,
-    group: &Group,
+    configuration: &Configuration,
     secret: ClusterSecret,
 ) -> Result<(), StorageError> {
     service.scope(|| {
-        let mut replica = empty_replica(service, group.entries.len());
+        let mut replica = empty_replica(service, configuration.entries.len());
         replica.history.secret = Some(secret);
-        replica
-            .commit(&STANDARD, &Change::Enter { group: Arc::new(group.clone()), is_member: true });
-        write_rows(storage, &mut replica)
+        replica.commit(
+            &STANDARD,
+            &Change::EnterEpoch { configuration: Arc::new(configuration.clone()), is_member: true },
+        );
+        write_checkpoint(storage, &mut replica)
     })
 }
 
 /// Writes a checkpoint of a replica, and frees the memory of its changes.
-fn write_rows(storage: &mut impl Storage, replica: &mut Replica) -> Result<(), StorageError> {
-    let frozen = Frozen::of(replica);
-    let rows = storage.checkpoint(Checkpoint::of(replica)?)?;
+fn write_checkpoint(
+    storage: &mut impl Storage,
+    replica: &mut DurableState,
+) -> Result<(), StorageError> {
+    let frozen = FrozenChanges::freeze(replica);
+    let rows = storage.checkpoint(Checkpoint::new(replica)?)?;
     frozen.rebase(replica, &rows);
     Ok(())
 }
 
-/// Returns the header in the first bytes of a file, and the place at which the stream begins.
+/// Parses the header at the start of a backup file. Also returns the offset at which the snapshot begins.
 fn parse_header(path: &Path, bytes: &[u8]) -> Result<(BackupHeader, u64), BackupError> {
     if !bytes.starts_with(TITLE.as_bytes()) {
         return Err(BackupError::Damaged(path.into(), "not a backup of chinwag".into()));
     }
+
     let damaged = || BackupError::Damaged(path.into(), "damaged in its first lines".into());
     let end = bytes.windows(2).position(|two| two == b"\n\n").ok_or_else(damaged)? + 2;
     let text = std::str::from_utf8(&bytes[TITLE.len()..end]).map_err(|_| damaged())?;
+
     let found = text.lines().find_map(|line| line.strip_prefix("format = ")?.parse().ok());
     if let Some(found) = found.filter(|found| *found != BACKUP_VERSION) {
         return Err(BackupError::Version(path.into(), found));
     }
+
     let checksum = crc32fast::hash(&bytes[..end]).to_le_bytes();
     if !bytes[end..].starts_with(&checksum) {
         return Err(damaged());
     }
+
     let header = toml::from_str(text).map_err(|_| damaged())?;
     Ok((header, (end + checksum.len()) as u64))
 }

@@ -7,8 +7,11 @@ use std::{
     sync::Arc,
 };
 
-/// A directory with a few files. Synced data survives a power failure, and so does a file name after the
-/// directory is synced. Any part of other data may survive.
+/// The file operations that a storage needs, within one directory. Tests implement them with a simulated
+/// disk.
+///
+/// The content of a file is durable after [`Disk::sync`], and its name after [`Disk::sync_directory`]. A
+/// power failure may keep any part of the changes that were not synced.
 pub trait Disk {
     /// Reads a whole file. Returns `None` if it does not exist.
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>>;
@@ -29,10 +32,10 @@ pub trait Disk {
     /// Removes a file.
     fn remove(&mut self, name: &str) -> io::Result<()>;
 
-    /// Returns when all names would survive power loss.
+    /// Makes all earlier creations, renames and removals of files durable.
     fn sync_directory(&mut self) -> io::Result<()>;
 
-    /// Returns the path of a file for messages.
+    /// Returns the path of a file, for use in error messages.
     fn path(&self, name: &str) -> PathBuf;
 
     /// Returns the names of all files.
@@ -53,7 +56,8 @@ pub trait Disk {
         Ok(Arc::new(self.read(name)?.ok_or(io::ErrorKind::NotFound)?))
     }
 
-    /// Opens the engine that keeps the checkpoints. With `may_create`, missing data count as empty ones.
+    /// Opens the storage engine that holds the checkpoints. If its files are missing, `may_create` allows it
+    /// to start empty.
     fn engine(&mut self, may_create: bool) -> Result<Box<dyn Engine>, StorageError> {
         let _ = may_create;
         Ok(Box::new(FileEngine::open(self)?))
@@ -68,13 +72,14 @@ pub fn write_zeros(disk: &mut (impl Disk + ?Sized), name: &str, bytes: u64) -> i
 
 /// Replaces a file atomically: after power loss, it has the old or the new content. Nothing has changed after
 /// [`StorageError::NoSpace`]. After any other error, the content of the disk is unknown.
-pub(super) fn replace_on(
+pub(super) fn replace_atomically(
     disk: &mut dyn Disk,
     name: &str,
     content: &[&[u8]],
 ) -> Result<(), StorageError> {
     let temporary = format!("{name}.new");
     let path = disk.path(&temporary);
+
     let mut write = || {
         disk.create(&temporary)?;
         let mut offset = 0;
@@ -85,10 +90,12 @@ pub(super) fn replace_on(
         Ok(())
     };
     if let Err(error) = write() {
-        // This file may be the reason for the full disk. It is not needed, so errors do not matter.
+        // The partial file may be what has filled the disk. Nothing reads it, so a failure to remove it is
+        // harmless.
         let _ = disk.remove(&temporary);
         return Err(io_error("write it", &path)(error));
     }
+
     let failed = |doing| {
         let path = path.clone();
         move |error| StorageError::Io { doing, path, error }
@@ -152,7 +159,8 @@ impl<D: Disk> Disk for &mut D {
     }
 }
 
-/// Returns the conversion of an error of this operation on this file. A full disk gets its own variant.
+/// Returns a function for `map_err` that adds the failed operation and the path to an I/O error. A full disk
+/// or an exceeded quota becomes [`StorageError::NoSpace`].
 pub fn io_error(
     doing: &'static str,
     path: &Path,

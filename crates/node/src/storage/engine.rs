@@ -1,8 +1,9 @@
-//! The interface of the storage engine, and the engine for simulated disks. `chinwag-runtime` has the
-//! deployed one.
+//! The interface of the storage engine, which holds the last checkpoint as *rows* (key-value pairs). This
+//! file also has a simple engine for simulated disks. The production engine is in `chinwag-runtime`.
 
 use crate::storage::{
-    Disk, RowSink, StorageError, background::catch_panic, disk::replace_on, journal_file::corrupt,
+    Disk, RowSink, StorageError, background::catch_panic, disk::replace_atomically,
+    journal_file::corrupt,
 };
 use chinwag_proto::{EncodedRows, Merge, ReadFailure, Rows};
 use std::{
@@ -15,7 +16,8 @@ use std::{
 /// The name of the engine's data in a data directory.
 pub const TABLES: &str = "tables";
 
-/// Writes changes to the present rows, which it gets as its first argument.
+/// One atomic bulk write. The function receives the current rows, and passes its changes to the sink in
+/// ascending key order.
 pub type Ingestion =
     Box<dyn FnOnce(&Arc<dyn Rows>, &mut RowSink<'_>) -> Result<(), StorageError> + Send>;
 
@@ -23,28 +25,29 @@ pub type Ingestion =
 ///
 /// An ingestion is atomic: after a power failure, the engine has all of its changes or none.
 pub trait Engine: Send {
-    /// Returns the rows after the last finished ingestion. Later ones do not change the result.
+    /// Returns an immutable view of the rows as of the last finished ingestion.
     fn rows(&self) -> Arc<dyn Rows>;
 
-    /// Begins an ingestion. No other one is running.
+    /// Starts an ingestion. The previous one must have finished.
     fn begin(&mut self, ingestion: Ingestion);
 
-    /// Begins an ingestion that replaces all rows, and reads none of them. Earlier results of
-    /// [`Engine::rows`] can fail after its end.
+    /// Starts an ingestion that replaces all rows without reading them, so it also works if they are
+    /// corrupted. Once it has finished, reads from earlier results of [`Engine::rows`] can fail.
     fn begin_replacement(&mut self, ingestion: Ingestion);
 
-    /// See [`Storage::check`](super::Storage::check).
+    /// Reports errors that any thread has met in the engine. See [`Storage::check`](super::Storage::check).
     fn check(&self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Returns the figures that the engine keeps up to date.
+    /// Returns the engine's statistics, which it keeps updating.
     fn stats(&self) -> Arc<EngineStats> {
         Arc::default()
     }
 
-    /// Returns the result of the running ingestion, or `None` if it has not ended and `wait` is false. After
-    /// `Ok`, the changes are durable. [`StorageError::is_undone`] tells whether an error has changed nothing.
+    /// Returns the result of the running ingestion, or `None` if it has not finished and `wait` is false.
+    /// After `Ok`, the changes are durable. After an error, [`StorageError::is_rolled_back`] tells whether
+    /// the stored rows are unchanged.
     fn finish(&mut self, disk: &mut dyn Disk, wait: bool) -> Option<Result<(), StorageError>>;
 
     /// Returns the free space that the engine needs to reclaim the space of removed rows, in bytes.
@@ -52,24 +55,26 @@ pub trait Engine: Send {
         0
     }
 
-    /// Tells whether updates are refused for lack of space, so that any removed row is worth reclaiming.
+    /// Tells the engine whether the replica is refusing updates for lack of disk space. If so, a compaction
+    /// is worthwhile even if it frees only a little.
     fn set_short_of_space(&mut self, is_short: bool) {
         let _ = is_short;
     }
 }
 
-/// The figures of an engine since it was opened.
+/// The statistics of a storage engine. The counters start at zero when it is opened.
 #[derive(Debug, Default)]
 pub struct EngineStats {
     /// The present size of the files with the rows.
     pub bytes: AtomicU64,
-    /// The size of all files that checkpoints and compactions have completed, with their parity.
+    /// The total size of the files that checkpoints and compactions have written, including their parity
+    /// data.
     pub written_bytes: AtomicU64,
-    /// The failed reads and writes.
+    /// The number of failed reads and writes.
     pub errors: AtomicU64,
-    /// The files that their parity has repaired.
+    /// The number of corrupted files that were repaired from their parity data.
     pub repaired_files: AtomicU64,
-    /// How often a copy has replaced damaged rows.
+    /// How often corrupted rows were replaced by a peer's snapshot.
     pub replacements: AtomicU64,
 }
 
@@ -84,13 +89,16 @@ impl fmt::Debug for dyn Engine {
 pub struct MemoryRows(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl MemoryRows {
-    /// Returns a snapshot without rows.
-    pub fn none() -> Arc<dyn Rows> {
+    /// Returns an empty set of rows.
+    pub fn empty() -> Arc<dyn Rows> {
         Arc::new(Self::default())
     }
 
-    /// Returns the rows after an ingestion.
-    pub fn after(base: &Arc<dyn Rows>, ingestion: Ingestion) -> Result<Self, StorageError> {
+    /// Returns the rows that result from applying an ingestion to `base`.
+    pub fn from_ingestion(
+        base: &Arc<dyn Rows>,
+        ingestion: Ingestion,
+    ) -> Result<Self, StorageError> {
         Ok(Self(Overlay::new(base, ingestion)?.range(all_keys()).collect()))
     }
 }
@@ -109,7 +117,7 @@ impl Rows for MemoryRows {
     }
 }
 
-/// Rows that are lost. Each read fails.
+/// Stands in for rows that were lost to corruption. Every read fails with the given error.
 pub struct LostRows(pub ReadFailure);
 
 impl Rows for LostRows {
@@ -122,7 +130,7 @@ impl Rows for LostRows {
     }
 }
 
-/// The rows that an ingestion would leave. Only its changes are in memory.
+/// A view of `base` as if an ingestion had been applied to it. Only the changes are held in memory.
 pub(crate) struct Overlay {
     changes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     base: Arc<dyn Rows>,
@@ -135,12 +143,13 @@ impl Overlay {
             ingestion(base, &mut |key, row| {
                 assert!(
                     changes.last_key_value().is_none_or(|(last, _)| *last < key),
-                    "keys ascend"
+                    "an ingestion writes keys in ascending order"
                 );
                 changes.insert(key, row);
                 Ok(())
             })
         })?;
+
         Ok(Self { changes, base: Arc::clone(base) })
     }
 
@@ -179,13 +188,14 @@ pub(super) struct FileEngine {
 }
 
 impl FileEngine {
-    /// Reads the file. There is none before the first ingestion.
+    /// Loads the rows from the engine's file, which does not exist before the first ingestion.
     pub fn open(disk: &mut (impl Disk + ?Sized)) -> Result<Self, StorageError> {
         let path = disk.path(TABLES);
         let Some(bytes) = disk.read(TABLES).map_err(super::disk::io_error("read it", &path))?
         else {
-            return Ok(Self { rows: MemoryRows::none(), running: None });
+            return Ok(Self { rows: MemoryRows::empty(), running: None });
         };
+
         let intact = bytes.split_last_chunk().filter(|(rows, sum)| checksum(rows) == **sum);
         let rows = intact.and_then(|(rows, _)| postcard::from_bytes(rows).ok());
         let rows = rows.ok_or_else(|| corrupt(&path, 0, "the checkpoint is damaged"))?;
@@ -194,7 +204,7 @@ impl FileEngine {
 
     fn write(&mut self, disk: &mut dyn Disk, rows: MemoryRows) -> Result<(), StorageError> {
         let bytes = postcard::to_allocvec(&rows.0).expect("it has only bytes");
-        replace_on(disk, TABLES, &[&bytes, &checksum(&bytes)])?;
+        replace_atomically(disk, TABLES, &[&bytes, &checksum(&bytes)])?;
         self.rows = Arc::new(rows);
         Ok(())
     }
@@ -210,13 +220,12 @@ impl Engine for FileEngine {
     }
 
     fn begin_replacement(&mut self, ingestion: Ingestion) {
-        self.running = Some((ingestion, MemoryRows::none()));
+        self.running = Some((ingestion, MemoryRows::empty()));
     }
 
     fn finish(&mut self, disk: &mut dyn Disk, _wait: bool) -> Option<Result<(), StorageError>> {
-        self.running
-            .take()
-            .map(|(ingestion, base)| self.write(disk, MemoryRows::after(&base, ingestion)?))
+        let (ingestion, base) = self.running.take()?;
+        Some(MemoryRows::from_ingestion(&base, ingestion).and_then(|rows| self.write(disk, rows)))
     }
 }
 

@@ -3,30 +3,34 @@
 use crate::storage::Disk;
 use std::{collections::BTreeMap, io, path::PathBuf};
 
-/// A disk in memory with faults. [`FaultyDisk::lose_power`] decides which unsynced data survives.
+/// An in-memory disk with fault injection. [`FaultyDisk::lose_power`] decides which unsynced data survives.
 #[derive(Clone, Debug, Default)]
 pub struct FaultyDisk {
     inodes: Vec<Inode>,
     names: Names,
     durable_names: Names,
-    /// Changes of names since the directory was synced.
-    renamed: Vec<Vec<(String, Option<usize>)>>,
+    /// The changes to the directory since its last sync. Each inner list is one atomic operation, which
+    /// points names to inodes, or removes them (`None`).
+    unsynced_names: Vec<Vec<(String, Option<usize>)>>,
     steps: u64,
-    /// The step at which power is lost. This step takes effect, but it and all later steps report an error.
+    /// The step at which the power fails. This step and all later ones report an error. The step itself still
+    /// takes effect, unless it is a sync.
     pub fails_at: Option<u64>,
     /// The next sync of a file fails, and the unsynced data is lost.
     pub sync_fails: bool,
-    /// Bytes that all files may take together.
+    /// The capacity of the disk in bytes, or `None` if it is unlimited.
     pub space: Option<usize>,
 }
 
+/// Maps the name of each file to the index of its inode.
 type Names = BTreeMap<String, usize>;
 
 #[derive(Clone, Debug, Default)]
 struct Inode {
     durable: Vec<u8>,
-    /// The visible content.
+    /// The content that a read returns, including unsynced writes.
     content: Vec<u8>,
+    /// The offset and the bytes of each write since the last sync.
     unsynced: Vec<(usize, Vec<u8>)>,
 }
 
@@ -36,22 +40,26 @@ impl FaultyDisk {
         self.steps
     }
 
-    /// Flips bits of a byte, durably.
+    /// Corrupts a file permanently, by flipping `bits` in the byte at offset `at`.
     pub fn damage(&mut self, name: &str, at: usize, bits: u8) {
         let inode = &mut self.inodes[self.names[name]];
         inode.durable[at] ^= bits;
         inode.content[at] ^= bits;
     }
 
-    /// Returns the disk after a power failure. `survives` decides for each unsynced piece of this size, and
-    /// for each change of names. A piece of zeros is decided as a whole.
+    /// Returns the disk as it could be after a power failure.
+    ///
+    /// Each unsynced write is split into parts of `piece` bytes, unless it consists only of zeros. `survives`
+    /// is called for each part and for each unsynced change to the directory, and decides whether it has
+    /// reached the disk.
     pub fn lose_power(&self, piece: usize, mut survives: impl FnMut() -> bool) -> Self {
         let mut names = self.durable_names.clone();
-        for changes in &self.renamed {
+        for changes in &self.unsynced_names {
             if survives() {
                 change_names(&mut names, changes);
             }
         }
+
         let mut inodes = Vec::new();
         for inode in &self.inodes {
             let mut durable = inode.durable.clone();
@@ -66,6 +74,7 @@ impl FaultyDisk {
             }
             inodes.push(Inode { content: durable.clone(), durable, unsynced: Vec::new() });
         }
+
         Self { inodes, durable_names: names.clone(), names, ..Self::default() }
     }
 
@@ -79,12 +88,13 @@ impl FaultyDisk {
         count
     }
 
+    /// Counts a step, and returns whether the power is still on after it.
     fn step(&mut self) -> bool {
         self.steps += 1;
         self.fails_at.is_none_or(|at| self.steps < at)
     }
 
-    /// Returns the result of a step to the caller.
+    /// Returns an error if the power has failed in this step or an earlier one.
     fn outcome(&self) -> io::Result<()> {
         match self.fails_at {
             Some(at) if self.steps >= at => Err(io::Error::other("the power is off")),
@@ -101,11 +111,11 @@ impl FaultyDisk {
         Ok(&mut self.inodes[*at])
     }
 
-    fn rename_all(&mut self, changes: Vec<(String, Option<usize>)>) -> io::Result<()> {
+    fn change_directory(&mut self, changes: Vec<(String, Option<usize>)>) -> io::Result<()> {
         self.step();
         if !self.is_off() {
             change_names(&mut self.names, &changes);
-            self.renamed.push(changes);
+            self.unsynced_names.push(changes);
         }
         self.outcome()
     }
@@ -124,7 +134,7 @@ impl Disk for FaultyDisk {
     fn create(&mut self, name: &str) -> io::Result<()> {
         self.inodes.push(Inode::default());
         let inode = self.inodes.len() - 1;
-        self.rename_all(vec![(name.into(), Some(inode))])
+        self.change_directory(vec![(name.into(), Some(inode))])
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -133,29 +143,34 @@ impl Disk for FaultyDisk {
             let used = self.used();
             let space = self.space;
             let inode = self.inode(name)?;
+
             let offset = usize::try_from(offset).expect("the file is in memory");
-            let grows = (offset + bytes.len()).saturating_sub(inode.content.len());
+            let growth = (offset + bytes.len()).saturating_sub(inode.content.len());
             let room = space.map_or(usize::MAX, |space| space.saturating_sub(used));
             // A full disk writes the part that fits, and then fails.
-            let fits = bytes.len() - grows.saturating_sub(room).min(bytes.len());
-            put(&mut inode.content, offset, &bytes[..fits]);
-            inode.unsynced.push((offset, bytes[..fits].to_vec()));
-            if fits < bytes.len() {
+            let written = bytes.len() - growth.saturating_sub(room).min(bytes.len());
+
+            put(&mut inode.content, offset, &bytes[..written]);
+            inode.unsynced.push((offset, bytes[..written].to_vec()));
+            if written < bytes.len() {
                 return Err(io::ErrorKind::StorageFull.into());
             }
         }
+
         self.outcome()
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
-        let done = self.step();
+        let has_power = self.step();
         let fails = std::mem::take(&mut self.sync_fails);
         let inode = self.inode(name)?;
+
         if fails {
             inode.unsynced.clear();
             return Err(io::Error::other("the disk does not write"));
         }
-        if done {
+
+        if has_power {
             for (offset, bytes) in std::mem::take(&mut inode.unsynced) {
                 put(&mut inode.durable, offset, &bytes);
             }
@@ -165,17 +180,17 @@ impl Disk for FaultyDisk {
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let inode = *self.names.get(from).ok_or(io::ErrorKind::NotFound)?;
-        self.rename_all(vec![(from.into(), None), (to.into(), Some(inode))])
+        self.change_directory(vec![(from.into(), None), (to.into(), Some(inode))])
     }
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
-        self.rename_all(vec![(name.into(), None)])
+        self.change_directory(vec![(name.into(), None)])
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {
         if self.step() {
             self.durable_names = self.names.clone();
-            self.renamed.clear();
+            self.unsynced_names.clear();
         }
         self.outcome()
     }

@@ -1,4 +1,6 @@
-//! The identity of a data directory, and the file headers that contain it.
+//! Records which cluster, service and replica a data directory belongs to, so that a replica never starts on
+//! the wrong data. The identity is stored as text in the file `identity`, and in short form in the header of
+//! each journal file.
 
 use crate::{
     storage::{FORMAT_VERSION, StorageError},
@@ -8,10 +10,10 @@ use chinwag_proto::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::{io, path::Path};
 
-/// Bytes before the first frame of a file.
+/// The size of a [`Header`] on disk, in bytes.
 pub const HEADER_BYTES: usize = 36;
 
-const CHECKSUM: &str = "# Do not edit. Checksum: ";
+const CHECKSUM_PREFIX: &str = "# Do not edit. Checksum: ";
 
 const MAGIC: &[u8; 4] = b"CWJ\n";
 
@@ -24,9 +26,9 @@ pub struct Identity {
     pub service: String,
     /// The cluster's identity.
     pub cluster_id: ClusterId,
-    /// The number of the replica.
+    /// The replica's identifier.
     pub replica: ReplicaId,
-    /// The types of the data.
+    /// The schema of the service version that has written the data.
     pub types: Schema,
 }
 
@@ -47,8 +49,9 @@ struct IdentityFile {
 }
 
 impl Identity {
-    /// The text of the file, for a directory of this number.
-    pub(crate) fn text(&self, number: u64) -> String {
+    /// Returns the content of the file `identity`. `number` is the random number that identifies the
+    /// directory.
+    pub(crate) fn to_text(&self, number: u64) -> String {
         let Self { cluster, service, cluster_id, replica, types } = self.clone();
         let written = IdentityFile {
             format: FORMAT_VERSION,
@@ -60,6 +63,7 @@ impl Identity {
             schema: types.to_string().lines().map(String::from).collect(),
             directory: format!("{number:016x}"),
         };
+
         let mut text = toml::to_string(&written).expect("it has only text and numbers");
         let schema = std::collections::BTreeMap::from([("schema", &written.schema)]);
         text += &toml::to_string_pretty(&schema).expect("it has only text");
@@ -71,21 +75,25 @@ impl Identity {
         let corrupt = |problem| StorageError::Corrupt { path: path.into(), offset: 0, problem };
         let text = String::from_utf8_lossy(bytes);
         let intact = without_checksum(&text);
-        // Earlier formats have no checksum.
+
+        // Report another format version only if the file is intact, or if it is so old that it has no
+        // checksum. Otherwise the version number itself may be corrupted.
         if let Some(found) = other_version(&text)
-            && (intact.is_some() || !text.contains(CHECKSUM))
+            && (intact.is_some() || !text.contains(CHECKSUM_PREFIX))
         {
             return Err(StorageError::Version { path: path.into(), found });
         }
+
         let written: IdentityFile = toml::from_str(intact.ok_or(corrupt("its checksum is wrong"))?)
             .map_err(|_| corrupt("it does not name the replica of this directory"))?;
-        let number = |text: &str| {
+        let parse_hex = |text: &str| {
             let number = u64::from_str_radix(text, 16);
             number.map_err(|_| corrupt("it contains an invalid number"))
         };
-        let directory = number(&written.directory)?;
-        let cluster_id = number(&written.cluster_id)?;
+        let directory = parse_hex(&written.directory)?;
+        let cluster_id = parse_hex(&written.cluster_id)?;
         let schema: String = written.schema.iter().flat_map(|line| [line, "\n"]).collect();
+
         let identity = Self {
             cluster: written.cluster,
             service: written.service,
@@ -111,14 +119,14 @@ impl Identity {
     }
 }
 
-/// Adds a last line with the CRC-32 of a text, as a comment of TOML.
+/// Appends the CRC-32 of a text to it, as a TOML comment.
 pub fn with_checksum(text: &str) -> String {
-    format!("{text}{CHECKSUM}{:08x}\n", crc32fast::hash(text.as_bytes()))
+    format!("{text}{CHECKSUM_PREFIX}{:08x}\n", crc32fast::hash(text.as_bytes()))
 }
 
-/// Undoes [`with_checksum`]. Returns `None` if the text is damaged.
+/// Verifies and removes the line that [`with_checksum`] has added. Returns `None` if the text is corrupted.
 pub fn without_checksum(text: &str) -> Option<&str> {
-    let (content, _) = text.rsplit_once(CHECKSUM)?;
+    let (content, _) = text.rsplit_once(CHECKSUM_PREFIX)?;
     (with_checksum(content) == text).then_some(content)
 }
 
@@ -132,18 +140,20 @@ pub fn copy_name(name: &str) -> String {
     format!("{name}.copy")
 }
 
-/// Reads a file of [`with_checksum`], or its copy if only that is intact. `read` returns `None` for a missing
-/// file.
-pub fn read_either(
+/// Reads a checksummed file that is stored twice. Returns the original, unless only the second copy is
+/// intact. `read` must return `None` for a missing file.
+pub fn read_original_or_copy(
     name: &str,
     mut read: impl FnMut(&str) -> io::Result<Option<Vec<u8>>>,
 ) -> io::Result<Option<Vec<u8>>> {
     let is_intact =
         |found: &io::Result<Option<Vec<u8>>>| found.iter().flatten().any(|text| has_checksum(text));
+
     let original = read(name);
     if is_intact(&original) {
         return original;
     }
+
     let copy = read(&copy_name(name));
     if is_intact(&copy) { copy } else { original }
 }
@@ -154,7 +164,8 @@ fn other_version(text: &str) -> Option<u16> {
     line.trim().parse().ok().filter(|version| *version != FORMAT_VERSION)
 }
 
-/// The header of each file. It prevents that files of two directories or of two times are mixed.
+/// The header of a journal file. It lets recovery detect a file that comes from another data directory, or
+/// from an older copy of this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The replica that has written the file.
@@ -163,7 +174,7 @@ pub struct Header {
     pub cluster: ClusterId,
     /// Chosen at random when the directory was made.
     pub directory: u64,
-    /// The number of the last frame before the file.
+    /// The sequence number of the last frame in the previous file.
     pub base: u64,
 }
 
@@ -177,23 +188,26 @@ impl Header {
         bytes[8..16].copy_from_slice(&self.cluster.0.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.directory.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.base.to_le_bytes());
+
         let crc = crc32fast::hash(&bytes[..32]);
         bytes[32..].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
-    /// Where the chain of checksums starts. Nobody outside can know it, so no operation's bytes can be made
-    /// to look like a frame.
+    /// Returns the seed for the checksums of the file's frames. It depends on the directory's random number,
+    /// so a client cannot craft an operation whose bytes look like a valid frame.
     pub fn seed(&self) -> u32 {
         // Leave out the header's own checksum, because a CRC over data and their CRC is a constant.
         crc32fast::hash(&self.bytes()[..HEADER_BYTES - 4])
     }
 
-    /// Reads the start of a file of `owner`'s directory; its `base` is the file's own.
+    /// Parses the header at the start of `file`, and checks that it equals `owner` in every field except
+    /// `base`.
     pub fn read(owner: &Self, file: &[u8]) -> Result<Self, &'static str> {
         let Some((found, _)) = file.split_first_chunk::<HEADER_BYTES>() else {
             return Err("the file is shorter than its header");
         };
+
         let base = u64::from_le_bytes(*found[24..32].first_chunk().expect("eight bytes"));
         let expected = Self { base, ..*owner };
         if *found == expected.bytes() {

@@ -1,8 +1,9 @@
-//! The storage interface of a host, and an implementation in memory. [`FileStorage`](super::FileStorage)
-//! uses files.
+//! The interface through which a host persists its replica, the errors of that interface, and an in-memory
+//! implementation. [`FileStorage`](super::FileStorage) is the implementation on disk. The [parent
+//! module](super) defines *journal*, *batch*, *checkpoint* and *summary*.
 
 use crate::{
-    storage::{Checkpoint, Disk, checkpoint::root_of, engine::MemoryRows},
+    storage::{Checkpoint, Disk, checkpoint::read_root, engine::MemoryRows},
     wire::StateError,
 };
 use chinwag_proto::{ReadFailure, Rows, ServiceTypes};
@@ -12,44 +13,49 @@ use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 pub const FORMAT_VERSION: u16 = 16;
 
 /// The advice for a damaged data directory.
-pub const REMEDY: &str = "A running replica heals by itself from an intact member. If it does not, and a \
-    majority is intact, stop it, and replace it with `chinwag remove` and `chinwag serve --join`. Without \
-    such a majority, stop all members, run `chinwag salvage DIR... --to FILE` with all their directories, \
-    and `chinwag restore` that file or a backup";
+pub const REMEDY: &str = "A running replica repairs itself from an intact member. If it does not, and a \
+    quorum is intact, stop it, and replace it with `chinwag remove` and `chinwag serve --join`. Without \
+    such a quorum, stop all members, run `chinwag salvage DIR... --to FILE` with all their directories, and \
+    `chinwag restore` that file or a backup";
 
 /// Durable storage of one replica.
 pub trait Storage {
-    /// Returns the last checkpoint and every whole batch after it. Ends a running checkpoint before.
-    fn load(&mut self) -> Result<Saved, StorageError>;
+    /// Returns the last checkpoint and every complete batch after it. If a checkpoint is being written, waits
+    /// for it first.
+    fn load(&mut self) -> Result<SavedState, StorageError>;
 
-    /// Returns what is left after damage: a root or the [summary](chinwag_proto::Replica::summary) of one,
-    /// and all later batches. `None` if a batch may be missing. Only the checkpoint of a copy may follow.
-    fn load_remains(&mut self) -> Result<Option<Saved>, StorageError> {
+    /// Loads what has survived corruption: the root of a checkpoint or a
+    /// [summary](chinwag_proto::DurableState::summary), and all batches after it. Returns `None` if a batch
+    /// may be missing. The next checkpoint must install a peer's snapshot.
+    fn load_after_corruption(&mut self) -> Result<Option<SavedState>, StorageError> {
         Ok(None)
     }
 
-    /// Reports the problems that any thread has met: [`StorageError::Unreadable`] until the checkpoint of a
-    /// copy has replaced damaged rows, and any other error if the host must stop.
+    /// Reports errors that any thread has met in the storage. [`StorageError::Unreadable`] means that rows
+    /// are corrupted, and persists until a peer's snapshot has replaced them. After any other error, the host
+    /// must stop.
     fn check(&self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Adds the encoded summary of the replica after all batches, so that damage to these loses no vote. It
-    /// becomes durable with the next batch. Errors are the same as for [`Storage::append`].
+    /// Appends the replica's current summary to the journal, so that its consensus votes survive corruption
+    /// of the earlier batches. It becomes durable with the next batch. Errors are the same as for
+    /// [`Storage::append`].
     fn append_summary(&mut self, summary: &[u8]) -> Result<(), StorageError> {
         let _ = summary;
         Ok(())
     }
 
-    /// Syncs the journal, and marks its end in another file, with the encoded summary of the replica. The
-    /// next change removes this mark first.
+    /// Syncs the journal, and records its end and the replica's summary in a separate file. This lets
+    /// recovery tell lost batches from a torn write. The storage stays usable: the next write removes that
+    /// file first.
     fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
         let _ = summary;
         Ok(())
     }
 
-    /// Reserves space for another batch of this size, in bytes. [`StorageError::NoSpace`] changes nothing,
-    /// and a later call can succeed. A batch that fits never finds a full disk.
+    /// Reserves space for a batch of up to `bytes` bytes, so that appending it cannot find the disk full.
+    /// After [`StorageError::NoSpace`], nothing has changed, and the call can be retried.
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError>;
 
     /// Reserves space for a batch with client updates. It leaves a reserve for gossip, removals and
@@ -58,22 +64,22 @@ pub trait Storage {
         self.reserve(bytes)
     }
 
-    /// Adds a batch that is not empty, durable once [`Storage::sync`] has returned. On error the host must
-    /// stop: whether the batch is there is unknown.
+    /// Appends a non-empty batch, which is durable once [`Storage::sync`] has returned. After an error the
+    /// host must stop, because it is unknown whether the batch was written.
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError>;
 
     /// Returns when all batches would survive a power failure. After an error the replica must stop. A
-    /// failed sync is never repeated, because the system may have discarded the data.
+    /// failed sync is never retried, because the system may have discarded the data.
     fn sync(&mut self) -> Result<(), StorageError>;
 
-    /// Syncs all batches, and begins to replace them and the last checkpoint by this one. No other checkpoint
-    /// is running. Further batches can be added meanwhile.
+    /// Syncs the journal, and starts writing a checkpoint that supersedes the previous one and all batches so
+    /// far. Batches can be appended meanwhile, but only one checkpoint may run at a time.
     ///
     /// After [`StorageError::NoSpace`] the stored state is still complete, and no checkpoint is running.
     fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError>;
 
-    /// Returns the rows of the running checkpoint as soon as it is durable, and else `None`. With `wait`, the
-    /// call returns only after its end.
+    /// Returns the rows of the running checkpoint if it has become durable, and `None` otherwise. If `wait`
+    /// is true, blocks until the checkpoint has finished.
     ///
     /// After [`StorageError::NoSpace`] and [`StorageError::State`] the stored state is still complete, and no
     /// checkpoint is running.
@@ -85,17 +91,18 @@ pub trait Storage {
         Ok(self.finish_checkpoint(true)?.expect("a checkpoint is running"))
     }
 
-    /// Returns a place for temporary files that need not fit into memory.
+    /// Returns a disk for temporary files that may be too large for memory, if this storage has one.
     fn scratch(&mut self) -> Option<&mut dyn Disk> {
         None
     }
 }
 
-/// The recovered data.
+/// The state that a storage has loaded, still in encoded form.
 #[derive(Clone, Debug)]
-pub struct Saved {
-    /// The root of the last checkpoint; none at first.
-    pub snapshot: Option<Vec<u8>>,
+pub struct SavedState {
+    /// The root of the last checkpoint: the encoded state without the rows of its tables. `None` before the
+    /// first checkpoint.
+    pub root: Option<Vec<u8>>,
     /// All rows of the last checkpoint.
     pub rows: Arc<dyn Rows>,
     /// The batches after the checkpoint.
@@ -104,21 +111,22 @@ pub struct Saved {
     pub torn_bytes: u64,
 }
 
-impl Saved {
+impl SavedState {
     /// Returns the checkpoint in these rows, without later batches.
-    pub(crate) fn of(rows: Arc<dyn Rows>) -> Result<Self, StorageError> {
-        let snapshot = super::catch_read_failure(|| root_of(&*rows))?;
-        Ok(Self { snapshot, rows, batches: Vec::new(), torn_bytes: 0 })
+    pub(crate) fn from_checkpoint(rows: Arc<dyn Rows>) -> Result<Self, StorageError> {
+        let snapshot = super::catch_read_failure(|| read_root(&*rows))?;
+        Ok(Self { root: snapshot, rows, batches: Vec::new(), torn_bytes: 0 })
     }
 }
 
-impl Default for Saved {
+impl Default for SavedState {
     fn default() -> Self {
-        Self { snapshot: None, rows: MemoryRows::none(), batches: Vec::new(), torn_bytes: 0 }
+        Self { root: None, rows: MemoryRows::empty(), batches: Vec::new(), torn_bytes: 0 }
     }
 }
 
-/// Why a replica cannot be read or written. The host must not continue.
+/// The reason why a storage operation failed. The host must stop, unless the operation documents the error as
+/// recoverable.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A system call failed.
@@ -172,16 +180,16 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// The directory is another replica's.
-    #[error("{path}: belongs to `{found}`, but the configuration says `{expected}`")]
+    #[error("{path}: belongs to `{found}`, but the config file says `{expected}`")]
     Foreign {
         /// The file with the identity.
         path: PathBuf,
         /// The identity in the directory.
         found: String,
-        /// The identity in the configuration.
+        /// The identity in the config file.
         expected: String,
     },
-    /// The data have other types than the service.
+    /// The stored data has a different schema than this version of the service.
     #[error(
         "{path}: nothing was changed. {}",
         describe_types(service, found.version, expected.version, change)
@@ -248,8 +256,8 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Returns whether a write that has failed with this error has left the stored state as it was.
-    pub fn is_undone(&self) -> bool {
+    /// Returns whether the stored state is known to be unchanged after a write failed with this error.
+    pub fn is_rolled_back(&self) -> bool {
         matches!(self, Self::NoSpace { .. } | Self::State(_) | Self::Unreadable(_))
     }
 }
@@ -273,13 +281,13 @@ fn describe_types(service: &str, written: u32, now: u32, change: &str) -> String
 /// Storage in memory, for tests and simulations.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStorage {
-    saved: Saved,
-    /// Whether `saved` has a checkpoint whose end was not reported yet.
+    saved: SavedState,
+    /// True between `begin_checkpoint` and `finish_checkpoint`.
     is_running: bool,
 }
 
 impl Storage for MemoryStorage {
-    fn load(&mut self) -> Result<Saved, StorageError> {
+    fn load(&mut self) -> Result<SavedState, StorageError> {
         self.is_running = false;
         Ok(self.saved.clone())
     }
@@ -298,8 +306,8 @@ impl Storage for MemoryStorage {
     }
 
     fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
-        let rows = MemoryRows::after(&self.saved.rows, checkpoint.into_ingestion())?;
-        self.saved = Saved::of(Arc::new(rows))?;
+        let rows = MemoryRows::from_ingestion(&self.saved.rows, checkpoint.into_ingestion())?;
+        self.saved = SavedState::from_checkpoint(Arc::new(rows))?;
         self.is_running = true;
         Ok(())
     }

@@ -1,21 +1,25 @@
-//! The files `journal.1`, `journal.2` and so on: a header, and a frame for each batch.
+//! Reads the journal, the replica's write-ahead log, from the files `journal.1`, `journal.2` and so on, and
+//! detects missing or corrupted parts. A file has a header, and then a frame (see `frames.rs`) for each batch
+//! of changes. `file_storage.rs` writes the files.
 //!
-//! A file that has a successor ends with an empty frame, its *seal*. The seal is written after the successor
-//! is durable, and is durable before the successor gets a batch. So a start notices each missing file.
+//! A file that has a successor ends with an empty frame, its *seal*. The successor is made durable first,
+//! then the seal, and only then does the successor receive batches. So recovery can always tell whether a
+//! file is missing.
 
 use crate::storage::{
     Chain, Frames, HEADER_BYTES, Header, StorageError,
-    checkpoint::POSITION,
+    checkpoint::JOURNAL_OFFSET_KEY,
     frames::{Frame, intact_frames, read_frames},
-    remains::Remains,
+    remains::SurvivingRows,
 };
 use chinwag_proto::Rows;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The place in the journal up to which a checkpoint contains all batches.
+/// A point in the journal. A checkpoint stores the point up to which it includes all batches, and recovery
+/// replays from there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
+pub struct JournalOffset {
     /// The number of the first file with later batches.
     pub file: u64,
     /// The number of the last frame that the checkpoint contains.
@@ -35,52 +39,60 @@ pub struct Owner {
     pub service_version: u32,
 }
 
-impl Position {
-    /// Returns the position of the checkpoint in these rows. `path` names them in an error.
-    pub fn of(rows: &dyn Rows, path: &Path) -> Result<Self, StorageError> {
-        let Some(bytes) = super::catch_read_failure(|| rows.get(POSITION))? else {
+impl JournalOffset {
+    /// Reads the journal offset that a checkpoint stores among its rows. `path` is used only in error
+    /// messages.
+    pub fn from_rows(rows: &dyn Rows, path: &Path) -> Result<Self, StorageError> {
+        let Some(bytes) = super::catch_read_failure(|| rows.get(JOURNAL_OFFSET_KEY))? else {
             return Ok(Self { file: 1, sequence: 0, owner: None });
         };
         postcard::from_bytes(&bytes).map_err(|_| corrupt(path, 0, "its position is invalid"))
     }
 
-    /// Returns the position in damaged rows, unless it can be an old one.
-    pub fn of_remains(remains: &Remains, path: &Path) -> Result<Option<Self>, StorageError> {
-        let is_lost = remains.lost.iter().any(|lost| lost.contains(&POSITION.to_vec()));
-        (!is_lost).then(|| Self::of(&*remains.rows, path)).transpose()
+    /// Reads the journal offset of a corrupted checkpoint. Returns `None` if its row lies in a lost range,
+    /// because it could then be stale.
+    pub fn from_surviving_rows(
+        remains: &SurvivingRows,
+        path: &Path,
+    ) -> Result<Option<Self>, StorageError> {
+        let is_lost = remains.lost.iter().any(|lost| lost.contains(&JOURNAL_OFFSET_KEY.to_vec()));
+        (!is_lost).then(|| Self::from_rows(&*remains.rows, path)).transpose()
     }
 }
 
-/// The file with the [`Mark`] of the last checkpoint, which outlasts any damage of the tables.
+/// The file with a second copy of the last checkpoint's [`JournalMark`], in case the checkpoint gets
+/// corrupted.
 pub const SUMMARY: &str = "summary";
 
-/// The file with the [`Mark`] of a clean stop or of a pause. It exists only until the next change.
-/// Without it, the loss of the last batches looks like a power failure.
+/// The file with a [`JournalMark`] for the end of the journal. It is written at a clean shutdown or when the
+/// replica is idle, and removed before the next write. Without it, losing the last batches would look like a
+/// torn write.
 pub const STOPPED: &str = "stopped";
 
-/// A place in the journal, and the encoded summary of the replica there.
+/// A journal offset, together with the replica's summary (its state without the service's data) at that
+/// offset.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Mark {
-    pub(super) position: Position,
+pub struct JournalMark {
+    pub(super) position: JournalOffset,
     /// The encoded summary.
     #[serde(with = "serde_bytes")]
     pub summary: Vec<u8>,
 }
 
-impl Mark {
-    /// Returns the fields and their CRC-32.
+impl JournalMark {
+    /// Encodes the mark, followed by its CRC-32.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = postcard::to_allocvec(self).expect("it has only numbers");
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         bytes
     }
 
-    /// Returns `None` for a damaged mark, and for one of another owner.
+    /// Decodes a mark. Returns `None` if it is corrupted or belongs to another owner.
     pub(super) fn decode(bytes: &[u8], owner: Option<Owner>) -> Option<Self> {
         Self::decode_any(bytes).filter(|mark| mark.position.owner == owner)
     }
 
-    /// Returns `None` for a damaged mark.
+    /// Decodes a mark of any owner. Returns `None` if it is corrupted.
     pub fn decode_any(bytes: &[u8]) -> Option<Self> {
         postcard::from_bytes(bytes).ok().filter(|mark: &Self| bytes.starts_with(&mark.encode()))
     }
@@ -130,12 +142,13 @@ pub struct Journal {
 #[derive(Debug, Default)]
 pub struct JournalRemains {
     /// The content of the file [`SUMMARY`].
-    pub mark: Option<Mark>,
+    pub mark: Option<JournalMark>,
     /// All intact batches after the checkpoint.
     pub batches: Vec<Vec<u8>>,
     /// The content of the file [`STOPPED`].
-    pub stop: Option<Mark>,
-    /// The first damage, unless intact frames follow it or the end is marked.
+    pub stop: Option<JournalMark>,
+    /// The corruption that hides where the journal ended. `None` if there is no corruption, if intact frames
+    /// follow it, or if `stop` records the end.
     pub damage: Option<StorageError>,
 }
 
@@ -144,18 +157,20 @@ pub(super) type ReadFile<'a> =
     dyn FnMut(&str) -> Result<(PathBuf, Option<Vec<u8>>), StorageError> + 'a;
 
 impl Journal {
-    /// Reads the files from a position on. After an error, the journal has all batches before the damage.
+    /// Reads the journal from `position` to its end. After an error, `self` holds all batches before the
+    /// corruption.
     pub fn read(
         &mut self,
         owner: &Header,
-        position: Position,
+        position: JournalOffset,
         read: &mut ReadFile<'_>,
     ) -> Result<(), StorageError> {
         for number in self.files.last().map_or(position.file, |last| last.number + 1).. {
             let (path, bytes) = read(&journal_name(number))?;
             let before = self.files.last();
             if before.is_some_and(|before| !before.is_sealed) {
-                // A power failure can leave an empty successor, which the next checkpoint replaces.
+                // An unsealed file is the last one. A power failure during rotation can leave a successor,
+                // but that must be empty.
                 let is_used =
                     |bytes: Vec<u8>| bytes.iter().skip(HEADER_BYTES).any(|byte| *byte != 0);
                 if bytes.is_some_and(is_used) {
@@ -167,17 +182,19 @@ impl Journal {
                 }
                 break;
             }
+
             let bytes = bytes.ok_or_else(|| {
                 corrupt(&path, 0, "the file is missing, as in an incomplete copy")
             })?;
             let header =
                 Header::read(owner, &bytes).map_err(|problem| corrupt(&path, 0, problem))?;
-            let continues = before.map_or(header.base <= position.sequence, |before| {
+            let is_contiguous = before.map_or(header.base <= position.sequence, |before| {
                 header.base == before.chain.sequence
             });
-            if !continues {
+            if !is_contiguous {
                 return Err(corrupt(&path, 0, "the batches before it are missing"));
             }
+
             let start = (0, Chain::new(header.seed(), header.base));
             let file = self.read_file(&path, number, header, bytes, start, position.sequence)?;
             if file.chain.sequence < position.sequence {
@@ -189,7 +206,8 @@ impl Journal {
             }
             self.files.push(file);
         }
-        let stop = read(STOPPED)?.1.and_then(|bytes| Mark::decode(&bytes, position.owner));
+
+        let stop = read(STOPPED)?.1.and_then(|bytes| JournalMark::decode(&bytes, position.owner));
         if let (Some(stop), Some(last)) = (stop, self.files.last())
             && last.chain.sequence < stop.position.sequence
         {
@@ -199,21 +217,24 @@ impl Journal {
         Ok(())
     }
 
-    /// Reads a damaged journal from the first summary on that only intact frames follow. Returns this
-    /// summary, or `None` if there is none.
-    pub(super) fn after_damage(
+    /// Reads the intact tail of a corrupted journal. Finds the earliest summary frame after the last
+    /// corruption, and returns the journal from there on, together with that summary. Returns `None` if there
+    /// is no such frame.
+    pub(super) fn read_intact_tail(
         owner: &Header,
-        position: Position,
+        position: JournalOffset,
         read: &mut ReadFile<'_>,
     ) -> Result<Option<(Self, Vec<u8>)>, StorageError> {
         // A journal has at most two files with batches.
         for number in [position.file, position.file + 1] {
             let (path, Some(bytes)) = read(&journal_name(number))? else { continue };
             let (header, frames) = salvage_file(owner, position, &bytes);
+
             let is_adjacent =
                 |one: &Frame<'_>, next: &Frame<'_>| one.sequence() + 1 == next.sequence();
-            let last_ones = frames.chunk_by(is_adjacent).next_back().unwrap_or_default();
-            let Some(summary) = last_ones.iter().find(|frame| frame.is_summary) else { continue };
+            let intact_tail = frames.chunk_by(is_adjacent).next_back().unwrap_or_default();
+            let Some(summary) = intact_tail.iter().find(|frame| frame.is_summary) else { continue };
+
             let mut journal = Self::default();
             let start = (summary.offset, summary.before);
             let rest = journal.read_file(&path, number, header, bytes.clone(), start, 0).and_then(
@@ -228,19 +249,22 @@ impl Journal {
                 Err(error) => return Err(error),
             }
         }
+
         Ok(None)
     }
 
-    /// Returns all that is readable. `stored` is the position in the tables, if they still have it.
-    pub fn remains(
+    /// Collects everything that is readable in a corrupted journal, for a salvage. `stored` is the journal
+    /// offset from the checkpoint, if it has survived.
+    pub fn salvage(
         owner: &Header,
-        stored: Option<Position>,
+        stored: Option<JournalOffset>,
         read: &mut ReadFile<'_>,
     ) -> Result<JournalRemains, StorageError> {
         let mut read_mark = |name| {
-            let mark = read(name)?.1.and_then(|bytes| Mark::decode_any(&bytes));
-            let is_own =
-                |mark: &Mark| mark.position.owner.is_some_and(|own| own.cluster == owner.cluster.0);
+            let mark = read(name)?.1.and_then(|bytes| JournalMark::decode_any(&bytes));
+            let is_own = |mark: &JournalMark| {
+                mark.position.owner.is_some_and(|own| own.cluster == owner.cluster.0)
+            };
             Ok::<_, StorageError>(mark.filter(is_own))
         };
         let mark = read_mark(SUMMARY)?;
@@ -248,6 +272,7 @@ impl Journal {
         let Some(position) = stored.or(mark.as_ref().map(|mark| mark.position)) else {
             return Ok(JournalRemains::default());
         };
+
         let mut damage =
             Self::default().read(owner, position, read).err().filter(|_| stop.is_none());
         let mut batches = Vec::new();
@@ -255,6 +280,7 @@ impl Journal {
             let (file, bytes) = read(&journal_name(number))?;
             let bytes = bytes.unwrap_or_default();
             let frames = salvage_file(owner, position, &bytes).1;
+
             let last = frames.last().map_or(0, |frame| (HEADER_BYTES + frame.offset) as u64);
             if let Some(StorageError::Corrupt { path, offset, .. }) = &damage
                 && *path == file
@@ -262,14 +288,17 @@ impl Journal {
             {
                 damage = None;
             }
+
             batches.extend(
                 frames.into_iter().filter(Frame::is_batch).map(|frame| frame.payload.to_vec()),
             );
         }
+
         Ok(JournalRemains { mark, batches, stop, damage })
     }
 
-    /// `start` is the offset of the first frame to read, and the state that it continues.
+    /// Decodes one file, and adds its batches with sequence numbers above `after` to `self`. Decoding begins
+    /// `start` bytes after the header, and `chain` is the checksum state at that point.
     fn read_file(
         &mut self,
         path: &Path,
@@ -285,6 +314,7 @@ impl Journal {
         let Frames { frames, end, chain, torn, lacks_room } = whole
             .or_else(|at| read_frames(&body[..at], start, chain))
             .expect("the first damage is at this byte");
+
         let is_sealed = frames.last().is_some_and(|frame| frame.payload.is_empty());
         for frame in frames.iter().filter(|frame| frame.sequence() > after && frame.is_batch()) {
             self.batches.push(FoundBatch {
@@ -294,6 +324,7 @@ impl Journal {
                 bytes: frame.payload.to_vec(),
             });
         }
+
         if let Some(at) = damage {
             return Err(corrupt(
                 path,
@@ -302,10 +333,12 @@ impl Journal {
             ));
         }
         let end = HEADER_BYTES + end;
-        // The room for a frame and a seal is durable before the frame is written, so this is no torn write.
+        // A torn write cannot make the file too short, because the space for a frame and a seal is durably
+        // allocated before the frame is written.
         if lacks_room && !is_sealed {
             return Err(corrupt(path, end, "the file is cut off, as in an incomplete copy"));
         }
+
         Ok(JournalFile { number, header, bytes, end, chain, torn_bytes: torn, is_sealed })
     }
 }
@@ -313,10 +346,11 @@ impl Journal {
 /// Returns the header of a damaged file, and its intact frames after a position.
 fn salvage_file<'a>(
     owner: &Header,
-    position: Position,
+    position: JournalOffset,
     bytes: &'a [u8],
 ) -> (Header, Vec<Frame<'a>>) {
-    // A file usually begins at its checkpoint. With a wrong guess, no frame has the right checksum.
+    // If the header is corrupted, guess that the file begins at the checkpoint, as it usually does. A wrong
+    // guess is safe, because then no frame passes its checksum.
     let header = Header::read(owner, bytes).unwrap_or(Header { base: position.sequence, ..*owner });
     let mut frames = intact_frames(bytes.get(HEADER_BYTES..).unwrap_or_default(), header.seed());
     frames.retain(|frame| frame.sequence() > position.sequence);

@@ -2,28 +2,29 @@
 //! converts the data.
 
 use crate::{
-    protocol::{Replica, ServiceTable},
-    storage::{Saved, StorageError, background::catch_panic, recovery::recover},
+    protocol::{DurableState, ServiceVTable},
+    storage::{SavedState, StorageError, background::catch_panic, recovery::recover},
     wire::{Schema, StateError},
 };
-use chinwag_proto::{Membership, ReplicaId, ReplicaManager, Rows};
-use chinwag_reflect::erased::Earlier;
+use chinwag_proto::{Membership, ReplicaId, ReplicaNode, Rows};
+use chinwag_reflect::erased::EarlierVersion;
 use std::sync::Arc;
 
 /// Recovers a replica from a checkpoint and its later batches, written by any supported version of the
 /// service. The rows of an earlier version are converted when they are read.
 pub fn recover_from(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     stored: &Schema,
-    manager: &ReplicaManager,
-    saved: &Saved,
-) -> Result<Replica, StorageError> {
+    node: &ReplicaNode,
+    saved: &SavedState,
+) -> Result<DurableState, StorageError> {
     catch_panic(|| {
-        let Some(earlier) = conversion(service, stored)? else {
-            return Ok(recover(service, manager, saved)?);
+        let Some(earlier) = find_migration(service, stored)? else {
+            return Ok(recover(service, node, saved)?);
         };
+
         // The earlier version replays the journal, and the result is migrated.
-        let mut replica = recover(earlier.table(), manager, saved)?;
+        let mut replica = recover(earlier.table(), node, saved)?;
         for (value, op) in earlier.migrations() {
             replica = replica.migrated(value, op);
         }
@@ -31,26 +32,28 @@ pub fn recover_from(
     })
 }
 
-/// Recovers a replica from the rows of a backup or a copy.
-/// The caller must use [`check_sound`] before it handles any input.
+/// Recovers a replica from the rows of a snapshot, which comes from a backup or a peer. The caller must
+/// validate the result with [`check_sound`] before the replica handles any input.
 pub(crate) fn recover_rows(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     stored: &Schema,
     rows: Arc<dyn Rows>,
-) -> Result<Replica, StorageError> {
-    // The root has its own timestamps, so the size of the cluster does not matter.
-    let manager = ReplicaManager::new(ReplicaId(0), Membership::of(1));
-    let saved = Saved::of(rows)?;
-    if saved.snapshot.is_none() {
+) -> Result<DurableState, StorageError> {
+    // The snapshot brings its own timestamps, so this placeholder membership has no effect.
+    let node = ReplicaNode::new(ReplicaId(0), Membership::new(1));
+    let saved = SavedState::from_checkpoint(rows)?;
+    if saved.root.is_none() {
         return Err(
             StateError::Unreadable { what: "checkpoint", reason: "it has no root".into() }.into()
         );
     }
-    recover_from(service, stored, &manager, &saved)
+
+    recover_from(service, stored, &node, &saved)
 }
 
-/// Checks a replica that another process has made. This reads its whole log.
-pub(crate) fn check_sound(replica: &Replica) -> Result<(), StateError> {
+/// Checks that the log and the timestamps of a replica are consistent. Use it for state from another process.
+/// It reads the whole log.
+pub(crate) fn check_sound(replica: &DurableState) -> Result<(), StateError> {
     if !replica.is_sound() {
         let reason = "its log and timestamps do not fit together".into();
         return Err(StateError::Unreadable { what: "checkpoint", reason });
@@ -58,23 +61,25 @@ pub(crate) fn check_sound(replica: &Replica) -> Result<(), StateError> {
     Ok(())
 }
 
-/// Decides how a service reads data with this schema: directly (`None`), with a migration, or not at all.
-pub fn conversion(
-    service: &'static ServiceTable,
+/// Determines how the service can read data with the schema `stored`. Returns `None` for data of the current
+/// version, and otherwise the earlier version with its migrations. Fails if the data cannot be read.
+pub fn find_migration(
+    service: &'static ServiceVTable,
     stored: &Schema,
-) -> Result<Option<Earlier>, StateError> {
+) -> Result<Option<EarlierVersion>, StateError> {
     let found = stored.types().version;
     let unknown =
         StateError::OtherVersion { service: service.name(), found, expected: service.version };
     let earlier = if found == service.version {
         None
     } else {
-        Some(Earlier::find(service, found).ok_or(unknown)?)
+        Some(EarlierVersion::find(service, found).ok_or(unknown)?)
     };
-    let reader = earlier.as_ref().map_or(service, Earlier::table);
-    let own = Schema::of_table(reader);
-    if found != reader.version {
-        if let Some(change) = stored.breaking_change_to(reader) {
+
+    let decoder = earlier.as_ref().map_or(service, EarlierVersion::table);
+    let own = Schema::from_vtable(decoder);
+    if found != decoder.version {
+        if let Some(change) = stored.breaking_change_to(decoder) {
             return Err(StateError::Incompatible {
                 service: service.name(),
                 version: found,
@@ -88,5 +93,6 @@ pub fn conversion(
             change: stored.change_to(&own),
         });
     }
+
     Ok(earlier)
 }

@@ -1,6 +1,17 @@
-//! The data directory of a replica, which survives a power failure.
+//! Stores the state of a replica in its data directory, so that it survives a crash or a power failure.
+//!
+//! The *journal* is a write-ahead log. The host appends the changes of the replica to it in *batches*, each
+//! of which is atomic. From time to time, a *checkpoint* writes the state into the storage engine as *rows*
+//! (key-value pairs), which makes the older batches unnecessary. Recovery loads the last checkpoint and
+//! replays the batches after it.
+//!
+//! A *summary* is the replica's state without the service's data: mainly its timestamps and its acceptor
+//! state. It is stored redundantly, because a peer can replace corrupted data with a *snapshot* of its own
+//! state, but cannot know what this replica has promised in consensus.
+//!
+//! Start with [`Storage`], which is the interface, and [`FileStorage`], which implements it.
 
-// A truncated length makes stored or sent data unreadable.
+// A cast that silently truncates a length would make stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 pub mod background;
@@ -26,7 +37,7 @@ mod stream;
 pub use background::{Background, catch_read_failure};
 pub use backup::{
     Backup, BackupError, BackupHeader, BackupWriter, FirstMember, StoredReplica, create_on,
-    write_first_state,
+    write_initial_state,
 };
 pub use checkpoint::{Checkpoint, RowSink, verify_tables};
 pub use disk::Disk;
@@ -35,13 +46,13 @@ pub use faulty_disk::FaultyDisk;
 pub use file_storage::{FileStorage, RESERVE, directory_number};
 pub use frames::FRAME_BYTES_MAX;
 pub use identity::{
-    Identity, copy_name, has_checksum, read_either, with_checksum, without_checksum,
+    Identity, copy_name, has_checksum, read_original_or_copy, with_checksum, without_checksum,
 };
-pub use interface::{FORMAT_VERSION, MemoryStorage, REMEDY, Saved, Storage, StorageError};
+pub use interface::{FORMAT_VERSION, MemoryStorage, REMEDY, SavedState, Storage, StorageError};
 pub use journal::{CHANGE_BYTES_EXTRA, decode_changes, encode_changes};
 pub use journal_file::{FoundBatch, journal_name, journal_number};
 pub use progress::{Progress, no_progress};
-pub use stream::{ReadAt, StreamReader, StreamWriter};
+pub use stream::{ReadAt, SnapshotReader, SnapshotWriter};
 
 pub(crate) use frames::{Chain, FRAME_OVERHEAD, Frames};
 pub use identity::{HEADER_BYTES, Header};

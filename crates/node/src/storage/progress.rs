@@ -3,7 +3,7 @@
 use chinwag_proto::{EncodedRows, Rows};
 use std::{ops::Range, sync::Arc};
 
-/// Receives the number of further bytes that were read. Any thread can call it.
+/// A callback that receives the number of bytes read since its previous call. Any thread can call it.
 pub type Progress = Arc<dyn Fn(u64) + Send + Sync>;
 
 /// Returns a [`Progress`] that does nothing.
@@ -11,17 +11,17 @@ pub fn no_progress() -> Progress {
     Arc::new(|_| {})
 }
 
-/// Returns rows that report the size of each row in a range.
-pub fn counted(rows: Arc<dyn Rows>, progress: &Progress) -> Arc<dyn Rows> {
-    Arc::new(Counted { rows, progress: Arc::clone(progress) })
+/// Wraps `rows` so that a range scan reports the size of each row to `progress`.
+pub fn with_progress(rows: Arc<dyn Rows>, progress: &Progress) -> Arc<dyn Rows> {
+    Arc::new(ReportingRows { rows, progress: Arc::clone(progress) })
 }
 
-struct Counted {
+struct ReportingRows {
     rows: Arc<dyn Rows>,
     progress: Progress,
 }
 
-impl Rows for Counted {
+impl Rows for ReportingRows {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.rows.get(key)
     }

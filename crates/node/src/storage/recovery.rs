@@ -1,56 +1,61 @@
-//! Rebuilds a replica from its snapshot and its journal. `migration.rs` does so for earlier versions.
+//! Rebuilds the state of a replica by loading its checkpoint and replaying its journal. `migration.rs` adds
+//! support for data from earlier versions of the service.
 
 use crate::{
-    protocol::{Change, Feed, Replica, ServiceTable},
-    storage::{Saved, catch_read_failure, checkpoint::attach, journal::read_batch, snapshot},
+    protocol::{Change, DurableState, Feed, ServiceVTable},
+    storage::{SavedState, catch_read_failure, checkpoint::attach, journal::read_batch, snapshot},
     wire::StateError,
 };
-use chinwag_proto::{Digests, Interruption, ReadFailure, ReplicaManager, panic_message};
+use chinwag_proto::{Digests, Interruption, ReadFailure, ReplicaNode, panic_message};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Recovers a replica from a checkpoint and the batches after it.
 pub(crate) fn recover(
-    service: &'static ServiceTable,
-    manager: &ReplicaManager,
-    saved: &Saved,
-) -> Result<Replica, StateError> {
-    replay(service, manager, saved, &[], Vec::new()).map(|(replica, _)| replica)
+    service: &'static ServiceVTable,
+    node: &ReplicaNode,
+    saved: &SavedState,
+) -> Result<DurableState, StateError> {
+    replay(service, node, saved, &[], Vec::new()).map(|(replica, _)| replica)
 }
 
-/// Recovers a replica from a snapshot, the batches after it, and further changes. Also returns the updates in
-/// these batches and changes.
+/// Recovers a replica from a checkpoint and the batches after it, and then applies the changes in `further`.
+/// Also returns the replayed updates, as a feed for subscribers.
 ///
-/// After a panic of the service, the recovery begins again and leaves out that call, as it does `failures`.
+/// `failures` lists the calls in which the service is known to panic, and the replay skips them. If the
+/// service panics in another call, that call joins the list, and the replay starts over.
 pub(crate) fn replay(
-    service: &'static ServiceTable,
-    manager: &ReplicaManager,
-    saved: &Saved,
+    service: &'static ServiceVTable,
+    node: &ReplicaNode,
+    saved: &SavedState,
     further: &[Change],
     mut failures: Vec<Interruption>,
-) -> Result<(Replica, Feed), StateError> {
-    let rules = manager.rules();
+) -> Result<(DurableState, Feed), StateError> {
+    let rules = node.rules();
     let attempt = |failures| {
-        let mut replica = decode_root(service, manager, saved)?;
+        let mut replica = decode_root(service, node, saved)?;
         attach(&mut replica, &saved.rows)?;
         replica.resume(failures);
+
         let mut feed = Feed::starting_at(rules, replica.value_ts());
-        let membership = manager.members(&replica);
+        let membership = node.members(&replica);
         let mut commit = |changes: &[Change]| {
             let mut processed = Vec::new();
             for change in changes {
-                replica.commit_noting(rules, change, &mut processed);
+                replica.commit_collecting(rules, change, &mut processed);
             }
             Digests::add(&mut replica, changes);
             Digests::discard(&mut replica);
-            feed.note_within_limit(rules, &processed);
-            feed.reach(replica.value_ts(), replica.gaps().to_vec());
+            feed.append_within_limit(rules, &processed);
+            feed.pass_gaps(replica.value_ts(), replica.gaps().to_vec());
         };
+
         for batch in &saved.batches {
             commit(&read_batch(service, membership, service.version, batch)?);
         }
         commit(further);
         Ok((replica, feed))
     };
+
     loop {
         match catch_interruption(|| service.scope(|| attempt(failures.clone())))? {
             Ok(recovered) => return recovered,
@@ -63,20 +68,22 @@ pub(crate) fn replay(
     }
 }
 
-/// Recovers the summary of a replica whose rows are damaged, with all records that are still readable.
+/// Recovers a replica whose rows are corrupted, without the service's data. The result has the timestamps,
+/// the acceptor state, and the log records that are still readable.
 pub(crate) fn replay_summary(
-    service: &'static ServiceTable,
-    manager: &ReplicaManager,
-    saved: &Saved,
-) -> Result<Replica, StateError> {
-    let mut root = decode_root(service, manager, saved)?;
+    service: &'static ServiceVTable,
+    node: &ReplicaNode,
+    saved: &SavedState,
+) -> Result<DurableState, StateError> {
+    let mut root = decode_root(service, node, saved)?;
     let has_log = catch_read_failure(|| attach(&mut root, &saved.rows).is_ok() && root.is_sound());
     let mut summary =
         if matches!(has_log, Ok(true)) { root.summary_with_log() } else { root.summary() };
+
     for batch in &saved.batches {
-        let changes = read_batch(service, manager.members(&root), service.version, batch)?;
+        let changes = read_batch(service, node.members(&root), service.version, batch)?;
         for change in &changes {
-            summary.commit_to_summary(manager.rules(), change);
+            summary.commit_to_summary(node.rules(), change);
         }
         Digests::add(&mut summary, &changes);
     }
@@ -84,18 +91,19 @@ pub(crate) fn replay_summary(
 }
 
 fn decode_root(
-    service: &'static ServiceTable,
-    manager: &ReplicaManager,
-    saved: &Saved,
-) -> Result<Replica, StateError> {
-    let Some(root) = &saved.snapshot else {
-        return Ok(Replica::empty(manager.membership.replicas.into()));
+    service: &'static ServiceVTable,
+    node: &ReplicaNode,
+    saved: &SavedState,
+) -> Result<DurableState, StateError> {
+    let Some(root) = &saved.root else {
+        return Ok(DurableState::empty(node.membership.replicas.into()));
     };
     snapshot::decode(service, root)
         .map_err(|reason| StateError::Unreadable { what: "checkpoint", reason: reason.to_string() })
 }
 
-/// Runs code that changes a replica. Errors: a panic outside the service, which is a bug of chinwag.
+/// Runs code that changes a replica, and catches panics. A panic in the service becomes the inner error. Any
+/// other panic is a bug in chinwag, and becomes the outer error. A failed read of a table keeps unwinding.
 pub(crate) fn catch_interruption<T>(
     change: impl FnOnce() -> T,
 ) -> Result<Result<T, Interruption>, StateError> {

@@ -1,28 +1,29 @@
-//! Makes one replica from all that is readable in damaged data directories. `chinwag-runtime` reads their
-//! files.
+//! Builds one backup from whatever is readable in several corrupted data directories. This is the last resort
+//! when no quorum is intact. `chinwag-runtime` reads the files.
 //!
-//! Each checkpoint is brought up to date with the records of all directories. The best result then gets the
-//! rows of the others in its holes. Unlike a running replica, a salvage continues past each loss, and reports
-//! it.
+//! First, each directory's checkpoint is brought up to date with the log records from all directories. Then
+//! the most complete result is chosen, and its lost key ranges are filled from the others. Unlike a running
+//! replica, a salvage does not stop at lost data, but reports it. Lost records become a *gap*: a range of one
+//! origin's sequence numbers that the replica skips.
 
 use crate::{
-    protocol::{Change, ErasedService, Replica, ServiceTable, empty_replica},
+    protocol::{Change, DurableState, ErasedService, ServiceVTable, empty_replica},
     storage::{
-        Checkpoint, Identity, StorageError, StreamWriter,
+        Checkpoint, Identity, SnapshotWriter, StorageError,
         background::catch_panic,
         catch_read_failure,
-        checkpoint::{attach_remains, describe_key, root_keys, root_of, service_keys},
+        checkpoint::{attach_surviving_rows, describe_key, read_root, root_keys, service_keys},
         engine::Overlay,
         journal::read_batch,
-        migration::{conversion, recover_rows},
-        remains::{Remains, intersection, patched, strict},
+        migration::{find_migration, recover_rows},
+        remains::{SurvivingRows, failing_on_lost_ranges, fill_lost_ranges, intersection},
         snapshot,
     },
     wire::{Schema, StateError},
 };
 use chinwag_proto::{
-    Digests, Gap, Group, LogRecord, Membership, RecordKey, ReplicaId, Service, Timeline, Timestamp,
-    rules::STANDARD,
+    Configuration, Digests, Gap, LogRecord, Membership, RecordKey, ReplicaId, Service, Timeline,
+    Timestamp, rules::STANDARD,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,14 +38,15 @@ pub struct DirectoryRemains {
     /// Its identity.
     pub identity: Identity,
     /// The rows of its last checkpoint.
-    pub tables: Remains,
-    /// The summary of that checkpoint, from the file of this name.
+    pub tables: SurvivingRows,
+    /// The summary of that checkpoint (the state without the service's data), from the file `summary`.
     pub summary: Option<Vec<u8>>,
     /// The intact batches after the checkpoint.
     pub batches: Vec<Vec<u8>>,
     /// The summary at the end of the journal, from the file `stopped`.
     pub last_summary: Option<Vec<u8>>,
-    /// The damage because of which nobody knows where the journal has ended.
+    /// Describes the corruption at the end of the journal, if it may have destroyed an unknown number of
+    /// batches.
     pub lost_end: Option<String>,
 }
 
@@ -52,8 +54,8 @@ pub struct DirectoryRemains {
 pub struct Salvaged {
     /// The identity of the directory on which the result is based.
     pub identity: Identity,
-    /// The replica, as the content of a backup.
-    pub stream: StreamWriter,
+    /// The snapshot of the salvaged replica, ready to be written as a backup.
+    pub stream: SnapshotWriter,
     /// A sentence for each part that can be missing or out of date.
     pub losses: Vec<String>,
 }
@@ -62,9 +64,9 @@ pub struct Salvaged {
 struct History {
     records: BTreeMap<RecordKey, Arc<LogRecord<ErasedService>>>,
     gaps: BTreeSet<Gap>,
-    /// The newest group record.
-    group: Option<Arc<Group>>,
-    /// All records that any directory has had.
+    /// The newest cluster configuration.
+    configuration: Option<Arc<Configuration>>,
+    /// A timestamp that covers every record which any of the replicas is known to have received.
     reached: Timestamp,
 }
 
@@ -72,23 +74,23 @@ struct History {
 struct Source {
     path: PathBuf,
     identity: Identity,
-    /// Its tables have the readable rows.
-    replica: Replica,
-    /// These rows, with the lost ranges of the service's tables.
-    tables: Remains,
-    /// The root, if only rows of the service are lost.
-    intact_root: Option<Replica>,
-    /// The losses outside these ranges.
+    /// The decoded state, whose tables are attached to the surviving rows.
+    replica: DurableState,
+    /// The surviving rows, and the key ranges that the service's tables have lost.
+    tables: SurvivingRows,
+    /// The decoded state before any rows were attached. `None` if more than rows of the service was lost.
+    intact_root: Option<DurableState>,
+    /// Descriptions of what was lost apart from rows of the service.
     losses: Vec<String>,
 }
 
-/// A source after all updates.
+/// The state of one directory after the updates of all directories were replayed on it.
 struct Candidate {
     path: PathBuf,
     identity: Identity,
-    rows: Remains,
+    rows: SurvivingRows,
     losses: Vec<String>,
-    /// Whether an update has needed lost rows, so that it can have written wrong ones anywhere.
+    /// True if a replayed update may have read lost rows. It may then have written wrong values to any key.
     is_doubtful: bool,
 }
 
@@ -98,38 +100,40 @@ struct Candidate {
 ///
 /// If there is no directory.
 pub fn salvage(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     directories: Vec<DirectoryRemains>,
 ) -> Result<Salvaged, StorageError> {
     // The backup keeps the version of the data, and a restore migrates it.
-    let earlier = conversion(service, &directories[0].identity.types)?;
+    let earlier = find_migration(service, &directories[0].identity.types)?;
     let service = earlier.as_ref().map_or(service, |earlier| earlier.table());
     catch_panic(|| service.scope(|| combine(service, directories)))
 }
 
 fn combine(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     directories: Vec<DirectoryRemains>,
 ) -> Result<Salvaged, StorageError> {
     let mut history = History {
         records: BTreeMap::new(),
         gaps: BTreeSet::new(),
-        group: None,
+        configuration: None,
         reached: Timestamp::zero(1),
     };
     let mut losses = Vec::new();
     let mut sources = Vec::new();
     let mut first = None;
-    for found in &directories {
-        let path = found.path.display();
-        let Some(source) = Source::of(service, found)? else {
+
+    for directory in &directories {
+        let path = directory.path.display();
+        let Some(source) = Source::from_directory(service, directory)? else {
             losses.push(format!(
                 "any updates that only {path} had, because it has no checkpoint and no summary"
             ));
             continue;
         };
-        let timeline = history.add(service, found, &source.replica)?;
-        let own = (source.replica.history.secret, timeline, found.identity.types.types());
+
+        let timeline = history.add(service, directory, &source.replica)?;
+        let own = (source.replica.history.secret, timeline, directory.identity.types.types());
         let (expected, first_path) = first.get_or_insert((own, path.to_string()));
         if own != *expected {
             let reason = format!(
@@ -137,16 +141,14 @@ fn combine(
             );
             return Err(chinwag_proto::ReadFailure::new(reason).into());
         }
-        losses.extend(
-            found
-                .lost_end
-                .iter()
-                .map(|damage| format!("any last updates that only {path} had: {damage}")),
-        );
+
+        if let Some(damage) = &directory.lost_end {
+            losses.push(format!("any last updates that only {path} had: {damage}"));
+        }
         sources.push(source);
     }
 
-    let candidates = sources.into_iter().map(|source| source.after(&history));
+    let candidates = sources.into_iter().map(|source| source.into_candidate(&history));
     let mut candidates = candidates.collect::<Result<Vec<_>, _>>()?;
     candidates.sort_by_key(|one| (one.losses.len(), one.is_doubtful, one.rows.lost.len()));
     let Some((base, others)) = candidates.split_first() else {
@@ -155,13 +157,17 @@ fn combine(
         )
         .into());
     };
+
     let mut remains = base.rows.clone();
     let mut used = vec![base];
     for other in others {
-        let filled = patched(&remains, &other.rows);
-        used.extend((filled.lost != remains.lost).then_some(other));
+        let filled = fill_lost_ranges(&remains, &other.rows);
+        if filled.lost != remains.lost {
+            used.push(other);
+        }
         remains = filled;
     }
+
     for Candidate { path, losses: own, is_doubtful, .. } in used {
         losses.extend(own.iter().map(|loss| format!("{}: {loss}", path.display())));
         if *is_doubtful {
@@ -176,12 +182,13 @@ fn combine(
         losses.push(format!("rows can be missing or out of date from {start} to {end}"));
     }
 
-    let mut replica = recover_rows(service, &Schema::of_table(service), Arc::clone(&remains.rows))?;
+    let mut replica =
+        recover_rows(service, &Schema::from_vtable(service), Arc::clone(&remains.rows))?;
     if !base.rows.lost.is_empty() {
-        attach_remains(&mut replica, &remains.rows, &[service_keys()]);
+        attach_surviving_rows(&mut replica, &remains.rows, &[service_keys()]);
         replica.causal.value.data.reindex();
     }
-    let stream = StreamWriter::new(&mut replica, &remains.rows)?;
+    let stream = SnapshotWriter::new(&mut replica, &remains.rows)?;
     Ok(Salvaged { identity: base.identity.clone(), stream, losses })
 }
 
@@ -189,19 +196,20 @@ impl History {
     /// Adds the log of a checkpoint and the batches after it. Returns the timeline at their end.
     fn add(
         &mut self,
-        service: &'static ServiceTable,
-        found: &DirectoryRemains,
-        checkpoint: &Replica,
+        service: &'static ServiceVTable,
+        directory: &DirectoryRemains,
+        checkpoint: &DurableState,
     ) -> Result<Timeline, StorageError> {
-        let mut groups: Vec<_> = checkpoint.group().cloned().into_iter().collect();
+        let mut configurations: Vec<_> = checkpoint.configuration().cloned().into_iter().collect();
         self.records.extend(checkpoint.log().map(|record| (record.key(), record)));
         self.gaps.extend(checkpoint.gaps());
         self.reached.merge(checkpoint.replica_ts());
-        if let Some(summary) = &found.last_summary {
+        if let Some(summary) = &directory.last_summary {
             self.reached.merge(decode(service, summary)?.replica_ts());
         }
-        for batch in &found.batches {
-            for change in read_batch(service, Membership::of(1), service.version, batch)? {
+
+        for batch in &directory.batches {
+            for change in read_batch(service, Membership::new(1), service.version, batch)? {
                 match change {
                     Change::Log { replica_ts, records } => {
                         self.reached.merge(&replica_ts);
@@ -212,29 +220,39 @@ impl History {
                         self.reached.merge(&self.reached.with(gap.origin, gap.end));
                         self.gaps.insert(gap);
                     }
-                    Change::Enter { group, .. } => groups.push(group),
+                    Change::EnterEpoch { configuration, .. } => configurations.push(configuration),
                     Change::Discard { upto } | Change::Trim { upto } => self.reached.merge(&upto),
-                    // A restored cluster begins a new vote.
-                    Change::Join { .. }
+                    // A restored cluster starts consensus afresh, so it needs none of this state.
+                    Change::JoinView { .. }
                     | Change::Accept { .. }
                     | Change::RaiseBarrier { .. }
                     | Change::Leave { .. } => {}
                 }
             }
         }
-        let timeline = groups.last().map_or(Timeline::FIRST, |group| group.timeline());
-        self.group =
-            groups.pop().into_iter().chain(self.group.take()).max_by_key(|group| group.epoch);
-        self.group.iter().for_each(|group| self.reached.merge(&group.cut));
+
+        let timeline =
+            configurations.last().map_or(Timeline::FIRST, |configuration| configuration.timeline());
+        self.configuration = configurations
+            .pop()
+            .into_iter()
+            .chain(self.configuration.take())
+            .max_by_key(|configuration| configuration.epoch);
+        if let Some(configuration) = &self.configuration {
+            self.reached.merge(&configuration.cut);
+        }
         Ok(timeline)
     }
 
-    /// Applies all updates that a replica lacks, and frees its garbage. Returns those that nobody has.
-    fn replay(&self, replica: &mut Replica) -> Vec<Gap> {
+    /// Applies all updates that a replica lacks, and runs garbage collection. Returns the ranges of updates
+    /// that no directory has.
+    fn replay(&self, replica: &mut DurableState) -> Vec<Gap> {
         replica.resume(Vec::new());
+
         let mut lost = Vec::new();
         loop {
-            // A gap releases the updates that wait for it, so all other records come first.
+            // Add every available record before skipping a gap, because skipping unblocks the updates that
+            // depend on the missing ones.
             let missing: Vec<_> = self
                 .reached
                 .entries()
@@ -245,19 +263,29 @@ impl History {
                     gap.origin == missing.origin && gap.last == missing.last && gap.last < gap.end
                 })
             });
+
             let Some(&gap) = known.or(missing.first()) else { break };
             replica.commit(&STANDARD, &Change::PassGap { gap });
-            lost.extend(known.is_none().then_some(gap));
+            if known.is_none() {
+                lost.push(gap);
+            }
         }
-        if let Some(group) = self.group.clone().filter(|group| group.epoch > replica.epoch()) {
-            replica.commit(&STANDARD, &Change::Enter { group, is_member: false });
+
+        if let Some(configuration) =
+            self.configuration.clone().filter(|configuration| configuration.epoch > replica.epoch())
+        {
+            replica.commit(
+                &STANDARD,
+                &Change::EnterEpoch { configuration: configuration, is_member: false },
+            );
         }
         while replica.causal.value.collect_garbage() {}
         lost
     }
 
-    /// Adds the next records of one origin. Returns the numbers that are missing after them, if any.
-    fn add_records(&self, replica: &mut Replica, origin: ReplicaId) -> Option<Gap> {
+    /// Adds consecutive records of one origin for as long as they are available. Returns the range of
+    /// sequence numbers that is missing after them, if any.
+    fn add_records(&self, replica: &mut DurableState, origin: ReplicaId) -> Option<Gap> {
         let key = |seq| RecordKey { origin, seq };
         let mut last = replica.replica_ts().get(origin);
         while let Some(record) = self.records.get(&key(last + 1)) {
@@ -267,6 +295,7 @@ impl History {
             replica.commit(&STANDARD, &change);
             Digests::add(replica, &[change]);
         }
+
         let next = self.records.range(key(last + 1)..=key(u64::MAX)).next();
         let end = next.map_or(self.reached.get(origin), |(next, _)| next.seq - 1);
         (last < end).then_some(Gap { origin, last, end })
@@ -274,48 +303,55 @@ impl History {
 }
 
 impl Source {
-    /// Returns `None` if the root and its summary are both lost.
-    fn of(
-        service: &'static ServiceTable,
-        found: &DirectoryRemains,
+    /// Decodes the checkpoint of a directory. Returns `None` if both its root (the state outside the tables)
+    /// and its summary are lost.
+    fn from_directory(
+        service: &'static ServiceVTable,
+        directory: &DirectoryRemains,
     ) -> Result<Option<Self>, StorageError> {
-        let Remains { rows, lost } = &found.tables;
+        let SurvivingRows { rows, lost } = &directory.tables;
         let has_root = intersection(lost, &root_keys()).is_empty();
-        let root = match if has_root { root_of(&**rows) } else { found.summary.clone() } {
+        let root = match if has_root { read_root(&**rows) } else { directory.summary.clone() } {
             Some(root) => decode(service, &root)?,
             None if has_root => empty_replica(service, 1),
             None => return Ok(None),
         };
+
         let mut replica = root.clone();
-        let in_tables = attach_remains(&mut replica, rows, lost);
-        let of_service = intersection(&in_tables, &[service_keys()]);
+        let lost_in_tables = attach_surviving_rows(&mut replica, rows, lost);
+        let lost_in_service = intersection(&lost_in_tables, &[service_keys()]);
+
         let mut losses = Vec::new();
         if !has_root {
             losses.push("the part of the value outside its tables".into());
         }
-        if !has_root || in_tables != of_service && !replica.is_sound() {
+        if !has_root || lost_in_tables != lost_in_service && !replica.is_sound() {
             losses.push("any updates that were waiting for their dependencies".into());
             replica = replica.without_log();
         }
+
         let has_catalogue = lost.first().is_none_or(|first| first.start > vec![0]);
         Ok(Some(Self {
-            path: found.path.clone(),
-            identity: found.identity.clone(),
+            path: directory.path.clone(),
+            identity: directory.identity.clone(),
             replica,
-            intact_root: (has_root && has_catalogue && in_tables == of_service).then_some(root),
-            tables: Remains { rows: Arc::clone(rows), lost: of_service },
+            intact_root: (has_root && has_catalogue && lost_in_tables == lost_in_service)
+                .then_some(root),
+            tables: SurvivingRows { rows: Arc::clone(rows), lost: lost_in_service },
             losses,
         }))
     }
 
-    /// Replays the history. Only if that needs lost rows, it begins again and takes them for missing ones.
-    fn after(self, history: &History) -> Result<Candidate, StorageError> {
+    /// Replays the history on this checkpoint. The first attempt fails if an update reads a lost key range.
+    /// The second attempt then treats the lost rows as absent, which makes the result doubtful.
+    fn into_candidate(self, history: &History) -> Result<Candidate, StorageError> {
         let Self { path, identity, mut replica, tables, intact_root, mut losses } = self;
-        let mut base = strict(tables.clone());
+        let mut base = failing_on_lost_ranges(tables.clone());
         let exact = intact_root.and_then(|mut replica| {
-            attach_remains(&mut replica, &base, &[]);
+            attach_surviving_rows(&mut replica, &base, &[]);
             catch_read_failure(|| history.replay(&mut replica)).ok().map(|gaps| (replica, gaps))
         });
+
         let is_doubtful = exact.is_none() && !tables.lost.is_empty();
         let (mut replica, gaps) = exact.unwrap_or_else(|| {
             base = Arc::clone(&tables.rows);
@@ -323,17 +359,24 @@ impl Source {
             let gaps = history.replay(&mut replica);
             (replica, gaps)
         });
+
         let describe =
             |gap: &Gap| format!("the updates {} to {} of {:?}", gap.last + 1, gap.end, gap.origin);
         losses.extend(gaps.iter().map(describe));
 
-        let changes = Overlay::new(&base, Checkpoint::of(&mut replica)?.into_ingestion())?;
+        let changes = Overlay::new(&base, Checkpoint::new(&mut replica)?.into_ingestion())?;
         let rows = Arc::new(changes.with_base(Arc::clone(&tables.rows)));
-        Ok(Candidate { path, identity, rows: Remains { rows, ..tables }, losses, is_doubtful })
+        Ok(Candidate {
+            path,
+            identity,
+            rows: SurvivingRows { rows, ..tables },
+            losses,
+            is_doubtful,
+        })
     }
 }
 
-fn decode(service: &'static ServiceTable, root: &[u8]) -> Result<Replica, StateError> {
+fn decode(service: &'static ServiceVTable, root: &[u8]) -> Result<DurableState, StateError> {
     snapshot::decode(service, root)
         .map_err(|reason| StateError::Unreadable { what: "checkpoint", reason: reason.to_string() })
 }

@@ -1,31 +1,33 @@
-//! A replica as a stream of bytes, for backups and for the copy that a new replica receives. Neither side
-//! holds more than a few blocks in memory.
+//! The format of a snapshot: the whole state of a replica as a stream of bytes. Snapshots are stored in
+//! backups, and sent to replicas that join or have fallen behind. Neither the writer nor the reader holds
+//! more than a few blocks in memory.
 //!
-//! A block is `length u32 | inverted length u32 | content | CRC-32`. The second length keeps a reader from
-//! buffering gigabytes after damage to the first. Each checksum continues the one before. The first block is
-//! the [`Preamble`], the last one is empty, and the others have rows in ascending order of their keys.
+//! A block is `length u32 | inverted length u32 | content | CRC-32`. The inverted length exposes a corrupted
+//! length at once, before the reader buffers gigabytes. Each checksum continues from the previous one. The
+//! first block is the [`Preamble`], the last is empty, and those between hold the rows of a checkpoint in
+//! ascending key order.
 
 use crate::{
-    protocol::Replica,
-    storage::{Checkpoint, StorageError, checkpoint::POSITION, engine::Overlay},
+    protocol::DurableState,
+    storage::{Checkpoint, StorageError, checkpoint::JOURNAL_OFFSET_KEY, engine::Overlay},
     wire::{Schema, StateError},
 };
 use chinwag_proto::{EncodedRows, ReadFailure, Rows, Timestamp};
 use serde::{Deserialize, Serialize};
-use std::{fs::File, io, iter, mem, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
+use std::{fs::File, io, mem, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
-/// A block ends with the row that reaches this size, in bytes.
+/// The target size of a block, in bytes. Rows are never split, so the last row of a block can exceed it.
 const BLOCK_BYTES: usize = 128 << 10;
 
 const LENGTH_BYTES: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
 
-/// The description of the replica in a stream.
+/// The first block of a snapshot, which describes its content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Preamble {
     version: u32,
     schema: String,
-    /// The records that the replica has received.
+    /// The replica's timestamp, which covers the records that it has received.
     pub holds: Timestamp,
 }
 
@@ -36,48 +38,51 @@ impl Preamble {
     }
 }
 
-/// Produces the stream of a replica, a part at a time. Any thread can use it.
-pub struct StreamWriter {
-    /// The beginning of the stream, and the changes that `rows` lacks, until the first part is made.
+/// Encodes the snapshot of a replica incrementally. It does not borrow the replica, so a background thread
+/// can use it.
+pub struct SnapshotWriter {
+    /// The preamble, and the changes that are not in `rows` yet. The first call of `read` consumes both.
     first: Option<(Preamble, Checkpoint)>,
     rows: Arc<dyn Rows>,
-    /// The next key, or `None` after the last block.
+    /// The key at which the next block starts, or `None` after the last block.
     next: Option<Vec<u8>>,
     checksum: u32,
 }
 
-impl StreamWriter {
-    /// Begins the stream of a replica whose tables rest on these rows. It copies the recent changes.
-    pub fn new(replica: &mut Replica, rows: &Arc<dyn Rows>) -> Result<Self, StateError> {
+impl SnapshotWriter {
+    /// Takes a snapshot of a replica. `rows` must be its last checkpoint. Only the changes since then are
+    /// copied.
+    pub fn new(replica: &mut DurableState, rows: &Arc<dyn Rows>) -> Result<Self, StateError> {
         let service = replica.value().service();
-        let schema = Schema::of_table(service).to_string();
+        let schema = Schema::from_vtable(service).to_string();
         let preamble =
             Preamble { version: service.version, schema, holds: replica.replica_ts().clone() };
-        let first = Some((preamble, Checkpoint::of(replica)?));
+        let first = Some((preamble, Checkpoint::new(replica)?));
         Ok(Self { first, rows: Arc::clone(rows), next: Some(vec![0]), checksum: 0 })
     }
 
-    /// Returns an estimate of the size of the stream, in bytes.
+    /// Returns the estimated size of the snapshot, in bytes.
     pub fn bytes(&self) -> u64 {
         self.rows.bytes()
     }
 
-    /// Returns whether all parts were made.
+    /// Returns whether the last block has been produced.
     pub fn has_ended(&self) -> bool {
         self.next.is_none()
     }
 
-    /// Returns the next whole blocks. They have at least this number of bytes, unless the stream ends.
+    /// Returns the next whole blocks, which total at least `bytes_min` bytes unless the snapshot ends first.
     pub fn read(&mut self, bytes_min: usize) -> Result<Vec<u8>, StorageError> {
         let mut out = Vec::new();
         if let Some((preamble, checkpoint)) = self.first.take() {
             self.rows = Arc::new(Overlay::new(&self.rows, checkpoint.into_ingestion())?);
             self.put_block(&mut encode(&preamble, Vec::new()), &mut out)?;
         }
+
         let Some(next) = self.next.take() else { return Ok(out) };
         let rows = Arc::clone(&self.rows);
         let mut block = Vec::new();
-        for (key, row) in rows.range(next..POSITION.to_vec()) {
+        for (key, row) in rows.range(next..JOURNAL_OFFSET_KEY.to_vec()) {
             for part in [&key, &row] {
                 block = encode(&part.len(), block);
                 block.extend_from_slice(part);
@@ -90,14 +95,16 @@ impl StreamWriter {
                 }
             }
         }
+
         if !block.is_empty() {
             self.put_block(&mut block, &mut out)?;
         }
+        // An empty block marks the end of the snapshot.
         self.put_block(&mut block, &mut out)?;
         Ok(out)
     }
 
-    /// Moves the content of a block to the end of `out`.
+    /// Appends a block with this content to `out`, and leaves `content` empty.
     fn put_block(&mut self, content: &mut Vec<u8>, out: &mut Vec<u8>) -> Result<(), StorageError> {
         let start = out.len();
         let length = super::frames::frame_length(content)?;
@@ -109,12 +116,12 @@ impl StreamWriter {
     }
 }
 
-/// Verifies a stream while it arrives, and notes where its blocks are.
+/// Verifies a snapshot while it arrives, and builds an index of its blocks. The caller stores the bytes.
 #[derive(Debug, Default)]
-pub struct StreamReader {
+pub struct SnapshotReader {
     /// The bytes of an incomplete block.
     buffer: Vec<u8>,
-    /// The place of the next block.
+    /// The offset of the next block in the snapshot, in bytes.
     offset: u64,
     checksum: u32,
     preamble: Option<Preamble>,
@@ -132,11 +139,13 @@ struct Block {
     seed: u32,
 }
 
-impl StreamReader {
-    /// Takes the next bytes. After an error, which describes the damage, the stream is useless.
+impl SnapshotReader {
+    /// Verifies the next bytes of the snapshot. An error describes the corruption, and the reader must not be
+    /// used afterwards.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
         let mut buffer = mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
+
         let mut rest = buffer.as_slice();
         while !self.is_complete
             && let ([length, inverted, ..], _) = rest.as_chunks()
@@ -147,10 +156,12 @@ impl StreamReader {
             if !length != u32::from_le_bytes(*inverted) {
                 return Err(damage());
             }
+
             let bytes = LENGTH_BYTES + length as usize + CHECKSUM_BYTES;
             let Some(block) = rest.split_off(..bytes) else { break };
-            self.take_block(block).ok_or_else(damage)?;
+            self.index_block(block).ok_or_else(damage)?;
         }
+
         if self.is_complete && !rest.is_empty() {
             return Err("damaged: further bytes follow its end".into());
         }
@@ -169,7 +180,8 @@ impl StreamReader {
         self.preamble.as_ref()
     }
 
-    /// Returns the types and the rows of a complete stream, which begins at the byte `start` of `file`.
+    /// Returns the schema and the rows of the snapshot, which the caller has stored in `file` at the offset
+    /// `start`. Panics if the snapshot is incomplete.
     pub(crate) fn into_rows(
         self,
         file: Arc<dyn ReadAt>,
@@ -178,15 +190,17 @@ impl StreamReader {
     ) -> (Schema, Arc<dyn Rows>) {
         assert!(self.is_complete, "the stream is complete");
         let preamble = self.preamble.expect("a complete stream has a preamble");
-        let rows = Arc::new(StreamRows { file, start, path, blocks: self.blocks });
+        let rows = Arc::new(SnapshotRows { file, start, path, blocks: self.blocks });
         (preamble.types(), rows)
     }
 
-    fn take_block(&mut self, block: &[u8]) -> Option<()> {
-        let (content, checksum) = open_block(self.checksum, block)?;
+    /// Verifies one block, and adds it to the index. Returns `None` if it is invalid.
+    fn index_block(&mut self, block: &[u8]) -> Option<()> {
+        let (content, checksum) = verify_block(self.checksum, block)?;
+
         if self.preamble.is_none() {
             self.preamble = Some(postcard::from_bytes(content).ok()?);
-        } else if let Some((first_key, _)) = rows_in(content)?.first() {
+        } else if let Some((first_key, _)) = decode_rows(content)?.first() {
             let first_key = first_key.to_vec();
             self.blocks.push(Block {
                 first_key,
@@ -194,8 +208,8 @@ impl StreamReader {
                 bytes: block.len(),
                 seed: self.checksum,
             });
-            for (key, _) in rows_in(content)? {
-                if *key <= *self.last_key || key >= POSITION {
+            for (key, _) in decode_rows(content)? {
+                if *key <= *self.last_key || key >= JOURNAL_OFFSET_KEY {
                     return None;
                 }
                 key.clone_into(&mut self.last_key);
@@ -203,6 +217,7 @@ impl StreamReader {
         } else {
             self.is_complete = true;
         }
+
         self.checksum = checksum;
         self.offset += block.len() as u64;
         Some(())
@@ -228,8 +243,8 @@ impl ReadAt for Vec<u8> {
     }
 }
 
-/// The rows in a stored stream.
-struct StreamRows {
+/// Reads rows on demand from a snapshot in a file.
+struct SnapshotRows {
     file: Arc<dyn ReadAt>,
     start: u64,
     /// The name of the file, for messages.
@@ -237,7 +252,7 @@ struct StreamRows {
     blocks: Vec<Block>,
 }
 
-impl StreamRows {
+impl SnapshotRows {
     fn read(&self, block: &Block, keys: &Range<Vec<u8>>) -> Vec<(Vec<u8>, Vec<u8>)> {
         let fail = |problem: &dyn std::fmt::Display| -> ! {
             ReadFailure::new(format!(
@@ -246,18 +261,20 @@ impl StreamRows {
             ))
             .unwind()
         };
+
         let mut bytes = vec![0; block.bytes];
         self.file
             .read_at(self.start + block.offset, &mut bytes)
             .unwrap_or_else(|error| fail(&error));
-        let rows = open_block(block.seed, &bytes).and_then(|(content, _)| rows_in(content));
+        let rows = verify_block(block.seed, &bytes).and_then(|(content, _)| decode_rows(content));
         let rows = rows.unwrap_or_else(|| fail(&"the file has changed since it was verified"));
+
         let wanted = rows.into_iter().filter(|(key, _)| (&*keys.start..&*keys.end).contains(key));
         wanted.map(|(key, row)| (key.to_vec(), row.to_vec())).collect()
     }
 }
 
-impl Rows for StreamRows {
+impl Rows for SnapshotRows {
     fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
         let first =
             self.blocks.partition_point(|block| block.first_key <= keys.start).saturating_sub(1);
@@ -271,22 +288,21 @@ impl Rows for StreamRows {
 }
 
 /// Returns the content and the checksum of an intact block.
-fn open_block(seed: u32, block: &[u8]) -> Option<(&[u8], u32)> {
+fn verify_block(seed: u32, block: &[u8]) -> Option<(&[u8], u32)> {
     let (rest, found) = block.split_last_chunk()?;
     let checksum = super::frames::crc(seed, rest);
     (checksum.to_le_bytes() == *found).then(|| (&rest[LENGTH_BYTES..], checksum))
 }
 
 /// Splits the content of a block into keys and rows.
-fn rows_in(mut content: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
-    let next = || {
-        (!content.is_empty()).then(|| {
-            let (row, rest) = postcard::take_from_bytes(content).ok()?;
-            content = rest;
-            Some(row)
-        })
-    };
-    iter::from_fn(next).collect()
+fn decode_rows(mut content: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
+    let mut rows = Vec::new();
+    while !content.is_empty() {
+        let (row, rest) = postcard::take_from_bytes(content).ok()?;
+        rows.push(row);
+        content = rest;
+    }
+    Some(rows)
 }
 
 fn encode(value: &impl Serialize, out: Vec<u8>) -> Vec<u8> {

@@ -24,7 +24,8 @@ pub trait Transport {
     /// Begins to transmit the queued messages, so that several of them can share a datagram. A call of
     /// [`Transport::receive`] that has to wait does so too.
     ///
-    /// Errors: the system has refused a datagram since the last call. The transport repeats it.
+    /// Fails if the operating system has refused a datagram since the last call. The transport retransmits
+    /// its content.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -32,7 +33,8 @@ pub trait Transport {
     /// Waits at most `wait` for a message, and returns it with its sender. Errors can be temporary.
     fn receive(&mut self, wait: Duration) -> io::Result<Option<(Address, Vec<u8>)>>;
 
-    /// Returns a [read](crate::wire::payload::is_read) that has arrived, ahead of its turn. Never waits.
+    /// Takes a received [read request](crate::wire::payload::is_read) out of the queue, ahead of other
+    /// messages. Never blocks.
     fn take_read(&mut self) -> Option<(Address, Vec<u8>)> {
         None
     }
@@ -53,26 +55,30 @@ pub trait Transport {
         None
     }
 
-    /// Discards the messages that wait for a connection to these addresses, if none was ever sent to any of
-    /// them. Returns `true` in this case: no message so far has reached these addresses, or ever will.
-    fn take_back(&mut self, from: &[SocketAddr]) -> bool {
+    /// Cancels the messages that are queued for these addresses, provided that nothing was ever transmitted
+    /// to any of them. If it returns `true`, no message so far has reached them or ever will, so the caller
+    /// knows that its request had no effect.
+    fn cancel_unsent(&mut self, from: &[SocketAddr]) -> bool {
         let _ = from;
         false
     }
 
-    /// Returns whether the replica at this address has refused the last connection, for its key or version.
+    /// Returns whether the replica at this address refused the last connection because of a wrong key or
+    /// version.
     fn is_refused(&self, by: SocketAddr) -> bool {
         let _ = by;
         false
     }
 
-    /// Returns the wire version of a replica that has refused the last connection because it has another one.
-    fn other_wire_version(&self, of: SocketAddr) -> Option<u8> {
-        let _ = of;
+    /// Returns the wire version of the replica at this address, if it refused the last connection because the
+    /// versions differ.
+    fn other_wire_version(&self, replica: SocketAddr) -> Option<u8> {
+        let _ = replica;
         None
     }
 
-    /// Stops sending to the holders of these keys. A replica still gets the notice that it must end.
+    /// Stops sending to the holders of these revoked keys. The exception is the notice that tells a replica
+    /// to shut down.
     fn set_revoked(&mut self, keys: &BTreeSet<KeyId>) {
         let _ = keys;
     }
@@ -90,14 +96,15 @@ pub struct Address {
     pub socket: SocketAddr,
     /// Tells the sessions at one UDP address apart. Zero for a replica.
     pub channel: u64,
-    /// The key that a sender has proved. Sending ignores it.
+    /// The key with which the sender has authenticated. It is ignored in the address of a receiver.
     pub key: SenderKey,
 }
 
-/// The key of a process, as others know it.
+/// The identifier and the role of the key with which a process has authenticated. It contains no secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SenderKey {
-    /// The number by which the key is revoked. Zero for a key without a name, which only a rotation ends.
+    /// The identifier by which the key can be revoked. Zero for an unnamed key, which only a key rotation
+    /// invalidates.
     pub id: KeyId,
     /// What the holder may do.
     pub role: KeyRole,
@@ -109,8 +116,9 @@ pub struct SenderKey {
 pub enum KeyRole {
     /// Read and change the data.
     Client,
-    /// Follow the members, and answer queries.
-    Reader,
+    /// Serve as a read replica: follow the members, and answer queries.
+    #[serde(rename = "reader")] // The name in existing key rings.
+    ReadReplica,
     /// Join the cluster and serve as a member, until this member is removed.
     Member,
     /// Everything, including changes of the cluster.
@@ -121,7 +129,7 @@ impl SenderKey {
     /// The key of the operator. Every process has it in a cluster without keys.
     pub const OPERATOR: Self = Self { id: 0, role: KeyRole::Operator };
 
-    /// Returns the number if the key belongs to one holder, and so can be revoked.
+    /// Returns the identifier if the key was issued to a single holder, and so can be revoked.
     pub fn own_id(self) -> Option<KeyId> {
         (self.id != 0).then_some(self.id)
     }
@@ -131,7 +139,7 @@ impl fmt::Display for KeyRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Client => "client",
-            Self::Reader => "reader",
+            Self::ReadReplica => "read-replica",
             Self::Member => "member",
             Self::Operator => "operator",
         })
@@ -155,21 +163,22 @@ impl fmt::Debug for Address {
     }
 }
 
-/// The measurements of the connection to a replica. They decide when to send and how long to wait, and no
-/// guarantee depends on them.
+/// Statistics of the connection to a replica. They tune pacing and timeouts, and no guarantee depends on
+/// them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Link {
-    /// The smoothed round-trip time, of the last connection if there is none at present.
+    /// The smoothed round-trip time. While disconnected, it is that of the last connection.
     pub round_trip: Duration,
     /// How many bytes congestion control permits in one round trip.
     pub window_bytes: u64,
-    /// The size of the long messages other than gossip that have not arrived completely, in bytes.
+    /// The total size of the large messages that are still being sent, in bytes. Gossip does not count.
     pub sending_bytes: u64,
-    /// Whether a part of a long message other than gossip has arrived, and the rest is on its way.
+    /// Whether a large message other than gossip is partly received.
     pub is_receiving: bool,
-    /// Whether a part of a long message of gossip has arrived, and the rest is on its way.
+    /// Whether a large gossip message is partly received.
     pub is_receiving_gossip: bool,
-    /// How many of 1,000 packets of the connection were lost. Zero while it has sent only a few.
+    /// The packet loss of the connection, per 1,000 packets. Zero until enough packets were sent for an
+    /// estimate.
     pub loss_permille: u16,
     /// Whether the other end is at another site: even without load, the round trip exceeds
     /// [`SITE_ROUND_TRIP_MAX`].
@@ -196,13 +205,14 @@ pub trait Clock {
     /// Returns the time since the origin of the clock.
     fn now(&self) -> Duration;
 
-    /// Returns the time of day, in milliseconds since 1970. It can jump. A simulated clock begins at zero.
+    /// Returns the wall-clock time, in milliseconds since 1970. Unlike [`Clock::now`], it can jump. A
+    /// simulated clock begins at zero.
     fn time_ms(&self) -> u64 {
         self.now().as_millis().try_into().unwrap_or(u64::MAX)
     }
 }
 
-/// One reading of a clock with the time of day, which a monotonic clock carries forward.
+/// A reading of the wall clock, from which later wall-clock times are extrapolated with the monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TimeOfDay {
     read_at: Duration,
@@ -226,7 +236,8 @@ pub trait VirtualNetwork: Clock + fmt::Debug + Send + Sync + RefUnwindSafe {
     /// Opens the transport of a session. It never waits, and reports each message to `waker`.
     fn open(self: Arc<Self>, waker: Waker) -> Box<dyn Transport + Send>;
 
-    /// Returns a number that no earlier call has returned, in the place of a random one.
+    /// Returns a number that no earlier call has returned. It is a deterministic substitute for a random
+    /// identifier.
     fn unique_number(&self) -> u64;
 
     /// Lets virtual time pass, and runs the tasks of the clients, until the future has ended.
@@ -241,26 +252,27 @@ impl PartialEq for dyn VirtualNetwork {
 
 impl Eq for dyn VirtualNetwork {}
 
-/// A connection counts as broken if it waits this long for any answer, and at least six round trips.
+/// A connection counts as broken once it has waited this long for any response, or six round trips if that is
+/// longer.
 ///
-/// QUIC would keep it, and double the time between its attempts. After an outage, replication would then
-/// pause for as long again. A new connection resumes within about a second.
-pub const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// QUIC itself would keep the connection and back off exponentially. After an outage, replication could then
+/// stay paused for as long as the outage lasted. A new connection resumes within about a second.
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How a connection finds the rate at which it can send.
+/// The congestion control algorithm of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CongestionControl {
     /// Slows down after each loss, and so shares a link fairly with TCP (RFC 9438).
     #[default]
     Cubic,
-    /// Keeps its rate on a link that loses packets by chance. It displaces TCP during long transfers.
+    /// Keeps its rate despite random packet loss. During long transfers, it takes bandwidth away from TCP.
     Bbr,
 }
 
-/// Returns the address that stands for a machine in the limits. IPv6 addresses count by their
-/// network of 64 bits, because one machine can use all addresses of its network.
-pub fn machine(address: IpAddr) -> IpAddr {
+/// Returns the address under which a sender counts towards per-machine limits. An IPv6 address is reduced to
+/// its /64 prefix, because one machine can use all addresses with that prefix.
+pub fn machine_address(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,

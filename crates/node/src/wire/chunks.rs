@@ -1,5 +1,6 @@
-//! Fetches a snapshot in chunks, each of which is one message. So a snapshot can be longer than any message,
-//! and its receiver continues at the same place after a broken connection.
+//! Transfers a snapshot in chunks of one message each, so that it can exceed the message size limit, and the
+//! receiver can resume after a broken connection. The receiver requests one chunk at a time, and adapts the
+//! chunk size to the link.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -18,16 +19,17 @@ pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const CHUNK_BYTES_MIN: u32 = 4 << 10;
 const CHUNK_DURATION: Duration = Duration::from_secs(2);
 
-/// On a long link, a chunk can take this many times as long as the fastest one, up to the limit below.
+/// On a link with high latency, a chunk may take this many times as long as the fastest one so far, up to
+/// [`CHUNK_DURATION_MAX`].
 const ROUND_TRIPS: u32 = 4;
 const CHUNK_DURATION_MAX: Duration = Duration::from_secs(5);
 
 /// A chunk is at most this multiple of the one before.
 const GROWTH_MAX: u32 = 8;
 
-/// The wait for a chunk before the request is repeated, at least and at most. It doubles with each attempt.
-const WAIT_MIN: Duration = Duration::from_millis(100);
-const WAIT_MAX: Duration = Duration::from_secs(6);
+/// The bounds of the timeout after which a request for a chunk is retried. It doubles with each attempt.
+const RETRY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const RETRY_TIMEOUT_MAX: Duration = Duration::from_secs(6);
 
 /// How long a sender may leave a request unanswered before it counts as gone.
 const SENDER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,7 +42,7 @@ pub type TransferId = [u8; TRANSFER_ID_BYTES];
 pub struct Chunk {
     /// The transfer to which the chunk belongs.
     pub transfer: TransferId,
-    /// An estimate of the size of the snapshot, in bytes. The chunk does not exceed it.
+    /// An estimate of the snapshot's size, in bytes. It is never less than the offset of this chunk's end.
     pub total: u64,
     /// Where the part begins.
     pub offset: u64,
@@ -60,7 +62,7 @@ impl Chunk {
 /// A request for a part of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ChunkRequest {
-    /// The transfer. Its first request makes the snapshot.
+    /// The transfer. The sender creates the snapshot when it gets the first request with this identifier.
     pub transfer: TransferId,
     /// Where the part begins. The receiver has all earlier bytes.
     pub offset: u64,
@@ -76,42 +78,43 @@ pub struct IncomingSnapshot {
     length: u32,
     /// When the next chunk was requested first, and when to request it again.
     asked: Option<(Duration, Duration)>,
-    wait: Duration,
+    retry_timeout: Duration,
     /// The time of the fastest chunk so far, which is at least one round trip.
     fastest: Duration,
 }
 
 impl IncomingSnapshot {
-    /// Begins a transfer. `receiver` tells the receiving process from others, and `attempt` this transfer
-    /// from its earlier ones.
+    /// Begins a transfer. `receiver` identifies the receiving process, and `attempt` must differ for each of
+    /// its transfers.
     pub fn new(receiver: u64, attempt: u64) -> Self {
         Self {
             transfer: (u128::from(receiver) << 64 | u128::from(attempt)).to_le_bytes(),
             offset: 0,
             length: CHUNK_BYTES_MIN,
             asked: None,
-            wait: WAIT_MIN,
+            retry_timeout: RETRY_TIMEOUT_MIN,
             fastest: CHUNK_DURATION_MAX,
         }
     }
 
-    /// Returns when to call [`IncomingSnapshot::ask`]; zero: at once.
-    pub fn ask_at(&self) -> Duration {
+    /// Returns when the next request is due. Zero means at once.
+    pub fn next_request_at(&self) -> Duration {
         self.asked.map_or(Duration::ZERO, |(_, again_at)| again_at)
     }
 
     /// Returns the request that is due, if any.
-    pub fn ask(&mut self, now: Duration) -> Option<ChunkRequest> {
-        if now < self.ask_at() {
+    pub fn next_request(&mut self, now: Duration) -> Option<ChunkRequest> {
+        if now < self.next_request_at() {
             return None;
         }
-        self.asked = Some((self.asked.map_or(now, |(since, _)| since), now + self.wait));
-        self.wait = (self.wait * 2).min(WAIT_MAX);
+
+        self.asked = Some((self.asked.map_or(now, |(since, _)| since), now + self.retry_timeout));
+        self.retry_timeout = (self.retry_timeout * 2).min(RETRY_TIMEOUT_MAX);
         Some(ChunkRequest { transfer: self.transfer, offset: self.offset, length: self.length })
     }
 
     /// Returns the request that lets the sender free the snapshot. If it is lost, a timeout does that.
-    pub fn end(&self) -> ChunkRequest {
+    pub fn release_request(&self) -> ChunkRequest {
         ChunkRequest { transfer: self.transfer, offset: self.offset, length: 0 }
     }
 
@@ -125,11 +128,13 @@ impl IncomingSnapshot {
         self.offset
     }
 
-    /// Returns whether a chunk is the next one, and then counts it.
-    pub fn take(&mut self, now: Duration, chunk: &Chunk) -> bool {
+    /// Advances past a chunk if it is the expected one. Returns false for any other chunk, such as a
+    /// duplicate.
+    pub fn accept_chunk(&mut self, now: Duration, chunk: &Chunk) -> bool {
         if chunk.transfer != self.transfer || chunk.offset != self.offset {
             return false;
         }
+
         self.offset += chunk.bytes.len() as u64;
         if let Some((since, _)) = self.asked.take() {
             self.adapt(now.saturating_sub(since));
@@ -137,15 +142,17 @@ impl IncomingSnapshot {
         true
     }
 
-    /// Chooses the size of the next chunk and the wait for it, by the duration of the last one.
+    /// Chooses the size and the retry timeout of the next chunk from the time that the last one took.
     fn adapt(&mut self, took: Duration) {
         self.fastest = self.fastest.min(took);
         let duration = (self.fastest * ROUND_TRIPS).clamp(CHUNK_DURATION, CHUNK_DURATION_MAX);
+
         let fitting = u128::from(self.length) * duration.as_micros() / took.as_micros().max(1);
         let largest = (self.length * GROWTH_MAX).min(CHUNK_BYTES_MAX);
         let length = u32::try_from(fitting).unwrap_or(largest).clamp(CHUNK_BYTES_MIN, largest);
+
         let expected = took * length.div_ceil(self.length);
-        self.wait = (expected * 2).clamp(WAIT_MIN, WAIT_MAX);
+        self.retry_timeout = (expected * 2).clamp(RETRY_TIMEOUT_MIN, RETRY_TIMEOUT_MAX);
         self.length = length;
     }
 }
@@ -160,16 +167,18 @@ mod tests {
         let mut receiver = IncomingSnapshot::new(1, 1);
         let mut now = Duration::ZERO;
         let mut sizes = Vec::new();
+
         while receiver.progress() < total {
-            let ChunkRequest { transfer, offset, length, .. } = receiver.ask(now).unwrap();
+            let ChunkRequest { transfer, offset, length, .. } = receiver.next_request(now).unwrap();
             let size = (total - offset).min(length.into());
             let chunk = Chunk { transfer, total, offset, bytes: vec![0; size.try_into().unwrap()] };
             now += Duration::from_secs(size) / rate;
             sizes.push(size);
+
             assert!(!receiver.has_timed_out(now));
-            assert!(!receiver.take(now, &Chunk { transfer: [0; 16], ..chunk.clone() }));
-            assert!(receiver.take(now, &chunk));
-            assert!(!receiver.take(now, &chunk), "a repeated chunk changes nothing");
+            assert!(!receiver.accept_chunk(now, &Chunk { transfer: [0; 16], ..chunk.clone() }));
+            assert!(receiver.accept_chunk(now, &chunk));
+            assert!(!receiver.accept_chunk(now, &chunk), "a duplicate chunk changes nothing");
         }
         sizes
     }
@@ -193,7 +202,7 @@ mod tests {
     fn unanswered_requests_back_off_and_time_out() {
         let mut receiver = IncomingSnapshot::new(1, 1);
 
-        let times = (0..200).filter(|n| receiver.ask(*n * WAIT_MIN).is_some());
+        let times = (0..200).filter(|n| receiver.next_request(*n * RETRY_TIMEOUT_MIN).is_some());
 
         assert_eq!(times.collect::<Vec<_>>(), [0, 1, 3, 7, 15, 31, 63, 123, 183]);
         assert!(receiver.has_timed_out(SENDER_TIMEOUT));

@@ -7,6 +7,9 @@ use std::fmt;
 /// Maximum number of members, because each has an entry in every timestamp.
 pub const ENTRIES_MAX: usize = MEMBERS_MAX as usize;
 
+const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
 /// Identifies a cluster on the wire and on disk.
 ///
 /// The identifier is derived from the settings on which replicas must agree. Replicas with different settings
@@ -15,13 +18,13 @@ pub const ENTRIES_MAX: usize = MEMBERS_MAX as usize;
 pub struct ClusterId(pub u64);
 
 impl ClusterId {
-    /// Returns the identity of the cluster with this name and service: FNV-1a of the two.
+    /// Returns the identifier of the cluster with this name and service, which is the FNV-1a hash of both.
     ///
     /// Members and addresses are left out, because they change.
-    pub fn of(name: &str, service: &str) -> Self {
+    pub fn new(name: &str, service: &str) -> Self {
         let text = format!("{name}\0{service}");
-        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        Self(text.bytes().fold(0xcbf2_9ce4_8422_2325, mix))
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+        Self(text.bytes().fold(FNV_OFFSET_BASIS, mix))
     }
 }
 

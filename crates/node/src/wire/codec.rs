@@ -1,7 +1,8 @@
-//! The settings with which a party encodes messages. `encoding.rs` has the encoding itself.
+//! The state that a replica or client needs to encode and decode messages. Most of it goes into the message
+//! header, and `header.rs` explains its terms. `encoding.rs` has the encoding itself.
 
 use crate::{
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     wire::{ClusterId, InstanceId, Schema, VALUE_BYTES_DEFAULT},
 };
 use chinwag_proto::{ClusterSecret, MemberEpoch, Membership, Period, Timeline};
@@ -12,30 +13,31 @@ pub struct Codec {
     /// The identifier of the cluster.
     pub cluster: ClusterId,
     /// The service whose operations, queries and answers the messages have.
-    pub service: &'static ServiceTable,
-    /// The members as far as they are known. Decoded timestamps have at least their entries.
+    pub service: &'static ServiceVTable,
+    /// The known members. Decoded timestamps are padded to have an entry for each of them.
     pub membership: Membership,
-    /// The number of members that the configuration lists.
+    /// The number of members that the config file lists.
     pub(crate) listed_members: u16,
     /// The epoch and the generation that a replica adds to its messages.
     pub(crate) member_epoch: MemberEpoch,
-    /// The period that a replica adds to its messages.
+    /// The current deduplication period, which a replica adds to its messages.
     pub(crate) period: Period,
-    /// Whether the members of a replica have never changed, although it can have group records.
-    pub(crate) is_group_unchanged: bool,
-    /// The version of the service that answers are written for. `None`: that of the service itself.
+    /// Whether the cluster still has its original members, even if its configuration has changed in other
+    /// ways.
+    pub(crate) has_original_members: bool,
+    /// The service version for which answers are encoded, or `None` for this program's own version.
     pub(crate) service_version: Option<u32>,
-    /// The fingerprint of the sender's types. Zero: it is not known, or the sender does not use the types.
+    /// The fingerprint of the service's types, or zero if the sender does not know or use them.
     pub(crate) types: u32,
-    /// Records that one fragment of gossip carries at most.
+    /// Maximum number of records in one fragment of gossip.
     pub(crate) records_max: usize,
     /// The size of the largest value, from which the limits of requests and answers follow.
     pub(crate) value_bytes_max: usize,
     /// The sender's data directory and process, for messages between replicas.
     pub(crate) instance: InstanceId,
-    /// The secret that a replica adds to its replies, and with which it signs positions.
+    /// The secret that a replica adds to its replies, and with which it signs cursors.
     pub(crate) secret: Option<ClusterSecret>,
-    /// The timeline in which the timestamps of the sender count.
+    /// The timeline to which the sender's timestamps belong. Each restore from a backup begins a new one.
     pub(crate) timeline: Timeline,
     /// The random identity of the cluster, which a client adds to requests with dependencies.
     pub(crate) identity: Option<[u8; 8]>,
@@ -45,15 +47,16 @@ pub struct Codec {
 pub const WIRE_VERSION: u8 = 18;
 
 impl Codec {
-    /// Reads and writes the messages of a cluster.
+    /// Creates a codec for a cluster, with the default limits and without a secret.
     pub const fn new(
         cluster: ClusterId,
         membership: Membership,
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
     ) -> Self {
         let records_max = chinwag_proto::STEP_RECORDS_MAX;
         let instance = InstanceId { directory: 0, process: 0 };
         let value_bytes_max = VALUE_BYTES_DEFAULT;
+
         Self {
             cluster,
             service,
@@ -61,7 +64,7 @@ impl Codec {
             listed_members: membership.replicas,
             member_epoch: MemberEpoch { timeline: Timeline::FIRST, epoch: 0, generation: 0 },
             period: 0,
-            is_group_unchanged: false,
+            has_original_members: false,
             value_bytes_max,
             service_version: None,
             types: 0,
@@ -75,7 +78,7 @@ impl Codec {
 
     /// Marks messages with the types of the service, so that replicas with other types refuse them.
     pub fn with_types(self) -> Self {
-        Self { types: Schema::of_table(self.service).types().fingerprint, ..self }
+        Self { types: Schema::from_vtable(self.service).types().fingerprint, ..self }
     }
 
     /// Limits the number of records in each fragment of gossip, for tests.
@@ -88,8 +91,8 @@ impl Codec {
         Self { service_version: Some(version), ..self }
     }
 
-    /// The version of the service in answers that are written.
-    pub(crate) fn written(&self) -> u32 {
+    /// Returns the service version for which answers are encoded.
+    pub(crate) fn answer_version(&self) -> u32 {
         self.service_version.unwrap_or(self.service.version)
     }
 }

@@ -1,4 +1,8 @@
-//! The packets with which replicas and clients get the digests of values. `host/audit` handles them.
+//! The packets with which replicas compare digests of their values, to detect divergence. `host/audit`
+//! handles them.
+//!
+//! Values can be compared only at equal timestamps. So each replica is first asked to *capture* its value,
+//! and then for the digest of that value after advancing it to a common timestamp.
 
 use chinwag_proto::{ReplicaId, ServiceTypes, Timestamp};
 use chinwag_reflect::ValueDigest;
@@ -19,12 +23,12 @@ pub struct ValueReport {
 /// Why a replica gives no digest of its value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum NoDigest {
-    /// The request named no timestamp. The replica can now give a digest at any one that covers the reported
-    /// value timestamp.
+    /// The request named no timestamp, so the replica has captured its value. It can now compute a digest at
+    /// any timestamp that covers the reported value timestamp.
     Captured,
     /// The replica has computed another digest too recently.
     RateLimited,
-    /// The replica waits for its copy, or for the start of a restored cluster.
+    /// The replica waits for its snapshot, or for the start of a restored cluster.
     Starting,
     /// [`Service::comparable`](chinwag_proto::Service::comparable) returns `None`.
     OptedOut,
@@ -50,7 +54,8 @@ impl fmt::Display for NoDigest {
             Self::Failed(reason) => return write!(f, "the digest failed: {reason}"),
             Self::Behind => "the updates of the other replicas were not applied there in time",
             Self::NoCapture => {
-                "a restart, a copy, another comparison or too many updates have interrupted it. Try again"
+                "a restart, a snapshot transfer, another comparison or too many updates have \
+                 interrupted it. Try again"
             }
         })
     }
@@ -61,7 +66,7 @@ impl fmt::Display for NoDigest {
 pub enum AuditMessage {
     /// A [`Packet::ValueRequest`](super::Packet::ValueRequest) of a member, with its round and its timestamp.
     Request(u32, Option<Timestamp>),
-    /// The reply, after the round of the request.
+    /// The reply, with the round number of its request.
     Report(u32, ValueReport),
     /// The digests of the members that have the same types as the receiver, all at one timestamp.
     Outcome(Vec<(ReplicaId, ValueDigest)>),

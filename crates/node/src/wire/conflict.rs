@@ -11,18 +11,21 @@ pub enum Conflict {
     SecondProcess,
     /// The peer hears another process that has a copy of this replica's data directory.
     RefusedProcess,
-    /// The peer has given the numbers of some of its updates to other updates.
+    /// The peer has started from an old copy of its data directory, and has reused sequence numbers for
+    /// different updates.
     OldCopy,
-    /// The peer has other updates of a third replica, or other ordered updates, under the same numbers.
+    /// The peer and this replica hold different updates under the same sequence numbers. These are ordered
+    /// updates, or those of a third replica.
     OtherHistory,
     /// The peer belongs to another cluster with the same name.
     OtherCluster,
-    /// The peer serves a later timeline, although a majority of this one works.
+    /// The peer was restored from a backup, which began a new timeline, but a quorum of the original cluster
+    /// is still running.
     OtherTimeline,
 }
 
 impl Conflict {
-    /// A word for the labels of metrics.
+    /// Returns the label of this conflict in metrics.
     pub fn reason(self) -> &'static str {
         match self {
             Self::SecondProcess => "second_process",
@@ -34,7 +37,7 @@ impl Conflict {
         }
     }
 
-    /// The problem and its remedy, for the log and `chinwag doctor`.
+    /// Describes the problem and its remedy, for the log and `chinwag doctor`.
     pub fn explain(self, peer: MemberName) -> String {
         match self {
             Self::SecondProcess => format!(
@@ -58,8 +61,8 @@ impl Conflict {
                  and that no data directory is left from a deleted cluster"
             ),
             Self::OtherTimeline => format!(
-                "refuses {peer:?}, which was restored and serves another timeline, although a majority of \
-                 this one works. Stop the side that you give up, and replace its members"
+                "refuses {peer:?}, which was restored and serves another timeline, although a quorum of \
+                 this one works. Stop the side that you want to abandon, and replace its members"
             ),
         }
     }

@@ -1,25 +1,25 @@
-//! The two messages with which a process learns a cluster from the address of one replica.
+//! The request and the reply with which a process discovers a cluster from the address of one replica.
 //!
-//! The process knows neither the cluster nor its service yet. So these messages have only their kind in the
-//! place of a header, and no [`Codec`](super::Codec) reads them.
+//! The process does not know the cluster or its service yet. These messages therefore begin with only their
+//! kind instead of a full header, and need no [`Codec`](super::Codec).
 
 use super::payload::Kind;
-use chinwag_proto::{Group, ReplicaId, Timestamp, encoding::take_from_bytes};
+use chinwag_proto::{Configuration, ReplicaId, Timestamp, encoding::take_from_bytes};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// A cluster as one of its replicas sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Description {
-    /// The replica that answers, or [`ReplicaId::READER`].
+    /// The replica that answers, or [`ReplicaId::READ_REPLICA`].
     pub replica: ReplicaId,
-    /// The random identity of its cluster. `None` at a reader without data.
+    /// The random identity of its cluster. `None` at a read replica without data.
     pub cluster: Option<[u8; 8]>,
-    /// The text of a configuration file with the settings that all processes share.
+    /// The text of a config file with the settings that all processes share.
     pub settings: String,
-    /// The present members.
-    pub group: Group,
-    /// The members whose confirmation of this group the replica has not got.
+    /// The current cluster configuration.
+    pub configuration: Configuration,
+    /// The members that have not yet confirmed this configuration to the replica.
     pub unconfirmed: Vec<ReplicaId>,
     /// Whether the replica has stopped recording updates, because it leaves or has left.
     pub is_leaving: bool,
@@ -27,13 +27,14 @@ pub struct Description {
     pub replica_ts: Timestamp,
     /// The peers that have answered the replica in the last seconds.
     pub heard: Vec<ReplicaId>,
-    /// Whether an audit has found that a majority has another value.
+    /// Whether an audit has found that this replica's value differs from that of a majority.
     pub is_outvoted: bool,
-    /// The readers that have polled the replica in the last minute.
-    pub readers: Vec<SocketAddr>,
-    /// Whether the replica has no value until its copy arrives. A member cannot vote then.
+    /// The read replicas that have polled the replica in the last minute.
+    pub read_replicas: Vec<SocketAddr>,
+    /// Whether the replica is still waiting for a snapshot. Until it arrives, a member takes no part in
+    /// consensus.
     pub awaits_data: bool,
-    /// Whether the replica has found damage in its data, so that it can give no copy.
+    /// Whether the replica has found damage in its data, and therefore cannot provide a snapshot.
     pub is_damaged: bool,
 }
 
@@ -61,5 +62,5 @@ pub(crate) fn reply(description: &Description) -> Vec<u8> {
 pub fn read_reply(bytes: &[u8]) -> Option<Description> {
     let (Kind::Description, content) = take_from_bytes(bytes).ok()? else { return None };
     let (description, _) = take_from_bytes::<Description>(content).ok()?;
-    description.group.is_sound().then_some(description)
+    description.configuration.is_sound().then_some(description)
 }

@@ -1,10 +1,12 @@
-//! Encoding of messages. [`Codec::decode`] accepts only content that the protocol code can rely on.
+//! Encodes and decodes whole messages. [`Codec::decode`] also validates them, so that the protocol can rely
+//! on their content.
 //!
-//! A message is a [`Header`] in the encoding of `postcard`, followed by the payload of `outline.rs`.
+//! A message is a [`Header`] encoded with `postcard`, followed by a payload. `header.rs` explains the terms
+//! in the header, and `outline.rs` describes the payload.
 
 use crate::{
     protocol::{
-        ErasedAnswer, ErasedService, Gossip, LogRecord, Message, Replica, reason_to_decline,
+        DurableState, ErasedAnswer, ErasedService, Gossip, LogRecord, Message, reason_to_decline,
     },
     wire::{
         Codec, DecodeError, Direction, EncodeError, Flow, Header, InstanceId, MESSAGE_BYTES_MAX,
@@ -20,10 +22,10 @@ use chinwag_proto::{
     MemberEpoch, Refusal, ReplicaId, RequestId, Sender, Service, ServicePanic, ServiceTypes,
     Timestamp, encoding::DataError,
 };
-use chinwag_reflect::erased::Earlier;
+use chinwag_reflect::erased::EarlierVersion;
 
-/// The size of the records in one fragment of gossip at most, in bytes, unless a single record is longer. The
-/// receiver applies a backlog in such steps.
+/// Maximum size of the records in one fragment of gossip, in bytes, unless a single record is larger. The
+/// receiver applies a backlog one fragment at a time.
 const FRAGMENT_BYTES_MAX: usize = 64 << 10;
 
 /// Maximum size of a header, in bytes. The longest one has digests and a timestamp for all entries.
@@ -38,7 +40,8 @@ pub(crate) struct Unreadable {
 }
 
 impl Codec {
-    /// Encodes a message of the protocol. A reply takes the form that its client can read.
+    /// Encodes a protocol message. A reply is converted to the service version of its client. An answer that
+    /// cannot be encoded is replaced by a refusal.
     pub fn encode_message(
         &self,
         sender: Sender,
@@ -47,7 +50,7 @@ impl Codec {
         match message {
             Message::QueryReply { id, ts, answer } => {
                 // The service may shorten or migrate the answer.
-                let encode = || self.answer(sender, *id, ts, answer);
+                let encode = || self.encode_query_reply(sender, *id, ts, answer);
                 let reason = match ServicePanic::catch("shortened", id, encode) {
                     Ok(Ok(bytes)) => return Ok(bytes),
                     Ok(Err(_)) => Refusal::Encoding,
@@ -56,7 +59,7 @@ impl Codec {
                 self.encode_message(sender, &Message::Refused { id: *id, reason })
             }
             Message::UpdateReply { id, ts, decided: Some(op) }
-                if self.written() != self.service.version =>
+                if self.answer_version() != self.service.version =>
             {
                 let id = *id;
                 let ts = ts.clone();
@@ -87,8 +90,8 @@ impl Codec {
         encode_with(&header, &Packet::Message(reply.clone()))
     }
 
-    /// Encodes a packet for a peer, with the state of the flow if its kind has one, and with the digests that
-    /// accompany gossip.
+    /// Encodes a packet for a peer. `flow` is called only if this kind of packet carries flow control fields.
+    /// `digests` are the record digests that accompany gossip.
     pub fn encode_for_peer(
         &self,
         sender: ReplicaId,
@@ -99,12 +102,14 @@ impl Codec {
     ) -> Result<Vec<u8>, EncodeError> {
         let mut header = self.header(Sender::Replica(sender), payload::kind(packet));
         header.digests = digests;
+
         if header.identity.is_some() {
             header.receiver = Some(receiver);
         }
         if matches!(header.kind, Kind::Gossip | Kind::ToPeerWithFlow) {
             header.flow = Some(flow());
         }
+
         encode_with(&header, packet)
     }
 
@@ -112,11 +117,13 @@ impl Codec {
         let is_for_peer = kind.direction() == Direction::BetweenReplicas;
         let is_for_client = kind.direction() == Direction::ToClient;
 
-        // A peer must see that both have the same history.
+        // Peers get the cluster's random identity, so that they can detect another cluster with the same
+        // name.
         let own = if is_for_peer { self.secret.map(|secret| secret.identity) } else { None };
-        // A client would ask for the group, although its configuration has all members.
-        let is_hidden = self.is_group_unchanged && is_for_client;
-        let member = if is_hidden { MemberEpoch::default() } else { self.member_epoch };
+        // Hide the epoch from clients while the members are unchanged. A new epoch would make them fetch the
+        // configuration, although their config file already lists all members.
+        let hides_epoch = self.has_original_members && is_for_client;
+        let member = if hides_epoch { MemberEpoch::default() } else { self.member_epoch };
         let fingerprint = if is_for_client { 0 } else { self.types };
 
         Header {
@@ -139,23 +146,26 @@ impl Codec {
         }
     }
 
-    fn answer(
+    /// Encodes the reply to a query. An answer that is too large is shortened if the service can do so, and
+    /// is otherwise replaced by [`Packet::AnswerTooLarge`].
+    fn encode_query_reply(
         &self,
         sender: Sender,
         id: RequestId,
         ts: &Timestamp,
         answer: &ErasedAnswer,
     ) -> Result<Vec<u8>, EncodeError> {
-        let mut whole = self.encode_answer(sender, id, ts, answer)?;
-        if whole.len() > self.answer_bytes_max()
+        let mut encoded = self.encode_answer(sender, id, ts, answer)?;
+        if encoded.len() > self.answer_bytes_max()
             && let Some(short) = ErasedService::shortened(answer)
         {
-            whole = self.encode_answer(sender, id, ts, &short)?;
+            encoded = self.encode_answer(sender, id, ts, &short)?;
         }
-        if whole.len() <= self.answer_bytes_max() {
-            return Ok(whole);
+
+        if encoded.len() <= self.answer_bytes_max() {
+            return Ok(encoded);
         }
-        let bytes = whole.len() as u64;
+        let bytes = encoded.len() as u64;
         self.encode(sender, &Packet::AnswerTooLarge { id, bytes })
     }
 
@@ -166,9 +176,11 @@ impl Codec {
         ts: &Timestamp,
         answer: &ErasedAnswer,
     ) -> Result<Vec<u8>, EncodeError> {
-        let earlier = Earlier::find(self.service, self.written());
-        // The client must know if the answer has a compatible version, because it then skips new fields.
-        let version = earlier.as_ref().map_or(self.written(), |earlier| earlier.table().version);
+        let earlier = EarlierVersion::find(self.service, self.answer_version());
+        // The header names the version that is actually written. If that is a later, compatible one, the
+        // client knows that it must skip new fields.
+        let version =
+            earlier.as_ref().map_or(self.answer_version(), |earlier| earlier.table().version);
         let mut header = self.header(sender, Kind::ToClient);
         header.types.version = version;
 
@@ -188,9 +200,9 @@ impl Codec {
     /// Cuts gossip into fragments, each of which is a message of its own.
     pub(crate) fn fragments(&self, gossip: Gossip) -> Vec<Gossip> {
         // Each record counts with at least this size, so that at most `records_max` fit into a fragment.
-        let least = FRAGMENT_BYTES_MAX / self.records_max.saturating_add(1) + 1;
+        let record_bytes_min = FRAGMENT_BYTES_MAX / self.records_max.saturating_add(1) + 1;
         // A record that cannot be encoded has no size, and is refused when it is written.
-        let size = |record: &LogRecord| record_bytes(record).unwrap_or(0).max(least);
+        let size = |record: &LogRecord| record_bytes(record).unwrap_or(0).max(record_bytes_min);
         gossip.fragments(FRAGMENT_BYTES_MAX, size)
     }
 
@@ -234,36 +246,36 @@ impl Codec {
             return Err(DecodeError::Types { theirs, ours });
         }
 
-        reader.of_types(theirs, is_changed);
-        reader.with_order(true);
+        reader.set_types(theirs, is_changed);
+        reader.set_ordered(true);
         if is_request {
             reader.limit_nesting();
         }
         Ok((header, reader))
     }
 
-    /// Returns whether a request names the random identity of a cluster whose secret this codec does not
-    /// have.
+    /// Returns whether a header carries a random cluster identity other than ours. If this codec has no
+    /// secret yet, every identity counts as foreign.
     pub(crate) fn names_other_cluster(&self, request: &Header) -> bool {
         let is_other = |identity| self.secret.is_none_or(|own| own.identity != identity);
         request.identity.is_some_and(is_other)
     }
 
-    /// Returns whether the dependencies `prev` of a request are lost at this replica. A request that
-    /// names no cluster names no timeline either.
+    /// Returns whether a request's dependencies `prev` include updates that the cluster has lost. The
+    /// request's timeline is meaningful only if it also carries a cluster identity.
     pub(crate) fn depends_on_lost(
         &self,
         request: &Header,
         prev: &Timestamp,
-        replica: &Replica,
+        replica: &DurableState,
     ) -> bool {
         let Header { identity, timeline, .. } = *request;
         replica.has_lost(prev) || identity.is_some() && !replica.keeps(timeline, prev)
     }
 
-    /// Returns whether a replica with a group record has sent this message in the cluster and the timeline of
-    /// this codec. A new data directory has no history yet, and believes any cluster.
-    pub(crate) fn is_of_same_history(&self, message: &Header) -> bool {
+    /// Returns whether a message comes from the same cluster and timeline as this codec. A replica with a new
+    /// data directory has no secret yet, and accepts any cluster identity.
+    pub(crate) fn has_same_history(&self, message: &Header) -> bool {
         let Header { identity, timeline, .. } = *message;
         timeline == self.timeline && self.secret.is_none_or(|own| Some(own.identity) == identity)
     }

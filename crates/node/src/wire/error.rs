@@ -2,15 +2,15 @@
 
 use chinwag_proto::{ServicePanic, ServiceTypes, encoding::DataError};
 
-/// Why received bytes are invalid. They changed nothing.
+/// The reason why received bytes were rejected. Rejected bytes have no effect on the replica's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
 #[error("{}", self.reason())]
 pub enum DecodeError {
-    /// Longer than any message of this kind may be.
+    /// The message exceeds the size limit for its kind.
     TooLong,
     /// The bytes end within a field of fixed size.
     TooShort,
-    /// The message belongs to a cluster with another name, service or size.
+    /// The message belongs to a cluster with another name or service.
     Cluster,
     /// The message has data of another version of the service, which this version cannot read.
     ServiceVersion,
@@ -33,11 +33,11 @@ pub enum DecodeError {
     Trailing,
     /// A count or number beyond [`COUNT_MAX`](super::COUNT_MAX).
     Count,
-    /// A record that no replica can have made.
+    /// A record, proposal or configuration is one that no correct replica could have produced.
     Record,
-    /// Records that do not ascend.
+    /// The records are not in strictly ascending order.
     Order,
-    /// A timestamp table that does not have one row for each replica.
+    /// A timestamp table has the wrong size, or a row that is ahead of its sender's timestamp.
     Table,
     /// An update that acknowledges itself or later requests.
     Acknowledged,
@@ -92,10 +92,11 @@ pub enum StateError {
     Unreadable {
         /// The unreadable part.
         what: &'static str,
-        /// The place and the problem.
+        /// Where decoding failed, and why.
         reason: String,
     },
-    /// The program declares a version as compatible, but its types have not only grown.
+    /// The program declares the stored version as compatible, but its types have changed by more than
+    /// additions.
     #[error(
         "the data were written by {service} {version}, which `Service::COMPATIBLE_SINCE` includes, but \
          {change}. Correct the type, or write a migration"
@@ -105,7 +106,7 @@ pub enum StateError {
         service: &'static str,
         /// The version of the data.
         version: u32,
-        /// The first change that is no addition.
+        /// The first change that is not a pure addition.
         change: String,
     },
     /// The program has other types for a version of the service than the stored data.

@@ -3,12 +3,15 @@
 //!
 //! `postcard` encodes each value, except for the data of the service: see [`chinwag_proto::encoding`].
 //!
-//! Redundant data is left out: the zeros at the end of a timestamp, and the timestamp of a record, which
-//! follows from its dependencies and number.
+//! Redundant data is left out: the trailing zeros of a timestamp, and the timestamp of a record, which
+//! follows from its dependencies and its sequence number.
+//!
+//! Besides one entry for each member, a timestamp counts the *ordered* updates, which go through consensus.
+//! Many clusters have none, so a format can omit this count too: see [`Writer::with_order`].
 
 pub(crate) use crate::wire::{DecodeError, EncodeError};
 use crate::{
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, LogRecord, ServiceTable, Update},
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, LogRecord, ServiceVTable, Update},
     wire::Schema,
 };
 use chinwag_proto::{
@@ -16,7 +19,7 @@ use chinwag_proto::{
     Timestamp,
     encoding::{Append, DataError, Origin, take_from_bytes},
 };
-use chinwag_reflect::erased::{Earlier, Erased, Part};
+use chinwag_reflect::erased::{EarlierVersion, Erased, Part};
 use serde::{Serialize, de::DeserializeOwned};
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -28,24 +31,24 @@ pub const COUNT_MAX: u64 = 1 << 62;
 /// The initial capacity of a writer. Most messages are shorter, and so need no reallocation.
 const WRITER_BYTES: usize = 256;
 
-/// Encodes a sequence of values.
+/// Encodes a sequence of values. Errors are deferred until [`Writer::finish`], so that calls can be chained.
 pub(crate) struct Writer {
     bytes: Vec<u8>,
     failed: Option<DataError>,
     /// Whether each timestamp is written with the number of ordered updates.
     ordered: bool,
-    /// Whether a number of ordered updates was left out that is not zero.
-    left_out: bool,
+    /// Whether a nonzero count of ordered updates was omitted, so that the data must be written again.
+    has_omitted_order: bool,
 }
 
 impl Default for Writer {
     fn default() -> Self {
         let bytes = Vec::with_capacity(WRITER_BYTES);
-        Self { bytes, failed: None, ordered: false, left_out: false }
+        Self { bytes, failed: None, ordered: false, has_omitted_order: false }
     }
 }
 
-/// Returns the size of an encoded number. Each byte holds seven bits.
+/// Returns the size of a number as a varint, in which each byte holds seven bits.
 #[inline]
 fn number_bytes(number: impl Into<u128>) -> usize {
     (number.into() | 1).ilog2() as usize / 7 + 1
@@ -55,22 +58,26 @@ fn number_bytes(number: impl Into<u128>) -> usize {
 pub(super) fn written_entries(ts: &Timestamp) -> usize {
     ts.counts()
         .enumerate()
-        .fold(0, |length, (place, count)| if count > 0 { place + 1 } else { length })
+        .fold(0, |length, (index, count)| if count > 0 { index + 1 } else { length })
 }
 
 /// Returns the size of an encoded record, in bytes, if none of its fields is left out.
 pub(crate) fn record_bytes(record: &LogRecord) -> Result<usize, EncodeError> {
     let RecordKey { origin, seq } = record.key();
     let Update { id, period, time_ms, acknowledged, prev, op } = &record.update;
+
     let head = number_bytes(origin.0) + number_bytes(seq) + number_bytes(id.client.0);
-    let serial = |of: &Serial| number_bytes(of.incarnation) + number_bytes(of.number);
+    let serial = |serial: &Serial| number_bytes(serial.incarnation) + number_bytes(serial.number);
+
     let ordered = Some(prev.ordered()).filter(|count| *count > 0);
     let counts = prev.counts().take(written_entries(prev)).chain(ordered);
     let counts = 1 + counts.map(number_bytes).sum::<usize>();
+
     let op = op.size().map_err(EncodeError::Service)?;
     let numbers = number_bytes(*period) + number_bytes(*time_ms);
     let order =
         usize::from(prev.ordered() == 0) + number_bytes(record.ts.ordered() - prev.ordered());
+
     Ok(head + serial(&id.serial) + serial(acknowledged) + numbers + counts + op + order)
 }
 
@@ -100,12 +107,12 @@ impl Writer {
         self
     }
 
-    /// Writes data with timestamps. Calls the function again with `true` if any timestamp counts ordered
-    /// updates. Most clusters have none, and then need no byte for them.
+    /// Calls `write` with `false`, to encode timestamps without their count of ordered updates. If that turns
+    /// out to lose information, discards the output and calls `write` again with `true`.
     pub fn with_order(&mut self, write: impl Fn(&mut Self, bool)) -> &mut Self {
         let start = self.bytes.len();
         write(self, false);
-        if std::mem::take(&mut self.left_out) {
+        if std::mem::take(&mut self.has_omitted_order) {
             self.bytes.truncate(start);
             self.ordered = true;
             write(self, true);
@@ -127,7 +134,7 @@ impl Writer {
     /// Notes whether ordered updates occur. If they occur and were left out, `with_order` writes everything
     /// again.
     pub fn needs_order(&mut self, occur: bool) -> &mut Self {
-        self.left_out |= occur && !self.ordered;
+        self.has_omitted_order |= occur && !self.ordered;
         self
     }
 
@@ -144,13 +151,15 @@ impl Writer {
     pub fn record(&mut self, record: &LogRecord) -> &mut Self {
         let RecordKey { origin, seq } = record.key();
         let Update { id, period, time_ms, acknowledged, prev, op } = &record.update;
+
         self.needs_order(origin == ReplicaId::SEQUENCER);
         self.put(&origin.0).put(&seq).put(&id.client.0).serial(id.serial).serial(*acknowledged);
         self.put(period).put(time_ms).timestamp(prev).data(op).barrier(record)
     }
 
-    /// Writes how many ordered updates a causal record waits for beyond its dependencies, or whether an
-    /// ordered record is void.
+    /// Writes the last field of a record. For a causal record, this is its *barrier*: how many ordered
+    /// updates it must wait for beyond its client's dependencies. For an ordered record, it is whether the
+    /// record is *void*, which means that it takes a position but is not applied.
     pub fn barrier(&mut self, record: &LogRecord) -> &mut Self {
         let beyond = record.ts.ordered() - record.update.prev.ordered();
         match (record.origin, self.ordered) {
@@ -161,8 +170,14 @@ impl Writer {
     }
 
     pub fn finish(self) -> Result<Vec<u8>, EncodeError> {
-        assert!(!self.left_out, "a number of ordered updates was left out: use `with_order`");
-        self.failed.map_or(Ok(self.bytes), |error| Err(EncodeError::Service(error)))
+        assert!(
+            !self.has_omitted_order,
+            "a number of ordered updates was left out: use `with_order`"
+        );
+        match self.failed {
+            None => Ok(self.bytes),
+            Some(error) => Err(EncodeError::Service(error)),
+        }
     }
 }
 
@@ -170,10 +185,10 @@ impl Writer {
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     membership: Membership,
-    service: &'static ServiceTable,
-    /// The types that the bytes have; the service's own, if not given.
+    service: &'static ServiceVTable,
+    /// The service types with which the bytes were written, or `None` for this program's own.
     types: Option<ServiceTypes>,
-    /// Whether the types have the version of the service, but another schema.
+    /// Whether the sender has the same service version as this program, but a different schema.
     is_changed: bool,
     /// Whether each timestamp has the number of ordered updates.
     ordered: bool,
@@ -183,7 +198,7 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(rest: &'a [u8], membership: Membership, service: &'static ServiceTable) -> Self {
+    pub fn new(rest: &'a [u8], membership: Membership, service: &'static ServiceVTable) -> Self {
         Self {
             rest,
             service,
@@ -207,8 +222,8 @@ impl<'a> Reader<'a> {
         self.problem
     }
 
-    /// From here on, each timestamp has the number of ordered updates, or none has.
-    pub fn with_order(&mut self, ordered: bool) {
+    /// Sets whether the following timestamps include their count of ordered updates.
+    pub fn set_ordered(&mut self, ordered: bool) {
         self.ordered = ordered;
     }
 
@@ -217,8 +232,9 @@ impl<'a> Reader<'a> {
         self.ordered
     }
 
-    /// From here on, the data have these types. If they are changed, operations and queries are not readable.
-    pub fn of_types(&mut self, types: ServiceTypes, is_changed: bool) {
+    /// Sets the service types with which the following data were written. `is_changed` means that they have
+    /// our version but a different schema, in which case operations and queries are rejected.
+    pub fn set_types(&mut self, types: ServiceTypes, is_changed: bool) {
         self.types = Some(types);
         self.is_changed = is_changed;
     }
@@ -228,15 +244,16 @@ impl<'a> Reader<'a> {
         self.types.unwrap_or(ServiceTypes { version: self.service.version, fingerprint: 0 })
     }
 
-    /// The version of the service that wrote the bytes, if it is another one.
-    fn earlier(&self) -> Result<Option<Earlier>, DecodeError> {
+    /// Returns the decoder for the earlier service version that wrote the bytes, or `None` if they have our
+    /// own version. Fails if this program cannot read that version.
+    fn earlier(&self) -> Result<Option<EarlierVersion>, DecodeError> {
         match self.types().version {
             _ if self.is_changed => Err(DecodeError::ServiceVersion),
             version if version == self.service.version => Ok(None),
-            version => Earlier::find(self.service, version)
+            version => EarlierVersion::find(self.service, version)
                 .filter(|earlier| {
                     // The program does not know the fingerprints of compatible versions.
-                    let known = Schema::of_table(earlier.table()).types();
+                    let known = Schema::from_vtable(earlier.table()).types();
                     known.version != version || known.fits(self.types())
                 })
                 .map(Some)
@@ -244,7 +261,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads an operation, also of an earlier version of the service.
+    /// Reads an operation, and migrates it if an earlier version of the service wrote it.
     pub fn op(&mut self) -> Result<ErasedOp, DecodeError> {
         match self.earlier()? {
             None => self.own_data(),
@@ -252,7 +269,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a query, also of an earlier version of the service.
+    /// Reads a query, and migrates it if an earlier version of the service wrote it.
     pub fn query(&mut self) -> Result<ErasedQuery, DecodeError> {
         match self.earlier()? {
             None => self.own_data(),
@@ -284,11 +301,12 @@ impl<'a> Reader<'a> {
         bytes_max: usize,
     ) -> Result<T, DecodeError> {
         let allowed = self.rest.get(..bytes_max).unwrap_or(self.rest);
-        let is_cut = allowed.len() < self.rest.len();
+        let is_truncated = allowed.len() < self.rest.len();
         let (value, unused) = take_from_bytes(allowed).map_err(|error| match error {
-            postcard::Error::DeserializeUnexpectedEnd if is_cut => DecodeError::TooLong,
+            postcard::Error::DeserializeUnexpectedEnd if is_truncated => DecodeError::TooLong,
             _ => DecodeError::Malformed,
         })?;
+
         self.rest = &self.rest[allowed.len() - unused.len()..];
         Ok(value)
     }
@@ -325,10 +343,12 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
+    /// Checks that all input has been consumed.
     pub fn end(&self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing) }
     }
 
+    /// Reads a number, and checks that it is at most [`COUNT_MAX`].
     pub fn count(&mut self) -> Result<u64, DecodeError> {
         let count = self.take()?;
         if count <= COUNT_MAX { Ok(count) } else { Err(DecodeError::Count) }
@@ -339,14 +359,18 @@ impl<'a> Reader<'a> {
         if entries > MEMBERS_MAX {
             return Err(DecodeError::Count);
         }
+
         let mut ts = Timestamp::zero(entries.max(self.membership.replicas).into());
         for origin in 0..entries {
             ts.set(ReplicaId(origin), self.count()?);
         }
-        // Otherwise one client could make all timestamps of the cluster longer.
+
+        // Reject trailing zeros, because with them one client could make all timestamps of the cluster
+        // longer.
         if written_entries(&ts) != usize::from(entries) {
             return Err(DecodeError::Malformed);
         }
+
         if self.ordered {
             ts.set(ReplicaId::SEQUENCER, self.count()?);
         }
@@ -365,15 +389,17 @@ impl<'a> Reader<'a> {
         if acknowledged > id.serial {
             return Err(DecodeError::Acknowledged);
         }
+
         let period = self.take()?;
         let time_ms = self.take()?;
         let prev = self.timestamp()?;
         let update = Update { id, period, time_ms, acknowledged, prev, op: self.op()? };
-        self.made(origin, seq, update)
+        self.finish_record(origin, seq, update)
     }
 
-    /// Rebuilds the record that a replica made of an update. Fails if no replica can have made it.
-    pub fn made(
+    /// Reads the last field of a record, which [`Writer::barrier`] wrote, and reconstructs the record's
+    /// timestamp. Fails if no correct replica could have produced the record.
+    pub fn finish_record(
         &mut self,
         origin: ReplicaId,
         seq: u64,
@@ -384,11 +410,13 @@ impl<'a> Reader<'a> {
         if !is_known || seq <= update.prev.get(origin) {
             return Err(DecodeError::Record);
         }
+
         let mut ts = update.prev.with(origin, seq);
         if self.ordered && origin != ReplicaId::SEQUENCER {
             let ordered = ts.ordered().checked_add(self.count()?).filter(|sum| *sum <= COUNT_MAX);
             ts.set(ReplicaId::SEQUENCER, ordered.ok_or(DecodeError::Count)?);
         }
+
         let is_void = origin == ReplicaId::SEQUENCER && self.take()?;
         Ok(LogRecord { origin, ts, update, is_void })
     }
@@ -398,7 +426,8 @@ impl<'a> Reader<'a> {
         self.ascending(|reader, _| reader.record())
     }
 
-    /// Reads ascending records, each with a function that gets the previous one.
+    /// Reads a list of records, and checks that they ascend. `read` decodes one record, given the previous
+    /// one.
     pub fn ascending(
         &mut self,
         read: impl Fn(&mut Self, Option<&LogRecord>) -> Result<LogRecord, DecodeError>,

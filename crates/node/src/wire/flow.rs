@@ -4,11 +4,11 @@
 use chinwag_proto::{ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The state of one end, which accompanies its gossip, its pulls and its replies to heartbeats.
+/// The flow control fields that a replica attaches to its gossip, its pulls and its heartbeat replies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
-    /// Counts the messages of gossip to the receiver since the sender's start, from 1. Zero in other
-    /// messages.
+    /// The sequence number of this gossip message. It counts from 1 for each receiver, and restarts with the
+    /// sender's process. It is zero in messages other than gossip.
     pub number: u64,
     /// The number of the last gossip that has arrived from the receiver, whether it was accepted or not.
     pub seen: u64,
@@ -18,7 +18,8 @@ pub struct Flow {
     pub wanted: Origins,
 }
 
-/// A set of origins: members, and the sequencer.
+/// A bit set of record origins. An origin is a member, or the sequencer, which is the virtual origin of
+/// ordered records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origins(u32);
 
@@ -35,7 +36,8 @@ impl FromIterator<ReplicaId> for Origins {
     }
 }
 
-/// A reader has a higher number, but is no origin.
+/// Returns the bit for an origin. The id of a read replica is out of range and yields no bit, which is right
+/// because it never creates records.
 fn bit(origin: ReplicaId) -> u32 {
     if origin == ReplicaId::SEQUENCER { 1 } else { 2_u32.unbounded_shl(origin.0.into()) }
 }

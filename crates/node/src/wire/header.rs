@@ -1,5 +1,10 @@
-//! The header of a message. With it, the receiver checks that the timestamps in the payload count the same
-//! updates as its own, and controls the flow of gossip. The protocol sees only the sender.
+//! The header of a message. The receiver uses it to check that the timestamps in the payload refer to the
+//! same history as its own, and for flow control. The protocol sees only the sender.
+//!
+//! The header carries several counters. The *timeline* changes with each restore from a backup, and the
+//! *epoch* with each cluster configuration. A member's *generation* counts the earlier owners of its
+//! timestamp entry. A *period* is a span of time that each update names, so that replicas can forget the
+//! request identifiers of old periods.
 
 use super::{ClusterId, Flow, payload::Kind};
 use chinwag_proto::{
@@ -12,8 +17,8 @@ use serde::{Deserialize, Serialize};
 pub struct Header {
     /// The kind comes first, so that the transport can read it alone.
     pub kind: Kind,
-    /// Whether this copy of an update asks for a [`Check`](chinwag_proto::Check). It comes second, for
-    /// [`Header::set_checked`].
+    /// Whether the update is a checked write, which the replica refuses if it would miss a value. This must
+    /// be the second byte, because [`Header::set_checked`] patches it in place.
     pub is_checked: bool,
     /// The hash of the names of the cluster and of its service.
     pub cluster: ClusterId,
@@ -26,21 +31,22 @@ pub struct Header {
     /// In a request: the random identity of the cluster whose updates the session has seen. Between
     /// replicas: that of the sender's cluster.
     pub identity: Option<[u8; 8]>,
-    /// With the `identity` of a replica: the peer for which the message is meant, if it is for one.
+    /// Between replicas: the peer to which the message is addressed, if any. It is set only together with
+    /// `identity`.
     pub receiver: Option<ReplicaId>,
     /// In a reply: the secret of the replica's cluster.
     pub secret: Option<ClusterSecret>,
-    /// The timeline in which the timestamps of the sender count.
+    /// The timeline to which the sender's timestamps belong.
     pub timeline: Timeline,
-    /// From a replica: the epoch of its group, by which a client sees that the members have changed.
+    /// From a replica: the epoch of its configuration, by which a client sees that the members have changed.
     pub epoch: u64,
     /// From a member: the number of earlier members with its entry.
     pub generation: u32,
-    /// From a replica: the period around which it records updates.
+    /// From a replica: its current period. It accepts only updates whose period is close to this one.
     pub period: Period,
     /// In gossip: digests of the sender's records. `src/digests.rs` selects the records.
     pub digests: Vec<u64>,
-    /// Between replicas: the state of the flow of records.
+    /// Between replicas: the flow control fields.
     pub flow: Option<Flow>,
     /// In the reply to a causal update, and after a failed check: the value timestamp of the replica.
     pub value_ts: Option<Timestamp>,
@@ -60,10 +66,12 @@ impl Header {
     }
 }
 
-/// The sender of a message between replicas. Zeros: the replica has no data directory, as in simulations.
+/// Identifies the data directory and the process that sent a message between replicas. Both fields are zero
+/// if the replica has no data directory, as in simulations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InstanceId {
-    /// A random number of the data directory, drawn when it was made. A copy has the same.
+    /// A random number drawn when the data directory was created. A copy of the directory has the same
+    /// number.
     pub directory: u32,
     /// A random number of the process. The chance that two processes have the same one is 1 in 65,536.
     pub process: u16,

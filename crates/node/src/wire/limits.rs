@@ -15,14 +15,15 @@ pub const VALUE_BYTES_RANGE: RangeInclusive<usize> = 16 << 10..=8 << 20;
 pub const MESSAGE_BYTES_MAX: usize =
     ANSWER_VALUES * (*VALUE_BYTES_RANGE.end() + REQUEST_BYTES_EXTRA);
 
-/// Room in a request beside its value: for a key, the timestamp and the headers.
+/// The bytes that a request may use in addition to its value, for a key, the timestamp and the headers.
 const REQUEST_BYTES_EXTRA: usize = 4 << 10;
 
-/// An answer holds this number of the largest values, so that a key with concurrent values stays readable.
+/// How many values of the maximum size fit into an answer, so that a key with concurrent values stays
+/// readable.
 const ANSWER_VALUES: usize = 4;
 
-/// No request needs more bytes beside its operation or query, even with the longest timestamp and numbers. So
-/// a session knows the limit before it knows these.
+/// An upper bound on the size of a request without its operation or query, in bytes. It lets a session check
+/// the size limit before it knows the request's timestamp and identifier.
 const REQUEST_OVERHEAD_MAX: usize = 384;
 
 /// Returns the maximum size of an encoded update or query for values of this size, both in bytes.
@@ -31,7 +32,7 @@ pub(crate) fn request_bytes_max(value_bytes_max: usize) -> usize {
 }
 
 impl Codec {
-    /// Sets the size of the largest value, in bytes: the nearest one in [`VALUE_BYTES_RANGE`].
+    /// Sets the maximum size of a value, in bytes, clamped to [`VALUE_BYTES_RANGE`].
     pub fn with_value_bytes_max(self, bytes: usize) -> Self {
         let value_bytes_max = bytes.clamp(*VALUE_BYTES_RANGE.start(), *VALUE_BYTES_RANGE.end());
         Self { value_bytes_max, ..self }

@@ -14,7 +14,7 @@ pub const LOST_PEERS_MAX: u16 = 8;
 pub enum LinkError {
     /// Nothing arrives from the peer.
     Silent,
-    /// The name of the peer has no address.
+    /// The peer's host name does not resolve to an address.
     NoAddress,
     /// The system cannot send to the address of the peer.
     Unreachable,
@@ -53,8 +53,9 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// Returns the reason for lost contact that follows from a message with invalid content.
-    pub(crate) fn of_decoding(error: DecodeError) -> Option<Self> {
+    /// Returns the link error that a decoding error reveals, or `None` if it does not indicate a mismatch
+    /// between the two replicas.
+    pub(crate) fn from_decode_error(error: DecodeError) -> Option<Self> {
         match error {
             DecodeError::Cluster => Some(Self::OtherCluster),
             DecodeError::ServiceVersion => Some(Self::NewerService),
@@ -79,8 +80,8 @@ impl fmt::Display for LinkError {
             Self::OtherAddress(address) => {
                 return write!(
                     f,
-                    "its messages come from {address}, but it does not answer at its address in the group. \
-                     Start it with --advertise and the right address"
+                    "its messages come from {address}, but it does not answer at its address in the cluster \
+                     configuration. Start it with --advertise and the right address"
                 );
             }
             Self::OtherTypes { theirs, ours } => {
@@ -99,10 +100,11 @@ impl fmt::Display for LinkError {
                  rotation. Issue the keys of both from one key ring, and send SIGHUP to both"
             }
             Self::WithoutKeys => {
-                "it has no keys, but this replica has. Give each a key from one key ring by `key_file`"
+                "it has no keys, but this replica has. Give each a key from one key ring, and set `key_file`"
             }
             Self::WithKeys => {
-                "it has keys, but this replica has none. Give each a key from one key ring by `key_file`"
+                "it has keys, but this replica has none. Give each a key from one key ring, and set \
+                 `key_file`"
             }
             Self::Stalled => {
                 "it answers, but gossip makes no progress. Check that the path to it carries UDP packets of \
@@ -129,12 +131,12 @@ impl fmt::Display for LinkError {
     }
 }
 
-/// A peer without contact.
+/// A peer with which this replica has lost contact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LostPeer {
     /// The peer.
     pub peer: ReplicaId,
-    /// The number of earlier members with its entry, which completes its name.
+    /// How many earlier members had the same replica id. It is part of the peer's displayed name.
     pub generation: u32,
     /// Seconds since its last answer, or since the start of this replica if it has never answered.
     pub seconds: u32,

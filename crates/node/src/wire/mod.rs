@@ -1,4 +1,7 @@
-//! Encoding of the messages on the network. `net` carries them.
+//! The wire format: how messages, session tokens and watch cursors are encoded and validated. Sending the
+//! bytes is left to the transport.
+//!
+//! Start with [`Packet`], which lists all messages, and [`Codec`], which encodes and decodes them.
 
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -35,7 +38,7 @@ mod tests;
 mod token;
 pub(crate) mod validate;
 
-pub use changes::{GroupReply, GroupRequest, NameProbe, group_bytes_max};
+pub use changes::{ConfigurationReply, ConfigurationRequest, NameProbe, configuration_bytes_max};
 pub use chinwag_proto::ServiceTypes;
 pub use chunks::{
     CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT,
@@ -58,8 +61,8 @@ pub use notification::{
 };
 pub use packet::{ClockReading, Direction, LAGS_MAX, Losses, Packet, PeerReport};
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
-pub use position::Position;
-pub use readers::{Pace, ReaderAnswer, ReaderPoll};
+pub use position::WatchCursor;
+pub use readers::{Pace, ReadReplicaAnswer, ReadReplicaPoll};
 pub use relay::{Relay, Requester};
 pub use schema::Schema;
 pub use status::{DATA_PROBLEM_BYTES_MAX, Divergence, PanicReport, PeerLink, Readiness, Status};

@@ -1,18 +1,21 @@
-//! Turns the entries in timestamps and messages into the names that operators see.
+//! Turns replica ids into the member names that operators see.
+//!
+//! A replica id is an *entry* of the vector timestamps, and a new member can reuse the entry of a removed
+//! one. A name therefore also includes the *generation*, which counts the earlier owners of the entry.
 
-use chinwag_proto::{Group, MEMBERS_MAX, MemberName, ReplicaId};
+use chinwag_proto::{Configuration, MEMBERS_MAX, MemberName, ReplicaId};
 
-/// The name of the present or last member of each entry. The default has the first members.
+/// The name of the current or most recent owner of each entry. By default, all generations are zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Names {
     generations: [u32; MEMBERS_MAX as usize],
 }
 
 impl Names {
-    /// Returns the names in a group record.
-    pub fn of(group: &Group) -> Self {
-        group
-            .places()
+    /// Returns the names in a configuration.
+    pub fn from_configuration(configuration: &Configuration) -> Self {
+        configuration
+            .entries_by_id()
             .map(|(id, member)| MemberName { id, generation: member.generation })
             .collect()
     }

@@ -1,15 +1,15 @@
-//! Subscriptions to the answer of a query: positions, notifications, and subscribers inside the process of a
-//! replica. `host/subscriptions/mod.rs` decides what a subscriber gets.
+//! The types that a subscriber to a query sees: where its subscription starts, its notifications, and its
+//! errors. `host/subscriptions/mod.rs` decides what a subscriber gets.
 
 use crate::{
     protocol::ErasedService,
-    wire::{POLL_QUERY_BYTES_MAX, Position, SessionError, SessionToken},
+    wire::{POLL_QUERY_BYTES_MAX, SessionError, SessionToken, WatchCursor},
 };
 use chinwag_proto::{RequestId, Service, encoding::DataError};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// A subscriber is told its new position after at least this number of updates that do not concern it.
+/// A subscriber is told its new cursor after at least this number of updates that do not concern it.
 pub(crate) const PROGRESS_INTERVAL_MIN: u64 = 1_000;
 
 /// Where a subscription begins.
@@ -20,8 +20,8 @@ pub enum Since {
     Now,
     /// Start with an answer that reflects everything that this session has seen, and then every later change.
     Session(SessionToken),
-    /// After the notification with this position, which can be from another replica.
-    Position(Position),
+    /// Resume after the notification with this cursor, which may have come from another replica.
+    Position(WatchCursor),
 }
 
 /// A message to a subscriber.
@@ -39,8 +39,8 @@ pub struct Notification<S: Service = ErasedService> {
     /// The answer now. It reflects all updates that were reported so far. `None` only for
     /// [`NotificationKind::Progress`], [`NotificationKind::Isolated`] and [`NotificationKind::Connected`].
     pub answer: Option<S::Answer>,
-    /// The position from which to resume after this notification, at any replica: see [`Since::Position`].
-    pub position: Position,
+    /// The cursor from which to resume after this notification, at any replica: see [`Since::Position`].
+    pub position: WatchCursor,
 }
 
 /// The reason for a notification.
@@ -51,16 +51,16 @@ pub enum NotificationKind {
     Started,
     /// Updates were applied.
     Changed,
-    /// The replica does not have all updates since the given position any more. This is the current
-    /// answer. Later changes follow. Also if the updates are too long for one message.
+    /// The updates since the given cursor are no longer available, or do not fit into one message. The
+    /// notification has the current answer instead, and later changes follow.
     TooOld,
-    /// Nothing concerned the query for a long time. Only the position is new, so that it does not become
-    /// too old. Also the first reply after an error, if nothing has changed.
+    /// The answer is unchanged, and only the cursor advances, so that it stays recent enough to resume from.
+    /// This is sent after a long time without relevant updates, and after an error if nothing has changed.
     Progress,
-    /// The replica has lost contact with a majority of the members, so the last answer can be out of date.
-    /// The subscription continues, and gets the missing updates when the contact returns.
+    /// The replica has lost contact with a quorum, so the last answer can be out of date. The subscription
+    /// continues, and gets the missing updates when the contact returns.
     Isolated,
-    /// After [`NotificationKind::Isolated`], a replica with contact to a majority serves the subscription.
+    /// After [`NotificationKind::Isolated`], a replica with contact to a quorum serves the subscription.
     Connected,
 }
 
@@ -80,8 +80,8 @@ impl Notification {
         }
     }
 
-    /// Returns the notification that the replica of a subscriber at this position is isolated, or no longer.
-    pub(crate) fn of_contact(is_isolated: bool, position: Position) -> Self {
+    /// Returns the notification that the replica has lost or regained contact with a quorum.
+    pub(crate) fn contact_changed(is_isolated: bool, position: WatchCursor) -> Self {
         let kind =
             if is_isolated { NotificationKind::Isolated } else { NotificationKind::Connected };
         Self { kind, updates: Vec::new(), answer: None, position }
@@ -104,7 +104,7 @@ pub const SUBSCRIBERS_MAX: usize = 20_000;
 /// The reason why a subscription did not begin.
 #[derive(Debug, thiserror::Error)]
 pub enum SubscribeError {
-    /// The token or position cannot be used in this cluster.
+    /// The token or cursor cannot be used in this cluster.
     #[error(transparent)]
     Token(SessionError),
     /// The replica has 20,000 subscribers already.

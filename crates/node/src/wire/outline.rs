@@ -1,15 +1,18 @@
-//! Separates a packet into its outline, which has the derived encoding, and its attachments. `payload.rs`
-//! checks the sender of the packet.
+//! Splits a packet into an *outline*, which is independent of the service, and the *attachments* that follow
+//! it. `payload.rs` checks the sender of the packet.
 //!
-//! The *attachments* are operations, queries, answers and lists of records, and follow the outline. They are
-//! not derived, because a service has its own encoding and migrations, and because records are compact. The
-//! receiver can read the outline of every version of the service, and so knows which request it must refuse.
+//! The outline uses serde's derived encoding. The attachments are operations, queries, answers and lists of
+//! records. They are encoded separately, because a service has its own encoding and migrations, and records
+//! have a compact format. A receiver can read the outline whatever the sender's service version, so it can
+//! refuse a request by its identifier even if it cannot read the attachments.
 
 use crate::{
     protocol::ErasedService,
-    wire::{DecodeError, Packet, Poll, Reader, ReaderAnswer, Writer, compact, validate::ensure},
+    wire::{
+        DecodeError, Packet, Poll, ReadReplicaAnswer, Reader, Writer, compact, validate::ensure,
+    },
 };
-use chinwag_proto::{AppliedUpdate, Converter, Message, ReaderReply, RequestId, Service};
+use chinwag_proto::{AppliedUpdate, Converter, Message, ReadReplicaReply, RequestId, Service};
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, convert::Infallible};
 
@@ -17,12 +20,12 @@ use std::{borrow::Cow, convert::Infallible};
 #[derive(Serialize, Deserialize)]
 pub(super) enum Outline<'a> {
     Message(Message<NoData>),
-    ReaderAnswer(Box<Cow<'a, ReaderAnswer>>, Option<Box<ReaderReply<NoData>>>),
+    ReadReplicaAnswer(Box<Cow<'a, ReadReplicaAnswer>>, Option<Box<ReadReplicaReply<NoData>>>),
     /// A packet without data of the service.
     Whole(Cow<'a, Packet>),
 }
 
-/// The service in an outline. Its data take no bytes.
+/// A placeholder for the service in an outline. Its operations, queries and answers encode to zero bytes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct NoData;
 
@@ -38,10 +41,12 @@ impl Service for NoData {
 
 /// Writes the outline of a packet, and then its attachments.
 pub(super) fn write(out: &mut Writer, packet: &Packet) {
-    // Two passes let a service encode its data directly into the message.
-    let Ok(outline) = Outline::of(packet, None);
+    // The first pass builds the outline, and the second writes the attachments behind it. This lets the
+    // service encode its data directly into the message.
+    let Ok(outline) = Outline::from_packet(packet, None);
     out.put(&outline);
-    let Ok(_) = Outline::of(packet, Some(out));
+
+    let Ok(_) = Outline::from_packet(packet, Some(out));
     if let Packet::Poll(poll) = packet {
         out.put(&poll.last_key);
     }
@@ -58,7 +63,7 @@ impl<'a> Outline<'a> {
                 | Message::QueryReply { id, .. }
                 | Message::Refused { id, .. },
             ) => Some(*id),
-            Self::Message(_) | Self::ReaderAnswer(..) | Self::Whole(_) => None,
+            Self::Message(_) | Self::ReadReplicaAnswer(..) | Self::Whole(_) => None,
         }
     }
 
@@ -74,11 +79,15 @@ impl<'a> Outline<'a> {
                 compact::read_records(reader)
             },
         };
+
         Ok(match self {
             Self::Message(message) => Packet::Message(attach.message(&message)?),
-            Self::ReaderAnswer(answer, reply) => {
-                let reply = reply.map(|reply| attach.reader_reply(&reply)).transpose()?;
-                Packet::ReaderAnswer(Box::new(ReaderAnswer { reply, ..answer.into_owned() }))
+            Self::ReadReplicaAnswer(answer, reply) => {
+                let reply = reply.map(|reply| attach.read_replica_reply(&reply)).transpose()?;
+                Packet::ReadReplicaAnswer(Box::new(ReadReplicaAnswer {
+                    reply,
+                    ..answer.into_owned()
+                }))
             }
             Self::Whole(packet) => match packet.into_owned() {
                 Packet::Poll(poll) => {
@@ -90,7 +99,7 @@ impl<'a> Outline<'a> {
     }
 
     /// Returns the outline of a packet, and writes the attachments if there is a writer.
-    fn of(packet: &'a Packet, out: Option<&mut Writer>) -> Result<Self, Infallible> {
+    fn from_packet(packet: &'a Packet, out: Option<&mut Writer>) -> Result<Self, Infallible> {
         let mut detach = Converter::<ErasedService, NoData, _, _> {
             context: out,
             op: |out, op| write_to(out, |out| out.data(op)),
@@ -100,11 +109,12 @@ impl<'a> Outline<'a> {
                 write_to(out, |out| compact::write_records(out, log)).map(|()| Vec::new())
             },
         };
+
         Ok(match packet {
             Packet::Message(message) => Self::Message(detach.message(message)?),
-            Packet::ReaderAnswer(answer) => {
-                let reply = answer.reply.as_ref().map(|reply| detach.reader_reply(reply));
-                Self::ReaderAnswer(
+            Packet::ReadReplicaAnswer(answer) => {
+                let reply = answer.reply.as_ref().map(|reply| detach.read_replica_reply(reply));
+                Self::ReadReplicaAnswer(
                     Box::new(Cow::Borrowed(answer)),
                     reply.transpose()?.map(Box::new),
                 )

@@ -1,14 +1,17 @@
-//! The kinds of packets. `encoding.rs` encodes and decodes them.
+//! All packets that replicas and clients exchange. `encoding.rs` encodes and decodes them.
+//!
+//! Some packets refer to a *timeline*, which is one history of the cluster. Each restore from a backup begins
+//! a new timeline, and loses the updates made after that backup.
 
 use crate::{
     protocol::Message,
     wire::{
-        AuditMessage, Chunk, ChunkRequest, GroupReply, GroupRequest, InstanceId, Poll,
-        ReaderAnswer, ReaderPoll, Rejection, Relay, Status, ValueReport,
+        AuditMessage, Chunk, ChunkRequest, ConfigurationReply, ConfigurationRequest, InstanceId,
+        Poll, ReadReplicaAnswer, ReadReplicaPoll, Rejection, Relay, Status, ValueReport,
     },
 };
 use chinwag_proto::{
-    Gap, Group, KeyId, Promises, RecordKey, RequestId, ServiceTypes, Timelines, Timestamp,
+    Configuration, Gap, KeyId, Promises, RecordKey, RequestId, ServiceTypes, Timelines, Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, time::Duration};
@@ -54,10 +57,11 @@ pub enum Packet {
     StatusRequest {
         /// A number that the reply repeats, so that the client recognises late replies.
         round: u32,
-        /// Whether the client may turn to another replica next, which should get the named updates at once.
+        /// Whether the replica should gossip at once, because the client may next ask another replica for the
+        /// updates that this status reports.
         hurries_gossip: bool,
     },
-    /// The status of a replica, after the `round` of its request.
+    /// The `round` of a status request, and the status of the replica.
     Status(u32, #[serde(serialize_with = "Status::serialize_all_fields")] Box<Status>),
     /// A client asks a replica to capture its value, or for the digest of this value at a later timestamp.
     ValueRequest {
@@ -66,21 +70,22 @@ pub enum Packet {
         /// The timestamp for which the client wants the digest. `None` asks for the capture.
         at: Option<Timestamp>,
     },
-    /// The reply to a request for a digest, after the `round` of this request.
+    /// The `round` of a request for a digest, and the reply to it.
     ValueReport(u32, ValueReport),
     /// Members compare their values.
     Audit(AuditMessage),
-    /// A replica asks which of its updates the peer knows: after a start, and then regularly to test the
-    /// link.
+    /// Tests the link to a peer, and asks which state the peer expects the sender to have. A replica sends
+    /// heartbeats when it starts, and regularly afterwards.
     Heartbeat {
         /// The updates that the sender has.
         replica_ts: Timestamp,
-        /// The monotonic time of the sender, which the reply repeats. The maximum if it needs no clock.
+        /// The sender's monotonic time, which the reply echoes. It is `Duration::MAX` if the sender needs no
+        /// clock reading.
         sent_at: Duration,
     },
-    /// A reader asks a member for its next records.
-    ReaderPoll(ReaderPoll),
-    /// A reader asks for a chunk of a snapshot.
+    /// A read replica asks a member for its next records.
+    ReadReplicaPoll(ReadReplicaPoll),
+    /// A replica asks a member for a chunk of a snapshot.
     SnapshotRequest(ChunkRequest),
     /// A chunk of a snapshot.
     SnapshotChunk(Chunk),
@@ -92,26 +97,26 @@ pub enum Packet {
     Superseded {
         /// The process that was heard. A later process at the same address ignores the notice.
         to: InstanceId,
-        /// The group of the sender.
-        group: Box<Group>,
+        /// The configuration of the sender.
+        configuration: Box<Configuration>,
     },
     /// A client asks which updates the cluster has lost.
     LossesRequest,
     /// The updates that the cluster has lost.
     Losses(Losses),
-    /// An operator or a new replica asks a member for a change of the members.
-    GroupRequest(GroupRequest),
+    /// An operator or a new replica asks a member for a reconfiguration.
+    ConfigurationRequest(ConfigurationRequest),
     /// The reply of the member.
-    GroupReply(GroupReply),
-    /// The receiver is no member any more.
+    ConfigurationReply(ConfigurationReply),
+    /// The receiver has been removed from the cluster.
     Removed {
         /// The process that was heard. A later process at the same address ignores the notice.
         to: InstanceId,
-        /// The number of members in the group of the sender.
+        /// The number of members in the configuration of the sender.
         members: u16,
         /// The number of the last record of the receiver that the cluster has.
         kept: u64,
-        /// The number of commands in the group of the sender.
+        /// The number of reconfiguration commands that the sender's configuration reflects.
         changes: u64,
     },
     /// The receiver is not accepted as the replica that it claims to be.
@@ -123,7 +128,7 @@ pub enum Packet {
         /// The address of the process that is accepted, if it was heard.
         other: Option<SocketAddr>,
     },
-    /// The state that the receiver must have, according to its peer.
+    /// The reply to a heartbeat, with the state that the sender expects the receiver to have.
     HeartbeatReply(PeerReport),
     /// A subscriber asks for its next notification.
     Poll(Poll),
@@ -136,9 +141,10 @@ pub enum Packet {
         result: Vec<u8>,
     },
 
-    /// The receiver must end, because its key is revoked.
+    /// The receiver must shut down, because its key is revoked.
     KeyRevoked {
-        /// The process that was heard. A later one can be a member that must still hand its updates over.
+        /// The process that must shut down. A later process at the same address ignores the notice, because
+        /// it may be a member that still has to hand over its updates.
         to: InstanceId,
         /// The key with which it was heard.
         key: KeyId,
@@ -160,23 +166,24 @@ pub enum Packet {
         /// The types of the client.
         types: ServiceTypes,
     },
-    /// The answer of a member to a reader.
+    /// The answer of a member to a read replica.
     #[serde(skip)]
-    ReaderAnswer(Box<ReaderAnswer>),
+    ReadReplicaAnswer(Box<ReadReplicaAnswer>),
 }
 
-/// The knowledge of a peer, with which a replica checks that it has not lost state.
+/// A peer's reply to a heartbeat. The receiver uses it to check that it has not lost state, and to learn
+/// about members that it cannot reach itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PeerReport {
     /// The receiver has lost data if it lacks any of these updates.
     pub replica_ts: Timestamp,
     /// For each origin, the last record that both replicas have, and the digest of all records up to it.
     pub digests: Vec<(RecordKey, u64)>,
-    /// The votes that the receiver has sent to the peer.
+    /// The consensus promises and votes that the receiver has sent to the peer.
     pub promises: Promises,
-    /// Whether the peer has contact with a majority, so that it could lead a vote for the receiver.
-    pub has_majority: bool,
-    /// The addresses at which the peer hears members that its group record has elsewhere.
+    /// Whether the peer has contact with a quorum, so that it could lead consensus on the receiver's behalf.
+    pub has_quorum: bool,
+    /// The addresses from which the peer hears members, where these differ from its configuration.
     pub moved: Vec<SocketAddr>,
     /// For each member that does not answer the peer, the last record of this member that the peer has.
     pub overdue: Vec<RecordKey>,
@@ -193,13 +200,13 @@ pub struct ClockReading {
     pub time_ms: u64,
 }
 
-/// The updates that a cluster has given up, as far as one replica knows.
+/// The updates that a cluster has lost in a restore or with a removed member, as far as one replica knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Losses {
     /// The present timeline, and what it has kept of earlier ones.
     pub timelines: Timelines,
-    /// The numbers that no record has.
+    /// The ranges of sequence numbers that the cluster has skipped, because lost updates may have used them.
     pub gaps: Vec<Gap>,
-    /// The number of records of each entry at the replica. It knows all gaps below these numbers.
+    /// The replica's record count for each timestamp entry. `gaps` is complete up to these counts.
     pub known: Vec<u64>,
 }

@@ -9,10 +9,11 @@ use crate::wire::{
 use chinwag_proto::{Message, Sender, Service};
 use serde::{Deserialize, Serialize};
 
-/// The facts about a message that are needed before decoding: its direction, its stream and its priority.
+/// The class of a message, in its first byte. The transport derives the message's direction, stream and
+/// priority from it without decoding the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
-    /// Any other request of a client.
+    /// A client's request that has no more specific kind.
     ToReplica,
     /// A query or a request for the status.
     Read,
@@ -20,11 +21,11 @@ pub enum Kind {
     ToClient,
     /// A part of a backup.
     BackupChunk,
-    /// Any other message between replicas.
+    /// A message between replicas that has no more specific kind.
     ToPeer,
     /// A pull, or the reply to a heartbeat.
     ToPeerWithFlow,
-    /// Tells a replica that it must end.
+    /// Tells a replica that it must shut down, for example because it was removed.
     Notice,
     /// Records for a peer.
     Gossip,
@@ -52,9 +53,9 @@ impl Kind {
     }
 }
 
-/// Maximum size of the outline of a client's packet, in bytes. The longest one is a poll, with its query, one
-/// timestamp and a few numbers. Decoding comes before validation, and can allocate many times the size of its
-/// input.
+/// Maximum size of a client's packet without its attachments (see `outline.rs`), in bytes. The limit is
+/// needed because decoding precedes validation, and can allocate many times the size of its input. The
+/// largest outline is that of a poll, with its query, one timestamp and a few numbers.
 const CLIENT_OUTLINE_BYTES_MAX: usize = POLL_QUERY_BYTES_MAX + 256;
 
 /// Returns whether an encoded message is gossip.
@@ -67,7 +68,7 @@ pub fn is_read(message: &[u8]) -> bool {
     Kind::peek(message) == Some(Kind::Read)
 }
 
-/// Returns whether an encoded message tells its receiver that it must end.
+/// Returns whether an encoded message tells its receiver to shut down.
 pub fn is_notice(message: &[u8]) -> bool {
     Kind::peek(message) == Some(Kind::Notice)
 }
@@ -89,7 +90,7 @@ fn kind_and_name(packet: &Packet) -> (Kind, &'static str) {
         Packet::OtherVersion { .. } => (Kind::ToReplica, "request of another version"),
         Packet::Poll(_) => (Kind::ToReplica, "poll"),
         Packet::PollReply { .. } => (Kind::ToClient, "poll reply"),
-        Packet::ReaderAnswer(_) => (Kind::ToPeer, "reader answer"),
+        Packet::ReadReplicaAnswer(_) => (Kind::ToPeer, "read replica answer"),
         Packet::StatusRequest { .. } => (Kind::Read, "status request"),
         Packet::ValueRequest { .. } => (Kind::ToReplica, "value request"),
         Packet::BackupRequest(_) => (Kind::ToReplica, "backup request"),
@@ -99,7 +100,7 @@ fn kind_and_name(packet: &Packet) -> (Kind, &'static str) {
         Packet::Status(..) => (Kind::ToClient, "status"),
         Packet::ValueReport(..) => (Kind::ToClient, "value report"),
         Packet::Losses(_) => (Kind::ToClient, "losses"),
-        Packet::BackupChunk(_) => (Kind::BackupChunk, "backup part"),
+        Packet::BackupChunk(_) => (Kind::BackupChunk, "backup chunk"),
         Packet::Relay(Relay::FromClient { .. }) => (Kind::Read, "status request"),
         Packet::Relay(Relay::ToPeer(_)) => (Kind::ToPeer, "status request"),
         Packet::Relay(Relay::FromPeer(..)) => (Kind::ToPeer, "status"),
@@ -108,12 +109,12 @@ fn kind_and_name(packet: &Packet) -> (Kind, &'static str) {
         Packet::Audit(_) => (Kind::ToPeer, "audit"),
         Packet::Heartbeat { .. } => (Kind::ToPeer, "recovering"),
         Packet::HeartbeatReply(_) => (Kind::ToPeerWithFlow, "known"),
-        Packet::ReaderPoll(_) => (Kind::ToPeer, "reader poll"),
-        Packet::SnapshotRequest(_) => (Kind::ToPeer, "copy request"),
-        Packet::SnapshotChunk(_) => (Kind::ToPeer, "copy part"),
+        Packet::ReadReplicaPoll(_) => (Kind::ToPeer, "read replica poll"),
+        Packet::SnapshotRequest(_) => (Kind::ToPeer, "snapshot request"),
+        Packet::SnapshotChunk(_) => (Kind::ToPeer, "snapshot chunk"),
         Packet::Superseded { .. } => (Kind::Notice, "superseded"),
-        Packet::GroupRequest(_) => (Kind::ToPeer, "group request"),
-        Packet::GroupReply(_) => (Kind::ToPeer, "group reply"),
+        Packet::ConfigurationRequest(_) => (Kind::ToPeer, "configuration request"),
+        Packet::ConfigurationReply(_) => (Kind::ToPeer, "configuration reply"),
         Packet::Removed { .. } => (Kind::Notice, "removed"),
         Packet::KeyRevoked { .. } => (Kind::Notice, "key revoked"),
         Packet::Rejected { .. } => (Kind::ToPeer, "rejected"),
@@ -129,7 +130,7 @@ fn kind_of_message(message: &Message<impl Service>) -> Kind {
         }
         Message::Gossip(_) => Kind::Gossip,
         Message::Pull { .. } => Kind::ToPeerWithFlow,
-        Message::Sequencing(_) => Kind::ToPeer,
+        Message::Consensus(_) => Kind::ToPeer,
     }
 }
 
@@ -142,6 +143,7 @@ pub(super) fn read(
 ) -> Result<Packet, DecodeError> {
     let outline = read_outline(reader, sender, kind)?;
     let request = outline.request();
+
     let mut packet = match (outline.attach(reader), request) {
         (Err(DecodeError::ServiceVersion), Some(id))
             if matches!(kind, Kind::ToReplica | Kind::Read) =>
@@ -151,6 +153,7 @@ pub(super) fn read(
         }
         (packet, _) => packet?,
     };
+
     validate::packet(&mut packet, sender, codec.membership)?;
     Ok(packet)
 }
@@ -163,17 +166,23 @@ pub(super) fn read_outline(
 ) -> Result<Outline<'static>, DecodeError> {
     let is_request = kind.direction() == Direction::ToReplica;
     ensure(is_request == matches!(sender, Sender::FrontEnd(_)), DecodeError::Sender)?;
+
     let outline =
         if is_request { reader.take_at_most(CLIENT_OUTLINE_BYTES_MAX)? } else { reader.take()? };
     let found = match &outline {
         Outline::Message(message) => kind_of_message(message),
-        Outline::ReaderAnswer(..) => Kind::ToPeer,
+        Outline::ReadReplicaAnswer(..) => Kind::ToPeer,
         Outline::Whole(packet) => self::kind(packet),
     };
+
     // The transport has admitted the message by its kind. Without this check, a client could send a packet
     // that only replicas may send.
     ensure(found == kind, DecodeError::Sender)?;
-    // A replica uses the identifier in its refusal even if it cannot read the attachments.
-    outline.request().map_or(Ok(()), |id| validate::request(id, sender))?;
+
+    // Validate the identifier now, because the replica uses it in its refusal if it cannot read the
+    // attachments.
+    if let Some(id) = outline.request() {
+        validate::request(id, sender)?;
+    }
     Ok(outline)
 }

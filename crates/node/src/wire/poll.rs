@@ -1,48 +1,49 @@
 //! The messages of a subscription over the network. `host/subscriptions/polls.rs` and
 //! `session/subscription.rs` exchange them.
 //!
-//! A *poll* asks for the next notification after a position. Only the subscriber stores its position, so lost
-//! messages, repeated messages and crashes of replicas cannot lose or repeat an update.
+//! A *poll* asks for the next notification after a *cursor*, which says which updates the subscriber has
+//! seen. Only the subscriber stores its cursor, so lost messages, duplicates and replica crashes cannot make
+//! it miss an update or see one twice.
 
 use crate::wire::ResumePoint;
 use chinwag_proto::{ClusterSecret, Refusal, RequestId, ServiceTypes, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How long a replica holds a poll without a change. Then it sends the current position, which also shows
-/// that it still runs.
+/// How long a replica holds a poll without a change. Then it sends the current cursor, which also shows that
+/// it still runs.
 pub const POLL_HELD_FOR: Duration = Duration::from_secs(1);
 
 /// Maximum size of the encoded query in a poll, in bytes, because a replica holds thousands of polls.
 pub const POLL_QUERY_BYTES_MAX: usize = 900;
 
-/// Where a subscriber is.
+/// The point from which the replica computes a subscriber's next notification.
 #[derive(Clone, Debug)]
 pub(crate) enum Cursor {
-    /// The subscriber gets an answer that reflects these updates.
+    /// The subscriber is new, and its first answer must reflect these updates.
     Session(Timestamp),
-    /// The subscriber has received all updates up to this place.
+    /// The subscriber has received all updates up to this cursor.
     ResumePoint(ResumePoint),
 }
 
 /// A request for the next notification.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Poll {
-    /// The identifier, which all repetitions of this request share.
+    /// The identifier, which all retries of this request share.
     pub id: RequestId,
     /// The types in which the subscriber writes the query and reads the notification.
     pub types: ServiceTypes,
-    /// The timestamp of the position, or of the session before the first notification.
+    /// The timestamp of the cursor, or of the session before the first notification.
     pub ts: Timestamp,
-    /// The digest of the answer in the position. `None` before the first notification.
+    /// The digest of the answer in the cursor. `None` before the first notification.
     pub answer: Option<u64>,
-    /// The digest of the signatures in the position. Zero if there are none.
+    /// The digest of the signatures in the cursor. Zero if there are none.
     pub proof: u128,
     /// The encoded query.
     #[serde(with = "serde_bytes")]
     pub query: Vec<u8>,
-    /// The key at which the subscriber's copy ends, if further pages follow. It is an attachment, because
-    /// an outline must be short.
+    /// The key at which the subscriber's local copy ends, if further pages follow. `outline.rs` encodes it
+    /// separately, because a long key would exceed the size limit for the other fields.
     #[serde(skip)]
     pub last_key: Option<String>,
 }
@@ -53,7 +54,7 @@ pub(crate) enum PollResult {
     /// The notification follows, in the encoding of the service.
     Served,
     Failed(PollError),
-    /// The notification follows, from a replica without contact to a majority of the members.
+    /// The notification follows, from a replica without contact to a quorum.
     ServedInIsolation,
 }
 
@@ -65,11 +66,11 @@ pub(crate) enum PollError {
 }
 
 impl Poll {
-    /// Returns whether the cluster with this secret has issued the position, if the poll has one.
+    /// Returns whether the cluster with this secret has issued the cursor, if the poll has one.
     pub(crate) fn is_issued_with(&self, secret: Option<ClusterSecret>) -> bool {
         match self.start() {
             Cursor::Session(_) => true,
-            Cursor::ResumePoint(place) => place.is_issued_with(secret, self.proof),
+            Cursor::ResumePoint(point) => point.is_issued_with(secret, self.proof),
         }
     }
 

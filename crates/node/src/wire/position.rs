@@ -1,4 +1,5 @@
-//! The position of a subscriber: which updates it has seen, and the answer that it got last.
+//! The cursor from which a subscriber resumes. It records which updates the subscriber has seen and a digest
+//! of its last answer, and is signed by the cluster.
 
 use crate::{
     protocol::ErasedAnswer,
@@ -9,84 +10,83 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{fmt, str::FromStr};
 
-/// The position of a subscriber after a notification, as one word.
+/// The point from which a subscriber can resume after a notification. It prints and parses as one word.
 ///
-/// A position is valid at every replica, and stays valid as long as the replica has the later updates. It is
-/// more than a [`SessionToken`]: a session covers the updates that it depends on, and a position exactly
-/// those that the subscriber has received.
+/// A cursor is valid at every replica, for as long as that replica retains the later updates. It is more
+/// precise than a [`SessionToken`]: a token is a lower bound on what a session must see, whereas a cursor
+/// names exactly the updates that the subscriber has received.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Position {
+pub struct WatchCursor {
     seen: SessionToken,
     answer: u64,
     signature: Signature,
     last_key: Option<String>,
 }
 
-impl Position {
+impl WatchCursor {
     /// Returns the token of a session that has seen the notification.
     pub fn session(&self) -> &SessionToken {
         &self.seen
     }
 
     /// Returns false while a subscriber that keeps a copy waits for further pages. A subscription that
-    /// resumes from such a position continues with these pages.
+    /// resumes from such a cursor continues with these pages.
     pub fn is_complete(&self) -> bool {
         self.last_key.is_none()
     }
 
-    pub(crate) fn new(codec: Codec, place: &ResumePoint) -> Self {
-        let claim = Claim::new(codec.secret, &place.ts).in_timeline(codec.timeline);
-        let seen = SessionToken::of(codec.cluster, &[claim]);
-        let last_key = place.last_key.clone();
-        Self { seen, answer: place.answer, signature: place.sign(codec.secret), last_key }
+    pub(crate) fn new(codec: Codec, point: &ResumePoint) -> Self {
+        let claim = Claim::new(codec.secret, &point.ts).in_timeline(codec.timeline);
+        let seen = SessionToken::from_claims(codec.cluster, &[claim]);
+        let last_key = point.last_key.clone();
+        Self { seen, answer: point.answer, signature: point.sign(codec.secret), last_key }
     }
 
-    /// Returns the unverified place, and the proof for [`ResumePoint::is_issued_with`].
+    /// Decodes the cursor without verifying it. Returns its content, and the proof to pass to
+    /// [`ResumePoint::is_issued_with`].
     pub(crate) fn open(&self, codec: Codec) -> Result<(ResumePoint, u128), SessionError> {
         let mut claims = self.seen.claims(codec)?;
         let claim = claims.pop().unwrap_or_else(|| Claim::new(None, &codec.membership.zero()));
         if !claims.is_empty() {
             return Err(SessionError::NotAPosition);
         }
-        Ok((
-            ResumePoint {
-                ts: claim.ts().clone(),
-                answer: self.answer,
-                last_key: self.last_key.clone(),
-            },
-            proof(&claim, self.signature),
-        ))
+
+        let last_key = self.last_key.clone();
+        let point = ResumePoint { ts: claim.ts().clone(), answer: self.answer, last_key };
+        Ok((point, proof(&claim, self.signature)))
     }
 }
 
-/// Condenses the signatures of a position, so that they fit into a poll.
+/// Condenses the signatures of a cursor, so that they fit into a poll.
 fn proof(claim: &Claim, signature: Signature) -> u128 {
     if !claim.is_signed() && signature == 0 {
         return 0;
     }
+
     let mut digest = Sha256::new_with_prefix(claim.identity());
     digest.update(claim.signature().to_le_bytes());
     digest.update(signature.to_le_bytes());
     u128::from_le_bytes(*digest.finalize().first_chunk().expect("a digest has 32 bytes"))
 }
 
-/// The content of a position.
+/// The content of a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ResumePoint {
     /// The value timestamp of the replica that sent the last notification.
     pub ts: Timestamp,
-    /// The digest of the answer in it.
+    /// The digest of the answer in the last notification.
     pub answer: u64,
-    /// The key at which the subscriber's copy ends, if further pages follow. It has no signature, because a
-    /// false one harms only this copy.
+    /// The key at which the subscriber's local copy ends, if further pages follow. It is not signed, because
+    /// a subscriber that forges it harms only its own copy.
     pub last_key: Option<String>,
 }
 
 impl ResumePoint {
-    /// Returns whether the cluster with this secret has issued a position with this place and this proof.
+    /// Returns whether the proof `given` shows that the cluster with this secret has issued this resume
+    /// point.
     ///
-    /// The place before all updates needs no signature, because a new cluster has no secret at first.
+    /// The cursor before all updates needs no signature, because a new cluster has no secret at first.
     pub fn is_issued_with(&self, secret: Option<ClusterSecret>, given: u128) -> bool {
         given == 0 && self.ts.weight() == 0
             || secret.is_some() && given == proof(&Claim::new(secret, &self.ts), self.sign(secret))
@@ -105,9 +105,9 @@ pub(crate) fn digest(answer: &ErasedAnswer) -> u64 {
     u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
 }
 
-/// The session, a hyphen, the digest of the answer, and the signature. An incomplete position continues with
-/// a hyphen and its last key in hexadecimal digits.
-impl fmt::Display for Position {
+/// The session, a hyphen, the digest of the answer, and the signature. An incomplete cursor continues with a
+/// hyphen and its last key in hexadecimal digits.
+impl fmt::Display for WatchCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{:016x}{:032x}", self.seen, self.answer, self.signature)?;
         let Some(key) = &self.last_key else { return Ok(()) };
@@ -116,7 +116,7 @@ impl fmt::Display for Position {
     }
 }
 
-impl FromStr for Position {
+impl FromStr for WatchCursor {
     type Err = SessionError;
 
     fn from_str(text: &str) -> Result<Self, SessionError> {
@@ -125,6 +125,7 @@ impl FromStr for Position {
             Some((rest, key)) => (rest, Some(parse_key(key).ok_or(SessionError::NotAPosition)?)),
             None => (rest, None),
         };
+
         let (answer, signature) = rest.split_at_checked(16).ok_or(SessionError::NotAPosition)?;
         let signature =
             u128::from_str_radix(signature, 16).map_err(|_| SessionError::NotAPosition)?;
@@ -139,13 +140,13 @@ fn parse_key(digits: &str) -> Option<String> {
     String::from_utf8(bytes).ok().filter(|key| key.len() <= KEY_BYTES_MAX)
 }
 
-impl From<Position> for String {
-    fn from(position: Position) -> Self {
+impl From<WatchCursor> for String {
+    fn from(position: WatchCursor) -> Self {
         position.to_string()
     }
 }
 
-impl TryFrom<String> for Position {
+impl TryFrom<String> for WatchCursor {
     type Error = SessionError;
 
     fn try_from(text: String) -> Result<Self, SessionError> {

@@ -1,7 +1,7 @@
 //! The packets with which a client gets the status of a member through another member.
 //!
-//! The HTTP API of a member has no connections of its own. So it reaches exactly the peers that its replica
-//! reaches and accepts.
+//! A member's HTTP API has no connections of its own to the other members. It asks through its replica, and
+//! so reaches exactly the peers that the replica reaches and accepts.
 
 use crate::wire::Status;
 use chinwag_proto::ReplicaId;
@@ -34,7 +34,8 @@ pub enum Relay {
     },
 }
 
-/// The client that waits for a relayed status. The peer repeats it, so that the member keeps no state.
+/// The client that waits for a relayed status. The peer echoes this value, so that the relaying member needs
+/// no state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requester {
     /// The UDP address of the client.

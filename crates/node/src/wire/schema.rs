@@ -1,10 +1,13 @@
-//! The schema of a service, by which a changed type with an unchanged version is noticed.
-//! `chinwag_reflect::tracer` finds the structure of the types.
+//! Detects that a service's types were changed without a new version, which would make programs misread each
+//! other's data. `chinwag_reflect::tracer` finds the structure of the types.
+//!
+//! A *place* is a path to a part of a type, such as `operation.Pay.1`. The *fingerprint* is a checksum of the
+//! whole schema.
 
 use chinwag_proto::{Encoding, Service, ServiceTypes};
 use chinwag_reflect::{
-    erased::ServiceTable,
-    tracer::{OPAQUE, described, parts_of, places_in},
+    erased::ServiceVTable,
+    tracer::{OPAQUE, parse_places, resolve_place, split_description},
 };
 use std::{
     any::TypeId,
@@ -21,29 +24,29 @@ use std::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schema {
     types: ServiceTypes,
-    /// Empty if only the fingerprint is known, or nothing.
+    /// One line for each place. It is empty if the structure of the types is unknown.
     text: Arc<str>,
 }
 
 impl Schema {
     /// Returns the schema of a service.
-    pub fn of<S: Service>() -> Self {
-        Self::of_table(ServiceTable::of::<S>())
+    pub fn for_service<S: Service>() -> Self {
+        Self::from_vtable(ServiceVTable::for_service::<S>())
     }
 
     /// Returns the lines that describe the requests that a client can send: `part` is `operation` or `query`.
     #[doc(hidden)]
-    pub fn request_lines(service: &ServiceTable, part: &str) -> Vec<String> {
+    pub fn request_lines(service: &ServiceVTable, part: &str) -> Vec<String> {
         let text = match part {
-            "operation" => (service.decisions)().describe_others(),
-            _ => Self::of_table(service).to_string(),
+            "operation" => (service.decisions)().describe_client_ops(),
+            _ => Self::from_vtable(service).to_string(),
         };
         text.lines().filter(|line| line.starts_with(part)).map(str::to_owned).collect()
     }
 
     /// Returns the schema of an erased service. The result is cached, because every session needs it.
     #[doc(hidden)]
-    pub fn of_table(service: &ServiceTable) -> Self {
+    pub fn from_vtable(service: &ServiceVTable) -> Self {
         static KNOWN: Mutex<BTreeMap<TypeId, Schema>> = Mutex::new(BTreeMap::new());
         let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
         let describe = || Self::new(service.version, &(service.describe)());
@@ -69,23 +72,25 @@ impl Schema {
         }
     }
 
-    /// Describes a change from this stored schema to the types of a program that is no mere addition.
-    pub(crate) fn breaking_change_to(&self, service: &ServiceTable) -> Option<String> {
-        let program = Self::of_table(service);
+    /// Describes the first incompatible change from this stored schema to the service's types. Returns `None`
+    /// if the types were only extended compatibly.
+    pub(crate) fn breaking_change_to(&self, service: &ServiceVTable) -> Option<String> {
+        let program = Self::from_vtable(service);
         let mut comparison = Comparison {
-            old: &places_in(&self.text),
-            new: &places_in(&program.text),
+            old: &parse_places(&self.text),
+            new: &parse_places(&program.text),
             optional_fields: (service.optional_fields)(),
             is_compact: service.encoding == Encoding::Compact,
             compared: BTreeSet::new(),
         };
+
         let parts = ["encoding", "value", "operation", "query", "answer"];
         parts.into_iter().find_map(|part| comparison.breaking_change(part, part))
     }
 
     /// Returns a place in which neither the schema nor the encoding of a service would reveal a change.
-    pub(crate) fn unprotected(service: &ServiceTable) -> Option<String> {
-        let schema = (service.encoding == Encoding::Compact).then(|| Self::of_table(service))?;
+    pub(crate) fn unprotected_place(service: &ServiceVTable) -> Option<String> {
+        let schema = (service.encoding == Encoding::Compact).then(|| Self::from_vtable(service))?;
         schema.places().find(|(_, kind)| *kind == OPAQUE).map(|(place, _)| place.into())
     }
 
@@ -100,20 +105,21 @@ struct Comparison<'a> {
     new: &'a BTreeMap<String, String>,
     optional_fields: Vec<String>,
     is_compact: bool,
-    /// The pairs of places so far, because types can be recursive.
+    /// The pairs of places already compared, so that the comparison of recursive types terminates.
     compared: BTreeSet<(&'a str, &'a str)>,
 }
 
 impl<'a> Comparison<'a> {
     /// Compares two places that hold the same data, and everything inside them.
     fn breaking_change(&mut self, old: &str, new: &str) -> Option<String> {
-        let (old, was) = described(self.old, old)?;
-        let (new, is) = described(self.new, new)?;
+        let (old, was) = resolve_place(self.old, old)?;
+        let (new, is) = resolve_place(self.new, new)?;
         if !self.compared.insert((old, new)) {
             return None;
         }
-        let (old_kind, old_parts) = parts_of(was);
-        let (new_kind, new_parts) = parts_of(is);
+
+        let (old_kind, old_parts) = split_description(was);
+        let (new_kind, new_parts) = split_description(is);
         // The compact encoding has no names, so it finds fields and variants by their positions.
         let keeps_parts = match new_kind {
             "enum" if self.is_compact => new_parts.starts_with(&old_parts),
@@ -125,6 +131,7 @@ impl<'a> Comparison<'a> {
         if old_kind != new_kind || !keeps_parts {
             return Some(format!("`{new}` was `{was}`, and is now `{is}`"));
         }
+
         for part in new_parts {
             let inner = format!("{new}.{part}");
             if old_parts.contains(&part) {
@@ -142,7 +149,7 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Version 1 with unknown types, which fit all types.
+/// The default is version 1 with unknown types, which are treated as matching any types.
 impl Default for Schema {
     fn default() -> Self {
         Self::new(1, "")

@@ -1,5 +1,5 @@
-//! Signs the timestamps in session tokens and positions. `wire/token.rs` and `wire/position.rs`
-//! have their formats.
+//! Signs the timestamps in session tokens and watch cursors, so that users cannot forge dependencies.
+//! `wire/token.rs` and `wire/position.rs` define their formats.
 
 use chinwag_proto::{ClusterSecret, Timestamp};
 use hmac::{Hmac, KeyInit, Mac};
@@ -11,8 +11,8 @@ pub(crate) type Signature = u128;
 
 /// Signs the timestamps of one session. In the HTTP server, each request verifies a token and issues one.
 ///
-/// Half of the work of a MAC depends only on its key, and consecutive tokens often have the same timestamp.
-/// So the signer keeps both results.
+/// The signer caches the keyed MAC, because half of the work depends only on the key. It also caches the last
+/// signature, because consecutive tokens often have the same timestamp.
 #[derive(Default)]
 pub(crate) struct Signer(RefCell<Option<LastSigned>>);
 
@@ -45,9 +45,9 @@ impl fmt::Debug for Signer {
     }
 }
 
-/// Signs a timestamp, and for a position the digest of its answer. Without a secret, the result is zero.
+/// Signs a timestamp, and for a cursor the digest of its answer. Without a secret, the result is zero.
 ///
-/// The signature omits zeros in the timestamp, because a replacement adds some.
+/// Zero entries are not signed, so that a signature stays valid when new members make timestamps longer.
 pub(crate) fn sign(
     secret: Option<ClusterSecret>,
     ts: &Timestamp,
@@ -67,6 +67,7 @@ fn sign_with(mut mac: Hmac<Sha256>, ts: &Timestamp, answer: Option<u64>) -> Sign
         mac.update(&origin.0.to_le_bytes());
         mac.update(&count.to_le_bytes());
     }
+
     let whole = mac.finalize().into_bytes();
     u128::from_le_bytes(*whole.first_chunk().expect("a digest has 32 bytes"))
 }

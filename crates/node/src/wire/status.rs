@@ -20,14 +20,14 @@ pub struct Status {
     pub value_ts: Timestamp,
     /// The timestamp of the records that have left the log because every member has them.
     pub discarded: Timestamp,
-    /// Records in the log.
+    /// The number of records in the log.
     pub log: u64,
     /// The number of log records that are blocked on missing dependencies.
     pub pending: u64,
-    /// Queries that are blocked on missing dependencies.
+    /// The number of queries that are blocked on missing dependencies.
     pub waiting: u64,
-    /// Identifiers in the deduplication table.
-    pub dedup_entries: u64,
+    /// The number of identifiers in the executed operation table.
+    pub executed_operations: u64,
     /// Number of dropped messages, datagrams and connections, for any reason.
     pub dropped: u64,
     /// The number of dropped messages with another version of the protocol or the service.
@@ -40,25 +40,25 @@ pub struct Status {
     pub was_full: bool,
     /// Whether the replica refuses updates until its peers have answered after a start.
     pub recovering: bool,
-    /// Whether the member lacks updates that its peers have trimmed, and so needs a copy.
-    pub needs_copy: bool,
+    /// Whether the member lacks updates that its peers have trimmed, and so needs a snapshot.
+    pub needs_snapshot: bool,
     /// Whether the member cannot acknowledge updates: it leaves or stops, or fewer than `ack_replicas`
     /// members answer.
     pub cannot_acknowledge: bool,
-    /// Whether the replica leads the vote on ordered updates, as far as it knows.
+    /// Whether the replica believes that it is the consensus leader.
     pub leads: bool,
     /// The number of client updates that the replica has recorded since its start.
     pub updates: u64,
     /// The number of queries that the replica has answered since its start.
     pub queries: u64,
-    /// How many of its updates each replica is not known to have, for the first
-    /// [`LAGS_MAX`](crate::wire::LAGS_MAX) replicas.
+    /// For each of the first [`LAGS_MAX`](crate::wire::LAGS_MAX) replicas, how many of the updates here it is
+    /// not known to have.
     pub lag: Vec<u32>,
     /// The version of the service's types.
     pub service_version: u32,
     /// The first [`LOST_PEERS_MAX`](crate::wire::LOST_PEERS_MAX) peers without contact.
     pub lost: Vec<LostPeer>,
-    /// The origins of which the replica can get no further updates, neither directly nor through a peer.
+    /// The members whose further updates this replica cannot get, either directly or through a peer.
     /// [`ReplicaId::SEQUENCER`] stands for the ordered updates.
     pub unreachable: Vec<ReplicaId>,
     /// Peers that it refuses or that refuse it, within the last minute; at most
@@ -66,9 +66,10 @@ pub struct Status {
     pub conflicts: Vec<(ReplicaId, Conflict)>,
     /// The measurements for the first [`LAGS_MAX`](crate::wire::LAGS_MAX) peers that were ever connected.
     pub links: Vec<PeerLink>,
-    /// How often the replica has followed or become another leader of the vote since its start.
+    /// How many changes of the consensus leader the replica has seen since its start.
     pub leader_changes: u64,
-    /// The time for new updates, in milliseconds since 1970. A reader has none.
+    /// The time of day that the replica gives to new updates, in milliseconds since 1970. A read replica has
+    /// none.
     pub time_ms: Option<u64>,
     /// Whether the member's clock differs from those of most peers that it hears.
     pub has_wrong_clock: bool,
@@ -77,7 +78,8 @@ pub struct Status {
     /// [`DATA_PROBLEM_BYTES_MAX`] bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_problem: Option<String>,
-    /// The worst panic of the service since the start of the replica, or the last one among equals.
+    /// The most severe panic of the service since the replica started. Of equally severe ones, this is the
+    /// latest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub panic: Option<Box<PanicReport>>,
     /// The members whose values were different at the last audit that compared them with this replica.
@@ -125,7 +127,7 @@ pub struct PeerLink {
 
 impl PeerLink {
     /// Returns the measurements of a link, unless it was never connected.
-    pub(crate) fn of(peer: ReplicaId, link: Link, in_flight_bytes: u64) -> Option<Self> {
+    pub(crate) fn from_link(peer: ReplicaId, link: Link, in_flight_bytes: u64) -> Option<Self> {
         let Link { round_trip, loss_permille, is_distant, .. } = link;
         let round_trip_us = u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX);
         let measured = Self { peer, round_trip_us, in_flight_bytes, loss_permille, is_distant };
@@ -147,11 +149,11 @@ impl Status {
     /// Returns whether the replica accepts updates, or the reason why it does not.
     pub fn readiness(&self) -> Readiness {
         let is_outvoted = self.divergence.as_ref().is_some_and(|found| found.is_outvoted);
-        Readiness::first_of([
+        Readiness::from_conditions([
             (self.recovering, Readiness::Recovering),
             (is_outvoted, Readiness::Diverged),
             (self.full, Readiness::Full),
-            (self.needs_copy, Readiness::Behind),
+            (self.needs_snapshot, Readiness::Behind),
             (self.cannot_acknowledge, Readiness::ReadOnly),
         ])
     }
@@ -200,7 +202,7 @@ impl fmt::Display for PanicReport {
     }
 }
 
-/// Whether a replica takes updates, and why not.
+/// Whether a replica is ready to accept updates, or the reason why it is not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Readiness {
@@ -211,11 +213,11 @@ pub enum Readiness {
     Diverged,
     /// The disk is full.
     Full,
-    /// The member needs a copy. It still serves from its old data.
+    /// The member needs a snapshot. It still serves from its old data.
     Behind,
     /// The member cannot acknowledge updates. It still answers queries.
     ReadOnly,
-    /// The replica accepts updates, unless it is a reader, and answers queries.
+    /// The replica accepts updates, unless it is a read replica, and answers queries.
     Ready,
 }
 
@@ -225,12 +227,12 @@ impl Readiness {
         [Self::Recovering, Self::Diverged, Self::Full, Self::Behind, Self::ReadOnly, Self::Ready];
 
     /// Returns the first state whose condition holds, or else [`Readiness::Ready`].
-    pub(crate) fn first_of(conditions: [(bool, Self); 5]) -> Self {
+    pub(crate) fn from_conditions(conditions: [(bool, Self); 5]) -> Self {
         conditions.into_iter().find(|(holds, _)| *holds).map_or(Self::Ready, |(_, state)| state)
     }
 
     /// Returns the readiness as a short text, for metrics and tables.
-    pub fn word(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::Recovering => "recovering",
             Self::Diverged => "diverged",
@@ -246,16 +248,16 @@ impl fmt::Display for Readiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Recovering => {
-                "recovering: waiting for its peers to send a copy, to let it join, or to confirm its data"
+                "recovering: waiting for its peers to send a snapshot, to let it join, or to confirm its data"
             }
             Self::Diverged => "its value differs from that of a majority: see `chinwag doctor`",
             Self::Full => "its disk is full: updates are refused",
             Self::Behind => {
-                "it needs a copy, because it lacks trimmed updates or has damaged data: see its log"
+                "it needs a snapshot, because it lacks trimmed updates or has damaged data: see its log"
             }
             Self::ReadOnly => {
-                "it acknowledges no update, because it leaves, stops, or hears fewer members than \
-                 `ack_replicas`. In the last case, start or add members, or use `chinwag set`"
+                "it acknowledges no update, because it is leaving, is stopping, or reaches fewer members \
+                 than `ack_replicas`. In the last case, start or add members, or use `chinwag set`"
             }
             Self::Ready => "ready",
         })

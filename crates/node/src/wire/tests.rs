@@ -27,8 +27,10 @@ fn computed_sizes_equal_the_encoded_sizes() {
         };
         let ts = update.prev.with(ReplicaId(1), 4);
         let record = LogRecord::new(ReplicaId(1), ts, update);
+
         let mut out = Writer::ordered();
         out.record(&record);
+
         assert_eq!(record_bytes(&record), out.finish().map(|bytes| bytes.len()));
     }
 }

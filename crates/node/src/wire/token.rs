@@ -1,6 +1,11 @@
 //! Session tokens: the updates that a session has seen, signed by its cluster.
 //!
-//! A token can be copied, and another session can continue after it. `session/trust.rs` verifies tokens.
+//! A client passes a token to another session, which then sees at least the same updates. `session/trust.rs`
+//! verifies tokens.
+//!
+//! A token consists of *claims*, each of which is a signed timestamp. A claim can also name its *timeline*,
+//! which changes with each restore from a backup, and a *period*, the span of time by which replicas
+//! garbage-collect request identifiers.
 
 use crate::wire::{ClusterId, Codec, Reader, Signature, Signer, Writer};
 use chinwag_proto::{ClusterSecret, Period, Timeline, Timestamp};
@@ -33,13 +38,14 @@ const IS_FOR_UPDATE: u8 = 0x80;
 
 const TOKEN_PREFIX: &str = "cw";
 
-/// The time in a token, from which an update with an idempotency key takes its own.
+/// The time at which a token was issued. An update with an idempotency key uses it as its own time, so that
+/// all its retries agree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TokenTime {
     /// When the token was issued, in milliseconds since 1970. Zero if the token has no time.
     pub ms: u64,
-    /// Whether the client has asked for the token to send an update. Only then may a deadline count from it,
-    /// because the token of any other response can have been issued long before.
+    /// Whether the client requested this token in order to send an update. Only then may a deadline be
+    /// measured from its time, because a token from any other response may be much older than the update.
     pub is_for_update: bool,
 }
 
@@ -51,8 +57,8 @@ pub struct Claim {
     /// The timeline in which the updates were seen. It needs no signature, because it only tells a session
     /// when to look for lost updates, and replicas check each request themselves.
     timeline: Timeline,
-    /// The period of an update that has an idempotency key and this token. It needs no signature, because the
-    /// identifier of that update covers it.
+    /// The period to use for an update that is sent with this token and an idempotency key. It needs no
+    /// signature, because the update's identifier is derived from it.
     period: Period,
     /// The time of that update. It needs no signature for the same reason.
     time: TokenTime,
@@ -65,7 +71,7 @@ impl Claim {
         Self::signed_by(&Signer::default(), secret, ts)
     }
 
-    /// Does [`Claim::new`] with the signer of a session.
+    /// Signs a timestamp like [`Claim::new`], but reuses the cached work in a session's signer.
     pub(crate) fn signed_by(
         signer: &Signer,
         secret: Option<ClusterSecret>,
@@ -93,7 +99,7 @@ impl Claim {
     }
 
     /// Returns this claim with a time of day.
-    pub fn at(self, time: TokenTime) -> Self {
+    pub fn with_time(self, time: TokenTime) -> Self {
         Self { time, ..self }
     }
 
@@ -158,16 +164,18 @@ impl Claim {
 impl SessionToken {
     /// Returns the token with these claims of a cluster.
     #[doc(hidden)]
-    pub fn of(cluster: ClusterId, claims: &[Claim]) -> Self {
+    pub fn from_claims(cluster: ClusterId, claims: &[Claim]) -> Self {
         let mut out = Writer::default();
         for Claim { identity, signature, timeline, period, time, ts } in claims {
             out.with_order(|out, ordered| {
-                let flag = if *timeline == Timeline::FIRST { 0 } else { HAS_TIMELINE };
-                let flag = if *period == 0 { flag } else { flag | HAS_PERIOD };
-                let flag = if time.ms == 0 { flag } else { flag | HAS_TIME };
-                let flag = if time.is_for_update { flag | IS_FOR_UPDATE } else { flag };
-                out.raw(&[TOKEN_KINDS[usize::from(ordered)] | flag]).raw(&cluster.0.to_le_bytes());
+                let flags = if *timeline == Timeline::FIRST { 0 } else { HAS_TIMELINE };
+                let flags = if *period == 0 { flags } else { flags | HAS_PERIOD };
+                let flags = if time.ms == 0 { flags } else { flags | HAS_TIME };
+                let flags = if time.is_for_update { flags | IS_FOR_UPDATE } else { flags };
+
+                out.raw(&[TOKEN_KINDS[usize::from(ordered)] | flags]).raw(&cluster.0.to_le_bytes());
                 out.raw(identity).raw(&signature.to_le_bytes());
+
                 if *timeline != Timeline::FIRST {
                     out.put(timeline);
                 }
@@ -180,24 +188,28 @@ impl SessionToken {
                 out.timestamp(ts);
             });
         }
+
         Self(out.finish().expect("numbers can be encoded"))
     }
 
-    /// Returns the claims that must be verified, if the token names this cluster. The token of a session that
-    /// never had a reply has none.
+    /// Decodes the claims without verifying their signatures. The token of a session that never got a reply
+    /// has none. Fails if the token is malformed or names another cluster.
     #[doc(hidden)]
     pub fn claims(&self, codec: Codec) -> Result<Vec<Claim>, SessionError> {
         let mut claims = Vec::new();
         let mut reader = Reader::new(&self.0, codec.membership, codec.service);
+
         while !reader.is_empty() {
             let [first, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
             let kind = first & !(HAS_TIMELINE | HAS_PERIOD | HAS_TIME | IS_FOR_UPDATE);
             if codec.cluster.0.to_le_bytes() != cluster || !TOKEN_KINDS.contains(&kind) {
                 return Err(SessionError::Foreign);
             }
-            reader.with_order(kind == TOKEN_KINDS[1]);
+
+            reader.set_ordered(kind == TOKEN_KINDS[1]);
             let identity = reader.array().map_err(SessionError::Malformed)?;
             let signature = u128::from_le_bytes(reader.array().map_err(SessionError::Malformed)?);
+
             let timeline =
                 if first & HAS_TIMELINE == 0 { Ok(Timeline::FIRST) } else { reader.take() };
             let timeline = timeline.map_err(SessionError::Malformed)?;
@@ -206,9 +218,11 @@ impl SessionToken {
             let ms = if first & HAS_TIME == 0 { Ok(0) } else { reader.take() };
             let ms = ms.map_err(SessionError::Malformed)?;
             let time = TokenTime { ms, is_for_update: first & IS_FOR_UPDATE != 0 };
+
             let ts = reader.timestamp().map_err(SessionError::Malformed)?;
             claims.push(Claim { identity, signature, timeline, period, time, ts });
         }
+
         claims.retain(|claim| claim.is_signed() || claim.ts.weight() > 0);
         Ok(claims)
     }
@@ -217,7 +231,7 @@ impl SessionToken {
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Every HTTP response has a token, and `{:02x}` for each byte is several times slower.
-        let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
+        let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
         let digits = self.0.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 0xf)]);
         f.write_str(TOKEN_PREFIX)?;
         f.write_str(&digits.collect::<String>())
@@ -265,7 +279,7 @@ pub enum SessionError {
     /// The text is not a token.
     #[error("not a session token")]
     NotAToken,
-    /// The text is not the position of a subscription.
+    /// The text is not the cursor of a subscription.
     #[error("not the position of a subscription")]
     NotAPosition,
     /// The token is damaged.
@@ -277,19 +291,19 @@ pub enum SessionError {
          delete its file or name another one"
     )]
     Foreign,
-    /// The token or position was edited, or belongs to another cluster with the same name.
+    /// The token or cursor was edited, or belongs to another cluster with the same name.
     #[error(
         "this cluster has not issued the token or position: it was edited, or its cluster was deleted. Start \
          again without it"
     )]
     NotIssued,
-    /// The token or position contains updates that the cluster lost in a restore, or with a removed member.
+    /// The token or cursor contains updates that the cluster lost in a restore, or with a removed member.
     #[error(
         "the token or position has updates that are lost, because the cluster was restored from an older \
          backup, or their replicas were removed. Start again without it"
     )]
     Lost,
-    /// The token or position cannot be verified yet, because no replica that knows the secret has answered.
+    /// The token or cursor cannot be verified yet, because no replica that knows the secret has answered.
     #[error(
         "the token or position cannot be verified, because replicas are starting or do not answer. Try again"
     )]

@@ -1,30 +1,34 @@
-//! Checks that decoded packets and journal changes break no assumption of the handlers. Compact timestamps
-//! and records are checked where they are read, in `fields.rs` and `compact.rs`.
+//! Checks that decoded packets and journal changes break no assumption of the handlers, so that malformed
+//! input cannot make a replica panic. Each function is named after the thing that it checks. Compact
+//! timestamps and records are checked where they are read, in `fields.rs` and `compact.rs`.
 
 use crate::{
-    protocol::{Change, Gossip, Message, Proposal, ReaderReply, Sequencing, Update},
+    protocol::{Change, ConsensusMessage, Gossip, Message, Proposal, ReadReplicaReply, Update},
     wire::{
-        AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, DecodeError, ENTRIES_MAX, GroupRequest, Header,
-        LAGS_MAX, LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, Relay, ValueReport,
-        fields::written_entries,
+        AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, ConfigurationRequest, DecodeError, ENTRIES_MAX,
+        Header, LAGS_MAX, LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, Relay,
+        ValueReport, fields::written_entries,
     },
 };
 use chinwag_proto::{
-    ADDRESS_BYTES_MAX, Ballot, GAP_NUMBERS, Gap, Group, GroupAction, GroupCommand, KEY_BYTES_MAX,
-    MEMBERS_MAX, Membership, ReaderProgress, ReplicaId, RequestId, Sender, Timestamp, View,
+    ADDRESS_BYTES_MAX, Ballot, Configuration, ConfigurationAction, ConfigurationCommand,
+    GAP_NUMBERS, Gap, KEY_BYTES_MAX, MEMBERS_MAX, Membership, ReadReplicaProgress, ReplicaId,
+    RequestId, Sender, Timestamp, View,
 };
 
-/// The highest number from which entries may continue, so that they stay far below [`COUNT_MAX`].
+/// The highest sequence number at which a new member or a restored cluster may start counting. It keeps all
+/// counts far below [`COUNT_MAX`].
 const START_MAX: u64 = COUNT_MAX / 2;
 
 type Checked = Result<(), DecodeError>;
 
-/// Checks a header, and gives its timestamp the usual number of entries.
+/// Checks a header, and normalizes the length of its timestamps.
 pub(super) fn header(header: &mut Header, members: Membership) -> Checked {
     if let Sender::Replica(id) = header.sender {
         let is_member = id.0 < members.replicas.max(MEMBERS_MAX);
-        ensure(is_member || id == ReplicaId::READER, DecodeError::Sender)?;
+        ensure(is_member || id == ReplicaId::READ_REPLICA, DecodeError::Sender)?;
     }
+
     if let Some(flow) = &mut header.flow {
         timestamp(&mut flow.replica_ts, members)?;
     }
@@ -34,11 +38,11 @@ pub(super) fn header(header: &mut Header, members: Membership) -> Checked {
     count(header.epoch)
 }
 
-/// Checks a packet, and gives its derived timestamps their usual number of entries. [`request`] has already
-/// checked the identifier in a message of the protocol.
+/// Checks a packet, and normalizes the length of its timestamps. [`request`] has already checked the
+/// identifier in a protocol message.
 pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -> Checked {
     match packet {
-        Packet::Message(of_protocol) => message(of_protocol, members),
+        Packet::Message(inner) => message(inner, members),
         Packet::Poll(poll) => {
             request(poll.id, sender)?;
             timestamp(&mut poll.ts, members)?;
@@ -53,6 +57,7 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
             timestamp(&mut status.replica_ts, members)?;
             timestamp(&mut status.value_ts, members)?;
             timestamp(&mut status.discarded, members)?;
+
             let longest = status.lag.len().max(status.conflicts.len()).max(status.links.len());
             ensure(longest <= LAGS_MAX.into(), DecodeError::Count)?;
             ensure(status.lost.len() <= LOST_PEERS_MAX.into(), DecodeError::Count)
@@ -68,13 +73,13 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
             ensure(digests.is_sorted_by(|a, b| a.0 < b.0), DecodeError::Malformed)?;
             ensure(digests.iter().all(|(id, _)| id.0 < MEMBERS_MAX), DecodeError::Malformed)
         }
-        Packet::ReaderPoll(poll) => progress(&mut poll.progress, members),
-        Packet::ReaderAnswer(answer) => {
+        Packet::ReadReplicaPoll(poll) => progress(&mut poll.progress, members),
+        Packet::ReadReplicaAnswer(answer) => {
             timestamp(&mut answer.asked, members)?;
             progress(&mut answer.member, members)?;
             match &mut answer.reply {
-                Some(ReaderReply::Records(records)) => gossip(records, members),
-                Some(ReaderReply::TooOld) | None => Ok(()),
+                Some(ReadReplicaReply::Records(records)) => gossip(records, members),
+                Some(ReadReplicaReply::TooOld) | None => Ok(()),
             }
         }
         Packet::SnapshotChunk(chunk) | Packet::BackupChunk(chunk) => {
@@ -83,9 +88,11 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
             count(chunk.total)?;
             ensure(chunk.offset.saturating_add(length) <= chunk.total, DecodeError::Count)
         }
-        Packet::Superseded { group: later, .. } => group(later),
-        Packet::GroupRequest(GroupRequest::Submit(_, submitted)) => command(submitted),
-        Packet::GroupRequest(GroupRequest::ProbeName(probe)) => {
+        Packet::Superseded { configuration: later, .. } => configuration(later),
+        Packet::ConfigurationRequest(ConfigurationRequest::Submit(_, submitted)) => {
+            command(submitted)
+        }
+        Packet::ConfigurationRequest(ConfigurationRequest::ProbeName(probe)) => {
             ensure(probe.name.len() <= ADDRESS_BYTES_MAX, DecodeError::Record)
         }
         Packet::OtherVersion { .. }
@@ -98,8 +105,8 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         | Packet::LossesRequest
         | Packet::Relay(Relay::FromClient { .. } | Relay::ToPeer(_))
         | Packet::Stopped
-        | Packet::GroupRequest(GroupRequest::Probe { .. })
-        | Packet::GroupReply(_)
+        | Packet::ConfigurationRequest(ConfigurationRequest::Probe { .. })
+        | Packet::ConfigurationReply(_)
         | Packet::Removed { .. } => Ok(()),
     }
 }
@@ -116,11 +123,11 @@ pub(super) fn request(id: RequestId, sender: Sender) -> Checked {
 /// Checks a change from the journal.
 pub(crate) fn change(change: &Change) -> Checked {
     match change {
-        Change::Join { view: joined } => view(*joined),
+        Change::JoinView { view: joined } => view(*joined),
         Change::Accept { proposal: accepted } => proposal(accepted),
         Change::RaiseBarrier { position } => count(*position),
-        Change::PassGap { gap } => ensure(gap_fits(gap), DecodeError::Record),
-        Change::Enter { group: entered, .. } => group(entered),
+        Change::PassGap { gap } => ensure(is_valid_gap(gap), DecodeError::Record),
+        Change::EnterEpoch { configuration: entered, .. } => configuration(entered),
         Change::Leave { command: leave } => command(leave),
         Change::Log { .. } | Change::Discard { .. } | Change::Trim { .. } => Ok(()),
     }
@@ -138,17 +145,19 @@ fn count(count: u64) -> Checked {
 /// Checks a timestamp, and removes its zeros beyond the known members. Otherwise one client could make all
 /// timestamps of the cluster longer.
 fn timestamp(ts: &mut Timestamp, members: Membership) -> Checked {
-    // Zeros count too, because their memory stays allocated after they are removed.
+    // The limit includes trailing zeros, because their memory would stay allocated after they are removed.
     ensure(ts.len() <= ENTRIES_MAX, DecodeError::Count)?;
+
     let entries = written_entries(ts).max(members.replicas.into());
     if entries != ts.len() {
         let trimmed: Timestamp = ts.widened(entries).counts().take(entries).collect();
         *ts = trimmed.with(ReplicaId::SEQUENCER, ts.ordered());
     }
+
     ts.entries().try_for_each(|(_, entry)| count(entry))
 }
 
-fn progress(progress: &mut ReaderProgress, members: Membership) -> Checked {
+fn progress(progress: &mut ReadReplicaProgress, members: Membership) -> Checked {
     timestamp(&mut progress.replica_ts, members)?;
     timestamp(&mut progress.discarded, members)?;
     count(progress.epoch)
@@ -164,7 +173,7 @@ fn message(message: &mut Message, members: Membership) -> Checked {
         | Message::Tell { ts, .. } => timestamp(ts, members),
         Message::Refused { .. } => Ok(()),
         Message::Gossip(message) => gossip(message, members),
-        Message::Sequencing(message) => sequencing(message, members),
+        Message::Consensus(message) => consensus(message, members),
     }
 }
 
@@ -175,33 +184,36 @@ fn update(update: &mut Update, members: Membership) -> Checked {
 }
 
 fn gossip(gossip: &mut Gossip, members: Membership) -> Checked {
-    let Gossip { log, ts, table, group: report, .. } = gossip;
+    let Gossip { log, ts, table, configuration: report, .. } = gossip;
     timestamp(ts, members)?;
     ensure(table.len() <= ENTRIES_MAX, DecodeError::Table)?;
     table.iter_mut().try_for_each(|row| timestamp(row, members))?;
+
     count(report.sender.epoch)?;
-    report.record.as_deref().map_or(Ok(()), group)?;
-    ensure(report.trimmed.as_ref().is_none_or(fits), DecodeError::Count)?;
-    // A sender never reports more of a peer than it holds itself, or sends more than it claims.
+    report.record.as_deref().map_or(Ok(()), configuration)?;
+    ensure(report.trimmed.as_ref().is_none_or(has_room_for_gap), DecodeError::Count)?;
+
+    // A correct sender's timestamp covers every row of its timestamp table, and every record that it sends.
     ensure(table.iter().all(|row| ts.covers(row)), DecodeError::Table)?;
     ensure(log.iter().all(|record| record.key().seq <= ts.get(record.origin)), DecodeError::Record)
 }
 
-fn sequencing(message: &mut Sequencing, members: Membership) -> Checked {
+fn consensus(message: &mut ConsensusMessage, members: Membership) -> Checked {
     match message {
-        Sequencing::Forward(forwarded) => {
+        ConsensusMessage::Forward(forwarded) => {
             count(forwarded.id.serial.number).and(update(forwarded, members))
         }
-        Sequencing::NewView { view: new } => view(*new),
-        Sequencing::Joined { view: joined, accepted } => {
+        ConsensusMessage::NewView { view: new } => view(*new),
+        ConsensusMessage::Joined { view: joined, accepted } => {
             view(*joined)?;
             accepted.as_deref().map_or(Ok(()), proposal)
         }
-        Sequencing::Propose(proposed) => proposal(proposed),
-        Sequencing::Accepted { ballot: of } | Sequencing::Chosen { ballot: of } => ballot(*of),
-        Sequencing::Command(forwarded) => command(forwarded),
-        Sequencing::RaiseBarrier { position } => count(*position),
-        Sequencing::BarrierRaised { position, replica_ts, epoch } => {
+        ConsensusMessage::Propose(proposed) => proposal(proposed),
+        ConsensusMessage::Accepted { ballot: voted }
+        | ConsensusMessage::Chosen { ballot: voted } => ballot(*voted),
+        ConsensusMessage::Command(forwarded) => command(forwarded),
+        ConsensusMessage::RaiseBarrier { position } => count(*position),
+        ConsensusMessage::BarrierRaised { position, replica_ts, epoch } => {
             count(*position).and(count(*epoch)).and(timestamp(replica_ts, members))
         }
     }
@@ -216,11 +228,12 @@ fn ballot(ballot: Ballot) -> Checked {
     view(ballot.view).and(count(ballot.count))
 }
 
-/// A proposal has records with successive positions, or else a group record.
+/// Checks that a proposal holds either ordered records with consecutive positions, or a configuration.
 fn proposal(proposal: &Proposal) -> Checked {
     ballot(proposal.ballot)?;
-    proposal.group.as_deref().map_or(Ok(()), group)?;
-    ensure(proposal.records.is_empty() == proposal.group.is_some(), DecodeError::Record)?;
+    proposal.configuration.as_deref().map_or(Ok(()), configuration)?;
+    ensure(proposal.records.is_empty() == proposal.configuration.is_some(), DecodeError::Record)?;
+
     let first = proposal.records.first().map_or(0, |record| record.key().seq);
     let are_successive = (first..).zip(&proposal.records).all(|(position, record)| {
         record.origin == ReplicaId::SEQUENCER
@@ -230,36 +243,37 @@ fn proposal(proposal: &Proposal) -> Checked {
     ensure(are_successive, DecodeError::Record)
 }
 
-fn group(group: &Group) -> Checked {
-    let is_sound = group.is_sound()
-        && group.timeline().start <= START_MAX
-        && group.timelines.earlier.iter().all(|(_, kept)| fits(kept))
-        && group.entries.iter().all(|member| member.start <= START_MAX)
-        && fits(&group.cut)
-        && group.gaps.iter().all(gap_fits);
+fn configuration(configuration: &Configuration) -> Checked {
+    let is_sound = configuration.is_sound()
+        && configuration.timeline().start <= START_MAX
+        && configuration.timelines.earlier.iter().all(|(_, kept)| has_room_for_gap(kept))
+        && configuration.entries.iter().all(|member| member.start <= START_MAX)
+        && has_room_for_gap(&configuration.cut)
+        && configuration.gaps.iter().all(is_valid_gap);
     ensure(is_sound, DecodeError::Record)
 }
 
-fn command(command: &GroupCommand) -> Checked {
+fn command(command: &ConfigurationCommand) -> Checked {
     let is_sound = match &command.action {
-        GroupAction::Join { address, directory, .. } => {
+        ConfigurationAction::Join { address, directory, .. } => {
             address.len() <= ADDRESS_BYTES_MAX && *directory != 0
         }
-        GroupAction::Leave { replica_ts, .. } => fits(replica_ts),
-        GroupAction::Move { address, .. } => address.len() <= ADDRESS_BYTES_MAX,
-        GroupAction::Set { .. }
-        | GroupAction::Revoke { .. }
-        | GroupAction::RemoveLost { .. }
-        | GroupAction::Renew { .. } => true,
+        ConfigurationAction::Leave { replica_ts, .. } => has_room_for_gap(replica_ts),
+        ConfigurationAction::Move { address, .. } => address.len() <= ADDRESS_BYTES_MAX,
+        ConfigurationAction::Set { .. }
+        | ConfigurationAction::Revoke { .. }
+        | ConfigurationAction::RemoveLost { .. }
+        | ConfigurationAction::Renew { .. } => true,
     };
     ensure(is_sound, DecodeError::Record)
 }
 
-/// Returns whether each entry of a timestamp has room for a gap after it.
-fn fits(ts: &Timestamp) -> bool {
+/// Returns whether a timestamp has a valid length, and stays within [`COUNT_MAX`] even after a *gap*: the
+/// range of sequence numbers that an entry skips when its member is lost.
+fn has_room_for_gap(ts: &Timestamp) -> bool {
     ts.len() <= ENTRIES_MAX && ts.entries().all(|(_, count)| count <= COUNT_MAX - GAP_NUMBERS)
 }
 
-fn gap_fits(gap: &Gap) -> bool {
+fn is_valid_gap(gap: &Gap) -> bool {
     gap.is_sound() && gap.end <= COUNT_MAX
 }

@@ -1,31 +1,31 @@
-//! Strategies of proptest for every packet that a node can send.
+//! Proptest strategies that generate valid packets of replicas and clients.
 
 use chinwag_node::{
     protocol::{
-        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, Proposal, Sequencing,
-        ServiceTable, Update,
+        ConsensusMessage, ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message,
+        Proposal, ServiceVTable, Update,
     },
     wire::{
-        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, Conflict, Divergence, GroupReply,
-        GroupRequest, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet, PanicReport,
-        PeerLink, PeerReport, Poll, Rejection, Status, TRANSFER_ID_BYTES, ValueReport,
+        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, ConfigurationReply, ConfigurationRequest,
+        Conflict, Divergence, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet,
+        PanicReport, PeerLink, PeerReport, Poll, Rejection, Status, TRANSFER_ID_BYTES, ValueReport,
     },
 };
 use chinwag_proto::{
-    Ballot, ClientId, Group, GroupAction, GroupCommand, GroupReport, MemberEpoch, Membership,
-    Promises, RecordKey, Refusal, ReplicaId, RequestId, Sender, Serial, ServicePanic, ServiceTypes,
-    Timeline, Timelines, Timestamp, View,
+    Ballot, ClientId, Configuration, ConfigurationAction, ConfigurationCommand,
+    ConfigurationReport, MemberEpoch, Membership, Promises, RecordKey, Refusal, ReplicaId,
+    RequestId, Sender, Serial, ServicePanic, ServiceTypes, Timeline, Timelines, Timestamp, View,
 };
 use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use proptest::{collection::vec, prelude::*};
 use std::sync::Arc;
 
-pub const GROUP: Membership = Membership::of(3);
+pub const MEMBERSHIP: Membership = Membership::new(3);
 
 const TYPES: ServiceTypes = ServiceTypes { version: 3, fingerprint: 7 };
 
 pub fn codec() -> Codec {
-    Codec::new(ClusterId::of("test", "kv"), GROUP, ServiceTable::of::<Store>())
+    Codec::new(ClusterId::new("test", "kv"), MEMBERSHIP, ServiceVTable::for_service::<Store>())
 }
 
 pub fn count() -> impl Strategy<Value = u64> {
@@ -34,10 +34,10 @@ pub fn count() -> impl Strategy<Value = u64> {
 
 pub fn timestamp() -> impl Strategy<Value = Timestamp> {
     (vec(count(), 3), prop_oneof![Just(0), count()])
-        .prop_map(|(counts, ordered)| sequenced(&Timestamp::from_iter(counts), ordered))
+        .prop_map(|(counts, ordered)| with_ordered(&Timestamp::from_iter(counts), ordered))
 }
 
-fn sequenced(ts: &Timestamp, ordered: u64) -> Timestamp {
+fn with_ordered(ts: &Timestamp, ordered: u64) -> Timestamp {
     ts.with(ReplicaId::SEQUENCER, ordered)
 }
 
@@ -82,9 +82,11 @@ pub fn record() -> impl Strategy<Value = Arc<LogRecord>> {
 pub fn gossip() -> impl Strategy<Value = Gossip> {
     let table = prop_oneof![Just(Vec::new()), vec(timestamp(), 3)];
     (vec(record(), 0..6), timestamp(), any::<bool>(), any::<bool>(), table, report()).prop_map(
-        |(mut log, ts, complete, asks, table, group)| {
+        |(mut log, ts, complete, asks, table, report)| {
             log.sort_by_key(|record| record.key());
             log.dedup_by_key(|record| record.key());
+
+            // Gossip is valid only if its timestamp covers all its records and every row of its table.
             let mut ts = ts;
             for record in &log {
                 ts.set(record.origin, ts.get(record.origin).max(record.key().seq));
@@ -93,39 +95,41 @@ pub fn gossip() -> impl Strategy<Value = Gossip> {
             for row in &mut table {
                 Timestamp::meet(row, &ts);
             }
-            Gossip { log, ts, complete, asks, table, group }
+            Gossip { log, ts, complete, asks, table, configuration: report }
         },
     )
 }
 
-fn report() -> impl Strategy<Value = GroupReport> {
+fn report() -> impl Strategy<Value = ConfigurationReport> {
     let changed = (1..99u64, 0..3u32, any::<bool>()).prop_map(|(epoch, generation, has_record)| {
-        let group = Group { epoch, ..Group::founding(GROUP, &["a.example.org:7400".into()]) };
-        GroupReport {
+        let configuration = Configuration {
+            epoch,
+            ..Configuration::founding(MEMBERSHIP, &["a.example.org:7400".into()])
+        };
+        ConfigurationReport {
             leaving: Default::default(),
             sender: MemberEpoch { timeline: Timeline::FIRST, epoch, generation },
-            record: has_record.then(|| Arc::new(group)),
-            trimmed: (generation > 1).then(|| GROUP.zero().with(ReplicaId(1), epoch)),
+            record: has_record.then(|| Arc::new(configuration)),
+            trimmed: (generation > 1).then(|| MEMBERSHIP.zero().with(ReplicaId(1), epoch)),
         }
     });
-    prop_oneof![Just(GroupReport::default()), changed]
+    prop_oneof![Just(ConfigurationReport::default()), changed]
 }
 
-fn command() -> impl Strategy<Value = GroupCommand> {
+fn command() -> impl Strategy<Value = ConfigurationCommand> {
     let id = || (0..16u16).prop_map(ReplicaId);
-    let action = prop_oneof![
-        ("[a-z]{1,9}:7", 1..u32::MAX).prop_map(|(address, directory)| GroupAction::Join {
-            key: None,
-            address,
-            directory
-        }),
-        (id(), vec(0..99u64, 3)).prop_map(|(id, counts)| GroupAction::Leave {
-            id,
-            replica_ts: Timestamp::from_iter(counts)
-        }),
-        id().prop_map(|id| GroupAction::RemoveLost { id }),
-    ];
-    (any::<u64>(), action).prop_map(|(changes, action)| GroupCommand { changes, action })
+    let action =
+        prop_oneof![
+            ("[a-z]{1,9}:7", 1..u32::MAX).prop_map(|(address, directory)| {
+                ConfigurationAction::Join { key: None, address, directory }
+            }),
+            (id(), vec(0..99u64, 3)).prop_map(|(id, counts)| ConfigurationAction::Leave {
+                id,
+                replica_ts: Timestamp::from_iter(counts)
+            }),
+            id().prop_map(|id| ConfigurationAction::RemoveLost { id }),
+        ];
+    (any::<u64>(), action).prop_map(|(changes, action)| ConfigurationCommand { changes, action })
 }
 
 fn ballot() -> impl Strategy<Value = Ballot> {
@@ -135,12 +139,12 @@ fn ballot() -> impl Strategy<Value = Ballot> {
     })
 }
 
-fn sequencing() -> impl Strategy<Value = Sequencing> {
+fn consensus_message() -> impl Strategy<Value = ConsensusMessage> {
     let proposal = || {
         (ballot(), vec(update(), 1..5), 0..99u64).prop_map(|(ballot, updates, held)| {
             let records = (held..).zip(updates).map(|(before, mut update)| {
-                update.prev = sequenced(&update.prev, before);
-                let ts = sequenced(&update.prev, before + 1);
+                update.prev = with_ordered(&update.prev, before);
+                let ts = with_ordered(&update.prev, before + 1);
                 Arc::new(LogRecord {
                     origin: ReplicaId::SEQUENCER,
                     ts,
@@ -148,23 +152,22 @@ fn sequencing() -> impl Strategy<Value = Sequencing> {
                     update,
                 })
             });
-            Arc::new(Proposal { ballot, records: records.collect(), group: None })
+            Arc::new(Proposal { ballot, records: records.collect(), configuration: None })
         })
     };
     prop_oneof![
-        update().prop_map(Sequencing::Forward),
-        ballot().prop_map(|ballot| Sequencing::NewView { view: ballot.view }),
-        (ballot(), proptest::option::of(proposal()))
-            .prop_map(|(ballot, accepted)| Sequencing::Joined { view: ballot.view, accepted }),
-        command().prop_map(Sequencing::Command),
-        proposal().prop_map(Sequencing::Propose),
-        ballot().prop_map(|ballot| Sequencing::Accepted { ballot }),
-        ballot().prop_map(|ballot| Sequencing::Chosen { ballot }),
-        (0..99u64).prop_map(|position| Sequencing::RaiseBarrier { position }),
-        (0..99u64, timestamp()).prop_map(|(position, replica_ts)| Sequencing::BarrierRaised {
-            position,
-            replica_ts,
-            epoch: position
+        update().prop_map(ConsensusMessage::Forward),
+        ballot().prop_map(|ballot| ConsensusMessage::NewView { view: ballot.view }),
+        (ballot(), proptest::option::of(proposal())).prop_map(|(ballot, accepted)| {
+            ConsensusMessage::Joined { view: ballot.view, accepted }
+        }),
+        command().prop_map(ConsensusMessage::Command),
+        proposal().prop_map(ConsensusMessage::Propose),
+        ballot().prop_map(|ballot| ConsensusMessage::Accepted { ballot }),
+        ballot().prop_map(|ballot| ConsensusMessage::Chosen { ballot }),
+        (0..99u64).prop_map(|position| ConsensusMessage::RaiseBarrier { position }),
+        (0..99u64, timestamp()).prop_map(|(position, replica_ts)| {
+            ConsensusMessage::BarrierRaised { position, replica_ts, epoch: position }
         }),
     ]
 }
@@ -179,13 +182,14 @@ fn lost_peer(seconds: u32) -> LostPeer {
     }
 }
 
+/// Generates packets that a replica sends.
 pub fn from_replica() -> impl Strategy<Value = Packet> {
     let reasons = [
         Refusal::ReadOnly,
         Refusal::MissingDependency,
         Refusal::Overloaded,
         Refusal::DiskFull,
-        Refusal::NoMajority,
+        Refusal::NoQuorum,
         Refusal::Outdated,
         Refusal::Damaged,
         Refusal::Restored,
@@ -195,7 +199,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
     let message = prop_oneof![
         (request_id(), timestamp(), proptest::option::of(op()))
             .prop_map(|(id, ts, decided)| Message::UpdateReply { id, ts, decided }),
-        sequencing().prop_map(Message::Sequencing),
+        consensus_message().prop_map(Message::Consensus),
         (request_id(), timestamp(), vec(".{0,9}", 0..4)).prop_map(|(id, ts, values)| {
             let values = values.into_iter().map(StoreValue::from).collect();
             Message::QueryReply {
@@ -209,6 +213,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         gossip().prop_map(Message::Gossip),
         timestamp().prop_map(|replica_ts| Message::Pull { replica_ts }),
     ];
+
     let status = (timestamp(), timestamp(), timestamp(), any::<[u64; 6]>()).prop_map(
         |(
             replica_ts,
@@ -226,14 +231,14 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     log,
                     pending,
                     waiting,
-                    dedup_entries,
+                    executed_operations: dedup_entries,
                     dropped,
                     other_versions,
                     ack_replicas: pending as u16,
                     full: waiting % 2 == 1,
                     was_full: true,
                     unreachable: vec![ReplicaId(1), ReplicaId::SEQUENCER],
-                    needs_copy: false,
+                    needs_snapshot: false,
                     cannot_acknowledge: false,
                     recovering: dedup_entries % 2 == 1,
                     updates: dedup_entries,
@@ -271,14 +276,15 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
             )
         },
     );
-    let start = prop_oneof![
+
+    let heartbeat = prop_oneof![
         timestamp()
             .prop_map(|replica_ts| Packet::Heartbeat { replica_ts, sent_at: Default::default() }),
         (timestamp(), proptest::option::of(request_id())).prop_map(|(replica_ts, id)| {
             let number = id.map_or(0, |id| id.serial.number);
             Packet::HeartbeatReply(PeerReport {
                 clock: None,
-                has_majority: true,
+                has_quorum: true,
                 moved: vec![([10, 0, 0, 1], 7).into()],
                 overdue: vec![RecordKey { origin: ReplicaId(1), seq: 3 }],
                 replica_ts,
@@ -287,13 +293,16 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
             })
         }),
     ];
-    let copy = prop_oneof![
-        wanted().prop_map(Packet::SnapshotRequest),
-        copy_part().prop_map(Packet::SnapshotChunk),
-        copy_part().prop_map(Packet::BackupChunk),
+
+    let misc = prop_oneof![
+        chunk_request().prop_map(Packet::SnapshotRequest),
+        chunk().prop_map(Packet::SnapshotChunk),
+        chunk().prop_map(Packet::BackupChunk),
         (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
-        instance()
-            .prop_map(|to| Packet::Superseded { to, group: Group::founding(GROUP, &[]).into() }),
+        instance().prop_map(|to| Packet::Superseded {
+            to,
+            configuration: Configuration::founding(MEMBERSHIP, &[]).into()
+        }),
         (timeline(), vec((timeline(), timestamp()), 0..3)).prop_map(|(current, earlier)| {
             Packet::Losses(chinwag_node::wire::Losses {
                 timelines: Timelines { current, earlier },
@@ -306,13 +315,17 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         }),
         prop_oneof![
             instance().prop_map(|to| Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
-            (timeline(), command()).prop_map(|(timeline, command)| Packet::GroupRequest(
-                GroupRequest::Submit(timeline, command)
+            (timeline(), command()).prop_map(|(timeline, command)| Packet::ConfigurationRequest(
+                ConfigurationRequest::Submit(timeline, command)
             )),
-            any::<u32>()
-                .prop_map(|directory| Packet::GroupReply(GroupReply::Reached { directory })),
+            any::<u32>().prop_map(|directory| Packet::ConfigurationReply(
+                ConfigurationReply::Reached { directory }
+            )),
             ("[a-z]{1,60}:7400", any::<u32>()).prop_map(|(name, directory)| {
-                Packet::GroupRequest(GroupRequest::ProbeName(NameProbe { name, directory }))
+                Packet::ConfigurationRequest(ConfigurationRequest::ProbeName(NameProbe {
+                    name,
+                    directory,
+                }))
             }),
         ],
         (instance(), any::<Option<(u32, u16)>>()).prop_map(|(to, other)| Packet::Rejected {
@@ -321,7 +334,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
             other: other.map(|(ip, port)| (std::net::Ipv4Addr::from(ip), port).into()),
         }),
     ];
-    prop_oneof![5 => message.prop_map(Packet::Message).boxed(), 1 => status, 1 => start, 1 => copy]
+
+    prop_oneof![5 => message.prop_map(Packet::Message).boxed(), 1 => status, 1 => heartbeat, 1 => misc]
         .boxed()
 }
 
@@ -329,12 +343,12 @@ fn instance() -> impl Strategy<Value = InstanceId> {
     any::<(u32, u16)>().prop_map(|(directory, process)| InstanceId { directory, process })
 }
 
-fn wanted() -> impl Strategy<Value = ChunkRequest> {
+fn chunk_request() -> impl Strategy<Value = ChunkRequest> {
     any::<([u8; TRANSFER_ID_BYTES], u64, u32)>()
         .prop_map(|(transfer, offset, length)| ChunkRequest { transfer, offset, length })
 }
 
-pub fn copy_part() -> impl Strategy<Value = Chunk> {
+pub fn chunk() -> impl Strategy<Value = Chunk> {
     let bytes = vec(any::<u8>(), 0..1_000);
     (any::<[u8; TRANSFER_ID_BYTES]>(), 0..1u64 << 40, 0..1u64 << 40, bytes).prop_map(
         |(transfer, offset, beyond, bytes)| {
@@ -344,7 +358,8 @@ pub fn copy_part() -> impl Strategy<Value = Chunk> {
     )
 }
 
-pub fn from_front_end() -> impl Strategy<Value = Packet> {
+/// Generates packets that a client sends.
+pub fn from_client() -> impl Strategy<Value = Packet> {
     prop_oneof![
         update().prop_map(|update| Packet::Message(Message::Update(update))),
         (request_id(), timestamp(), "[a-z]{0,8}").prop_map(|(id, prev, key)| {
@@ -373,7 +388,7 @@ pub fn from_front_end() -> impl Strategy<Value = Packet> {
         ),
         (any::<u32>(), proptest::option::of(timestamp()))
             .prop_map(|(round, at)| Packet::ValueRequest { round, at }),
-        wanted().prop_map(Packet::BackupRequest),
+        chunk_request().prop_map(Packet::BackupRequest),
     ]
 }
 
@@ -381,7 +396,7 @@ pub fn from_front_end() -> impl Strategy<Value = Packet> {
 pub fn packet() -> impl Strategy<Value = (Sender, Packet)> {
     prop_oneof![
         (0..3u16, from_replica()).prop_map(|(id, packet)| (Sender::Replica(ReplicaId(id)), packet)),
-        (any::<u64>(), from_front_end()).prop_map(|(other, packet)| {
+        (any::<u64>(), from_client()).prop_map(|(other, packet)| {
             let client = match &packet {
                 Packet::Message(Message::Update(update)) => update.id.client,
                 Packet::Message(Message::Query { id, .. }) => id.client,

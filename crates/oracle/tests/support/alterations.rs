@@ -1,4 +1,4 @@
-//! Alterations of an event in a trace.
+//! Ways to falsify one event of a recorded run, to test that the trace checker then rejects the run.
 
 use chinwag_models::Transcript;
 use chinwag_oracle::{TraceEvent, TraceEventKind};
@@ -58,7 +58,7 @@ pub fn alterations<S: WrongAnswer>() -> [(&'static str, Alteration<S>); 6] {
                 _ => false,
             })
         }),
-        ("gossip that arrives claims more", |event| match &mut event.happened {
+        ("gossip that arrives claims more", |event| match &mut event.kind {
             TraceEventKind::Input(Input::Message(_, Message::Gossip(gossip)))
                 if gossip.complete =>
             {

@@ -19,6 +19,7 @@ pub enum Change {
 pub fn changed(changes: &[Change]) -> Oracle {
     let text = include_str!("../../../../proofs/extracted/core.json");
     let mut file: Value = serde_json::from_str(text).expect("it is JSON");
+
     for change in changes {
         match *change {
             Change::Body(name, body) => function(&mut file, name)["body"] = term(body),
@@ -35,8 +36,9 @@ pub fn changed(changes: &[Change]) -> Oracle {
             }
         }
     }
+
     let program = Program::parse(&file.to_string()).expect("the change is well formed");
-    Oracle::over(program).expect("all handlers are there")
+    Oracle::from_program(program).expect("all handlers are there")
 }
 
 fn function<'a>(file: &'a mut Value, name: &str) -> &'a mut Value {
@@ -48,6 +50,7 @@ fn function<'a>(file: &'a mut Value, name: &str) -> &'a mut Value {
             vec![declaration]
         }
     });
+
     let mut named = groups.filter(|function| function["name"] == name);
     &mut named.next().unwrap_or_else(|| panic!("there is no {name}"))["value"]
 }
@@ -62,11 +65,12 @@ fn term(word: &str) -> Value {
 
 /// Replaces each call of a function. Returns the number of calls.
 fn replace(term: &mut Value, callee: &str, put: &dyn Fn(&Value) -> Value) -> usize {
-    let is_it = term["what"] == "expr:apply" && term["func"]["name"] == callee;
-    if is_it {
+    let is_call = term["what"] == "expr:apply" && term["func"]["name"] == callee;
+    if is_call {
         *term = put(&term["args"]);
         return 1;
     }
+
     let parts: Vec<_> = match term {
         Value::Array(items) => items.iter_mut().collect(),
         Value::Object(fields) => fields.values_mut().collect(),

@@ -6,10 +6,10 @@ use chinwag_models::{
 };
 use chinwag_oracle::{Mismatch, Oracle, TraceEvent, TraceEventKind};
 use chinwag_proto::{
-    Effects, Hashable, Input, ManagerState, Replica, ReplicaId, ReplicaManager, Timestamp,
+    DurableState, Effects, Hashable, Input, ReplicaId, ReplicaNode, ReplicaState, Timestamp,
 };
 
-/// Messages in flight. Above this limit, the network loses the oldest ones.
+/// Maximum number of messages in flight. Above this limit, the network loses the oldest ones.
 pub const NETWORK_MAX: usize = 60;
 
 /// Starts a cluster whose steps are compared.
@@ -18,7 +18,7 @@ pub fn cluster<'a, S: Hashable>(
     setting: &Setting,
     variant: Variant,
 ) -> TestCluster<S, Comparison<'a, S>> {
-    oracle.seed(variant.driver);
+    oracle.set_seeded_bug(variant.driver);
     let comparison = Comparison { oracle, compared: 0, tape: None };
     let mut cluster = TestCluster::with_setting(setting, variant, comparison, |_| ());
     cluster.network_max = NETWORK_MAX;
@@ -42,15 +42,19 @@ impl<S: Hashable> Hook<S> for Comparison<'_, S> {
         Ok(())
     }
 
-    fn before_crash(&mut self, replica: &TestReplica<S>, _: &Replica<S>) -> Result<(), Mismatch> {
+    fn before_crash(
+        &mut self,
+        replica: &TestReplica<S>,
+        _: &DurableState<S>,
+    ) -> Result<(), Mismatch> {
         self.compared += 1;
         self.oracle.recover(&replica.node, replica.checkpoint.clone(), &replica.journal).map(drop)
     }
 
     fn before_replica_step(
         &mut self,
-        node: &ReplicaManager,
-        state: &ManagerState<S>,
+        node: &ReplicaNode,
+        state: &ReplicaState<S>,
         input: &Input<S>,
     ) -> Result<(), Mismatch> {
         let (after, fx) = self.oracle.step(node, state, input)?;
@@ -64,15 +68,20 @@ impl<S: Hashable> Comparison<'_, S> {
         &mut self,
         id: ReplicaId,
         happened: TraceEventKind<S>,
-        state: &ManagerState<S>,
+        state: &ReplicaState<S>,
         fx: Effects<S>,
     ) {
         self.compared += 1;
         let Some(tape) = &mut self.tape else { return };
+
         let Effects { journal, sends, events, .. } = fx;
         let effects = Effects { journal, sends, events, ..Effects::default() };
-        let replica = &state.replica;
+        let replica = &state.durable;
         let after = [replica.replica_ts(), replica.value_ts(), replica.discarded()];
-        tape[id.index()].push(TraceEvent { happened, effects, after: after.map(Timestamp::clone) });
+        tape[id.index()].push(TraceEvent {
+            kind: happened,
+            effects,
+            after: after.map(Timestamp::clone),
+        });
     }
 }

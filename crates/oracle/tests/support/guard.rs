@@ -6,12 +6,12 @@ use chinwag_node::{
     wire::Readiness,
 };
 use chinwag_oracle::{Mismatch, Oracle, TraceWriter};
-use chinwag_proto::{ManagerState, ReplicaManager};
+use chinwag_proto::{ReplicaNode, ReplicaState};
 use chinwag_services::Store;
 use chinwag_simulator::typed::typed;
 
 thread_local! {
-    /// An oracle cannot move to another thread, as an observer must.
+    /// The oracle is thread-local because it is not `Send`, which an observer must be.
     static ORACLE: Oracle = Oracle::new().expect("the checked-in functions can be read");
 }
 
@@ -21,16 +21,16 @@ thread_local! {
 /// message. So a step that differs from the proved one stops the replica before it has any effect outside.
 pub struct Guard {
     writer: TraceWriter,
-    manager: ReplicaManager,
-    state: Option<ManagerState<Store>>,
+    node: ReplicaNode,
+    state: Option<ReplicaState<Store>>,
     /// The number of compared steps.
     pub compared: u64,
 }
 
 impl Guard {
     /// Creates a guard that compares the steps of this replica from its start.
-    pub fn new(writer: TraceWriter, manager: ReplicaManager) -> Self {
-        Self { writer, manager, state: None, compared: 0 }
+    pub fn new(writer: TraceWriter, node: ReplicaNode) -> Self {
+        Self { writer, node, state: None, compared: 0 }
     }
 
     /// Returns the state after the proved step.
@@ -38,14 +38,17 @@ impl Guard {
         &mut self,
         oracle: &Oracle,
         step: &Step<'_>,
-    ) -> Result<ManagerState<Store>, Mismatch> {
+    ) -> Result<ReplicaState<Store>, Mismatch> {
         let typed = typed::<Store>();
         let before = self.state.take();
         let before = || before.expect("the first step of a host is its start");
+
         Ok(match step.input {
-            StepInput::Started => oracle.start(&self.manager, typed.manager(step.state).replica)?,
+            StepInput::Started => {
+                oracle.start(&self.node, typed.replica_state(step.state).durable)?
+            }
             StepInput::Handled(input) => {
-                let (after, fx) = oracle.step(&self.manager, &before(), &typed.input(input))?;
+                let (after, fx) = oracle.step(&self.node, &before(), &typed.input(input))?;
                 let journal: Vec<_> = step.journal.iter().map(|own| typed.change(own)).collect();
                 assert_eq!(journal, &fx.journal[..], "the journal differs from the proved one");
                 assert_eq!(
@@ -73,19 +76,24 @@ impl Observer for Guard {
 
     fn stepped(&mut self, step: &Step<'_>) {
         self.writer.stepped(step);
+
         let expected =
             ORACLE.with(|oracle| self.expected(oracle, step)).unwrap_or_else(|mismatch| {
                 panic!(
                     "{:?} stops before a step that differs from the proved one: {mismatch}",
-                    self.manager.id
+                    self.node.id
                 )
             });
-        assert!(expected == typed().manager(step.state), "the state differs from the proved one");
+        assert!(
+            expected == typed().replica_state(step.state),
+            "the state differs from the proved one"
+        );
+
         self.state = Some(expected);
         self.compared += 1;
     }
 
-    fn committed(&mut self, state: &protocol::ManagerState, readiness: Readiness) {
+    fn committed(&mut self, state: &protocol::ReplicaState, readiness: Readiness) {
         self.writer.committed(state, readiness);
     }
 }

@@ -11,12 +11,12 @@ use chinwag_catalogue::{
     application::Application,
     engine::{LocalTransition, Options, Report, Tables, Trigger, search},
     model::Model,
-    node::{MemberState, Node, NodeState, ReplicaNode, ReplicaNodeState},
+    node::{LifeStage, ModelReplica, ModelReplicaState, Node, NodeState},
     system::{NodeEvent, System},
 };
 use chinwag_models::mutants::Variant;
 use chinwag_oracle::{Mismatch, Oracle};
-use chinwag_proto::{Effects, Input, ManagerState, Message, Replica, ReplicaManager};
+use chinwag_proto::{DurableState, Effects, Input, Message, ReplicaNode, ReplicaState};
 use std::{collections::HashSet, sync::Arc};
 
 /// The numbers of comparisons.
@@ -29,11 +29,11 @@ pub struct Compared {
 }
 
 /// The kinds of actions in which a replica takes a step.
-const MANAGERS: [&str; 6] = ["update", "query", "gossip", "pull", "gossip timer", "crash"];
+const CAUSAL_STEP_KINDS: [&str; 6] = ["update", "query", "gossip", "pull", "gossip timer", "crash"];
 
-/// The kinds of such actions in the models with ordered updates.
-const VOTING: [&str; 7] =
-    ["forward", "new view", "joined", "propose", "accepted", "chosen", "vote timer"];
+/// The further kinds of replica steps in models with ordered updates.
+const CONSENSUS_STEP_KINDS: [&str; 7] =
+    ["forward", "new view", "joined", "propose", "accepted", "chosen", "consensus timer"];
 
 /// Searches a model and compares every step that a replica took in it.
 pub fn compare(
@@ -42,34 +42,38 @@ pub fn compare(
     variant: Variant,
     states_max: Option<u64>,
 ) -> (Report, Result<Compared, (String, Mismatch)>) {
-    oracle.seed(variant.driver);
+    oracle.set_seeded_bug(variant.driver);
     let system = Arc::new(System::new(model, variant));
-    let tables = Tables::new(system.clone(), system.rules());
+    let tables = Tables::new(system.clone(), system.model_options());
     let options = Options { threads: 1, keep_going: true, states_max, ..Options::default() };
     let report = search(&tables, &options, &mut |_| {});
-    let of_managers = |kind: &&str| MANAGERS.contains(kind) || VOTING.contains(kind);
-    let kinds = report.kinds.iter().filter(|(kind, _)| of_managers(kind));
+
+    let is_replica_step =
+        |kind: &&str| CAUSAL_STEP_KINDS.contains(kind) || CONSENSUS_STEP_KINDS.contains(kind);
+    let kinds = report.kinds.iter().filter(|(kind, _)| is_replica_step(kind));
     let mut compared = Compared { steps: 0, transitions: kinds.map(|(_, count)| count).sum() };
+
     let mut seen = HashSet::new();
     let mut differs = None;
-    tables.each_step(|taken| {
+    tables.for_each_step(|taken| {
         if differs.is_none() {
             differs = step(oracle, &system, &taken, &mut seen).err();
         }
     });
+
     compared.steps = seen.len();
     (report, differs.map_or(Ok(compared), Err))
 }
 
 /// The number of a replica, its state, and its input.
-type Situation = (usize, Arc<ManagerState<Application>>, What);
+type Situation = (usize, Arc<ReplicaState<Application>>, StepCause);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[expect(clippy::large_enum_variant, reason = "nearly every step has an input")]
-enum What {
+enum StepCause {
     Input(Input<Application>),
     /// The replica starts from its disk.
-    Start(Box<Replica<Application>>),
+    Start(Box<DurableState<Application>>),
 }
 
 fn step(
@@ -78,7 +82,7 @@ fn step(
     taken: &LocalTransition<'_, System>,
     seen: &mut HashSet<Situation>,
 ) -> Result<(), (String, Mismatch)> {
-    let (Node::Replica(party), NodeState::Replica(before)) =
+    let (Node::Replica(actor), NodeState::Replica(before)) =
         (&system.nodes[taken.node], taken.before)
     else {
         return Ok(());
@@ -87,73 +91,75 @@ fn step(
         Some(NodeState::Replica(after)) => after,
         _ => before,
     };
-    let Some(what) = what(system, taken, before) else {
+    let Some(cause) = step_cause(system, taken, before) else {
         assert_eq!(before.state, after.state, "nothing happens to it");
         return Ok(());
     };
-    let situation = (taken.node, Arc::new(before.state.clone()), what.clone());
+
+    let situation = (taken.node, Arc::new(before.state.clone()), cause.clone());
     if !seen.insert(situation) {
         return Ok(());
     }
-    let orders = system.model.service.has_order();
-    let rust = match (&what, orders) {
-        (What::Input(input), true) => {
-            oracle.step_ordered(&party.node, &before.state, input).map(|(state, _)| state)
+
+    let orders = system.model.service.has_ordered_updates();
+    let rust = match (&cause, orders) {
+        (StepCause::Input(input), true) => {
+            oracle.step_ordered(&actor.node, &before.state, input).map(|(state, _)| state)
         }
-        (What::Start(disk), true) => oracle.start_ordered(&party.node, (**disk).clone()),
-        _ => compared(oracle, party, before, &what),
+        (StepCause::Start(disk), true) => oracle.start_ordered(&actor.node, (**disk).clone()),
+        _ => compare_causal_step(oracle, actor, before, &cause),
     };
-    let rust = rust.map_err(|mismatch| (format!("{what:?}\nat {:?}", before.state), mismatch))?;
+    let rust = rust.map_err(|mismatch| (format!("{cause:?}\nat {:?}", before.state), mismatch))?;
     assert_eq!(rust, after.state, "the search took another step than the handler");
     Ok(())
 }
 
 /// Returns the input of the replica in this transition, if it has one.
-fn what(
+fn step_cause(
     system: &System,
     taken: &LocalTransition<'_, System>,
-    before: &ReplicaNodeState,
-) -> Option<What> {
+    before: &ModelReplicaState,
+) -> Option<StepCause> {
     match &taken.cause {
         Trigger::Message(envelope) => {
             let sender = system.sender(envelope.src);
-            match (&envelope.message, before.member_state) {
-                (Message::Tell { .. }, _) | (_, MemberState::Lost) => None,
-                (Message::Update(_), MemberState::Restored) => None,
-                (message, _) => Some(What::Input(Input::Message(sender, message.clone()))),
+            match (&envelope.message, before.life_stage) {
+                (Message::Tell { .. }, _) | (_, LifeStage::Lost) => None,
+                (Message::Update(_), LifeStage::Restored) => None,
+                (message, _) => Some(StepCause::Input(Input::Message(sender, message.clone()))),
             }
         }
-        Trigger::Event(NodeEvent::Timer(timer)) => Some(What::Input(Input::Timer(*timer))),
-        Trigger::Event(NodeEvent::Crash) => Some(What::Start(Box::new(before.disk.clone()))),
+        Trigger::Event(NodeEvent::Timer(timer)) => Some(StepCause::Input(Input::Timer(*timer))),
+        Trigger::Event(NodeEvent::Crash) => Some(StepCause::Start(Box::new(before.disk.clone()))),
         Trigger::Event(NodeEvent::Membership(_)) => None,
     }
 }
 
-fn compared(
+fn compare_causal_step(
     oracle: &Oracle,
-    party: &ReplicaNode,
-    before: &ReplicaNodeState,
-    what: &What,
-) -> Result<ManagerState<Application>, Mismatch> {
-    match what {
-        What::Input(input) => {
-            let node = &party.node;
+    actor: &ModelReplica,
+    before: &ModelReplicaState,
+    cause: &StepCause,
+) -> Result<ReplicaState<Application>, Mismatch> {
+    match cause {
+        StepCause::Input(input) => {
+            let node = &actor.node;
             let (state, fx) = oracle.step(node, &before.state, input)?;
-            check_fragments(oracle, party, node, &fx)?;
+            check_fragments(oracle, actor, node, &fx)?;
             Ok(state)
         }
-        What::Start(disk) => oracle.start(&party.node, (**disk).clone()),
+        StepCause::Start(disk) => oracle.start(&actor.node, (**disk).clone()),
     }
 }
 
 /// Checks that the messages of this step are cut into fragments as the proved function cuts them.
 fn check_fragments(
     oracle: &Oracle,
-    party: &ReplicaNode,
-    node: &ReplicaManager,
+    actor: &ModelReplica,
+    node: &ReplicaNode,
     fx: &Effects<Application>,
 ) -> Result<(), Mismatch> {
-    let max = party.records_per_gossip_max;
+    let max = actor.records_per_gossip_max;
     for (_, message) in &fx.sends {
         if let Message::Gossip(gossip) = message
             && gossip.log.len() > max

@@ -1,16 +1,18 @@
-//! Converts the data of earlier versions of a service. `chinwag-node` recovers their replicas.
+//! Migrates the values, operations and queries of an earlier version of a service to the current one, and
+//! answers in the other direction.
 //!
-//! The conversions work on erased data, so that a migration does not compile the recovery again.
+//! The migrations work on type-erased data, so that the recovery code in `chinwag-node` is not compiled once
+//! more for each version.
 
-use super::{Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable, Taken};
+use super::{Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable, Taken};
 use chinwag_proto::{
     MigrateFrom, Migrations, Service, ServicePanic,
     encoding::{DataError, Origin},
 };
 use std::any::Any;
 
-/// Returns the [`Service::migrations`] of a version that reads data of `Old`, and all data that `Old` can
-/// read.
+/// Builds the result of [`Service::migrations`] for a service that migrates from `Old`. The service can then
+/// also read every version that `Old` can read.
 pub fn migrations_from<Old: Service, New: MigrateFrom<Old>>() -> Migrations<New> {
     Migrations::new(Some(&const { Migration::new::<Old, New>() }))
 }
@@ -21,32 +23,32 @@ type MigrationFunctions = (fn(ErasedService) -> ErasedService, fn(ErasedOp) -> E
 /// The migration from one version to the next one.
 pub struct Migration {
     /// The earlier version of the service.
-    pub old: &'static ServiceTable,
+    pub old: &'static ServiceVTable,
     /// Converts a value of the earlier version.
     pub value: fn(ErasedService) -> ErasedService,
     /// Converts an operation of the earlier version.
     pub op: fn(ErasedOp) -> ErasedOp,
     /// Converts a query of the earlier version, if the new version has an equivalent.
     pub query: fn(ErasedQuery) -> Option<ErasedQuery>,
-    /// Goes in the other direction.
+    /// Converts an answer back to the earlier version, if that has an equivalent.
     pub answer: fn(ErasedAnswer) -> Option<ErasedAnswer>,
 }
 
 impl Migration {
     /// Returns the migration from the version before, if the service has one.
-    pub fn last(service: &ServiceTable) -> Option<&'static Self> {
+    pub fn last(service: &ServiceVTable) -> Option<&'static Self> {
         let any: &dyn Any = (service.migration)()?;
         Some(any.downcast_ref().expect("only `migrations_from` adds a migration"))
     }
 
     const fn new<Old: Service, New: MigrateFrom<Old>>() -> Self {
-        // Otherwise a later removal of the migration would let the old data pass as compatible.
+        // Without this rule, the old data would pass as compatible once somebody removes the migration.
         assert!(
             Old::VERSION < New::COMPATIBLE_SINCE,
             "`VERSION` and `COMPATIBLE_SINCE` must exceed the version from which a service migrates"
         );
         Self {
-            old: ServiceTable::of::<Old>(),
+            old: ServiceVTable::for_service::<Old>(),
             value: |old| Erased::new::<New>(New::migrate_value(old.into_typed::<Old>())),
             op: |old| Erased::new::<New>(New::migrate_op(old.into_typed::<Old>())),
             query: |old| New::migrate_query(old.into_typed::<Old>()).map(ErasedQuery::new::<New>),
@@ -58,15 +60,15 @@ impl Migration {
 }
 
 /// An earlier version of a service, with the migrations from there to the present version.
-pub struct Earlier {
-    table: &'static ServiceTable,
-    /// The oldest one first. There is none if the present version is compatible with the earlier one.
+pub struct EarlierVersion {
+    table: &'static ServiceVTable,
+    /// The migrations to apply, oldest first. Empty if the current version can read the earlier one directly.
     steps: Vec<&'static Migration>,
 }
 
-impl Earlier {
+impl EarlierVersion {
     /// Returns the earlier version with this number, if the service can read its data.
-    pub fn find(service: &'static ServiceTable, version: u32) -> Option<Self> {
+    pub fn find(service: &'static ServiceVTable, version: u32) -> Option<Self> {
         let mut earlier = Self { table: service, steps: Vec::new() };
         while version < earlier.table.compatible_since {
             let step = Migration::last(earlier.table)?;
@@ -76,35 +78,37 @@ impl Earlier {
         (version <= earlier.table.version && version != service.version).then_some(earlier)
     }
 
-    /// Returns the table that reads the data: that of the earlier version, or of a later, compatible one.
-    pub fn table(&self) -> &'static ServiceTable {
+    /// Returns the vtable that decodes the data: that of the earlier version, or of a later, compatible one.
+    pub fn table(&self) -> &'static ServiceVTable {
         self.table
     }
 
     /// Migrates an operation of the earlier version.
-    pub fn op(&self, mut op: ErasedOp) -> Result<ErasedOp, DataError> {
+    pub fn migrate_op(&self, mut op: ErasedOp) -> Result<ErasedOp, DataError> {
         for step in &self.steps {
-            op = catch("migrate_op", || (step.op)(op))?;
-            // The journal and the peers get the new operation.
+            op = catch_panic("migrate_op", || (step.op)(op))?;
+            // The migrated operation will be journaled and gossiped, so check now that it can be encoded.
             op.encode_checked()?;
         }
         Ok(op)
     }
 
     /// Migrates a query of the earlier version. Returns `None` if the present version has no such query.
-    pub fn query(&self, query: ErasedQuery) -> Result<Option<ErasedQuery>, DataError> {
-        catch("migrate_query", || self.steps.iter().try_fold(query, |old, step| (step.query)(old)))
+    pub fn migrate_query(&self, query: ErasedQuery) -> Result<Option<ErasedQuery>, DataError> {
+        catch_panic("migrate_query", || {
+            self.steps.iter().try_fold(query, |old, step| (step.query)(old))
+        })
     }
 
     /// Migrates an answer to the earlier version. Returns `None` if that version has no such answer.
-    pub fn answer(&self, answer: ErasedAnswer) -> Option<ErasedAnswer> {
+    pub fn migrate_answer(&self, answer: ErasedAnswer) -> Option<ErasedAnswer> {
         self.steps.iter().rev().try_fold(answer, |new, step| (step.answer)(new))
     }
 
     /// Decodes and migrates an operation, and returns it with the remaining bytes.
     pub fn take_op<'a>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, ErasedOp> {
         let (op, rest) = self.table().take(bytes, origin)?;
-        Ok((self.op(op)?, rest))
+        Ok((self.migrate_op(op)?, rest))
     }
 
     /// Decodes and migrates a query. The query is `None` if the present version has no such query.
@@ -114,12 +118,12 @@ impl Earlier {
         origin: Origin,
     ) -> Taken<'a, Option<ErasedQuery>> {
         let (query, rest) = self.table().take(bytes, origin)?;
-        Ok((self.query(query)?, rest))
+        Ok((self.migrate_query(query)?, rest))
     }
 
     /// Encodes an answer for clients of the earlier version. Returns `None` if it has no such answer.
     pub fn encode_answer(&self, answer: &ErasedAnswer) -> Option<Vec<u8>> {
-        self.answer(answer.clone())?.encode().ok()
+        self.migrate_answer(answer.clone())?.encode().ok()
     }
 
     /// Returns the migrations of the value and of an operation, for each version after the earlier one.
@@ -128,7 +132,8 @@ impl Earlier {
     }
 }
 
-/// Migrates a request. A panic makes it unreadable, because any client can send unexpected input.
-fn catch<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, DataError> {
+/// Runs a migration of a request, and turns a panic into a decoding error, because unexpected input from a
+/// client must not crash the replica.
+fn catch_panic<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, DataError> {
     ServicePanic::catch(method, &format_args!("an earlier version"), call).map_err(DataError::new)
 }

@@ -1,30 +1,35 @@
-//! One type that stands for any service, so that generic code is compiled only once.
+//! Type erasure for services: one type that stands for any service, so that generic code is compiled only
+//! once.
 //!
-//! A replica, a client and the HTTP API take minutes to compile. They therefore know only [`ErasedService`],
-//! whose data are trait objects and whose methods call those of a [`ServiceTable`]. The crate of a service
-//! compiles only this table, and thin shells such as `Server<S>` and `Client<S>`.
+//! The replica, the client and the HTTP API take minutes to compile. They are therefore instantiated only for
+//! [`ErasedService`], which holds its data as trait objects and dispatches its methods through a
+//! [`ServiceVTable`]. The crate of a service compiles only this vtable, and thin wrappers such as `Server<S>`
+//! and `Client<S>`.
 //!
 //! # Scopes
 //!
-//! Erased data know their table. But `Default`, `Deserialize`, [`Service::fence`] and a few other functions
-//! get no data. They use the table of the innermost [`ServiceTable::scope`] of their thread. A host enters
-//! the scope of its service whenever it runs the protocol, so one process can run several services.
+//! Every erased value points to its vtable. But `Default`, `Deserialize`, [`Service::fence`] and a few other
+//! functions have no such value as an argument. They use a thread-local vtable, which
+//! [`ServiceVTable::scope`] sets. A host enters the scope of its service whenever it runs the protocol, so
+//! one process can run several services.
 //!
 //! # Transparency
 //!
-//! Messages, fingerprints and digests are those of the service itself, because the functions of `encoding`
-//! recognise erased data and call their typed versions in the table. These are also the frequent calls. JSON,
-//! and self-describing data inside other types, take the slower way through `erased-serde`, which gives the
-//! same output. Compact data inside other types are a string of bytes, because `erased-serde` would need many
-//! times the stack by which that encoding limits their nesting.
+//! Erasure does not change messages, fingerprints or digests. The functions of `encoding` recognise erased
+//! data, and call the typed code through the vtable. This fast path covers the frequent calls.
+//!
+//! JSON goes through the slower `erased-serde`, with the same output. So does erased data nested in another
+//! type, if the encoding is self-describing. In the compact encoding, nested erased data becomes a byte
+//! string instead: that encoding limits nesting by stack usage, and `erased-serde` would need many times more
+//! stack.
 
 mod migration;
 mod samples;
 mod table;
 
-pub use migration::{Earlier, Migration, migrations_from};
+pub use migration::{EarlierVersion, Migration, migrations_from};
 pub use samples::erase_samples;
-pub use table::ServiceTable;
+pub use table::ServiceVTable;
 
 use crate::ValueDigest;
 use chinwag_proto::{
@@ -44,9 +49,9 @@ pub type ErasedQuery = Erased<QueryPart>;
 /// An answer of any service.
 pub type ErasedAnswer = Erased<AnswerPart>;
 
-/// Selects one of the four types of a service.
+/// Selects one of the four types of a service: its value, operation, query or answer.
 pub trait Part: Send + Sync + 'static {
-    /// The place of the type in a [`ServiceTable`].
+    /// The index of the type's decoder in a [`ServiceVTable`].
     const INDEX: usize;
     /// The type in the service `S`.
     type Of<S: Service>: Datum;
@@ -71,7 +76,8 @@ parts! {
     3 AnswerPart S::Answer;
 }
 
-/// Data of a service whose type is not known. Clones share the data until one of them changes.
+/// A type-erased value, operation, query or answer. Clones are cheap, because the data is copied only on
+/// write.
 pub struct Erased<P>(Arc<dyn Object>, PhantomData<P>);
 
 const OTHER_SERVICE: &str = "erased data are used only with the table of their service";
@@ -103,7 +109,7 @@ impl<P: Part> Erased<P> {
     }
 
     /// Returns the service to which the data belong.
-    pub fn service(&self) -> &'static ServiceTable {
+    pub fn service(&self) -> &'static ServiceVTable {
         self.0.service()
     }
 
@@ -165,8 +171,9 @@ impl<'de, P: Part> Deserialize<'de> for Erased<P> {
             let bytes = <&[u8]>::deserialize(deserializer)?;
             return encoding::decode::<ErasedService, _>(bytes).map_err(Error::custom);
         }
+
         let mut erased = <dyn erased_serde::Deserializer>::erase(deserializer);
-        (ServiceTable::current().readers[P::INDEX].deserialize)(&mut erased)
+        (ServiceVTable::current().decoders[P::INDEX].deserialize)(&mut erased)
             .map(Self::wrap)
             .map_err(Error::custom)
     }
@@ -174,7 +181,7 @@ impl<'de, P: Part> Deserialize<'de> for Erased<P> {
 
 impl Default for ErasedService {
     fn default() -> Self {
-        ServiceTable::current().default_value()
+        ServiceVTable::current().default_value()
     }
 }
 
@@ -187,15 +194,15 @@ impl Service for ErasedService {
     type Answer = ErasedAnswer;
 
     fn name() -> &'static str {
-        ServiceTable::current().name()
+        ServiceVTable::current().name()
     }
 
     fn encoding() -> Encoding {
-        ServiceTable::current().encoding
+        ServiceVTable::current().encoding
     }
 
     fn fills_defaults() -> bool {
-        let service = ServiceTable::current();
+        let service = ServiceVTable::current();
         service.compatible_since < service.version
     }
 
@@ -264,7 +271,7 @@ impl Service for ErasedService {
     }
 
     fn fence() -> Option<ErasedOp> {
-        ServiceTable::current().fence()
+        ServiceVTable::current().fence()
     }
 
     fn declined(op: &ErasedOp) -> Option<ErasedOp> {
@@ -324,30 +331,30 @@ impl Service for ErasedService {
     }
 
     fn migrations() -> Migrations<Self> {
-        Migrations::new((ServiceTable::current().migration)())
+        Migrations::new((ServiceVTable::current().migration)())
     }
 
     fn samples() -> Samples<Self> {
-        ServiceTable::current().samples()
+        ServiceVTable::current().samples()
     }
 }
 
 impl ErasedService {
-    /// Returns the digest of the value. See [`ValueDigest::of`].
+    /// Returns the digest of the value. See [`ValueDigest::compute`].
     pub fn digest(&self, value_ts: &Timestamp) -> Result<Option<ValueDigest>, DataError> {
         (self.service().digest)(self, value_ts)
     }
 }
 
-/// The methods that all data of a service have.
+/// The trait object behind [`Erased`].
 pub(super) trait Object: Encode + Any + Send + Sync {
-    fn service(&self) -> &'static ServiceTable;
+    fn service(&self) -> &'static ServiceVTable;
     fn as_debug(&self) -> &dyn fmt::Debug;
     fn as_serialize(&self) -> &dyn erased_serde::Serialize;
     fn equals(&self, other: &dyn Object) -> bool;
 }
 
-/// Data of the service `S`, which selects their encoding.
+/// Data of type `T`, tagged with the service `S` that determines its encoding.
 #[derive(Clone)]
 struct Typed<S, T>(T, PhantomData<S>);
 
@@ -358,8 +365,8 @@ impl<S: Service, T: Datum> Typed<S, T> {
 }
 
 impl<S: Service, T: Datum> Object for Typed<S, T> {
-    fn service(&self) -> &'static ServiceTable {
-        ServiceTable::of::<S>()
+    fn service(&self) -> &'static ServiceVTable {
+        ServiceVTable::for_service::<S>()
     }
 
     fn as_debug(&self) -> &dyn fmt::Debug {
@@ -396,37 +403,39 @@ impl<S: Service, T: Datum> Encode for Typed<S, T> {
 /// Implements [`Erasure::object`].
 #[inline]
 fn object(data: &dyn Any) -> Option<&dyn Encode> {
-    fn of<P: Part>(data: &dyn Any) -> Option<&dyn Encode> {
+    fn downcast<P: Part>(data: &dyn Any) -> Option<&dyn Encode> {
         Some(&*data.downcast_ref::<Erased<P>>()?.0)
     }
-    of::<OpPart>(data)
-        .or_else(|| of::<QueryPart>(data))
-        .or_else(|| of::<AnswerPart>(data))
-        .or_else(|| of::<ValuePart>(data))
+
+    downcast::<OpPart>(data)
+        .or_else(|| downcast::<QueryPart>(data))
+        .or_else(|| downcast::<AnswerPart>(data))
+        .or_else(|| downcast::<ValuePart>(data))
 }
 
-/// Implements [`Erasure::take`] with the current table.
+/// Implements [`Erasure::take`] with the vtable of the current scope.
 #[inline]
 fn take<'a>(
     bytes: &'a [u8],
     origin: Origin,
     into: &mut dyn Any,
 ) -> Option<Result<&'a [u8], DataError>> {
-    fn of<'a, P: Part>(
+    fn take_part<'a, P: Part>(
         bytes: &'a [u8],
         origin: Origin,
         into: &mut dyn Any,
     ) -> Option<Result<&'a [u8], DataError>> {
         let into = into.downcast_mut::<Option<Erased<P>>>()?;
-        Some(ServiceTable::current().take(bytes, origin).map(|(data, rest)| {
+        Some(ServiceVTable::current().take(bytes, origin).map(|(data, rest)| {
             *into = Some(data);
             rest
         }))
     }
-    of::<OpPart>(bytes, origin, into)
-        .or_else(|| of::<QueryPart>(bytes, origin, into))
-        .or_else(|| of::<AnswerPart>(bytes, origin, into))
-        .or_else(|| of::<ValuePart>(bytes, origin, into))
+
+    take_part::<OpPart>(bytes, origin, into)
+        .or_else(|| take_part::<QueryPart>(bytes, origin, into))
+        .or_else(|| take_part::<AnswerPart>(bytes, origin, into))
+        .or_else(|| take_part::<ValuePart>(bytes, origin, into))
 }
 
 /// Decoded data with the remaining bytes.

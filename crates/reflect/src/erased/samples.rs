@@ -1,4 +1,5 @@
-//! Erases the types in the samples of a service, so that the searches are compiled only once.
+//! Type-erases the [`Samples`] of a service (its test operations, queries, properties and models), so that
+//! the code which checks them is compiled only once.
 
 use super::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService};
 use chinwag_proto::{Completed, Model, ModelStep, Property, Request, Samples, Service};
@@ -7,12 +8,14 @@ use std::sync::Arc;
 /// Converts the samples of a service into samples of [`ErasedService`].
 pub fn erase_samples<S: Service>(samples: Samples<S>) -> Samples<ErasedService> {
     let Samples { operations, needs_client, queries, properties, models, settings } = samples;
+
     let mut erased = Samples::new();
     if let Some(list) = operations {
         erased = erased.operations_of(move |value: &ErasedService, client| {
             list(value.get::<S>(), client).into_iter().map(ErasedOp::new::<S>).collect()
         });
     }
+
     Samples {
         operations: erased.operations,
         needs_client,
@@ -25,13 +28,14 @@ pub fn erase_samples<S: Service>(samples: Samples<S>) -> Samples<ErasedService> 
 
 fn erase_model<S: Service>(model: Model<S>) -> Model<ErasedService> {
     let Model { name, replicas, clients, queries, properties } = model;
+
     let erase_request = |request| match request {
         Request::<S>::Update(op) => Request::Update(ErasedOp::new::<S>(op)),
         Request::Independent(op) => Request::Independent(ErasedOp::new::<S>(op)),
         Request::Query(query) => Request::Query(ErasedQuery::new::<S>(query)),
         Request::Tell { to, body } => Request::Tell { to, body },
     };
-    let erase = |step| match step {
+    let erase_step = |step| match step {
         ModelStep::Fixed(request) => ModelStep::Fixed(erase_request(request)),
         ModelStep::Computed(compute) => {
             ModelStep::Computed(Arc::new(move |value: &ErasedService| {
@@ -39,7 +43,9 @@ fn erase_model<S: Service>(model: Model<S>) -> Model<ErasedService> {
             }))
         }
     };
-    let clients = clients.into_iter().map(|own| own.into_iter().map(erase).collect()).collect();
+
+    let clients =
+        clients.into_iter().map(|steps| steps.into_iter().map(erase_step).collect()).collect();
     let queries = queries.into_iter().map(ErasedQuery::new::<S>).collect();
     let properties = properties.into_iter().map(erase_property).collect();
     Model { name, replicas, clients, queries, properties }
@@ -56,23 +62,24 @@ fn erase_property<S: Service>(
             Property::Sometimes(Arc::new(move |value: &ErasedService| holds(value.get::<S>())))
         }
         Property::Finally(holds) => Property::Finally(Arc::new(
-            move |value: &ErasedService, all: &[Completed<ErasedOp>]| {
-                holds(value.get::<S>(), &typed::<S>(all))
+            move |value: &ErasedService, completed: &[Completed<ErasedOp>]| {
+                holds(value.get::<S>(), &typed::<S>(completed))
             },
         )),
         Property::Reference(answer) => Property::Reference(Arc::new(
-            move |all: &[Completed<ErasedOp>], query: &ErasedQuery| {
-                ErasedAnswer::new::<S>(answer(&typed::<S>(all), query.get::<S>()))
+            move |completed: &[Completed<ErasedOp>], query: &ErasedQuery| {
+                ErasedAnswer::new::<S>(answer(&typed::<S>(completed), query.get::<S>()))
             },
         )),
     };
+
     (name, erased)
 }
 
-fn typed<S: Service>(all: &[Completed<ErasedOp>]) -> Vec<Completed<S::Op>> {
+fn typed<S: Service>(completed: &[Completed<ErasedOp>]) -> Vec<Completed<S::Op>> {
     let typed = |Completed { id, op, outcome, time_ms, seen }: Completed<ErasedOp>| {
         let outcome = outcome.map(ErasedOp::into_typed::<S>);
         Completed { id, op: op.into_typed::<S>(), outcome, time_ms, seen }
     };
-    all.iter().cloned().map(typed).collect()
+    completed.iter().cloned().map(typed).collect()
 }

@@ -1,5 +1,5 @@
-//! The functions of one service, for erased data. Only this code is compiled again when the service changes,
-//! so it should call no large generic functions.
+//! The vtable through which type-erased code calls a service. This is the only code that is recompiled when
+//! the service changes, so it should not call large generic functions.
 
 use super::{
     Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Part, Taken, Typed,
@@ -20,24 +20,25 @@ use std::{
 };
 
 thread_local! {
-    static SCOPED: Cell<Option<&'static ServiceTable>> = const { Cell::new(None) };
+    static SCOPED: Cell<Option<&'static ServiceVTable>> = const { Cell::new(None) };
 }
 
 type Decider<'a> = Box<dyn FnMut(&[ErasedOp], &ErasedOp) -> ErasedOp + 'a>;
 
-/// The constants and methods of a service, which [`ErasedService`] uses in place of its own.
-pub struct ServiceTable {
+/// The constants and methods of one service, to which [`ErasedService`] dispatches. Most fields correspond to
+/// the [`Service`] method of the same name.
+pub struct ServiceVTable {
     /// Identifies the Rust type of the service.
     pub type_id: TypeId,
     /// The version of the service.
     pub version: u32,
-    /// [`Service::COMPATIBLE_SINCE`].
+    /// The oldest version whose data needs no migration. See [`Service::COMPATIBLE_SINCE`].
     pub compatible_since: u32,
-    /// [`Service::REPLACES_LATEST`].
+    /// The service's value of [`Service::REPLACES_LATEST`].
     pub replaces_latest: bool,
     /// Returns the structure of the service's types as text.
     pub describe: fn() -> String,
-    /// Returns the places of the fields that the service's types can do without.
+    /// Returns the paths of the fields that have a default, such as `operation.Add.urgent`.
     pub optional_fields: fn() -> Vec<String>,
     /// Returns the JSON Schemas of the service's types.
     pub json_schemas: fn() -> tracer::JsonSchemas,
@@ -45,8 +46,8 @@ pub struct ServiceTable {
     pub decisions: fn() -> tracer::Decisions,
     /// The format of the service's data.
     pub encoding: Encoding,
-    /// By [`Part::INDEX`](super::Part::INDEX).
-    pub(super) readers: [Reader; 4],
+    /// The decoders of the service's four types, indexed by [`Part::INDEX`](super::Part::INDEX).
+    pub(super) decoders: [Decoder; 4],
     name: fn() -> &'static str,
     default: fn() -> ErasedService,
     pub(super) validate: fn(&ErasedOp) -> Result<(), String>,
@@ -84,13 +85,13 @@ pub struct ServiceTable {
     samples: fn() -> Samples<ErasedService>,
 }
 
-impl ServiceTable {
-    /// Returns the table of a service.
-    pub const fn of<S: Service>() -> &'static Self {
+impl ServiceVTable {
+    /// Returns the vtable of a service.
+    pub const fn for_service<S: Service>() -> &'static Self {
         &const { Self::new::<S>() }
     }
 
-    /// Returns whether this is the table of `S`.
+    /// Returns whether this is the vtable of `S`.
     pub fn is<S: Service>(&self) -> bool {
         self.type_id == TypeId::of::<S>()
     }
@@ -115,7 +116,7 @@ impl ServiceTable {
         (self.samples)()
     }
 
-    /// Removes the operations that no client can send from the error for a request.
+    /// Rewrites an "unknown variant" error, so that it lists only the operations that a client can send.
     pub fn without_decisions(&self, error: String) -> String {
         if error.contains("unknown variant") {
             (self.decisions)().remove_from(error)
@@ -127,26 +128,28 @@ impl ServiceTable {
     /// Decodes the data at the beginning of `bytes`, and returns them with the remaining bytes. See
     /// [`encoding::take`].
     pub fn take<'a, P: Part>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, Erased<P>> {
-        let (object, rest) = (self.readers[P::INDEX].take)(bytes, origin)?;
+        let (object, rest) = (self.decoders[P::INDEX].take)(bytes, origin)?;
         Ok((Erased::wrap(object), rest))
     }
 
     /// Makes [`ErasedService`] stand for this service in this thread, while `run` runs.
     pub fn scope<T>(&'static self, run: impl FnOnce() -> T) -> T {
-        struct Restore(Option<&'static ServiceTable>);
+        struct Restore(Option<&'static ServiceVTable>);
         impl Drop for Restore {
             fn drop(&mut self) {
                 SCOPED.set(self.0);
             }
         }
+
         let _restore = Restore(SCOPED.replace(Some(self)));
         run()
     }
 
-    /// Returns the table that [`ErasedService`] stands for in this thread.
+    /// Returns the vtable that [`ErasedService`] stands for in this thread. Panics outside of
+    /// [`Self::scope`].
     #[inline]
     pub fn current() -> &'static Self {
-        SCOPED.get().expect("this use of erased data needs `ServiceTable::scope`")
+        SCOPED.get().expect("this use of erased data needs `ServiceVTable::scope`")
     }
 
     const fn new<S: Service>() -> Self {
@@ -159,13 +162,13 @@ impl ServiceTable {
             replaces_latest: S::REPLACES_LATEST,
             describe: tracer::describe_service::<S>,
             json_schemas: tracer::json_schemas::<S>,
-            decisions: tracer::Decisions::of::<S>,
+            decisions: tracer::Decisions::find::<S>,
             encoding: S::ENCODING,
-            readers: [
-                Reader::of_value::<S>(),
-                Reader::of::<S, S::Op>(),
-                Reader::of::<S, S::Query>(),
-                Reader::of::<S, S::Answer>(),
+            decoders: [
+                Decoder::for_value::<S>(),
+                Decoder::new::<S, S::Op>(),
+                Decoder::new::<S, S::Query>(),
+                Decoder::new::<S, S::Answer>(),
             ],
             name: S::name,
             default: || Erased::new::<S>(S::default()),
@@ -177,7 +180,7 @@ impl ServiceTable {
             settled: |value, everywhere| value.get_mut::<S>().settled(everywhere),
             collect_garbage: |value| value.get_mut::<S>().collect_garbage(),
             reindex: |value| value.get_mut::<S>().reindex(),
-            digest: |value, value_ts| ValueDigest::of(value.get::<S>(), value_ts),
+            digest: |value, value_ts| ValueDigest::compute(value.get::<S>(), value_ts),
             tables: |value, tables| value.get_mut::<S>().tables(tables),
             frees_space: |op| S::frees_space(op.get::<S>()),
             may_set_deadline: |op| S::may_set_deadline(op.get::<S>()),
@@ -221,16 +224,17 @@ impl ServiceTable {
     }
 }
 
-/// A service can have several copies of its table, one in each crate that uses it.
-impl PartialEq for ServiceTable {
+/// Compares by type and not by address, because each crate that uses a service can have its own copy of the
+/// vtable.
+impl PartialEq for ServiceVTable {
     fn eq(&self, other: &Self) -> bool {
         self.type_id == other.type_id
     }
 }
 
-impl Eq for ServiceTable {}
+impl Eq for ServiceVTable {}
 
-impl fmt::Debug for ServiceTable {
+impl fmt::Debug for ServiceVTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.name(), self.version)
     }
@@ -240,21 +244,23 @@ type TakenObject<'a> = Taken<'a, Arc<dyn Object>>;
 type Deserialized = Result<Arc<dyn Object>, erased_serde::Error>;
 
 /// The functions that read one type of a service.
-pub(super) struct Reader {
+pub(super) struct Decoder {
     pub take: fn(&[u8], Origin) -> TakenObject<'_>,
     pub deserialize: fn(&mut dyn erased_serde::Deserializer<'_>) -> Deserialized,
 }
 
-impl Reader {
-    const fn of<S: Service, T: Datum>() -> Self {
+impl Decoder {
+    const fn new<S: Service, T: Datum>() -> Self {
         Self {
             take: take::<S, T>,
             deserialize: |from| erased_serde::deserialize(from).map(Typed::<S, T>::object),
         }
     }
 
-    /// The value is the largest type, and only snapshots contain it. They decode it apart from the rest.
-    const fn of_value<S: Service>() -> Self {
+    /// Returns the decoder for the service's value. It omits the `erased-serde` path, which would be costly
+    /// to compile for this largest type. Only checkpoints and snapshots contain the value, and they decode it
+    /// separately.
+    const fn for_value<S: Service>() -> Self {
         Self {
             take: take::<S, S>,
             deserialize: |_| Err(Error::custom("an erased value cannot be read inside other data")),
@@ -270,7 +276,7 @@ fn typed<S: Service>(update: AppliedUpdate<'_, ErasedOp>) -> AppliedUpdate<'_, S
     update.with_op(update.op.get::<S>())
 }
 
-impl encoding::Scope for ServiceTable {
+impl encoding::Scope for ServiceVTable {
     fn enter(&'static self, decode: &mut dyn FnMut()) {
         self.scope(decode);
     }

@@ -1,8 +1,9 @@
-//! The JSON Schema of the types of a service, for the description of the HTTP API. `json.rs` reads and
-//! writes this JSON.
+//! Generates JSON Schemas from the types of a service, for the OpenAPI description of the HTTP API. `json.rs`
+//! reads and writes the JSON that they describe. The parent module defines *place* and *sample*.
 //!
-//! The crate `schemars` would need a further derive on every type of a user. The tracer needs none, but it
-//! finds neither doc comments nor the format of a text, and an opaque place allows any JSON.
+//! The crate `schemars` would require another derive on each of the user's types. The tracer needs none, but
+//! it cannot see doc comments or the format of a string. Where it cannot determine a type, the schema allows
+//! any JSON.
 
 use super::{Choice, Names, OPAQUE, Shape, Tracer, trace};
 use chinwag_proto::{Encoding, Service};
@@ -10,8 +11,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// The depth from which a place allows any JSON. It ends types that contain themselves without a struct or an
-/// enum between.
+/// At this nesting depth, the schema allows any JSON. This ends the recursion for types that contain
+/// themselves without a struct or an enum in between.
 const DEPTH_MAX: usize = 32;
 
 /// The schemas of a service. They refer to each struct and enum as `#/components/schemas/service.NAME`.
@@ -27,7 +28,7 @@ pub struct JsonSchemas {
     pub components: Map<String, Value>,
 }
 
-/// Returns the schemas of a service that is not erased.
+/// Returns the schemas of the service `S`, which must not be type-erased.
 pub fn json_schemas<S: Service>() -> JsonSchemas {
     let mut walk = Walk::default();
     let operation = walk.root::<S::Op>();
@@ -36,18 +37,19 @@ pub fn json_schemas<S: Service>() -> JsonSchemas {
     JsonSchemas { operation, query, answer, components: walk.components }
 }
 
-/// Returns the schemas of the structs and enums in a body of the API itself, by their plain names.
+/// Returns the schemas of the structs and enums in `T`, which is a body type of the HTTP API itself. Their
+/// names have no `service.` prefix.
 pub fn body_schemas<T: DeserializeOwned>() -> Map<String, Value> {
-    let mut walk = Walk { is_of_api: true, ..Walk::default() };
+    let mut walk = Walk { is_api_type: true, ..Walk::default() };
     walk.root::<T>();
     walk.components
 }
 
-/// A search through all places of several types.
+/// A traversal of several types, which collects the schemas of their structs and enums.
 #[derive(Default)]
 struct Walk {
     /// Whether the types belong to the API, and not to a service.
-    is_of_api: bool,
+    is_api_type: bool,
     components: Map<String, Value>,
     /// The name of each component, by its visitor and its shape.
     names: BTreeMap<(&'static str, String), String>,
@@ -62,7 +64,8 @@ struct Place {
 }
 
 impl Place {
-    /// JSON is a format for people, whichever encoding the service has.
+    /// Runs the tracer to this place. It always asks for the human-readable form of the types, because JSON
+    /// uses that form whichever encoding the service has.
     fn trace(&self, omitted: Option<usize>) -> Option<Tracer> {
         trace(self.run, Encoding::SelfDescribing, &self.path, self.choices.clone(), omitted)
     }
@@ -86,13 +89,15 @@ impl Walk {
         let Some(Tracer { found: Some((shape, visitor)), name, choices, .. }) = reached else {
             return json!({});
         };
+
         let place = Place { choices, ..place };
         if !matches!(shape, Shape::Struct(_) | Shape::Enum(_)) {
             return self.schema(shape, &place);
         }
+
         let key = (visitor, shape.to_string());
         if !self.names.contains_key(&key) {
-            let name = self.free_name(name);
+            let name = self.unused_name(name);
             self.names.insert(key.clone(), name.clone());
             let schema = self.schema(shape, &place);
             self.components.insert(name, schema);
@@ -100,10 +105,12 @@ impl Walk {
         json!({ "$ref": format!("#/components/schemas/{}", self.names[&key]) })
     }
 
-    /// Numbers the types that have the same name, such as the instances of a generic type.
-    fn free_name(&self, name: &str) -> String {
-        let prefix = if self.is_of_api { "" } else { "service." };
+    /// Returns a component name that is not in use yet. Types with the same name, such as the instances of a
+    /// generic type, get a numeric suffix.
+    fn unused_name(&self, name: &str) -> String {
+        let prefix = if self.is_api_type { "" } else { "service." };
         let name = format!("{prefix}{}", name.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
+
         let numbered = (2..).map(|number| format!("{name}{number}"));
         let mut all = std::iter::once(name.clone()).chain(numbered);
         all.find(|name| !self.names.values().any(|used| used == name)).expect("numbers do not end")
@@ -111,8 +118,8 @@ impl Walk {
 
     fn schema(&mut self, shape: Shape, place: &Place) -> Value {
         match shape {
-            // The API has this type only in responses, where it is never text.
-            Shape::Scalar("u16") if self.is_of_api => json!({ "type": "integer", "minimum": 0 }),
+            // The API uses `u16` only in responses, where it is never written as a string.
+            Shape::Scalar("u16") if self.is_api_type => json!({ "type": "integer", "minimum": 0 }),
             Shape::Scalar(name) => scalar(name),
             Shape::Option => json!({ "anyOf": [self.visit(place.part(0)), { "type": "null" }] }),
             Shape::Newtype => self.visit(place.part(0)),
@@ -147,12 +154,14 @@ impl Walk {
             let content = self.visit(place.part(index));
             let is_unit = content == scalar("unit");
             let tagged = object(Map::from_iter([((*name).into(), content)]), &[name]);
+
             // Serde writes a variant without data as its name, and reads both forms.
             let mut schema =
                 if is_unit { json!({ "anyOf": [{ "const": name }, tagged] }) } else { tagged };
             schema["title"] = (*name).into();
             schema
         };
+
         json!({ "oneOf": names.iter().enumerate().map(variant).collect::<Vec<_>>() })
     }
 }

@@ -84,7 +84,7 @@ function manager({ name, before, after }) {
     cell(timestamp(row.ts)),
     cell(status(row), was && !same([row.waits, row.waits_for], [was.waits, was.waits_for])
       ? dot(was.waits ? `waiting for ${was.waits_for ?? 'nothing'}` : 'stable') : null)]);
-  const dedup = rows(after.dedup_entries, before.dedup_entries, (row, was, first) => [
+  const executed = rows(after.executed_operations, before.executed_operations, (row, was, first) => [
     cell(first, ' ', request(row.id)), cell(timestamp(row.ts, was?.ts))]);
   const others = (state) => state.table.filter((row) => row.id !== name); // Omit the replica's own row.
   const peers = rows(others(after), others(before), (row, was, first) => [
@@ -101,7 +101,7 @@ function manager({ name, before, after }) {
       field('replica timestamp', timestamp(after.replica_ts, before.replica_ts), 'counts the received records'),
       field('discarded up to', timestamp(after.discarded, before.discarded), 'counts the discarded records')),
     table('Log', ['record', ...(ops ? ['update'] : []), 'request', 'after', 'timestamp', ''], log, 'empty'),
-    table('Deduplication table', ['request', 'timestamp'], dedup, 'none'),
+    table('Executed operation table', ['request', 'timestamp'], executed, 'none'),
     table('Timestamp table', ['replica', 'is known to hold'], peers, 'none'),
     queries.length ? table('Blocked queries', ['query', 'after', '', ''], queries, 'none') : null,
   ];

@@ -1,4 +1,4 @@
-//! Writes the elements of the picture; the only place where text becomes markup.
+//! Writes basic SVG elements, and escapes the text in them.
 
 use std::fmt::Write;
 
@@ -10,8 +10,8 @@ pub const MONO: &str = "'DejaVu Sans Mono', Menlo, Consolas, monospace";
 pub const TEXT_COLOUR: &str = "#1b1f24";
 pub const FAINT: &str = "#5b6570";
 pub const LIFELINE: &str = "#b9c2cc";
-pub const MANAGER: &str = "#0067a3";
-pub const FRONT_END: &str = "#00755a";
+pub const REPLICA: &str = "#0067a3";
+pub const CLIENT: &str = "#00755a";
 pub const OTHER: &str = "#5b6570";
 pub const ADDED: &str = "#005a8c";
 pub const VIOLATION: &str = "#b84500";
@@ -19,7 +19,7 @@ pub const VIOLATION_BACKGROUND: &str = "#fdeee5";
 pub const FAULT: &str = "#e69f00";
 pub const FAULT_BACKGROUND: &str = "#fdf4df";
 
-/// A rectangle: place and size, radius of the corners, filling.
+/// Writes a filled rectangle whose corners are rounded by `radius`.
 pub fn rect(
     out: &mut String,
     (x, y, w, h): (f64, f64, f64, f64),
@@ -34,7 +34,7 @@ pub fn rect(
     );
 }
 
-/// A line of text whose base line starts at a point.
+/// Writes a line of text whose baseline starts at `(x, y)`.
 pub fn label(out: &mut String, (x, y): (f64, f64), size: f64, attributes: &str, text: &str) {
     let fill = if attributes.contains("fill=") {
         String::new()
@@ -68,7 +68,7 @@ pub fn mono_spans(out: &mut String, (x, y): (f64, f64), spans: &[(&str, &str)]) 
     out.push_str("</text>\n");
 }
 
-/// Text that cannot end an attribute or an element.
+/// Escapes text for use in an XML attribute or element, and reduces it to one line.
 pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in one_line(text).chars() {

@@ -1,8 +1,7 @@
-//! Decides where everything of the SVG diagram goes, in pixels; draws nothing.
+//! Computes the pixel positions of the boxes and arrows in the SVG diagram. The other modules draw them.
 //!
-//! A step is a box on its participant's lifeline; later steps begin lower. The band above a step that takes a
-//! message is free of boxes, because it belongs to the arrow of that message. So do the gaps between the
-//! columns.
+//! Each step is a box on its participant's lifeline, and time runs downwards. Two kinds of space stay free
+//! for arrows: a horizontal *band* above each step that receives a message, and the gaps between the lanes.
 
 use super::super::{
     Change, Run, RunStep,
@@ -18,16 +17,16 @@ const NOTE_LINE: f64 = 15.0;
 /// Font size of actions and the height of their lines.
 pub const ACTION_SIZE: f64 = 12.5;
 const ACTION_LINE: f64 = 16.0;
-/// Width of a monospaced character, in font sizes, and of a bold proportional one of a wide font.
-const MONO: f64 = 0.605;
-const SANS: f64 = 0.66;
+/// Estimated character widths as fractions of the font size, for the monospaced and the bold sans-serif font.
+const MONO_CHAR_WIDTH: f64 = 0.605;
+const SANS_CHAR_WIDTH: f64 = 0.66;
 /// Inner margin of a box.
 pub const PAD: f64 = 10.0;
 /// Space that the number of a step takes from the first line of its action.
 pub const BADGE: f64 = 24.0;
-/// More changes than this are only counted.
+/// Maximum number of changes listed in one box. The rest are summarised by their count.
 const CHANGES_MAX: usize = 8;
-/// Height of the band above a step that takes a message.
+/// Height of the band above a step that receives a message.
 const BAND: f64 = 46.0;
 /// Height of the band above a step that begins a new part of the run.
 pub const PART_BAND: f64 = 62.0;
@@ -42,15 +41,15 @@ pub struct Arrow {
 /// How an arrow ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ArrowEnd {
-    /// At its receiver.
-    Taken,
-    /// Between the lanes.
+    /// The message was received.
+    Received,
+    /// The message was lost, so the arrow stops short of the receiver.
     Lost,
-    /// Nowhere in this run.
+    /// The message is still in flight when the run ends.
     InFlight,
 }
 
-/// Where everything goes.
+/// The positions of all parts of a diagram, in pixels.
 pub struct Layout {
     lanes: usize,
     pub width: f64,
@@ -79,8 +78,8 @@ pub struct Line {
     /// Offset of its base line from the top of the box.
     pub y: f64,
     pub kind: LineKind,
-    /// The length of the name of the changed field, in bytes of the text.
-    pub name: usize,
+    /// The number of bytes at the start of `text` that name the changed field. They get their own colour.
+    pub name_len: usize,
     pub text: String,
 }
 
@@ -108,6 +107,7 @@ impl Layout {
             boxes: Vec::new(),
             arrows: Vec::new(),
         };
+
         let message_paths = message_paths(run);
         for (index, step) in run.steps.iter().enumerate() {
             let y = layout.next_top(run, index);
@@ -118,14 +118,15 @@ impl Layout {
             layout.boxes.push(placed);
         }
         layout.bottom += 30.0;
+
         let arrows = message_paths
             .iter()
-            .flat_map(|message_path| layout.arrows_of(run, message_path, &message_paths));
+            .flat_map(|message_path| layout.arrows_for(run, message_path, &message_paths));
         layout.arrows = arrows.collect();
         layout
     }
 
-    /// The column of a lifeline.
+    /// Returns the x coordinate of a lane's lifeline.
     ///
     /// A lane that does not exist stands at the right edge.
     pub fn x(&self, lane: usize) -> f64 {
@@ -139,8 +140,9 @@ impl Layout {
         if run.part_beginning_at(index).is_some() {
             return self.bottom + PART_BAND;
         }
+
         let x = self.x(step.lane);
-        let own = self
+        let bottoms_in_lane = self
             .boxes
             .iter()
             .filter(|placed| placed.x == x)
@@ -148,7 +150,9 @@ impl Layout {
         match self.boxes.last() {
             Some(_) if step.received.is_some() => self.bottom + BAND,
             None => self.top + if step.received.is_some() { BAND } else { 20.0 },
-            Some(last) => own.fold(last.top + 36.0, |lowest, bottom| lowest.max(bottom + 20.0)),
+            Some(last) => {
+                bottoms_in_lane.fold(last.top + 36.0, |lowest, bottom| lowest.max(bottom + 20.0))
+            }
         }
     }
 
@@ -159,38 +163,43 @@ impl Layout {
         top: f64,
         sent: impl Iterator<Item = &'f MessagePath>,
     ) -> StepBox {
-        let columns = |size: f64, width: f64, less: f64| {
-            ((self.box_width - 2.0 * PAD - less) / (size * width)).max(8.0) as usize
+        let columns = |size: f64, width: f64, reserved: f64| {
+            ((self.box_width - 2.0 * PAD - reserved) / (size * width)).max(8.0) as usize
         };
-        let notes = columns(NOTE_SIZE, MONO, 0.0);
+        let note_columns = columns(NOTE_SIZE, MONO_CHAR_WIDTH, 0.0);
+
         let mut lines = Lines { y: PAD - 3.0, lines: Vec::new() };
-        let action = wrap_at_most(&step.action, columns(ACTION_SIZE, SANS, BADGE), 4);
+        let action = wrap_at_most(&step.action, columns(ACTION_SIZE, SANS_CHAR_WIDTH, BADGE), 4);
         lines.extend(LineKind::Action, ACTION_LINE, action);
         lines.y += 3.0;
+
         for change in step.changes.iter().take(CHANGES_MAX) {
-            lines.change(change, notes);
+            lines.change(change, note_columns);
         }
         if step.changes.len() > CHANGES_MAX {
             let more = format!("and {} more changes", step.changes.len() - CHANGES_MAX);
             lines.extend(LineKind::Change, NOTE_LINE, vec![more]);
         }
+
         for message_path in sent.filter(|message_path| message_path.ends.is_empty()) {
             let to = message_path.to.map_or("any replica", |lane| run.lane_name(lane));
             let text =
                 format!("{} to {to}: {}", message_path.label, message_path.describe_end(run));
-            lines.extend(LineKind::InFlight, NOTE_LINE, wrap_at_most(&text, notes, 4));
+            lines.extend(LineKind::InFlight, NOTE_LINE, wrap_at_most(&text, note_columns, 4));
         }
+
         if let Some(violates) = &step.violates {
             lines.y += 9.0;
             let text = format!("VIOLATED: {violates}");
-            let wrapped = wrap_at_most(&text, columns(NOTE_SIZE, SANS + 0.02, 0.0), 6);
+            let wrapped = wrap_at_most(&text, columns(NOTE_SIZE, SANS_CHAR_WIDTH + 0.02, 0.0), 6);
             lines.extend(LineKind::Violation, NOTE_LINE, wrapped);
         }
+
         StepBox { x: self.x(step.lane), top, height: lines.y + PAD, lines: lines.lines }
     }
 }
 
-/// The lines of a box while it fills.
+/// Collects the lines of a box from top to bottom. `y` is the baseline of the last one.
 struct Lines {
     y: f64,
     lines: Vec<Line>,
@@ -200,16 +209,16 @@ impl Lines {
     fn extend(&mut self, kind: LineKind, height: f64, texts: Vec<String>) {
         for text in texts {
             self.y += height;
-            self.lines.push(Line { y: self.y, kind, name: 0, text });
+            self.lines.push(Line { y: self.y, kind, name_len: 0, text });
         }
     }
 
     fn change(&mut self, change: &Change, columns: usize) {
-        let name = shorten(&one_line(change.place()), columns);
+        let name = shorten(&one_line(change.display_name()), columns);
         let first = self.lines.len();
         self.extend(LineKind::Change, NOTE_LINE, change_lines(&name, change, columns));
         if let Some(line) = self.lines.get_mut(first).filter(|line| line.text.starts_with(&name)) {
-            line.name = name.len();
+            line.name_len = name.len();
         }
     }
 }

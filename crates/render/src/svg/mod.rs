@@ -1,7 +1,7 @@
 //! Draws a run as an SVG sequence diagram for slides and documents.
 //!
-//! The picture needs no external files, style sheets or scripts. Shapes or words repeat the information of
-//! every colour. The colours are those of Okabe and Ito, with a darker version behind white text.
+//! The picture needs no external files, style sheets or scripts. Colour is never the only carrier of
+//! information. The palette is the colour-blind-safe one of Okabe and Ito, darkened behind white text.
 
 mod arrows;
 mod elements;
@@ -11,35 +11,37 @@ mod routes;
 use std::fmt::Write;
 
 use elements::{
-    ADDED, FAINT, FAULT, FAULT_BACKGROUND, FRONT_END, LIFELINE, MANAGER, OTHER, SANS, TEXT_COLOUR,
+    ADDED, CLIENT, FAINT, FAULT, FAULT_BACKGROUND, LIFELINE, OTHER, REPLICA, SANS, TEXT_COLOUR,
     VIOLATION, VIOLATION_BACKGROUND, escape, label, mono, rect,
 };
 use layout::{ACTION_SIZE, BADGE, Layout, LineKind, MARGIN, NOTE_SIZE, PAD, PART_BAND, StepBox};
 
 use super::{
-    Ending, LaneKind, Run, RunStep, StepKind,
+    LaneKind, Run, RunOutcome, RunStep, StepKind,
     width::{one_line, shorten, width, wrap},
 };
 
-/// The run as a self-contained SVG file, 860 or more pixels wide and as high as the run is long.
+/// Renders a run as a self-contained SVG file that is at least 860 pixels wide.
 pub fn svg(run: &Run) -> String {
     let mut body = String::new();
     let width = Layout::new(run, 0.0).width;
     let below_preamble = preamble(&mut body, run, width);
     let layout = Layout::new(run, below_preamble + 50.0);
-    parts(&mut body, run, &layout);
+
+    part_backgrounds(&mut body, run, &layout);
     lifelines(&mut body, run, &layout);
-    // Below the boxes: where an arrow must pass behind one, the box stays readable.
+    // Draw the lines first, so that a box stays readable where an arrow crosses it.
     for arrow in &layout.arrows {
-        arrows::line(&mut body, arrow);
+        arrows::draw_line(&mut body, arrow);
     }
     for (index, (placed, step)) in layout.boxes.iter().zip(&run.steps).enumerate() {
         step_box(&mut body, run, &layout, index, placed, step);
     }
     for arrow in &layout.arrows {
-        arrows::head_and_label(&mut body, arrow);
+        arrows::draw_head_and_label(&mut body, arrow);
     }
     let height = footer(&mut body, run, &layout);
+
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" \
          width=\"{width:.0}\" height=\"{height:.0}\" role=\"img\" font-family=\"{SANS}\">\n\
@@ -50,10 +52,10 @@ pub fn svg(run: &Run) -> String {
     )
 }
 
-/// Title, claim, model, verdict and explanation. Returns the height that they take.
-fn preamble(out: &mut String, run: &Run, page: f64) -> f64 {
+/// Draws the title, claim, model, verdict and explanation. Returns the y coordinate below them.
+fn preamble(out: &mut String, run: &Run, page_width: f64) -> f64 {
     let mut y = MARGIN + 14.0;
-    let columns = |size: f64| ((page - 2.0 * MARGIN) / (size * 0.56)) as usize;
+    let columns = |size: f64| ((page_width - 2.0 * MARGIN) / (size * 0.56)) as usize;
     let mut paragraph = |text: &str, size: f64, attributes: &str| {
         for line in wrap(text, columns(size)) {
             label(out, (MARGIN, y), size, attributes, &line);
@@ -63,20 +65,22 @@ fn preamble(out: &mut String, run: &Run, page: f64) -> f64 {
     paragraph(&run.title, 24.0, "font-weight=\"700\"");
     paragraph(&run.claim, 15.0, "");
     paragraph(&run.model, 12.0, &format!("fill=\"{FAINT}\""));
+
     let mut y = y + 6.0;
     if !run.verdict.is_empty() {
         let colour = match run.outcome {
-            Ending::Violated => VIOLATION,
-            Ending::Witnessed => FRONT_END,
-            Ending::Recorded => OTHER,
+            RunOutcome::Violated => VIOLATION,
+            RunOutcome::Witnessed => CLIENT,
+            RunOutcome::Recorded => OTHER,
         };
         let verdict = shorten(&one_line(&run.verdict), columns(14.0) - 4);
-        let pill = 24.0 + width(&verdict) as f64 * 14.0 * 0.62;
-        rect(out, (MARGIN, y - 8.0, pill, 26.0), 4.0, colour, "");
+        let pill_width = 24.0 + width(&verdict) as f64 * 14.0 * 0.62;
+        rect(out, (MARGIN, y - 8.0, pill_width, 26.0), 4.0, colour, "");
         let attributes = "fill=\"#ffffff\" font-weight=\"700\" text-anchor=\"middle\"";
-        label(out, (MARGIN + pill / 2.0, y + 10.0), 14.0, attributes, &verdict);
+        label(out, (MARGIN + pill_width / 2.0, y + 10.0), 14.0, attributes, &verdict);
         y += 38.0;
     }
+
     for reason in &run.explain {
         for (row, line) in wrap(reason, columns(13.0) - 3).iter().enumerate() {
             if row == 0 {
@@ -94,7 +98,7 @@ fn preamble(out: &mut String, run: &Run, page: f64) -> f64 {
     y
 }
 
-/// Names and lifelines. Replicas have corners, clients are round.
+/// Draws each lifeline under its name, which has a square box for a replica and a rounded one for a client.
 fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
     for (index, lane) in run.lanes.iter().enumerate() {
         let x = layout.x(index);
@@ -105,10 +109,11 @@ fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
              stroke-width=\"2\"/>",
             layout.bottom
         );
+
         let (colour, radius, kind) = lane_style(lane.kind);
-        let wide = layout.box_width.min(150.0);
-        rect(out, (x - wide / 2.0, y - 40.0, wide, 40.0), radius, colour, "");
-        let name = shorten(&one_line(&lane.name), (wide / 10.0) as usize);
+        let box_width = layout.box_width.min(150.0);
+        rect(out, (x - box_width / 2.0, y - 40.0, box_width, 40.0), radius, colour, "");
+        let name = shorten(&one_line(&lane.name), (box_width / 10.0) as usize);
         let attributes = "fill=\"#ffffff\" font-weight=\"700\" text-anchor=\"middle\"";
         label(out, (x, y - 21.0), 15.0, attributes, &name);
         let attributes = "fill=\"#ffffff\" text-anchor=\"middle\"";
@@ -116,17 +121,17 @@ fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
     }
 }
 
-/// Colour, radius of the corners, and the kind in words.
+/// Returns the colour, corner radius and caption for a kind of lane.
 fn lane_style(kind: LaneKind) -> (&'static str, f64, &'static str) {
     match kind {
-        LaneKind::Manager => (MANAGER, 3.0, "replica"),
-        LaneKind::FrontEnd => (FRONT_END, 20.0, "client"),
+        LaneKind::Manager => (REPLICA, 3.0, "replica"),
+        LaneKind::FrontEnd => (CLIENT, 20.0, "client"),
         LaneKind::Other => (OTHER, 0.0, ""),
     }
 }
 
 /// Draws the background of a fair continuation and of steps that repeat forever.
-fn parts(out: &mut String, run: &Run, layout: &Layout) {
+fn part_backgrounds(out: &mut String, run: &Run, layout: &Layout) {
     for (index, placed) in layout.boxes.iter().enumerate() {
         let Some(part) = run.part_beginning_at(index) else { continue };
         let top = placed.top - PART_BAND + 10.0;
@@ -148,25 +153,29 @@ fn step_box(
 ) {
     let colour = run.lanes.get(step.lane).map_or(OTHER, |lane| lane_style(lane.kind).0);
     let left = placed.x - layout.box_width / 2.0;
-    let wide = layout.box_width;
-    let (badge, paper, border) = match step.kind {
-        _ if step.violates.is_some() => (VIOLATION, VIOLATION_BACKGROUND, (VIOLATION, 3.0, "")),
-        StepKind::Fault => (TEXT_COLOUR, FAULT_BACKGROUND, (FAULT, 2.5, "")),
-        StepKind::Loss => (VIOLATION, "#ffffff", (VIOLATION, 1.5, "6 4")),
-        StepKind::Action | StepKind::Start => (colour, "#ffffff", (colour, 1.5, "")),
+    let box_width = layout.box_width;
+
+    let (badge, background, (stroke, stroke_width)) = match step.kind {
+        _ if step.violates.is_some() => (VIOLATION, VIOLATION_BACKGROUND, (VIOLATION, 3.0)),
+        StepKind::Fault => (TEXT_COLOUR, FAULT_BACKGROUND, (FAULT, 2.5)),
+        StepKind::Loss => (VIOLATION, "#ffffff", (VIOLATION, 1.5)),
+        StepKind::Action | StepKind::Start => (colour, "#ffffff", (colour, 1.5)),
     };
-    let dashes = if border.2.is_empty() { "" } else { " stroke-dasharray=\"6 4\"" };
-    let attributes = format!("stroke=\"{}\" stroke-width=\"{}\"{dashes}", border.0, border.1);
-    rect(out, (left, placed.top, wide, placed.height), 6.0, paper, &attributes);
-    violation_banner(out, placed, left, wide);
+    let is_dashed = step.kind == StepKind::Loss && step.violates.is_none();
+    let dashes = if is_dashed { " stroke-dasharray=\"6 4\"" } else { "" };
+    let attributes = format!("stroke=\"{stroke}\" stroke-width=\"{stroke_width}\"{dashes}");
+    rect(out, (left, placed.top, box_width, placed.height), 6.0, background, &attributes);
+    violation_banner(out, placed, left, box_width);
+
     let cx = left + PAD + 8.0;
     let cy = placed.top + 20.0;
     let _ = writeln!(out, "<circle cx=\"{cx:.1}\" cy=\"{cy:.1}\" r=\"10\" fill=\"{badge}\"/>");
     let number = "fill=\"#ffffff\" font-weight=\"700\" text-anchor=\"middle\"";
-    label(out, (cx, cy + 4.0), 11.0, number, &run.number(index).to_string());
+    label(out, (cx, cy + 4.0), 11.0, number, &run.step_number(index).to_string());
     if step.kind == StepKind::Fault {
-        fault_icon(out, left + wide - 22.0, placed.top + 8.0);
+        fault_icon(out, left + box_width - 22.0, placed.top + 8.0);
     }
+
     for line in &placed.lines {
         let at = |indent: f64| (left + PAD + indent, placed.top + line.y);
         match line.kind {
@@ -174,7 +183,7 @@ fn step_box(
                 label(out, at(BADGE), ACTION_SIZE, "font-weight=\"700\"", &line.text)
             }
             LineKind::Change => {
-                let (name, value) = line.text.split_at(line.name);
+                let (name, value) = line.text.split_at(line.name_len);
                 let spans = [(FAINT, name), (ADDED, value)];
                 elements::mono_spans(out, at(0.0), &spans);
             }
@@ -187,15 +196,15 @@ fn step_box(
 }
 
 /// The coloured background of the lines that describe the violation.
-fn violation_banner(out: &mut String, placed: &StepBox, left: f64, wide: f64) {
+fn violation_banner(out: &mut String, placed: &StepBox, left: f64, box_width: f64) {
     if let Some(first) = placed.lines.iter().find(|line| line.kind == LineKind::Violation) {
         let top = placed.top + first.y - NOTE_SIZE - 6.0;
         let height = placed.top + placed.height - top;
-        rect(out, (left, top, wide, height), 4.0, VIOLATION, "");
+        rect(out, (left, top, box_width, height), 4.0, VIOLATION, "");
     }
 }
 
-/// A stroke of lightning, the sign of a fault.
+/// Draws the lightning bolt that marks a fault.
 fn fault_icon(out: &mut String, x: f64, y: f64) {
     let path = "m8 0 -8 11 h5 l-2 9 8 -12 h-5 z";
     let _ = writeln!(
@@ -212,11 +221,13 @@ fn footer(out: &mut String, run: &Run, layout: &Layout) -> f64 {
         label(out, (MARGIN, y), 13.0, &format!("fill=\"{FAINT}\""), "This run has no steps.");
         y += 24.0;
     }
+
     let columns = ((layout.width - 2.0 * MARGIN) / (12.0 * 0.56)) as usize;
     for line in wrap(&run.notation, columns) {
         label(out, (MARGIN, y), 12.0, &format!("fill=\"{FAINT}\""), &line);
         y += 17.0;
     }
+
     if !run.replay.is_empty() {
         let area = (MARGIN, y, layout.width - 2.0 * MARGIN, 30.0);
         rect(out, area, 4.0, "#eef1f4", "");

@@ -1,29 +1,30 @@
-//! States and messages as people read them: one JSON value a node, one line a message.
+//! Formats a node's state as JSON and a message as one line, for counterexamples and the explorer.
 //!
-//! Ghost state appears only if it is not empty, and budgets as their remaining part.
+//! *Ghost state*, which the model keeps only to check properties, is shown only if it is not empty. A budget
+//! of faults is shown as the number that remains.
 
 use chinwag_catalogue::{
     application::{Application, Tags, name, names},
     engine::{Envelope, Receivers},
     node::{
-        ClientNodeState, Header, MemberState, NodeState, ReplicaNodeState, UNLIMITED, violation,
+        Header, LifeStage, ModelClientState, ModelReplicaState, NodeState, UNLIMITED, violation,
     },
     view::Record,
 };
 use chinwag_proto::{Gossip, Message, RecordKey, Request, Timestamp};
 use serde_json::{Map, Value, json};
 
-/// The state of a node as people read it.
+/// Returns a node's state as a JSON object with readable values.
 pub fn describe(local: &NodeState) -> Value {
     match local {
-        NodeState::Replica(manager) => describe_replica(manager),
+        NodeState::Replica(node) => describe_replica(node),
         NodeState::Client(client) => describe_client(client),
     }
 }
 
-fn describe_replica(local: &ReplicaNodeState) -> Value {
+fn describe_replica(local: &ModelReplicaState) -> Value {
     let state = &local.state;
-    let replica = &local.state.replica;
+    let replica = &local.state.durable;
     let executed = replica.executed().map(|(id, ts)| format!("{id:?} {ts:?}"));
     let waiting = state.causal.waiting.iter().map(|(id, q)| format!("{id:?} until {:?}", q.prev));
     let rows = state
@@ -32,6 +33,7 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
         .iter()
         .enumerate()
         .map(|(i, ts)| (format!("rm{i}"), entries(ts)));
+
     let mut shown = json!({
         "value": replica.value().order.iter().map(|tag| name(*tag)).collect::<Vec<_>>(),
         "value_ts": entries(replica.value_ts()),
@@ -42,86 +44,97 @@ fn describe_replica(local: &ReplicaNodeState) -> Value {
         "table": rows.collect::<Map<_, _>>(),
         "waiting_queries": waiting.collect::<Vec<_>>(),
     });
-    let mut also = |key: &str, says: bool, value: Value| {
-        if says {
+
+    let mut add_if = |key: &str, condition: bool, value: Value| {
+        if condition {
             shown[key] = value;
         }
     };
-    let member_epoch = describe_member_state(local.member_state);
-    also("stands", !member_epoch.is_empty(), json!(member_epoch));
+    let status = describe_member_state(local.life_stage);
+    add_if("stands", !status.is_empty(), json!(status));
     let answer = replica.value().value.show();
-    also("shows", !answer.is_empty(), json!(answer));
-    let owed = state.causal.pending_acks.iter().enumerate().filter(|(_, owed)| **owed);
-    let owed: Vec<_> = owed.map(|(peer, _)| format!("rm{peer}")).collect();
-    also("owes_gossip_to", !owed.is_empty(), json!(owed));
-    let votes = replica.votes();
-    also("group", replica.group().is_some(), json!(replica.group().map(|group| group.to_string())));
-    let name = if replica.group().is_some() { local.member_name() } else { None };
-    also("name", name.is_some(), json!(name.map(|name| name.to_string())));
-    also("leaves", replica.leave().is_some(), json!(true));
-    also("joined", votes.view.has_leader(), json!(format!("{:?}", votes.view)));
-    also(
-        "accepted",
-        votes.accepted.is_some(),
-        json!(votes.accepted.as_ref().map(|last| format!("{:?}", last.ballot))),
+    add_if("shows", !answer.is_empty(), json!(answer));
+    let unacknowledged =
+        state.causal.pending_acks.iter().enumerate().filter(|(_, unacknowledged)| **unacknowledged);
+    let unacknowledged: Vec<_> = unacknowledged.map(|(peer, _)| format!("rm{peer}")).collect();
+    add_if("owes_gossip_to", !unacknowledged.is_empty(), json!(unacknowledged));
+
+    let acceptor = replica.acceptor();
+    add_if(
+        "configuration",
+        replica.configuration().is_some(),
+        json!(replica.configuration().map(|configuration| configuration.to_string())),
     );
-    also("barrier", votes.barrier > 0, json!(votes.barrier));
-    also("disk", local.disk != *replica, json!(format!("has {:?}", local.disk.replica_ts())));
+    let name = if replica.configuration().is_some() { local.member_name() } else { None };
+    add_if("name", name.is_some(), json!(name.map(|name| name.to_string())));
+    add_if("leaves", replica.leave_request().is_some(), json!(true));
+    add_if("joined", acceptor.view.has_leader(), json!(format!("{:?}", acceptor.view)));
+    add_if(
+        "accepted",
+        acceptor.accepted.is_some(),
+        json!(acceptor.accepted.as_ref().map(|last| format!("{:?}", last.ballot))),
+    );
+    add_if("barrier", acceptor.barrier > 0, json!(acceptor.barrier));
+
+    add_if("disk", local.disk != *replica, json!(format!("has {:?}", local.disk.replica_ts())));
     let measured_ms =
-        local.state.sequencer.stopwatch.as_ref().map(|own| Vec::from_iter(own.elapsed_ms.values()));
-    also("stopwatch_ms", measured_ms.is_some(), json!(measured_ms));
+        local.state.consensus.stopwatch.as_ref().map(|own| Vec::from_iter(own.elapsed_ms.values()));
+    add_if("stopwatch_ms", measured_ms.is_some(), json!(measured_ms));
+
     let finite = (1..UNLIMITED).contains(&local.crashes);
-    also("crashes_left", finite, json!(local.crashes));
+    add_if("crashes_left", finite, json!(local.crashes));
     let forgotten: Vec<_> = local.forgotten.iter().map(|id| format!("{id:?}")).collect();
-    also("forgotten", !forgotten.is_empty(), json!(forgotten));
-    also("broken_promises", local.violations != 0, json!(describe_violations(local.violations)));
+    add_if("forgotten", !forgotten.is_empty(), json!(forgotten));
+    add_if("broken_promises", local.violations != 0, json!(describe_violations(local.violations)));
     shown
 }
 
-/// Describes the stage in the life of a replica.
-fn describe_member_state(member_state: MemberState) -> String {
+/// Describes a replica that is restored or lost. Returns an empty string for one that runs normally.
+fn describe_member_state(member_state: LifeStage) -> String {
     match member_state {
-        MemberState::Up => String::new(),
-        MemberState::Restored => {
+        LifeStage::Up => String::new(),
+        LifeStage::Restored => {
             "runs on an old copy: it accepts no updates and sends no gossip until its \
                            peers have reported its newest known timestamp"
                 .to_owned()
         }
-        MemberState::Lost => "is lost: it sends and receives nothing".to_owned(),
+        LifeStage::Lost => "is lost: it sends and receives nothing".to_owned(),
     }
 }
 
 /// Describes a log record, and the update on which it is blocked.
-fn log_line(record: &Record, value_ts: &Timestamp, local: &ReplicaNodeState) -> String {
+fn log_line(record: &Record, value_ts: &Timestamp, local: &ModelReplicaState) -> String {
     let key = record.key();
     let update = &record.update;
     let id = update.id;
     let tag = name(update.op.tag);
     let text = format!("{key:?} {id:?} {tag}");
-    let waits = local.state.replica.pending().any(|r| r.key() == key);
-    match awaited(&update.prev, value_ts).or_else(|| record.awaited_barrier(value_ts)) {
-        Some(awaited) if waits => format!("{text} waits for {awaited:?}"),
-        None if waits => format!("{text} is blocked without a reason"),
+
+    let is_pending = local.state.durable.pending().any(|r| r.key() == key);
+    match first_missing(&update.prev, value_ts).or_else(|| record.awaited_barrier(value_ts)) {
+        Some(awaited) if is_pending => format!("{text} waits for {awaited:?}"),
+        None if is_pending => format!("{text} is blocked without a reason"),
         _ => text,
     }
 }
 
 /// Returns the first dependency that the value lacks.
-pub(super) fn awaited(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKey> {
+pub(super) fn first_missing(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKey> {
     prev.first_beyond(value_ts)
 }
 
-fn describe_client(local: &ClientNodeState) -> Value {
+fn describe_client(local: &ModelClientState) -> Value {
     let state = &local.state;
-    let under_way = state.in_flight.iter().map(|(number, request)| {
+    let in_flight = state.in_flight.iter().map(|(number, request)| {
         format!("{} #{number} after {:?}", describe_request(&request.request), request.prev)
     });
     let mut shown = json!({
         "ts": entries(&state.ts),
-        "in_flight": under_way.collect::<Vec<_>>(),
+        "in_flight": in_flight.collect::<Vec<_>>(),
         "outbox": state.outbox.iter().map(describe_request).collect::<Vec<_>>(),
         "script_line": local.script_position,
     });
+
     if let Some(seen) = &local.last_answer {
         shown["last_answer"] = json!(format!("{:?} at {:?}", seen.answer, seen.ts));
     }
@@ -137,7 +150,7 @@ fn describe_client(local: &ClientNodeState) -> Value {
     shown
 }
 
-/// A request as people read it.
+/// Describes a client's request in a few words.
 pub(super) fn describe_request(request: &Request<Application>) -> String {
     match request {
         Request::Update(op) => format!("update {op:?}"),
@@ -163,7 +176,7 @@ fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::MONOTONIC_READS, "read older data than before"),
         (violation::CLIENT_MESSAGE, "did not see an update that it had heard of"),
         (violation::FRESH, "got an answer older than its session"),
-        (violation::READ_ONLY, "accepted an update although it is a reader"),
+        (violation::READ_ONLY, "accepted an update although it is a read replica"),
         (violation::ACKNOWLEDGED, "did not acknowledge exactly its finished requests"),
         (violation::SAME_REQUEST, "changed a request that was open, or used its number again"),
         (violation::RETRIED, "did not send a request in time, or sent it to the wrong replica"),
@@ -172,7 +185,7 @@ fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::SESSION_TS, "has a timestamp that is not the sum of its replies"),
         (violation::LIMIT, "exceeded a limit"),
         (violation::TIMERS, "lacks a timer that it needs, or has a needless one"),
-        (violation::VOTE_TIMER, "waits for the vote without a timer"),
+        (violation::CONSENSUS_TIMER, "waits for consensus without a timer"),
         (violation::GOSSIP, "did not gossip exactly the records that its peer may lack"),
         (violation::FRAGMENTS, "split a message into fragments with different content"),
         (violation::GOSSIP_ACCEPTED, "did not store the content of a gossip message"),
@@ -183,28 +196,28 @@ fn describe_violations(bits: u64) -> Vec<&'static str> {
         (violation::MALFORMED, "has a state that no replica can have"),
         (violation::REPLIED, "did not give the correct reply to a request"),
         (violation::OUTCOME, "told a client an outcome that differs from its log"),
-        (violation::UNCHOSEN, "replied to an ordered update before a majority had accepted it"),
-        (violation::PROMISE, "broke a promise of the vote, or reported one that it had not made"),
-        (violation::MAJORITY, "miscounted its votes, or recorded an update without a majority"),
+        (violation::UNCHOSEN, "replied to an ordered update before a quorum had accepted it"),
+        (violation::PROMISE, "broke a consensus promise, or reported one that it had not made"),
+        (violation::QUORUM, "miscounted its votes, or recorded an update without a quorum"),
         (violation::PROPOSAL, "miscounted the replicas in its view, or made a wrong proposal"),
         (violation::BARRIER, "miscounted the raised barriers, or did not wait for them"),
         (violation::EVERYWHERE, "replied to an immediate update that a member may lack"),
-        (violation::PROGRESS, "omitted a step of the vote that was due"),
+        (violation::PROGRESS, "omitted a consensus step that was due"),
         (violation::REPLICATED, "replied before enough replicas had the update"),
         (violation::STARTING, "served too early or too late after its start"),
         (violation::STATE_LOST, "misjudged whether a replica has lost state"),
         (violation::PANIC, "panicked"),
-        (violation::COPY, "did not trim or install a copy as it should"),
-        (violation::GROUP, "accepted a group record that cannot follow its own"),
+        (violation::SNAPSHOT, "did not trim or install a snapshot as it should"),
+        (violation::CONFIGURATION, "accepted a configuration that cannot follow its own"),
         (violation::COMMAND, "would act on a command that it must ignore"),
         (violation::STORE, "differs from a plain sequential store"),
         (violation::STOPWATCH, "omitted or hurried a tick"),
         (violation::EPOCH, "followed a removed member, another epoch or a lost update"),
         (violation::PERIOD, "mishandled the identifiers of a period or of a blocked record"),
         (violation::RESTORE, "cannot be restored correctly"),
-        (violation::READER, "kept the wrong records for readers, or did not send them"),
+        (violation::READ_REPLICA, "kept the wrong records for read replicas, or did not send them"),
     ];
-    known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, words)| *words).collect()
+    known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, text)| *text).collect()
 }
 
 /// Returns a short label that distinguishes a message from similar ones in a diagram.
@@ -229,13 +242,13 @@ pub fn label(message: &Message<Application>) -> String {
         Message::UpdateReply { .. }
         | Message::QueryReply { .. }
         | Message::Refused { .. }
-        | Message::Sequencing(_)
+        | Message::Consensus(_)
         | Message::Pull { .. } => format!("{message:?}"),
     }
 }
 
-/// As `Debug`, but in words where it is not the last part, and without the rows of a table that is passed on:
-/// the state of the sender shows them.
+/// Returns the `Debug` text of a gossip message, with "(more follows)" if it is not the last fragment. A
+/// relayed timestamp table is only mentioned, because the sender's state shows its rows.
 pub(super) fn gossip_label(gossip: &Gossip<Application>) -> String {
     let relays = if gossip.table.is_empty() { "" } else { " with its table" };
     let label = format!("{:?}{relays}", Gossip { table: Vec::new(), ..gossip.clone() });
@@ -251,7 +264,7 @@ pub(super) fn describe_client_message(body: &[u8]) -> String {
     )
 }
 
-/// A message on its way, on one line: `fe0 -> rm1: update fe0#0 a after [0,0]`.
+/// Describes a message in flight in one line: `fe0 -> rm1: update fe0#0 a after [0,0]`.
 pub fn describe_envelope(envelope: &Envelope<Message<Application>>, lanes: &[String]) -> String {
     let lane = |node: usize| lanes.get(node).map_or("?", |lane| lane.as_str());
     let to = match envelope.to {
@@ -261,7 +274,7 @@ pub fn describe_envelope(envelope: &Envelope<Message<Application>>, lanes: &[Str
     format!("{} -> {to}: {}", lane(envelope.src), label(&envelope.message))
 }
 
-/// An order of execution as people read it: `<a b>`.
-pub(super) fn order(local: &ReplicaNodeState) -> String {
+/// Lists the updates that a replica has applied, in order: `<a b>`.
+pub(super) fn applied_order(local: &ModelReplicaState) -> String {
     names(local.order())
 }

@@ -14,7 +14,7 @@ const FIELDS: &[(&str, &str)] = &[
     ("forgotten", "removed identifiers"),
     ("broken_promises", "violated"),
     ("ts", "has seen"),
-    ("executed", "deduplication table"),
+    ("executed", "executed operation table"),
     ("value", "applied"),
     ("in_flight", "unanswered"),
     ("outbox", "next requests"),
@@ -29,23 +29,28 @@ const HIDDEN_FIELDS: &[&str] = &["script_line"];
 /// Replaces the names of fields with readable ones. A changed list element counts as one removed and one
 /// added element.
 pub(crate) fn with_readable_names(changes: Vec<Change>) -> Vec<Change> {
-    let told = changes.into_iter().filter(|change| !HIDDEN_FIELDS.contains(&change.path.as_str()));
-    told.flat_map(|change| {
-        let (path, is_in_list) = match change.path.split_once('[') {
+    let mut renamed = Vec::new();
+    for change in changes {
+        if HIDDEN_FIELDS.contains(&change.path.as_str()) {
+            continue;
+        }
+
+        let (path, replaces_element) = match change.path.split_once('[') {
             Some((list, _)) => (list.to_owned(), change.before.is_some() && change.after.is_some()),
             None => (change.path.clone(), false),
         };
-        let change = Change { name: name(&path), path, ..change };
-        if is_in_list {
-            vec![Change { after: None, ..change.clone() }, Change { before: None, ..change }]
+        let change = Change { name: readable_name(&path), path, ..change };
+        if replaces_element {
+            renamed.push(Change { after: None, ..change.clone() });
+            renamed.push(Change { before: None, ..change });
         } else {
-            vec![change]
+            renamed.push(change);
         }
-    })
-    .collect()
+    }
+    renamed
 }
 
-fn name(path: &str) -> Option<String> {
+fn readable_name(path: &str) -> Option<String> {
     if let Some(peer) = path.strip_prefix("table.") {
         return Some(format!("known about {peer}"));
     }
@@ -65,16 +70,18 @@ mod tests {
             before: before.map(str::to_owned),
             after: after.map(str::to_owned),
         };
+
         let changes = with_readable_names(vec![
             change("in_flight[0]", Some("update a #0"), Some("query #1")),
             change("table.rm0", Some("[0,0]"), Some("[1,0]")),
             change("script_line", Some("0"), Some("1")),
             change("log", None, Some("rm0:1")),
         ]);
-        let told = |c: &Change| (c.name.clone(), c.before.is_some(), c.after.is_some());
+
+        let summary = |c: &Change| (c.name.clone(), c.before.is_some(), c.after.is_some());
         let word = |word: &str| Some(word.to_owned());
         assert_eq!(
-            changes.iter().map(told).collect::<Vec<_>>(),
+            changes.iter().map(summary).collect::<Vec<_>>(),
             [
                 (word("unanswered"), true, false),
                 (word("unanswered"), false, true),

@@ -1,7 +1,8 @@
-//! Describes a trace of the engine for people: the nodes, the steps, their changes, and the reason for a
-//! violation.
+//! Turns a trace of the model checker into a [`Run`] that the renderer can draw: the nodes, the steps, their
+//! changes, and the reason for a violation.
 //!
-//! Knows the protocol's types and the renderer's [`Run`]; searches nothing.
+//! A trace is either a counterexample or a *witness*, which shows that a situation is reachable. A liveness
+//! counterexample ends with a *fair continuation*, in which no more faults occur and every message arrives.
 
 mod describe;
 mod field_names;
@@ -24,7 +25,7 @@ use chinwag_catalogue::{
 };
 use chinwag_models::mutants::Mutant;
 use chinwag_proto::{Limits, Message};
-use chinwag_render::{Ending, Lane, LaneKind, Run, RunStep};
+use chinwag_render::{Lane, LaneKind, Run, RunOutcome, RunStep};
 use field_names::with_readable_names;
 use steps::RunBuilder;
 
@@ -32,135 +33,144 @@ use steps::RunBuilder;
 pub type Action = engine::Action<Message<chinwag_catalogue::application::Application>, NodeEvent>;
 
 /// A state of a model.
-pub type Snapshot = engine::Snapshot<System>;
+pub type ModelState = engine::SystemState<System>;
 
-/// The subject of a run.
+/// The circumstances of a trace, which determine the title and the verdict of its run.
 #[derive(Clone, Copy, Debug)]
-pub struct Context<'a> {
+pub struct RunContext<'a> {
     /// The seeded bug, if one is enabled.
     pub mutant: Option<&'a Mutant>,
-    /// The property that the trace violates, or the witness that it shows; none for a mere recording.
+    /// The property that the trace violates or witnesses, or `None` for a trace without a verdict.
     pub property: Option<&'a PropertyInfo>,
     /// The command that replays it.
     pub replay: &'a str,
 }
 
-/// The trace as a run that the renderers can draw.
-pub fn build_run(system: &System, trace: &Trace<System>, about: &Context<'_>) -> Run {
+/// Converts a trace to a run that the renderers can draw.
+pub fn build_run(system: &System, trace: &Trace<System>, context: &RunContext<'_>) -> Run {
     let mut builder = RunBuilder::start(system, &trace.start);
     // For each step of the trace, the index of its first step in the run.
-    let mut begins = Vec::new();
-    let mut hit = is_found_in(system, about.property, &trace.start).then_some(0);
+    let mut first_run_step = Vec::new();
+    let mut found_after = is_found_in(system, context.property, &trace.start).then_some(0);
     for step in &trace.steps {
-        begins.push(builder.run.steps.len());
+        first_run_step.push(builder.run.steps.len());
         builder.add_step(system, step);
-        if hit.is_none() && is_found_in(system, about.property, &step.after) {
-            hit = Some(builder.run.steps.len());
+        if found_after.is_none() && is_found_in(system, context.property, &step.after) {
+            found_after = Some(builder.run.steps.len());
         }
     }
+
     let repeats_from =
-        if trace.is_endless { first_of_loop(trace).map(|index| begins[index]) } else { None };
+        if trace.is_endless { loop_start(trace).map(|index| first_run_step[index]) } else { None };
     let mut run = Run {
-        title: title(system, about),
-        model: describe_model(&system.model, about.mutant),
-        claim: about.property.map_or_else(String::new, claim),
+        title: title(system, context),
+        model: describe_model(&system.model, context.mutant),
+        claim: context.property.map_or_else(String::new, claim),
         repeats_from,
         notation: notation(system.model.replicas),
-        replay: about.replay.to_owned(),
+        replay: context.replay.to_owned(),
         ..builder.run
     };
-    add_verdict(system, trace, about, hit, &mut run);
+    add_verdict(system, trace, context, found_after, &mut run);
     run
 }
 
-/// Adds the verdict, its place and its reason.
+/// Adds the verdict and its explanation to `run`. `found_after` is the number of the run's steps after which
+/// the property was first violated or witnessed. `None` stands for the end of the run.
 fn add_verdict(
     system: &System,
     trace: &Trace<System>,
-    about: &Context<'_>,
-    hit: Option<usize>,
+    context: &RunContext<'_>,
+    found_after: Option<usize>,
     run: &mut Run,
 ) {
-    let Some(property) = about.property else {
+    let Some(property) = context.property else {
         run.verdict =
-            format!("{} steps", run.steps.len().checked_sub(1).map_or(0, |i| run.number(i)));
+            format!("{} steps", run.steps.len().checked_sub(1).map_or(0, |i| run.step_number(i)));
         return;
     };
-    let hit = hit.unwrap_or(run.steps.len());
-    let at = hit.checked_sub(1).map_or(0, |index| run.number(index));
+
+    let found_after = found_after.unwrap_or(run.steps.len());
+    let at = found_after.checked_sub(1).map_or(0, |index| run.step_number(index));
     let fair = trace.steps.last().is_some_and(|step| step.stage == Stage::Fair);
     if property.expectation == Expectation::Sometimes {
-        run.outcome = Ending::Witnessed;
+        run.outcome = RunOutcome::Witnessed;
         run.verdict = format!("seen at step {at}");
         return;
     }
-    run.outcome = Ending::Violated;
+
+    run.outcome = RunOutcome::Violated;
     run.verdict = match (trace.is_endless, fair) {
         (true, _) => "violated: the messages never end".to_owned(),
         (_, true) => format!("violated at step {at}, after all faults have ended"),
         _ => format!("violated at step {at}"),
     };
+
     let (before, after) = states_around_violation(trace, property, system);
-    let setting = system.model.constants();
-    let was = View::of(&setting, before.locals.iter().enumerate());
-    let view = View::of(&setting, after.locals.iter().enumerate());
-    let restless = || busy_nodes(system, after);
-    let culprits = violation::explain_violation(property.name, &was, &view, restless);
-    if let Some(step) = hit.checked_sub(1).and_then(|index| run.steps.get_mut(index)) {
-        step.violates = Some(culprits.first().cloned().unwrap_or_else(|| property.name.to_owned()));
+    let constants = system.model.constants();
+    let previous = View::new(&constants, before.locals.iter().enumerate());
+    let view = View::new(&constants, after.locals.iter().enumerate());
+    let find_busy_nodes = || busy_nodes(system, after);
+    let reasons = violation::explain_violation(property.name, &previous, &view, find_busy_nodes);
+
+    if let Some(step) = found_after.checked_sub(1).and_then(|index| run.steps.get_mut(index)) {
+        step.violates = Some(reasons.first().cloned().unwrap_or_else(|| property.name.to_owned()));
     }
-    run.explain = culprits;
-    if let Some(mutant) = about.mutant {
+    run.explain = reasons;
+    if let Some(mutant) = context.mutant {
         let Mutant { name, assumption, .. } = mutant;
         run.explain
             .push(format!("The seeded bug \"{name}\" rests on a wrong assumption: {assumption}."));
     }
 }
 
-/// Returns the nodes that never stop sending, as in a fair continuation without an end.
-fn busy_nodes(system: &System, state: &Snapshot) -> Vec<String> {
+/// Returns the names of the nodes that still have work to do in `state`, to explain why gossip never ends.
+fn busy_nodes(system: &System, state: &ModelState) -> Vec<String> {
     let nodes = state.locals.iter().enumerate();
     let busy = nodes.filter(|(node, local)| !system.fair(*node, local).is_empty());
     busy.map(|(node, _)| system.node_name(node)).collect()
 }
 
-/// The states before and after the step that violates the property; the last one if none does by itself.
+/// Returns the states before and after the first step that violates the property. If no single state violates
+/// it, as with liveness, returns those around the last step.
 fn states_around_violation<'t>(
     trace: &'t Trace<System>,
     property: &PropertyInfo,
     system: &System,
-) -> (&'t Snapshot, &'t Snapshot) {
-    let guilty = trace.steps.iter().find(|step| is_found_in(system, Some(property), &step.after));
-    match guilty.or(trace.steps.last()) {
+) -> (&'t ModelState, &'t ModelState) {
+    let violating =
+        trace.steps.iter().find(|step| is_found_in(system, Some(property), &step.after));
+    match violating.or(trace.steps.last()) {
         Some(step) => (&step.before, &step.after),
         None => (&trace.start, &trace.start),
     }
 }
 
-/// Does this state by itself violate the property, or show the witness?
-fn is_found_in(system: &System, info: Option<&PropertyInfo>, state: &Snapshot) -> bool {
+/// Returns whether `state` alone violates or witnesses the property.
+fn is_found_in(system: &System, info: Option<&PropertyInfo>, state: &ModelState) -> bool {
     let Some(info) = info.filter(|info| info.bit != TERMINATION) else { return false };
     let Some(property) = PROPERTIES.iter().find(|property| property.name == info.name) else {
         return false;
     };
     if matches!(property.scope, Scope::Idle | Scope::End) {
-        return false; // Judged only where nothing is left to do: the trace ends there.
+        return false; // These properties apply only to the quiescent state at the end of the trace.
     }
-    let setting = system.model.constants();
-    let holds = (property.holds)(&View::of(&setting, state.locals.iter().enumerate()));
+
+    let constants = system.model.constants();
+    let holds = (property.holds)(&View::new(&constants, state.locals.iter().enumerate()));
     holds == (info.expectation == Expectation::Sometimes)
 }
 
 /// Returns the index of the step with which the loop of an endless trace begins.
-fn first_of_loop(trace: &Trace<System>) -> Option<usize> {
+fn loop_start(trace: &Trace<System>) -> Option<usize> {
     let last = &trace.steps.last()?.after;
     trace.steps.iter().position(|step| step.before == *last)
 }
 
-fn title(system: &System, about: &Context<'_>) -> String {
+fn title(system: &System, context: &RunContext<'_>) -> String {
     let name = system.model.name;
     let purpose = system.model.purpose;
-    match (about.mutant, about.property) {
+    match (context.mutant, context.property) {
         (Some(mutant), _) => format!("Seeded bug \"{}\" in model {name}", mutant.name),
         (None, Some(p)) if p.expectation == Expectation::Sometimes => {
             format!("An example of: {} (model {name})", p.name)
@@ -200,7 +210,7 @@ fn notation(replicas: u16) -> String {
     )
 }
 
-/// A model and its bounds in one line.
+/// Describes a model and its bounds in one line.
 pub fn describe_model(model: &Model, mutant: Option<&Mutant>) -> String {
     format!("{}: {}", model.name, describe_bounds(model, mutant))
 }
@@ -213,98 +223,107 @@ fn describe_replicas(model: &Model) -> String {
 /// Describes the bounds of a model, without its name.
 pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
     let mut parts = vec![describe_replicas(model)];
-    if model.has_reader {
-        parts.push("a reader".into());
+    if model.has_read_replica {
+        parts.push("a read replica".into());
     }
+
     parts.push(match model.replica_choice {
         ReplicaChoice::Any => {
             let ask = if model.scripts.len() == 1 { "asks" } else { "ask" };
-            format!("{} {ask} any replica", clients_at(model, &[]))
+            format!("{} {ask} any replica", describe_clients(model, &[]))
         }
         ReplicaChoice::Home(homes) => {
             let homes: Vec<_> = homes.iter().map(|home| format!("rm{home}")).collect();
-            clients_at(model, &homes)
+            describe_clients(model, &homes)
         }
         ReplicaChoice::Route(routes) => {
             let route =
                 |route: &&[u16]| route.iter().map(|rm| format!("rm{rm}")).collect::<Vec<_>>();
             let routes: Vec<_> = routes.iter().map(|r| route(r).join(" then ")).collect();
-            clients_at(model, &routes)
+            describe_clients(model, &routes)
         }
     });
+
     let crashes: u32 = model.crashes.iter().map(|n| u32::from(*n)).sum();
     let net = match model.network {
         NetworkModel::Reorders => "delay and any order",
         NetworkModel::Lossy => "delay, any order and loss",
         NetworkModel::CountsCopies => "delay, any order, loss and two copies of each update",
         NetworkModel::DuplicatesToSameReplica => {
-            "delay, any order, loss and requests repeated to the same replica"
+            "delay, any order, loss and retries at the same replica"
         }
-        NetworkModel::DuplicatesRequests => "delay, any order, loss and repeated requests",
-        NetworkModel::DuplicatesAll => "delay, any order, loss and repetition",
+        NetworkModel::DuplicatesRequests => "delay, any order, loss and retries",
+        NetworkModel::DuplicatesAll => "delay, any order, loss and duplicates",
     };
     parts.push(net.to_owned());
-    let mut also = |says: bool, text: String| parts.extend(says.then_some(text));
-    also(model.copies > 1, format!("each update to {} replicas", model.copies));
-    let again = match model.retries {
+
+    let mut add_if = |condition: bool, text: String| parts.extend(condition.then_some(text));
+    add_if(model.copies > 1, format!("each update to {} replicas", model.copies));
+    let retries = match model.retries {
         1 => "once".to_owned(),
         times => format!("{times} times"),
     };
-    also(model.restarts > 0, "clients lose their state and start again".to_owned());
-    also(model.retries > 0, format!("clients repeat a request at most {again}"));
+    add_if(model.restarts > 0, "clients lose their state and start again".to_owned());
+    add_if(model.retries > 0, format!("clients retry a request at most {retries}"));
     let times = model.crashes.iter().map(|times| match *times {
         UNLIMITED => "any number".to_owned(),
         times => times.to_string(),
     });
     let times = times.collect::<Vec<_>>().join(", ");
-    also(crashes > 0, format!("crashes: {times}"));
+    add_if(crashes > 0, format!("crashes: {times}"));
+
     let Model { clock_steps, elapsed_ms, .. } = model;
     let clocks = format!("steps of the clocks: {clock_steps:?}, each by one of {elapsed_ms:?} ms");
-    also(!elapsed_ms.is_empty(), clocks);
+    add_if(!elapsed_ms.is_empty(), clocks);
+
     match model.links {
         Links::Mesh => {}
-        Links::Ring => also(true, "gossip along a ring".to_owned()),
-        Links::Only([]) => also(true, "no gossip without a request".to_owned()),
+        Links::Ring => add_if(true, "gossip along a ring".to_owned()),
+        Links::Only([]) => add_if(true, "no gossip without a request".to_owned()),
         Links::Only(links) => {
             let links: Vec<_> = links.iter().map(|(a, b)| format!("rm{a} to rm{b}")).collect();
-            also(true, format!("gossip only from {}", links.join(", ")));
+            add_if(true, format!("gossip only from {}", links.join(", ")));
         }
     }
-    also(!model.changes.is_empty(), model.changes.to_string());
-    also(model.late_gossip, "timers send gossip only after the last fault".to_owned());
-    also(model.loses_forwards, "forwarded requests are lost".to_owned());
+
+    add_if(!model.changes.is_empty(), model.changes.to_string());
+    add_if(model.late_gossip, "timers send gossip only after the last fault".to_owned());
+    add_if(model.loses_forwards, "forwarded requests are lost".to_owned());
     let down: Vec<_> = model.outage.iter().map(|id| format!("rm{id}")).collect();
-    also(!down.is_empty(), format!("{} stops forever", down.join(", ")));
-    also(model.ack_replicas > 1, format!("replies wait for {} replicas", model.ack_replicas));
-    also(model.checks_updates, "updates ask for a check".to_owned());
-    also(model.subscribers, "subscribers at every position".to_owned());
-    also(model.batch > 0, format!("gossip after {} updates", model.batch));
-    also(!model.pulls, "unlike servers, no pulls".to_owned());
-    also(!model.has_relays(), "unlike servers, no relayed tables".to_owned());
+    add_if(!down.is_empty(), format!("{} stops forever", down.join(", ")));
+
+    add_if(model.ack_replicas > 1, format!("replies wait for {} replicas", model.ack_replicas));
+    add_if(model.checks_updates, "updates ask for a check".to_owned());
+    add_if(model.subscribers, "subscribers at every position".to_owned());
+    add_if(model.batch > 0, format!("gossip after {} updates", model.batch));
+    add_if(!model.pulls, "unlike servers, no pulls".to_owned());
+    add_if(!model.has_relays(), "unlike servers, no relayed tables".to_owned());
     let fragments = model.records_per_gossip_max;
     let records = if fragments == 1 { "one record" } else { "few records" };
-    also(fragments < usize::MAX, format!("{records} per message"));
-    also(model.restart != Restart::AtOnce, "a restarted replica asks its peers first".to_owned());
-    also(
+    add_if(fragments < usize::MAX, format!("{records} per message"));
+
+    add_if(model.restart != Restart::AtOnce, "a restarted replica asks its peers first".to_owned());
+    add_if(
         model.restart == Restart::OldCopy,
         "rm0 can start from an old copy of its disk".to_owned(),
     );
-    also(model.eager, "expected replies arrive at once (a reduction)".to_owned());
-    let gone: Vec<_> = model.absent.iter().map(|old| format!("rm{old}")).collect();
-    also(!gone.is_empty(), format!("{} are no members", gone.join(", ")));
-    also(model.limits != Limits::STANDARD, "low limits".to_owned());
-    also(
+    add_if(model.eager, "expected replies arrive at once (a reduction)".to_owned());
+    let absent: Vec<_> = model.absent.iter().map(|old| format!("rm{old}")).collect();
+    add_if(!absent.is_empty(), format!("{} are not members", absent.join(", ")));
+    add_if(model.limits != Limits::STANDARD, "low limits".to_owned());
+    add_if(
         model.forges_dependencies,
         "the last client claims to have seen an update that does not exist".to_owned(),
     );
-    also(mutant.is_some(), format!("seeded bug \"{}\"", mutant.map_or("", |m| m.name)));
+    add_if(mutant.is_some(), format!("seeded bug \"{}\"", mutant.map_or("", |m| m.name)));
+
     parts.join("; ")
 }
 
 /// Describes the requests of each client and the replicas that it uses.
-fn clients_at(model: &Model, whom: &[String]) -> String {
+fn describe_clients(model: &Model, targets: &[String]) -> String {
     let each = model.client_scripts().into_iter().enumerate().map(|(i, script)| {
-        let at = whom.get(i).map_or_else(String::new, |at| format!(" at {at}"));
+        let at = targets.get(i).map_or_else(String::new, |at| format!(" at {at}"));
         format!("fe{i} ({}){at}", describe_script(&script))
     });
     each.collect::<Vec<_>>().join(" and ")

@@ -1,33 +1,34 @@
-//! The state of a node field by field, for a page that lays it out in tables; [`describe`] has it in lines.
+//! Describes a node's state as structured JSON, which the explorer's page lays out in tables. In contrast,
+//! [`describe`] flattens it to lines of text for diagrams.
 
 use super::describe::{describe, describe_request, entries};
 use chinwag_catalogue::{
     application::name,
-    node::{ClientNodeState, NodeState, ReplicaNodeState},
+    node::{ModelClientState, ModelReplicaState, NodeState},
 };
 use chinwag_reflect::view;
 use serde_json::{Value, json};
 
-/// Describes the state of a node, field by field. Rows of its lists have permanent identifiers.
+/// Describes a node's state field by field. Each row of a list keeps its identifier from step to step.
 pub fn state_view(local: &NodeState) -> Value {
     let mut shown = match local {
-        NodeState::Replica(manager) => replica_view(manager),
+        NodeState::Replica(replica) => replica_view(replica),
         NodeState::Client(client) => client_view(client),
     };
     shown["notes"] = notes(local);
     shown
 }
 
-fn replica_view(local: &ReplicaNodeState) -> Value {
+fn replica_view(local: &ModelReplicaState) -> Value {
     let state = &local.state;
-    let value = local.state.replica.value();
+    let value = local.state.durable.value();
     let mut shown = view::state_view(state, usize::MAX, |record| json!(name(record.update.op.tag)));
     shown["value"] = json!(value.order.iter().map(|tag| name(*tag)).collect::<Vec<_>>());
     shown["shows"] = json!(value.value.show());
     shown
 }
 
-fn client_view(local: &ClientNodeState) -> Value {
+fn client_view(local: &ModelClientState) -> Value {
     let state = &local.state;
     let requests = state.in_flight.iter().map(|(number, request)| {
         let what = describe_request(&request.request);
@@ -41,9 +42,9 @@ fn client_view(local: &ClientNodeState) -> Value {
     })
 }
 
-/// Describes optional parts, one line each.
+/// Returns one line for each optional field that is present, such as the remaining crashes.
 fn notes(local: &NodeState) -> Value {
-    let told = [
+    let captions = [
         ("stands", "it"),
         ("owes_gossip_to", "must acknowledge to"),
         ("disk", "the disk is behind:"),
@@ -56,17 +57,18 @@ fn notes(local: &NodeState) -> Value {
         ("barrier", "barrier at"),
         ("broken_promises", "violated:"),
     ];
-    let lines = describe(local);
-    let line = |(key, words): (&str, &str)| {
-        let text = match lines.get(key)? {
-            Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(", "),
-            other => plain(other),
+
+    let fields = describe(local);
+    let line = |(key, caption): (&str, &str)| {
+        let text = match fields.get(key)? {
+            Value::Array(items) => items.iter().map(unquoted).collect::<Vec<_>>().join(", "),
+            other => unquoted(other),
         };
-        Some(format!("{words} {text}"))
+        Some(format!("{caption} {text}"))
     };
-    json!(told.into_iter().filter_map(line).collect::<Vec<_>>())
+    json!(captions.into_iter().filter_map(line).collect::<Vec<_>>())
 }
 
-fn plain(value: &Value) -> String {
+fn unquoted(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

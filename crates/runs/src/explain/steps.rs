@@ -2,7 +2,7 @@
 //! sent ones.
 
 use super::{
-    Action, Snapshot,
+    Action, ModelState,
     describe::{describe_client_message, gossip_label, label},
     describe_script, lane, with_change,
 };
@@ -12,7 +12,7 @@ use chinwag_catalogue::{
     node::{Header, MembershipEvent, Node},
     system::{NodeEvent, System},
 };
-use chinwag_proto::{Message, Sequencing, Timer};
+use chinwag_proto::{ConsensusMessage, Message, Timer};
 use chinwag_render::{MessageRef, Run, RunStep, SentMessage, StepKind};
 use std::collections::HashMap;
 
@@ -30,7 +30,7 @@ pub(super) struct RunBuilder {
 
 impl RunBuilder {
     /// Begins a run with a lane for each node, and the first requests of all clients.
-    pub fn start(system: &System, start: &Snapshot) -> Self {
+    pub fn start(system: &System, start: &ModelState) -> Self {
         let mut builder = Self::default();
         let scripts = system.model.client_scripts();
         for (node, local) in start.locals.iter().enumerate() {
@@ -53,11 +53,12 @@ impl RunBuilder {
             Action::Fire { event: NodeEvent::Crash | NodeEvent::Membership(_), .. } => {
                 (StepKind::Fault, None)
             }
-            // A fair continuation delivers everything once. Messages without an effect are left out.
+            // In the fault-free end of a trace, a drop only removes a message that has no effect, so hide it.
             Action::Drop(_) if fair => return,
             Action::Drop(envelope) => return self.add_losses([envelope], fair),
             Action::LoseAll => return self.add_losses(&step.before.in_flight, fair),
         };
+
         let (lane, action, sends) = describe_action(system, &step.action, &step.before);
         let described = RunStep { lane, action, kind, received, fair, ..RunStep::default() };
         let described = with_change(described, &step.before.locals[lane], &step.after.locals[lane]);
@@ -106,11 +107,12 @@ fn only_receiver(to: Receivers) -> Option<usize> {
     }
 }
 
-/// Returns the node, its action as text, and its messages.
+/// Executes `action` in the state `before`. Returns the index of the acting node, a description of the
+/// action, and the messages that it sends.
 pub fn describe_action(
     system: &System,
     action: &Action,
-    before: &Snapshot,
+    before: &ModelState,
 ) -> (usize, String, Vec<(Receivers, Message<Application>)>) {
     match action {
         Action::Deliver { envelope, node } => {
@@ -118,22 +120,22 @@ pub fn describe_action(
             let src = envelope.src;
             let message = &envelope.message;
             let outcome = system.deliver(node, &before.locals[node], src, message);
-            let words = describe_receipt(message, &system.node_name(src));
-            (node, words, outcome.map_or_else(Vec::new, |outcome| outcome.sends))
+            let text = describe_receipt(message, &system.node_name(src));
+            (node, text, outcome.map_or_else(Vec::new, |outcome| outcome.sends))
         }
         Action::Fire { node, event } => {
             let outcome = system.fire(*node, &before.locals[*node], event);
-            let words = match event {
+            let text = match event {
                 NodeEvent::Timer(Timer::Gossip { to }) if outcome.sends.is_empty() => {
                     format!("has no news for {to:?}")
                 }
                 _ => describe_event(event),
             };
-            (*node, words, outcome.sends)
+            (*node, text, outcome.sends)
         }
         Action::Drop(envelope) => {
-            let words = format!("does not receive {}", label(&envelope.message));
-            (envelope.to.receivers().start, words, Vec::new())
+            let text = format!("does not receive {}", label(&envelope.message));
+            (envelope.to.receivers().start, text, Vec::new())
         }
         Action::LoseAll => (0, "all messages in flight are lost".to_owned(), Vec::new()),
     }
@@ -146,7 +148,7 @@ fn describe_receipt(message: &Message<Application>, from: &str) -> String {
         Message::UpdateReply { id, ts, .. } => {
             format!("learns that {id:?} is recorded at {ts:?}")
         }
-        Message::Sequencing(vote) => describe_vote(vote, from),
+        Message::Consensus(consensus) => describe_consensus(consensus, from),
         Message::Query { id, .. } => format!("receives query {id:?}"),
         Message::QueryReply { id, answer, .. } => format!("reads {answer:?} ({id:?})"),
         Message::Refused { id, reason } => format!("is refused {id:?}: {reason:?}"),
@@ -158,20 +160,24 @@ fn describe_receipt(message: &Message<Application>, from: &str) -> String {
     }
 }
 
-/// A step of the vote on ordered updates.
-fn describe_vote(vote: &Sequencing<Application>, from: &str) -> String {
-    match vote {
-        Sequencing::Forward(update) => format!("gets update {:?} from {from}", update.id),
-        Sequencing::NewView { view } => format!("hears that {:?} wants to lead", view.leader),
-        Sequencing::Joined { .. } => format!("hears that {from} has joined its view"),
-        Sequencing::Propose(proposal) => format!("is asked by {from} for a vote on {proposal:?}"),
-        Sequencing::Accepted { .. } => format!("hears that {from} has accepted"),
-        Sequencing::Chosen { .. } => format!("hears from {from} that a majority has accepted"),
-        Sequencing::RaiseBarrier { position } => {
+/// Describes the receipt of a consensus message.
+fn describe_consensus(consensus: &ConsensusMessage<Application>, from: &str) -> String {
+    match consensus {
+        ConsensusMessage::Forward(update) => format!("gets update {:?} from {from}", update.id),
+        ConsensusMessage::NewView { view } => format!("hears that {:?} wants to lead", view.leader),
+        ConsensusMessage::Joined { .. } => format!("hears that {from} has joined its view"),
+        ConsensusMessage::Propose(proposal) => {
+            format!("is asked by {from} for a vote on {proposal:?}")
+        }
+        ConsensusMessage::Accepted { .. } => format!("hears that {from} has accepted"),
+        ConsensusMessage::Chosen { .. } => format!("hears from {from} that a quorum has accepted"),
+        ConsensusMessage::RaiseBarrier { position } => {
             format!("is asked by {from} to raise its barrier to {position}")
         }
-        Sequencing::BarrierRaised { .. } => format!("hears that {from} has raised its barrier"),
-        Sequencing::Command(_) => format!("gets a command to change the members from {from}"),
+        ConsensusMessage::BarrierRaised { .. } => {
+            format!("hears that {from} has raised its barrier")
+        }
+        ConsensusMessage::Command(_) => format!("gets a reconfiguration command from {from}"),
     }
 }
 
@@ -180,9 +186,9 @@ pub fn describe_event(event: &NodeEvent) -> String {
     match event {
         NodeEvent::Timer(Timer::Gossip { to }) => format!("gossips to {to:?}"),
         NodeEvent::Timer(Timer::Order) => {
-            "repeats its part in the vote, or wants to lead".to_owned()
+            "retransmits its consensus messages, or wants to lead".to_owned()
         }
-        NodeEvent::Timer(Timer::Retry { number }) => format!("times out and repeats #{number}"),
+        NodeEvent::Timer(Timer::Retry { number }) => format!("times out and retries #{number}"),
         NodeEvent::Crash => "crashes and restarts from its disk".to_owned(),
         NodeEvent::Membership(MembershipEvent::BackedUp) => "is backed up".to_owned(),
         NodeEvent::Membership(MembershipEvent::Restored) => {
@@ -209,7 +215,7 @@ pub fn describe_event(event: &NodeEvent) -> String {
         }
         NodeEvent::Membership(MembershipEvent::Trim) => "trims its log".to_owned(),
         NodeEvent::Membership(MembershipEvent::Repair(source)) => {
-            format!("asks {source:?} for a copy")
+            format!("asks {source:?} for a snapshot")
         }
     }
 }

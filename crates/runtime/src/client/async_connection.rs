@@ -91,7 +91,7 @@ impl AsyncConnection {
     #[cfg(feature = "http")]
     pub(crate) fn dated_token(&self) -> SessionToken {
         let connection = &self.driver.lock().connection;
-        connection.session.dated_token(connection.clock.now())
+        connection.session.token_with_time(connection.clock.now())
     }
 
     /// See [`Session::token_for_update`].
@@ -143,9 +143,9 @@ impl AsyncConnection {
         self.with_session(|session| session.loss_count())
     }
 
-    /// See [`Session::begin_again`].
+    /// See [`Session::start_over`].
     pub(super) fn begin_again(&self) {
-        self.interrupt(Session::begin_again);
+        self.interrupt(Session::start_over);
     }
 
     /// Gives access to the tokens and settings of the session. Operations go through

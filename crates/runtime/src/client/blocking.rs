@@ -19,12 +19,12 @@ use super::{
 };
 use chinwag_node::{
     config::Config,
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     session::{Acknowledged, ClientError, Route},
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
 };
 use chinwag_proto::{ReplicaId, RequestId, Service};
-use chinwag_services::{Condition, Context, Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_services::{Condition, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{fmt, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -52,7 +52,7 @@ impl<S: Service> Client<S> {
 
     /// Returns a builder, with which you can set a session token or a different timeout.
     pub fn builder(config: &Config) -> ClientBuilder<Self> {
-        ClientBuilder::new(ServiceTable::of::<S>(), config)
+        ClientBuilder::new(ServiceVTable::for_service::<S>(), config)
     }
 
     /// Changes the value, and waits until a replica has stored the update.
@@ -157,7 +157,7 @@ impl Client<Store> {
     pub fn query_with_context(
         &self,
         query: StoreQuery,
-    ) -> Result<(StoreAnswer, Context), ClientError> {
+    ) -> Result<(StoreAnswer, ReadContext), ClientError> {
         self.block_on(self.inner.query_with_context(query))
     }
 }
@@ -209,7 +209,7 @@ impl Lease {
         Ok(Self { inner: Some(inner), clock })
     }
 
-    /// Returns the fencing number. See [`Lease::fence`](super::Lease::fence).
+    /// Returns the fencing token. See [`Lease::fence`](super::Lease::fence).
     pub fn fence(&self) -> u64 {
         self.inner().fence()
     }

@@ -2,12 +2,12 @@
 
 use super::{AnyTransport, ClientClock, Connection, QuicConnection};
 use crate::{
-    net::{ClientOptions, Found, InProcess, KeyFile, LOOKUP_POLL, Lookups},
+    net::{ClientOptions, InProcess, KeyFile, LOOKUP_POLL, LookupResult, Lookups},
     settings::{self, MembersFile},
 };
 use chinwag_node::{
     config::Config,
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     session::{ClientSetup, REQUEST_TIMEOUT, Session, SessionKind},
     transport::Clock,
     wire::{SessionError, SessionToken},
@@ -23,8 +23,8 @@ use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::D
 pub enum ConnectError {
     /// The configuration has no key ring, and a replica with this address is on another machine.
     #[error(
-        "{0} is not on loopback, and there is no key ring: anyone on the way could answer. Name one by \
-         `key_file` in the configuration, or by --keys"
+        "{0} is not on loopback, and there is no key ring: anyone on the network path could answer. Name \
+         one with `key_file` in the config file, or with --keys"
     )]
     Unencrypted(SocketAddr),
     /// The key ring cannot be used.
@@ -53,7 +53,7 @@ pub enum ConnectError {
 /// ```
 #[must_use = "a builder does nothing before `connect`"]
 pub struct ClientBuilder<C> {
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     config: Config,
     /// `None` stands for the default, which grows with the round-trip time.
     timeout: Option<Duration>,
@@ -71,11 +71,11 @@ pub struct ClientBuilder<C> {
 pub(super) struct Addresses {
     clock: ClientClock,
     lookups: Lookups,
-    found: Vec<Found>,
+    found: Vec<LookupResult>,
 }
 
 impl<C> ClientBuilder<C> {
-    pub(crate) fn new(service: &'static ServiceTable, config: &Config) -> Self {
+    pub(crate) fn new(service: &'static ServiceVTable, config: &Config) -> Self {
         let mut config = config.clone();
         let members_file = MembersFile::open(&mut config);
         Self {
@@ -162,7 +162,7 @@ impl<C> ClientBuilder<C> {
             }
         };
 
-        // If a reader runs in this process, the members use the same IP version as its listen address.
+        // If a read replica runs in this process, the members use the same IP version as its listen address.
         let listen = config.replica.as_ref().and_then(|replica| replica.listen.as_deref());
         let is_ipv6 = addresses.found.iter().flat_map(|found| &found.all).any(SocketAddr::is_ipv6)
             || in_process.is_some() && listen.is_some_and(|own| own.starts_with('['));
@@ -230,7 +230,7 @@ pub(super) fn open_sender(
 
 impl QuicConnection {
     /// Returns a builder for a client of any service.
-    pub fn builder(service: &'static ServiceTable, config: &Config) -> ClientBuilder<Self> {
+    pub fn builder(service: &'static ServiceVTable, config: &Config) -> ClientBuilder<Self> {
         ClientBuilder::new(service, config)
     }
 }

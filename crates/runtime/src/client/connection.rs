@@ -2,11 +2,11 @@
 //! whereas operator tools and simulations block on the transport, one request at a time.
 
 use crate::{
-    net::{Found, Lookups},
+    net::{LookupResult, Lookups},
     settings::MembersFile,
 };
 use chinwag_node::{
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable},
     session::{
         Acknowledged, ClientError, ClientSetup, Completion, KnownReplica, Operation, OperationId,
         Output, Route, Scope, Session, Transmit,
@@ -52,7 +52,7 @@ pub struct Connection<T, C> {
 
 impl<T: Transport, C: Clock> Connection<T, C> {
     /// Returns the service whose requests the client sends.
-    pub fn service(&self) -> &'static ServiceTable {
+    pub fn service(&self) -> &'static ServiceVTable {
         self.session.setup().codec.service
     }
 
@@ -67,7 +67,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             session,
             transport,
             clock,
-            lookups: Lookups::none(),
+            lookups: Lookups::empty(),
             results: BTreeMap::new(),
             report_rounds: 0,
             members_file: None,
@@ -78,9 +78,9 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     /// Takes over the DNS lookups, to repeat them when a replica does not answer. `found` holds the results
     /// so far.
-    pub(super) fn continue_lookups(&mut self, lookups: Lookups, found: Vec<Found>) {
+    pub(super) fn continue_lookups(&mut self, lookups: Lookups, found: Vec<LookupResult>) {
         self.lookups = lookups;
-        for Found { number, name, address, .. } in found {
+        for LookupResult { number, name, address, .. } in found {
             self.session.handle_lookup(self.clock.now(), number, name, address);
         }
     }
@@ -209,11 +209,11 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     }
 
     /// Formats `host:port` together with its resolved addresses, for an error message.
-    pub fn with_addresses(&self, name: &str) -> String {
-        self.lookups.with_addresses(name)
+    pub fn describe_with_addresses(&self, name: &str) -> String {
+        self.lookups.describe_with_addresses(name)
     }
 
-    /// Returns the members and the readers, as far as the replies so far have shown them.
+    /// Returns the members and the read replicas, as far as the replies so far have shown them.
     pub fn known_replicas(&self) -> Vec<KnownReplica> {
         self.session.known_replicas()
     }
@@ -297,7 +297,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
         let found = self.lookups.take();
         let is_due = !found.is_empty() || self.session.next_deadline().is_some_and(|at| at <= now);
-        for Found { number, name, address, .. } in found {
+        for LookupResult { number, name, address, .. } in found {
             if address.is_none_or(|address| self.lookups.allows(address)) {
                 self.session.handle_lookup(now, number, name, address);
             }
@@ -314,13 +314,13 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     }
 
     fn look_up_new_names(&mut self) {
-        if let Some(names) = self.session.take_names() {
+        if let Some(names) = self.session.take_host_names() {
             self.lookups.set_learnt(names);
         }
     }
 
     fn record_refusals(&mut self) {
-        for replica in (0..self.session.number_count()).map(ReplicaId) {
+        for replica in (0..self.session.replica_id_count()).map(ReplicaId) {
             if let Some(reason) = self.current_refusal(replica) {
                 self.refusals.insert(replica, reason);
             }
@@ -329,7 +329,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     /// Fails the pending requests early if every replica refuses this client's key or wire version.
     fn end_if_refused(&mut self, now: Duration) {
-        let mut addresses = (0..self.session.number_count())
+        let mut addresses = (0..self.session.replica_id_count())
             .filter_map(|id| self.session.address_of(ReplicaId(id)))
             .peekable();
         if addresses.peek().is_none() || !addresses.clone().all(|at| self.transport.is_refused(at))
@@ -363,10 +363,11 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         let Ok(Some((from, bytes))) = self.transport.receive(wait) else { return false };
         self.session.handle_message_from(self.clock.now(), from.socket, &bytes);
 
-        if let (Some(file), Some(known)) = (&mut self.members_file, self.session.known_group())
+        if let (Some(file), Some(known)) =
+            (&mut self.members_file, self.session.known_configuration())
             && description::is_reply(&bytes)
         {
-            file.remember(known.record());
+            file.remember(known.configuration());
         }
         self.take_output();
         true
@@ -396,13 +397,13 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             // The transport buffers messages until the handshake completes. If it still holds all copies of
             // the request, no replica has seen it, so the outcome is known: it had no effect.
             if let Err(ClientError::OutcomeUnknown { id: request, .. }) = result
-                && self.transport.take_back(&sent_to)
+                && self.transport.cancel_unsent(&sent_to)
             {
                 self.session.retract(self.clock.now(), request);
                 result = Err(ClientError::TimedOut { tried: Vec::new() });
             }
             if let Err(ClientError::TimedOut { tried }) = &mut result {
-                *tried = self.lookups.tried();
+                *tried = self.lookups.describe_all();
             }
 
             self.refusable.remove(&id);
@@ -415,7 +416,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     pub(super) fn statuses_from(&self, result: OperationResult) -> Vec<Option<Status>> {
         match result {
             Ok(Output::Statuses(statuses)) => statuses,
-            _ => vec![None; self.session.number_count().into()],
+            _ => vec![None; self.session.replica_id_count().into()],
         }
     }
 }

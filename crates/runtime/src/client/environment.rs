@@ -151,8 +151,8 @@ impl Transport for AnyTransport {
         forward!(self.link(to))
     }
 
-    fn take_back(&mut self, from: &[SocketAddr]) -> bool {
-        forward!(self.take_back(from))
+    fn cancel_unsent(&mut self, from: &[SocketAddr]) -> bool {
+        forward!(self.cancel_unsent(from))
     }
 
     fn is_refused(&self, by: SocketAddr) -> bool {

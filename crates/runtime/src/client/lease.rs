@@ -3,7 +3,7 @@
 use super::{Client, ClientClock, ConnectError};
 use chinwag_node::{
     config::Config,
-    lease::{Acquisition, Failure, Holding, Next, RETRY_PAUSE, Request},
+    lease::{Acquisition, AcquisitionStep, HeldLease, LeaseFailure, LeaseRequest, RETRY_BACKOFF},
     session::{Acknowledged, ClientError, Scope, Session},
     wire::{SessionError, Since},
 };
@@ -19,10 +19,10 @@ use tokio::{
 /// A lock on a key of the [`Store`], which ends by itself if its holder crashes.
 ///
 /// A task renews the lease, so work that blocks the runtime can lose it. After a drop, the task frees the
-/// lock, unless the runtime ends first. All of this needs a majority of the replicas.
+/// lock, unless the runtime ends first. All of this needs a quorum.
 ///
 /// A process can pause between [`Lease::is_held`] and its work. So write to the store with [`Lease::update`],
-/// and let any other resource check the [fencing number](Lease::fence).
+/// and let any other resource check the [fencing token](Lease::fence).
 ///
 /// ```no_run
 /// use chinwag::{Client, Config, Lease, services::StoreOp};
@@ -32,14 +32,14 @@ use tokio::{
 /// let config = Config::read("cluster.toml")?;
 /// let client = Client::connect(&config).await?;
 /// let lease = Lease::acquire(&config, &client, "printer", Duration::from_secs(10), None).await?;
-/// println!("printing with fencing number {}", lease.fence());
+/// println!("printing with fencing token {}", lease.fence());
 /// lease.update(&client, StoreOp::Add { key: "pages".into(), amount: 3, ttl_ms: None }).await?;
 /// lease.release(&client).await?;
 /// # Ok(())
 /// # }
 /// ```
 pub struct Lease {
-    holding: Arc<Holding>,
+    holding: Arc<HeldLease>,
     clock: ClientClock,
     /// The separate client through which the task renews and releases the lease.
     renewer: Client<Store>,
@@ -64,16 +64,16 @@ pub enum LeaseError {
     /// The replicas need longer for an ordered update than the lease lasts.
     #[error("the lease on {0:?} ended before its confirmation arrived. Use a longer time to live")]
     TooShort(String),
-    /// A replica has a later version of the store, whose replies do not tell this client its fencing number.
+    /// A replica has a later version of the store, whose replies do not tell this client its fencing token.
     #[error("cannot wait for the lock {0:?} at a replica of a later version. Upgrade this program")]
     OtherVersion(String),
     /// No quorum decided the last attempt in time.
     #[error(
-        "no majority of the replicas confirmed the lock {0:?} in time; `chinwag doctor` shows which replicas \
-         answer. If the request takes effect later, its lease ends after the time to live"
+        "no quorum confirmed the lock {0:?} in time; `chinwag doctor` shows which replicas answer. If the \
+         request takes effect later, its lease ends after the time to live"
     )]
-    NoMajority(String),
-    /// No majority has confirmed the release.
+    NoQuorum(String),
+    /// No quorum has confirmed the release.
     #[error(
         "the release of the lock {0:?} is not confirmed, so the next holder can miss the writes that were \
          not guarded. The lock stays until its lease ends. Cause: {1}"
@@ -93,16 +93,16 @@ pub enum LeaseError {
     System(#[from] io::Error),
 }
 
-impl From<Failure> for LeaseError {
-    fn from(failure: Failure) -> Self {
+impl From<LeaseFailure> for LeaseError {
+    fn from(failure: LeaseFailure) -> Self {
         match failure {
-            Failure::Taken(key) => Self::Taken(key),
-            Failure::Lost(key) => Self::Lost(key),
-            Failure::TooShort(key) => Self::TooShort(key),
-            Failure::OtherVersion(key) => Self::OtherVersion(key),
-            Failure::NoMajority(key) => Self::NoMajority(key),
-            Failure::Unconfirmed(key, cause) => Self::Unconfirmed(key, cause),
-            Failure::Request(error) => Self::Request(error),
+            LeaseFailure::Taken(key) => Self::Taken(key),
+            LeaseFailure::Lost(key) => Self::Lost(key),
+            LeaseFailure::TooShort(key) => Self::TooShort(key),
+            LeaseFailure::OtherVersion(key) => Self::OtherVersion(key),
+            LeaseFailure::NoQuorum(key) => Self::NoQuorum(key),
+            LeaseFailure::Unconfirmed(key, cause) => Self::Unconfirmed(key, cause),
+            LeaseFailure::Request(error) => Self::Request(error),
         }
     }
 }
@@ -177,10 +177,10 @@ impl Lease {
         Ok(Self { holding, clock, renewer, stop, task })
     }
 
-    /// Returns the fencing number, which is greater than that of every earlier holder. A protected resource
+    /// Returns the fencing token, which is greater than that of every earlier holder. A protected resource
     /// should refuse any request whose number is below the highest that it has seen.
     pub fn fence(&self) -> u64 {
-        self.holding.fence()
+        self.holding.fencing_token()
     }
 
     /// Returns whether the lease is guaranteed to be valid right now. Once false, the result stays false.
@@ -253,12 +253,12 @@ fn continue_after(client: &Client<Store>, other: &Client<Store>) -> Result<(), S
 /// Renews the lease while it lasts, and frees the lock when the channel closes.
 async fn renew_until_stopped(
     clock: ClientClock,
-    holding: Arc<Holding>,
+    holding: Arc<HeldLease>,
     client: Client<Store>,
     mut stopped: Receiver<()>,
 ) -> Result<(), ClientError> {
     loop {
-        let pause = holding.pause(clock.instant()).unwrap_or(Duration::MAX);
+        let pause = holding.time_until_renewal(clock.instant()).unwrap_or(Duration::MAX);
         let is_stopped = timeout(pause, &mut stopped).await.is_ok();
         if is_stopped {
             break;
@@ -280,14 +280,14 @@ async fn wait_for_turn(
     client: &Client<Store>,
     acquisition: &mut Acquisition,
     key: &str,
-) -> Result<Arc<Holding>, Failure> {
+) -> Result<Arc<HeldLease>, LeaseFailure> {
     loop {
         let result = send(client, acquisition.attempt(clock.instant())?).await;
         let mut next = acquisition.on_reply(clock.instant(), result)?;
 
         let is_subscribed = client.subscribe(&StoreQuery::Lookup(key.into()), Since::Now).is_ok();
         while is_subscribed
-            && let Next::Watch(until) = next
+            && let AcquisitionStep::Watch(until) = next
             && let left = until.saturating_duration_since(clock.instant())
             && let Ok(Ok(Some(notification))) = timeout(left, client.next_notification()).await
         {
@@ -296,16 +296,16 @@ async fn wait_for_turn(
             }
         }
 
-        if let Next::Hold(holding) = next {
+        if let AcquisitionStep::Hold(holding) = next {
             return Ok(holding);
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }
 
 async fn send(
     client: &Client<Store>,
-    request: Request,
+    request: LeaseRequest,
 ) -> Result<Acknowledged<StoreOp>, ClientError> {
     client.set_timeout(request.timeout);
     client.update(request.op).await

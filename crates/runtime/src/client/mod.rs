@@ -33,12 +33,12 @@ pub use session_file::{SessionFile, SessionFileError};
 
 use chinwag_node::{
     config::Config,
-    protocol::{ErasedOp, ErasedQuery, ServiceTable},
+    protocol::{ErasedOp, ErasedQuery, ServiceVTable},
     session::{Acknowledged, ClientError, Route, Scope},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
 use chinwag_proto::{RequestId, Service};
-use chinwag_services::{Context, Store, StoreAnswer, StoreQuery};
+use chinwag_services::{ReadContext, Store, StoreAnswer, StoreQuery};
 use std::{
     fmt,
     marker::PhantomData,
@@ -130,7 +130,7 @@ impl<S: Service> Client<S> {
 
     /// Returns a builder, with which you can set a session token or a different timeout.
     pub fn builder(config: &Config) -> ClientBuilder<Self> {
-        ClientBuilder::new(ServiceTable::of::<S>(), config)
+        ClientBuilder::new(ServiceVTable::for_service::<S>(), config)
     }
 
     /// Changes the value, and waits until a replica has stored the update.
@@ -194,9 +194,9 @@ impl<S: Service> Client<S> {
     /// Makes the session see every ordered update that was acknowledged before, and all other updates that
     /// the reachable replicas hold now.
     ///
-    /// The next query is then linearizable with regard to ordered updates. This needs a majority of the
+    /// The next query is then linearizable with regard to ordered updates. This needs a quorum of the
     /// replicas, and a service with a [`fence`](Service::fence). Errors: [`ClientError::NoFence`], and those
-    /// of an update, except that a missing reply is [`ClientError::NoMajority`].
+    /// of an update, except that a missing reply is [`ClientError::NoQuorum`].
     pub async fn synchronize(&self) -> Result<(), ClientError> {
         self.call(self.connection.synchronize()).await
     }
@@ -283,11 +283,11 @@ impl Client<Store> {
     pub async fn query_with_context(
         &self,
         query: StoreQuery,
-    ) -> Result<(StoreAnswer, Context), ClientError> {
+    ) -> Result<(StoreAnswer, ReadContext), ClientError> {
         let output = self.connection.query_with_ts(ErasedQuery::new::<Store>(query));
         let (answer, ts) = self.call(output).await?;
         self.check_session()?;
-        Ok((answer.into_typed::<Store>(), Context::of(ts)))
+        Ok((answer.into_typed::<Store>(), ReadContext::from_timestamp(ts)))
     }
 }
 

@@ -26,7 +26,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     ) -> Result<BackupHeader, BackupError> {
         let replica = to.replica();
         let ClientSetup { client, codec, .. } = self.session.setup();
-        let address = self.session.address_of(replica).ok_or(BackupError::Silent(replica))?;
+        let address = self.session.address_of(replica).ok_or(BackupError::TimedOut(replica))?;
         let send = |transport: &mut T, request| {
             let bytes = codec.encode(Sender::FrontEnd(client), &Packet::BackupRequest(request));
             // A request that cannot be sent is treated like one that the network has lost.
@@ -40,13 +40,13 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         let result = loop {
             let now = self.clock.now();
             if now >= deadline {
-                break Err(BackupError::Silent(replica));
+                break Err(BackupError::TimedOut(replica));
             }
-            if let Some(request) = transfer.ask(now) {
+            if let Some(request) = transfer.next_request(now) {
                 send(&mut self.transport, request);
             }
 
-            let wait = transfer.ask_at().min(deadline).saturating_sub(now);
+            let wait = transfer.next_request_at().min(deadline).saturating_sub(now);
             let Ok(Some((at, bytes))) = self.transport.receive(wait) else { continue };
             let now = self.clock.now();
             let chunk = match self.session.decode(at.socket, &bytes) {
@@ -57,11 +57,11 @@ impl<T: Transport, C: Clock> Connection<T, C> {
                 }
             };
 
-            if !transfer.take(now, &chunk) {
+            if !transfer.accept_chunk(now, &chunk) {
                 continue;
             }
             if chunk.bytes.is_empty() {
-                break Err(BackupError::BrokenOff(replica));
+                break Err(BackupError::Aborted(replica));
             }
 
             progress(transfer.progress(), chunk.total);
@@ -71,7 +71,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             deadline = self.clock.now() + timeout;
         };
 
-        send(&mut self.transport, transfer.end());
+        send(&mut self.transport, transfer.release_request());
         result
     }
 

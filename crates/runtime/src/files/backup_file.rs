@@ -1,8 +1,8 @@
 //! Backups in the file system. `chinwag_node::storage` has their format, and the steps of a restore.
 
-use crate::files::{DirectoryDisk, directory::random_number, inspect, is_empty};
+use crate::files::{DirectoryDisk, check_empty, directory::random_number, inspect};
 use chinwag_node::{
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     storage::{
         Backup, BackupError, BackupHeader, FirstMember, Identity, Progress, TABLES, journal_name,
         no_progress,
@@ -32,8 +32,8 @@ pub fn read_backup(path: &Path, progress: &Progress) -> Result<Backup, BackupErr
 }
 
 /// Uses a data directory that is not in use, or a copy of one, as a backup. Verifies all of its files.
-pub fn backup_of_directory(
-    service: &'static ServiceTable,
+pub fn backup_from_directory(
+    service: &'static ServiceVTable,
     path: &Path,
     progress: &Progress,
 ) -> Result<Backup, BackupError> {
@@ -47,22 +47,22 @@ pub fn backup_of_directory(
         inspection.batches.last().map_or(TABLES.into(), |batch| journal_name(batch.file));
     let modified = fs::metadata(path.join(newest_file)).and_then(|file| file.modified());
     let taken_at = modified.unwrap_or_else(|_| SystemTime::now());
-    let header = BackupHeader::of(&inspection.identity, replica.replica_ts(), taken_at);
-    Ok(Backup::of_replica(header, inspection.into_backup_source(progress)))
+    let header = BackupHeader::new(&inspection.identity, replica.replica_ts(), taken_at);
+    Ok(Backup::from_stored_replica(header, inspection.into_backup_source(progress)))
 }
 
 /// Restores a backup into a data directory, whose replica becomes the only member of a new timeline.
 ///
 /// If the directory exists and is not empty, this fails without changing it.
 pub fn restore(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     backup: &Backup,
     identity: &Identity,
     directory: &Path,
     first: &FirstMember<'_>,
 ) -> Result<(), BackupError> {
     backup.check_service(&identity.service)?;
-    is_empty(directory)?;
+    check_empty(directory)?;
 
     let timeline = new_timeline().map_err(|error| BackupError::Io(directory.into(), error))?;
     let disk = DirectoryDisk::open(directory, true)?;

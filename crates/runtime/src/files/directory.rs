@@ -4,8 +4,8 @@ use crate::files::lsm::LsmEngine;
 use chinwag_node::storage::{
     Disk, Engine, FileStorage, Identity, ReadAt, StorageError, TABLES,
     disk::{io_error, write_zeros},
-    file_storage::{IDENTITY, NEXT_IDENTITY, finish_identity_change, is_data},
-    read_either,
+    file_storage::{IDENTITY, NEXT_IDENTITY, finish_identity_change, is_data_file},
+    read_original_or_copy,
 };
 use std::{
     collections::BTreeMap,
@@ -25,17 +25,17 @@ pub fn open_storage(
     init: bool,
 ) -> Result<DirectoryStorage, StorageError> {
     let number = init.then(|| random_number(directory)).transpose()?;
-    FileStorage::on(DirectoryDisk::open(directory, init)?, identity, number)
+    FileStorage::open_on(DirectoryDisk::open(directory, init)?, identity, number)
 }
 
 /// Reads the identity of a data directory, if it has one.
-pub(crate) fn identity_in(directory: &Path) -> Result<Option<Identity>, StorageError> {
+pub(crate) fn read_identity(directory: &Path) -> Result<Option<Identity>, StorageError> {
     if directory.join(NEXT_IDENTITY).exists() {
         finish_identity_change(&mut DirectoryDisk::open(directory, false)?)?;
     }
 
     let path = directory.join(IDENTITY);
-    let found = read_either(IDENTITY, |name| read_if_there(&directory.join(name)))
+    let found = read_original_or_copy(IDENTITY, |name| read_if_exists(&directory.join(name)))
         .map_err(io_error("read it", &path))?;
     let Some(bytes) = found else { return Ok(None) };
     let (identity, _) = Identity::read(&path, &bytes)?;
@@ -44,7 +44,7 @@ pub(crate) fn identity_in(directory: &Path) -> Result<Option<Identity>, StorageE
 
 /// Checks that a directory is empty or missing. The lock file, `lost+found`, temporary files and the
 /// leftovers of a failed restore do not count.
-pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
+pub fn check_empty(directory: &Path) -> Result<(), StorageError> {
     let names = match names_in(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         names => names.map_err(io_error("read it", directory))?,
@@ -54,7 +54,7 @@ pub fn is_empty(directory: &Path) -> Result<(), StorageError> {
     let is_leftover = |name: &str| {
         ["lock", "lost+found", NEXT_IDENTITY].contains(&name)
             || name.ends_with(".new")
-            || was_restoring && is_data(name)
+            || was_restoring && is_data_file(name)
     };
     match names.iter().find(|name| !is_leftover(name)) {
         Some(name) => Err(StorageError::NotEmpty { path: directory.join(name) }),
@@ -102,7 +102,7 @@ impl DirectoryDisk {
 
 impl Disk for DirectoryDisk {
     fn read(&mut self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        read_if_there(&self.path(name))
+        read_if_exists(&self.path(name))
     }
 
     fn create(&mut self, name: &str) -> io::Result<()> {
@@ -236,7 +236,7 @@ fn lock(path: &Path) -> Result<Locked, StorageError> {
 }
 
 /// Reads a whole file. Returns `None` if it does not exist.
-pub(crate) fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -248,11 +248,15 @@ pub(crate) fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// its owner, group and mode, and only its owner can read a new one. After an error, the temporary file
 /// `NAME.new` may remain.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    replace_within(0o777, path, content)
+    replace_file_with_mode_max(0o777, path, content)
 }
 
 /// Replaces a file like [`replace_file`], but clears any permission bits that are not in `mode_max`.
-pub(crate) fn replace_within(mode_max: u32, path: &Path, content: &[u8]) -> io::Result<()> {
+pub(crate) fn replace_file_with_mode_max(
+    mode_max: u32,
+    path: &Path,
+    content: &[u8],
+) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_os_string();
     temporary.push(".new");
     // An existing file would keep its mode and could be a link, so the temporary file is always a new one.

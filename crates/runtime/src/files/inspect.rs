@@ -2,31 +2,31 @@
 
 use crate::files::{
     Locked,
-    directory::{names_in, read_if_there},
+    directory::{names_in, read_if_exists},
     lsm::{self, ReadOnlyTree},
 };
 use chinwag_node::{
-    protocol::{Change, Replica, ServiceTable},
+    protocol::{Change, DurableState, ServiceVTable},
     storage::{
-        FoundBatch, Identity, Progress, RESERVE, Saved, StorageError, StoredReplica, TABLES,
+        FoundBatch, Identity, Progress, RESERVE, SavedState, StorageError, StoredReplica, TABLES,
         catch_read_failure,
-        checkpoint::root_of,
+        checkpoint::read_root,
         copy_name,
         disk::io_error,
         engine::MemoryRows,
-        file_storage::{IDENTITY, NEXT_IDENTITY, check_owner, completed_change},
+        file_storage::{IDENTITY, NEXT_IDENTITY, check_owner, committed_identity},
         has_checksum,
         journal::read_batch,
-        journal_file::{Journal, Mark, Position, STOPPED, SUMMARY},
+        journal_file::{Journal, JournalMark, JournalOffset, STOPPED, SUMMARY},
         journal_number,
-        migration::{conversion, recover_from},
-        progress::counted,
-        read_either,
+        migration::{find_migration, recover_from},
+        progress::with_progress,
+        read_original_or_copy,
         salvage::DirectoryRemains,
     },
     wire::StateError,
 };
-use chinwag_proto::{Membership, ReplicaManager, Rows};
+use chinwag_proto::{Membership, ReplicaNode, Rows};
 use std::{
     fmt,
     fs::{File, TryLockError},
@@ -79,7 +79,7 @@ pub fn inspect(directory: &Path, progress: &Progress) -> Result<Inspection, Stor
 /// Reads whatever is still intact in the data directory of a stopped replica.
 ///
 /// The second value is a guard for the lock and for temporary files. Keep it alive while you use the first.
-pub fn read_remains(
+pub fn salvage_directory(
     directory: &Path,
     progress: &Progress,
 ) -> Result<(DirectoryRemains, impl Sized + use<>), StorageError> {
@@ -87,10 +87,10 @@ pub fn read_remains(
     let (identity, number) = read_identity(directory)?;
 
     let path = directory.join(TABLES);
-    let (tables, links) = lsm::read_remains(&path, progress)?;
-    let position = Position::of_remains(&tables, &path)?;
+    let (tables, links) = lsm::salvage_rows(&path, progress)?;
+    let position = JournalOffset::from_surviving_rows(&tables, &path)?;
     let journal =
-        Journal::remains(&identity.header(number), position, &mut |name| read_in(directory, name))?;
+        Journal::salvage(&identity.header(number), position, &mut |name| read_in(directory, name))?;
 
     let lost_end = journal.damage.map(|damage| match damage {
         StorageError::Corrupt { path, offset, problem } => {
@@ -113,7 +113,7 @@ pub fn read_remains(
 
 fn read_identity(directory: &Path) -> Result<(Identity, u64), StorageError> {
     let path = directory.join(IDENTITY);
-    let found = read_either(IDENTITY, |name| read_if_there(&directory.join(name)));
+    let found = read_original_or_copy(IDENTITY, |name| read_if_exists(&directory.join(name)));
     match found.map_err(io_error("read it", &path))? {
         Some(bytes) => Identity::read(&path, &bytes),
         None => Err(StorageError::NoReplica { path: directory.into() }),
@@ -122,7 +122,7 @@ fn read_identity(directory: &Path) -> Result<(Identity, u64), StorageError> {
 
 fn read_in(directory: &Path, name: &str) -> Result<(PathBuf, Option<Vec<u8>>), StorageError> {
     let path = directory.join(name);
-    read_if_there(&path).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
+    read_if_exists(&path).map_err(io_error("read it", &path)).map(|bytes| (path, bytes))
 }
 
 /// Returns the damaged files whose content is also stored elsewhere.
@@ -130,7 +130,8 @@ fn redundant_damage(directory: &Path) -> Vec<PathBuf> {
     let is_damaged = |name: &String, bytes: Vec<u8>| {
         let has_copy = name.ends_with(&copy_name("")) || directory.join(copy_name(name)).exists();
         let is_mark = [SUMMARY, STOPPED].contains(&name.as_str());
-        (has_copy && !has_checksum(&bytes)) || (is_mark && Mark::decode_any(&bytes).is_none())
+        (has_copy && !has_checksum(&bytes))
+            || (is_mark && JournalMark::decode_any(&bytes).is_none())
     };
 
     let names = names_in(directory).unwrap_or_default().into_iter();
@@ -154,16 +155,16 @@ impl Inspection {
         let tree = self.tree.insert(Arc::new(ReadOnlyTree::open(&tables, progress)?));
         self.repairable.extend_from_slice(&tree.repairable);
 
-        let position = Position::of(&**tree, &tables)?;
+        let position = JournalOffset::from_rows(&**tree, &tables)?;
         if let (path, Some(next)) = read(NEXT_IDENTITY)?
-            && let Some(next) = completed_change(&path, &next, position)
+            && let Some(next) = committed_identity(&path, &next, position)
         {
             self.identity = next;
         }
         check_owner(position, &self.identity, number, &tables)?;
 
         self.snapshot =
-            catch_read_failure(|| root_of(&**tree))?.map(|root| (position.sequence, root));
+            catch_read_failure(|| read_root(&**tree))?.map(|root| (position.sequence, root));
 
         let mut journal = Journal::default();
         let result = journal.read(&self.identity.header(number), position, &mut read);
@@ -181,12 +182,12 @@ impl Inspection {
     /// the bytes that they read to `progress`.
     pub fn replica(
         &self,
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
         progress: &Progress,
-    ) -> Result<Replica, StorageError> {
+    ) -> Result<DurableState, StorageError> {
         let Identity { replica, ref types, .. } = self.identity;
-        let manager = ReplicaManager::new(replica, Membership::of(1));
-        recover_from(service, types, &manager, &self.saved(progress))
+        let node = ReplicaNode::new(replica, Membership::new(1));
+        recover_from(service, types, &node, &self.saved(progress))
     }
 
     /// Converts the inspection into the source of a backup, which keeps the directory locked.
@@ -199,10 +200,11 @@ impl Inspection {
         }
     }
 
-    fn saved(&self, progress: &Progress) -> Saved {
-        let rows = self.tree.clone().map_or_else(MemoryRows::none, |tree| counted(tree, progress));
-        Saved {
-            snapshot: self.snapshot.as_ref().map(|(_, root)| root.clone()),
+    fn saved(&self, progress: &Progress) -> SavedState {
+        let rows =
+            self.tree.clone().map_or_else(MemoryRows::empty, |tree| with_progress(tree, progress));
+        SavedState {
+            root: self.snapshot.as_ref().map(|(_, root)| root.clone()),
             rows,
             batches: self.batches.iter().map(|batch| batch.bytes.clone()).collect(),
             torn_bytes: 0,
@@ -212,12 +214,12 @@ impl Inspection {
     /// Decodes the changes in one journal batch.
     pub fn changes(
         &self,
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
         batch: &FoundBatch,
     ) -> Result<Vec<Change>, StateError> {
         let types = &self.identity.types;
-        conversion(service, types)?;
-        read_batch(service, Membership::of(1), types.types().version, &batch.bytes)
+        find_migration(service, types)?;
+        read_batch(service, Membership::new(1), types.types().version, &batch.bytes)
     }
 }
 

@@ -10,9 +10,10 @@ mod inspect;
 mod lsm;
 mod parity;
 
-pub use backup_file::{BackupFile, backup_of_directory, new_secret, read_backup, restore};
+pub use backup_file::{BackupFile, backup_from_directory, new_secret, read_backup, restore};
 pub use directory::{
-    DirectoryDisk, DirectoryStorage, create_private_directory, is_empty, open_storage, replace_file,
+    DirectoryDisk, DirectoryStorage, check_empty, create_private_directory, open_storage,
+    replace_file,
 };
-pub(crate) use directory::{Locked, identity_in};
-pub use inspect::{Inspection, inspect, read_remains};
+pub(crate) use directory::{Locked, read_identity};
+pub use inspect::{Inspection, inspect, salvage_directory};

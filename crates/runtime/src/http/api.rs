@@ -18,7 +18,7 @@ use axum::{
     extract::{ConnectInfo, Request},
     routing::any_service,
 };
-use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceTable};
+use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceVTable};
 use hyper::server::conn::http1;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
@@ -76,7 +76,7 @@ impl Api {
     /// An error of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) means that the operator must
     /// correct the configuration.
     pub fn new(
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
         config: Config,
         settings: &Settings,
         replica: Option<(InProcess, Subscriptions)>,
@@ -130,8 +130,8 @@ impl Api {
     pub(crate) fn check_address(&self, at: SocketAddr) -> io::Result<()> {
         if !at.ip().is_loopback() && self.credentials.tokens().is_none() {
             let reason = format!(
-                "{at}: without tokens, anyone who reaches this address could change the data. Name a \
-                 file with tokens by `api_tokens`, or use a loopback address"
+                "{at}: without tokens, anyone who reaches this address could change the data. Name a file \
+                 of tokens in `api_tokens`, or use a loopback address"
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
@@ -249,7 +249,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, "cluster = 'api'\nservice = 'kv'\nreplicas = ['127.0.0.1:1']").unwrap();
         let config = Config::read(file.path()).unwrap();
-        let api = Api::new(ServiceTable::of::<Store>(), config, &Settings::default(), None);
+        let api =
+            Api::new(ServiceVTable::for_service::<Store>(), config, &Settings::default(), None);
 
         let request = Request::post("/v1/unknown")
             .header("Host", "localhost")

@@ -64,7 +64,7 @@ pub struct PrefixEvent {
 
 impl PrefixEvent {
     /// Returns the event for a notification of the store.
-    pub fn of(notification: &wire::Notification) -> Self {
+    pub fn from_notification(notification: &wire::Notification) -> Self {
         let answer = notification.answer.as_ref().map(|answer| answer.get::<Store>());
         let Changes { cleared, absent, items } = match answer {
             Some(StoreAnswer::Changes(changes)) => changes.clone(),

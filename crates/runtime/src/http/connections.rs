@@ -4,7 +4,7 @@
 //! is charged only to its token, because all clients of a reverse proxy have the same address.
 
 use crate::http::quota::{Permit, Quota};
-use chinwag_node::transport::machine;
+use chinwag_node::transport::machine_address;
 use std::{
     collections::{BTreeMap, VecDeque},
     net::IpAddr,
@@ -45,7 +45,7 @@ impl Connections {
     /// Adds an anonymous connection. At the limit, it evicts an old one, because otherwise idle connections
     /// would lock out everybody behind the same proxy.
     pub fn open(self: &Arc<Self>, from: IpAddr) -> Arc<Connection> {
-        let address = machine(from);
+        let address = machine_address(from);
         let mut anonymous = lock(&self.anonymous);
         anonymous.retain(|other| other.connection.strong_count() > 0);
 

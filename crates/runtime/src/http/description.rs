@@ -9,7 +9,7 @@ use crate::http::{
 };
 use chinwag_node::wire::Schema;
 use chinwag_reflect::{
-    erased::ServiceTable,
+    erased::ServiceVTable,
     tracer::{JsonSchemas, body_schemas},
 };
 use chinwag_services::Store;
@@ -28,7 +28,7 @@ struct Operation {}
 struct Answer {}
 
 /// Returns the OpenAPI document for a service, as JSON.
-pub fn openapi(service: &ServiceTable) -> String {
+pub fn openapi(service: &ServiceVTable) -> String {
     let mut api: Value = DESCRIPTION.parse().expect("the description is JSON");
     for (path, part) in [("/v1/update", "operation"), ("/v1/query", "query")] {
         let lines = Schema::request_lines(service, part).join("\n");

@@ -88,8 +88,8 @@ pub fn indirect_connection() -> Problem {
 pub fn session_required(token: &SessionToken) -> Problem {
     let reason = format!(
         "this update with `Idempotency-Key` needs a new session token, as from /v1/session. Send it again \
-         with the header `Chinwag-Session: {token}` and without `Chinwag-Token-Age` and \
-         `Chinwag-Checked`, and keep this token for every repetition"
+         with the header `Chinwag-Session: {token}` and without `Chinwag-Token-Age` and `Chinwag-Checked`, \
+         and keep this token for every retry"
     );
     Problem::new(StatusCode::PRECONDITION_REQUIRED, "session_required", reason)
 }

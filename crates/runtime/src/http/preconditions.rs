@@ -77,7 +77,7 @@ pub fn has_preconditions(headers: &HeaderMap) -> bool {
 /// Returns the error for a condition that does not hold.
 pub fn failed() -> Problem {
     let reason =
-        "the key does not meet `If-Match` or `If-None-Match`. Read it again for its present `ETag`";
+        "the key does not meet `If-Match` or `If-None-Match`. Read it again for its current `ETag`";
     Problem::new(StatusCode::PRECONDITION_FAILED, "precondition_failed", reason)
 }
 

@@ -7,7 +7,7 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use chinwag_node::{protocol::ServiceTable, session::ClientError, wire::SessionError};
+use chinwag_node::{protocol::ServiceVTable, session::ClientError, wire::SessionError};
 use chinwag_proto::Refusal;
 use chinwag_reflect::json;
 use serde::{Deserialize, Serialize};
@@ -116,7 +116,7 @@ impl From<ClientError> for Problem {
                 Refusal::DependencyFailed => (unavailable, "dependency_failed"),
                 Refusal::Damaged => (unavailable, "damaged"),
                 Refusal::ReadOnly => (unavailable, "read_only"),
-                Refusal::NoMajority => (unavailable, "no_majority"),
+                Refusal::NoQuorum => (unavailable, "no_quorum"),
                 Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
                 Refusal::Overloaded => (unavailable, "overloaded"),
                 Refusal::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
@@ -140,7 +140,7 @@ impl From<ClientError> for Problem {
             }
             ClientError::EarlierUpdatePending
             | ClientError::TimedOut { .. }
-            | ClientError::NoMajority => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
+            | ClientError::NoQuorum => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
             ClientError::DependencyUnavailable(_) => (unavailable, "dependency_unavailable"),
             ClientError::SessionLost { may_take_effect } => {
                 return Self::unreachable(*may_take_effect);
@@ -201,7 +201,7 @@ pub fn is_debug_enabled() -> bool {
 }
 
 /// Returns the error for a key-value request to a service other than the store.
-pub fn no_store(service: &ServiceTable) -> Problem {
+pub fn no_store(service: &ServiceVTable) -> Problem {
     let reason =
         format!("the service {} has no keys: use /v1/update and /v1/query", service.name());
     Problem::new(StatusCode::NOT_FOUND, "no_store", reason)

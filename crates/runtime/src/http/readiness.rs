@@ -97,7 +97,7 @@ impl Probe {
         connection.restart();
         connection.catch_up(None, Scope::Nearest).await.ok()?;
 
-        self.sessions.exchange_group(&connection);
+        self.sessions.exchange_configuration(&connection);
         self.connection = Some(connection);
         Some(())
     }

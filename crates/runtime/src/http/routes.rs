@@ -26,7 +26,7 @@ use axum::{
 use chinwag_node::{
     host::Subscriptions,
     pool::{ApiRequest, TokenSource, reveals_data},
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceTable, validate},
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable, validate},
     session::{ClientError, IdempotencyKey, Output, Scope},
     wire::SessionError,
 };
@@ -93,7 +93,7 @@ async fn unknown_method(_: Rights) -> Problem {
 /// Passes a valid request to its route with its [`ClientVersion`]. One layer makes both checks, because axum
 /// clones and boxes each layer for every request.
 async fn check_input_and_version(
-    State(service): State<&'static ServiceTable>,
+    State(service): State<&'static ServiceVTable>,
     mut request: Request,
     next: Next,
 ) -> Result {
@@ -204,7 +204,7 @@ pub async fn run_update(
         }
         // Only this attempt is known to have failed. An earlier one may have reached another server, or this
         // one before a restart.
-        Err(error @ ClientError::Refused(Refusal::NoMajority | Refusal::ReadOnly)) if has_key => {
+        Err(error @ ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly)) if has_key => {
             return Err(Problem::from(error).at("this attempt"));
         }
         Err(error) => return Err(error.into()),
@@ -264,9 +264,9 @@ pub async fn begin(
     api: &Arc<Sessions>,
     rights: &Rights,
     headers: &HeaderMap,
-    needs_majority: bool,
+    needs_quorum: bool,
 ) -> Result<(Session, SessionTokens)> {
-    if !needs_majority {
+    if !needs_quorum {
         let session = api.begin(rights).await?;
         let seen = SessionTokens::from_headers(headers, &session, api.cluster())?;
         if api.has_served(&session) {

@@ -17,7 +17,7 @@ use chinwag_node::{
     pool::TokenSource,
     wire::{SessionError, SessionToken},
 };
-use chinwag_services::Context;
+use chinwag_services::ReadContext;
 use std::hash::{BuildHasher, RandomState};
 
 /// The header with the session tokens, separated by commas.
@@ -32,7 +32,7 @@ pub struct SessionTokens {
     /// The token for the response.
     token: Option<SessionToken>,
     /// The updates that the response reflects.
-    context: Context,
+    context: ReadContext,
     /// If the client uses cookies: the prefix of their names, and the names of the cookies in the request.
     cookies: Option<(String, Vec<String>)>,
 }
@@ -75,7 +75,7 @@ impl SessionTokens {
             Some(_) => TokenSource::Cookie,
             None => TokenSource::Header,
         };
-        Ok(Self { source, token: None, context: Context::default(), cookies })
+        Ok(Self { source, token: None, context: ReadContext::default(), cookies })
     }
 
     /// Returns whether the request had no valid session token.
@@ -90,11 +90,14 @@ impl SessionTokens {
 
     /// Adds the token of the session, which covers the updates that the client sees with this response.
     pub fn after(self, session: &Session) -> Self {
-        Self { context: Context::of(session.seen()), ..self.with_token(session.dated_token()) }
+        Self {
+            context: ReadContext::from_timestamp(session.seen()),
+            ..self.with_token(session.dated_token())
+        }
     }
 
     /// Returns the context of the answer in this response.
-    pub fn context(&self) -> &Context {
+    pub fn context(&self) -> &ReadContext {
         &self.context
     }
 

@@ -19,8 +19,8 @@ use axum::{extract::State, http::StatusCode};
 use chinwag_node::{
     config::Config,
     pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
-    protocol::ServiceTable,
-    session::{ClientError, KnownGroup, Operation, Output, Scope, SessionKind},
+    protocol::ServiceVTable,
+    session::{ClientError, KnownConfiguration, Operation, Output, Scope, SessionKind},
     wire::VALUE_BYTES_DEFAULT,
 };
 use chinwag_proto::{Order, Refusal, ReplicaId, Timeline, Timestamp};
@@ -49,7 +49,7 @@ const RESPONSE_MEMORY_VALUES: usize = 128;
 
 /// The state that all requests of a server share: the session pool, the quotas and the credentials.
 pub struct Sessions {
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     config: Config,
     credentials: Arc<Credentials>,
     /// The replica of `config`, if it runs in this process.
@@ -59,7 +59,7 @@ pub struct Sessions {
     metrics: ApiMetrics,
     pool: Mutex<Pool<PooledConnection>>,
     /// At a gateway, the newest cluster configuration that any session has learnt.
-    group: Mutex<Option<KnownGroup>>,
+    configuration: Mutex<Option<KnownConfiguration>>,
     /// The member in this process, if there is one. The sessions then talk to no other replica.
     member: Option<ReplicaId>,
     /// Whether the replica in this process has ended. A mounted router can outlive it.
@@ -101,7 +101,7 @@ pub struct Session {
 
 impl Sessions {
     pub fn new(
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
         mut config: Config,
         credentials: Arc<Credentials>,
         in_process: Option<InProcess>,
@@ -111,12 +111,12 @@ impl Sessions {
         if let (Some(replica), Some(_)) = (&config.replica, &in_process) {
             let address = IN_PROCESS.to_string();
             if replica.follow.is_some() {
-                config.readers = vec![address];
+                config.read_replicas = vec![address];
             } else {
                 member = Some(ReplicaId(replica.id));
                 config.replicas =
                     vec![address; config.replicas.len().max(usize::from(replica.id) + 1)];
-                config.readers.clear();
+                config.read_replicas.clear();
                 config.members_file = None;
             }
         }
@@ -124,7 +124,7 @@ impl Sessions {
         let value_bytes = config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT);
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
-            group: Mutex::default(),
+            configuration: Mutex::default(),
             member,
             is_closed: AtomicBool::new(false),
             stranded: Mutex::default(),
@@ -165,7 +165,7 @@ impl Sessions {
     }
 
     /// The service of the cluster.
-    pub fn service(&self) -> &'static ServiceTable {
+    pub fn service(&self) -> &'static ServiceVTable {
         self.service
     }
 
@@ -181,7 +181,7 @@ impl Sessions {
 
     /// Notes that the cluster has answered a request of this session.
     pub fn note_served(&self, session: &Session) {
-        self.pool().note_served(&session.seen());
+        self.pool().record_served(&session.seen());
     }
 
     fn pool(&self) -> MutexGuard<'_, Pool<PooledConnection>> {
@@ -219,7 +219,7 @@ impl Sessions {
             })?,
         };
 
-        self.exchange_group(&connection);
+        self.exchange_configuration(&connection);
         let stranded = lock(&self.stranded).clone();
         connection.with_session(|session| session.set_stranded_updates(stranded.clone()));
 
@@ -277,7 +277,7 @@ impl Sessions {
             return Ok(client);
         }
 
-        self.exchange_group(&client);
+        self.exchange_configuration(&client);
         let last_timeline = *lock(&self.last_timeline);
         if let Some(timeline) = last_timeline {
             client.with_session(|session| session.expect_timeline(timeline));
@@ -294,7 +294,7 @@ impl Sessions {
     ///
     /// This lets new and idle sessions find the cluster after all members that they know have left. If a
     /// replica runs in this process, each session learns the configuration from that replica instead.
-    pub fn exchange_group(&self, client: &AsyncConnection) {
+    pub fn exchange_configuration(&self, client: &AsyncConnection) {
         if self.member.is_none() {
             if let Some(timeline) = client.with_session(|session| session.timeline()) {
                 *lock(&self.last_timeline) = Some(timeline);
@@ -306,13 +306,13 @@ impl Sessions {
         if self.in_process.is_some() {
             return;
         }
-        let mut shared = lock(&self.group);
+        let mut shared = lock(&self.configuration);
         client.with_session(|session| {
-            if let Some(known) = session.known_group() {
+            if let Some(known) = session.known_configuration() {
                 known.share(&mut shared);
             }
             if let Some(newest) = &*shared {
-                session.adopt_group(newest);
+                session.adopt_configuration(newest);
             }
         });
     }
@@ -372,7 +372,7 @@ impl Drop for Session {
                 *lock(&self.sessions.stranded) = stranded;
             }
 
-            self.sessions.exchange_group(&connection);
+            self.sessions.exchange_configuration(&connection);
             self.sessions.pool().give_back(connection);
         }
     }

@@ -17,14 +17,14 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use chinwag_node::protocol::ServiceTable;
+use chinwag_node::protocol::ServiceVTable;
 use chinwag_proto::RequestId;
 use chinwag_reflect::{
     erased::{Erased, Part},
     json,
 };
 use chinwag_services::{
-    Blob, Context, Cursor, ElementPage, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
+    Blob, Cursor, ElementPage, Item, Page, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery,
     StoreValue, Version,
 };
 use serde::Deserialize;
@@ -40,7 +40,7 @@ const BYTES: &str = "application/octet-stream";
 const RAW_POLICY: &str = "sandbox; default-src 'none'";
 
 /// Erases the type of a store operation or query. Fails with status 404 if the service is not the store.
-pub fn erase_store<P: Part>(service: &ServiceTable, data: P::Of<Store>) -> Result<Erased<P>> {
+pub fn erase_store<P: Part>(service: &ServiceVTable, data: P::Of<Store>) -> Result<Erased<P>> {
     if service.is::<Store>() { Ok(Erased::new::<Store>(data)) } else { Err(no_store(service)) }
 }
 
@@ -73,14 +73,14 @@ impl<T: Send + Sync> FromRequestParts<T> for Key {
 #[serde(deny_unknown_fields)]
 pub struct PutParams {
     ttl_ms: Option<u64>,
-    context: Option<Context>,
+    context: Option<ReadContext>,
 }
 
 /// The parameters of the deletion of a key.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeleteParams {
-    context: Option<Context>,
+    context: Option<ReadContext>,
 }
 
 /// Handles `PUT /v1/kv/{key}`.
@@ -96,7 +96,7 @@ pub async fn write(
     let preconditions = Preconditions::from_headers(&head.headers)?;
     let value = blob(&head.headers, read_body(body, api.body_bytes_max()).await?)?;
 
-    let expiring = ttl_ms.map(|ttl_ms| Version::of_expiring(&value, ttl_ms));
+    let expiring = ttl_ms.map(|ttl_ms| Version::from_expiring(&value, ttl_ms));
     let op = match (value, ttl_ms) {
         (Blob::Text(value), None) => StoreOp::Put { key, value },
         (value, ttl_ms) => StoreOp::Write { key, value, ttl_ms },
@@ -105,7 +105,7 @@ pub async fn write(
 
     let mut response = run_update(&api, &rights, &head, op, None).await?;
     if let Some(&id) = response.extensions().get::<RequestId>() {
-        let version = expiring.unwrap_or(Version::of_write(id));
+        let version = expiring.unwrap_or(Version::from_write(id));
         response.headers_mut().insert(ETAG, preconditions::tag(version));
     }
     Ok(response)
@@ -138,7 +138,7 @@ pub async fn delete(
     run_update(&api, &rights, &head, op, None).await
 }
 
-fn with_context(context: Option<Context>, op: StoreOp) -> StoreOp {
+fn with_context(context: Option<ReadContext>, op: StoreOp) -> StoreOp {
     match context {
         Some(context) => op.with_context(context),
         None => op,

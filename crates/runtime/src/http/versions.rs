@@ -7,11 +7,11 @@ use axum::{
     http::{HeaderName, HeaderValue, StatusCode},
 };
 use chinwag_node::{
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceTable},
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable},
     wire::{Notification, NotificationKind},
 };
 use chinwag_proto::ServicePanic;
-use chinwag_reflect::erased::Earlier;
+use chinwag_reflect::erased::EarlierVersion;
 use chinwag_services::Store;
 use std::sync::Arc;
 
@@ -27,28 +27,28 @@ pub const PARAMETER: &str = "service_version";
 const STORE: &str = "kv";
 
 /// Returns the version of a service as requests and responses name it.
-pub fn name(service: &ServiceTable) -> String {
+pub fn name(service: &ServiceVTable) -> String {
     if service.is::<Store>() { STORE.into() } else { service.version.to_string() }
 }
 
 /// Returns [`name`] as the value of a header.
-pub fn header(service: &ServiceTable) -> HeaderValue {
+pub fn header(service: &ServiceVTable) -> HeaderValue {
     name(service).try_into().expect("a version is plain text")
 }
 
 /// The version of a client, with the migrations between it and the version of the server.
 #[derive(Clone)]
 pub struct ClientVersion {
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     number: u32,
     /// `None` if the client has the version of the server.
-    earlier: Option<Arc<Earlier>>,
+    earlier: Option<Arc<EarlierVersion>>,
 }
 
 impl ClientVersion {
     /// Reads the version of a request. Fails with status 400 if the version is ambiguous, is required but
     /// missing, or cannot be migrated to the version of the server.
-    pub fn from_request(service: &'static ServiceTable, request: &Request) -> Result<Self> {
+    pub fn from_request(service: &'static ServiceVTable, request: &Request) -> Result<Self> {
         let headers = request.headers().get_all(SERVICE_VERSION).iter();
         let pairs = request.uri().query().unwrap_or_default().split('&');
         let mut all = headers
@@ -70,7 +70,7 @@ impl ClientVersion {
         };
 
         let version =
-            Self { service, number, earlier: Earlier::find(service, number).map(Arc::new) };
+            Self { service, number, earlier: EarlierVersion::find(service, number).map(Arc::new) };
         match version.earlier {
             Some(_) => Ok(version),
             None if number > service.version => {
@@ -85,8 +85,8 @@ impl ClientVersion {
     }
 
     /// Returns the types that read the requests of the client, and write its responses.
-    pub fn table(&self) -> &'static ServiceTable {
-        self.earlier.as_deref().map_or(self.service, Earlier::table)
+    pub fn table(&self) -> &'static ServiceVTable {
+        self.earlier.as_deref().map_or(self.service, EarlierVersion::table)
     }
 
     /// Whether the client can read the operations of the server. They have no migration to earlier versions.
@@ -97,7 +97,7 @@ impl ClientVersion {
     /// Migrates an operation of the client.
     pub fn op(&self, op: ErasedOp) -> Result<ErasedOp> {
         let Some(earlier) = &self.earlier else { return Ok(op) };
-        earlier.op(op).map_err(|error| {
+        earlier.migrate_op(op).map_err(|error| {
             self.refusal(&format!("cannot migrate this operation: {error}"), "Upgrade the client")
         })
     }
@@ -106,7 +106,7 @@ impl ClientVersion {
     pub fn query(&self, query: ErasedQuery) -> Result<ErasedQuery> {
         let Some(earlier) = &self.earlier else { return Ok(query) };
         let remedy = "Upgrade the client, or write `migrate_query`";
-        let query = earlier.query(query).ok().flatten();
+        let query = earlier.migrate_query(query).ok().flatten();
         query.ok_or_else(|| self.refusal("cannot migrate this query", remedy))
     }
 
@@ -114,7 +114,8 @@ impl ClientVersion {
     pub fn answer(&self, answer: ErasedAnswer) -> Result<ErasedAnswer> {
         let Some(earlier) = &self.earlier else { return Ok(answer) };
         let remedy = "Upgrade the client, or write `migrate_answer`";
-        let answer = ServicePanic::catch("migrate_answer", &self.number, || earlier.answer(answer));
+        let answer =
+            ServicePanic::catch("migrate_answer", &self.number, || earlier.migrate_answer(answer));
         answer.ok().flatten().ok_or_else(|| self.refusal("cannot migrate the answer", remedy))
     }
 
@@ -148,11 +149,11 @@ impl ClientVersion {
 
 /// Returns the default for a request without a version. Only the store and services that are still compatible
 /// with version 1 have one.
-fn default_version(service: &ServiceTable) -> Option<&'static str> {
+fn default_version(service: &ServiceVTable) -> Option<&'static str> {
     if service.is::<Store>() { Some(STORE) } else { (service.compatible_since == 1).then_some("1") }
 }
 
-fn version_required(service: &ServiceTable, found: &str) -> Problem {
+fn version_required(service: &ServiceVTable, found: &str) -> Problem {
     let own = name(service);
     let reason = format!(
         "this request names {found}, and the server has version {own} of the service {}. In the header \

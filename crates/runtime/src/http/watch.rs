@@ -24,7 +24,7 @@ use axum::{
 };
 use chinwag_node::{
     host::{Subscription, Subscriptions},
-    protocol::{ErasedQuery, ErasedService, ServiceTable},
+    protocol::{ErasedQuery, ErasedService, ServiceVTable},
     session::ClientError,
     wire::{Notification, NotificationKind, SeenUpdate, Since, SubscribeError},
 };
@@ -184,7 +184,7 @@ impl Local {
 
     fn encode_event(
         &self,
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
         notification: Arc<Notification>,
         query: &ErasedQuery,
     ) -> Option<Bytes> {
@@ -203,7 +203,7 @@ impl Local {
 
 /// Encodes a notification as a server-sent event. Returns `None` if it cannot be written as JSON.
 fn encode_event(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     notification: &Notification,
     query: &ErasedQuery,
 ) -> Option<Bytes> {
@@ -221,7 +221,9 @@ fn encode_event(
     let head = format!("id: {}\ndata: ", notification.position);
     let event = |data: Vec<u8>| [head.as_bytes(), &data, b"\n\n"].concat().into();
     if let Some(StoreQuery::Changes(_)) = downcast_store(query) {
-        return json::write_data(service, &PrefixEvent::of(notification)).ok().map(event);
+        return json::write_data(service, &PrefixEvent::from_notification(notification))
+            .ok()
+            .map(event);
     }
 
     let update = |seen: &SeenUpdate| bodies::Update { id: seen.id, op: Arc::clone(&seen.op) };

@@ -39,11 +39,11 @@ pub fn locate(name: &str) -> Option<SocketAddr> {
 }
 
 /// Returns `host:port` with its present addresses, for a message: `tokyo:4001 (2001:db8::1, 192.0.2.1)`.
-pub fn with_addresses(name: &str) -> String {
+pub fn describe_with_addresses(name: &str) -> String {
     describe(name, &lookup_all(name, true))
 }
 
-/// Formats a name like [`with_addresses`], from addresses that are already known.
+/// Formats a name like [`describe_with_addresses`], from addresses that are already known.
 pub(super) fn describe(name: &str, addresses: &[SocketAddr]) -> String {
     let all: Vec<_> = addresses.iter().map(|one| one.ip().to_string()).collect();
     if all.is_empty() || name.parse::<SocketAddr>().is_ok() {

@@ -12,7 +12,7 @@ mod quic;
 mod resolve;
 mod socket;
 
-pub use addresses::{locate, lookup, with_addresses};
+pub use addresses::{describe_with_addresses, locate, lookup};
 pub use clock::{STOP_POLL, SystemClock};
 pub use keys::{Key, KeyFile, KeyRing, NamedKey, Role};
 pub use ports::free_addresses;
@@ -21,7 +21,7 @@ pub use quic::{
     CLIENT_CONNECTIONS_MAX, ClientOptions, ClientTransport, IN_PROCESS, InProcess, ReplicaOptions,
     ReplicaTransport, TransportDrop,
 };
-pub(crate) use resolve::{AddressBook, Found, LOOKUP_POLL, Lookups, ProbeLookups};
+pub(crate) use resolve::{AddressBook, LOOKUP_POLL, LookupResult, Lookups, ProbeLookups};
 #[cfg(feature = "http")]
 pub(crate) use socket::listen;
 

@@ -5,7 +5,7 @@
 
 use super::addresses::{choose, describe, lookup_all};
 use chinwag_node::{host::Host, wire::NameProbe};
-use chinwag_proto::{Group, ReplicaId};
+use chinwag_proto::{Configuration, ReplicaId};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -92,7 +92,7 @@ enum Target {
     Hint(usize),
 }
 
-/// Finds the addresses of the members in the group of a replica.
+/// Finds the addresses of the members in a replica's cluster configuration.
 #[derive(Debug, Default)]
 pub(crate) struct AddressBook {
     /// Additional addresses at which members may be found, such as those in the configuration file.
@@ -105,12 +105,13 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
-    /// Stops the running lookups, and starts to resolve the hints and the members of `group`.
-    pub fn set_group(&mut self, group: &Group, is_ipv6: bool) {
+    /// Stops the running lookups, and starts to resolve the hints and the members of `configuration`.
+    pub fn set_configuration(&mut self, configuration: &Configuration, is_ipv6: bool) {
         self.stop_lookups();
 
-        let members =
-            group.members().map(|(name, member)| (Target::Member(name.id), &member.address));
+        let members = configuration
+            .members()
+            .map(|(name, member)| (Target::Member(name.id), &member.address));
         let hints = (0..).map(Target::Hint).zip(&self.hints);
         let names = members
             .chain(hints)
@@ -185,7 +186,7 @@ impl ProbeLookups {
 
 /// The result of one lookup.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct LookupResult {
     /// The number by which the session refers to this replica.
     pub number: u16,
     pub name: String,
@@ -205,8 +206,8 @@ pub(crate) struct Lookups {
     learnt: Vec<(u16, String)>,
     running: Vec<(u16, String)>,
     /// The last result for each number.
-    latest: BTreeMap<u16, Found>,
-    channel: (Sender<Found>, Receiver<Found>),
+    latest: BTreeMap<u16, LookupResult>,
+    channel: (Sender<LookupResult>, Receiver<LookupResult>),
     /// Whether the socket can send to IPv6 addresses.
     pub is_ipv6: bool,
     only_loopback: bool,
@@ -217,22 +218,22 @@ pub(crate) struct Lookups {
 impl Lookups {
     /// Starts to resolve `names`, and returns the results for literal addresses at once. `only_loopback`
     /// restricts [`Lookups::allows`].
-    pub fn new(names: &[String], only_loopback: bool) -> (Self, Vec<Found>) {
+    pub fn new(names: &[String], only_loopback: bool) -> (Self, Vec<LookupResult>) {
         let numbered = (0..).zip(names.iter().cloned());
         let (literal, configured): (Vec<_>, Vec<_>) =
             numbered.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
         let found = literal.into_iter().map(|(number, name)| {
             let address = name.parse().ok();
-            Found { number, name, address, all: Vec::from_iter(address), is_final: true }
+            LookupResult { number, name, address, all: Vec::from_iter(address), is_final: true }
         });
 
-        let mut lookups = Self { configured, only_loopback, ..Self::none() };
+        let mut lookups = Self { configured, only_loopback, ..Self::empty() };
         lookups.begin(Duration::ZERO);
         (lookups, found.collect())
     }
 
     /// Creates a value with no names to resolve.
-    pub fn none() -> Self {
+    pub fn empty() -> Self {
         Self {
             configured: Vec::new(),
             learnt: Vec::new(),
@@ -281,7 +282,13 @@ impl Lookups {
             let report = |address, is_final| {
                 let all = addresses.clone();
                 // The client may have ended.
-                let _ = sender.send(Found { number, name: name.clone(), address, all, is_final });
+                let _ = sender.send(LookupResult {
+                    number,
+                    name: name.clone(),
+                    address,
+                    all,
+                    is_final,
+                });
             };
 
             // A new client must not wait for a replica that is distant or down.
@@ -298,7 +305,7 @@ impl Lookups {
     }
 
     /// Returns the results of the finished lookups.
-    pub fn take(&mut self) -> Vec<Found> {
+    pub fn take(&mut self) -> Vec<LookupResult> {
         let all: Vec<_> = self.channel.1.try_iter().collect();
         self.latest.extend(all.iter().map(|found| (found.number, found.clone())));
         for found in all.iter().filter(|found| found.is_final) {
@@ -308,12 +315,12 @@ impl Lookups {
     }
 
     /// Returns each host name with its addresses, for an error.
-    pub fn tried(&self) -> Vec<String> {
+    pub fn describe_all(&self) -> Vec<String> {
         self.latest.values().map(|found| describe(&found.name, &found.all)).collect()
     }
 
     /// Returns one name with the addresses of its last lookup.
-    pub fn with_addresses(&self, name: &str) -> String {
+    pub fn describe_with_addresses(&self, name: &str) -> String {
         let found = self.latest.values().find(|found| found.name == name);
         describe(name, found.map_or(&[], |found| &found.all))
     }
@@ -324,7 +331,7 @@ impl Lookups {
     }
 
     /// Returns whether a new client should keep waiting for lookups, given its results so far.
-    pub fn must_wait(&self, found: &[Found], waited: Duration) -> bool {
+    pub fn must_wait(&self, found: &[LookupResult], waited: Duration) -> bool {
         let has_one = found.iter().any(|found| found.address.is_some());
         let has_enough = has_one && waited >= FURTHER_NAMES_TIMEOUT;
         let has_result = |number| found.iter().any(|found| found.number == number);

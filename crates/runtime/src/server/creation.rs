@@ -9,13 +9,13 @@ use crate::{
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::HostError,
-    operator::Surveyor,
-    protocol::ServiceTable,
+    operator::ClusterViewBuilder,
+    protocol::ServiceVTable,
     storage::{StorageError, create_on, directory_number},
     transport::KeyRole,
     wire::Description,
 };
-use chinwag_proto::{ClusterSecret, Group, Membership};
+use chinwag_proto::{ClusterSecret, Configuration, Membership};
 
 /// Creates the data directories for these configurations, and returns the number of founding members.
 ///
@@ -24,13 +24,16 @@ use chinwag_proto::{ClusterSecret, Group, Membership};
 /// that `configs` lacks. All others join when they start.
 ///
 /// Fails without a change if a directory is not empty, or if the configurations do not fit together.
-pub fn create(service: &'static ServiceTable, configs: &[Config]) -> Result<u16, ServerError> {
-    let replicas = empty_replicas(configs)?;
+pub fn create(service: &'static ServiceVTable, configs: &[Config]) -> Result<u16, ServerError> {
+    let replicas = check_new_replicas(configs)?;
     configs.iter().try_for_each(|config| check_service(service, config))?;
 
     let with_id = |id| replicas.iter().copied().find(|replica| replica.id == id);
-    let members: Vec<_> =
-        if configs.iter().any(is_first) { (0..).map_while(with_id).collect() } else { Vec::new() };
+    let members: Vec<_> = if configs.iter().any(creates_cluster) {
+        (0..).map_while(with_id).collect()
+    } else {
+        Vec::new()
+    };
     let count = members.last().map_or(0, |last| last.id + 1);
     if count > 0 {
         create_members(service, configs, &members, files::new_secret()?)
@@ -44,7 +47,7 @@ pub fn create(service: &'static ServiceTable, configs: &[Config]) -> Result<u16,
 }
 
 /// Returns whether [`create`] makes a cluster with this configuration.
-pub fn is_first(config: &Config) -> bool {
+pub fn creates_cluster(config: &Config) -> bool {
     config.replica.as_ref().is_some_and(|replica| {
         replica.id == 0
             && replica.join.as_deref().is_none_or(|member| Some(member) == replica.address(config))
@@ -53,29 +56,29 @@ pub fn is_first(config: &Config) -> bool {
 
 /// Checks that no member of the cluster is running, and fails if one may be.
 ///
-/// Asks the configured and the remembered addresses, and those that readers report. Returns the address and
-/// the answer of each replica that has replied.
+/// Asks the configured and the remembered addresses, and those that read replicas report. Returns the address
+/// and the answer of each replica that has replied.
 pub fn check_stopped(config: &Config) -> Result<Vec<(String, Description)>, ServerError> {
     let mut config = config.clone();
     MembersFile::open(&mut config);
     settings::client_options(&config)?;
 
-    let mut surveyor = Surveyor::new(config.clone(), true);
-    settings::survey(&mut surveyor, config.key_file.as_deref(), FETCH_TIMEOUT);
-    match surveyor.objection_to_creation() {
+    let mut view_builder = ClusterViewBuilder::new(config.clone(), true);
+    settings::build_cluster_view(&mut view_builder, config.key_file.as_deref(), FETCH_TIMEOUT);
+    match view_builder.reason_not_to_create() {
         Some(reason) => Err(invalid(format!("nothing is created, because {reason}"))),
-        None => Ok(surveyor.answers().to_vec()),
+        None => Ok(view_builder.answers().to_vec()),
     }
 }
 
 /// Returns the `[replica]` section of each configuration. Fails unless they describe distinct members of one
 /// cluster, all with empty data directories.
-pub fn empty_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerError> {
+pub fn check_new_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerError> {
     let mut replicas: Vec<&ReplicaConfig> = Vec::new();
     for config in configs {
         let Some(replica) = config.replica.as_ref().filter(|own| own.follow.is_none()) else {
             let reason =
-                "replica: missing, or a reader; name the file of a member, or add --data-dir";
+                "replica: missing, or a read replica; name the file of a member, or add --data-dir";
             return Err(invalid(reason.into()));
         };
 
@@ -98,48 +101,48 @@ pub fn empty_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerE
             return refuse("give each replica its own `id` and `data_dir`");
         }
 
-        files::is_empty(&replica.data_dir).map_err(HostError::from)?;
+        files::check_empty(&replica.data_dir).map_err(HostError::from)?;
         replicas.push(replica);
     }
     Ok(replicas)
 }
 
-/// Creates the storage of each founding member, all with the same initial group record.
+/// Creates the storage of each founding member, all with the same initial configuration.
 fn create_members(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     configs: &[Config],
     members: &[&ReplicaConfig],
     secret: ClusterSecret,
 ) -> Result<(), StorageError> {
     let config = &configs[0];
-    let membership = Membership::of(members.last().map_or(0, |last| last.id + 1));
-    let mut group = Group::founding(membership, &[]);
-    group.settings = members[0].shared_settings();
+    let membership = Membership::new(members.last().map_or(0, |last| last.id + 1));
+    let mut configuration = Configuration::founding(membership, &[]);
+    configuration.settings = members[0].shared_settings();
 
     let mut disks = Vec::new();
-    for (entry, member) in group.entries.iter_mut().zip(members) {
+    for (entry, member) in configuration.entries.iter_mut().zip(members) {
         let number = random_number(&member.data_dir)?;
         entry.address = member.address(config).expect("it has a place in `replicas`").into();
         entry.directory = directory_number(number);
         disks.push((DirectoryDisk::open(&member.data_dir, true)?, number));
     }
-    record_keys(&mut group, configs);
+    record_keys(&mut configuration, configs);
 
-    for (id, (disk, number)) in membership.places().zip(disks) {
-        create_on(service, disk, &config.identity(service, id), number, &group, secret)?;
+    for (id, (disk, number)) in membership.entries().zip(disks) {
+        create_on(service, disk, &config.identity(service, id), number, &configuration, secret)?;
     }
     Ok(())
 }
 
-/// Records the members' keys in the group, so that removing a member revokes its key even if it has never
-/// started. If a key is unreadable here or already in use, the member's first start deals with it.
-fn record_keys(group: &mut Group, configs: &[Config]) {
+/// Records the members' keys in the configuration, so that removing a member revokes its key even if it has
+/// never started. If a key is unreadable here or already in use, the member's first start deals with it.
+fn record_keys(configuration: &mut Configuration, configs: &[Config]) {
     for config in configs {
         if let (Some(replica), Some(path)) = (&config.replica, &config.key_file)
             && let Ok(key) = KeyRing::read(path).map(|ring| ring.sender_key())
             && key.role == KeyRole::Member
-            && group.holder_of(key.id).is_none()
-            && let Some(entry) = group.entries.get_mut(usize::from(replica.id))
+            && configuration.holder_of(key.id).is_none()
+            && let Some(entry) = configuration.entries.get_mut(usize::from(replica.id))
         {
             entry.key = key.own_id();
         }
@@ -160,7 +163,7 @@ mod tests {
     #[test]
     fn files_must_describe_different_members_of_one_cluster() {
         let second = FIRST.replace('0', "1");
-        let fits = |text: &str| empty_replicas(&[config(FIRST), config(text)]).is_ok();
+        let fits = |text: &str| check_new_replicas(&[config(FIRST), config(text)]).is_ok();
 
         assert!(fits(&second));
         for (from, to) in [
@@ -175,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn first_group_has_each_key_of_a_member_once() {
+    fn first_configuration_has_each_key_of_a_member_once() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key");
         let mut ring = KeyRing::generate().unwrap();
@@ -184,9 +187,9 @@ mod tests {
 
         let noted = [KeyRole::Member, KeyRole::Client].map(|role| {
             ring.issue(&role.to_string(), role).unwrap().write(&path).unwrap();
-            let mut group = Group::founding(Membership::of(2), &[]);
-            record_keys(&mut group, &configs);
-            [0, 1].map(|id| group.entries[id].key.is_some())
+            let mut configuration = Configuration::founding(Membership::new(2), &[]);
+            record_keys(&mut configuration, &configs);
+            [0, 1].map(|id| configuration.entries[id].key.is_some())
         });
 
         assert_eq!(noted, [[true, false], [false, false]]);
@@ -194,7 +197,8 @@ mod tests {
 
     #[test]
     fn replica_that_joins_another_one_creates_nothing() {
-        let creates = ["a:1", "b:1"].map(|at| is_first(&config(&format!("{FIRST}join = '{at}'"))));
+        let creates =
+            ["a:1", "b:1"].map(|at| creates_cluster(&config(&format!("{FIRST}join = '{at}'"))));
 
         assert_eq!(creates, [true, false]);
     }

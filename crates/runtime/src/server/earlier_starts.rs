@@ -63,7 +63,7 @@ impl EarlierStarts {
             }
 
             let difference = format!(
-                "{setting}: the configuration has {value}, but the cluster has {current}. Remove the line"
+                "{setting}: the config file has {value}, but the cluster has {current}. Remove the line"
             );
             if is_new {
                 return Err(invalid(format!(

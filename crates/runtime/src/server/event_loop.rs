@@ -8,12 +8,12 @@ use crate::{
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::{Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
     storage::{Background, Storage, StorageError},
     transport::{Address, Clock, Transport},
     wire::payload::is_read,
 };
-use chinwag_proto::{Group, KeyId, ReplicaId};
+use chinwag_proto::{Configuration, KeyId, ReplicaId};
 use std::{
     io::{self, ErrorKind},
     net::SocketAddr,
@@ -55,7 +55,7 @@ pub enum ServerError {
 ///
 /// Panics if `config` has no `[replica]` section.
 pub fn open(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     config: &Config,
     storage: impl Storage + Send + 'static,
     observer: impl Observer,
@@ -64,9 +64,10 @@ pub fn open(
     open_with(service, config, None, None, storage, observer, clock)
 }
 
-/// Opens a host like [`open`], with the request of a joining reader and the ID of the replica's own key.
+/// Opens a host like [`open`], with the request of a joining read replica and the ID of the replica's own
+/// key.
 pub(super) fn open_with(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     config: &Config,
     applicant: Option<Applicant>,
     key: Option<KeyId>,
@@ -82,7 +83,7 @@ pub(super) fn open_with(
         error: io::Error::other(error),
     })?;
 
-    let config = HostConfig::of(config, service, u16::from_le_bytes(random));
+    let config = HostConfig::from_config(config, service, u16::from_le_bytes(random));
     let config = HostConfig { background: Background::Threads, applicant, key, ..config };
     Host::open(config, storage, observer, clock.now())
 }
@@ -92,7 +93,7 @@ pub(super) fn open_with(
 /// Among the messages that arrived during a disk write, reads are answered first, because they need not wait
 /// for the disk. The others are handled as a batch and share the next write (group commit).
 ///
-/// `addresses` supplies the addresses of peers for which the group has none.
+/// `addresses` supplies the addresses of peers for which the configuration has none.
 pub fn serve(
     host: &mut Host,
     transport: &mut impl Transport,
@@ -123,7 +124,7 @@ pub(super) fn serve_with(
         addresses,
         wake_at: clock.now(),
         measure_at: clock.now(),
-        known_group: None,
+        known_configuration: None,
         receive_failures: 0,
         warnings: Warnings::default(),
     };
@@ -156,8 +157,8 @@ struct EventLoop<'a, T, C> {
     probes: ProbeLookups,
     wake_at: Duration,
     measure_at: Duration,
-    /// The group that was last passed to the address book and the transport.
-    known_group: Option<Group>,
+    /// The cluster configuration that was last passed to the address book and the transport.
+    known_configuration: Option<Configuration>,
     /// The number of consecutive errors of the socket.
     receive_failures: u32,
     warnings: Warnings,
@@ -262,17 +263,17 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
     /// sending, because a lookup may have finished during the wait.
     fn update_links(&mut self) {
         let Self { host, transport, book, .. } = self;
-        let group = host.group();
-        let has_changed = self.known_group.as_ref().is_none_or(|known| {
-            known.timeline() != group.timeline()
-                || known.epoch != group.epoch
-                || known.entries != group.entries
+        let configuration = host.configuration();
+        let has_changed = self.known_configuration.as_ref().is_none_or(|known| {
+            known.timeline() != configuration.timeline()
+                || known.epoch != configuration.epoch
+                || known.entries != configuration.entries
         });
         if has_changed {
-            debug!(epoch = ?group.epoch, "updating the addresses and revoked keys from the group");
-            self.known_group = Some(group.clone());
-            book.set_group(group, transport.is_ipv6());
-            transport.set_revoked(&group.settings.revoked);
+            debug!(epoch = ?configuration.epoch, "updating the addresses and revoked keys");
+            self.known_configuration = Some(configuration.clone());
+            book.set_configuration(configuration, transport.is_ipv6());
+            transport.set_revoked(&configuration.settings.revoked);
         }
 
         book.update(host);
@@ -328,8 +329,8 @@ pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<ReplicaTra
     })?;
     if !address.ip().is_loopback() && config.key_file.is_none() {
         let reason = format!(
-            "{address}: without keys, the replica would trust every sender. Make a key ring with \
-             `chinwag keygen FILE` and name it by `key_file = \"FILE\"`, or listen on loopback"
+            "{address}: without keys, the replica would trust every sender. Make a key ring with `chinwag \
+             keygen FILE` and set `key_file = \"FILE\"`, or listen on loopback"
         );
         return Err(problem(ErrorKind::InvalidInput, reason));
     }

@@ -8,7 +8,7 @@ use crate::{
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     host::Subscriptions,
-    protocol::ServiceTable,
+    protocol::ServiceVTable,
 };
 use std::{
     io,
@@ -18,7 +18,7 @@ use tracing::info;
 
 /// The HTTP API and the monitoring pages. Their ports close when this value is dropped.
 pub(super) struct HttpServers {
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     pages: Pages,
     replica: InProcess,
     /// The API, created on first use. Its port and all routers share this instance, with its sessions and
@@ -31,7 +31,7 @@ pub(super) struct HttpServers {
 impl HttpServers {
     /// Serves the monitoring pages, if the replica has an address for them.
     pub fn start(
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
         replica: &ReplicaConfig,
         pages: Pages,
         in_process: InProcess,

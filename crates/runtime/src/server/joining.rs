@@ -1,12 +1,12 @@
-//! Lets a new replica join a running cluster: it serves as a reader until it is a member, and its data
+//! Lets a new replica join a running cluster: it serves as a read replica until it is a member, and its data
 //! directory then becomes that of the member. The host in `chinwag-node` asks the members.
 
 use super::{EarlierStarts, ErasedServer, ServerError, ServerOptions, invalid};
 use crate::{files, net::lookup, settings};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    host::{Applicant, HostError, conversion::promote_in, replica_manager},
-    protocol::ServiceTable,
+    host::{Applicant, HostError, conversion::promote_in, replica_node},
+    protocol::ServiceVTable,
 };
 use chinwag_proto::{MemberName, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ impl Invitation {
 ///
 /// Errors of the kind [`ErrorKind::Interrupted`] mean that the process was asked to stop first.
 pub(super) fn join(
-    service: &'static ServiceTable,
+    service: &'static ServiceVTable,
     mut config: Config,
     start: &ServerOptions,
 ) -> Result<Config, ServerError> {
@@ -49,7 +49,7 @@ pub(super) fn join(
     };
 
     // Read the identity before any other file, because only it can tell another storage format from damage.
-    let found = files::identity_in(&replica.data_dir).map_err(HostError::Storage)?;
+    let found = files::read_identity(&replica.data_dir).map_err(HostError::Storage)?;
     let invitation = settings::read_stored::<Invitation>(&replica.data_dir.join(JOIN_FILE))?;
     let may_join = invitation.is_some() || replica.join.is_some();
 
@@ -60,33 +60,33 @@ pub(super) fn join(
 
     let id = match found.map(|found| found.replica) {
         // The directory holds no member. Opening the storage will report that.
-        None | Some(ReplicaId::READER) if !may_join => return Ok(config),
-        None | Some(ReplicaId::READER) => {
+        None | Some(ReplicaId::READ_REPLICA) if !may_join => return Ok(config),
+        None | Some(ReplicaId::READ_REPLICA) => {
             let mut invitation = invitation.unwrap_or_default();
             invitation.members.extend(replica.join.iter().chain(&config.replicas).cloned());
             replica.join = invitation.members.first().cloned();
             config.replica = Some(replica.clone());
 
-            let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it has joined");
-            serve_as_reader(service, &mut config, invitation, start)?.ok_or_else(stopped)?.id
+            let stopped = || io::Error::new(ErrorKind::Interrupted, "stopped before it had joined");
+            serve_as_read_replica(service, &mut config, invitation, start)?.ok_or_else(stopped)?.id
         }
         Some(id) => {
             // A member that has joined keeps the settings that it fetched from the cluster.
             if may_join && let Some(settings) = settings::stored_config(&replica.data_dir)? {
-                config.take_settings(settings).map_err(invalid)?;
+                config.adopt_shared_settings(settings).map_err(invalid)?;
             }
             id
         }
     };
 
     let replica = ReplicaConfig { id: id.0, ..replica };
-    Ok(Config { replica: Some(replica), group: None, ..config })
+    Ok(Config { replica: Some(replica), configuration: None, ..config })
 }
 
-/// Serves as a reader until the cluster admits this replica, and then converts its data directory to a
+/// Serves as a read replica until the cluster admits this replica, and then converts its data directory to a
 /// member's. Returns the new member's name, or `None` if the process was asked to stop first.
-fn serve_as_reader(
-    service: &'static ServiceTable,
+fn serve_as_read_replica(
+    service: &'static ServiceVTable,
     config: &mut Config,
     Invitation { mut members }: Invitation,
     start: &ServerOptions,
@@ -102,21 +102,23 @@ fn serve_as_reader(
 
     let fetched = settings::fetch_config_until(&members, config.key_file.as_deref(), &start.stop)?;
     let Some((member, settings)) = fetched else { return Ok(None) };
-    config.take_settings(settings).map_err(invalid)?;
+    config.adopt_shared_settings(settings).map_err(invalid)?;
 
-    debug!("following {member} as a reader until the cluster admits this replica");
-    let reader = ReplicaConfig { id: ReplicaId::READER.0, follow: Some(member), ..replica.clone() };
-    let as_reader = Config { replica: Some(reader.clone()), ..config.clone() };
-    let name = match ErasedServer::start_as_configured(service, as_reader, start.clone())?.run() {
-        Err(ServerError::Host(HostError::Joined(name))) => name,
-        ended => return ended.map(|()| None),
-    };
+    debug!("following {member} as a read replica until the cluster admits this replica");
+    let read_replica =
+        ReplicaConfig { id: ReplicaId::READ_REPLICA.0, follow: Some(member), ..replica.clone() };
+    let as_read_replica = Config { replica: Some(read_replica.clone()), ..config.clone() };
+    let name =
+        match ErasedServer::start_as_configured(service, as_read_replica, start.clone())?.run() {
+            Err(ServerError::Host(HostError::Joined(name))) => name,
+            ended => return ended.map(|()| None),
+        };
 
-    let reader_identity = config.identity(service, ReplicaId::READER);
-    let storage = files::open_storage(&replica.data_dir, &reader_identity, false)
+    let read_replica_identity = config.identity(service, ReplicaId::READ_REPLICA);
+    let storage = files::open_storage(&replica.data_dir, &read_replica_identity, false)
         .map_err(HostError::Storage)?;
-    let manager = replica_manager(config, &reader);
-    promote_in(service, storage, &manager, name, &config.identity(service, name.id))?;
+    let node = replica_node(config, &read_replica);
+    promote_in(service, storage, &node, name, &config.identity(service, name.id))?;
     info!("new replica: has joined as {name}");
     Ok(Some(name))
 }

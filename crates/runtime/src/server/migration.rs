@@ -4,27 +4,27 @@
 use crate::files;
 use chinwag_node::{
     config::Config,
-    host::{HostError, conversion::migrate_in, replica_manager},
-    protocol::ServiceTable,
+    host::{HostError, conversion::migrate_in, replica_node},
+    protocol::ServiceVTable,
     storage::Identity,
 };
 use chinwag_proto::ReplicaId;
-use chinwag_reflect::erased::Earlier;
+use chinwag_reflect::erased::EarlierVersion;
 use tracing::info;
 
 /// Migrates the replica's data directory to the current version of the service. Returns the previous version,
 /// or `None` if there was nothing to migrate.
 ///
 /// Panics if `config` has no `[replica]` section.
-pub fn migrate(service: &'static ServiceTable, config: &Config) -> Result<Option<u32>, HostError> {
+pub fn migrate(service: &'static ServiceVTable, config: &Config) -> Result<Option<u32>, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let id = ReplicaId(replica.id);
-    let Some(found) = files::identity_in(&replica.data_dir)? else { return Ok(None) };
+    let Some(found) = files::read_identity(&replica.data_dir)? else { return Ok(None) };
 
     let next = config.identity(service, id);
     let version = found.types.types().version;
     let is_same_replica = Identity { types: found.types.clone(), ..next.clone() } == found;
-    if !is_same_replica || Earlier::find(service, version).is_none() {
+    if !is_same_replica || EarlierVersion::find(service, version).is_none() {
         return Ok(None);
     }
 
@@ -33,6 +33,6 @@ pub fn migrate(service: &'static ServiceTable, config: &Config) -> Result<Option
         service.name()
     );
     let storage = files::open_storage(&replica.data_dir, &found, false)?;
-    migrate_in(service, storage, &replica_manager(config, replica), &next)?;
+    migrate_in(service, storage, &replica_node(config, replica), &next)?;
     Ok(Some(version))
 }

@@ -14,7 +14,7 @@ pub mod migration;
 mod reader_directory;
 mod typed;
 
-use chinwag_node::protocol::ServiceTable;
+use chinwag_node::protocol::ServiceVTable;
 pub use event_loop::{RECEIVE_FAILURES_MAX, ServerError, listen, open, serve};
 pub use typed::{Server, Subscription, Subscriptions};
 
@@ -44,7 +44,7 @@ use std::{
 };
 use tracing::{info, warn};
 
-/// A [`Server`] whose service is chosen at run time, by a [`ServiceTable`].
+/// A [`Server`] whose service is chosen at run time, by a [`ServiceVTable`].
 pub struct ErasedServer {
     config: Config,
     host: Host,
@@ -56,8 +56,8 @@ pub struct ErasedServer {
     book: AddressBook,
     #[cfg(feature = "http")]
     http: HttpServers,
-    /// The temporary data directory of a reader that has none configured. It is deleted after the host is
-    /// dropped.
+    /// The temporary data directory of a read replica that has none configured. It is deleted after the host
+    /// is dropped.
     temporary: Option<tempfile::TempDir>,
 }
 
@@ -79,7 +79,7 @@ pub struct ServerOptions {
 impl ErasedServer {
     /// See [`Server::start`].
     pub fn start(
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
         config: Config,
         start: ServerOptions,
     ) -> Result<Self, ServerError> {
@@ -97,18 +97,18 @@ impl ErasedServer {
         Ok(server)
     }
 
-    /// Opens the replica in the role that `config` gives it, member or reader, without joining first.
+    /// Opens the replica in the role that `config` gives it, member or read replica, without joining first.
     fn start_as_configured(
-        service: &'static ServiceTable,
+        service: &'static ServiceVTable,
         mut config: Config,
         start: ServerOptions,
     ) -> Result<Self, ServerError> {
         let mut temporary = None;
-        let mut is_new_reader = false;
+        let mut is_new_read_replica = false;
         if config.replica.as_ref().is_some_and(|replica| replica.follow.is_some()) {
             temporary = reader_directory::create_temporary(&mut config)?;
-            is_new_reader = reader_directory::is_new(&config)?;
-            reader_directory::learn_members(&mut config, is_new_reader, &start.stop)?;
+            is_new_read_replica = reader_directory::is_new(&config)?;
+            reader_directory::learn_members(&mut config, is_new_read_replica, &start.stop)?;
         }
 
         let Some(replica) = &config.replica.clone() else {
@@ -123,8 +123,10 @@ impl ErasedServer {
         let clock = SystemClock::default();
         let mut transport = listen(&config, replica)?;
         let key = transport.key();
-        if key.role == KeyRole::Reader && (replica.follow.is_none() || replica.join.is_some()) {
-            let reason = "key_file: a reader's key can only --follow. Issue one with --role member";
+        if key.role == KeyRole::ReadReplica && (replica.follow.is_none() || replica.join.is_some())
+        {
+            let reason =
+                "key_file: a read replica's key can only --follow. Issue one with --role member";
             return Err(invalid(reason.into()));
         }
 
@@ -135,8 +137,11 @@ impl ErasedServer {
                 service.version
             );
         }
-        let storage =
-            files::open_storage(&replica.data_dir, &config.identity(service, id), is_new_reader);
+        let storage = files::open_storage(
+            &replica.data_dir,
+            &config.identity(service, id),
+            is_new_read_replica,
+        );
         let storage = storage.map_err(HostError::Storage)?;
         settings::store_config(&replica.data_dir, &config)?;
         let applicant = joining::applicant(replica, storage.number())?;
@@ -166,7 +171,7 @@ impl ErasedServer {
             telemetry,
             &clock,
         )?;
-        EarlierStarts::read(replica)?.accept(&config, replica, &host.group().settings)?;
+        EarlierStarts::read(replica)?.accept(&config, replica, &host.configuration().settings)?;
 
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]
@@ -230,9 +235,9 @@ impl ErasedServer {
         transport.reload_when(reload);
 
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
-        let id = Names::of(host.group()).get(id);
+        let id = Names::from_configuration(host.configuration()).get(id);
         let at = transport.address();
-        let replica_ts = host.state().replica.replica_ts();
+        let replica_ts = host.state().durable.replica_ts();
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
 
         let must_stop = || stop.load(Ordering::Relaxed);
@@ -261,7 +266,7 @@ impl ErasedServer {
         for (cause, count) in transport.drops() {
             info!(count, "{id:?}: dropped: {}", cause.reason());
         }
-        let replica_ts = host.state().replica.replica_ts();
+        let replica_ts = host.state().durable.replica_ts();
         let dropped = host.status().dropped;
         info!(dropped, "{id:?}: stopped, with timestamp {replica_ts:?}");
         Ok(())
@@ -275,11 +280,11 @@ fn address_book(config: &Config, replica: &ReplicaConfig, peers: &[SocketAddr]) 
         book.aliases.insert(listed.clone(), peer.to_string());
     }
 
-    // A reader may reach the member that it follows at another address than the member's peers do.
-    if let (Some(group), Some(member), Some(address)) =
-        (&config.group, config.described_by, &replica.follow)
+    // A read replica may reach the member that it follows at another address than the member's peers do.
+    if let (Some(configuration), Some(member), Some(address)) =
+        (&config.configuration, config.described_by, &replica.follow)
     {
-        book.aliases.insert(group.entries[member.index()].address.clone(), address.clone());
+        book.aliases.insert(configuration.entries[member.index()].address.clone(), address.clone());
     }
     book
 }
@@ -295,7 +300,7 @@ fn check_http_feature(replica: &ReplicaConfig) -> Result<(), ServerError> {
     Ok(())
 }
 
-fn check_service(service: &ServiceTable, config: &Config) -> Result<(), ServerError> {
+fn check_service(service: &ServiceVTable, config: &Config) -> Result<(), ServerError> {
     if config.service == service.name() {
         return Ok(());
     }

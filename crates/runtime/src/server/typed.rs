@@ -6,7 +6,7 @@ use crate::settings::file_error;
 use chinwag_node::{
     config::Config,
     host,
-    protocol::{ErasedQuery, ServiceTable},
+    protocol::{ErasedQuery, ServiceVTable},
     wire::{Notification, Since, SubscribeError},
 };
 use chinwag_proto::{Refusal, Service};
@@ -57,10 +57,10 @@ impl<S: Service> Server<S> {
     /// Any other replica joins, and returns only when it is a member.
     pub fn create(config: impl AsRef<Path>) -> Result<Self, ServerError> {
         Self::read(config.as_ref(), |config| {
-            if creation::is_first(config) {
+            if creation::creates_cluster(config) {
                 creation::check_stopped(config)?;
             }
-            creation::create(ServiceTable::of::<S>(), slice::from_ref(config)).map(drop)
+            creation::create(ServiceVTable::for_service::<S>(), slice::from_ref(config)).map(drop)
         })
     }
 
@@ -87,7 +87,7 @@ impl<S: Service> Server<S> {
     /// member. An error of the kind [`Interrupted`](std::io::ErrorKind::Interrupted) means that
     /// [`ServerOptions::stop`] was set first.
     pub fn start(config: Config, start: ServerOptions) -> Result<Self, ServerError> {
-        let erased = ErasedServer::start(ServiceTable::of::<S>(), config, start)?;
+        let erased = ErasedServer::start(ServiceVTable::for_service::<S>(), config, start)?;
         Ok(Self { erased, service: PhantomData })
     }
 

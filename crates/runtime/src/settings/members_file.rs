@@ -6,7 +6,7 @@ use chinwag_node::{
     config::{Config, address_problem},
     wire::{ClusterId, ENTRIES_MAX},
 };
-use chinwag_proto::Group;
+use chinwag_proto::Configuration;
 use serde::{Deserialize, Serialize};
 use std::{
     env, fs,
@@ -39,7 +39,7 @@ impl MembersFile {
     /// Reads the file that a configuration names, if any, and adds its members to `replicas`.
     pub fn open(config: &mut Config) -> Option<Self> {
         let beside = std::path::absolute(config.members_file.take()?).ok()?;
-        let hash = ClusterId::of(&config.cluster, &beside.to_string_lossy());
+        let hash = ClusterId::new(&config.cluster, &beside.to_string_lossy());
         let cached = cache_directory().map(|cache| cache.join(format!("chinwag/{hash}.members")));
         let paths: Vec<_> = [beside].into_iter().chain(cached).collect();
 
@@ -57,9 +57,9 @@ impl MembersFile {
         Some(Self { paths, content })
     }
 
-    /// Stores the members of a group, unless the file has them already.
-    pub fn remember(&mut self, group: &Group) {
-        let addresses = group.members().map(|(_, member)| member.address.clone());
+    /// Stores the members of a configuration, unless the file has them already.
+    pub fn remember(&mut self, configuration: &Configuration) {
+        let addresses = configuration.members().map(|(_, member)| member.address.clone());
         let unlisted = addresses.filter(|address| !self.content.replicas.contains(address));
         let members: Vec<_> = unlisted.take(REMEMBERED_MAX).collect();
         if members == self.content.members {
@@ -104,9 +104,9 @@ mod tests {
             Config { members_file: Some(path.clone()), ..Config::parse(&path, &text).unwrap() }
         };
         let [mut first, mut same, mut edited] = ["a:1", "a:1", "c:1"].map(config_with);
-        let group = Group::founding(first.membership(), &["b:1".into()]);
+        let configuration = Configuration::founding(first.membership(), &["b:1".into()]);
 
-        MembersFile::open(&mut first).unwrap().remember(&group);
+        MembersFile::open(&mut first).unwrap().remember(&configuration);
         MembersFile::open(&mut same);
         MembersFile::open(&mut edited);
 

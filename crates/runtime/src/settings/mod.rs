@@ -9,14 +9,14 @@ pub(crate) use transport::lookups;
 pub use transport::{client_options, key_file, replica_options};
 
 use crate::{
-    files::directory::read_if_there,
+    files::directory::read_if_exists,
     files::replace_file,
-    net::{ClientOptions, ClientTransport, SystemClock, locate, with_addresses},
+    net::{ClientOptions, ClientTransport, SystemClock, describe_with_addresses, locate},
 };
 use chinwag_node::{
     config::{Config, ConfigError, address_problem, from_toml},
-    operator::Surveyor,
-    storage::{copy_name, read_either, with_checksum, without_checksum},
+    operator::ClusterViewBuilder,
+    storage::{copy_name, read_original_or_copy, with_checksum, without_checksum},
     transport::{Clock, Transport},
     wire::{Description, LinkError, WIRE_VERSION, description},
 };
@@ -57,18 +57,20 @@ const WARN_EVERY_FETCHES: u32 = 30;
 /// [`InvalidData`](ErrorKind::InvalidData) mean that the caller must correct an argument. All others may
 /// be temporary, such as [`TimedOut`](ErrorKind::TimedOut) after `wait`.
 pub fn fetch_config(address: &str, key_file: Option<&Path>, wait: Duration) -> io::Result<Config> {
-    let Description { replica, settings, group, .. } = describe(address, key_file, wait)?;
+    let Description { replica, settings, configuration, .. } = describe(address, key_file, wait)?;
     let config = Config::parse(Path::new("its settings"), &settings).map_err(unreadable)?;
-    if group.name_of(replica).is_none() {
-        let members: Vec<_> = group.members().map(|(_, member)| member.address.as_str()).collect();
-        let role = if replica == ReplicaId::READER { "is a reader" } else { "was removed" };
+    if configuration.name_of(replica).is_none() {
+        let members: Vec<_> =
+            configuration.members().map(|(_, member)| member.address.as_str()).collect();
+        let role =
+            if replica == ReplicaId::READ_REPLICA { "is a read replica" } else { "was removed" };
         let reason = format!("it {role}. Name one of the members: {}", members.join(", "));
         return Err(io::Error::new(ErrorKind::InvalidInput, reason));
     }
 
     Ok(Config {
         key_file: key_file.map(Path::to_path_buf),
-        group: Some(group),
+        configuration: Some(configuration),
         described_by: Some(replica),
         ..config
     })
@@ -97,7 +99,7 @@ pub fn fetch_config_until(
 
         let should_retry = match error.kind() {
             ErrorKind::TimedOut | ErrorKind::HostUnreachable => true,
-            // Another address may still work. For example, this replica may be a reader while it joins.
+            // Another address may still work. For example, this replica may be a read replica while it joins.
             ErrorKind::InvalidInput | ErrorKind::PermissionDenied => addresses.len() > 1,
             _ => false,
         };
@@ -156,7 +158,7 @@ pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option
     }
 
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let found = read_either(&name, |name| read_if_there(&path.with_file_name(name)));
+    let found = read_original_or_copy(&name, |name| read_if_exists(&path.with_file_name(name)));
     let Some(bytes) = found.map_err(|error| file_error(path, &error))? else { return Ok(None) };
     let value = parse_stored::<T>(&bytes)
         .map_err(|reason| file_error(path, &io::Error::new(ErrorKind::InvalidData, reason)))?;
@@ -187,13 +189,17 @@ pub(crate) fn file_error(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Calls [`describe`] in parallel for the addresses that `surveyor` wants to ask, and passes it the answers
-/// until it is done. `wait` is the timeout for each request.
-pub fn survey(surveyor: &mut Surveyor, key_file: Option<&Path>, wait: Duration) {
+/// Calls [`describe`] in parallel for the addresses that `view_builder` wants to ask, and passes it the
+/// answers until it is done. `wait` is the timeout for each request.
+pub fn build_cluster_view(
+    view_builder: &mut ClusterViewBuilder,
+    key_file: Option<&Path>,
+    wait: Duration,
+) {
     let (sender, receiver) = mpsc::channel();
     let mut deadline = Instant::now();
     loop {
-        for address in surveyor.take_addresses() {
+        for address in view_builder.take_addresses() {
             let sender = sender.clone();
             let keys = key_file.map(Path::to_path_buf);
             // The lookup of a name can take longer than `wait`.
@@ -203,13 +209,13 @@ pub fn survey(surveyor: &mut Surveyor, key_file: Option<&Path>, wait: Duration) 
                 let _ = sender.send((address, answer));
             });
         }
-        if surveyor.is_done() {
+        if view_builder.is_done() {
             break;
         }
 
         let left = deadline.saturating_duration_since(Instant::now());
         let Ok((address, answer)) = receiver.recv_timeout(left) else { break };
-        surveyor.on_answer(address, answer);
+        view_builder.on_answer(address, answer);
     }
 }
 
@@ -224,8 +230,8 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
         || io::Error::new(ErrorKind::HostUnreachable, "the name has no address at present");
     let socket = locate(address).ok_or_else(no_address)?;
     if key_file.is_none() && !socket.ip().is_loopback() {
-        let reason = "it is not on loopback, so anyone on the way could answer. Name the key ring of the \
-                   cluster by --keys";
+        let reason = "it is not on loopback, so anyone on the network path could answer. Name the key ring \
+                   of the cluster by --keys";
         return Err(invalid(reason.into()));
     }
 
@@ -247,7 +253,7 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
 
     let reason = format!(
         "it does not answer. Check that the replica runs at {}, and that both keys are from one ring",
-        with_addresses(address)
+        describe_with_addresses(address)
     );
     Err(io::Error::new(ErrorKind::TimedOut, reason))
 }

@@ -1,6 +1,6 @@
 //! The settings of the transport that follow from a configuration.
 
-use crate::net::{ClientOptions, Found, KeyFile, Lookups, ReplicaOptions, Role};
+use crate::net::{ClientOptions, KeyFile, LookupResult, Lookups, ReplicaOptions, Role};
 use chinwag_node::config::Config;
 use chinwag_proto::ReplicaId;
 use std::{io, path::Path};
@@ -25,8 +25,8 @@ pub(super) fn options_with_keys(key_file: Option<&Path>) -> io::Result<ClientOpt
 /// Returns the transport options for a replica. Fails if the key ring cannot be read or belongs to a client.
 pub fn replica_options(config: &Config, id: ReplicaId) -> io::Result<ReplicaOptions> {
     // The secret for stateless resets is derived from the ID, and no two processes should share it. All
-    // readers have the same ID, so each uses a random one here.
-    let id = if id == ReplicaId::READER { random_reader_id()? } else { id };
+    // read replicas have the same ID, so each uses a random one here.
+    let id = if id == ReplicaId::READ_REPLICA { random_read_replica_id()? } else { id };
     Ok(ReplicaOptions {
         id,
         keys: key_file(config, Role::Replica)?,
@@ -36,12 +36,12 @@ pub fn replica_options(config: &Config, id: ReplicaId) -> io::Result<ReplicaOpti
 }
 
 /// Returns a random ID with the highest bit set, which keeps it apart from the IDs of members.
-fn random_reader_id() -> io::Result<ReplicaId> {
+fn random_read_replica_id() -> io::Result<ReplicaId> {
     let bits = getrandom::u32().map_err(io::Error::other)?;
     Ok(ReplicaId((bits >> 16) as u16 | 1 << 15))
 }
 
-/// Begins to look up the addresses of all members and readers, and returns those that are literal.
-pub(crate) fn lookups(config: &Config) -> (Lookups, Vec<Found>) {
+/// Begins to look up the addresses of all members and read replicas, and returns those that are literal.
+pub(crate) fn lookups(config: &Config) -> (Lookups, Vec<LookupResult>) {
     Lookups::new(&config.addresses(), config.key_file.is_none())
 }

@@ -2,7 +2,7 @@
 //!
 //! A replica makes snapshots only while somebody keeps requesting them. Otherwise it just counts its gossip.
 
-use chinwag_node::{host::lags, protocol::ManagerState};
+use chinwag_node::{host::lags, protocol::ReplicaState};
 use chinwag_proto::{Membership, ReplicaId, RequestId};
 use chinwag_reflect::view::state_view;
 use serde_json::{Value, json};
@@ -16,8 +16,8 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of rows in each list (log, deduplication table, blocked queries). The totals are always
-/// reported.
+/// Maximum number of rows in each list (log, executed operation table, blocked queries). The totals are
+/// always reported.
 pub const ROWS_MAX: usize = 40;
 
 /// How long a replica continues to make snapshots after the last request for one.
@@ -82,7 +82,7 @@ pub(crate) struct GossipCounts {
 pub(crate) fn live_view(
     me: ReplicaId,
     membership: Membership,
-    state: &ManagerState,
+    state: &ReplicaState,
     gossip: &BTreeMap<ReplicaId, GossipCounts>,
     held: &BTreeMap<RequestId, Duration>,
     now: Duration,
@@ -104,10 +104,10 @@ pub(crate) fn live_view(
         row["held_ms"] = json!(held.get(id).map(ago));
     }
 
-    let replica = &state.replica;
+    let replica = &state.durable;
     let counts = [
         ("records in the log", replica.log_len()),
-        ("updates in the deduplication table", replica.executed_count()),
+        ("updates in the executed operation table", replica.executed_count()),
         ("blocked queries", state.causal.waiting.len()),
     ];
     let truncated = counts.into_iter().filter(|(_, count)| *count > ROWS_MAX);

@@ -3,7 +3,7 @@
 use crate::{net::ReplicaTransport, telemetry::ApiMetrics};
 use chinwag_node::{
     host::lags,
-    protocol::ManagerState,
+    protocol::ReplicaState,
     storage::EngineStats,
     wire::{LostPeer, Names, PeerLink, Readiness},
 };
@@ -117,8 +117,12 @@ impl Collector for EngineMetrics {
                 &stats.written_bytes,
             ),
             ("engine_errors", "Failed reads and writes of the engine.", &stats.errors),
-            ("engine_repairs", "Files that their parity has repaired.", &stats.repaired_files),
-            ("engine_replacements", "Copies that have replaced damaged rows.", &stats.replacements),
+            ("engine_repairs", "Files repaired from their parity data.", &stats.repaired_files),
+            (
+                "engine_replacements",
+                "Snapshots that have replaced damaged rows.",
+                &stats.replacements,
+            ),
         ] {
             let counter = ConstCounter::new(count.load(Relaxed));
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
@@ -263,7 +267,11 @@ fn register_gauges(r: &mut Registry) -> Gauges {
         "Stored updates on which the service panicked",
         all.failed.clone(),
     );
-    r.register("dedup_entries", "Entries in the deduplication table", all.executed.clone());
+    r.register(
+        "executed_operations",
+        "Entries in the executed operation table",
+        all.executed.clone(),
+    );
     r.register("replica_state", "1 for the current state of the replica", all.readiness.clone());
 
     let help = "Updates held here that a peer is not known to hold";
@@ -276,7 +284,7 @@ fn register_gauges(r: &mut Registry) -> Gauges {
     r.register_with_unit("peer_in_flight", help, Unit::Bytes, all.in_flight.clone());
     let help = "The share of lost packets on the connection to a peer";
     r.register_with_unit("peer_loss", help, Unit::Other("ratio".into()), all.loss.clone());
-    r.register("leader_changes", "Changes of the leader of the vote", all.leader_changes.clone());
+    r.register("leader_changes", "Changes of the consensus leader", all.leader_changes.clone());
 
     let help = "1 if a peer had another value at the last audit that compared it";
     r.register("peer_value_differs", help, all.differs.clone());
@@ -358,11 +366,11 @@ impl Metrics {
         names: &Names,
         me: ReplicaId,
         membership: Membership,
-        state: &ManagerState,
+        state: &ReplicaState,
         readiness: Readiness,
     ) {
         let gauges = &self.gauges;
-        let replica = &state.replica;
+        let replica = &state.durable;
         gauges.waiting.set(gauge_value(state.causal.waiting.len() as u64));
         gauges.log.set(gauge_value(replica.log_len() as u64));
         gauges.failed.set(gauge_value(replica.failed_records().count() as u64));
@@ -371,7 +379,7 @@ impl Metrics {
 
         for each in Readiness::ALL {
             let gauge =
-                gauges.readiness.get_or_create_owned(&[("state", label_value(each.word()))]);
+                gauges.readiness.get_or_create_owned(&[("state", label_value(each.label()))]);
             gauge.set((each == readiness).into());
         }
 

@@ -6,8 +6,8 @@ use crate::telemetry::{
 };
 use chinwag_node::{
     host::{DropReason, Observer, recorded_by},
-    protocol::{Change, Event, ManagerState, Message},
-    storage::Saved,
+    protocol::{Change, Event, Message, ReplicaState},
+    storage::SavedState,
     transport::Clock,
     wire::{Conflict, Divergence, LinkError, LostPeer, Names, PeerLink, Readiness},
 };
@@ -115,7 +115,7 @@ impl<C: Clock> Telemetry<C> {
         Self {
             on_status: None,
             me,
-            membership: Membership::of(0),
+            membership: Membership::new(0),
             names: Names::default(),
             lost: BTreeMap::new(),
             audits: BTreeMap::new(),
@@ -149,7 +149,7 @@ impl<C: Clock> Telemetry<C> {
         }
     }
 
-    fn sample(&mut self, now: Duration, state: &ManagerState, readiness: Readiness) {
+    fn sample(&mut self, now: Duration, state: &ReplicaState, readiness: Readiness) {
         self.sample_at = now + SAMPLE_INTERVAL;
 
         self.blocked_since.retain(|id, _| state.causal.waiting.contains_key(id));
@@ -173,7 +173,7 @@ impl<C: Clock> Telemetry<C> {
 }
 
 impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
-    fn recovered(&mut self, saved: &Saved) {
+    fn recovered(&mut self, saved: &SavedState) {
         let torn = saved.torn_bytes;
         self.metrics.torn_bytes.inc_by(torn);
         if torn > 0 {
@@ -245,7 +245,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
 
         self.lost.retain(|peer, _| {
             let is_lost = peers.iter().any(|lost| lost.peer == *peer);
-            if !is_lost && me.id == ReplicaId::READER {
+            if !is_lost && me.id == ReplicaId::READ_REPLICA {
                 info!("{me:?}: a member answers again");
             } else if !is_lost {
                 info!("{me:?}: {} answers again", self.names.get(*peer));
@@ -304,11 +304,11 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
             Change::Log { records, .. } => records.len(),
             Change::Discard { .. }
             | Change::Trim { .. }
-            | Change::Join { .. }
+            | Change::JoinView { .. }
             | Change::Accept { .. }
             | Change::RaiseBarrier { .. }
             | Change::PassGap { .. }
-            | Change::Enter { .. }
+            | Change::EnterEpoch { .. }
             | Change::Leave { .. } => 0,
         });
         let records: usize = records.sum();
@@ -346,7 +346,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         }
     }
 
-    fn committed(&mut self, state: &ManagerState, readiness: Readiness) {
+    fn committed(&mut self, state: &ReplicaState, readiness: Readiness) {
         let now = self.clock.now();
         self.health.committed(now, readiness);
 

@@ -2,7 +2,7 @@
 
 use crate::telemetry::{DiskMetrics, Metrics};
 use chinwag_node::{
-    storage::{Checkpoint, Disk, Saved, Storage, StorageError},
+    storage::{Checkpoint, Disk, SavedState, Storage, StorageError},
     transport::Clock,
 };
 use chinwag_proto::Rows;
@@ -26,18 +26,18 @@ impl<D: Storage, C: Clock> TimedStorage<D, C> {
 
 impl<D, C> TimedStorage<D, C> {
     /// Returns the wrapped storage.
-    pub fn timed(&mut self) -> &mut D {
+    pub fn inner_mut(&mut self) -> &mut D {
         &mut self.storage
     }
 }
 
 impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
-    fn load(&mut self) -> Result<Saved, StorageError> {
+    fn load(&mut self) -> Result<SavedState, StorageError> {
         self.storage.load()
     }
 
-    fn load_remains(&mut self) -> Result<Option<Saved>, StorageError> {
-        self.storage.load_remains()
+    fn load_after_corruption(&mut self) -> Result<Option<SavedState>, StorageError> {
+        self.storage.load_after_corruption()
     }
 
     fn check(&self) -> Result<(), StorageError> {

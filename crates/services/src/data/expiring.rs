@@ -1,4 +1,6 @@
-//! Values that expire. The crate `chinwag-proto` decides which clock a replica trusts.
+//! Values with a time to live. Reads never consult a clock, because clocks differ between replicas. Instead,
+//! a replica that finds overdue values removes them with a replicated update, an [`Expiry`]. The crate
+//! `chinwag-proto` decides which clock a replica trusts.
 
 use super::{Change, Data, DataTable, Field, Register};
 use chinwag_proto::{AppliedUpdate, Datum, Key, RequestId, Table, Tables, Timestamp};
@@ -9,16 +11,17 @@ use std::{collections::BTreeSet, ops::RangeBounds};
 /// Maximum number of rows of one table in an [`Expiry`]. A replica handles no request while it applies one.
 const EXPIRY_ROWS_MAX: usize = 200;
 
-/// These rows also end with the one whose key reaches this size, in bytes.
+/// An [`Expiry`] takes no more rows from a table once their keys add up to this size, in bytes.
 const EXPIRY_KEY_BYTES: usize = 32 << 10;
 
-/// No deadline from this time on ever comes.
+/// A deadline at or after this time, in milliseconds since 1970, means that the value never expires.
 pub(crate) const NEVER_MS: u64 = 1 << 63;
 
 /// A map whose entries can expire. Each entry is a [`Register`].
 ///
-/// The deadline of an entry is the [time](AppliedUpdate::time_ms) of its update plus its time to live. Any
-/// member removes it then with a causal update, an [`Expiry`]. A concurrent write survives that.
+/// The deadline of an entry is the [time](AppliedUpdate::time_ms) of its update plus its time to live. After
+/// the deadline, any member can remove the entry with a causal update, an [`Expiry`]. A write that is
+/// concurrent with the expiry survives it.
 ///
 /// The map must be a field of the service, and not an entry of another collection, because it has tables.
 /// Keys must be 32 bytes shorter than [`KEY_BYTES_MAX`](chinwag_proto::KEY_BYTES_MAX).
@@ -78,7 +81,8 @@ pub struct Expiring<T: Datum, K: Key + Datum = String> {
 /// The update that removes overdue values from an [`Expiring`] map or from the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Expiry<K = String> {
-    /// The latest deadline that has passed, in milliseconds since 1970.
+    /// The time of the expiry, in milliseconds since 1970. Values with a deadline up to this time are
+    /// overdue.
     pub now_ms: u64,
     /// The keys with values that expire. Values of concurrent writes can remain.
     pub expired: Vec<K>,
@@ -97,7 +101,7 @@ impl<T: Datum, K: Key + Datum> Expiring<T, K> {
         self.change(&key, |register| register.set(update, Timed { value, ttl_ms }));
     }
 
-    /// Removes an entry, as far as the client had seen it.
+    /// Removes the values of an entry that the client had seen. Concurrent writes survive.
     pub fn remove<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
         self.change(key, |register| register.clear(update));
     }
@@ -118,14 +122,14 @@ impl<T: Datum, K: Key + Datum> Expiring<T, K> {
         self.entries.is_empty()
     }
 
-    /// Returns the content for [`Service::expiry`](chinwag_proto::Service::expiry), or `None` if no entry is
-    /// overdue.
+    /// Returns the update for [`Service::expiry`](chinwag_proto::Service::expiry) to send, or `None` if no
+    /// entry is overdue at `now_ms` (milliseconds since 1970).
     pub fn expiry(&self, now_ms: u64) -> Option<Expiry<K>> {
         let expired = self.deadlines.overdue(now_ms);
         (!expired.is_empty()).then_some(Expiry { now_ms, expired })
     }
 
-    /// Removes the overdue values that the replica of this update had seen.
+    /// Applies an [`Expiry`]: removes the overdue values that the replica which issued it had seen.
     pub fn expire<Op>(&mut self, update: AppliedUpdate<'_, Op>, expiry: &Expiry<K>) {
         for key in &expiry.expired {
             self.change(key, |register| register.expire(update.with_op(expiry)));
@@ -144,6 +148,7 @@ impl<T: Datum, K: Key + Datum> Expiring<T, K> {
         Expiring { entries, deadlines: self.deadlines }
     }
 
+    /// Changes an entry, and keeps the deadline index up to date.
     fn change(&mut self, key: &K, change: impl FnOnce(&mut Register<Timed<T>>)) {
         self.entries.change(key.clone(), |register| {
             let before = register.deadlines();
@@ -178,7 +183,8 @@ pub(crate) struct Timed<T> {
 }
 
 impl<T> Change<Timed<T>> {
-    /// A deadline never changes, so an expiry commutes with all concurrent updates.
+    /// Returns the time at which the value expires. It never changes, so an expiry commutes with all
+    /// concurrent updates.
     fn deadline_ms(&self) -> Option<u64> {
         self.time_ms.checked_add(self.value.ttl_ms?).filter(|ms| *ms < NEVER_MS)
     }
@@ -189,8 +195,8 @@ impl<T> Register<Timed<T>> {
         self.0.0.iter().filter_map(Change::deadline_ms).collect()
     }
 
-    /// Removes the overdue values. One that the update has not seen stays, because other replicas get it
-    /// after the update.
+    /// Removes the overdue values that the expiry has seen. A concurrent value must stay even if it is
+    /// overdue, because other replicas may receive it only after the expiry.
     pub(crate) fn expire<K>(&mut self, update: AppliedUpdate<'_, Expiry<K>>) {
         self.0.0.retain(|change| {
             let is_overdue = change.deadline_ms().is_some_and(|ms| ms <= update.op.now_ms);
@@ -199,7 +205,7 @@ impl<T> Register<Timed<T>> {
     }
 }
 
-/// The index of a table by deadline. Invariant: it has exactly the deadlines of each row.
+/// An index of a table's rows by deadline. Invariant: it has exactly one entry for each deadline of each row.
 #[derive_where(Default)]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(bound = "K: Key + Datum")]
@@ -215,7 +221,7 @@ impl<K: Key + Datum> Deadlines<K> {
         tables.add(&[name, ".deadlines"].concat(), &mut self.rows);
     }
 
-    /// Follows a change of the deadlines of a row.
+    /// Updates the index after the deadlines of a row have changed from `before` to `after`.
     pub fn replace(
         &mut self,
         key: &(impl ToOwned<Owned = K> + ?Sized),
@@ -238,10 +244,10 @@ impl<K: Key + Datum> Deadlines<K> {
         self.rows.is_empty()
     }
 
-    /// Returns the keys of the first overdue rows, as many as one update may have.
+    /// Returns the keys of the rows that have been overdue longest, up to the limits of one [`Expiry`].
     pub fn overdue(&self, now_ms: u64) -> Vec<K> {
         let mut keys = Vec::new();
-        // A search would pass the removed rows that are still on disk.
+        // Even in an empty table, a scan would have to step over the removed rows that are still on disk.
         if self.is_empty() {
             return keys;
         }

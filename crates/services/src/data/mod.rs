@@ -1,4 +1,4 @@
-//! Data types to build services from. They can be nested, and merge concurrent changes by themselves.
+//! CRDTs to build services from. They can be nested, and they merge concurrent changes automatically.
 //!
 //! A service calls them from [`Service::apply`](chinwag_proto::Service::apply), and names their
 //! fields with [`data_fields!`](crate::data_fields):
@@ -41,8 +41,9 @@
 //! }
 //! ```
 //!
-//! There are no tombstones: a removal deletes exactly the changes that its client had seen, and every replica
-//! applies it after that. So removed data takes no memory.
+//! A client *had seen* a change if the dependencies of its update (`prev`) cover the change's timestamp. A
+//! removal deletes exactly the changes that its client had seen, and every replica applies it after those
+//! changes. So there are no tombstones, and removed data takes no memory.
 //!
 //! One update can make any number of changes. They take effect in program order, as in a `Vec` or a
 //! `BTreeMap`, and reads show them at once. But a change must not depend on such a read, because the read
@@ -72,11 +73,11 @@ use std::{
     ops::RangeBounds,
 };
 
-/// A part of a service's value that merges concurrent changes.
+/// A CRDT that can be part of a service's value, or be nested in another CRDT.
 pub trait Data: Datum + Default {
     /// Deletes all changes that the client of this update had seen, and the earlier changes of the update.
     fn clear<Op>(&mut self, update: AppliedUpdate<'_, Op>) {
-        // With `prev` as a further timestamp, the changes of this update count as seen.
+        // Give this update's own changes `prev` as an extra timestamp, so that `forget` deletes them too.
         self.merge_duplicate(update.id, update.prev);
         self.forget(update.prev);
     }
@@ -86,24 +87,24 @@ pub trait Data: Datum + Default {
     /// Services call [`Data::clear`] instead, because `update.prev` does not cover the update's own changes.
     fn forget(&mut self, seen: &Timestamp);
 
-    /// Whether nothing is left of any change.
+    /// Returns whether the value has no surviving changes.
     fn is_empty(&self) -> bool;
 
-    /// Passes on a further timestamp of an update; see
+    /// Adds the timestamp of a duplicate record to the changes that the update `id` has made. See
     /// [`Service::merge_duplicate`](chinwag_proto::Service::merge_duplicate).
     fn merge_duplicate(&mut self, id: RequestId, ts: &Timestamp);
 
-    /// Adds the identifiers of all updates of which a change is left.
+    /// Adds to `ids` the identifier of each update that has a surviving change in this value.
     fn list_updates(&self, ids: &mut BTreeSet<RequestId>);
 }
 
 /// A field of a service's value that [`data_fields!`](crate::data_fields) can name: any [`Data`], a
 /// [`DataTable`], an [`Expiring`] map, or a plain [`Table`].
 pub trait Field {
-    /// Passes on a further timestamp of an update to the changes that it has made.
+    /// Adds the timestamp of a duplicate record to the changes that the update `id` has made.
     fn add_timestamp(&mut self, id: RequestId, ts: &Timestamp);
 
-    /// Keeps the rows on disk, in tables whose names begin with `name`.
+    /// Registers the field's tables for storage on disk, under names that begin with `name`.
     fn add_to(&mut self, tables: &mut Tables<'_>, name: &str);
 }
 
@@ -124,12 +125,12 @@ impl<K: Key + Datum, V: Datum> Field for Table<K, V> {
     }
 }
 
-/// One change, which later changes may replace.
+/// A written value, with the metadata that decides which later updates replace it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Change<T> {
     /// The time of the update, which ranks concurrent changes.
     time_ms: u64,
-    /// The weight of the dependencies, which ranks the changes of one millisecond.
+    /// The sum of the entries of the update's `prev`, which breaks ties between changes with equal times.
     #[serde(with = "weight")]
     weight: u128,
     id: RequestId,
@@ -137,7 +138,7 @@ struct Change<T> {
     value: T,
 }
 
-/// The order of concurrent changes: by their time, their weight and their update.
+/// The sort key of concurrent changes: the time in milliseconds, the weight, and the update's identifier.
 pub(super) type Rank = (u64, u128, RequestId);
 
 impl<T> Change<T> {
@@ -184,12 +185,13 @@ impl<T> Default for Changes<T> {
 impl<T> Changes<T> {
     fn add<Op>(&mut self, update: AppliedUpdate<'_, Op>, value: T) {
         let weight = update.prev.weight();
-        let stamps = Stamps::of(update.ts);
+        let stamps = Stamps::new(update.ts);
         let change = Change { time_ms: update.time_ms, weight, id: update.id, stamps, value };
-        let place = self.0.partition_point(|other| other.rank() <= change.rank());
+
+        let index = self.0.partition_point(|other| other.rank() <= change.rank());
         // Most values have one change, and `insert` alone would reserve room for four.
         self.0.reserve_exact(1);
-        self.0.insert(place, change);
+        self.0.insert(index, change);
     }
 
     fn clear<Op>(&mut self, update: AppliedUpdate<'_, Op>) {
@@ -261,7 +263,7 @@ impl<T: Datum> Register<T> {
         self.0.add(update, value);
     }
 
-    /// Removes values. `condition` gets each one with the time of its update.
+    /// Removes the values for which `condition` holds. Its first argument is the time of the value's update.
     pub(super) fn remove_if(&mut self, condition: impl Fn(u64, &T) -> bool) {
         self.0.0.retain(|change| !condition(change.time_ms, &change.value));
     }
@@ -271,12 +273,12 @@ impl<T: Datum> Register<T> {
         self.0.0.iter().map(|change| change.time_ms)
     }
 
-    /// Returns the ranks of the values, which ascend.
+    /// Returns the ranks of the values, in ascending order.
     pub(super) fn ranks(&self) -> impl Iterator<Item = Rank> {
         self.0.0.iter().map(Change::rank)
     }
 
-    /// Returns the last ordered update that the timestamp of each value covers.
+    /// Returns, for each value, the position of the last ordered update that its timestamp covers.
     pub(super) fn positions(&self) -> impl Iterator<Item = u64> {
         self.0.0.iter().map(|change| change.stamps.first().ordered())
     }
@@ -300,8 +302,8 @@ impl<T: Datum> Register<T> {
         self.0.0.iter().all(|change| change.stamps.seen_by(seen))
     }
 
-    /// Returns a timestamp that has seen all values.
-    pub(super) fn written(&self) -> Timestamp {
+    /// Returns a timestamp that covers the writes of all values.
+    pub(super) fn covering_ts(&self) -> Timestamp {
         let mut all = Timestamp::zero(1);
         self.0.0.iter().for_each(|change| all.merge(change.stamps.first()));
         all
@@ -312,25 +314,28 @@ impl<T: Datum> Register<T> {
         self.0.0.extend(other.0.0);
     }
 
-    /// Keeps the values of some updates, and puts them in their order.
+    /// Keeps only the values whose updates satisfy `is_kept`, and sorts them by rank.
     pub(super) fn retain(&mut self, is_kept: impl Fn(RequestId) -> bool) {
         self.0.0.retain(|change| is_kept(change.id));
         self.0.0.sort_by_key(|change| (change.time_ms, change.weight, change.id));
     }
 
-    /// Returns a few updates such that a client that has seen their values has seen all.
+    /// Returns a small set of *witnesses*: updates such that a client which has seen all of them has seen
+    /// every value. Usually these are the latest update in each timestamp entry.
     pub(super) fn witnesses(&self) -> BTreeSet<RequestId> {
         let mut latest = BTreeMap::new();
         let mut known = Timestamp::zero(1);
         for change in &self.0.0 {
-            let least = change.stamps.least();
+            let least = change.stamps.lower_bound();
             for (entry, count) in least.entries() {
                 let highest = latest.entry(entry).or_insert((count, change.id));
                 *highest = (count, change.id).max(*highest);
             }
             known.merge(&least);
         }
-        // An update with several records can be beyond the latest one of each entry.
+
+        // An update with several timestamps is not always implied by those in `latest`. It then becomes a
+        // witness itself.
         let others = self.0.0.iter().filter(|change| !change.stamps.seen_by(&known));
         latest.into_values().map(|(_, id)| id).chain(others.map(|change| change.id)).collect()
     }
@@ -364,7 +369,8 @@ pub struct Map<K: Ord, V>(BTreeMap<K, Entry<V>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Entry<V> {
-    /// The updates that have used the entry, and are not removed.
+    /// The surviving updates that have called [`Map::entry`] for this key. The entry exists while there is
+    /// one.
     used: Changes<()>,
     value: V,
 }
@@ -376,7 +382,7 @@ impl<K: Ord, V> Default for Map<K, V> {
 }
 
 impl<K: Datum + Ord, V: Data> Map<K, V> {
-    /// Returns an entry to change it. The entry is made if it is missing.
+    /// Returns an entry for writing, and creates it if it is missing.
     pub fn entry<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: K) -> &mut V {
         let entry = self.0.entry(key).or_default();
         entry.used.clear(update);
@@ -384,7 +390,8 @@ impl<K: Datum + Ord, V: Data> Map<K, V> {
         &mut entry.value
     }
 
-    /// Removes an entry, as far as the client had seen it or this update has written it.
+    /// Removes the changes of an entry that the client had seen or that this update has made. The entry
+    /// disappears unless a concurrent update has changed it.
     pub fn remove<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
         let Some(entry) = self.0.get_mut(key) else { return };
         entry.used.clear(update);
@@ -394,11 +401,11 @@ impl<K: Datum + Ord, V: Data> Map<K, V> {
         }
     }
 
-    /// Passes on a further timestamp of an update to one entry, with everything nested in it. Call it for
-    /// each key that the update has passed to [`Map::entry`].
+    /// Adds the timestamp of a duplicate record to one entry and to everything nested in it. Call it for each
+    /// key that the update has passed to [`Map::entry`].
     ///
-    /// In contrast, [`Data::merge_duplicate`] visits all entries. In a [`List`], the only push of an update
-    /// has the key [`Place::end`].
+    /// This is faster than [`Data::merge_duplicate`], which visits all entries. If an update has pushed a
+    /// single element to a [`List`], its key is [`Place::end`].
     pub fn merge_duplicate_at<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
         let Some(entry) = self.0.get_mut(key) else { return };
         entry.used.merge_duplicate(update.id, update.ts);
@@ -415,8 +422,8 @@ impl<K: Datum + Ord, V: Data> Map<K, V> {
         self.0.is_empty()
     }
 
-    /// Returns the entries in a range of keys, in ascending order. For a page, begin behind the last key of
-    /// the page before: `map.range((Excluded(last), Unbounded)).take(100)`.
+    /// Returns the entries in a range of keys, in ascending order. To paginate, start after the last key of
+    /// the previous page: `map.range((Excluded(last), Unbounded)).take(100)`.
     ///
     /// # Panics
     ///
@@ -541,11 +548,11 @@ macro_rules! impl_data {
     };
 }
 
-/// Writes the methods `merge_duplicate` and `tables` of a [`Service`](chinwag_proto::Service). List the
-/// fields of the value that are a [`Field`], inside `impl Service`: `chinwag::data_fields!(items, owner);`.
+/// Implements the methods `merge_duplicate` and `tables` of a [`Service`](chinwag_proto::Service). Call it
+/// inside `impl Service` with each field that implements [`Field`]: `chinwag::data_fields!(items, owner);`.
 ///
-/// A table is stored under the name of its field. After a repeated update, the replica visits all entries of
-/// each [`Map`], but only the changed rows of a [`DataTable`].
+/// A table is stored under the name of its field. For a duplicate of an update, the replica visits all
+/// entries of each [`Map`], but only those rows of a [`DataTable`] that the update has changed.
 #[macro_export]
 macro_rules! data_fields {
     ($($field:tt),+ $(,)?) => {

@@ -1,4 +1,5 @@
-//! Writes a table as a list of pairs in JSON, because the key of an object cannot be a tuple.
+//! A serde adapter that writes a table as a list of pairs in JSON, because the key of a JSON object cannot be
+//! a tuple. Binary formats use the table's own encoding.
 
 use chinwag_proto::{Datum, Key, Table};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -1,16 +1,16 @@
-//! A number to which updates add, and from which a removal takes back additions.
+//! A counter CRDT that can be reset: a removal undoes exactly the additions that its client had seen.
 
 use super::{Changes, Data};
 use chinwag_proto::{AppliedUpdate, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A number to which updates add.
+/// A counter that can be nested in other CRDTs and removed from them.
 ///
 /// A sum remembers every addition, so that a removal from a [`Map`](super::Map) can take back those that its
 /// client had seen. For a number that is never removed, use a plain integer.
 ///
-/// Reading takes constant time. An addition and its duplicate take logarithmic time.
+/// Reading takes constant time. Adding, and merging a duplicate of an addition, take logarithmic time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "Changes<i64>", into = "Changes<i64>")]
 pub struct Sum {
@@ -66,9 +66,9 @@ impl From<Changes<i64>> for Sum {
     fn from(changes: Changes<i64>) -> Self {
         let mut sum = Self::default();
         for change in changes.0 {
-            let of_update = &mut sum.additions.entry(change.id).or_default().0;
-            of_update.reserve_exact(1);
-            of_update.push(change);
+            let additions = &mut sum.additions.entry(change.id).or_default().0;
+            additions.reserve_exact(1);
+            additions.push(change);
         }
         sum.recount();
         sum

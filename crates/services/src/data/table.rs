@@ -1,17 +1,17 @@
-//! A table whose rows merge concurrent changes. [`Table`] keeps the rows on disk.
+//! A table of CRDTs, for data that does not fit into memory. Storing the rows on disk is left to [`Table`].
 
 use super::{Data, Field};
 use chinwag_proto::{AppliedUpdate, Datum, Key, RequestId, Table, Tables, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, ops::Deref};
 
-/// A [`Table`] whose rows are [`Data`], such as a [`Register`](super::Register). It has all methods of a
-/// table that read.
+/// A [`Table`] whose rows are CRDTs ([`Data`]), such as a [`Register`](super::Register). It dereferences to a
+/// `Table` for reading.
 ///
-/// The table drops empty rows, and passes the further timestamps of a repeated update on to the rows that the
-/// update has changed. For that, it stores a small index row for each change that is left. Keys must be 32
-/// bytes shorter than [`KEY_BYTES_MAX`](chinwag_proto::KEY_BYTES_MAX), and their
-/// [`Key::decode`] must accept zeros.
+/// The table drops empty rows. When a duplicate of an update arrives, it adds the duplicate's timestamp to
+/// the rows that the update has changed. To find these, it stores a small index row for each surviving
+/// change. Keys must be 32 bytes shorter than [`KEY_BYTES_MAX`](chinwag_proto::KEY_BYTES_MAX), and their
+/// [`Key::decode`] must accept bytes that are all zero.
 ///
 /// ```
 /// # mod chinwag {
@@ -52,23 +52,26 @@ pub struct DataTable<K: Key + Clone, V: Clone> {
     /// Invariant: no row is empty.
     #[serde(with = "super::rows")]
     rows: Table<K, V>,
-    /// Invariant: it has exactly the updates that each row [lists](Data::list_updates). They cannot be
-    /// dropped when they are settled, because an absent member can bring a further timestamp at any time.
+    /// An index from updates to rows. Invariant: it has exactly the updates that each row
+    /// [lists](Data::list_updates). Even old entries must stay, because a member that was offline can deliver
+    /// a duplicate at any time.
     #[serde(with = "super::rows")]
     updates: Table<(RequestId, K), ()>,
 }
 
 impl<K: Key + Datum, V: Data> DataTable<K, V> {
-    /// Changes a row, which is empty if the table has none with this key. Returns the result of `change`.
+    /// Calls `change` on the row with this key, and returns its result. A missing row starts out empty.
     pub fn change<T>(&mut self, key: K, change: impl FnOnce(&mut V) -> T) -> T {
         let row = self.rows.or_default(key.clone());
         let before = updates_in(row);
         let result = change(row);
+
         let mut after = updates_in(row);
         if row.is_empty() {
             after.clear();
             self.rows.remove(&key);
         }
+
         for id in before.difference(&after) {
             self.updates.remove(&(*id, key.clone()));
         }
@@ -78,7 +81,7 @@ impl<K: Key + Datum, V: Data> DataTable<K, V> {
         result
     }
 
-    /// Removes a row, as far as the client had seen it. The changes of concurrent updates remain.
+    /// Removes the changes of a row that the client had seen. The changes of concurrent updates remain.
     pub fn remove<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: K) {
         self.change(key, |row| row.clear(update));
     }

@@ -1,6 +1,8 @@
-//! Reduces the changes of a batch, so that it reads each collection at most once. Otherwise a thousand
-//! changes of one key would each pass all elements that their client has not seen. `mod.rs` applies the
-//! result.
+//! Simplifies a batch before `mod.rs` applies it, so that it scans each collection at most once.
+//!
+//! A change of one kind replaces the key's values of all other kinds: a `Put`, for example, clears a set
+//! under the same key. Without this step, each of a thousand changes to one key would scan all elements that
+//! survive because the client has not seen them.
 
 use super::StoreOp;
 use std::{
@@ -8,10 +10,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-/// The kind of value that a change leaves in the place of the values that its client had seen.
+/// The kind of value that a change writes. It replaces the values of other kinds that its client had seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    /// A text, bytes or nothing.
+pub(super) enum ValueKind {
+    /// The value is replaced as a whole: by a text, by bytes, or by nothing in a deletion.
     Whole,
     Counter,
     Set,
@@ -19,9 +21,10 @@ pub(super) enum Kind {
     List,
 }
 
-impl Kind {
-    /// Returns `None` for an operation that replaces no value of a single key.
-    pub fn of(op: &StoreOp) -> Option<Self> {
+impl ValueKind {
+    /// Returns the kind that an operation writes, or `None` if it does not replace the values of a single
+    /// key.
+    pub fn from_op(op: &StoreOp) -> Option<Self> {
         match op {
             StoreOp::Put { .. }
             | StoreOp::Write { .. }
@@ -49,39 +52,46 @@ impl Kind {
     }
 }
 
-/// Returns changes with the same effect, in which each key has at most one change of [`Kind::Whole`], and
-/// then changes of one other kind. Only the first of them comes with its kind, because it leaves no
-/// collection for the others to clear.
-pub(super) fn reduce(changes: &[StoreOp]) -> Vec<(Cow<'_, StoreOp>, Option<Kind>)> {
+/// Returns an equivalent list of changes, in which each key has at most one change of [`ValueKind::Whole`],
+/// followed by changes of a single other kind.
+///
+/// A change is paired with its kind if it must clear the key's other collections. That is only needed for the
+/// first such change of each key.
+pub(super) fn reduce(changes: &[StoreOp]) -> Vec<(Cow<'_, StoreOp>, Option<ValueKind>)> {
+    // Walk backwards, and drop the changes that a later one overwrites.
     let mut later_kinds = BTreeMap::new();
     let mut kept = Vec::new();
     let mut later_prefixes = Vec::new();
     for change in changes.iter().rev() {
-        // A deletion removes only the changes of earlier updates, so none of this update may precede it.
+        // A prefix deletion removes only the changes of earlier updates, so this update's own earlier changes
+        // under the prefix must be dropped here.
         if later_prefixes.iter().any(|prefix| change.key().starts_with(prefix)) {
             continue;
         }
         later_prefixes.extend(change.deleted_prefix());
-        let Some(kind) = Kind::of(change) else {
+
+        let Some(kind) = ValueKind::from_op(change) else {
             kept.push((Cow::Borrowed(change), change.key()));
             continue;
         };
         let key = change.key();
         let (change, kind) = match later_kinds.get(key) {
-            Some(Kind::Whole) => continue,
-            // Each of two kinds removes the values of the other.
-            Some(later) if kind != *later && kind != Kind::Whole => {
-                (Cow::Owned(StoreOp::Delete(key.into())), Kind::Whole)
+            Some(ValueKind::Whole) => continue,
+            // This change clears all other kinds, and the later change clears this kind, so this one amounts
+            // to a deletion.
+            Some(later) if kind != *later && kind != ValueKind::Whole => {
+                (Cow::Owned(StoreOp::Delete(key.into())), ValueKind::Whole)
             }
             _ => (Cow::Borrowed(change), kind),
         };
         later_kinds.insert(key, kind);
         kept.push((change, key));
     }
+
     let mut cleared = BTreeSet::new();
     let mut reduced = Vec::new();
     for (change, key) in kept.into_iter().rev() {
-        let kind = match Kind::of(&change) {
+        let kind = match ValueKind::from_op(&change) {
             Some(kind) if cleared.insert(key) => Some(kind),
             _ => None,
         };

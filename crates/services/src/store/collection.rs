@@ -1,12 +1,12 @@
-//! The additions or elements of all keys of the store, each in its own row. `data::Register` merges the
-//! changes of one row.
+//! Stores counters, sets, maps and lists with one row per addition or element, so that changing one element
+//! does not read the others. Each row is a `data::Register`, which merges concurrent writes.
 
 use super::{
     Expired, StoreOp, Version,
     counters::AdditionName,
     deletions::Budget,
     requests::PLACE_BYTES,
-    zones::{Deleted, ZonedTable},
+    zones::{DeletedRange, ZonedTable},
 };
 use crate::data::{Data, Deadlines, Expiry, Place, Register, Timed};
 use chinwag_proto::{AppliedUpdate, ClientId, Datum, Key, RequestId, Serial, Tables, Timestamp};
@@ -18,10 +18,12 @@ use std::{
     ops::{Bound, RangeInclusive},
 };
 
-/// The rows of one kind, by the key of the store and a name within that key.
+/// All rows of one kind, such as the elements of all sets. A row is addressed by its key in the store and a
+/// [`Name`] within that key.
 ///
-/// Invariant: no register is empty, and the [`Tally`] of each key describes its rows. Both include the
-/// changes that a mark hides. So each read gets the dependencies of the marked deletions, as `hidden`.
+/// Invariant: no register is empty, and the [`CollectionStats`] of each key match its rows. Rows and
+/// statistics still include deleted changes that are not yet freed (see `deletions.rs`). Each read therefore
+/// takes `hidden`, the timestamps of the relevant tombstones, and skips the changes that they cover.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(bound = "N: Name, T: Datum")]
 pub(super) struct Collection<N: Name, T: Clone> {
@@ -29,19 +31,20 @@ pub(super) struct Collection<N: Name, T: Clone> {
     deadlines: Deadlines<RowKey<N>>,
 }
 
-/// The visible rows of one key, which are read while they are written.
-struct Serialized<'a, N: Name, T: Clone> {
+/// Serializes the visible rows of one key while it reads them, without collecting them in memory.
+struct VisibleRows<'a, N: Name, T: Clone> {
     collection: &'a Collection<N, T>,
     key: String,
-    tally: Tally,
+    stats: CollectionStats,
     hidden: Vec<&'a Timestamp>,
 }
 
-/// Describes the rows of one key in a [`Collection`], so that nobody has to read them.
+/// Running totals over the rows of one key in a [`Collection`], so that a query can get the key's size, sum
+/// and version without a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) struct Tally {
+pub(super) struct CollectionStats {
     pub rows: u64,
-    /// The rows whose latest value has a time to live.
+    /// The number of rows whose latest value has a time to live.
     pub expiring_rows: u64,
     /// The sum of [`Measured::measure`] over the rows.
     pub total: i128,
@@ -49,13 +52,14 @@ pub(super) struct Tally {
     pub version: Wrapping<u64>,
 }
 
-/// Distinguishes the rows of one key.
+/// Identifies a row within its key: a set's element, a map's field, a place in a list, or an addition.
 pub(super) trait Name: Key + Datum {
     /// Returns a name that is not greater than any other.
     fn least() -> Self;
 }
 
-/// The value of a row with a name of type `N`.
+/// The value of a row, whose contribution to [`CollectionStats::total`] can be measured. `N` is the row's
+/// [`Name`].
 pub(super) trait Measured<N>: Datum {
     /// Returns the amount of an addition, or the size of an element in bytes.
     fn measure(&self, name: &N) -> i128;
@@ -79,70 +83,77 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
     }
 
     /// Returns the names and latest values of a key's rows, in ascending order.
-    pub fn after<'a>(
+    pub fn values_after<'a>(
         &'a self,
         key: &str,
-        tally: &Tally,
+        stats: &CollectionStats,
         after: Option<&N>,
         hidden: Vec<&'a Timestamp>,
     ) -> impl Iterator<Item = (N, Timed<T>)> + use<'a, N, T> {
         let start = after.map_or(Bound::Included(N::least()), |name| Bound::Excluded(name.clone()));
-        let rows = self.rows(key, tally, start, hidden);
+        let rows = self.rows(key, stats, start, hidden);
         rows.filter_map(|(name, row)| Some((name, row.latest()?.clone())))
     }
 
-    /// Returns the rows of a key from `start` on. It reads nothing if the tally is zero.
+    /// Returns the visible rows of a key from `start` on. If `stats` counts no rows, the table is not read.
     pub fn rows<'a>(
         &'a self,
         key: &str,
-        tally: &Tally,
+        stats: &CollectionStats,
         start: Bound<N>,
         hidden: Vec<&'a Timestamp>,
     ) -> impl Iterator<Item = (N, Cow<'a, Register<Timed<T>>>)> + use<'a, N, T> {
-        let rows = (tally.rows > 0).then(|| {
-            let marks = hidden.clone();
+        let rows = (stats.rows > 0).then(|| {
+            let tombstones = hidden.clone();
             let deleted = move |(key, _): &(String, N)| {
-                marks.iter().map(|seen| Deleted { seen, end: Some(end_of_key(key)) }).collect()
+                tombstones
+                    .iter()
+                    .map(|seen| DeletedRange { seen, end: Some(end_of_key(key)) })
+                    .collect()
             };
-            self.table.search(range_of(key, start), deleted, move |_, row| visible(row, &hidden))
+            self.table.scan(key_range(key, start), deleted, move |_, row| visible(row, &hidden))
         });
         rows.into_iter().flatten().map(|((_, name), row)| (name, row))
     }
 
-    /// Returns the rows of a key for a digest.
+    /// Returns the visible rows of a key in serializable form, for the digest by which replicas compare their
+    /// data.
     pub fn serialized<'a>(
         &'a self,
         key: &str,
-        tally: &Tally,
+        stats: &CollectionStats,
         hidden: Vec<&'a Timestamp>,
     ) -> impl Serialize + use<'a, N, T> {
-        Serialized { collection: self, key: key.into(), tally: tally.clone(), hidden }
+        VisibleRows { collection: self, key: key.into(), stats: stats.clone(), hidden }
     }
 
-    /// Lets a copy of a tally describe only the visible rows.
-    pub fn recount(&self, key: &str, tally: &mut Tally, hidden: Vec<&Timestamp>) {
+    /// Recomputes `stats` from the visible rows only. Pass a clone, because the stored statistics must keep
+    /// counting hidden rows.
+    pub fn recount(&self, key: &str, stats: &mut CollectionStats, hidden: Vec<&Timestamp>) {
         if !hidden.is_empty() {
-            let rows = self.rows(key, &std::mem::take(tally), Bound::Included(N::least()), hidden);
-            rows.for_each(|(name, row)| tally.count(&name, &row));
+            let rows = self.rows(key, &std::mem::take(stats), Bound::Included(N::least()), hidden);
+            rows.for_each(|(name, row)| stats.add_row(&name, &row));
         }
     }
 
-    /// Writes a row. `value` gets the latest value before the write.
+    /// Writes a row. `value` computes the new value from the row's latest one.
     pub fn write(
         &mut self,
         update: AppliedUpdate<'_, StoreOp>,
         (key, name): (&str, &N),
-        tally: &mut Tally,
+        stats: &mut CollectionStats,
         zone_rows: usize,
         value: impl FnOnce(Option<&T>) -> T,
     ) {
         let key = (key.to_owned(), name.clone());
-        self.table.prepare(key.clone(), update.ts, zone_rows);
+        self.table.prepare_write(key.clone(), update.ts, zone_rows);
         let row = self.table.rows.or_default(key.clone());
 
         let before = row.deadlines();
         let value = value(row.latest().map(|latest| &latest.value));
-        tally.follow(name, row, |row| row.set(update, Timed { value, ttl_ms: update.op.ttl_ms() }));
+        stats.change_row(name, row, |row| {
+            row.set(update, Timed { value, ttl_ms: update.op.ttl_ms() })
+        });
         self.deadlines.replace(&key, &before, &row.deadlines());
     }
 
@@ -156,65 +167,74 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         &mut self,
         update: AppliedUpdate<'_, Expiry<Expired>>,
         key: &str,
-        tally: &mut Tally,
+        stats: &mut CollectionStats,
         name: &N,
     ) {
-        self.reduce(key, tally, name, |row| row.expire(update));
+        self.shrink_row(key, stats, name, |row| row.expire(update));
     }
 
-    /// Removes a row, as far as the client had seen it.
+    /// Removes the changes of a row that the client had seen.
     pub fn remove<Op>(
         &mut self,
         update: AppliedUpdate<'_, Op>,
         key: &str,
-        tally: &mut Tally,
+        stats: &mut CollectionStats,
         name: &N,
     ) {
-        self.reduce(key, tally, name, |row| row.clear(update));
+        self.shrink_row(key, stats, name, |row| row.clear(update));
     }
 
     /// Deletes the changes that `seen` covers, in the rows of a key from `next` on. Returns the row at which
-    /// the budget has ended.
+    /// to resume if the budget runs out. Does nothing if `next` is `None`.
     pub fn free(
         &mut self,
         key: &str,
-        tally: &mut Tally,
+        stats: &mut CollectionStats,
         seen: &Timestamp,
         next: Option<N>,
         budget: &mut Budget,
     ) -> Option<N> {
         let start = Bound::Included(next?);
         let mut names = Vec::new();
-        let mut rest = None;
-        for (name, row) in self.rows(key, tally, start.clone(), Vec::new()) {
+        let mut resume_at = None;
+        for (name, row) in self.rows(key, stats, start.clone(), Vec::new()) {
             let bytes: usize = row.values().map(|timed| timed.value.bytes(&name)).sum();
             if !budget.take_row(key.len() + bytes) {
-                rest = Some(name);
+                resume_at = Some(name);
                 break;
             }
-            names.extend(budget.concerns(&row, seen).then_some(name));
+            if budget.would_delete(&row, seen) {
+                names.push(name);
+            }
         }
+
         for name in names {
-            self.reduce(key, tally, &name, |row| budget.delete(row, seen));
+            self.shrink_row(key, stats, &name, |row| budget.delete(row, seen));
         }
-        // This search lets the table note the freed range, which each page would pass otherwise.
-        rest.inspect(|_| drop(self.table.rows.range_keys(range_of(key, start)).next()))
+
+        // Scan the freed range once, so that the table remembers that it is empty. Otherwise every later page
+        // would step over the removed rows.
+        if resume_at.is_some() {
+            self.table.rows.range_keys(key_range(key, start)).next();
+        }
+        resume_at
     }
 
     /// Removes and returns the rows in a range that `seen` covers.
     pub fn take(
         &mut self,
         key: &str,
-        tally: &mut Tally,
+        stats: &mut CollectionStats,
         names: RangeInclusive<N>,
         seen: &Timestamp,
     ) -> Vec<Register<Timed<T>>> {
         let (first, last) = names.into_inner();
         let rows = self.table.rows.range((key.to_owned(), first)..=(key.to_owned(), last));
         let rows = rows.filter(|(_, row)| row.has_change_seen_by(seen));
+
         let mut taken = Vec::new();
         for name in rows.map(|(key, _)| key.1.clone()).collect::<Vec<_>>() {
-            self.reduce(key, tally, &name, |row| taken.push(std::mem::take(row)));
+            self.shrink_row(key, stats, &name, |row| taken.push(std::mem::take(row)));
         }
         taken
     }
@@ -226,55 +246,56 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         }
     }
 
-    /// Makes the indexes again. Returns each key with its true tally, and a timestamp that has seen its rows.
-    pub fn reindex(&mut self, zone_rows: usize) -> Vec<(String, Tally, Timestamp)> {
-        self.table.reindex(Register::written, zone_rows);
-        let mut keys: Vec<(String, Tally, Timestamp)> = Vec::new();
+    /// Rebuilds the zone map and the deadline index. Returns each key with its recomputed statistics, and a
+    /// timestamp that covers its rows.
+    pub fn reindex(&mut self, zone_rows: usize) -> Vec<(String, CollectionStats, Timestamp)> {
+        self.table.reindex(Register::covering_ts, zone_rows);
+
+        let mut keys: Vec<(String, CollectionStats, Timestamp)> = Vec::new();
         self.deadlines.clear();
         for (key, row) in self.table.rows.iter() {
             self.deadlines.replace(&*key, &BTreeSet::new(), &row.deadlines());
+
             if keys.last().is_none_or(|(last, ..)| *last != key.0) {
-                keys.push((key.0.clone(), Tally::default(), row.written()));
+                keys.push((key.0.clone(), CollectionStats::default(), row.covering_ts()));
             }
-            let (_, tally, written) = keys.last_mut().expect("see above");
-            tally.count(&key.1, &row);
-            written.merge(&row.written());
+            let (_, stats, written) = keys.last_mut().expect("the key of this row has been pushed");
+            stats.add_row(&key.1, &row);
+            written.merge(&row.covering_ts());
         }
         keys
     }
 
-    /// Deletes changes of a row, and the row if none is left.
-    fn reduce(
+    /// Lets `shrink` delete changes from a row, and removes the row if it becomes empty.
+    fn shrink_row(
         &mut self,
         key: &str,
-        tally: &mut Tally,
+        stats: &mut CollectionStats,
         name: &N,
-        reduce: impl FnOnce(&mut Register<Timed<T>>),
+        shrink: impl FnOnce(&mut Register<Timed<T>>),
     ) {
         let key = (key.to_owned(), name.clone());
         let Some(row) = self.table.rows.get_mut(&key) else { return };
+
         let before = row.deadlines();
-        tally.follow(name, row, reduce);
+        stats.change_row(name, row, shrink);
         self.deadlines.replace(&key, &before, &row.deadlines());
+
         if row.is_empty() {
             self.table.remove(&key);
         }
     }
 }
 
-impl<N: Name, T: Measured<N>> Serialize for Serialized<'_, N, T> {
+impl<N: Name, T: Measured<N>> Serialize for VisibleRows<'_, N, T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { collection, key, tally, hidden } = self;
-        serializer.collect_map(collection.rows(
-            key,
-            tally,
-            Bound::Included(N::least()),
-            hidden.clone(),
-        ))
+        let Self { collection, key, stats, hidden } = self;
+        let rows = collection.rows(key, stats, Bound::Included(N::least()), hidden.clone());
+        serializer.collect_map(rows)
     }
 }
 
-/// Returns a row without the changes that one of these timestamps covers, if any is left.
+/// Returns a row without the changes that a timestamp in `hidden` covers, or `None` if no change is left.
 fn visible<'a, T: Datum>(
     mut row: Cow<'a, Register<Timed<T>>>,
     hidden: &[&Timestamp],
@@ -287,11 +308,11 @@ fn visible<'a, T: Datum>(
 
 type RowKey<N> = (String, N);
 
-fn range_of<N: Name>(key: &str, start: Bound<N>) -> (Bound<RowKey<N>>, Bound<RowKey<N>>) {
+fn key_range<N: Name>(key: &str, start: Bound<N>) -> (Bound<RowKey<N>>, Bound<RowKey<N>>) {
     (start.map(|name| (key.to_owned(), name)), Bound::Excluded(end_of_key(key)))
 }
 
-/// No text lies between a key and this one.
+/// Returns the exclusive upper bound of a key's rows. Appending a zero byte gives the next possible key.
 fn end_of_key<N: Name>(key: &str) -> RowKey<N> {
     (format!("{key}\0"), N::least())
 }
@@ -299,8 +320,8 @@ fn end_of_key<N: Name>(key: &str) -> RowKey<N> {
 impl Collection<Place, String> {
     /// Returns the places that the update `id` has filled, from `first` on and before `next`.
     ///
-    /// It reads only the rows that the caller takes, because each push of a batch needs the last one.
-    pub fn run(
+    /// The iterator is lazy and double-ended, because each push of a batch needs only the last place.
+    pub fn places_in_run(
         &self,
         key: &str,
         first: &Place,
@@ -310,14 +331,15 @@ impl Collection<Place, String> {
         let start = (key.to_owned(), first.clone());
         let end = (key.to_owned(), first.search_end(next, id));
         let end = if start < end { Bound::Excluded(end) } else { Bound::Included(end) };
+
         let rows = self.table.rows.range((Bound::Included(start), end));
         rows.filter(move |(_, row)| row.has_change_of(id)).map(|(key, _)| key.1.clone())
     }
 }
 
-impl Tally {
-    /// Changes a row, and adjusts the tally by the difference.
-    fn follow<N: Name, T: Measured<N>>(
+impl CollectionStats {
+    /// Changes a row, and adjusts the statistics by the difference.
+    fn change_row<N: Name, T: Measured<N>>(
         &mut self,
         name: &N,
         row: &mut Register<Timed<T>>,
@@ -329,12 +351,13 @@ impl Tally {
             self.total -= value.measure(name);
         }
         self.version -= Version::sum(name, row.ids());
+
         change(row);
-        self.count(name, row);
+        self.add_row(name, row);
     }
 
-    /// Adds a row.
-    pub fn count<N: Name, T: Measured<N>>(&mut self, name: &N, row: &Register<Timed<T>>) {
+    /// Adds a row to the statistics.
+    pub fn add_row<N: Name, T: Measured<N>>(&mut self, name: &N, row: &Register<Timed<T>>) {
         self.version += Version::sum(name, row.ids());
         if let Some(Timed { value, ttl_ms }) = row.latest() {
             self.rows += 1;

@@ -1,6 +1,10 @@
-//! The versions of keys, and the conditions of ordered updates. `mod.rs` applies the changes.
+//! Conditional updates, such as compare-and-set, and the versions of keys that they can test.
+//!
+//! The consensus leader evaluates each condition once, and all replicas apply its decision (see `mod.rs`).
+//! The leader can put several updates into one *proposal*, so a condition must also account for the earlier
+//! updates of that proposal (`so_far`), which are decided but not yet applied.
 
-use super::{Blob, Content, Store, StoreOp};
+use super::{Blob, KeyRow, Store, StoreOp};
 use chinwag_proto::{Key, Keys, RequestId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, num::Wrapping, str::FromStr};
@@ -14,16 +18,16 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(u64);
 
-/// A text is not a [`Version`].
+/// The error for a string that cannot be parsed as a [`Version`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a version has 16 hexadecimal digits in lower case")]
 pub struct NoVersion;
 
 /// A requirement of a [`StoreOp::Batch`] for one key.
 ///
-/// The leader of the ordered updates tests it against all earlier ordered updates, all updates that the
-/// client had seen, and the causal updates that have reached the leader. A causal update that has not reached
-/// it does not count, and its value survives beside the values of the batch.
+/// The consensus leader tests the condition against all earlier ordered updates, all updates that the client
+/// had seen, and the causal updates that have reached the leader. Any other causal update does not count, and
+/// its value survives beside the values of the batch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Condition {
@@ -56,38 +60,40 @@ pub enum Condition {
     Holder {
         /// The key of the lock.
         key: String,
-        /// The text of the client.
+        /// The name under which the client has requested the lock.
         holder: String,
     },
 }
 
-/// The facts about a key that decide a condition.
+/// The state of a key, reduced to what conditions can test.
 #[derive(Default)]
-struct Facts {
+struct KeyState {
     is_present: bool,
     /// The text, if it is the only value.
     text: Option<String>,
-    /// `None` without a value, and after a change in the same proposal whose version no client knows yet.
+    /// `None` if the key has no value, or if an earlier update of the same proposal has given it a version
+    /// that no client can know yet.
     version: Option<Version>,
 }
 
 impl Version {
-    /// Returns the version of a key after this update has written a value without a time to live. The key has
-    /// another version if it also has values of concurrent updates.
-    pub fn of_write(id: RequestId) -> Self {
+    /// Returns the version of a key after the update `id` has written a value without a time to live. The
+    /// actual version differs if the key also has values of concurrent updates.
+    pub fn from_write(id: RequestId) -> Self {
         Self(Self::sum("", [id]).0)
     }
 
     /// Returns the version of a key whose only value has this time to live. It does not depend on the update,
     /// so that a renewal keeps it.
-    pub fn of_expiring(value: &Blob, ttl_ms: u64) -> Self {
+    pub fn from_expiring(value: &Blob, ttl_ms: u64) -> Self {
         Self(match value {
             Blob::Text(text) => xxh3_64_with_seed(text.as_bytes(), ttl_ms),
             Blob::Bytes(bytes) => xxh3_64_with_seed(bytes, !ttl_ms),
         })
     }
 
-    /// Adds the hashes of the writes of a row. A sum does not depend on the order of concurrent updates.
+    /// Returns the sum of the hashes of a row's writes. A sum is used because it does not depend on the order
+    /// in which concurrent updates arrive.
     pub(super) fn sum(
         name: &(impl Key + ?Sized),
         ids: impl IntoIterator<Item = RequestId>,
@@ -116,18 +122,20 @@ impl Condition {
     }
 }
 
-impl Content {
+impl KeyRow {
     pub(super) fn version(&self) -> Version {
-        let tallies =
+        let collections =
             self.tallies.iter().flat_map(|all| [&all.counter, &all.set, &all.map, &all.list]);
-        let rows: Wrapping<u64> = tallies.map(|tally| tally.version).sum();
+        let rows: Wrapping<u64> = collections.map(|stats| stats.version).sum();
         let folded = self.tallies.as_ref().and_then(|all| all.folded.latest());
-        let rows = rows + folded.map_or(Wrapping(0), |folded| folded.version);
-        Version((rows + self.text_versions().map(Wrapping).sum::<Wrapping<u64>>()).0)
+        let folded = folded.map_or(Wrapping(0), |folded| folded.version);
+        let texts: Wrapping<u64> = self.text_versions().map(Wrapping).sum();
+
+        Version((rows + folded + texts).0)
     }
 
-    /// Returns a digest of the item, if the key has only texts and bytes, and one of them expires. Unlike the
-    /// version, it depends on the order of the values.
+    /// Returns a digest of the values for detecting renewals, if the key has only texts and bytes and one of
+    /// them expires. Unlike the version, the digest depends on the order of the values.
     pub(super) fn digest_if_expiring(&self) -> Option<u64> {
         let expires = self.text.values().any(|timed| timed.ttl_ms.is_some());
         let chain = |digest, version: u64| xxh3_64_with_seed(&version.to_le_bytes(), digest);
@@ -136,8 +144,8 @@ impl Content {
 
     fn text_versions(&self) -> impl Iterator<Item = u64> {
         self.text.ids().zip(self.text.values()).map(|(id, timed)| match timed.ttl_ms {
-            Some(ttl_ms) => Version::of_expiring(&timed.value, ttl_ms).0,
-            None => Version::of_write(id).0,
+            Some(ttl_ms) => Version::from_expiring(&timed.value, ttl_ms).0,
+            None => Version::from_write(id).0,
         })
     }
 }
@@ -146,30 +154,38 @@ impl Store {
     /// Returns whether a condition holds after the earlier operations of the same proposal.
     pub(super) fn holds(&self, so_far: &[StoreOp], condition: &Condition) -> bool {
         let key = condition.key();
-        let facts = || {
-            let mut changes = so_far.iter().flat_map(StoreOp::changes).rev();
-            match changes.find(|change| change.changed_keys().contains(key)) {
-                Some(last) => Facts::after(last),
-                None => Some(self.content(key).map_or_else(Facts::default, |row| Facts::of(&row))),
-            }
-        };
+        let state = || self.key_state(so_far, key);
+
         match condition {
-            Condition::Absent(_) => facts().is_some_and(|facts| !facts.is_present),
-            Condition::Present(_) => facts().is_some_and(|facts| facts.is_present),
+            Condition::Absent(_) => state().is_some_and(|state| !state.is_present),
+            Condition::Present(_) => state().is_some_and(|state| state.is_present),
             Condition::Equals { value, .. } => {
-                facts().is_some_and(|facts| facts.text.as_ref() == Some(value))
+                state().is_some_and(|state| state.text.as_ref() == Some(value))
             }
-            Condition::Version { any_of, .. } => facts().is_some_and(|facts| facts.has_any(any_of)),
+            Condition::Version { any_of, .. } => {
+                state().is_some_and(|state| state.has_version_in(any_of))
+            }
             Condition::NotVersion { any_of, .. } => {
-                facts().is_some_and(|facts| !facts.has_any(any_of))
+                state().is_some_and(|state| !state.has_version_in(any_of))
             }
             Condition::Holder { holder, .. } => self.queue(so_far, key).is_held_by(holder),
         }
     }
+
+    /// Returns the state of a key after the earlier operations of the proposal, or `None` if it is unknown.
+    fn key_state(&self, so_far: &[StoreOp], key: &str) -> Option<KeyState> {
+        let mut changes = so_far.iter().flat_map(StoreOp::changes).rev();
+        match changes.find(|change| change.changed_keys().contains(key)) {
+            Some(last) => KeyState::after(last),
+            None => {
+                Some(self.content(key).map_or_else(KeyState::default, |row| KeyState::new(&row)))
+            }
+        }
+    }
 }
 
-impl Facts {
-    fn of(content: &Content) -> Self {
+impl KeyState {
+    fn new(content: &KeyRow) -> Self {
         let mut values = content.text.values().map(|timed| &timed.value);
         let text = match (values.next(), values.next(), &content.tallies) {
             (Some(Blob::Text(text)), None, None) => Some(text.clone()),
@@ -178,19 +194,24 @@ impl Facts {
         Self { is_present: true, text, version: Some(content.version()) }
     }
 
-    fn has_any(&self, versions: &[Version]) -> bool {
+    fn has_version_in(&self, versions: &[Version]) -> bool {
         self.version.is_some_and(|own| versions.contains(&own))
     }
 
-    /// Returns the facts after an ordered change, which replaces all values that the leader has. After the
-    /// removal of an element and after a change of a queue they are unknown, so that every condition fails.
+    /// Returns the state after an ordered change, which replaces all values that the leader has. Returns
+    /// `None` if the change alone does not determine the state, as when it removes an element or changes a
+    /// lock's queue. The condition then fails.
     fn after(change: &StoreOp) -> Option<Self> {
         let present =
             |text: Option<&String>| Self { is_present: true, text: text.cloned(), version: None };
+
         match change {
             StoreOp::Write { value, ttl_ms: Some(ttl_ms), .. } => {
                 let text = if let Blob::Text(text) = value { Some(text) } else { None };
-                Some(Self { version: Some(Version::of_expiring(value, *ttl_ms)), ..present(text) })
+                Some(Self {
+                    version: Some(Version::from_expiring(value, *ttl_ms)),
+                    ..present(text)
+                })
             }
             StoreOp::Put { value, .. }
             | StoreOp::Write { value: Blob::Text(value), .. }
@@ -222,7 +243,8 @@ impl Facts {
 }
 
 impl StoreOp {
-    /// Returns the keys of an operation that is neither a batch nor made by a replica.
+    /// Returns the key or prefix that a single change affects. Not meaningful for batches, or for operations
+    /// that replicas issue themselves.
     pub(super) fn changed_keys(&self) -> Keys<'_> {
         self.deleted_prefix().map_or(Keys::One(self.key()), Keys::Prefix)
     }

@@ -1,4 +1,6 @@
-//! The context of a read, with which a later write keeps the values that this read has not shown.
+//! Read contexts, which make read-modify-write safe without consensus, as in Dynamo. A client passes the
+//! context of its read to a later write. That write then replaces only the values that the read has seen, and
+//! keeps those that were written in between.
 
 use chinwag_proto::{MEMBERS_MAX, ReplicaId, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -6,18 +8,19 @@ use std::{cmp::Ordering, fmt, str::FromStr};
 
 /// The updates that an answer reflects, for [`StoreOp::WithContext`](super::StoreOp::WithContext).
 ///
-/// As text and in JSON, it is numbers with dots, such as `4.17.0.2`. The default, `0`, has seen nothing.
+/// As text and in JSON, a context is a list of numbers separated by dots, such as `4.17.0.2`. The default,
+/// `0`, covers no update.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Context(Box<Timestamp>);
+pub struct ReadContext(Box<Timestamp>);
 
-/// A text is not a [`Context`].
+/// The error for a string that cannot be parsed as a [`ReadContext`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a context is numbers with dots, such as 4.17.0.2: take it from the response to a read")]
 pub struct NoContext;
 
-impl Context {
+impl ReadContext {
     /// Returns the context of an answer with this timestamp.
-    pub fn of(ts: Timestamp) -> Self {
+    pub fn from_timestamp(ts: Timestamp) -> Self {
         Self(Box::new(ts))
     }
 
@@ -26,8 +29,8 @@ impl Context {
         &self.0
     }
 
-    /// Returns the part of an update's dependencies that the read had seen. Replicas agree only about the
-    /// dependencies, so a context from elsewhere must not add to them.
+    /// Returns the entry-wise minimum of the context and an update's dependencies. Only the dependencies are
+    /// certain to be applied first at every replica, so a context must not reach beyond them.
     pub(super) fn within(&self, prev: &Timestamp) -> Timestamp {
         let mut seen = prev.clone();
         seen.meet(&self.0);
@@ -35,45 +38,45 @@ impl Context {
     }
 }
 
-impl Default for Context {
+impl Default for ReadContext {
     fn default() -> Self {
-        Self::of(Timestamp::zero(1))
+        Self::from_timestamp(Timestamp::zero(1))
     }
 }
 
 /// An arbitrary total order, for sorting only.
-impl Ord for Context {
+impl Ord for ReadContext {
     fn cmp(&self, other: &Self) -> Ordering {
         self.0.total_cmp(&other.0)
     }
 }
 
-impl PartialOrd for Context {
+impl PartialOrd for ReadContext {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-/// The number of ordered updates, and then the entry of each replica.
-impl fmt::Display for Context {
+/// Prints the number of ordered updates, followed by the timestamp entry of each replica.
+impl fmt::Display for ReadContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0.ordered())?;
         self.0.counts().try_for_each(|count| write!(f, ".{count}"))
     }
 }
 
-impl FromStr for Context {
+impl FromStr for ReadContext {
     type Err = NoContext;
 
     fn from_str(text: &str) -> Result<Self, NoContext> {
         let numbers = text.splitn(1 + usize::from(MEMBERS_MAX), '.').map(str::parse);
         let numbers = numbers.collect::<Result<Vec<u64>, _>>().map_err(|_| NoContext)?;
         let counts: Timestamp = numbers[1..].iter().copied().collect();
-        Ok(Self::of(counts.widened(1).with(ReplicaId::SEQUENCER, numbers[0])))
+        Ok(Self::from_timestamp(counts.widened(1).with(ReplicaId::SEQUENCER, numbers[0])))
     }
 }
 
-impl Serialize for Context {
+impl Serialize for ReadContext {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
             return serializer.collect_str(self);
@@ -82,11 +85,11 @@ impl Serialize for Context {
     }
 }
 
-impl<'de> Deserialize<'de> for Context {
+impl<'de> Deserialize<'de> for ReadContext {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         if deserializer.is_human_readable() {
             return String::deserialize(deserializer)?.parse().map_err(de::Error::custom);
         }
-        Timestamp::deserialize(deserializer).map(Self::of)
+        Timestamp::deserialize(deserializer).map(Self::from_timestamp)
     }
 }

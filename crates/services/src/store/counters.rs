@@ -1,14 +1,17 @@
-//! Keeps counters small. Each addition has a row, so that a deletion can take back exactly those that its
-//! client had seen. A [`Fold`] replaces old additions by their sum.
+//! Compacts counters. Each addition has its own row, so that a deletion can undo exactly the additions that
+//! its client had seen. To keep these rows from piling up, a [`Fold`] replaces old additions by their sum. A
+//! counter with enough rows to need this is *long*, and a *pass* folds all long counters in key order.
 //!
-//! A deletion takes back this sum only as a whole, if its client had seen all of it. So the result depends on
-//! the place of the fold among the additions, and the leader of the ordered updates decides it, as a tick.
+//! A deletion removes a folded sum only if its client had seen every addition in it. Replicas must therefore
+//! agree on which additions are folded, so the consensus leader issues each fold as a *tick*: an ordered
+//! update that a timeout triggers.
 //!
-//! A deletion can be applied before a concurrent fold, and leaves no trace. Therefore the sum lives in some
-//! of the additions themselves, its *witnesses*: the latest one in each entry of the timestamps. A deletion
-//! that has seen these has seen all others, and it removes them before the fold as well as after it.
+//! A fold must also commute with a concurrent deletion, which leaves no trace once it is applied. The sum is
+//! therefore attached to a few of the folded additions, its *witnesses*: the latest addition in each
+//! timestamp entry. A deletion that has seen the witnesses has seen all other folded additions. It removes
+//! the witnesses, and with them the sum, whether it is applied before or after the fold.
 
-use super::{Kind, Store, StoreOp, Tally, collection::Name};
+use super::{CollectionStats, Store, StoreOp, ValueKind, collection::Name};
 use crate::data::{Data, Register};
 use chinwag_proto::{RequestId, Timeout, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -18,16 +21,15 @@ use std::{collections::BTreeSet, num::Wrapping, ops::Bound};
 /// client that has read the counter can delete exactly the sum that it has read.
 pub const FOLD_AFTER_MS: u64 = 10_000;
 
-/// Maximum number of witnesses of a counter. Only additions with several records can need so many, and these
-/// then keep their rows.
+/// Maximum number of witnesses of a counter. Only retried additions, which have several timestamps, can need
+/// so many. A fold that would exceed the limit leaves its additions in their rows.
 const WITNESSES_MAX: usize = 256;
 
 /// The name of an addition's row: its time to live in milliseconds, and its update. The time is zero for the
 /// additions that never expire, and only these are folded.
 pub(super) type AdditionName = (u64, RequestId);
 
-/// The update that replaces old additions to a counter by their sum. Only the leader of the ordered updates
-/// makes it.
+/// The update that replaces old additions to a counter by their sum. Only the consensus leader issues it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fold {
     key: String,
@@ -35,31 +37,31 @@ pub struct Fold {
     first: RequestId,
     last: RequestId,
     old: Timestamp,
-    /// These additions, together with the earlier sum.
-    sum: Folded,
+    /// The new sum, which includes the sum of all earlier folds.
+    sum: FoldedSum,
     witnesses: BTreeSet<RequestId>,
 }
 
 /// The sum of the folded additions to a counter. Each witness has a copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) struct Folded {
+pub(super) struct FoldedSum {
     pub total: i128,
-    /// The sum of their versions, so that a fold leaves the version of the key as it is.
+    /// The sum of the additions' versions, so that a fold does not change the version of the key.
     pub version: Wrapping<u64>,
 }
 
-/// Tells a leader which additions to fold next. Replicas differ in it, and a restart loses it.
+/// Tracks which additions a leader should fold next. This state is local to a replica and lost in a restart.
 #[derive(Clone, Default)]
-pub(super) struct Folding {
+pub(super) struct FoldProgress {
     /// The updates that all members have.
     settled: Option<Timestamp>,
-    /// The same at the last [`StoreOp::BeginFolds`].
+    /// The value of `settled` at the last [`StoreOp::BeginFolds`].
     aging: Option<Timestamp>,
-    /// The same at least [`FOLD_AFTER_MS`] ago.
+    /// The value of `settled` at least [`FOLD_AFTER_MS`] ago. The additions that it covers may be folded.
     old: Option<Timestamp>,
-    /// The place at which the running pass over the long counters continues: a key, and its last addition.
+    /// Where the running pass resumes: a key, and the last addition that the pass has read there.
     pass: Option<(String, Option<RequestId>)>,
-    /// The position of the last [`StoreOp::BeginFolds`].
+    /// The position of the last [`StoreOp::BeginFolds`] among the ordered updates.
     position: u64,
 }
 
@@ -70,14 +72,14 @@ impl Fold {
     }
 }
 
-impl Folding {
+impl FoldProgress {
     pub fn on_settled(&mut self, settled: &Timestamp) {
         self.settled = Some(settled.clone());
     }
 }
 
 impl Store {
-    /// Returns the timeout for the next pass over the long counters, and that for the next fold of a pass.
+    /// Returns the timeout that starts the next pass and, during a pass, an immediate one for its next fold.
     pub(super) fn fold_timeouts(&self) -> Vec<Timeout> {
         if self.long_counters.is_empty() {
             return Vec::new();
@@ -100,7 +102,7 @@ impl Store {
         Some(StoreOp::Fold(Box::new(self.next_fold()?)))
     }
 
-    /// Begins a pass if further additions have become old.
+    /// Applies a [`StoreOp::BeginFolds`], which starts a pass if more updates have become old enough to fold.
     pub(super) fn begin_folds(&mut self, position: u64) {
         self.end_finished_pass();
 
@@ -125,39 +127,43 @@ impl Store {
         let (key, after) = self.next_to_fold()?;
         let old = self.folding.old.clone()?;
         let tallies = self.keys.rows.get(&key)?.tallies.clone()?;
-        let hidden = self.marks.of(&key, Kind::Counter);
-        let mut all = tallies.folded;
-        hidden.iter().for_each(|seen| all.forget(seen));
-        let earlier = all.latest().cloned().unwrap_or_default();
-        let earlier_witnesses = all.ids().collect();
-        let mut tally =
-            Tally { total: earlier.total, version: earlier.version, ..Tally::default() };
+
+        // Start from the sum of the earlier folds, unless a tombstone hides it.
+        let hidden = self.marks.hiding(&key, ValueKind::Counter);
+        let mut additions = tallies.folded;
+        hidden.iter().for_each(|seen| additions.forget(seen));
+        let earlier = additions.latest().cloned().unwrap_or_default();
+        let earlier_witnesses = additions.ids().collect();
+        let mut stats = CollectionStats {
+            total: earlier.total,
+            version: earlier.version,
+            ..CollectionStats::default()
+        };
 
         let first = after.unwrap_or(AdditionName::least().1);
         let mut last = LAST_ID;
-        // Hidden rows count towards the limit, because the fold removes them too.
-        let rows = self.collections.counters.rows(
-            &key,
-            &tallies.counter,
-            Bound::Included((0, first)),
-            Vec::new(),
-        );
+        // Rows that a tombstone hides count towards the limit of a step, because the fold removes them too.
+        let start = Bound::Included((0, first));
+        let rows = self.collections.counters.rows(&key, &tallies.counter, start, Vec::new());
         for (number, (name, row)) in rows.take_while(|((ttl_ms, _), _)| *ttl_ms == 0).enumerate() {
-            if row.has_change_seen_by(&old)
-                && !hidden.iter().any(|seen| row.has_change_seen_by(seen))
-            {
-                tally.count(&name, &row);
-                all.append(row.into_owned().map(|_| Folded::default()));
+            let is_deleted = hidden.iter().any(|seen| row.has_change_seen_by(seen));
+            if row.has_change_seen_by(&old) && !is_deleted {
+                stats.add_row(&name, &row);
+                additions.append(row.into_owned().map(|_| FoldedSum::default()));
             }
-            // The first row can be the last one of the fold before.
+
+            // Read beyond the limit to ensure progress, because the first row can be the previous fold's last
+            // one.
             if number > self.limits.step_rows {
                 last = name.1;
                 break;
             }
         }
-        let sum = Folded { total: tally.total, version: tally.version };
-        let fold = Fold { key, first, last, old, sum, witnesses: all.witnesses() };
+
+        let sum = FoldedSum { total: stats.total, version: stats.version };
+        let fold = Fold { key, first, last, old, sum, witnesses: additions.witnesses() };
         if fold.witnesses.len() > WITNESSES_MAX {
+            // A zero timestamp covers no addition, so this fold only moves the pass forward.
             return Some(Fold {
                 old: Timestamp::zero(1),
                 sum: earlier,
@@ -170,20 +176,23 @@ impl Store {
 
     pub(super) fn apply_fold(&mut self, fold: &Fold) {
         let Fold { key, first, last, old, sum, witnesses } = fold;
-        let hidden: Vec<_> = self.marks.of(key, Kind::Counter).into_iter().cloned().collect();
+        let hidden: Vec<_> =
+            self.marks.hiding(key, ValueKind::Counter).into_iter().cloned().collect();
+
         self.change(key, |content, collections| {
             let Some(tallies) = &mut content.tallies else { return };
-            let mut all: Register<Folded> = std::mem::take(&mut tallies.folded);
-            for row in
-                collections.counters.take(key, &mut tallies.counter, (0, *first)..=(0, *last), old)
-            {
-                all.append(row.map(|_| Folded::default()));
+            let mut additions: Register<FoldedSum> = std::mem::take(&mut tallies.folded);
+            let names = (0, *first)..=(0, *last);
+            for row in collections.counters.take(key, &mut tallies.counter, names, old) {
+                additions.append(row.map(|_| FoldedSum::default()));
             }
-            // No mark of a key hides folded additions.
-            hidden.iter().for_each(|seen| all.forget(seen));
-            all.retain(|id| witnesses.contains(&id));
-            tallies.folded = all.map(|_| sum.clone());
+
+            // Reads do not apply a key's tombstones to its folded sum, so drop the deleted additions now.
+            hidden.iter().for_each(|seen| additions.forget(seen));
+            additions.retain(|id| witnesses.contains(&id));
+            tallies.folded = additions.map(|_| sum.clone());
         });
+
         self.folding.pass = Some(match *last {
             LAST_ID => (format!("{key}\0"), None),
             last => (key.clone(), Some(last)),
@@ -191,7 +200,7 @@ impl Store {
         self.end_finished_pass();
     }
 
-    /// Lets the next pass begin at the first counter, if this one has passed the last.
+    /// Ends the pass if no long counter is left, so that the next pass starts at the first one.
     fn end_finished_pass(&mut self) {
         if self.next_to_fold().is_none() {
             self.folding.pass = None;
@@ -199,6 +208,7 @@ impl Store {
     }
 }
 
+/// The greatest possible identifier, as the upper bound of a range of additions.
 pub(super) const LAST_ID: RequestId = RequestId {
     client: chinwag_proto::ClientId(u64::MAX),
     serial: chinwag_proto::Serial { incarnation: u128::MAX, number: u64::MAX },

@@ -1,41 +1,44 @@
-//! Deletions of any size. An update frees the first rows itself, and leaves a *mark* for the others. Reads
-//! leave out the changes that a mark hides, and later steps free them.
+//! Deletes large prefixes and collections without stalling the replica. The update frees a limited number of
+//! rows, and leaves a range *tombstone* for the rest. Reads skip the changes that a tombstone hides. Garbage
+//! collection frees them later in small steps, and then drops the tombstone.
 //!
-//! A mark needs only the dependencies of its update. They cover no change that is applied later, so it makes
-//! no difference when a row is freed, and writes need not look at the marks.
+//! A tombstone hides exactly the changes that the deletion's dependencies cover. All of these were applied
+//! before the deletion, so it does not matter when a row is freed, and writes can ignore tombstones.
 
 use super::{
-    Collections, Content, Kind, Store, Tallies, collection::Name, counters::AdditionName,
-    zones::Deleted,
+    Collections, KeyRow, KeyStats, Store, ValueKind, collection::Name, counters::AdditionName,
+    zones::DeletedRange,
 };
 use crate::data::{Data, Place, Register};
 use chinwag_proto::{Datum, RequestId, Timestamp};
 use serde::{Deserialize, Serialize, Serializer};
 use std::{borrow::Cow, collections::BTreeMap, ops::Bound};
 
-/// Maximum number of keys and prefixes with marks. Beyond it, a deletion frees all of its rows at once.
-pub(super) const MARKS_MAX: usize = 16 << 10;
+/// Maximum number of keys and prefixes with tombstones. Beyond it, a deletion frees all of its rows at once.
+pub(super) const TOMBSTONES_MAX: usize = 16 << 10;
 
-/// A row counts as one more for each this many bytes, because a step must read it.
+/// Large rows take longer to read, so a [`Budget`] is charged one extra row for every this many bytes.
 const BYTES_PER_ROW: usize = 4 << 10;
 
-/// The deletions whose rows are not all freed.
+/// The tombstones of all deletions that still have rows to free.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) struct Marks {
-    /// By prefix, each with the next key to free.
-    prefixes: BTreeMap<String, Vec<Mark<String>>>,
-    /// The deletions of the collections of one key.
-    keys: BTreeMap<String, Vec<Mark<NextRows>>>,
+pub(super) struct Tombstones {
+    /// The tombstones of deleted prefixes, each with the next key to free.
+    prefixes: BTreeMap<String, Vec<Tombstone<String>>>,
+    /// The tombstones of deleted collections, by key.
+    keys: BTreeMap<String, Vec<Tombstone<NextRows>>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-struct Mark<T> {
+struct Tombstone<T> {
     /// The dependencies of the deletion.
     seen: Timestamp,
+    /// Where garbage collection resumes.
     next: T,
 }
 
-/// The next row to free in each collection of a key. `None` if there is none, or if the update keeps it.
+/// The next row to free in each collection of a key. A field is `None` if that collection is finished, or if
+/// the update does not delete it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct NextRows {
     counter: Option<AdditionName>,
@@ -44,32 +47,35 @@ struct NextRows {
     list: Option<Place>,
 }
 
-/// The work that a step may still do.
+/// The number of rows that an update or a step of garbage collection may still read.
 pub(super) struct Budget {
     rows: usize,
-    /// The update whose own earlier changes are deleted too. No mark can tell these from its later ones, so
-    /// such a step has no limit.
+    /// The current update, if its own earlier changes must be deleted too. A tombstone could not tell these
+    /// from the update's later changes, so the budget is then unlimited.
     own: Option<RequestId>,
 }
 
-/// The content of a store without its deleted rows, in which replicas with the same updates agree.
-pub(super) struct Visible<'a>(pub &'a Store);
+/// A view of the store without deleted rows. It is equal at all replicas that have applied the same updates,
+/// however far their garbage collection has come.
+pub(super) struct VisibleStore<'a>(pub &'a Store);
 
 impl Store {
-    /// Returns the budget for each of this number of changes in the update `id`.
+    /// Returns the budget for one change of the update `id`, which has `changes` changes in total.
     pub(super) fn budget(&self, id: RequestId, changes: usize) -> Budget {
         // A service that contains the store can apply several operations with one update.
         let own = self.last_update.filter(|last| *last == id);
-        if own.is_some() || self.marks.prefixes.len() + self.marks.keys.len() >= MARKS_MAX {
+        if own.is_some() || self.marks.prefixes.len() + self.marks.keys.len() >= TOMBSTONES_MAX {
             return Budget { rows: usize::MAX, own };
         }
-        // The least budget frees small collections, so that a batch leaves few marks.
-        Budget { rows: (self.limits.step_rows / changes).max(self.limits.step_rows / 64), own }
+
+        // Even in a large batch, each change can free a small collection, so that few tombstones are left.
+        let rows_min = self.limits.step_rows / 64;
+        Budget { rows: (self.limits.step_rows / changes).max(rows_min), own }
     }
 
     /// Deletes the changes that `seen` covers in all keys with this prefix.
     pub(super) fn delete_prefix(&mut self, prefix: &str, seen: &Timestamp, budget: &mut Budget) {
-        self.free_prefix(prefix, Mark { seen: seen.clone(), next: prefix.into() }, budget);
+        self.free_prefix(prefix, Tombstone { seen: seen.clone(), next: prefix.into() }, budget);
     }
 
     /// Deletes the changes that `seen` covers in the collections of a key, except for one kind.
@@ -77,33 +83,33 @@ impl Store {
         &mut self,
         key: &str,
         seen: &Timestamp,
-        kept: Kind,
+        kept: ValueKind,
         budget: &mut Budget,
     ) {
         let next = NextRows {
-            counter: (kept != Kind::Counter).then(Name::least),
-            set: (kept != Kind::Set).then(Name::least),
-            map: (kept != Kind::Map).then(Name::least),
-            list: (kept != Kind::List).then(Name::least),
+            counter: (kept != ValueKind::Counter).then(Name::least),
+            set: (kept != ValueKind::Set).then(Name::least),
+            map: (kept != ValueKind::Map).then(Name::least),
+            list: (kept != ValueKind::List).then(Name::least),
         };
-        self.free_collections(key, Mark { seen: seen.clone(), next }, budget);
+        self.free_collections(key, Tombstone { seen: seen.clone(), next }, budget);
     }
 
-    /// Frees the next rows of one mark. Returns whether there was a mark.
+    /// Frees the next rows of one tombstone. Returns `false` if there is no tombstone.
     pub(super) fn free_some_rows(&mut self) -> bool {
         let budget = &mut Budget { rows: self.limits.step_rows.max(1), own: None };
-        if let Some((key, mark)) = take_mark(&mut self.marks.keys) {
-            self.free_collections(&key, mark, budget);
-        } else if let Some((prefix, mark)) = take_mark(&mut self.marks.prefixes) {
-            self.free_prefix(&prefix, mark, budget);
+        if let Some((key, tombstone)) = take_tombstone(&mut self.marks.keys) {
+            self.free_collections(&key, tombstone, budget);
+        } else if let Some((prefix, tombstone)) = take_tombstone(&mut self.marks.prefixes) {
+            self.free_prefix(&prefix, tombstone, budget);
         } else {
             return false;
         }
         true
     }
 
-    /// Returns the row of a key, as far as no mark hides it.
-    pub(super) fn content(&self, key: &str) -> Option<Cow<'_, Content>> {
+    /// Returns the row of a key without the changes that tombstones hide, or `None` if nothing is left.
+    pub(super) fn content(&self, key: &str) -> Option<Cow<'_, KeyRow>> {
         self.visible(key, self.keys.rows.get(key)?)
     }
 
@@ -111,64 +117,80 @@ impl Store {
     pub(super) fn contents(
         &self,
         keys: (Bound<String>, Bound<String>),
-    ) -> impl Iterator<Item = (String, Cow<'_, Content>)> {
+    ) -> impl Iterator<Item = (String, Cow<'_, KeyRow>)> {
         let deleted = |key: &String| {
-            let marks = self.marks.of_prefixes(key);
-            marks.map(|(prefix, seen)| Deleted { seen, end: end_of_prefix(prefix) }).collect()
+            let prefixes = self.marks.matching_prefixes(key);
+            prefixes
+                .map(|(prefix, seen)| DeletedRange { seen, end: end_of_prefix(prefix) })
+                .collect()
         };
-        self.keys.search(keys, deleted, |key, row| self.visible(key, row))
+        self.keys.scan(keys, deleted, |key, row| self.visible(key, row))
     }
 
-    fn visible<'a>(&self, key: &str, row: Cow<'a, Content>) -> Option<Cow<'a, Content>> {
-        let hidden = self.marks.of(key, Kind::Whole);
+    fn visible<'a>(&self, key: &str, row: Cow<'a, KeyRow>) -> Option<Cow<'a, KeyRow>> {
+        let hidden = self.marks.hiding(key, ValueKind::Whole);
         if hidden.is_empty() && !self.marks.keys.contains_key(key) {
             return Some(row);
         }
+
         let mut content = row.into_owned();
         hidden.iter().for_each(|seen| content.text.forget(seen));
         if let Some(tallies) = &mut content.tallies {
             let Collections { counters, sets, maps, lists } = &self.collections;
-            let Tallies { counter, folded, set, map, list } = &mut **tallies;
+            let KeyStats { counter, folded, set, map, list } = &mut **tallies;
             hidden.iter().for_each(|seen| folded.forget(seen));
-            counters.recount(key, counter, self.marks.of(key, Kind::Counter));
-            sets.recount(key, set, self.marks.of(key, Kind::Set));
-            maps.recount(key, map, self.marks.of(key, Kind::Map));
-            lists.recount(key, list, self.marks.of(key, Kind::List));
+            counters.recount(key, counter, self.marks.hiding(key, ValueKind::Counter));
+            sets.recount(key, set, self.marks.hiding(key, ValueKind::Set));
+            maps.recount(key, map, self.marks.hiding(key, ValueKind::Map));
+            lists.recount(key, list, self.marks.hiding(key, ValueKind::List));
         }
-        content.drop_empty_tallies();
+
+        content.drop_empty_stats();
         (!content.is_empty()).then_some(Cow::Owned(content))
     }
 
-    fn free_prefix(&mut self, prefix: &str, mut mark: Mark<String>, budget: &mut Budget) {
+    /// Frees the keys under a prefix, and stores the tombstone if the budget runs out first.
+    fn free_prefix(&mut self, prefix: &str, mut tombstone: Tombstone<String>, budget: &mut Budget) {
         let end = end_of_prefix(prefix).map_or(Bound::Unbounded, Bound::Excluded);
-        let range = (Bound::Included(mark.next.clone()), end);
+        let range = (Bound::Included(tombstone.next.clone()), end);
         let keys = self.keys.rows.range_keys(range.clone()).map(Cow::into_owned);
         let keys: Vec<_> = keys.take(budget.rows.saturating_add(1)).collect();
+
         for key in keys {
             if !budget.take_row(key.len()) {
-                mark.next = key;
-                add_mark(&mut self.marks.prefixes, prefix, mark);
-                // This search lets the table note the freed range, which each listing would pass otherwise.
+                tombstone.next = key;
+                add_tombstone(&mut self.marks.prefixes, prefix, tombstone);
+                // Scan the freed range once, so that the table remembers that it is empty. Otherwise every
+                // later listing would step over the removed rows.
                 self.keys.rows.range_keys(range).next();
                 return;
             }
-            self.delete_collections(&key, &mark.seen, Kind::Whole, budget);
+
+            self.delete_collections(&key, &tombstone.seen, ValueKind::Whole, budget);
             self.change(&key, |content, _| {
                 budget.charge(content.text.values().map(|timed| timed.value.len()).sum());
-                budget.delete(&mut content.text, &mark.seen);
+                budget.delete(&mut content.text, &tombstone.seen);
             });
         }
     }
 
-    fn free_collections(&mut self, key: &str, mut mark: Mark<NextRows>, budget: &mut Budget) {
-        let Mark { seen, next } = &mut mark;
-        let mut rest = NextRows::default();
+    /// Frees the rows of a key's collections, and stores the tombstone if the budget runs out first.
+    fn free_collections(
+        &mut self,
+        key: &str,
+        mut tombstone: Tombstone<NextRows>,
+        budget: &mut Budget,
+    ) {
+        let Tombstone { seen, next } = &mut tombstone;
+        let mut remaining = NextRows::default();
+
         self.change(key, |content, Collections { counters, sets, maps, lists }| {
             let Some(tallies) = &mut content.tallies else { return };
             if next.counter.is_some() {
                 tallies.folded.forget(seen);
             }
-            rest = NextRows {
+
+            remaining = NextRows {
                 counter: counters.free(
                     key,
                     &mut tallies.counter,
@@ -181,42 +203,49 @@ impl Store {
                 list: lists.free(key, &mut tallies.list, seen, next.list.take(), budget),
             };
         });
-        if rest != NextRows::default() {
-            add_mark(&mut self.marks.keys, key, Mark { next: rest, ..mark });
+
+        if remaining != NextRows::default() {
+            add_tombstone(&mut self.marks.keys, key, Tombstone { next: remaining, ..tombstone });
         }
     }
 }
 
-impl Marks {
+impl Tombstones {
     pub fn is_empty(&self) -> bool {
         self.prefixes.is_empty() && self.keys.is_empty()
     }
 
     /// Returns the dependencies of the deletions that hide changes of this kind in a key.
-    pub fn of<'a>(&'a self, key: &str, kind: Kind) -> Vec<&'a Timestamp> {
-        let is_left = |Mark { next, .. }: &&Mark<NextRows>| match kind {
-            Kind::Whole => false,
-            Kind::Counter => next.counter.is_some(),
-            Kind::Set => next.set.is_some(),
-            Kind::Map => next.map.is_some(),
-            Kind::List => next.list.is_some(),
+    pub fn hiding<'a>(&'a self, key: &str, kind: ValueKind) -> Vec<&'a Timestamp> {
+        let has_rows_left = |Tombstone { next, .. }: &&Tombstone<NextRows>| match kind {
+            ValueKind::Whole => false,
+            ValueKind::Counter => next.counter.is_some(),
+            ValueKind::Set => next.set.is_some(),
+            ValueKind::Map => next.map.is_some(),
+            ValueKind::List => next.list.is_some(),
         };
-        let own = self.keys.get(key).into_iter().flatten().filter(is_left).map(|mark| &mark.seen);
-        own.chain(self.of_prefixes(key).map(|(_, seen)| seen)).collect()
+
+        let tombstones = self.keys.get(key).into_iter().flatten();
+        let own = tombstones.filter(has_rows_left).map(|tombstone| &tombstone.seen);
+        own.chain(self.matching_prefixes(key).map(|(_, seen)| seen)).collect()
     }
 
-    /// Returns the marked prefixes of a key, each with the dependencies of a deletion.
-    fn of_prefixes<'a>(&'a self, key: &str) -> impl Iterator<Item = (&'a str, &'a Timestamp)> {
+    /// Returns each prefix of `key` that has a tombstone, with the dependencies of its deletion.
+    fn matching_prefixes<'a>(
+        &'a self,
+        key: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a Timestamp)> {
         let mut found = Vec::new();
         let mut last = Bound::Included(key);
-        while let Some((prefix, marks)) =
+
+        while let Some((prefix, tombstones)) =
             self.prefixes.range::<str, _>((Bound::Unbounded, last)).next_back()
         {
             if key.starts_with(prefix) {
-                found.extend(marks.iter().map(|mark| (prefix.as_str(), &mark.seen)));
+                found.extend(tombstones.iter().map(|tombstone| (prefix.as_str(), &tombstone.seen)));
                 last = Bound::Excluded(prefix);
             } else {
-                // A shorter prefix of the key is also one of this text.
+                // Any remaining match is a prefix of both strings, so skip to their common prefix.
                 let common = key.bytes().zip(prefix.bytes()).take_while(|(a, b)| a == b).count();
                 last = Bound::Included(&key[..key.floor_char_boundary(common)]);
             }
@@ -226,16 +255,16 @@ impl Marks {
 }
 
 impl Budget {
-    /// Returns whether the step may read a further row, and counts it with its size in bytes.
+    /// Charges the budget for a row of this size in bytes. Returns `false` if it was already used up.
     pub fn take_row(&mut self, bytes: usize) -> bool {
-        let Some(rest) = self.rows.checked_sub(1) else { return false };
-        self.rows = rest;
+        let Some(remaining) = self.rows.checked_sub(1) else { return false };
+        self.rows = remaining;
         self.charge(bytes);
         true
     }
 
     /// Returns whether [`Budget::delete`] would change a row.
-    pub fn concerns<T: Datum>(&self, row: &Register<T>, seen: &Timestamp) -> bool {
+    pub fn would_delete<T: Datum>(&self, row: &Register<T>, seen: &Timestamp) -> bool {
         row.has_change_seen_by(seen) || self.own.is_some_and(|id| row.has_change_of(id))
     }
 
@@ -253,39 +282,44 @@ impl Budget {
 }
 
 /// An arbitrary total order, for sorting only.
-impl<T: Ord> Ord for Mark<T> {
+impl<T: Ord> Ord for Tombstone<T> {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.seen.total_cmp(&other.seen).then_with(|| self.next.cmp(&other.next))
     }
 }
 
-impl<T: Ord> PartialOrd for Mark<T> {
+impl<T: Ord> PartialOrd for Tombstone<T> {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
 /// Writes a map from each key to its row and the rows of its collections.
-impl Serialize for Visible<'_> {
+impl Serialize for VisibleStore<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Store { collections: Collections { counters, sets, maps, lists }, marks, .. } = self.0;
         let entries =
             self.0.contents((Bound::Unbounded, Bound::Unbounded)).map(|(key, content)| {
                 let rows = content.tallies.as_ref().map(|tallies| {
                     (
-                        counters.serialized(&key, &tallies.counter, marks.of(&key, Kind::Counter)),
-                        sets.serialized(&key, &tallies.set, marks.of(&key, Kind::Set)),
-                        maps.serialized(&key, &tallies.map, marks.of(&key, Kind::Map)),
-                        lists.serialized(&key, &tallies.list, marks.of(&key, Kind::List)),
+                        counters.serialized(
+                            &key,
+                            &tallies.counter,
+                            marks.hiding(&key, ValueKind::Counter),
+                        ),
+                        sets.serialized(&key, &tallies.set, marks.hiding(&key, ValueKind::Set)),
+                        maps.serialized(&key, &tallies.map, marks.hiding(&key, ValueKind::Map)),
+                        lists.serialized(&key, &tallies.list, marks.hiding(&key, ValueKind::List)),
                     )
                 });
                 (key, (content, rows))
             });
+
         serializer.collect_map(entries)
     }
 }
 
-/// Returns the least text after all those with this prefix, if there is one.
+/// Returns the smallest string that sorts after all strings with this prefix, if there is one.
 pub(super) fn end_of_prefix(prefix: &str) -> Option<String> {
     let mut end = prefix.trim_end_matches(char::MAX).to_owned();
     let next = (end.pop()?..=char::MAX).nth(1)?;
@@ -293,37 +327,45 @@ pub(super) fn end_of_prefix(prefix: &str) -> Option<String> {
     Some(end)
 }
 
-/// Adds a mark. It replaces each one that hides no further change, so a repeated deletion takes no space.
-fn add_mark<T: Rest>(marks: &mut BTreeMap<String, Vec<Mark<T>>>, name: &str, mark: Mark<T>) {
-    let marks = marks.entry(name.into()).or_default();
-    marks.retain(|old| !(mark.seen.covers(&old.seen) && mark.next.includes(&old.next)));
-    marks.push(mark);
+/// Adds a tombstone and drops those that it makes redundant, so that deleting a range again takes no space.
+fn add_tombstone<T: RemainingRows>(
+    by_name: &mut BTreeMap<String, Vec<Tombstone<T>>>,
+    name: &str,
+    tombstone: Tombstone<T>,
+) {
+    let tombstones = by_name.entry(name.into()).or_default();
+    tombstones
+        .retain(|old| !(tombstone.seen.covers(&old.seen) && tombstone.next.includes(&old.next)));
+    tombstones.push(tombstone);
 }
 
-fn take_mark<T>(marks: &mut BTreeMap<String, Vec<Mark<T>>>) -> Option<(String, Mark<T>)> {
-    let mut first = marks.first_entry()?;
-    let mark = first.get_mut().pop()?;
+fn take_tombstone<T>(
+    by_name: &mut BTreeMap<String, Vec<Tombstone<T>>>,
+) -> Option<(String, Tombstone<T>)> {
+    let mut first = by_name.first_entry()?;
+    let tombstone = first.get_mut().pop()?;
     let name = if first.get().is_empty() { first.remove_entry().0 } else { first.key().clone() };
-    Some((name, mark))
+    Some((name, tombstone))
 }
 
-/// The rows that a deletion has still to free.
-trait Rest {
-    /// Returns whether these rows include the others.
+/// A resume point, which stands for the rows that a deletion has yet to free.
+trait RemainingRows {
+    /// Returns whether every row that remains for `other` also remains for `self`.
     fn includes(&self, other: &Self) -> bool;
 }
 
-impl Rest for String {
+impl RemainingRows for String {
     fn includes(&self, other: &Self) -> bool {
         self <= other
     }
 }
 
-impl Rest for NextRows {
+impl RemainingRows for NextRows {
     fn includes(&self, other: &Self) -> bool {
         fn includes<N: Ord>(own: &Option<N>, other: &Option<N>) -> bool {
             other.is_none() || own.is_some() && own <= other
         }
+
         includes(&self.counter, &other.counter)
             && includes(&self.set, &other.set)
             && includes(&self.map, &other.map)

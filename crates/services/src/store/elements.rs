@@ -1,7 +1,8 @@
-//! Pages of the elements of one key: their selection, their cursor and their content.
+//! Pagination within one key, for a set, map or list that is too large for one answer. The same cursors page
+//! through a key's concurrent values and a counter's additions. Pages of keys are defined in `requests.rs`.
 
 use super::{
-    Kind, PAGE_BYTES, Store, StoreValue, Tallies,
+    KeyStats, PAGE_BYTES, Store, StoreValue, ValueKind,
     collection::Name,
     counters::{AdditionName, LAST_ID},
     requests::PLACE_BYTES,
@@ -15,10 +16,10 @@ use std::{fmt, str::FromStr};
 pub struct ElementPage {
     /// The key.
     pub key: String,
-    /// Only elements behind this cursor: [`Elements::next`] of the page before, if there was one.
+    /// The page starts after this cursor. Pass [`Elements::next`] of the previous page, or `None` at first.
     #[serde(default)]
     pub after: Option<Cursor>,
-    /// At most this number of elements. An answer also ends with the element that reaches [`PAGE_BYTES`].
+    /// The maximum number of elements. A page also ends once its size reaches [`PAGE_BYTES`].
     #[serde(default)]
     pub limit: Option<u32>,
 }
@@ -26,8 +27,8 @@ pub struct ElementPage {
 /// The answer to an [`ElementPage`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Elements {
-    /// A part of the set, the map or the list. After concurrent updates of different kinds, a key has several
-    /// of them, which follow each other in this order.
+    /// The elements of this page. After concurrent updates of different kinds, a key can hold a set, a map
+    /// and a list at once, and they are returned in that order.
     pub values: Vec<StoreValue>,
     /// The number of all elements of the key, on all pages.
     pub total: u64,
@@ -37,14 +38,15 @@ pub struct Elements {
     pub ttls_ms: Vec<Option<u64>>,
 }
 
-/// A position among the elements of a key. It stays valid if its element is removed.
+/// Points to an element of a key, so that the next page can start after it. A cursor stays valid if its
+/// element is removed.
 ///
 /// As text, and so in JSON, a cursor is `set:ELEMENT`, `map:FIELD` or `list:PLACE`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Cursor(pub(super) Position);
+pub struct Cursor(pub(super) ElementCursor);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) enum Position {
+pub(super) enum ElementCursor {
     Set(String),
     Map(String),
     List(Place),
@@ -54,16 +56,16 @@ pub(super) enum Position {
 }
 
 impl Cursor {
-    /// Returns the cursor that selects the parts of a counter in the place of elements: the sum that never
-    /// expires, and then each addition with a time to live.
-    pub fn of_counter() -> Self {
-        Self(Position::Counter(AdditionName::least()))
+    /// Returns a cursor for paging through a counter instead of elements. The first part is the sum of the
+    /// additions that never expire, and each addition with a time to live follows separately.
+    pub fn before_counter() -> Self {
+        Self(ElementCursor::Counter(AdditionName::least()))
     }
 
-    /// Returns the cursor that selects the concurrent texts and bytes in the place of elements. As text, it
-    /// is `value:`.
-    pub fn of_values() -> Self {
-        Self(Position::Value(None))
+    /// Returns a cursor for paging through a key's concurrent texts and bytes instead of its elements. As
+    /// text, it is `value:`.
+    pub fn before_values() -> Self {
+        Self(ElementCursor::Value(None))
     }
 }
 
@@ -77,24 +79,31 @@ impl Store {
     ) -> Elements {
         let Some(content) = self.content(key) else { return Elements::default() };
         let all = content.text.ranks().map(Some).zip(content.text.values());
-        let values = all
-            .filter(|(rank, _)| *rank > after)
-            .map(|(rank, timed)| (Position::Value(rank), timed.value.clone().into(), timed.ttl_ms));
-        Elements::take(values, limit, content.text.ranks().count() as u64)
+        let values = all.filter(|(rank, _)| *rank > after).map(|(rank, timed)| {
+            (ElementCursor::Value(rank), timed.value.clone().into(), timed.ttl_ms)
+        });
+        Elements::fill(values, limit, content.text.ranks().count() as u64)
     }
 
-    /// Returns a page of the parts of a counter: see [`Cursor::of_counter`].
+    /// Returns a page of the parts of a counter: see [`Cursor::before_counter`].
     pub(super) fn counter_parts(
         &self,
         key: &str,
-        tallies: &Tallies,
+        tallies: &KeyStats,
         after: AdditionName,
         limit: Option<u32>,
     ) -> Elements {
-        let Tallies { counter, folded, .. } = tallies;
+        let KeyStats { counter, folded, .. } = tallies;
         let rows = |after| {
-            self.collections.counters.after(key, counter, after, self.marks.of(key, Kind::Counter))
+            self.collections.counters.values_after(
+                key,
+                counter,
+                after,
+                self.marks.hiding(key, ValueKind::Counter),
+            )
         };
+
+        // This name sorts after all additions that never expire, and before all that do.
         let sum_name = (0, LAST_ID);
         let has_sum = counter.rows > counter.expiring_rows || folded.latest().is_some();
         let sum = (has_sum && after < sum_name).then(|| {
@@ -106,37 +115,37 @@ impl Store {
 
         let start = after.max(sum_name);
         let parts = sum.into_iter().chain(rows(Some(&start))).map(|(name, timed)| {
-            (Position::Counter(name), StoreValue::Counter(timed.value), timed.ttl_ms)
+            (ElementCursor::Counter(name), StoreValue::Counter(timed.value), timed.ttl_ms)
         });
-        Elements::take(parts, limit, counter.expiring_rows + u64::from(has_sum))
+        Elements::fill(parts, limit, counter.expiring_rows + u64::from(has_sum))
     }
 }
 
-/// A text is not a [`Cursor`].
+/// The error for a string that cannot be parsed as a [`Cursor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a cursor looks like set:ELEMENT, map:FIELD or list:PLACE")]
 pub struct NoCursor;
 
 impl Elements {
-    /// Fills a page from elements in ascending order, each as a value with its time to live. It reads one
-    /// more than it takes.
-    pub(super) fn take(
-        mut elements: impl Iterator<Item = (Position, StoreValue, Option<u64>)>,
+    /// Fills a page from ascending elements, each given as its cursor, value and time to live. Reads one
+    /// extra element to find out whether another page follows.
+    pub(super) fn fill(
+        mut elements: impl Iterator<Item = (ElementCursor, StoreValue, Option<u64>)>,
         limit: Option<u32>,
         total: u64,
     ) -> Self {
         let mut page = Self { total, ..Self::default() };
         let mut bytes = 0;
-        for (position, value, ttl_ms) in elements.by_ref().take(limit.unwrap_or(u32::MAX) as usize)
-        {
-            bytes += position.bytes() + value.bytes() + ttl_ms.map_or(0, |ms| size_of_val(&ms));
-            page.next = Some(Cursor(position));
+        for (cursor, value, ttl_ms) in elements.by_ref().take(limit.unwrap_or(u32::MAX) as usize) {
+            bytes += cursor.bytes() + value.bytes() + ttl_ms.map_or(0, |ms| size_of_val(&ms));
+            page.next = Some(Cursor(cursor));
             page.push(value);
             page.ttls_ms.push(ttl_ms);
             if bytes >= PAGE_BYTES {
                 break;
             }
         }
+
         if page.ttls_ms.iter().all(Option::is_none) {
             page.ttls_ms.clear();
         }
@@ -148,7 +157,7 @@ impl Elements {
 
     /// Returns the number of elements in this page.
     pub(super) fn count(&self) -> usize {
-        self.values.iter().map(|value| value.elements().unwrap_or(1)).sum()
+        self.values.iter().map(|value| value.element_count().unwrap_or(1)).sum()
     }
 
     fn push(&mut self, value: StoreValue) {
@@ -161,8 +170,8 @@ impl Elements {
     }
 }
 
-impl Position {
-    /// Returns the room in a page that [`StoreValue::bytes`] leaves out.
+impl ElementCursor {
+    /// Returns the bytes that this element takes in a page in addition to [`StoreValue::bytes`].
     fn bytes(&self) -> usize {
         match self {
             Self::Set(_) | Self::Map(_) => 0,
@@ -175,12 +184,12 @@ impl Position {
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Position::Set(element) => write!(f, "set:{element}"),
-            Position::Map(field) => write!(f, "map:{field}"),
-            Position::List(place) => write!(f, "list:{place}"),
-            Position::Counter((ttl_ms, id)) => write!(f, "counter:{ttl_ms}:{id}"),
-            Position::Value(None) => write!(f, "value:"),
-            Position::Value(Some((time_ms, weight, id))) => {
+            ElementCursor::Set(element) => write!(f, "set:{element}"),
+            ElementCursor::Map(field) => write!(f, "map:{field}"),
+            ElementCursor::List(place) => write!(f, "list:{place}"),
+            ElementCursor::Counter((ttl_ms, id)) => write!(f, "counter:{ttl_ms}:{id}"),
+            ElementCursor::Value(None) => write!(f, "value:"),
+            ElementCursor::Value(Some((time_ms, weight, id))) => {
                 write!(f, "value:{time_ms}:{weight}:{id}")
             }
         }
@@ -192,15 +201,15 @@ impl FromStr for Cursor {
 
     fn from_str(text: &str) -> Result<Self, NoCursor> {
         Ok(Self(match text.split_once(':') {
-            Some(("set", element)) => Position::Set(element.to_owned()),
-            Some(("map", field)) => Position::Map(field.to_owned()),
-            Some(("list", place)) => Position::List(place.parse().map_err(|_| NoCursor)?),
+            Some(("set", element)) => ElementCursor::Set(element.to_owned()),
+            Some(("map", field)) => ElementCursor::Map(field.to_owned()),
+            Some(("list", place)) => ElementCursor::List(place.parse().map_err(|_| NoCursor)?),
             Some(("counter", name)) => {
                 let (ttl_ms, id) = name.split_once(':').ok_or(NoCursor)?;
-                Position::Counter(ttl_ms.parse().ok().zip(id.parse().ok()).ok_or(NoCursor)?)
+                ElementCursor::Counter(ttl_ms.parse().ok().zip(id.parse().ok()).ok_or(NoCursor)?)
             }
-            Some(("value", "")) => Position::Value(None),
-            Some(("value", rank)) => Position::Value(Some(parse_rank(rank).ok_or(NoCursor)?)),
+            Some(("value", "")) => ElementCursor::Value(None),
+            Some(("value", rank)) => ElementCursor::Value(Some(parse_rank(rank).ok_or(NoCursor)?)),
             _ => return Err(NoCursor),
         }))
     }
@@ -226,6 +235,6 @@ impl<'de> Deserialize<'de> for Cursor {
         if deserializer.is_human_readable() {
             return String::deserialize(deserializer)?.parse().map_err(de::Error::custom);
         }
-        Position::deserialize(deserializer).map(Self)
+        ElementCursor::deserialize(deserializer).map(Self)
     }
 }

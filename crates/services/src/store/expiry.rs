@@ -1,11 +1,13 @@
-//! Finds and removes the overdue values of all kinds. `locks.rs` ends leases.
+//! Finds and removes the store's values whose time to live has run out. A replica lists them in a causal
+//! update, so that all replicas remove the same ones. Leases of locks expire by consensus instead, in
+//! `locks.rs`.
 
 use super::{Collections, Store, StoreOp, counters::AdditionName};
 use crate::data::{Expiry, Place};
 use chinwag_proto::AppliedUpdate;
 use serde::{Deserialize, Serialize};
 
-/// A part of a key that has overdue values.
+/// Identifies something that has expired under a key: its value, or one addition, element or field.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Expired {
     /// The key.
@@ -25,17 +27,18 @@ enum Part {
 }
 
 impl Store {
-    /// Returns the update for the first overdue rows of each kind, so that no kind delays another one.
+    /// Returns the update that removes overdue rows, if there are any. Each kind of value has its own limit,
+    /// so that a backlog of one kind does not delay the others.
     pub(super) fn next_expiry(&self, now_ms: u64) -> Option<StoreOp> {
         let Collections { counters, sets, maps, lists } = &self.collections;
         let mut expired = Vec::new();
         for key in self.deadlines.overdue(now_ms) {
             expired.push(Expired { key, part: Part::Value });
         }
-        expired.extend(parts(counters.overdue(now_ms), Part::Addition));
-        expired.extend(parts(sets.overdue(now_ms), Part::Element));
-        expired.extend(parts(maps.overdue(now_ms), Part::Field));
-        expired.extend(parts(lists.overdue(now_ms), Part::Place));
+        expired.extend(expired_parts(counters.overdue(now_ms), Part::Addition));
+        expired.extend(expired_parts(sets.overdue(now_ms), Part::Element));
+        expired.extend(expired_parts(maps.overdue(now_ms), Part::Field));
+        expired.extend(expired_parts(lists.overdue(now_ms), Part::Place));
 
         (!expired.is_empty()).then_some(StoreOp::Expire(Expiry { now_ms, expired }))
     }
@@ -45,15 +48,17 @@ impl Store {
             self.change(key, |content, Collections { counters, sets, maps, lists }| {
                 match (part, &mut content.tallies) {
                     (Part::Value, _) => content.text.expire(update),
-                    (Part::Addition(name), Some(all)) => {
-                        counters.expire(update, key, &mut all.counter, name)
+                    (Part::Addition(name), Some(stats)) => {
+                        counters.expire(update, key, &mut stats.counter, name)
                     }
-                    (Part::Element(name), Some(all)) => {
-                        sets.expire(update, key, &mut all.set, name)
+                    (Part::Element(name), Some(stats)) => {
+                        sets.expire(update, key, &mut stats.set, name)
                     }
-                    (Part::Field(name), Some(all)) => maps.expire(update, key, &mut all.map, name),
-                    (Part::Place(name), Some(all)) => {
-                        lists.expire(update, key, &mut all.list, name)
+                    (Part::Field(name), Some(stats)) => {
+                        maps.expire(update, key, &mut stats.map, name)
+                    }
+                    (Part::Place(name), Some(stats)) => {
+                        lists.expire(update, key, &mut stats.list, name)
                     }
                     (_, None) => {}
                 }
@@ -62,6 +67,6 @@ impl Store {
     }
 }
 
-fn parts<N>(rows: Vec<(String, N)>, part: fn(N) -> Part) -> impl Iterator<Item = Expired> {
+fn expired_parts<N>(rows: Vec<(String, N)>, part: fn(N) -> Part) -> impl Iterator<Item = Expired> {
     rows.into_iter().map(move |(key, name)| Expired { key, part: part(name) })
 }

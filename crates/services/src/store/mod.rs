@@ -1,5 +1,9 @@
-//! A store of texts, counters, sets, maps and lists by key. This file has the row of each key, and
-//! `collection.rs` has the rows of additions and elements.
+//! The key-value store, whose values are texts, bytes, counters, sets, maps and lists. This file implements
+//! [`Service`] and manages the main row of each key. `collection.rs` stores additions and elements.
+//!
+//! An update replaces the values that it has *seen*, which are those that its dependencies cover. Values of
+//! concurrent updates survive. Other files explain *tombstones* (`deletions.rs`), *zones* (`zones.rs`),
+//! *folds* (`counters.rs`), *renewals* (`watch.rs`) and the *places* in a lock's queue (`locks.rs`).
 
 mod batch;
 mod collection;
@@ -17,7 +21,7 @@ mod watch;
 mod zones;
 
 pub use conditions::{Condition, NoVersion, Version};
-pub use context::{Context, NoContext};
+pub use context::{NoContext, ReadContext};
 pub use counters::{FOLD_AFTER_MS, Fold};
 pub use elements::{Cursor, ElementPage, Elements, NoCursor};
 pub use expiry::Expired;
@@ -29,16 +33,16 @@ pub use requests::{
 pub use watch::Changes;
 
 use super::data::{Data, Deadlines, Expiry, Place, Register, Timed};
-use batch::Kind;
+use batch::ValueKind;
 use chinwag_proto::{
     AppliedUpdate, Encoding, KEY_BYTES_MAX, Keys, Order, Refresh, RequestId, Service, StaleCopy,
     Table, Tables, Timeout, Timestamp,
 };
-use collection::{Collection, Tally};
-use counters::{AdditionName, Folded, Folding};
-use deletions::{Budget, Marks, Visible, end_of_prefix};
+use collection::{Collection, CollectionStats};
+use counters::{AdditionName, FoldProgress, FoldedSum};
+use deletions::{Budget, Tombstones, VisibleStore, end_of_prefix};
 use derive_where::derive_where;
-use elements::Position;
+use elements::ElementCursor;
 use requests::{abridged, entry_bytes};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -52,16 +56,16 @@ use zones::ZonedTable;
 /// Maximum size of a key, an element of a set or the name of a field, in bytes.
 const NAME_BYTES_MAX: usize = 16 << 10;
 
-/// Maximum size of the text of a lock's holder, in bytes, so that a full queue fits into an answer.
+/// Maximum size of a lock holder's name, in bytes, so that a full queue fits into an answer.
 const HOLDER_BYTES_MAX: usize = 256;
 
 /// Maximum number of deletions by prefix in a batch, because each change is compared with all of them.
 const BATCH_PREFIXES_MAX: usize = 16;
 
-/// Maximum number of steps in a place of a list.
+/// Maximum depth of a list element's [`Place`], so that it fits into the key of a row.
 const PLACE_DEPTH_MAX: usize = 1_024;
 
-// The longest keys of rows begin with a deadline.
+// The longest row keys are those of the deadline indexes: 8 bytes of deadline, a key, and a name or place.
 const _: () = assert!(8 + 2 * (NAME_BYTES_MAX + 1) <= KEY_BYTES_MAX);
 const _: () = assert!(8 + NAME_BYTES_MAX + 1 + Place::key_bytes(PLACE_DEPTH_MAX) <= KEY_BYTES_MAX);
 
@@ -73,14 +77,14 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 
 /// A map from keys to values of six kinds: text, bytes, counter, set, map and list.
 ///
-/// An operation needs no preparation: `Add` makes a counter, `Insert` makes a set. An operation of another
-/// kind replaces the value that its client had seen. Clients that write at the same time lose nothing: texts
-/// are kept beside each other until a client that has seen them writes again, and all other changes merge. A
-/// key whose last element or text is deleted takes no memory.
+/// Keys need not be declared: `Add` creates a counter, and `Insert` creates a set. An operation of another
+/// kind replaces the value that its client had seen. Concurrent writes lose nothing: texts are kept side by
+/// side until a client that has seen them writes again, and all other changes merge. A key whose last element
+/// or text is deleted takes no memory.
 ///
 /// Each addition and each element has its own row in a [`Table`], so an operation does not read the other
 /// elements of its key. A deletion of any size takes effect at once, and [frees](Service::collect_garbage)
-/// its rows later. Keys, elements of sets and names of fields can have 16 KiB.
+/// its rows later. Keys, elements of sets and names of fields can have up to 16 KiB.
 ///
 /// ```
 /// # mod chinwag {
@@ -106,18 +110,20 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Store {
     /// Invariant: no content is empty. Reads use [`Store::content`], which leaves out the deleted changes.
-    keys: ZonedTable<String, Content>,
+    keys: ZonedTable<String, KeyRow>,
     collections: Collections,
     deadlines: Deadlines<String>,
-    /// Invariant: for each place in the queue of a lock, the two fields of its [`Timeout`], and its key.
+    /// An index of the leases. Invariant: it has one row for each place in a lock's queue, which consists of
+    /// the `position` and `after_ms` of its [`Timeout`] and the lock's key.
     #[serde(with = "crate::data::rows")]
     leases: Table<(u64, u64, String), ()>,
-    marks: Marks,
+    /// The tombstones of deletions whose rows are not all freed yet.
+    marks: Tombstones,
     /// Invariant: the keys whose counters have more than [`Limits::counter_rows`] rows that never expire.
     long_counters: Table<String, ()>,
     #[serde(skip)]
     #[derive_where(skip)]
-    folding: Folding,
+    folding: FoldProgress,
     #[serde(skip)]
     #[derive_where(skip)]
     last_update: Option<RequestId>,
@@ -129,13 +135,13 @@ pub struct Store {
     limits: Limits,
 }
 
-/// The sizes at which the store divides its work. They change no answer.
+/// Thresholds for splitting the store's work into steps. Tests lower them.
 #[derive(Clone, Copy)]
 struct Limits {
     /// The number of rows that one step frees or folds.
     step_rows: usize,
-    /// The number of rows beyond which a zone is halved.
-    /// A search can read so many deleted ones for each row that it finds.
+    /// A zone is split when it has more rows than this. This bounds the number of deleted rows that a scan
+    /// reads for each live row.
     zone_rows: usize,
     /// The number of additions beyond which a counter is folded.
     counter_rows: u64,
@@ -147,27 +153,28 @@ impl Default for Limits {
     }
 }
 
-/// The row of a key.
+/// The main row of a key, with its texts and bytes and the statistics of its collections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-struct Content {
+struct KeyRow {
     /// The texts and bytes.
     text: Register<Timed<Blob>>,
     /// `None` if the key has no rows in collections. Boxed, because most keys have only a text.
-    tallies: Option<Box<Tallies>>,
+    tallies: Option<Box<KeyStats>>,
 }
 
-/// The rows of one key in each collection. It has several kinds only after concurrent operations.
+/// The statistics of one key in each collection. More than one is in use only after concurrent operations of
+/// different kinds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-struct Tallies {
-    counter: Tally,
-    /// The earlier additions, which have no rows any more.
-    folded: Register<Folded>,
-    set: Tally,
-    map: Tally,
-    list: Tally,
+struct KeyStats {
+    counter: CollectionStats,
+    /// The sum of the folded additions, which no longer have rows of their own.
+    folded: Register<FoldedSum>,
+    set: CollectionStats,
+    map: CollectionStats,
+    list: CollectionStats,
 }
 
-/// The values of all keys other than texts.
+/// The rows of all counters, sets, maps and lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Collections {
     counters: Collection<AdditionName, i128>,
@@ -191,6 +198,7 @@ impl Service for Store {
             StoreOp::WithContext { changes, .. } => (&[][..], changes),
             _ => return check_change(op),
         };
+
         let prefixes = changes.iter().filter_map(StoreOp::deleted_prefix);
         for (part, len, len_max) in [
             ("conditions", conditions.len(), BATCH_LEN_MAX),
@@ -203,10 +211,12 @@ impl Service for Store {
                 ));
             }
         }
+
         for (number, change) in (1..).zip(changes) {
             if matches!(change, StoreOp::Expire(_)) {
                 return Err(format!("change {number} is an expiry, which only a member can make"));
             }
+
             let is_causal = Self::order(change) == Order::Causal;
             if matches!(change, StoreOp::WithContext { .. })
                 || !is_causal && matches!(op, StoreOp::WithContext { .. })
@@ -221,16 +231,18 @@ impl Service for Store {
                      conditions and changes in the outer batch"
                 ));
             }
+
             let is_own_lock = |condition: &Condition| {
                 matches!(condition, Condition::Holder { .. })
                     && change.changed_keys().contains(condition.key())
             };
             if conditions.iter().any(is_own_lock) {
                 return Err(format!(
-                    "change {number} would replace the queue of its own lock: give the lock a key \
-                     apart from the data"
+                    "change {number} would replace the queue of its own lock: give the lock a key separate \
+                     from the data"
                 ));
             }
+
             check_change(change)
                 .map_err(|reason| format!("change {number} of the batch: {reason}"))?;
         }
@@ -239,6 +251,7 @@ impl Service for Store {
 
     fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
         let renewable = self.renewable(update.op);
+
         match update.op {
             StoreOp::Expire(expiry) => self.apply_expiry(update.with_op(expiry)),
             StoreOp::Evict(all) => all.iter().for_each(|eviction| self.evict(eviction)),
@@ -246,19 +259,17 @@ impl Service for Store {
             StoreOp::Fold(fold) => self.apply_fold(fold),
             _ => {}
         }
+
         let seen = match update.op {
             StoreOp::WithContext { context, .. } => &context.within(update.prev),
             _ => update.prev,
         };
         let changes = batch::reduce(update.op.changes());
         for (change, kind) in &changes {
-            self.apply_change(
-                update.with_op(change),
-                seen,
-                *kind,
-                &mut self.budget(update.id, changes.len()),
-            );
+            let mut budget = self.budget(update.id, changes.len());
+            self.apply_change(update.with_op(change), seen, *kind, &mut budget);
         }
+
         self.note_renewals(update.id, renewable);
         self.last_update = Some(update.id);
     }
@@ -274,20 +285,24 @@ impl Service for Store {
     fn reindex(&mut self) {
         let zone_rows = self.limits.zone_rows;
         let Collections { counters, sets, maps, lists } = &mut self.collections;
-        let mut found = BTreeMap::<String, Tallies>::new();
-        let mut written = Timestamp::zero(1);
-        let mut note = |keys: Vec<(String, Tally, Timestamp)>,
-                        place: fn(&mut Tallies) -> &mut Tally| {
-            for (key, tally, ts) in keys {
-                *place(found.entry(key).or_default()) = tally;
-                written.merge(&ts);
-            }
-        };
-        note(counters.reindex(zone_rows), |tallies| &mut tallies.counter);
-        note(sets.reindex(zone_rows), |tallies| &mut tallies.set);
-        note(maps.reindex(zone_rows), |tallies| &mut tallies.map);
-        note(lists.reindex(zone_rows), |tallies| &mut tallies.list);
 
+        // Recompute the statistics of each key from the rows of the collections.
+        let mut stats_by_key = BTreeMap::<String, KeyStats>::new();
+        let mut written = Timestamp::zero(1);
+        let mut collect_stats =
+            |keys: Vec<(String, CollectionStats, Timestamp)>,
+             field: fn(&mut KeyStats) -> &mut CollectionStats| {
+                for (key, stats, ts) in keys {
+                    *field(stats_by_key.entry(key).or_default()) = stats;
+                    written.merge(&ts);
+                }
+            };
+        collect_stats(counters.reindex(zone_rows), |tallies| &mut tallies.counter);
+        collect_stats(sets.reindex(zone_rows), |tallies| &mut tallies.set);
+        collect_stats(maps.reindex(zone_rows), |tallies| &mut tallies.map);
+        collect_stats(lists.reindex(zone_rows), |tallies| &mut tallies.list);
+
+        // Rebuild the indexes of the main rows. Folded sums exist only there, so carry them over.
         self.deadlines.clear();
         self.leases.clear();
         for (key, content) in self.keys.rows.iter() {
@@ -296,32 +311,35 @@ impl Service for Store {
                 self.leases.insert((lease.position, lease.after_ms, key.to_string()), ());
             }
             if let Some(stored) = &content.tallies {
-                written.merge(&stored.folded.written());
-                found.entry(key.into_owned()).or_default().folded = stored.folded.clone();
+                written.merge(&stored.folded.covering_ts());
+                stats_by_key.entry(key.into_owned()).or_default().folded = stored.folded.clone();
             }
         }
+
+        // Write the statistics back, which also restores a lost main row.
         self.long_counters.clear();
-        for (key, tallies) in found {
+        for (key, tallies) in stats_by_key {
             if tallies.foldable_rows() > self.limits.counter_rows {
                 self.long_counters.insert(key.clone(), ());
             }
             let content = self.keys.rows.or_default(key.clone());
             content.tallies = Some(Box::new(tallies));
-            content.drop_empty_tallies();
+            content.drop_empty_stats();
             if content.is_empty() {
                 self.keys.rows.remove(&key);
             }
         }
-        let written = |content: &Content| {
-            let mut all = content.text.written();
+
+        let covering_ts = |content: &KeyRow| {
+            let mut all = content.text.covering_ts();
             all.merge(&written);
             all
         };
-        self.keys.reindex(written, zone_rows);
+        self.keys.reindex(covering_ts, zone_rows);
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, StoreOp>) {
-        // The first push between two neighbours passes the timestamp to all others.
+        // Merging one push covers all of this update's pushes between the same neighbours, so skip the rest.
         let mut runs = BTreeSet::new();
         for change in update.op.changes() {
             let update = update.with_op(change);
@@ -344,7 +362,8 @@ impl Service for Store {
         tables.add("leases", &mut self.leases);
     }
 
-    /// A name that is too long cannot be stored, so its removal would only fill the log.
+    /// Only causal removals free space. The removal of an overlong name does not count, because no such name
+    /// can be stored and the update would only fill the log.
     fn frees_space(op: &StoreOp) -> bool {
         let frees_space = |change: &StoreOp| {
             let name = match change {
@@ -354,21 +373,24 @@ impl Service for Store {
             };
             change.is_removal() && change.key().len().max(name.len()) <= NAME_BYTES_MAX
         };
+
         let changes = op.changes();
         Self::order(op) == Order::Causal && !changes.is_empty() && changes.iter().all(frees_space)
     }
 
-    /// Replicas free deleted rows at different times.
+    /// Audits compare only the visible rows, because replicas free deleted rows at different times.
     fn comparable(&self, _: &Timestamp) -> Option<impl Serialize> {
-        Some(Visible(self))
+        Some(VisibleStore(self))
     }
 
     fn concerns(op: &StoreOp, query: &StoreQuery) -> Option<bool> {
-        let is_read = |keys| !query.part_of(keys).is_empty();
+        let is_read = |keys| !query.keys_read_among(keys).is_empty();
         let is_concerned = Self::keys_of_update(op).into_iter().any(is_read);
+
         match op {
             StoreOp::Unexpected(_) => Some(false),
-            // A fold changes the sum only after a concurrent deletion of a part of it.
+            // A fold changes the sum only if a concurrent deletion has removed some of its additions, so the
+            // operation alone does not tell.
             StoreOp::Fold(_) if is_concerned => None,
             _ => Some(is_concerned),
         }
@@ -400,25 +422,27 @@ impl Service for Store {
                 Keys::Prefix(_) => StoreOp::Delete(read.prefix().into()),
                 Keys::One(_) => change.clone(),
             };
-            query.part_of(change.changed_keys()).into_iter().map(part).collect::<Vec<_>>()
+            query.keys_read_among(change.changed_keys()).into_iter().map(part).collect::<Vec<_>>()
         };
         let batch = |changes| StoreOp::Batch { conditions: Vec::new(), changes };
-        let is_read = |key: &str| !query.part_of(Keys::One(key)).is_empty();
+        let is_read = |key: &str| !query.keys_read_among(Keys::One(key)).is_empty();
+
         match op {
             StoreOp::Expire(expiry) => {
                 let expired =
-                    expiry.expired.iter().filter(|one| is_read(&one.key)).cloned().collect();
+                    expiry.expired.iter().filter(|entry| is_read(&entry.key)).cloned().collect();
                 Some(StoreOp::Expire(Expiry { expired, ..*expiry }))
             }
-            StoreOp::Evict(all) => {
-                Some(StoreOp::Evict(all.iter().filter(|one| is_read(&one.key)).cloned().collect()))
-            }
+            StoreOp::Evict(all) => Some(StoreOp::Evict(
+                all.iter().filter(|entry| is_read(&entry.key)).cloned().collect(),
+            )),
             StoreOp::Batch { changes, .. } | StoreOp::WithContext { changes, .. } => {
                 Some(batch(changes.iter().flat_map(parts).collect()))
             }
-            StoreOp::DeletePrefix(_) | StoreOp::DeleteAll => {
-                Some(<[_; 1]>::try_from(parts(op)).map_or_else(batch, |[only]| only))
-            }
+            StoreOp::DeletePrefix(_) | StoreOp::DeleteAll => match <[_; 1]>::try_from(parts(op)) {
+                Ok([only]) => Some(only),
+                Err(changes) => Some(batch(changes)),
+            },
             _ => None,
         }
     }
@@ -426,9 +450,9 @@ impl Service for Store {
     fn keys_of_update(op: &StoreOp) -> Vec<Keys<'_>> {
         match op {
             StoreOp::Expire(expiry) => {
-                expiry.expired.iter().map(|one| Keys::One(&one.key)).collect()
+                expiry.expired.iter().map(|entry| Keys::One(&entry.key)).collect()
             }
-            StoreOp::Evict(all) => all.iter().map(|one| Keys::One(&one.key)).collect(),
+            StoreOp::Evict(all) => all.iter().map(|entry| Keys::One(&entry.key)).collect(),
             StoreOp::BeginFolds => Vec::new(),
             StoreOp::Batch { changes, .. } | StoreOp::WithContext { changes, .. } => {
                 changes.iter().map(StoreOp::changed_keys).collect()
@@ -465,7 +489,7 @@ impl Service for Store {
     }
 
     fn shortened(answer: &StoreAnswer) -> Option<StoreAnswer> {
-        let shortened = |value: &StoreValue| match value.elements() {
+        let shortened = |value: &StoreValue| match value.element_count() {
             Some(_) => StoreValue::TooLarge(value.bytes() as u64),
             None => value.clone(),
         };
@@ -473,7 +497,7 @@ impl Service for Store {
         match answer {
             StoreAnswer::Value(value) => Some(StoreAnswer::Value(value.as_ref().map(shortened))),
             StoreAnswer::Values(values) => {
-                // An answer certainly has room for a page and one value.
+                // An answer always has room for one page plus one value, so the latest value is not counted.
                 let earlier = values.iter().rev().skip(1);
                 let texts = earlier
                     .filter(|value| matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_)));
@@ -491,11 +515,11 @@ impl Service for Store {
                 let mut items = items.clone();
                 let mut large = items.iter_mut().filter(|item| item.bytes() >= PAGE_BYTES);
 
-                // An answer certainly has room for one value.
+                // Only one large value is sure to fit, so the other large items get placeholders.
                 let first = large.next()?;
                 first.values = abridged(&first.values);
                 for item in large {
-                    *item = item.marked();
+                    *item = item.with_placeholder();
                 }
                 Some(StoreAnswer::Items(items))
             }
@@ -530,8 +554,12 @@ impl Service for Store {
             }
             _ => &[],
         };
+
         let failed = conditions.iter().find(|condition| !self.holds(so_far, condition));
-        failed.map_or_else(|| op.clone(), |failed| StoreOp::Unexpected(failed.key().into()))
+        match failed {
+            Some(failed) => StoreOp::Unexpected(failed.key().into()),
+            None => op.clone(),
+        }
     }
 
     fn is_decision(op: &StoreOp) -> bool {
@@ -550,14 +578,15 @@ impl Service for Store {
     }
 
     fn may_set_deadline(op: &StoreOp) -> bool {
-        // The leader measures a lease by its own clock.
+        // A lease sets no deadline, because the leader times it with its own clock.
         let has_ttl =
             |change: &StoreOp| change.ttl_ms().is_some() && !matches!(change, StoreOp::Lock { .. });
         op.changes().iter().any(has_ttl)
     }
 
-    /// Only texts are compared, because a prefix or a collection can have any number of rows, and because the
-    /// place of a new element in a list depends on all of `prev`.
+    /// Returns `true` only for plain writes and deletions whose `prev` covers all values of their keys.
+    /// Prefixes and collections can have too many rows to check, and the place of a new list element depends
+    /// on all of `prev`.
     fn has_seen_enough(&self, op: &StoreOp, prev: &Timestamp) -> bool {
         if matches!(op, StoreOp::WithContext { .. }) {
             return false;
@@ -599,7 +628,7 @@ impl Service for Store {
                 let values = self.content(key).map(|content| self.values(key, &content));
                 StoreAnswer::Values(values.unwrap_or_default())
             }
-            // Without marks, no value has to be read.
+            // Without tombstones, every stored key is visible, so no value has to be read.
             StoreQuery::Keys(page) if self.marks.is_empty() => {
                 let keys = self.keys.rows.range_keys(page.keys()).map(Cow::into_owned);
                 StoreAnswer::Keys(page.take(keys, String::len))
@@ -624,9 +653,9 @@ impl Service for Store {
             StoreQuery::Elements(page) => StoreAnswer::Elements(self.elements(page)),
             StoreQuery::Element { key, name } => {
                 let Collections { sets, maps, .. } = &self.collections;
-                let element = sets.get(key, name, &self.marks.of(key, Kind::Set));
+                let element = sets.get(key, name, &self.marks.hiding(key, ValueKind::Set));
                 let element = element.map(|()| StoreValue::Set(vec![name.clone()]));
-                let field = maps.get(key, name, &self.marks.of(key, Kind::Map));
+                let field = maps.get(key, name, &self.marks.hiding(key, ValueKind::Map));
                 let field = field.map(|text| [(name.clone(), text)].into());
                 StoreAnswer::Values(element.into_iter().chain(field.map(StoreValue::Map)).collect())
             }
@@ -676,7 +705,7 @@ impl StoreOp {
 
 impl StoreQuery {
     /// Returns those of the changed keys that the query reads.
-    fn part_of<'a>(&'a self, changed: Keys<'a>) -> Vec<Keys<'a>> {
+    fn keys_read_among<'a>(&'a self, changed: Keys<'a>) -> Vec<Keys<'a>> {
         let read = Store::keys_of_query(self).into_iter();
         let parts = read.filter_map(|read| read.intersection(changed));
         // A query can name a key twice.
@@ -685,45 +714,48 @@ impl StoreQuery {
 }
 
 impl Store {
-    /// Returns a store that divides all work into the smallest steps, so that short tests meet marks, zones
-    /// and folds.
+    /// Returns a store that splits all work into the smallest steps, so that even short tests exercise
+    /// tombstones, zones and folds.
     #[doc(hidden)]
     pub fn with_smallest_steps() -> Self {
         Self { limits: Limits { step_rows: 0, zone_rows: 1, counter_rows: 0 }, ..Self::default() }
     }
 
-    /// Replaces the values that `seen` covers. With a `kind`, the change also clears the collections of all
-    /// other kinds.
+    /// Applies a single change, which replaces the values that `seen` covers. If `kind` is given, the change
+    /// also clears the key's collections of all other kinds.
     fn apply_change(
         &mut self,
         update: AppliedUpdate<'_, StoreOp>,
         seen: &Timestamp,
-        kind: Option<Kind>,
+        kind: Option<ValueKind>,
         budget: &mut Budget,
     ) {
         let key = update.op.key();
         if let Some(prefix) = update.op.deleted_prefix() {
             return self.delete_prefix(prefix, seen, budget);
         }
+
         let zone_rows = self.limits.zone_rows;
         if !update.op.is_removal() {
-            self.keys.prepare(key.to_owned(), update.ts, zone_rows);
+            self.keys.prepare_write(key.to_owned(), update.ts, zone_rows);
         }
         let mut has_collections = false;
         self.change(key, |content, collections| {
             content.apply(update, seen, collections, zone_rows);
             has_collections = content.tallies.is_some();
         });
+
         if let Some(kept) = kind.filter(|_| has_collections) {
             self.delete_collections(key, seen, kept, budget);
         }
     }
 
-    /// Changes the row of a key, if there is one, and keeps the invariants.
-    fn change(&mut self, key: &str, change: impl FnOnce(&mut Content, &mut Collections)) {
+    /// Changes the main row of a key, if it exists. Then updates the indexes, and removes the row if it is
+    /// empty.
+    fn change(&mut self, key: &str, change: impl FnOnce(&mut KeyRow, &mut Collections)) {
         let Some(content) = self.keys.rows.get_mut(key) else { return };
         let counter_rows = self.limits.counter_rows;
-        let is_long = |content: &Content| {
+        let is_long = |content: &KeyRow| {
             content.tallies.as_ref().is_some_and(|tallies| tallies.foldable_rows() > counter_rows)
         };
         let was_long = is_long(content);
@@ -731,7 +763,7 @@ impl Store {
         let old_leases = locks::leases(&content.text);
 
         change(content, &mut self.collections);
-        content.drop_empty_tallies();
+        content.drop_empty_stats();
 
         self.deadlines.replace(key, &old_deadlines, &content.text.deadlines());
         let leases = locks::leases(&content.text);
@@ -741,13 +773,17 @@ impl Store {
         for begun in leases.difference(&old_leases) {
             self.leases.insert((begun.position, begun.after_ms, key.to_owned()), ());
         }
-        if is_long(content) != was_long {
-            if was_long {
+
+        match (was_long, is_long(content)) {
+            (true, false) => {
                 self.long_counters.remove(key);
-            } else {
+            }
+            (false, true) => {
                 self.long_counters.insert(key.into(), ());
             }
+            (true, true) | (false, false) => {}
         }
+
         if content.is_empty() {
             self.keys.remove(&key.into());
         }
@@ -775,7 +811,7 @@ impl Store {
             StoreOp::SetField { key, field, .. } => maps.merge_duplicate(update, key, field),
             StoreOp::Push { key, .. } | StoreOp::PushBetween { key, .. } => {
                 let (first, next) = first_place(update);
-                let places: Vec<_> = lists.run(key, &first, next, update.id).collect();
+                let places: Vec<_> = lists.places_in_run(key, &first, next, update.id).collect();
                 for place in places {
                     lists.merge_duplicate(update, key, &place);
                 }
@@ -798,7 +834,7 @@ impl Store {
         }
     }
 
-    /// Reads several keys. Marks replace the values that no answer has room for.
+    /// Reads several keys. Once the answer is full, [`StoreValue::TooLarge`] replaces the remaining values.
     fn read(&self, keys: &[String]) -> Vec<Item> {
         let mut items = Vec::new();
         let mut bytes = 0;
@@ -807,28 +843,31 @@ impl Store {
             let item = self.item(key, &content);
             let is_full = bytes > WHOLE_BYTES_MAX;
             bytes += item.bytes() as i128;
-            items.push(if is_full { item.marked() } else { item });
+            items.push(if is_full { item.with_placeholder() } else { item });
         }
         items
     }
 
-    fn item(&self, key: &str, content: &Content) -> Item {
+    fn item(&self, key: &str, content: &KeyRow) -> Item {
         let mut earlier = content.text.values().map(|timed| timed.ttl_ms).collect::<Vec<_>>();
         let ttl_ms = earlier.pop().flatten();
+
         Item {
             key: key.into(),
             version: content.version(),
             values: self.values(key, content),
             ttl_ms,
             earlier_ttls_ms: if earlier.iter().any(Option::is_some) { earlier } else { Vec::new() },
-            has_expiring_parts: content.tallies.as_deref().is_some_and(Tallies::has_expiring_rows),
+            has_expiring_parts: content.tallies.as_deref().is_some_and(KeyStats::has_expiring_rows),
         }
     }
 
+    /// Returns the single value that answers a [`StoreQuery::Get`].
     fn value(&self, key: &str) -> Option<StoreValue> {
         let content = self.content(key)?;
 
-        // The places in the queue of a lock follow all ordinary values, and the first is the holder.
+        // Take the latest ordinary value. Without one, index 0 is the holder of the lock, because the places
+        // in a queue sort after all ordinary values.
         let ordinary =
             content.text.times().filter(|time_ms| *time_ms < locks::PLACES_FROM_MS).count();
         match content.text.values().nth(ordinary.saturating_sub(1)) {
@@ -837,27 +876,33 @@ impl Store {
         }
     }
 
-    fn values(&self, key: &str, content: &Content) -> Vec<StoreValue> {
+    /// Returns all values of a key: its counter, set, map and list, and then its texts and bytes.
+    fn values(&self, key: &str, content: &KeyRow) -> Vec<StoreValue> {
         let texts = content.text.values().map(|timed| timed.value.clone().into());
         let Some(tallies) = &content.tallies else { return texts.collect() };
-        let Tallies { counter, folded, set, map, list } = &**tallies;
+
+        let KeyStats { counter, folded, set, map, list } = &**tallies;
         let Collections { sets, maps, lists, .. } = &self.collections;
-        let hidden = |kind| self.marks.of(key, kind);
-        let elements = || sets.after(key, set, None, hidden(Kind::Set)).map(|(element, _)| element);
+        let hidden = |kind| self.marks.hiding(key, kind);
+        let elements = || {
+            sets.values_after(key, set, None, hidden(ValueKind::Set)).map(|(element, _)| element)
+        };
         let fields = || {
-            maps.after(key, map, None, hidden(Kind::Map)).map(|(field, text)| (field, text.value))
+            maps.values_after(key, map, None, hidden(ValueKind::Map))
+                .map(|(field, text)| (field, text.value))
         };
         let items = || {
             lists
-                .after(key, list, None, hidden(Kind::List))
+                .values_after(key, list, None, hidden(ValueKind::List))
                 .map(|(place, text)| (place, text.value))
         };
+
         let sum = counter.total + folded.latest().map_or(0, |folded| folded.total);
         let kinds = [
             (counter.rows > 0 || !folded.is_empty()).then_some(StoreValue::Counter(sum)),
-            whole(set, || StoreValue::Set(elements().collect())),
-            whole(map, || StoreValue::Map(fields().collect())),
-            whole(list, || StoreValue::List(items().collect())),
+            read_whole(set, || StoreValue::Set(elements().collect())),
+            read_whole(map, || StoreValue::Map(fields().collect())),
+            read_whole(list, || StoreValue::List(items().collect())),
         ];
         kinds.into_iter().flatten().chain(texts).collect()
     }
@@ -865,40 +910,46 @@ impl Store {
     fn elements(&self, ElementPage { key, after, limit }: &ElementPage) -> Elements {
         let tallies = self.content(key).and_then(|content| content.tallies.clone());
         let tallies = tallies.unwrap_or_default();
-        let Tallies { set, map, list, .. } = &*tallies;
+        let KeyStats { set, map, list, .. } = &*tallies;
         let Collections { sets, maps, lists, .. } = &self.collections;
-        // `None` skips a kind, and `Some(None)` reads it from its beginning.
+
+        // For the set and the map, `None` skips the collection and `Some(None)` reads it from its beginning.
+        // The list comes last, so it is never skipped.
         let (in_set, in_map, in_list) = match after.as_ref().map(|cursor| &cursor.0) {
             None => (Some(None), Some(None), None),
-            Some(Position::Set(element)) => (Some(Some(element)), Some(None), None),
-            Some(Position::Map(field)) => (None, Some(Some(field)), None),
-            Some(Position::List(place)) => (None, None, Some(place)),
-            Some(Position::Counter(name)) => {
+            Some(ElementCursor::Set(element)) => (Some(Some(element)), Some(None), None),
+            Some(ElementCursor::Map(field)) => (None, Some(Some(field)), None),
+            Some(ElementCursor::List(place)) => (None, None, Some(place)),
+            Some(ElementCursor::Counter(name)) => {
                 return self.counter_parts(key, &tallies, *name, *limit);
             }
-            Some(Position::Value(rank)) => return self.concurrent_values(key, *rank, *limit),
+            Some(ElementCursor::Value(rank)) => return self.concurrent_values(key, *rank, *limit),
         };
-        let hidden = |kind| self.marks.of(key, kind);
-        let elements =
-            in_set.into_iter().flat_map(|after| sets.after(key, set, after, hidden(Kind::Set)));
-        let fields =
-            in_map.into_iter().flat_map(|after| maps.after(key, map, after, hidden(Kind::Map)));
-        let items = lists.after(key, list, in_list, hidden(Kind::List));
+
+        let hidden = |kind| self.marks.hiding(key, kind);
+        let elements = in_set
+            .into_iter()
+            .flat_map(|after| sets.values_after(key, set, after, hidden(ValueKind::Set)));
+        let fields = in_map
+            .into_iter()
+            .flat_map(|after| maps.values_after(key, map, after, hidden(ValueKind::Map)));
+        let items = lists.values_after(key, list, in_list, hidden(ValueKind::List));
 
         let elements = elements.map(|(element, Timed { ttl_ms, .. })| {
-            (Position::Set(element.clone()), StoreValue::Set(vec![element]), ttl_ms)
+            (ElementCursor::Set(element.clone()), StoreValue::Set(vec![element]), ttl_ms)
         });
         let fields = fields.map(|(field, Timed { value, ttl_ms })| {
-            (Position::Map(field.clone()), StoreValue::Map([(field, value)].into()), ttl_ms)
+            (ElementCursor::Map(field.clone()), StoreValue::Map([(field, value)].into()), ttl_ms)
         });
         let items = items.map(|(place, Timed { value, ttl_ms })| {
-            (Position::List(place.clone()), StoreValue::List(vec![(place, value)]), ttl_ms)
+            (ElementCursor::List(place.clone()), StoreValue::List(vec![(place, value)]), ttl_ms)
         });
-        Elements::take(elements.chain(fields).chain(items), *limit, set.rows + map.rows + list.rows)
+
+        Elements::fill(elements.chain(fields).chain(items), *limit, set.rows + map.rows + list.rows)
     }
 }
 
-impl Tallies {
+impl KeyStats {
     fn foldable_rows(&self) -> u64 {
         self.counter.rows - self.counter.expiring_rows
     }
@@ -906,11 +957,11 @@ impl Tallies {
     fn has_expiring_rows(&self) -> bool {
         [&self.counter, &self.set, &self.map, &self.list]
             .iter()
-            .any(|tally| tally.expiring_rows > 0)
+            .any(|stats| stats.expiring_rows > 0)
     }
 }
 
-impl Content {
+impl KeyRow {
     fn apply(
         &mut self,
         original: AppliedUpdate<'_, StoreOp>,
@@ -918,11 +969,14 @@ impl Content {
         collections: &mut Collections,
         zone_rows: usize,
     ) {
-        // No clock of a client can make an ordinary value a place in a queue.
+        // Cap the time, so that a client's wrong clock cannot make a value look like a place in a lock's
+        // queue.
         let original =
             AppliedUpdate { time_ms: original.time_ms.min(locks::PLACES_FROM_MS - 1), ..original };
-        // A context limits what the update replaces. Texts and lists keep the order of their updates.
+        // A read context narrows what the update replaces. New texts and list elements are still ranked by
+        // the full dependencies in `original`.
         let update = AppliedUpdate { prev: seen, ..original };
+
         match update.op {
             StoreOp::Put { value, .. } | StoreOp::CompareAndSet { value: Some(value), .. } => {
                 self.text.clear(update);
@@ -947,24 +1001,25 @@ impl Content {
             | StoreOp::Unexpected(_) => {}
             StoreOp::Add { key, amount, ttl_ms } => {
                 let name = (ttl_ms.unwrap_or(0), update.id);
-                let tally = &mut self.without_text(update).counter;
+                let stats = &mut self.clear_text_for_collection(update).counter;
                 let sum = |earlier: Option<&i128>| earlier.unwrap_or(&0) + i128::from(*amount);
-                collections.counters.write(update, (key, &name), tally, zone_rows, sum);
+                collections.counters.write(update, (key, &name), stats, zone_rows, sum);
             }
             StoreOp::Insert { key, element, .. } => {
-                let tally = &mut self.without_text(update).set;
-                collections.sets.write(update, (key, element), tally, zone_rows, |_| ());
+                let stats = &mut self.clear_text_for_collection(update).set;
+                collections.sets.write(update, (key, element), stats, zone_rows, |_| ());
             }
             StoreOp::SetField { key, field, value, .. } => {
-                let tally = &mut self.without_text(update).map;
-                collections.maps.write(update, (key, field), tally, zone_rows, |_| value.clone());
+                let stats = &mut self.clear_text_for_collection(update).map;
+                collections.maps.write(update, (key, field), stats, zone_rows, |_| value.clone());
             }
             StoreOp::Push { key, value, .. } | StoreOp::PushBetween { key, value, .. } => {
-                let tally = &mut self.without_text(update).list;
+                let stats = &mut self.clear_text_for_collection(update).list;
                 let (first, next) = first_place(original);
-                let last = collections.lists.run(key, &first, next, update.id).next_back();
+                let last =
+                    collections.lists.places_in_run(key, &first, next, update.id).next_back();
                 let place = last.map_or(first, |last| Place::between(Some(&last), next, update.id));
-                collections.lists.write(update, (key, &place), tally, zone_rows, |_| value.clone());
+                collections.lists.write(update, (key, &place), stats, zone_rows, |_| value.clone());
             }
             StoreOp::Remove { key, element } => {
                 let Some(tallies) = &mut self.tallies else { return };
@@ -985,18 +1040,18 @@ impl Content {
         self.text.is_empty() && self.tallies.is_none()
     }
 
-    fn drop_empty_tallies(&mut self) {
-        self.tallies.take_if(|tallies| **tallies == Tallies::default());
+    fn drop_empty_stats(&mut self) {
+        self.tallies.take_if(|tallies| **tallies == KeyStats::default());
     }
 
     /// Removes the texts and bytes that the client had seen, and returns the tallies for writing.
-    fn without_text(&mut self, update: AppliedUpdate<'_, StoreOp>) -> &mut Tallies {
+    fn clear_text_for_collection(&mut self, update: AppliedUpdate<'_, StoreOp>) -> &mut KeyStats {
         self.text.clear(update);
         self.tallies.get_or_insert_default()
     }
 }
 
-/// Returns the place for the first element that an update pushes, and the place of the element behind it.
+/// Returns the place for the first element that an update pushes, and the place of its successor.
 fn first_place(update: AppliedUpdate<'_, StoreOp>) -> (Place, Option<&Place>) {
     let StoreOp::PushBetween { after, before, .. } = update.op else {
         return (Place::end(update), None);
@@ -1004,15 +1059,15 @@ fn first_place(update: AppliedUpdate<'_, StoreOp>) -> (Place, Option<&Place>) {
     (Place::between(after.as_deref(), before.as_deref(), update.id), before.as_deref())
 }
 
-/// Reads a collection, unless it is empty or too large for one answer.
-fn whole(tally: &Tally, read: impl FnOnce() -> StoreValue) -> Option<StoreValue> {
-    if tally.rows > WHOLE_ELEMENTS_MAX || tally.total > WHOLE_BYTES_MAX {
-        return Some(StoreValue::TooLarge(tally.total as u64));
+/// Reads a whole collection. Returns `None` if it is empty, and a placeholder if it exceeds one answer.
+fn read_whole(stats: &CollectionStats, read: impl FnOnce() -> StoreValue) -> Option<StoreValue> {
+    if stats.rows > WHOLE_ELEMENTS_MAX || stats.total > WHOLE_BYTES_MAX {
+        return Some(StoreValue::TooLarge(stats.total as u64));
     }
-    (tally.rows > 0).then(read)
+    (stats.rows > 0).then(read)
 }
 
-/// Accepts the removal of a name that is too long, because it changes nothing.
+/// Validates a single change. A removal may have an overlong name, because it then changes nothing.
 fn check_change(op: &StoreOp) -> Result<(), String> {
     // An unset variable in a script must not delete all data.
     if matches!(op, StoreOp::DeletePrefix(prefix) if prefix.is_empty()) {
@@ -1021,10 +1076,12 @@ fn check_change(op: &StoreOp) -> Result<(), String> {
     if op.is_removal() {
         return Ok(());
     }
+
     check_name("key", op.key())?;
     if let Some(ttl_ms) = op.ttl_ms() {
         checked_ttl_ms(ttl_ms.into())?;
     }
+
     match op {
         StoreOp::Insert { element, .. } => check_name("element", element),
         StoreOp::SetField { field, .. } => check_name("name of the field", field),

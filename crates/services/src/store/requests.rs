@@ -1,13 +1,20 @@
-//! The operations, queries and answers of the store.
+//! The operations, queries and answers of the store, as clients send and receive them. `mod.rs` executes
+//! them.
+//!
+//! Most operations are *causal*: one replica accepts them, and gossip spreads them. Conditions and locks are
+//! *ordered*: they go through consensus, whose leader can decline them.
 
-use super::{Changes, Condition, Context, ElementPage, Elements, Eviction, Expired, Fold, Version};
+use super::{
+    Changes, Condition, ElementPage, Elements, Eviction, Expired, Fold, ReadContext, Version,
+};
 use crate::data::{Expiry, Place};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use std::collections::BTreeMap;
 
 /// An update of a [`Store`](super::Store).
 ///
-/// It replaces or deletes the values that it has *seen*: all that its replica had when the call began.
+/// An update replaces or deletes only the values that it has *seen*, which are those that its replica had
+/// when the call began. Values of concurrent updates survive.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum StoreOp {
@@ -47,7 +54,7 @@ pub enum StoreOp {
         /// The element.
         element: String,
     },
-    /// Writes a field of a map. Of concurrent writes, the answer shows the same one everywhere.
+    /// Writes a field of a map. After concurrent writes, all replicas show the same winner.
     SetField {
         /// The key of the map.
         key: String,
@@ -82,9 +89,9 @@ pub enum StoreOp {
         key: String,
         /// The new element.
         value: String,
-        /// The place of the element before it, or none for the beginning.
+        /// The place of the new element's predecessor, or `None` to insert at the beginning.
         after: Option<Box<Place>>,
-        /// The place of the element behind it, or none for the end.
+        /// The place of the new element's successor, or `None` to insert at the end.
         before: Option<Box<Place>>,
         /// The time after which this write expires, as in [`StoreOp::Write`].
         #[serde(default)]
@@ -99,19 +106,21 @@ pub enum StoreOp {
     },
     /// Changes a text only if the key has the expected value.
     ///
-    /// Of several clients that do this at the same time, one succeeds. The operation needs a majority of the
-    /// replicas: see [`Order::Forced`](chinwag_proto::Order::Forced).
+    /// If several clients race to replace the same value, one of them succeeds. The operation needs a quorum:
+    /// see [`Order::Forced`](chinwag_proto::Order::Forced).
     CompareAndSet {
         /// The key.
         key: String,
-        /// The only text that the key may have now. `None`: it must have no value.
+        /// The text that must be the key's only value, or `None` if the key must have no value.
         #[serde(default)]
         expected: Option<String>,
-        /// The new text. `None` deletes the key, so JSON must not leave the field out.
+        /// The new text, or `None` to delete the key. JSON requires this field, so that omitting it cannot
+        /// delete a key by accident.
         #[serde(deserialize_with = "Option::deserialize")]
         value: Option<String>,
     },
-    /// The refusal of a condition on this key. It changes nothing.
+    /// The leader's decision that a condition on this key has failed. It replaces the requested update, and
+    /// changes nothing.
     Unexpected(String),
     /// Writes a text or bytes, which can expire.
     Write {
@@ -125,9 +134,9 @@ pub enum StoreOp {
     },
     /// Deletes the keys that begin with this text, which must not be empty.
     DeletePrefix(String),
-    /// Makes several changes at once: no query shows only some of them.
+    /// Makes several changes atomically: a query shows either all of them or none.
     ///
-    /// With conditions, the batch needs a majority of the replicas, and is declined unless all of them hold.
+    /// A batch with conditions needs a quorum, and is declined unless all conditions hold.
     Batch {
         /// At most [`BATCH_LEN_MAX`] conditions.
         #[serde(default)]
@@ -136,37 +145,38 @@ pub enum StoreOp {
         #[serde(default)]
         changes: Vec<StoreOp>,
     },
-    /// Removes overdue values. Only a member makes this causal update.
+    /// Removes values whose time to live has run out. Only members issue this causal update, never clients.
     Expire(Expiry<Expired>),
-    /// Ends leases that were not renewed in time. Only the leader of the ordered updates makes it.
+    /// Ends leases that were not renewed in time. Only the consensus leader issues this update.
     Evict(Vec<Eviction>),
-    /// Selects the additions for the next folds. Only the leader of the ordered updates makes it.
+    /// Starts a round of counter compaction: see [`Fold`]. Only the consensus leader issues this update.
     BeginFolds,
-    /// Replaces old additions to a counter by their sum. Only the leader of the ordered updates makes it.
+    /// Replaces old additions to a counter by their sum. Only the consensus leader issues this update.
     Fold(Box<Fold>),
     /// Deletes all keys.
     DeleteAll,
     /// Makes changes as a batch does, but replaces only the values that an earlier read has seen.
     WithContext {
         /// The context of that read.
-        context: Context,
+        context: ReadContext,
         /// The changes, as in a [`StoreOp::Batch`].
         changes: Vec<StoreOp>,
     },
-    /// Joins the queue of a lock, or renews the place in it. `Lease` sends this ordered update.
+    /// Joins the queue of a lock, or renews the client's lease on its place there. Applications usually send
+    /// this ordered update through `Lease`.
     ///
     /// The values of the key are the queue, and the first one is the holder. The update is declined if the
     /// queue has [`LOCK_QUEUE_MAX`](super::LOCK_QUEUE_MAX) other clients.
     Lock {
         /// The key of the lock.
         key: String,
-        /// A text that no other client has.
+        /// A unique name for this client.
         holder: String,
         /// The time after which the place expires, in milliseconds.
         ttl_ms: u64,
-        /// The fencing number: the position of the update with which the client has joined. With a number,
-        /// the update is declined unless the client holds the lock. Without one, the outcome has it after a
-        /// renewal.
+        /// The fencing token, which is the position of the ordered update with which the client joined the
+        /// queue. If it is given, the update is declined unless the client holds the lock with this token. If
+        /// it is omitted and the client is already in the queue, the leader fills it in for the outcome.
         #[serde(default)]
         fence: Option<u64>,
     },
@@ -174,7 +184,7 @@ pub enum StoreOp {
     Unlock {
         /// The key of the lock.
         key: String,
-        /// The text of the client.
+        /// The name under which the client has requested the lock.
         holder: String,
     },
 }
@@ -242,7 +252,8 @@ pub mod binary {
 }
 
 impl StoreOp {
-    /// Returns the changes of a batch, nothing for a decision of a replica, and otherwise the operation.
+    /// Returns the individual changes of this operation: the contents of a batch, or else the operation
+    /// itself. Operations that only replicas issue have none.
     pub fn changes(&self) -> &[Self] {
         match self {
             Self::Batch { changes, .. } | Self::WithContext { changes, .. } => changes,
@@ -299,7 +310,8 @@ impl StoreOp {
         }
     }
 
-    /// Returns the prefix of the keys that a deletion of several keys concerns.
+    /// Returns the prefix that a `DeletePrefix` deletes, the empty prefix for `DeleteAll`, and otherwise
+    /// `None`.
     pub fn deleted_prefix(&self) -> Option<&str> {
         matches!(self, Self::DeletePrefix(_) | Self::DeleteAll).then(|| self.key())
     }
@@ -323,7 +335,7 @@ impl StoreOp {
         }
     }
 
-    /// Returns the update with a further condition, which is tested first. The result is ordered.
+    /// Adds a condition, which is tested before any others. The resulting update needs consensus.
     pub fn only_if(self, condition: Condition) -> Self {
         let (mut conditions, changes) = self.into_parts();
         conditions.insert(0, condition);
@@ -332,7 +344,7 @@ impl StoreOp {
 
     /// Returns an update that replaces only the values which the read with this context has seen. The store
     /// refuses it if it has a condition.
-    pub fn with_context(self, context: Context) -> Self {
+    pub fn with_context(self, context: ReadContext) -> Self {
         let changes = match self {
             Self::Batch { conditions, changes } if conditions.is_empty() => changes,
             other => vec![other],
@@ -357,17 +369,17 @@ pub enum StoreQuery {
     Entries(Page),
     /// A page of the set, map or list of one key, and the number of all its elements.
     Elements(ElementPage),
-    /// One element of a set or one field of a map. The answer has the values of the key without all other
-    /// elements, and so is empty if there is no such element.
+    /// One element of a set or one field of a map. The answer is a set or map with only that element, or is
+    /// empty if there is no such element.
     Element {
         /// The key of the set or map.
         key: String,
         /// The element, or the name of the field.
         name: String,
     },
-    /// Several keys in one state, with their versions. The answer leaves out keys without a value. A query
-    /// with more than [`BATCH_LEN_MAX`] keys is not sent, because no replica decodes it.
-    Read(#[serde(deserialize_with = "few_keys")] Vec<String>),
+    /// An atomic read of several keys, with their versions. The answer leaves out keys without a value. A
+    /// query can have at most [`BATCH_LEN_MAX`] keys.
+    Read(#[serde(deserialize_with = "deserialize_limited_keys")] Vec<String>),
     /// The keys of a page, with their values, versions and times to live.
     Scan(Page),
     /// The keys that begin with this text, for a subscriber that keeps a copy of them. It gets
@@ -375,12 +387,16 @@ pub enum StoreQuery {
     /// is a [`StoreQuery::Scan`] of the prefix.
     Changes(String),
     /// All concurrent values of this key, or the queue of a lock. If they exceed one answer,
-    /// [`StoreValue::TooLarge`] stands for all but the latest, and [`super::Cursor::of_values`] reads them.
+    /// [`StoreValue::TooLarge`] stands for all but the latest, and [`super::Cursor::before_values`] reads
+    /// them.
     Lookup(String),
 }
 
-/// Limits the keys of a query, because a replica compares each update with all keys of its subscribers.
-fn few_keys<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+/// Deserializes the keys of a query and limits their number, because a replica compares each update with all
+/// keys of its subscribers.
+fn deserialize_limited_keys<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<String>, D::Error> {
     let keys = Vec::deserialize(deserializer)?;
     StoreQuery::check_keys(&keys).map_err(de::Error::custom)?;
     Ok(keys)
@@ -398,7 +414,7 @@ impl StoreQuery {
         ))
     }
 
-    /// Returns the query for the rest of a page that was too long for one answer.
+    /// Returns the query that continues after `answer`, or `None` if the answer is complete.
     pub fn next_page(&self, answer: &StoreAnswer) -> Option<Self> {
         let (count, last, bytes) = match answer {
             StoreAnswer::Value(_) | StoreAnswer::Values(_) | StoreAnswer::Changes(_) => {
@@ -415,6 +431,7 @@ impl StoreQuery {
                 (all.len(), &all.last()?.0, all.iter().map(entry_bytes).sum())
             }
         };
+
         let next = |page: &Page| {
             let limit = page.limit.map(|limit| limit.saturating_sub(count as u32));
             let is_cut_off = bytes >= PAGE_BYTES && limit != Some(0);
@@ -424,6 +441,7 @@ impl StoreQuery {
                 limit,
             })
         };
+
         match self {
             Self::Get(_)
             | Self::Lookup(_)
@@ -451,22 +469,24 @@ impl StoreQuery {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Page {
-    /// Only keys that begin with this.
+    /// Selects only the keys with this prefix.
     pub prefix: String,
-    /// Only keys behind this one: the last key of the page before, if there was one.
+    /// The page starts after this key. Pass the last key of the previous page, or `None` at first.
     pub after: Option<String>,
-    /// At most this number of keys. An answer also ends with the key that reaches [`PAGE_BYTES`].
+    /// The maximum number of keys. A page also ends once its size reaches [`PAGE_BYTES`].
     pub limit: Option<u32>,
 }
 
-/// A page ends with the entry that reaches this size, so that it fits into an answer.
+/// The target size of a page, in bytes. The entry that reaches it is the last one, so that the page fits into
+/// an answer.
 pub const PAGE_BYTES: usize = 32 << 10;
 
 /// The result of a [`StoreQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoreAnswer {
-    /// Nothing if the key has no value, and several values after concurrent writes. The latest one is last.
+    /// The values of a key, with the latest one last. There are several after concurrent writes, and none if
+    /// the key is absent.
     Values(Vec<StoreValue>),
     /// The keys, in ascending order.
     Keys(Vec<String>),
@@ -504,8 +524,8 @@ impl Item {
         self.key.len() + self.values.iter().map(StoreValue::bytes).sum::<usize>()
     }
 
-    /// Returns the item with a mark in the place of its values.
-    pub(super) fn marked(&self) -> Self {
+    /// Returns the item with a [`StoreValue::TooLarge`] placeholder instead of its values.
+    pub(super) fn with_placeholder(&self) -> Self {
         let values = vec![StoreValue::TooLarge((self.bytes() - self.key.len()) as u64)];
         let earlier_ttls_ms = self.earlier_ttls_ms.clone();
         Self { key: self.key.clone(), values, earlier_ttls_ms, ..*self }
@@ -520,6 +540,7 @@ impl StoreAnswer {
             Self::Values(values) => values,
             _ => &[],
         };
+
         let texts = values.iter().filter_map(|value| match value {
             StoreValue::Text(text) => Some(text.as_str()),
             _ => None,
@@ -542,8 +563,8 @@ pub enum StoreValue {
     Map(BTreeMap<String, String>),
     /// The elements in their order, each with its place.
     List(Vec<(Place, String)>),
-    /// Stands for values that are too large for one answer: their size in bytes. [`StoreQuery::Elements`]
-    /// reads them in pages.
+    /// A placeholder for values that are too large for one answer, with their size in bytes.
+    /// [`StoreQuery::Elements`] reads them in pages.
     TooLarge(u64),
     /// Any bytes. In JSON, they are Base64 with padding.
     Bytes(#[serde(with = "binary")] Vec<u8>),
@@ -557,7 +578,7 @@ impl<T: Into<String>> From<T> for StoreValue {
 
 impl StoreValue {
     /// Returns the number of elements of a set, map or list.
-    pub(super) fn elements(&self) -> Option<usize> {
+    pub(super) fn element_count(&self) -> Option<usize> {
         match self {
             Self::Text(_) | Self::Bytes(_) | Self::Counter(_) | Self::TooLarge(_) => None,
             Self::Set(elements) => Some(elements.len()),
@@ -566,7 +587,7 @@ impl StoreValue {
         }
     }
 
-    /// About how many bytes the complete value takes in an answer.
+    /// Returns the approximate size of the complete value in an answer, in bytes.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Text(text) => text.len(),
@@ -582,10 +603,10 @@ impl StoreValue {
     }
 }
 
-/// Returns a mark for values that exceed an answer. The latest of several texts or bytes stays behind the
-/// mark, so that concurrent writes cannot make a key unreadable.
+/// Replaces values that exceed an answer by a placeholder. If the latest of several values is a text or
+/// bytes, it is kept after the placeholder, so that concurrent writes cannot make a key unreadable.
 pub(super) fn abridged(values: &[StoreValue]) -> Vec<StoreValue> {
-    let mark = |omitted: &[StoreValue]| {
+    let placeholder = |omitted: &[StoreValue]| {
         StoreValue::TooLarge(omitted.iter().map(|value| value.bytes() as u64).sum())
     };
 
@@ -593,9 +614,9 @@ pub(super) fn abridged(values: &[StoreValue]) -> Vec<StoreValue> {
         [earlier @ .., latest @ (StoreValue::Text(_) | StoreValue::Bytes(_))]
             if !earlier.is_empty() =>
         {
-            vec![mark(earlier), latest.clone()]
+            vec![placeholder(earlier), latest.clone()]
         }
-        _ => vec![mark(values)],
+        _ => vec![placeholder(values)],
     }
 }
 
@@ -603,5 +624,5 @@ pub(super) fn entry_bytes((key, values): &(String, Vec<StoreValue>)) -> usize {
     key.len() + values.iter().map(StoreValue::bytes).sum::<usize>()
 }
 
-/// A place in a list takes about this much.
+/// The approximate size of a list element's [`Place`] in an answer, in bytes.
 pub(super) const PLACE_BYTES: usize = 20;

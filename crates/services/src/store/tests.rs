@@ -39,6 +39,7 @@ fn long_list_of_keys_comes_in_pages() {
         })
         .collect::<Vec<_>>()
     };
+
     for query in [StoreQuery::Keys, StoreQuery::Entries] {
         for (limit, pages_needed, count) in
             [(None, 2, 9_000), (Some(7_000), 2, 7_000), (Some(3), 1, 3)]
@@ -67,6 +68,7 @@ fn operations_read_few_rows_of_a_large_collection() {
         (push, StoreOp::Pull { key: key(), place }),
         (push, between),
     ];
+
     for (fill, other) in cases {
         let mut in_memory = filled(200, fill);
         let (mut on_disk, disk) = on_disk(&in_memory);
@@ -114,6 +116,7 @@ fn large_deletion_reads_few_rows_and_frees_the_rest_in_steps() {
         (insert, StoreOp::DeletePrefix(key())),
         (insert, StoreOp::Delete(key())),
     ];
+
     for (fill, deletion) in cases {
         let mut store = filled(10_000, fill);
         let mut expected = Store::default();
@@ -139,7 +142,7 @@ fn large_deletion_reads_few_rows_and_frees_the_rest_in_steps() {
 }
 
 #[test]
-fn each_marked_prefix_hides_only_its_own_keys() {
+fn prefix_tombstone_hides_only_its_own_keys() {
     let keys = ["a", "aa", "ab", "aba", "ac", "aé", "aê", "b"];
     for first in keys {
         for second in keys {
@@ -163,8 +166,8 @@ fn each_marked_prefix_hides_only_its_own_keys() {
 }
 
 #[test]
-fn deletion_frees_its_rows_at_once_beyond_the_limit_of_marks() {
-    let count = deletions::MARKS_MAX as u64 + 1;
+fn deletion_beyond_the_tombstone_limit_frees_rows_at_once() {
+    let count = deletions::TOMBSTONES_MAX as u64 + 1;
     let mut store = filled(count, |number| StoreOp::Put { key: name(number), value: key() });
     store.limits.step_rows = 0;
 
@@ -173,11 +176,11 @@ fn deletion_frees_its_rows_at_once_beyond_the_limit_of_marks() {
         with_update(count + number, count, &deletion, |update| store.apply(update));
     }
 
-    assert_eq!(store.keys.rows.len(), deletions::MARKS_MAX);
+    assert_eq!(store.keys.rows.len(), deletions::TOMBSTONES_MAX);
 }
 
 #[test]
-fn head_of_a_queue_does_not_pass_its_removed_rows() {
+fn reading_the_first_key_skips_removed_rows() {
     let put = |number| StoreOp::Put { key: name(number), value: key() };
     let (mut store, disk) = on_disk(&filled(500, put));
 
@@ -193,7 +196,8 @@ fn head_of_a_queue_does_not_pass_its_removed_rows() {
     }
 }
 
-/// Applies ticks up to the first fold, and returns it. All additions so far are settled.
+/// Reports the first `additions` updates as settled, and applies ticks until they are old enough to fold.
+/// Returns the first fold without applying it.
 fn first_fold(store: &mut Store, additions: u64) -> StoreOp {
     store.settled(&Timestamp::from_iter([additions, additions]));
     for _ in 0..2 {
@@ -249,21 +253,23 @@ fn deletion_commutes_with_a_fold_and_removes_nothing_unseen() {
     assert_eq!(sums, [StoreAnswer::Values(Vec::new()), whole.clone(), whole]);
 }
 
-/// The last addition has the records `[201,0]` and `[0,1]`. The one before gets `[0,2]` after the fold.
+/// Addition 201 has the timestamps `[201,0]` and `[0,1]`. Addition 200 gets a duplicate with `[0,2]` after
+/// the fold.
 #[test]
 fn folded_addition_with_two_records_needs_one_of_them_seen() {
     let mut store = filled(200, add);
-    let repeat = |store: &mut Store, number, count| {
+    let add_duplicate = |store: &mut Store, number, count| {
         let ts = &Timestamp::from_iter([0, count]);
         with_update(number, 0, &add(0), |update| {
             store.merge_duplicate(AppliedUpdate { ts, ..update })
         });
     };
+
     with_update(201, 0, &add(0), |update| store.apply(update));
-    repeat(&mut store, 201, 1);
+    add_duplicate(&mut store, 201, 1);
     let fold = first_fold(&mut store, 201);
     with_update(300, 0, &fold, |update| store.apply(update));
-    repeat(&mut store, 200, 2);
+    add_duplicate(&mut store, 200, 2);
 
     let are_deleted = [[200, 0], [200, 1], [0, 2]].map(|seen| {
         let mut store = store.clone();
@@ -286,6 +292,7 @@ fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
         let rows = |store: &Store| {
             store.keys.rows.get(&key()).unwrap().tallies.as_ref().unwrap().counter.rows
         };
+
         with_update(4_001, 0, &add(0), |update| store.apply(update));
         let deletion = StoreOp::Delete(key());
         store.limits.step_rows = 0;
@@ -314,7 +321,7 @@ fn pass_of_folds_delays_no_eviction() {
 }
 
 #[test]
-fn expiring_additions_need_no_vote() {
+fn expiring_additions_need_no_consensus() {
     let store = filled(200, |_| StoreOp::Add { key: key(), amount: 1, ttl_ms: Some(1) });
 
     assert_eq!(store.timeouts(), []);
@@ -337,7 +344,7 @@ fn store_is_consistent_after_a_loss_of_rows() {
 }
 
 #[test]
-fn expiry_does_not_pass_the_removed_rows_again() {
+fn expiry_does_not_rescan_removed_rows() {
     let write = |number| StoreOp::Write {
         key: name(number),
         value: Blob::Text(key()),
@@ -381,7 +388,7 @@ fn pages_have_each_element_of_concurrent_kinds_once() {
         with_update(number, 0, &op, |update| store.apply(update));
     }
     let StoreAnswer::Values(whole) = store.answer(&StoreQuery::Lookup(key())) else { panic!() };
-    let all = singles(&whole);
+    let all = element_texts(&whole);
 
     for (limit, count) in [(None, 3_000), (Some(2_500), 2_500), (Some(0), 0)] {
         let mut found = Vec::new();
@@ -390,7 +397,7 @@ fn pages_have_each_element_of_concurrent_kinds_once() {
             let answer = store.answer(&query);
             let StoreAnswer::Elements(page) = &answer else { panic!("{answer:?}") };
             assert!(page.total == 3_000 && page.count() < 1_000);
-            found.extend(singles(&page.values));
+            found.extend(element_texts(&page.values));
             next = serde_json::from_value(serde_json::json!(query.next_page(&answer))).unwrap();
         }
 
@@ -466,6 +473,7 @@ fn store_with_collections_can_be_json() {
     }
 }
 
+/// Returns the operation with this number, for filling a store.
 type Fill = fn(u64) -> StoreOp;
 
 const KINDS: [Fill; 4] = [add, insert, set_field, push];
@@ -505,6 +513,7 @@ fn with_update<T>(
     run(AppliedUpdate { op, id: RequestId::in_model(0, number), prev: &prev, ts: &ts, time_ms: 0 })
 }
 
+/// Returns a store after `count` updates, each of which has seen all earlier ones.
 fn filled(count: u64, fill: fn(u64) -> StoreOp) -> Store {
     let mut store = Store::default();
     for number in 1..=count {
@@ -514,8 +523,8 @@ fn filled(count: u64, fill: fn(u64) -> StoreOp) -> Store {
 }
 
 /// Returns each element of these values as a text.
-fn singles(values: &[StoreValue]) -> Vec<String> {
-    let of_value = |value: &StoreValue| match value {
+fn element_texts(values: &[StoreValue]) -> Vec<String> {
+    let texts_in = |value: &StoreValue| match value {
         StoreValue::Set(elements) => elements.clone(),
         StoreValue::Map(fields) => fields.iter().map(|field| format!("{field:?}")).collect(),
         StoreValue::List(items) => items.iter().map(|item| format!("{item:?}")).collect(),
@@ -524,17 +533,17 @@ fn singles(values: &[StoreValue]) -> Vec<String> {
         | StoreValue::Counter(_)
         | StoreValue::TooLarge(_) => Vec::new(),
     };
-    values.iter().flat_map(of_value).collect()
+    values.iter().flat_map(texts_in).collect()
 }
 
-/// Stored rows that count each lookup, and each row of a range.
+/// A fake disk that counts one read for each lookup and for each row of a scan.
 #[derive(Default)]
-struct Disk {
+struct CountingDisk {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
     reads: AtomicUsize,
 }
 
-impl Rows for Disk {
+impl Rows for CountingDisk {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.reads.fetch_add(1, Relaxed);
         self.rows.get(key).cloned()
@@ -553,12 +562,13 @@ impl Rows for Disk {
 }
 
 /// Returns a copy of the store that has no rows in memory.
-fn on_disk(store: &Store) -> (Store, Arc<Disk>) {
+fn on_disk(store: &Store) -> (Store, Arc<CountingDisk>) {
     let prefix = |name: &str| [name.as_bytes(), &[0]].concat();
     let encoding = Store::ENCODING;
     let mut store = store.clone();
-    let mut disk = Disk::default();
+    let mut disk = CountingDisk::default();
     let mut lengths = BTreeMap::new();
+
     store.tables(&mut Tables {
         scope: None,
         encoding,
@@ -571,6 +581,7 @@ fn on_disk(store: &Store) -> (Store, Arc<Disk>) {
         },
     });
     assert_eq!(store, Store::default(), "`tables` names every table");
+
     let disk = Arc::new(disk);
     let rows: Arc<dyn Rows> = disk.clone();
     store.tables(&mut Tables {

@@ -1,26 +1,29 @@
-//! Finds the changes for a subscriber that keeps a copy of a prefix, and remembers the renewals. The replica
-//! decides when a subscriber gets them.
+//! Computes the changes for a subscriber that keeps a local copy of all keys under a prefix. The subscriber
+//! first gets the keys page by page, and then only those that change. The replica decides when to send them.
+//!
+//! A *renewal* rewrites an expiring value with the same content and time to live, as a heartbeat does. The
+//! store remembers recent renewals, so that subscribers need not be notified of them.
 
 use super::{Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, Version, abridged};
 use chinwag_proto::{Datum, Keys, Refresh, RequestId, Service, StaleCopy, encoding};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The store remembers at least this number of renewals, and at most twice as many. A subscriber that is
-/// further behind gets the keys of the older ones again.
+/// The number of renewals in each of the two generations of [`Renewals`]. A subscriber that lags further
+/// behind merely receives some unchanged keys again.
 const RENEWALS_MAX: usize = 32_768;
 
-/// The size of an answer without its prefixes, keys and items, at most, in bytes.
-const OUTLINE_BYTES: usize = 64;
+/// An upper bound on the size of an answer without its prefixes, keys and items, in bytes.
+const ANSWER_OVERHEAD_BYTES: usize = 64;
 
 /// The difference between a subscriber's copy of a prefix and the keys of the replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Changes {
-    /// First, the copy loses all keys that begin with one of these prefixes.
+    /// The prefixes whose keys the subscriber removes from its copy first.
     pub cleared: Vec<String>,
-    /// Then it loses these keys, which have no value.
+    /// The keys to remove next, because they no longer have a value.
     pub absent: Vec<String>,
-    /// Then it gets these keys with their present values, in ascending order.
+    /// The keys to insert or replace last, with their current values, in ascending order.
     pub items: Vec<Item>,
 }
 
@@ -37,7 +40,7 @@ impl Changes {
     }
 }
 
-/// The recent updates that have left the item of a key as it was, each as a hash of the update and the key.
+/// The recent renewals, each stored as a hash of the update's identifier and the key.
 ///
 /// Replicas can differ here, because they apply concurrent updates in different orders.
 #[derive(Clone, Default)]
@@ -66,11 +69,13 @@ fn hash(update: RequestId, key: &str) -> u64 {
 }
 
 impl Store {
-    /// Returns the keys that an update may only renew, each with a digest of its item before the update.
+    /// Returns the keys for which an update could turn out to be a renewal, each with a digest of its values
+    /// before the update.
     pub(super) fn renewable<'a>(&self, op: &'a StoreOp) -> Vec<(&'a str, u64)> {
         if self.deadlines.is_empty() && self.leases.is_empty() || op.changes().is_empty() {
             return Vec::new();
         }
+
         let keys = Self::keys_of_update(op).into_iter().filter_map(|keys| match keys {
             Keys::One(key) => Some(key),
             Keys::Prefix(_) => None,
@@ -88,10 +93,12 @@ impl Store {
         }
     }
 
-    /// Returns the changes of the keys that the copy has reached, and its next page if it is incomplete.
+    /// Returns the changes to the keys that the subscriber has received so far, followed by the next page if
+    /// its copy is still incomplete.
     pub(super) fn refresh_prefix(&self, prefix: &str, copy: StaleCopy<'_>) -> Refresh<StoreAnswer> {
-        let bytes_max = copy.bytes_max.saturating_sub(OUTLINE_BYTES + prefix.len());
-        let empty = Draft { store: self, changes: Changes::default(), bytes: 0, bytes_max };
+        let bytes_max = copy.bytes_max.saturating_sub(ANSWER_OVERHEAD_BYTES + prefix.len());
+        let empty = DraftAnswer { store: self, changes: Changes::default(), bytes: 0, bytes_max };
+
         let mut draft = empty.clone();
         let last_key = if draft.add_changes(prefix, copy).is_some() {
             copy.last_key.and_then(|last| draft.add_page(prefix, Some(last.into())))
@@ -100,13 +107,14 @@ impl Store {
             draft.changes.cleared.push(prefix.into());
             draft.add_page(prefix, None)
         };
+
         Refresh { answer: StoreAnswer::Changes(draft.changes), last_key }
     }
 }
 
 /// An answer that is being filled.
 #[derive(Clone)]
-struct Draft<'a> {
+struct DraftAnswer<'a> {
     store: &'a Store,
     changes: Changes,
     /// The encoded size of the changes.
@@ -114,9 +122,9 @@ struct Draft<'a> {
     bytes_max: usize,
 }
 
-impl Draft<'_> {
-    /// Adds the changed keys. Returns `None` if the copy must begin again, because all keys have changed or
-    /// the changes do not fit.
+impl DraftAnswer<'_> {
+    /// Adds the changed keys. Returns `None` if the subscriber must start its copy over, because the whole
+    /// prefix has changed or the changes do not fit into one answer.
     fn add_changes(&mut self, prefix: &str, copy: StaleCopy<'_>) -> Option<()> {
         let is_copied = |key: &str| copy.last_key.is_none_or(|last| key <= last);
         let (mut keys, mut prefixes) = (BTreeSet::new(), BTreeSet::new());
@@ -130,45 +138,54 @@ impl Draft<'_> {
                 Keys::One(_) => {}
             }
         }
+
         for part in prefixes {
             if self.changes.cleared.last().is_some_and(|wider| part.starts_with(wider)) {
                 continue;
             }
-            self.take_room(size(&part.to_owned()))?;
+            self.reserve(encoded_size(&part.to_owned()))?;
             self.changes.cleared.push(part.into());
+
             // A deletion leaves the values that its client had not seen.
-            let left = self.store.contents(Page { prefix: part.into(), ..Page::default() }.keys());
-            for (key, _) in left.take_while(|(key, _)| is_copied(key)) {
-                self.take_room(key.len())?;
+            let survivors =
+                self.store.contents(Page { prefix: part.into(), ..Page::default() }.keys());
+            for (key, _) in survivors.take_while(|(key, _)| is_copied(key)) {
+                self.reserve(key.len())?;
                 keys.insert(key);
             }
         }
+
         for key in keys {
             if let Some(content) = self.store.content(&key) {
-                let (item, bytes) = self.fitted(self.store.item(&key, &content));
-                self.take_room(bytes)?;
+                let (item, bytes) = self.fit_item(self.store.item(&key, &content));
+                self.reserve(bytes)?;
                 self.changes.items.push(item);
             } else {
-                self.take_room(size(&key))?;
+                self.reserve(encoded_size(&key))?;
                 self.changes.absent.push(key);
             }
         }
-        let position_bytes = copy.last_key.map_or(0, |key| 2 * key.len());
-        (self.bytes + position_bytes <= self.bytes_max).then_some(())
+
+        // Leave room for the subscriber's cursor, which contains the last key.
+        let cursor_bytes = copy.last_key.map_or(0, |key| 2 * key.len());
+        (self.bytes + cursor_bytes <= self.bytes_max).then_some(())
     }
 
-    /// Adds a page of the keys behind `after`. Returns the last key of the copy if further keys follow.
+    /// Adds a page of the keys that follow `after`. Returns the key after which the next page starts, or
+    /// `None` if the copy is now complete.
     fn add_page(&mut self, prefix: &str, mut after: Option<String>) -> Option<String> {
         let page = Page { prefix: prefix.into(), after: after.clone(), limit: None };
         let (store, start) = (self.store, self.bytes);
+
         for (key, content) in store.contents(page.keys()) {
             if self.bytes - start >= PAGE_BYTES {
                 return after;
             }
-            let (item, bytes) = self.fitted(store.item(&key, &content));
+            let (item, bytes) = self.fit_item(store.item(&key, &content));
             if self.bytes > 0 && self.bytes + bytes + 2 * key.len() > self.bytes_max {
                 return after;
             }
+
             self.bytes += bytes;
             self.changes.items.push(item);
             after = Some(key);
@@ -176,27 +193,29 @@ impl Draft<'_> {
         None
     }
 
-    /// Returns the item with its size. A mark replaces the values that no answer has room for.
-    fn fitted(&self, mut item: Item) -> (Item, usize) {
+    /// Returns the item with its encoded size in bytes. A placeholder replaces values that would not fit even
+    /// into an empty answer.
+    fn fit_item(&self, mut item: Item) -> (Item, usize) {
         let room = self.bytes_max.saturating_sub(2 * item.key.len());
-        let mut bytes = size(&item);
+        let mut bytes = encoded_size(&item);
 
         if bytes > room {
             item.values = abridged(&item.values);
-            if size(&item) > room {
-                item = item.marked();
+            if encoded_size(&item) > room {
+                item = item.with_placeholder();
             }
-            bytes = size(&item);
+            bytes = encoded_size(&item);
         }
         (item, bytes)
     }
 
-    fn take_room(&mut self, bytes: usize) -> Option<()> {
+    /// Adds to the size of the answer. Returns `None` if the answer is now too large.
+    fn reserve(&mut self, bytes: usize) -> Option<()> {
         self.bytes += bytes;
         (self.bytes <= self.bytes_max).then_some(())
     }
 }
 
-fn size(part: &impl Datum) -> usize {
+fn encoded_size(part: &impl Datum) -> usize {
     encoding::size::<Store, _>(part).expect("the parts of an answer can be encoded")
 }

@@ -1,5 +1,8 @@
-//! A table with a *zone map*, which tells without a read that a client had seen all rows of a range. So a
-//! search can leave out the rows that `deletions.rs` has marked as deleted.
+//! Lets a scan skip large ranges of rows that are deleted but not yet freed (see `deletions.rs`).
+//!
+//! A *zone map* divides a table into zones of adjacent rows, and keeps for each zone a timestamp that covers
+//! all writes in it. If a deletion's dependencies cover that timestamp, none of these writes survives the
+//! deletion, so the scan need not read them.
 
 use chinwag_proto::{Datum, Key, Table, Timestamp};
 use derive_where::derive_where;
@@ -15,8 +18,8 @@ pub(super) struct ZonedTable<K: Key + Clone, V: Clone> {
     /// A caller may change rows here, but must add and remove them with the methods below.
     #[serde(with = "crate::data::rows")]
     pub rows: Table<K, V>,
-    /// The zones with their first keys, in ascending order. Each row belongs to the last zone that begins at
-    /// or before it. They depend on the order of the updates, so replicas differ in them.
+    /// The zones by their first keys. Each row belongs to the last zone that begins at or before it. The
+    /// boundaries depend on the order of the updates, so they can differ between replicas.
     #[derive_where(skip)]
     #[serde(with = "pairs")]
     zones: BTreeMap<K, Zone>,
@@ -24,36 +27,39 @@ pub(super) struct ZonedTable<K: Key + Clone, V: Clone> {
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Zone {
-    /// Invariant: the number of its rows, which is not zero.
+    /// The number of rows in the zone. Invariant: it is not zero.
     rows: usize,
-    /// Invariant: it covers a timestamp of each change in these rows.
+    /// Invariant: this covers at least one timestamp of each change in the zone.
     written: Timestamp,
 }
 
-/// Deleted rows, from some key on.
-pub(super) struct Deleted<'a, K> {
+/// The range that a tombstone hides, from the scan's current key up to `end`.
+pub(super) struct DeletedRange<'a, K> {
     /// The dependencies of the deletion.
     pub seen: &'a Timestamp,
-    /// The first key that the deletion does not concern, if there is one.
+    /// The exclusive end of the range, or `None` if it extends to the end of the table.
     pub end: Option<K>,
 }
 
 impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
-    /// Prepares a change with this timestamp, and adds its row if there is none. A zone with more than
-    /// `zone_rows` rows is halved first.
-    pub fn prepare(&mut self, key: K, ts: &Timestamp, zone_rows: usize) {
+    /// Records a coming write with this timestamp in the key's zone, and creates the row if it is missing. A
+    /// zone with more than `zone_rows` rows is split in half first.
+    pub fn prepare_write(&mut self, key: K, ts: &Timestamp, zone_rows: usize) {
         let Some((first, zone)) = self.zones.range_mut(..=&key).next_back() else {
+            // The key precedes all zones, so extend the first zone down to it, or create one.
             let first = self.zones.pop_first().map(|(_, zone)| zone);
             self.zones.insert(key.clone(), first.unwrap_or(Zone { rows: 0, written: ts.clone() }));
-            return self.prepare(key, ts, zone_rows);
+            return self.prepare_write(key, ts, zone_rows);
         };
-        let middle = || self.rows.range_keys(first..).nth(zone.rows / 2).map(Cow::into_owned);
-        if let Some(middle) = (zone.rows > zone_rows).then(middle).flatten() {
+
+        let find_middle = || self.rows.range_keys(first..).nth(zone.rows / 2).map(Cow::into_owned);
+        if let Some(middle) = (zone.rows > zone_rows).then(find_middle).flatten() {
             let upper = Zone { rows: zone.rows.div_ceil(2), written: zone.written.clone() };
             zone.rows /= 2;
             self.zones.insert(middle, upper);
-            return self.prepare(key, ts, zone_rows);
+            return self.prepare_write(key, ts, zone_rows);
         }
+
         let len = self.rows.len();
         self.rows.or_default(key);
         zone.rows += self.rows.len() - len;
@@ -71,12 +77,13 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
         }
     }
 
-    /// Returns the rows in a range that `visible` keeps. Only after a row that it drops, the search asks
-    /// `deleted` for the deletions of that key, and jumps over the zones that one of them has seen.
-    pub fn search<'a, T>(
+    /// Scans a range, and returns the rows that `visible` keeps. Whenever `visible` drops a row, the scan
+    /// asks `deleted` for the tombstones over that key, and skips the zones that one of them hides
+    /// completely.
+    pub fn scan<'a, T>(
         &'a self,
         (start, end): (Bound<K>, Bound<K>),
-        deleted: impl Fn(&K) -> Vec<Deleted<'a, K>>,
+        deleted: impl Fn(&K) -> Vec<DeletedRange<'a, K>>,
         visible: impl Fn(&K, Cow<'a, V>) -> Option<T>,
     ) -> impl Iterator<Item = (K, T)> {
         let mut rows = self.rows.range((start, end.clone()));
@@ -86,6 +93,7 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
                 if let Some(row) = visible(&key, row) {
                     return Some((key.into_owned(), row));
                 }
+
                 for deletion in deleted(&key) {
                     let next = self.first_unseen(&key, deletion)?;
                     if next > *key {
@@ -97,7 +105,8 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
         })
     }
 
-    /// Makes the zones again after a loss of rows. `written` covers all changes.
+    /// Rebuilds the zones after rows were lost. `written` returns a timestamp that covers all changes of a
+    /// row.
     pub fn reindex(&mut self, written: impl Fn(&V) -> Timestamp, zone_rows: usize) {
         self.zones.clear();
         for (number, (key, row)) in self.rows.iter().enumerate() {
@@ -110,11 +119,13 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
         }
     }
 
-    /// Returns the first key from this one on that can have a change which the deletion leaves.
-    fn first_unseen(&self, key: &K, Deleted { seen, end }: Deleted<'_, K>) -> Option<K> {
-        let own = self.zones.range(..=key).next_back().map_or(key, |(first, _)| first);
-        let is_concerned = |first: &K| end.as_ref().is_none_or(|end| first < end);
-        let mut zones = self.zones.range(own..).take_while(|(first, _)| is_concerned(first));
+    /// Returns the start of the first zone, from that of `key` on, in which a change may survive the
+    /// deletion. If there is no such zone, returns the end of the deleted range.
+    fn first_unseen(&self, key: &K, DeletedRange { seen, end }: DeletedRange<'_, K>) -> Option<K> {
+        let zone_start = self.zones.range(..=key).next_back().map_or(key, |(first, _)| first);
+        let is_in_range = |first: &K| end.as_ref().is_none_or(|end| first < end);
+        let mut zones = self.zones.range(zone_start..).take_while(|(first, _)| is_in_range(first));
+
         match zones.find(|(_, zone)| !seen.covers(&zone.written)) {
             Some((first, _)) => Some(first.clone()),
             None => end,

@@ -1,4 +1,4 @@
-//! The points in a run at which the checker checks it.
+//! Reports the steps of a simulated cluster to its checker, and asks the checker for violations.
 
 use super::*;
 use crate::disk::SimStorage;
@@ -20,24 +20,23 @@ impl<C: Checker> Cluster<C> {
         }
         let gossip = messages.sent.iter().filter(|(_, sent)| matches!(sent, Message::Gossip(_)));
         self.counts.gossip += gossip.count() as u64;
-        // An end-to-end run takes the changes itself, when they are durable.
+
+        // A replica that has lost state is not checked. An end-to-end run collects the changes itself, once
+        // they are durable.
         if node.suspect.is_some() || self.plan.is_end_to_end() {
             return unreadable;
         }
+
         let written = node.written.take();
         let Some(host) = node.host.as_mut() else { return unreadable };
         let disk = host.storage_mut::<SimStorage>().file.disk();
         let synced = !disk.dirty;
         let truly_synced = !disk.truly_dirty;
-        let me = id;
-        let state = host.state();
-        let messages = &messages;
-        let written = &written[..];
         self.checker.on_step(HostStep {
-            me,
-            state,
-            messages,
-            written,
+            me: id,
+            state: host.state(),
+            messages: &messages,
+            written: &written,
             synced,
             truly_synced,
             stopped,
@@ -46,20 +45,21 @@ impl<C: Checker> Cluster<C> {
     }
 
     /// Checks the present state.
-    pub fn check(&mut self, moment: Phase) {
+    pub fn check(&mut self, phase: CheckPhase) {
         let checked: Vec<_> = self.nodes.iter().map(|node| node.suspect.is_none()).collect();
-        let broken = self.checker.violation(&self.workloads, &self.vanished, &checked, moment);
-        if let Some(what) = broken {
-            self.fail(what);
+        let violated = self.checker.violation(&self.workloads, &self.vanished, &checked, phase);
+        if let Some(property) = violated {
+            self.fail(property);
         }
     }
 
     /// Compares the values of all replicas by their digests, as `chinwag doctor` does.
     pub fn compare_values(&mut self) {
         let replicas =
-            self.nodes.iter().filter_map(|node| Some(&node.host.as_ref()?.state().replica));
+            self.nodes.iter().filter_map(|node| Some(&node.host.as_ref()?.state().durable));
         let digests: Result<Vec<_>, _> =
             replicas.map(|replica| replica.value().digest(replica.value_ts())).collect();
+
         self.counts.add(Feature::DataComparison);
         if !digests.is_ok_and(|digests| digests.windows(2).all(|pair| pair[0] == pair[1])) {
             self.fail("all replicas end with equal data");
@@ -67,28 +67,32 @@ impl<C: Checker> Cluster<C> {
     }
 
     /// Returns the number of requests that are not sent or not answered yet.
-    pub fn left(&self) -> usize {
-        self.workloads.iter().map(Workload::left).sum()
+    pub fn pending_count(&self) -> usize {
+        self.workloads.iter().map(Workload::pending_count).sum()
     }
 
     /// Returns the property that would be violated if the run ended now.
     pub fn unfinished(&mut self) -> Option<String> {
-        // A replica with an empty disk correctly waits for a peer behind a severed link. All is checked again
-        // when the links are whole.
-        let joins = |node: &Node| node.host.as_ref().is_some_and(|host| host.status().recovering);
-        if self.network.is_severed() && self.nodes.iter().any(joins) {
+        // A recovering replica may rightly be waiting for a peer behind a severed link. Everything is checked
+        // again after the links have been repaired.
+        let is_recovering =
+            |node: &Node| node.host.as_ref().is_some_and(|host| host.status().recovering);
+        if self.network.is_severed() && self.nodes.iter().any(is_recovering) {
             return None;
         }
+
         let is_up = |node: &Node| node.host.is_some() && node.suspect.is_none();
         if !self.nodes.iter().all(is_up) {
             return Some("every replica restarts".into());
         }
+
         let mut workloads = self.workloads.iter().zip(&self.vanished);
-        if workloads.any(|(c, gone)| !gone && !c.is_idle()) {
+        if workloads.any(|(workload, gone)| !gone && !workload.is_idle()) {
             return Some("every request is eventually answered".into());
         }
+
         let checked = vec![true; self.nodes.len()];
-        let moment = if self.network.is_severed() { Phase::Converged } else { Phase::End };
-        self.checker.violation(&self.workloads, &self.vanished, &checked, moment)
+        let phase = if self.network.is_severed() { CheckPhase::Converged } else { CheckPhase::End };
+        self.checker.violation(&self.workloads, &self.vanished, &checked, phase)
     }
 }

@@ -1,13 +1,14 @@
-//! The clients of a run. Each has a deployed session, an address, and a clock.
+//! Runs the clients of a plan: starts their operations, delivers their messages and fires their timers.
 
 use super::*;
-use crate::mutations::ClientMutation;
+use crate::mutations::SessionBug;
 use chinwag_node::session::{ClientSetup, Route};
 
 /// How long a client waits for an answer before it asks another replica.
 pub const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// When clients give up a request, in turn. The short times let ordinary faults cause timeouts.
+/// The request timeouts, which are assigned to the clients round-robin. The short ones let ordinary faults
+/// cause timeouts.
 const TIMEOUTS: [Duration; 4] = [
     Duration::from_secs(1),
     Duration::from_millis(300),
@@ -15,14 +16,15 @@ const TIMEOUTS: [Duration; 4] = [
     Duration::from_secs(3),
 ];
 
-/// The address and the configuration of a client.
+/// The process of a client, apart from its session.
 #[derive(Debug)]
 pub struct ClientProcess {
     /// The current address.
     pub address: SocketAddr,
     client: u16,
+    /// How often the client has changed its address.
     moves: u16,
-    /// The incarnation of the session, one for each process.
+    /// Counts the processes that have continued this session, which keeps their request identifiers distinct.
     incarnation: u32,
     /// The time at which the session next checks its timers.
     due: Option<u64>,
@@ -38,7 +40,7 @@ impl ClientProcess {
             moves: 0,
             incarnation: 0,
             due: None,
-            random: Random::of(&[client.into(), 0xc11e]),
+            random: Random::from_seeds(&[client.into(), 0xc11e]),
         }
     }
 
@@ -56,7 +58,7 @@ impl ClientProcess {
             client: ClientId(self.client.into()),
             incarnation: self.incarnation,
             codec: config.codec(),
-            replicas: membership.places().map(address).collect(),
+            replicas: membership.entries().map(address).collect(),
             retry_after: RETRY_AFTER,
             give_up_after: TIMEOUTS[usize::from(self.client) % TIMEOUTS.len()],
             update_copies: plan.settings.copies as u16,
@@ -83,21 +85,25 @@ impl<C: Checker> Cluster<C> {
         Duration::from_micros(self.now)
     }
 
-    pub(super) fn operation(&mut self, number: usize) {
+    /// Starts the operation with this index in the plan.
+    pub(super) fn start_operation(&mut self, number: usize) {
         let operation = self.plan.operations[number];
         let client = usize::from(operation.client);
         let now = self.time();
         if self.vanished[client] {
             return;
         }
+
         let process = &mut self.clients[client];
         let route = process.route(self.config.membership);
         self.workloads[client].driver().set_route(route);
-        let sent = self.workloads[client].driver().state().next;
-        self.workloads[client].ask(now, operation.action);
-        if self.workloads[client].driver().state().next == sent {
+
+        let next_before = self.workloads[client].driver().state().next;
+        self.workloads[client].start_action(now, operation.action);
+        if self.workloads[client].driver().state().next == next_before {
             self.log(|| format!("client {client} delays its next request: {:?}", operation.action));
         }
+
         self.counts.operations += 1;
         self.send_from_client(client);
     }
@@ -113,6 +119,7 @@ impl<C: Checker> Cluster<C> {
         if self.vanished[index] {
             return;
         }
+
         let links = self.links_of(self.clients[index].address);
         let driver = self.workloads[index].driver();
         driver.measure_links(links);
@@ -120,17 +127,18 @@ impl<C: Checker> Cluster<C> {
         driver.set_route(Route::Fastest);
         driver.handle_time(now);
         self.workloads[index].poll(now);
+
         self.counts.wakes += 1;
         self.send_from_client(index);
     }
 
     /// Ends the process of a client. Another process continues the session from another port.
-    pub(super) fn renew(&mut self, client: u16) {
+    pub(super) fn restart_client(&mut self, client: u16) {
         self.network.disconnect_all(self.now, self.nodes.len() as Endpoint + client);
         let process = &mut self.clients[usize::from(client)];
         process.roam();
-        let keeps = self.config.client_mutation() == Some(ClientMutation::ReusesIncarnation);
-        process.incarnation += u32::from(!keeps);
+        let reuses_incarnation = self.config.client_bug() == Some(SessionBug::ReusesIncarnation);
+        process.incarnation += u32::from(!reuses_incarnation);
         self.log(|| format!("client {client} continues in another process"));
         self.open_session(client);
     }
@@ -140,7 +148,7 @@ impl<C: Checker> Cluster<C> {
         let now = self.time();
         let index = usize::from(client);
         let setup = self.clients[index].setup(&self.plan, &self.config);
-        self.workloads[index].renew(now, setup);
+        self.workloads[index].restart(now, setup);
         if !self.vanished[index] {
             self.send_from_client(index);
         }
@@ -152,39 +160,42 @@ impl<C: Checker> Cluster<C> {
         let from = self.clients[client].address;
         let driver = self.workloads[client].driver();
         let mut messages = driver.take_transmits();
-        let told = driver.take_told();
+        let to_clients = driver.take_client_messages();
         let wake_at = driver.wake_at().map(|at| at.as_micros() as u64);
-        for (ClientId(other), message) in told {
+
+        for (ClientId(other), message) in to_clients {
             let Ok(encoded) = self.codec.encode_message(me, &message) else {
                 return self.fail("every message to a client can be sent");
             };
             let to = self.clients[other as usize].address;
             messages.push((to, encoded));
         }
+
         for (to, bytes) in messages {
             self.log_message(client, "sends", &bytes);
             self.send(from, to, bytes);
         }
+
         if let Some(at) = wake_at {
-            self.wake_client(client, at.max(self.now + 1));
+            self.schedule_wake(client, at.max(self.now + 1));
         }
     }
 
-    fn log_message(&mut self, client: usize, does: &str, bytes: &[u8]) {
-        if self.story.is_none() {
+    fn log_message(&mut self, client: usize, verb: &str, bytes: &[u8]) {
+        if self.event_log.is_none() {
             return;
         }
         if let Ok((_, Packet::Message(message))) = self.codec.decode(bytes) {
-            self.log(|| format!("client {client} {does} {message:?}"));
+            self.log(|| format!("client {client} {verb} {message:?}"));
         }
     }
 
     /// Schedules a check of a client's timers for this time, unless an earlier one is scheduled.
-    pub(super) fn wake_client(&mut self, client: usize, at: u64) {
+    pub(super) fn schedule_wake(&mut self, client: usize, at: u64) {
         let due = &mut self.clients[client].due;
         if due.is_none_or(|due| at < due) {
             *due = Some(at);
-            self.at(at, Scheduled::Wake(client as u16));
+            self.schedule(at, Scheduled::Wake(client as u16));
         }
     }
 
@@ -194,18 +205,20 @@ impl<C: Checker> Cluster<C> {
         if self.vanished[index] {
             return;
         }
+
         self.log_message(index, "receives", bytes);
         match self.codec.decode(bytes) {
             Err(_) => self.counts.unreadable += 1,
             Ok((Sender::FrontEnd(from), Packet::Message(Message::Tell { body, .. }))) => {
-                self.workloads[index].hear(now, from, &body, bytes);
+                self.workloads[index].on_client_message(now, from, &body, bytes);
             }
             Ok(_) => {
                 self.workloads[index].driver().handle_message(now, bytes);
                 self.workloads[index].poll(now);
             }
         }
+
         self.send_from_client(index);
-        self.check(Phase::Any);
+        self.check(CheckPhase::Any);
     }
 }

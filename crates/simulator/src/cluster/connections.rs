@@ -1,5 +1,5 @@
-//! Moves the messages of a run with connections, and tells hosts and sessions the measurements of their
-//! links. `network/connection.rs` decides when each message arrives.
+//! Drives the simulated connections, in runs that have them, and reports their measurements, such as the
+//! round-trip time, to hosts and sessions. `network/connection.rs` decides when each message arrives.
 
 use super::*;
 use crate::network::Parcel;
@@ -15,7 +15,8 @@ impl<C: Checker> Cluster<C> {
         self.network.measure(self.now, (self.endpoint(from)?, self.endpoint(to)?), from)
     }
 
-    /// Returns the argument for `measure_links` of the host or session at this address.
+    /// Returns a function that looks up the measurements of the connection from `from` to any replica. Hosts
+    /// and sessions take it in `measure_links`.
     pub(crate) fn links_of(
         &self,
         from: SocketAddr,
@@ -25,7 +26,7 @@ impl<C: Checker> Cluster<C> {
         move |address| links.iter().find(|(to, _)| *to == address).map(|(_, link)| *link)
     }
 
-    /// Advances one direction of a connection, unless another event has taken the place of this one.
+    /// Advances one direction of a connection, unless this event has been rescheduled in the meantime.
     pub(super) fn on_transmit(&mut self, link: (Endpoint, Endpoint)) {
         if self.transmit_at.get(&link) == Some(&self.now) {
             self.transmit_at.remove(&link);
@@ -40,12 +41,13 @@ impl<C: Checker> Cluster<C> {
         if is_down(link.0) || is_down(link.1) {
             return self.network.disconnect(self.now, link);
         }
+
         let (arrived, next) = self.network.advance(self.now, link);
         if let Some(at) = next {
             self.transmit_by(link, at);
         }
         for Parcel { from, to, bytes } in arrived {
-            self.arrive(to, self.sender_at(from), bytes);
+            self.deliver(to, self.sender_at(from), bytes);
         }
     }
 
@@ -53,7 +55,7 @@ impl<C: Checker> Cluster<C> {
     pub(super) fn transmit_by(&mut self, link: (Endpoint, Endpoint), at: u64) {
         if self.transmit_at.get(&link).is_none_or(|due| at < *due) {
             self.transmit_at.insert(link, at);
-            self.at(at, Scheduled::Transmit(link));
+            self.schedule(at, Scheduled::Transmit(link));
         }
     }
 }

@@ -1,16 +1,17 @@
-//! Begins and ends the faults of a run.
+//! Injects faults into a simulated cluster, and ends them. `fault.rs` describes each kind of fault.
 
 use super::*;
-use crate::{disk::SimStorage, mutations::ClientMutation};
+use crate::{disk::SimStorage, mutations::SessionBug};
 use chinwag_node::protocol::Update;
 use chinwag_proto::{Phase, RequestId, Serial};
 
 impl<C: Checker> Cluster<C> {
-    /// Begins a fault now.
-    pub fn fault(&mut self, fault: Fault) {
+    /// Begins a fault now. A fault that does not fit the present state is counted as skipped.
+    pub fn begin_fault(&mut self, fault: Fault) {
         let Fault { kind, target, amount, duration_ms, .. } = fault;
         let now = self.now;
         let until = self.now + duration_ms * 1_000;
+
         if self.network.is_healed {
             return;
         }
@@ -22,20 +23,25 @@ impl<C: Checker> Cluster<C> {
             *self.counts.faults.entry(kind).or_default() += 1;
             return self.network.sever((target, amount as u16));
         }
+
         let victim = if kind.targets_leader() { self.leader() } else { Some(ReplicaId(target)) };
         let Some(id @ ReplicaId(target)) = victim else {
             self.counts.skipped += 1;
             return;
         };
-        // An operator who restores a disk watches this replica, and its peers that know its lost updates.
+
+        // While a replica runs with lost state, no new fault may hit a machine. The replica can only detect
+        // the loss if it hears from the peers that know its lost updates.
         let is_up = self.nodes[id.index()].host.is_some();
-        let watched = self.nodes.iter().any(|node| node.suspect.is_some());
-        if watched || !is_up && kind != Kind::Isolate {
+        let has_suspect = self.nodes.iter().any(|node| node.suspect.is_some());
+        if has_suspect || !is_up && kind != Kind::Isolate {
             self.counts.skipped += 1;
             return;
         }
+
         self.log(|| format!("{}: machine {target}, {amount}, {duration_ms} ms", kind.name()));
         *self.counts.faults.entry(kind).or_default() += 1;
+
         let node = &mut self.nodes[id.index()];
         node.down_ms = duration_ms;
         match kind {
@@ -49,7 +55,7 @@ impl<C: Checker> Cluster<C> {
             Kind::Stop => {
                 let time = node.time(now);
                 node.host.as_mut().expect("the replica is up").begin_stop(time);
-                self.due(id, now);
+                self.schedule_step(id, now);
             }
             Kind::CrashStart => {
                 self.lose_power(id);
@@ -64,24 +70,24 @@ impl<C: Checker> Cluster<C> {
             }
             Kind::Lie | Kind::Full => {
                 if let Some(disk) = node.disk() {
-                    disk.lies |= kind == Kind::Lie;
+                    disk.fakes_syncs |= kind == Kind::Lie;
                     if kind == Kind::Full {
                         disk.fill(amount as usize);
                     }
                 }
-                self.at(until, Scheduled::FaultEnds(id, kind));
+                self.schedule(until, Scheduled::FaultEnds(id, kind));
             }
             Kind::Pause | Kind::PauseLeader => node.idle_until = node.idle_until.max(until),
             Kind::Slow => node.slow = (amount, until),
             Kind::Jump => {
                 node.jump(now, amount * 1_000);
-                self.due(id, now);
+                self.schedule_step(id, now);
             }
             Kind::Drift => {
                 node.drift(now, amount);
-                self.due(id, now);
+                self.schedule_step(id, now);
             }
-            Kind::Partition | Kind::OneWay | Kind::Clog => self.part(fault, until),
+            Kind::Partition | Kind::OneWay | Kind::Clog => self.disturb_links(fault, until),
             Kind::Isolate | Kind::IsolateLeader => {
                 self.split(self.nodes.len() as Endpoint, 1 << target | amount, until)
             }
@@ -100,19 +106,20 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Returns the machine whose replica leads the highest view, or tries to.
+    /// Returns the machine of the consensus leader or candidate with the highest ballot.
     pub fn leader(&self) -> Option<ReplicaId> {
         let view = |node: &Node| {
             let state = node.host.as_ref()?.state();
-            let leads = state.sequencer.phase != Phase::Follower;
-            leads.then_some((state.replica.epoch(), state.replica.votes().view, node.id))
+            let leads = state.consensus.phase != Phase::Follower;
+            leads.then_some((state.durable.epoch(), state.durable.acceptor().view, node.id))
         };
         self.nodes.iter().filter_map(view).max().map(|(_, _, machine)| machine)
     }
 
-    /// Cuts the links between the first `count` endpoints that are in a set and those that are not.
+    /// Partitions the first `count` endpoints until the given time. The bits of `set` select one side, and
+    /// repeat after 16 endpoints.
     fn split(&mut self, count: Endpoint, set: u64, until: u64) {
-        let side = |place: Endpoint| set >> (place % 16) & 1;
+        let side = |endpoint: Endpoint| set >> (endpoint % 16) & 1;
         for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
             if side(a) != side(b) {
                 self.network.cut((a, b), until);
@@ -122,23 +129,25 @@ impl<C: Checker> Cluster<C> {
 
     fn client_fault(&mut self, fault: Fault) {
         let client = usize::from(fault.target);
-        let is_here = fault.kind == Kind::Return && !self.vanished[client];
-        if is_here || fault.kind == Kind::Renew && self.vanished[client] {
+        let has_not_left = fault.kind == Kind::Return && !self.vanished[client];
+        if has_not_left || fault.kind == Kind::Renew && self.vanished[client] {
             self.counts.skipped += 1;
             return;
         }
+
         self.log(|| format!("{}: client {client}", fault.kind.name()));
         *self.counts.faults.entry(fault.kind).or_default() += 1;
+
         match fault.kind {
             Kind::Roam => self.clients[client].roam(),
-            Kind::Renew => self.renew(fault.target),
+            Kind::Renew => self.restart_client(fault.target),
             Kind::Return => {
                 self.vanished[client] = false;
-                let mutation = Some(ClientMutation::ReusesRequestNumbers);
-                if self.config.client_mutation() == mutation && self.workloads[client].is_idle() {
+                let bug = Some(SessionBug::ReusesRequestNumbers);
+                if self.config.client_bug() == bug && self.workloads[client].is_idle() {
                     self.open_session(fault.target);
                 }
-                self.wake_client(client, self.now);
+                self.schedule_wake(client, self.now);
             }
             _ => self.vanished[client] = true,
         }
@@ -153,7 +162,7 @@ impl<C: Checker> Cluster<C> {
         disk.disk.fails_at = None;
         disk.disk.sync_fails = false;
         node.disk = Some(disk);
-        self.at(until, Scheduled::Start(id));
+        self.schedule(until, Scheduled::Start(id));
     }
 
     /// Sends an update with false dependencies from an unknown client, without the simulated network. The
@@ -164,21 +173,23 @@ impl<C: Checker> Cluster<C> {
         let client = ClientId((u64::MAX << 32) - self.counts.events);
         let serial = Serial::default();
         let Some(op) = self.checker.any_op() else { return };
-        // Otherwise, blocked updates could create that many records first, and the false claim would become
-        // true.
+
+        // Claim more records than the updates in the inbox could create, because the claim must still be
+        // false when the replica handles it.
         let ahead = INBOX_MAX as u64 + more;
-        let prev = membership.zero().with(id, host.state().replica.count_of(id) + ahead);
+        let prev = membership.zero().with(id, host.state().durable.count_of(id) + ahead);
         let request = RequestId { client, serial };
         let update = Update { id: request, period: 0, acknowledged: serial, prev, op, time_ms: 0 };
+
         let packet = Packet::Message(Message::Update(update));
         let Ok(bytes) = self.codec.encode(Sender::FrontEnd(client), &packet) else { return };
         let to = node_address(id);
         let from = ([10, 2, 0, 1], 6_000).into();
-        self.at(self.now, Scheduled::Message { to, from: self.sender_at(from), bytes });
+        self.schedule(self.now, Scheduled::Message { to, from: self.sender_at(from), bytes });
     }
 
-    fn part(&mut self, fault: Fault, until: u64) {
-        let everyone = self.everyone() + self.external_machines();
+    fn disturb_links(&mut self, fault: Fault, until: u64) {
+        let everyone = self.planned_endpoint_count() + self.external_machines();
         match fault.kind {
             Kind::Partition => self.split(everyone, fault.amount, until),
             Kind::OneWay => self.network.cut((fault.target, fault.amount as u16), until),
@@ -189,48 +200,53 @@ impl<C: Checker> Cluster<C> {
     fn checkpoint(&mut self, id: ReplicaId) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.as_mut() else { return };
-        let done = crate::damage::as_host(|| host.checkpoint());
+        let result = crate::damage::as_host(|| host.checkpoint());
+
         // A checkpoint is always written and synced.
-        if done.is_ok() {
+        if result.is_ok() {
             let disk = host.storage_mut::<SimStorage>().file.disk();
-            let mutations = matches!(self.config.mutation, Some(Mutation::Storage(_)));
-            disk.dirty = disk.dirty && mutations;
-            disk.truly_dirty = disk.truly_dirty && (mutations || disk.lies);
+            let has_storage_bug = matches!(self.config.bug, Some(SimulatedBug::Storage(_)));
+            disk.dirty = disk.dirty && has_storage_bug;
+            disk.truly_dirty = disk.truly_dirty && (has_storage_bug || disk.fakes_syncs);
         }
-        self.on_step(id, done.is_err());
-        match done {
+
+        self.on_step(id, result.is_err());
+        match result {
             Err(HostError::Storage(StorageError::NoSpace { .. })) | Ok(()) => {}
-            Err(error) => self.stopped(id, error),
+            Err(error) => self.on_host_error(id, error),
         }
     }
 
-    /// Replaces the disk of a replica by another one. If no peer knows updates that the other disk lacks, the
-    /// replica cannot detect the loss, so it keeps its own disk.
+    /// Restarts a replica on an older disk, to test that it detects the loss. This is possible only if a peer
+    /// knows updates that the older disk lacks. Otherwise the replica restarts on its own disk.
     fn swap_disk(&mut self, id: ReplicaId, disk: SimDisk) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.take() else { return };
         let mut file = host.into_storage::<SimStorage>().file;
         let own = file.disk().lose_power(1, || true);
         let has_faked_sync = own.has_faked_sync;
-        let opened = node.open(&self.config, disk, None, self.now, &self.group);
-        let knows_better = opened.is_ok() && !has_faked_sync && self.peer_knows_lost_updates(id);
+
+        let opened = node.open(&self.config, disk, None, self.now, &self.configuration);
+        let is_detectable = opened.is_ok() && !has_faked_sync && self.peer_knows_lost_updates(id);
         let node = &mut self.nodes[id.index()];
-        if !knows_better {
+        if !is_detectable {
             node.host = None;
             return self.start(id, own);
         }
+
         self.counts.swapped += 1;
         self.network.disconnect_all(self.now, id.0);
         node.own_disk = Some(own);
-        self.suspect(id, Suspect::Swapped);
-        self.due(id, self.now);
+        self.mark_suspect(id, Suspect::Swapped);
+        self.schedule_step(id, self.now);
     }
 
-    pub(super) fn over(&mut self, id: ReplicaId, kind: Kind) {
+    /// Ends a fault of a disk that was full or faked its syncs.
+    pub(super) fn end_disk_fault(&mut self, id: ReplicaId, kind: Kind) {
         if let Some(disk) = self.nodes[id.index()].disk() {
             match kind {
                 Kind::Full => disk.disk.space = None,
-                _ => disk.lies = false,
+                _ => disk.fakes_syncs = false,
             }
         }
     }
@@ -240,6 +256,7 @@ impl<C: Checker> Cluster<C> {
     pub fn end_faults(&mut self) {
         self.log(|| "the faults end".into());
         self.network.heal();
+
         let now = self.now;
         for index in 0..self.nodes.len() {
             let node = &mut self.nodes[index];
@@ -252,22 +269,22 @@ impl<C: Checker> Cluster<C> {
                 disk.disk.space = None;
                 disk.disk.fails_at = None;
                 disk.disk.sync_fails = false;
-                disk.lies = false;
+                disk.fakes_syncs = false;
             }
             let id = self.nodes[index].id;
             if self.nodes[index].host.is_some() {
-                self.due(id, now);
+                self.schedule_step(id, now);
             }
         }
     }
 
     /// Repairs the severed links. Returns whether there were any.
-    pub fn join(&mut self) -> bool {
-        let joined = self.network.join();
-        if joined {
+    pub fn repair_severed_links(&mut self) -> bool {
+        let were_severed = self.network.repair_severed_links();
+        if were_severed {
             self.log(|| "severed links are restored".into());
         }
-        joined
+        were_severed
     }
 
     /// Returns the number of checks of all properties.

@@ -1,4 +1,7 @@
-//! Hosts that stop, lose power, restart, or refuse to serve because they have lost state.
+//! Stops and restarts the hosts of a simulated cluster, and checks the state that they recover.
+//!
+//! A replica is a *suspect* while the simulator knows that it has lost state, but the replica has not noticed
+//! yet. It must find out from its peers, and then refuse to serve.
 
 use super::*;
 use crate::disk::{SharedCell, SimStorage};
@@ -6,21 +9,21 @@ use chinwag_node::storage::FaultyDisk;
 
 impl<C: Checker> Cluster<C> {
     /// Handles a host that has stopped with an error.
-    pub(super) fn stopped(&mut self, id: ReplicaId, error: HostError) {
+    pub(super) fn on_host_error(&mut self, id: ReplicaId, error: HostError) {
         self.log(|| format!("machine {} stops: {error}", id.0));
         let node = &self.nodes[id.index()];
-        let is_loss = is_loss(&error);
+        let is_loss = is_state_loss(&error);
         match (&error, node.suspect) {
             (HostError::Storage(_), _) if node.may_stop => self.lose_power(id),
             (HostError::Joined(name), _) => self.promote(id, *name),
-            // The owner of the cluster judges the error.
+            // The end-to-end run or the test decides whether this error is justified.
             _ if self.plan.is_end_to_end() || is_loss && self.has_foreign_disk => {
                 self.stop(id, self.now);
                 self.nodes[id.index()].is_on = false;
                 self.nodes[id.index()].error = Some(error);
                 self.changed = Some(id);
             }
-            (_, Some(suspect)) if is_loss => self.refused(id, suspect),
+            (_, Some(suspect)) if is_loss => self.on_detected_loss(id, suspect),
             (_, None) if is_loss => {
                 self.fail("a replica without data loss is never refused");
             }
@@ -28,25 +31,28 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Restarts a reader as the member that it has become. The power often fails in between.
+    /// Converts the data directory of a read replica that has joined, and restarts it as a member. The power
+    /// is often cut during the conversion, to test that it is atomic.
     fn promote(&mut self, id: ReplicaId, name: MemberName) {
         let fails_at = self.nodes[id.index()].disk().and_then(|disk| disk.disk.fails_at);
         self.stop(id, self.now + 1_000);
         let node = &mut self.nodes[id.index()];
         let mut disk = node.disk.take().expect("the replica has run");
-        let left = SharedCell::default();
-        disk.left = Some(left.clone());
+
+        let remains = SharedCell::default();
+        disk.remains = Some(remains.clone());
         disk.disk.fails_at = fails_at;
         if fails_at.is_none() && !self.network.is_healed && self.random.chance(300) {
             disk.disk.fails_at = Some(disk.disk.steps() + self.random.between(1, 40));
         }
-        match (node.promote(&self.config, disk.clone(), name), left.take()) {
-            (_, Some(left)) => {
+
+        match (node.promote(&self.config, disk.clone(), name), remains.take()) {
+            (_, Some(remains)) => {
                 self.counts.add(Feature::CutPromotion);
-                self.lose_power_in_recovery(id, SimDisk { disk: left, ..disk });
+                self.lose_power_in_recovery(id, SimDisk { disk: remains, ..disk });
             }
             (Ok(disk), None) => node.disk = Some(disk),
-            (Err(error), None) => self.fail(format!("a reader can become a member: {error}")),
+            (Err(error), None) => self.fail(format!("a read replica can become a member: {error}")),
         }
     }
 
@@ -62,22 +68,23 @@ impl<C: Checker> Cluster<C> {
         if node.disk.is_some() {
             node.is_on = true;
             node.error = None;
-            self.at(self.now + after_ms * 1_000, Scheduled::Start(id));
+            self.schedule(self.now + after_ms * 1_000, Scheduled::Start(id));
         }
     }
 
     /// Handles a replica that has detected the loss of its state.
-    fn refused(&mut self, id: ReplicaId, suspect: Suspect) {
+    fn on_detected_loss(&mut self, id: ReplicaId, suspect: Suspect) {
         self.counts.refused += 1;
         self.network.fault_free.clear();
         let node = &mut self.nodes[id.index()];
         node.host = None;
+
         match (suspect, node.own_disk.take()) {
             (Suspect::Swapped, Some(own)) => {
                 node.disk = Some(own);
                 node.suspect = None;
                 node.down_ms = 100;
-                self.at(self.now + 100_000, Scheduled::Start(id));
+                self.schedule(self.now + 100_000, Scheduled::Start(id));
             }
             _ => self.end = Some(End::DetectedLoss),
         }
@@ -86,18 +93,18 @@ impl<C: Checker> Cluster<C> {
     /// Cuts the power of a replica, and schedules its restart.
     pub(super) fn lose_power(&mut self, id: ReplicaId) {
         let Some(host) = self.nodes[id.index()].host.take() else { return };
-        let left = self.after_power_loss(host.into_storage::<SimStorage>().file.disk());
+        let remains = self.after_power_loss(host.into_storage::<SimStorage>().file.disk());
         let node = &mut self.nodes[id.index()];
-        node.disk = Some(left);
-        let down = node.down_ms.max(1) * 1_000;
-        self.at(self.now + down, Scheduled::Start(id));
+        node.disk = Some(remains);
+        let down_micros = node.down_ms.max(1) * 1_000;
+        self.schedule(self.now + down_micros, Scheduled::Start(id));
     }
 
     /// Returns the disk after power loss. Chance decides which unsynced data remains.
     fn after_power_loss(&mut self, disk: &SimDisk) -> SimDisk {
-        let survival = self.random.pick(&[0, 500, 900, 1_000]);
-        let piece = self.random.pick(&[1, 7, 64, 512]) as usize;
-        disk.lose_power(piece, || self.random.chance(survival))
+        let survival_permille = self.random.pick(&[0, 500, 900, 1_000]);
+        let piece_bytes = self.random.pick(&[1, 7, 64, 512]) as usize;
+        disk.lose_power(piece_bytes, || self.random.chance(survival_permille))
     }
 
     pub(super) fn restart(&mut self, id: ReplicaId) {
@@ -109,8 +116,8 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Restarts a replica on this disk. From now on, a replica that detects lost data
-    /// stops, and the run continues.
+    /// Restarts a replica on this disk, for a test. From now on, a replica that detects lost data merely
+    /// stops, and does not fail the run.
     pub fn restart_on(&mut self, id: ReplicaId, disk: SimDisk) {
         self.has_foreign_disk = true;
         self.nodes[id.index()].was_up = false;
@@ -134,35 +141,40 @@ impl<C: Checker> Cluster<C> {
     pub(super) fn start(&mut self, id: ReplicaId, mut disk: SimDisk) {
         let now = self.now;
         self.network.disconnect_all(now, id.0);
-        let left = SharedCell::default();
+
+        let remains = SharedCell::default();
         let fails = self.nodes[id.index()].start_fails.take();
         disk.disk.fails_at = fails.map(|step| disk.disk.steps() + step);
-        disk.left = disk.disk.fails_at.is_some().then(|| left.clone());
+        disk.remains = disk.disk.fails_at.is_some().then(|| remains.clone());
+
         self.log(|| format!("machine {} starts", id.0));
         let config = self.config;
         let has_faked_sync = disk.has_faked_sync;
-        let kept = disk.clone();
+        let original_disk = disk.clone();
         let node = &mut self.nodes[id.index()];
         node.is_on = true;
         node.disk = None;
-        let mut opened = node.open(&config, disk, None, now, &self.group);
-        let nothing =
+        let mut opened = node.open(&config, disk, None, now, &self.configuration);
+
+        let is_uninitialised =
             matches!(&opened, Err(HostError::Storage(StorageError::Uninitialised { .. })));
-        if nothing && !node.was_up {
-            // The reader is new, or power was lost before its first start was complete.
+        if is_uninitialised && !node.was_up {
+            // The read replica is new, or power was lost before its first start was complete.
             let number = Some(u64::from(node.directory).max(u64::from(id.0) + 1));
-            opened = node.open(&config, kept.clone(), number, now, &self.group);
+            opened = node.open(&config, original_disk.clone(), number, now, &self.configuration);
         }
-        let left: Option<FaultyDisk> = left.take();
-        if let (Err(HostError::Storage(_)), Some(left)) = (&opened, left) {
-            return self.lose_power_in_recovery(id, SimDisk { disk: left, ..kept });
+
+        let remains: Option<FaultyDisk> = remains.take();
+        if let (Err(HostError::Storage(_)), Some(remains)) = (&opened, remains) {
+            return self.lose_power_in_recovery(id, SimDisk { disk: remains, ..original_disk });
         }
+
         if let Err(error) = opened {
             self.log(|| format!("machine {} does not start: {error}", id.0));
-            if kept.damage.lock().permille > 0 {
-                self.nodes[id.index()].disk = Some(kept.clone());
+            if original_disk.damage.lock().permille > 0 {
+                self.nodes[id.index()].disk = Some(original_disk.clone());
                 self.nodes[id.index()].may_stop = false;
-                self.stopped(id, error);
+                self.on_host_error(id, error);
             } else if has_faked_sync {
                 self.end = Some(End::DetectedLoss);
             } else {
@@ -170,22 +182,23 @@ impl<C: Checker> Cluster<C> {
             }
             return;
         }
+
         node.was_up = true;
         if node.suspect.is_none() {
             self.check_recovery(id, has_faked_sync);
         }
-        self.due(id, now);
+        self.schedule_step(id, now);
     }
 
     /// Cuts the power of a replica while it recovers its state, and schedules its restart.
     fn lose_power_in_recovery(&mut self, id: ReplicaId, disk: SimDisk) {
         self.log(|| format!("machine {} loses power while it recovers", id.0));
         self.counts.recoveries_cut += 1;
-        let left = self.after_power_loss(&disk);
+        let remains = self.after_power_loss(&disk);
         let node = &mut self.nodes[id.index()];
-        node.disk = Some(left);
-        let down = node.down_ms.max(1) * 1_000;
-        self.at(self.now + down, Scheduled::Start(id));
+        node.disk = Some(remains);
+        let down_micros = node.down_ms.max(1) * 1_000;
+        self.schedule(self.now + down_micros, Scheduled::Start(id));
     }
 
     fn check_recovery(&mut self, id: ReplicaId, has_faked_sync: bool) {
@@ -198,17 +211,19 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Handles the loss of confirmed data. If a peer holds more of the replica's own records than the replica
-    /// itself, the replica must detect the loss. Otherwise nobody can detect it, and no guarantee remains.
+    /// Handles the loss of data that the disk had reported as synced. If a peer holds more of the replica's
+    /// own records than the replica itself, the replica must detect the loss. Otherwise nobody can, and the
+    /// run ends because no guarantee remains.
     fn on_false_sync(&mut self, id: ReplicaId) {
         if self.peer_knows_lost_updates(id) {
-            self.suspect(id, Suspect::FalseSync)
+            self.mark_suspect(id, Suspect::FalseSync)
         } else {
             self.end = Some(End::UndetectableLoss);
         }
     }
 
-    pub(super) fn suspect(&mut self, id: ReplicaId, reason: Suspect) {
+    /// Marks a replica that has lost state, and lifts the faults that could keep it from hearing its peers.
+    pub(super) fn mark_suspect(&mut self, id: ReplicaId, reason: Suspect) {
         self.nodes[id.index()].suspect = Some(reason);
         self.nodes[id.index()].idle_until = 0;
         for node in &mut self.nodes {
@@ -220,7 +235,7 @@ impl<C: Checker> Cluster<C> {
     /// Returns whether a running peer holds more of the replica's own records than the replica itself.
     pub(super) fn peer_knows_lost_updates(&self, id: ReplicaId) -> bool {
         let count =
-            |node: &Node| node.host.as_ref().map_or(0, |host| host.state().replica.count_of(id));
+            |node: &Node| node.host.as_ref().map_or(0, |host| host.state().durable.count_of(id));
         let own = count(&self.nodes[id.index()]);
         let mut peers =
             self.nodes.iter().filter(|node| node.id != id && node.idle_until <= self.now);
@@ -229,7 +244,7 @@ impl<C: Checker> Cluster<C> {
 }
 
 /// Returns whether a replica has stopped because its peers know that it has lost state.
-pub(crate) fn is_loss(error: &HostError) -> bool {
+pub(crate) fn is_state_loss(error: &HostError) -> bool {
     matches!(
         error,
         HostError::StateLost { .. }

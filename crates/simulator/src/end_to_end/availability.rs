@@ -1,5 +1,7 @@
-//! Checks that a crash costs a client one error, and no outage. The check needs a time limit, so it runs
-//! after all other faults have ended, with the members, readers and distances that the run has left.
+//! Checks that the crash of a replica causes one error for its client, and no lasting outage.
+//!
+//! The check has a deadline, so it runs after all other faults have ended. It uses whichever members, read
+//! replicas and network delays the run has ended with.
 
 use super::{EndToEnd, connection::Connection};
 use crate::{ledger::First, outcome::Feature, random::Random};
@@ -9,7 +11,7 @@ use chinwag_node::{
 };
 use chinwag_proto::ReplicaId;
 
-/// How soon after a crash a client has service again, beside the round trips of a request, in milliseconds.
+/// How soon after a crash a client must be served again, in milliseconds, not counting network round trips.
 const SERVICE_WITHIN_MS: u64 = 5_000;
 
 /// The pause between two requests, in milliseconds.
@@ -18,24 +20,27 @@ const PAUSE_MS: u64 = 100;
 const AVAILABLE: &str = "a crash costs one error, and no outage";
 
 impl EndToEnd {
-    /// Lets a member crash with an update that no peer has, while its client only reads or only writes.
+    /// Crashes a member that holds the only copy of a client's update. The client must be told that its
+    /// session is lost, and must then be able to write and read again. Returns the violated property as an
+    /// error.
     pub(super) fn crash_under_client(&mut self) -> Result<(), &'static str> {
-        let members: Vec<_> = self.cluster.group.members().collect();
+        let members: Vec<_> = self.cluster.configuration.members().collect();
         let is_applicable = members.len() > 1
-            && self.cluster.group.settings.ack_replicas() == 1
+            && self.cluster.configuration.settings.ack_replicas() == 1
             && self.oracle.is_causal()
             && self.cluster.nodes.iter().all(|node| node.service.version == 1);
         if !is_applicable {
             return Ok(());
         }
 
-        let mut random = Random::of(&[self.cluster.plan.seed, 0xa7a1]);
+        let mut random = Random::from_seeds(&[self.cluster.plan.seed, 0xa7a1]);
         let (name, member) = random.pick(&members);
         let machine = self.cluster.node_of(member).id;
         let mut client = Connection::open(&mut self.cluster, 0);
         client.session.set_kind(SessionKind::Own);
         client.session.allow_for_distance();
         client.session.set_route(Route::Only(name.id));
+
         for other in 0..self.cluster.nodes.len() as u16 {
             self.cluster.network.sever((machine.0, other));
         }
@@ -48,13 +53,15 @@ impl EndToEnd {
         let Ok(Output::Answer { answer, .. }) = self.read(&mut client) else {
             return Err(AVAILABLE);
         };
-        if !answer.into_typed::<First>().applied.has(tag) {
+        if !answer.into_typed::<First>().applied.contains(tag) {
             return Err("the writes after a lost session are visible");
         }
         self.cluster.counts.add(Feature::SessionBegunAgain);
         Ok(())
     }
 
+    /// Kills `machine`, and checks that the client gets `SessionLost` in time, whether it only writes or only
+    /// reads.
     fn expect_loss(
         &mut self,
         client: &mut Connection,
@@ -84,7 +91,7 @@ impl EndToEnd {
         }
     }
 
-    /// Sends an update, and returns its tag.
+    /// Sends an update, and returns its tag, the number that identifies it in answers.
     fn write(&mut self, client: &mut Connection) -> Result<u32, ClientError> {
         let entry = self.oracle.new_empty_update();
         let tag = entry.tag;

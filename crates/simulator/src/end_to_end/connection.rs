@@ -1,4 +1,5 @@
-//! A deployed session with a simulated socket.
+//! Connects a production session to the simulated network. Every client process of an end-to-end run reaches
+//! the cluster this way.
 
 use super::Replicas;
 use crate::{
@@ -18,8 +19,8 @@ use std::{net::SocketAddr, time::Duration};
 /// The result of an operation of a session.
 pub(super) type Completed = Result<Output, ClientError>;
 
-/// A session that runs one operation at a time. As in a program, it reads its socket and its clock only
-/// during an operation.
+/// A session that runs one operation at a time. Like the session of a real program, it reads its socket and
+/// its clock only during an operation.
 pub(super) struct Connection {
     pub session: Session,
     id: ClientId,
@@ -29,28 +30,29 @@ pub(super) struct Connection {
     rejected: Option<ClientError>,
     /// The time of the last input.
     now: Duration,
-    copies: Copies,
+    attempts: UpdateAttempts,
     codec: Codec,
 }
 
-/// The copies of a session's latest update, as its socket has seen them.
+/// The attempts to send the session's latest update, as observed at its socket.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Copies {
+pub(super) struct UpdateAttempts {
     id: Option<RequestId>,
     pub sent: u32,
     refused: u32,
-    /// Whether a copy has asked for a check.
+    /// Whether an attempt was a checked update, which a replica refuses if the session's view is outdated.
     pub is_checked: bool,
-    /// Whether a copy was sent while another one had no refusal, as after a timeout.
+    /// Whether an attempt began although an earlier one had not been refused, as happens after a timeout.
     pub have_overlapped: bool,
 }
 
-impl Copies {
+impl UpdateAttempts {
     /// Notes a message that the session sends or receives.
     fn note(&mut self, codec: &Codec, bytes: &[u8]) {
         let Ok((header, Packet::Message(message))) = codec.decode_with_header(bytes) else {
             return;
         };
+
         match message {
             Message::Update(update) => {
                 if self.id != Some(update.id) {
@@ -69,13 +71,19 @@ impl Copies {
 impl Connection {
     /// Opens a new session on this machine.
     pub fn open(cluster: &mut Replicas, machine: u16) -> Self {
-        // The operator edits the file of the clients only when it names no running member any more.
+        // The clients' config file lists the founding members. The operator updates it only when none of them
+        // is a running member any more.
         let mut listed: Vec<_> = cluster.config.membership.members().collect();
         if !listed.iter().any(|id| is_running_member(cluster, &cluster.nodes[id.index()])) {
-            listed =
-                cluster.group.members().map(|(_, member)| cluster.node_of(member).id).collect();
+            listed = cluster
+                .configuration
+                .members()
+                .map(|(_, member)| cluster.node_of(member).id)
+                .collect();
         }
-        let membership = Membership::of(listed.len() as u16);
+        let membership = Membership::new(listed.len() as u16);
+
+        // The file also lists the running read replicas.
         for node in &cluster.nodes {
             if node.is_on
                 && node.name.is_none()
@@ -85,6 +93,7 @@ impl Connection {
                 listed.push(node.id);
             }
         }
+
         Self::with_list(cluster, machine, membership, listed)
     }
 
@@ -92,7 +101,7 @@ impl Connection {
     pub fn open_in_member(cluster: &mut Replicas, machine: u16, member: ReplicaId) -> Self {
         let count = cluster.config.membership.replicas.max(member.0 + 1);
         let listed = vec![ReplicaId(machine); count.into()];
-        let mut connection = Self::with_list(cluster, machine, Membership::of(count), listed);
+        let mut connection = Self::with_list(cluster, machine, Membership::new(count), listed);
         connection.session.bind_to_member(member);
         connection
     }
@@ -111,10 +120,11 @@ impl Connection {
             replicas: listed.into_iter().map(|id| Some(node_address(id))).collect(),
             ..ClientProcess::new(machine).setup(&cluster.plan, &config)
         };
+
         let mut session = Session::new(setup, membership.zero());
         session.build_on_latest(true);
         session.begin_at_nearest();
-        if ![STORE, ServiceKind::Registers].contains(&cluster.plan.serves) {
+        if ![STORE, ServiceKind::Registers].contains(&cluster.plan.service) {
             session.replace_only_seen();
         }
 
@@ -126,7 +136,7 @@ impl Connection {
             running: None,
             rejected: None,
             now,
-            copies: Copies::default(),
+            attempts: UpdateAttempts::default(),
             codec: config.codec(),
         }
     }
@@ -139,6 +149,7 @@ impl Connection {
         {
             self.receive(cluster);
         }
+
         match self.session.submit(self.now, operation) {
             Ok(id) => self.running = Some(id),
             Err(error) => self.rejected = Some(error),
@@ -151,15 +162,17 @@ impl Connection {
             return Some(Err(error));
         }
         let running = self.running?;
+
         self.receive(cluster);
         if self.session.next_deadline().is_some_and(|deadline| deadline <= self.now) {
             self.session.measure_links(cluster.links_of(self.address));
             self.session.handle_timeout(self.now);
         }
         while let Some(transmit) = self.session.poll_transmit() {
-            self.copies.note(&self.codec, &transmit.bytes);
+            self.attempts.note(&self.codec, &transmit.bytes);
             cluster.send(self.address, transmit.to, transmit.bytes);
         }
+
         let completion = self.session.poll_completion()?;
         assert_eq!(completion.id, running, "a session completes only the submitted operation");
         self.running = None;
@@ -170,7 +183,7 @@ impl Connection {
     fn receive(&mut self, cluster: &mut Replicas) {
         self.now = Duration::from_micros(cluster.now);
         while let Some((from, bytes)) = cluster.receive(self.address) {
-            self.copies.note(&self.codec, &bytes);
+            self.attempts.note(&self.codec, &bytes);
             self.session.handle_message_from(self.now, from, &bytes);
         }
     }
@@ -189,11 +202,11 @@ impl Connection {
     pub fn is_stranded(&self, cluster: &Replicas) -> bool {
         let known = self.session.known_replicas();
         let is_known = |address: &String| known.iter().any(|one| one.address == *address);
-        !cluster.group.members().any(|(_, member)| is_known(&member.address))
+        !cluster.configuration.members().any(|(_, member)| is_known(&member.address))
     }
 
-    pub fn copies(&self) -> Copies {
-        self.copies
+    pub fn update_attempts(&self) -> UpdateAttempts {
+        self.attempts
     }
 
     pub fn is_idle(&self) -> bool {
@@ -217,5 +230,5 @@ impl Reusable for Connection {
 }
 
 fn is_running_member(cluster: &Replicas, node: &Node) -> bool {
-    node.is_on && node.name_in(&cluster.group).is_some()
+    node.is_on && node.name_in(&cluster.configuration).is_some()
 }

@@ -1,13 +1,14 @@
-//! The surroundings of the deployed commands of an operator. The run continues while a command waits.
+//! The environment in which the production code of operator commands, such as `chinwag remove`, runs inside
+//! the simulator. Whenever a command waits, the rest of the simulation advances.
 
 use super::EndToEnd;
 use crate::{cluster::node_address, ledger::Second};
 use chinwag_node::{
     config::Config,
-    operator::{CommandError, Environment, Survey, Surveyor},
-    protocol::ServiceTable,
+    operator::{ClusterView, ClusterViewBuilder, CommandError, Environment},
+    protocol::ServiceVTable,
     storage::{Backup, BackupWriter},
-    wire::{GroupReply, GroupRequest, IncomingSnapshot, Packet, description},
+    wire::{ConfigurationReply, ConfigurationRequest, IncomingSnapshot, Packet, description},
 };
 use chinwag_proto::{ClientId, MemberName, ReplicaId, Sender};
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, time::Duration};
@@ -18,27 +19,28 @@ const BACKUP_TIMEOUT: Duration = Duration::from_secs(8);
 /// The terminal of an operator.
 pub(super) struct Console<'a> {
     pub world: &'a mut EndToEnd,
-    /// Is called when the operator accepts a loss. With `None`, the operator accepts none.
+    /// Called when a command asks the operator to accept a loss of data. With `None`, the operator declines.
     pub on_confirm: Option<OnConfirm>,
     config: Config,
     client: ClientId,
     address: SocketAddr,
-    /// An address that no survey reaches.
+    /// An address that this terminal cannot reach when it collects a cluster view.
     unreached: Option<SocketAddr>,
 }
 
 type OnConfirm = Box<dyn FnOnce(&mut EndToEnd)>;
 
 impl<'a> Console<'a> {
-    /// Opens a terminal, with a configuration that names the present members.
+    /// Opens a terminal whose config file lists the present members.
     pub fn open(world: &'a mut EndToEnd) -> Self {
         let cluster = &mut world.cluster;
         let replicas = cluster
-            .group
+            .configuration
             .members()
             .map(|(_, member)| node_address(cluster.node_of(member).id).to_string())
             .collect();
         let config = Config { replicas, replica: None, ..cluster.config.config(ReplicaId(0)) };
+
         let (client, address) = cluster.open_socket(0);
         Self {
             unreached: world.operator.unreached.take(),
@@ -50,7 +52,7 @@ impl<'a> Console<'a> {
         }
     }
 
-    /// Takes a backup of a machine over the network.
+    /// Takes a backup of a machine over the network. Returns `None` if the transfer fails or times out.
     pub fn backup(&mut self, source: ReplicaId) -> Option<Backup> {
         self.reconnect();
         let cluster = &self.world.cluster;
@@ -59,20 +61,22 @@ impl<'a> Console<'a> {
             .identity_of(cluster.config.service, cluster.nodes[source.index()].entry());
         let path = Path::new("backup");
         let mut writer =
-            BackupWriter::new(ServiceTable::of::<Second>(), identity, Vec::new(), path);
+            BackupWriter::new(ServiceVTable::for_service::<Second>(), identity, Vec::new(), path);
+
         let mut transfer = IncomingSnapshot::new(self.client.0, 0);
         let deadline = self.now() + BACKUP_TIMEOUT;
         while self.now() < deadline {
-            if let Some(request) = transfer.ask(self.now()) {
+            if let Some(request) = transfer.next_request(self.now()) {
                 self.send(
                     Sender::FrontEnd(self.client),
                     node_address(source),
                     &Packet::BackupRequest(request),
                 );
             }
+
             if let Some((_, Packet::BackupChunk(chunk))) =
-                self.next_packet(transfer.ask_at().min(deadline))
-                && transfer.take(self.now(), &chunk)
+                self.next_packet(transfer.next_request_at().min(deadline))
+                && transfer.accept_chunk(self.now(), &chunk)
             {
                 match writer.push(&chunk.bytes) {
                     Ok(Some(_)) => {
@@ -90,7 +94,8 @@ impl<'a> Console<'a> {
         None
     }
 
-    /// Returns how long to wait for a reply: the option `--timeout-ms`, which fits the distances.
+    /// Returns how long to wait for a reply. This stands for a `--timeout-ms` that suits the network's
+    /// delays.
     fn timeout(&self) -> Duration {
         Duration::from_millis(500 + 5 * self.world.cluster.plan.settings.delay_ms)
     }
@@ -138,28 +143,32 @@ impl Environment for Console<'_> {
         self.world.pass(time.as_millis() as u64);
     }
 
-    fn describe(&mut self, surveyor: &mut Surveyor) {
+    fn describe(&mut self, surveyor: &mut ClusterViewBuilder) {
         self.reconnect();
         let mut silent = BTreeSet::new();
         let mut deadline = self.now();
-        let mut repeat_at = self.now();
+        let mut retry_at = self.now();
+
         loop {
             for address in surveyor.take_addresses() {
-                silent.insert(literal(&address));
+                silent.insert(parse_address(&address));
                 deadline = self.now() + self.timeout();
-                repeat_at = self.now();
+                retry_at = self.now();
             }
             if surveyor.is_done() || self.now() >= deadline {
                 return;
             }
-            // A real connection repeats lost packets.
-            if self.now() >= repeat_at {
+
+            // Send the requests again from time to time, because a real connection would retransmit lost
+            // packets.
+            if self.now() >= retry_at {
                 for to in silent.iter().filter(|to| Some(**to) != self.unreached) {
                     self.world.cluster.send(self.address, *to, description::request());
                 }
-                repeat_at = self.now() + self.timeout() / 6;
+                retry_at = self.now() + self.timeout() / 6;
             }
-            if let Some((from, bytes)) = self.receive(repeat_at)
+
+            if let Some((from, bytes)) = self.receive(retry_at)
                 && let Some(answer) = description::read_reply(&bytes)
                 && silent.remove(&from)
             {
@@ -170,15 +179,19 @@ impl Environment for Console<'_> {
 
     fn ask(
         &mut self,
-        survey: &Survey,
+        view: &ClusterView,
         to: MemberName,
-        request: GroupRequest,
-    ) -> Result<Option<GroupReply>, CommandError> {
+        request: ConfigurationRequest,
+    ) -> Result<Option<ConfigurationReply>, CommandError> {
         self.reconnect();
-        let to = literal(survey.address_of(to));
-        self.send(Sender::Replica(ReplicaId::READER), to, &Packet::GroupRequest(request));
+        let to = parse_address(view.address_of(to));
+        self.send(
+            Sender::Replica(ReplicaId::READ_REPLICA),
+            to,
+            &Packet::ConfigurationRequest(request),
+        );
         match self.next_packet(self.now() + self.timeout()) {
-            Some((_, Packet::GroupReply(reply))) => Ok(Some(reply)),
+            Some((_, Packet::ConfigurationReply(reply))) => Ok(Some(reply)),
             _ => Ok(None),
         }
     }
@@ -193,6 +206,6 @@ impl Environment for Console<'_> {
     }
 }
 
-fn literal(address: &str) -> SocketAddr {
+fn parse_address(address: &str) -> SocketAddr {
     address.parse().expect("a run has no names to look up")
 }

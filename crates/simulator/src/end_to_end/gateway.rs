@@ -1,5 +1,9 @@
-//! A server of the HTTP API without HTTP. The deployed pool and requests make every decision, and this module
-//! only waits where the server awaits.
+//! Simulates a gateway, which is a server of the HTTP API, without HTTP itself. The production session pool
+//! and request logic make every decision. This module replaces each `await` of the real server by a
+//! [`Stage`].
+//!
+//! Before some requests, the session must *catch up*: it asks replicas for their latest timestamp. Concurrent
+//! requests can share one catch-up.
 
 use super::{
     Replicas,
@@ -49,9 +53,9 @@ pub(super) enum Body {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly every response has the large variant")]
 pub(super) enum Response {
-    /// The result of the cluster, and the header `Chinwag-Session` if it has one.
+    /// The result of the operation, and the header `Chinwag-Session` if the response has one.
     Completed(Completed, Option<SessionToken>),
-    /// Status 428, with a token for the repetition.
+    /// Status 428, with a token for the retry.
     SessionRequired(SessionToken),
     InvalidToken(SessionError),
     /// The connection ended without a response.
@@ -64,7 +68,7 @@ pub(super) struct Gateway {
     member: Option<(MemberName, Timeline)>,
     pool: Pool<Connection>,
     catch_ups: [SharedCatchUp; SharedCatchUp::KINDS],
-    /// In the order of their arrival.
+    /// The requests in progress, in the order of their arrival.
     exchanges: Vec<Exchange>,
     responses: Vec<(u16, Response)>,
 }
@@ -79,20 +83,21 @@ struct Exchange {
     stage: Stage,
 }
 
+/// The point at which a request is waiting.
 #[derive(Clone, Copy)]
 enum Stage {
-    /// Waits until no other request catches up for this order.
-    AwaitsCatchUp {
+    /// Waits until no other request is catching up for the same `order`, in the hope of sharing its result.
+    AwaitingCatchUp {
         order: Option<Order>,
         arrived: Duration,
     },
-    CatchesUp {
+    CatchingUp {
         order: Option<Order>,
         begun: Duration,
     },
-    Synchronizes,
+    Synchronizing,
     Prepared,
-    Executes {
+    Executing {
         is_update: bool,
     },
 }
@@ -119,6 +124,7 @@ impl Gateway {
                 return self.responses.push((user, Response::InvalidToken(error)));
             }
         }
+
         let tokens =
             if request.tokens.is_empty() { TokenSource::None } else { TokenSource::Header };
         let request = match request.body.clone() {
@@ -135,14 +141,15 @@ impl Gateway {
                 ApiRequest::Query { query: ErasedQuery::new::<First>(query), is_fresh, tokens }
             }
         };
+
         let stage = match request.preparation() {
             None => Stage::Prepared,
             Some(Preparation::CatchUp(order)) => {
-                Stage::AwaitsCatchUp { order, arrived: Duration::from_micros(cluster.now) }
+                Stage::AwaitingCatchUp { order, arrived: Duration::from_micros(cluster.now) }
             }
             Some(Preparation::Synchronize) => {
                 connection.submit(cluster, Operation::Synchronize);
-                Stage::Synchronizes
+                Stage::Synchronizing
             }
         };
         self.exchanges.push(Exchange {
@@ -153,10 +160,12 @@ impl Gateway {
         });
     }
 
+    /// Takes a session from the pool, or opens a new one.
     fn borrow(&mut self, cluster: &mut Replicas) -> Connection {
-        let mut random = Random::of(&[cluster.now, self.number.into()]);
+        let mut random = Random::from_seeds(&[cluster.now, self.number.into()]);
         while let Some(mut connection) = self.pool.lend() {
-            // Only the identifiers of ended sessions need periods.
+            // Close some sessions, because only ended sessions leave request identifiers behind that the
+            // replicas must expire.
             if cluster.plan.settings.backlog > 0 && random.chance(400) {
                 connection.close(cluster);
                 break;
@@ -166,7 +175,9 @@ impl Gateway {
                 connection.close(cluster);
                 continue;
             }
-            // Otherwise readers, new members and removed ones would hardly get a request.
+
+            // Sometimes prefer a random replica, because read replicas, new members and removed members would
+            // otherwise hardly get a request.
             if self.member.is_none() && cluster.plan.settings.spares > 0 && random.chance(300) {
                 let known: Vec<_> =
                     connection.session.known_replicas().iter().map(|one| one.name.id).collect();
@@ -195,8 +206,9 @@ impl Gateway {
         else {
             return;
         };
+
         self.exchanges[index].user = None;
-        if !matches!(self.exchanges[index].stage, Stage::Executes { is_update: true }) {
+        if !matches!(self.exchanges[index].stage, Stage::Executing { is_update: true }) {
             let mut connection = self.exchanges.remove(index).connection;
             connection.cancel(cluster);
             cluster.counts.add(Feature::CancelledRequest);
@@ -228,16 +240,16 @@ impl Gateway {
     pub fn poll(&mut self, cluster: &mut Replicas) -> Vec<(u16, Response)> {
         let mut index = 0;
         while index < self.exchanges.len() {
-            let was_catching_up = matches!(self.exchanges[index].stage, Stage::CatchesUp { .. });
+            let was_catching_up = matches!(self.exchanges[index].stage, Stage::CatchingUp { .. });
             if let Some(response) = self.advance(cluster, index) {
                 let Exchange { user, connection, .. } = self.exchanges.remove(index);
                 self.responses.extend(user.map(|user| (user, response)));
                 self.pool.give_back(connection);
                 index = 0;
             } else if was_catching_up
-                && !matches!(self.exchanges[index].stage, Stage::CatchesUp { .. })
+                && !matches!(self.exchanges[index].stage, Stage::CatchingUp { .. })
             {
-                // Earlier requests can have waited for this result.
+                // Start over, because earlier requests may be waiting for this catch-up.
                 index = 0;
             } else {
                 index += 1;
@@ -250,24 +262,25 @@ impl Gateway {
     fn advance(&mut self, cluster: &mut Replicas, index: usize) -> Option<Response> {
         let now = Duration::from_micros(cluster.now);
         loop {
-            if let Stage::AwaitsCatchUp { order, .. } = self.exchanges[index].stage
+            if let Stage::AwaitingCatchUp { order, .. } = self.exchanges[index].stage
                 && self.is_catching_up(order)
             {
                 return None;
             }
+
             let Exchange { connection, request, stage, .. } = &mut self.exchanges[index];
             let prepared = match *stage {
-                Stage::AwaitsCatchUp { order, arrived } => {
+                Stage::AwaitingCatchUp { order, arrived } => {
                     let shared = &self.catch_ups[SharedCatchUp::index(order)];
                     let Some(result) = shared.result_for(arrived) else {
                         connection.submit(cluster, Operation::CatchUp(order, Scope::Site));
-                        *stage = Stage::CatchesUp { order, begun: now };
+                        *stage = Stage::CatchingUp { order, begun: now };
                         continue;
                     };
                     cluster.counts.add(Feature::SharedCatchUp);
                     result.map(|context| connection.session.adopt_catch_up(now, &context))
                 }
-                Stage::CatchesUp { order, begun } => {
+                Stage::CatchingUp { order, begun } => {
                     let result = connection.poll(cluster)?.map(|output| match output {
                         Output::CaughtUp(context) => context,
                         other => panic!("catching up ends with {other:?}"),
@@ -275,7 +288,7 @@ impl Gateway {
                     self.catch_ups[SharedCatchUp::index(order)].record(begun, result.clone());
                     result.map(|context| connection.session.adopt_catch_up(now, &context))
                 }
-                Stage::Synchronizes => connection.poll(cluster)?.map(drop),
+                Stage::Synchronizing => connection.poll(cluster)?.map(drop),
                 Stage::Prepared => {
                     let request = request.take().expect("a request is executed once");
                     let is_update = matches!(request, ApiRequest::Update { .. });
@@ -285,18 +298,20 @@ impl Gateway {
                         ));
                     };
                     connection.submit(cluster, operation);
-                    *stage = Stage::Executes { is_update };
+                    *stage = Stage::Executing { is_update };
                     continue;
                 }
-                Stage::Executes { .. } => {
+                Stage::Executing { .. } => {
                     let result = connection.poll(cluster)?;
                     if result.is_ok() && self.member.is_some() {
                         cluster.counts.add(Feature::MemberApi);
                     }
-                    let token = reveals_data(&result).then(|| connection.session.dated_token(now));
+                    let token =
+                        reveals_data(&result).then(|| connection.session.token_with_time(now));
                     return Some(Response::Completed(result, token));
                 }
             };
+
             if let Err(error) = prepared {
                 return Some(Response::Completed(Err(error), None));
             }
@@ -305,8 +320,8 @@ impl Gateway {
     }
 
     fn is_catching_up(&self, kind: Option<Order>) -> bool {
-        let holds_lock = |stage| matches!(stage, Stage::CatchesUp { order, .. } if order == kind);
-        self.exchanges.iter().any(|exchange| holds_lock(exchange.stage))
+        let catches_up = |stage| matches!(stage, Stage::CatchingUp { order, .. } if order == kind);
+        self.exchanges.iter().any(|exchange| catches_up(exchange.stage))
     }
 
     pub fn is_busy(&self) -> bool {
@@ -318,7 +333,8 @@ impl Gateway {
     }
 }
 
-/// Returns the member that runs the server with this number. While there is none, a gateway takes its place.
+/// Returns the member whose process contains the server with this number, and its timeline, which changes
+/// with each restore. With `None`, the server runs as a standalone gateway.
 fn hosting_member(number: u16, cluster: &Replicas) -> Option<(MemberName, Timeline)> {
     if u64::from(number) >= cluster.plan.settings.member_apis {
         return None;

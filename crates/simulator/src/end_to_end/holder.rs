@@ -1,5 +1,8 @@
-//! A program that takes the lock again and again. The deployed holder of a lease makes every decision, and
-//! this module only waits where `Lease` blocks.
+//! Simulates programs that compete for one lock, and checks mutual exclusion and fencing tokens.
+//!
+//! Each program joins the lock's queue, watches it until its turn comes, renews its lease for a while, and
+//! then releases the lock or hangs. The production lease logic makes every decision, and this module only
+//! replaces its blocking calls.
 
 use super::{Replicas, connection::Connection, oracle::Oracle, worker::Worker};
 use crate::{
@@ -10,8 +13,8 @@ use crate::{
 };
 use chinwag_catalogue::store::LOCK;
 use chinwag_node::{
-    lease::{Acquisition, Holding, Next, Request},
-    protocol::Replica,
+    lease::{Acquisition, AcquisitionStep, HeldLease, LeaseRequest},
+    protocol::DurableState,
     session::{Acknowledged, ClientError, Operation, Output},
 };
 use chinwag_proto::Service;
@@ -28,11 +31,13 @@ const PAUSE_MAX: u64 = 1_500_000;
 const NOTIFICATION_DELAY_MAX: u64 = 200_000;
 
 /// How long a program tries to get the lock, before the next one starts.
-const PATIENCE: Duration = Duration::from_secs(3);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The start of every run. Only differences to it have a meaning.
+/// The `Instant` that stands for virtual time zero. Only differences from it are used, so runs stay
+/// deterministic.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
+/// Runs one program after another, each of which tries to take the lock once.
 pub(super) struct Holder {
     number: u16,
     random: Random,
@@ -41,8 +46,8 @@ pub(super) struct Holder {
     workers: Vec<Worker>,
     /// The time of the next request, unless one is running.
     due: u64,
-    /// The number of further programs.
-    left: u64,
+    /// How many more programs may start.
+    programs_left: u64,
 }
 
 /// One program, from its first attempt to its release.
@@ -56,71 +61,72 @@ enum Stage {
     /// `watch_until` is the time of the next attempt, while the program watches the queue.
     Acquiring {
         acquisition: Acquisition,
-        before: Past,
+        before: Baseline,
         watch_until: Option<Instant>,
     },
     Holding {
-        holding: Arc<Holding>,
+        holding: Arc<HeldLease>,
         work_ends_at: u64,
         renewed: Instant,
     },
     Releasing,
 }
 
-/// The facts at the time when an attempt was sent.
+/// The highest fencing token and the number of restores at the time when a program asked for the lock.
 #[derive(Clone, Copy, Default)]
-struct Past {
+struct Baseline {
     fence: u64,
-    disasters: u64,
+    restores: u64,
 }
 
 /// The leases of all programs.
 #[derive(Default)]
 pub(super) struct Grants {
-    /// The highest fencing number, as a protected resource keeps it.
+    /// The highest fencing token so far, which a protected resource would remember.
     fence: u64,
     /// The leases on which their programs still rely.
-    held: Vec<(Arc<Holding>, Past)>,
+    held: Vec<(Arc<HeldLease>, Baseline)>,
 }
 
 impl Grants {
-    /// Returns whether a program still relies on the lease with this guard, and no disaster can have lost it.
-    pub fn is_held(&self, cluster: &Replicas, guard: &Condition, disasters: u64) -> bool {
-        self.held.iter().any(|(holding, past)| {
+    /// Returns whether a program still relies on the lease with this guard, and no restore can have lost the
+    /// lease. `restores` is the number of restores so far.
+    pub fn is_held(&self, cluster: &Replicas, guard: &Condition, restores: u64) -> bool {
+        self.held.iter().any(|(holding, baseline)| {
             holding.guard() == *guard
                 && holding.is_held(instant(cluster))
-                && past.disasters == disasters
+                && baseline.restores == restores
         })
     }
 }
 
 impl Holder {
     pub fn new(number: u16, plan: &Plan) -> Self {
-        let mut random = Random::of(&[plan.seed, number.into(), 0x10cc]);
+        let mut random = Random::from_seeds(&[plan.seed, number.into(), 0x10cc]);
         Self {
             number,
             lease: None,
             workers: Vec::new(),
             due: random.below(PAUSE_MAX),
-            left: u64::MAX,
+            programs_left: u64::MAX,
             random,
         }
     }
 
     /// Lets only one further program start.
     pub fn stop(&mut self) {
-        self.left = 1;
+        self.programs_left = 1;
     }
 
     pub fn is_busy(&self) -> bool {
-        self.lease.is_some() || self.left > 0 || !self.workers.is_empty()
+        self.lease.is_some() || self.programs_left > 0 || !self.workers.is_empty()
     }
 
     pub fn next_deadline(&self) -> Option<u64> {
         let own = match &self.lease {
             Some(Lease { connection, request: Some(_), .. }) => connection.next_deadline(),
             Some(_) => Some(self.due),
-            None => (self.left > 0).then_some(self.due),
+            None => (self.programs_left > 0).then_some(self.due),
         };
         self.workers.iter().filter_map(Worker::next_deadline).chain(own).min()
     }
@@ -137,12 +143,14 @@ impl Holder {
         {
             continues = self.send(cluster, oracle, &mut lease);
         }
+
         if let Some(result) = lease.connection.poll(cluster) {
             let entry = lease.request.take().expect("a result follows a request");
             cluster.log(|| format!("holder {} gets {result:?} for {entry:?}", self.number));
             let result = result.map(|output| match output {
                 Output::Acknowledged(Acknowledged { id, ts, outcome }) => {
-                    let outcome = outcome.and_then(|op| Entry::of(&op).store_op().cloned());
+                    let outcome =
+                        outcome.and_then(|op| Entry::from_erased(&op).store_op().cloned());
                     Acknowledged { id, ts, outcome }
                 }
                 other => panic!("an update ends with {other:?}"),
@@ -152,6 +160,7 @@ impl Holder {
             }
             continues = self.on_result(cluster, &mut lease.stage, result);
         }
+
         if continues {
             self.lease = Some(lease);
         } else {
@@ -161,47 +170,56 @@ impl Holder {
     }
 
     fn start(&mut self, cluster: &mut Replicas) -> Option<Lease> {
-        if self.left == 0 || cluster.now < self.due {
+        if self.programs_left == 0 || cluster.now < self.due {
             return None;
         }
-        self.left -= 1;
+        self.programs_left -= 1;
+
         let name = format!("holder {} since {}", self.number, cluster.now);
         let ttl = Duration::from_millis(cluster.plan.settings.lease_ms);
-        let acquisition = Acquisition::new(instant(cluster), LOCK, name, ttl, Some(PATIENCE));
+        let acquisition =
+            Acquisition::new(instant(cluster), LOCK, name, ttl, Some(ACQUIRE_TIMEOUT));
         let mut connection = Connection::open(cluster, self.number % GATEWAYS_MAX);
         connection.session.replace_only_seen();
-        let stage = Stage::Acquiring { acquisition, before: Past::default(), watch_until: None };
+        let stage =
+            Stage::Acquiring { acquisition, before: Baseline::default(), watch_until: None };
         Some(Lease { connection, stage, request: None })
     }
 
-    /// Shows a waiting program the queue at any replica that could notify it, because the answers here do not
-    /// show the key. Returns whether the program has no request to send now.
+    /// Simulates a notification about the lock's queue. It reads the queue directly from a random replica
+    /// that is recent enough, because the answers of the ledger service do not contain keys.
+    ///
+    /// Returns false if the program should send a request now.
     fn watch(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, lease: &mut Lease) -> bool {
         let now = instant(cluster);
         let Stage::Acquiring { acquisition, before, watch_until } = &mut lease.stage else {
             return false;
         };
         let Some(until) = watch_until.take().filter(|until| now < *until) else { return false };
+
         let node = &cluster.nodes[self.random.below(cluster.nodes.len() as u64) as usize];
-        let has_seen = |replica: &&Replica| {
+        let has_seen = |replica: &&DurableState| {
             replica.value_ts().covers(lease.connection.session.seen()) && !node.has_only_summary()
         };
         let replica = node
             .replica()
             .filter(has_seen)
-            .filter(|_| before.disasters == oracle.members.disasters());
-        let ledger = replica.map(|replica| Ledger::of(replica.value()));
+            .filter(|_| before.restores == oracle.members.restores());
+        let ledger = replica.map(|replica| Ledger::from_erased(replica.value()));
         let store = ledger.and_then(Ledger::store);
         let answer = store.map(|store| store.answer(&StoreQuery::Lookup(LOCK.into())));
-        match answer.map_or(Next::Watch(until), |answer| acquisition.on_queue(now, &answer)) {
-            Next::Retry => return false,
-            Next::Watch(until) => {
+
+        match answer
+            .map_or(AcquisitionStep::Watch(until), |answer| acquisition.on_queue(now, &answer))
+        {
+            AcquisitionStep::Retry => return false,
+            AcquisitionStep::Watch(until) => {
                 *watch_until = Some(until);
                 self.due = cluster.now + 1 + self.random.below(NOTIFICATION_DELAY_MAX);
             }
-            Next::Hold(holding) => {
+            AcquisitionStep::Hold(holding) => {
                 let seen = ledger.expect("a replica has shown the queue").applied();
-                let turn = oracle.on_grant(holding.fence(), seen);
+                let turn = oracle.on_grant(holding.fencing_token(), seen);
                 let connection = Connection::open(cluster, self.number % GATEWAYS_MAX);
                 let sends_at = cluster.now + self.random.below(2 * PAUSE_MAX);
                 self.workers.push(Worker::new(connection, holding.guard(), turn, sends_at));
@@ -209,7 +227,9 @@ impl Holder {
                 cluster.counts.add(Feature::Lock);
                 check_grant(oracle, now, &holding, *before);
                 oracle.grants.held.push((Arc::clone(&holding), *before));
-                self.due = cluster.now + holding.pause(now).unwrap_or_default().as_micros() as u64;
+
+                self.due = cluster.now
+                    + holding.time_until_renewal(now).unwrap_or_default().as_micros() as u64;
                 let work_ends_at = cluster.now + self.random.below(2 * PAUSE_MAX);
                 lease.stage = Stage::Holding { holding, work_ends_at, renewed: now };
             }
@@ -220,7 +240,7 @@ impl Holder {
     /// Sends the next request. Returns whether the program continues.
     fn send(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, lease: &mut Lease) -> bool {
         let now = instant(cluster);
-        let Request { op, timeout } = match &mut lease.stage {
+        let LeaseRequest { op, timeout } = match &mut lease.stage {
             Stage::Acquiring { acquisition, .. } => match acquisition.attempt(now) {
                 Ok(request) => request,
                 Err(_) => {
@@ -245,8 +265,9 @@ impl Holder {
             },
             Stage::Releasing => unreachable!("the release is the last request"),
         };
+
         if let Stage::Acquiring { before, .. } = &mut lease.stage {
-            *before = Past { fence: oracle.grants.fence, disasters: oracle.members.disasters() };
+            *before = Baseline { fence: oracle.grants.fence, restores: oracle.members.restores() };
         }
         lease.connection.session.set_timeout(timeout);
         let entry = lease.request.insert(oracle.new_lock_update(op));
@@ -254,7 +275,7 @@ impl Holder {
         true
     }
 
-    /// Returns whether the program continues.
+    /// Handles the result of a request. Returns whether the program continues.
     fn on_result(
         &mut self,
         cluster: &mut Replicas,
@@ -263,12 +284,13 @@ impl Holder {
     ) -> bool {
         let now = instant(cluster);
         self.due = cluster.now;
+
         match stage {
             Stage::Acquiring { acquisition, watch_until, .. } => {
                 match acquisition.on_reply(now, result) {
-                    Ok(Next::Watch(until)) => *watch_until = Some(until),
-                    Ok(Next::Retry) => {}
-                    Ok(Next::Hold(_)) => unreachable!("only the queue shows the holder"),
+                    Ok(AcquisitionStep::Watch(until)) => *watch_until = Some(until),
+                    Ok(AcquisitionStep::Retry) => {}
+                    Ok(AcquisitionStep::Hold(_)) => unreachable!("only the queue shows the holder"),
                     Err(_) => return false,
                 }
             }
@@ -285,22 +307,25 @@ impl Holder {
                 return false;
             }
         }
+
         if let Stage::Holding { holding, .. } = stage {
-            self.due += holding.pause(now).unwrap_or_default().as_micros() as u64;
+            self.due += holding.time_until_renewal(now).unwrap_or_default().as_micros() as u64;
         }
         true
     }
 }
 
-/// A restore can lose a grant, so only the fencing number protects a resource across it.
-fn check_grant(oracle: &mut Oracle, now: Instant, holding: &Holding, before: Past) {
-    let disasters = oracle.members.disasters();
+/// Checks a new grant: nobody else holds the lock, and the fencing token has grown. A restore can lose a
+/// grant, so only the second guarantee holds across restores.
+fn check_grant(oracle: &mut Oracle, now: Instant, holding: &HeldLease, before: Baseline) {
+    let restores = oracle.members.restores();
     let Grants { fence, held } = &mut oracle.grants;
-    *fence = holding.fence().max(*fence);
-    held.retain(|(other, past)| other.is_held(now) && past.disasters == disasters);
-    let is_alone = held.is_empty() || before.disasters < disasters;
+    *fence = holding.fencing_token().max(*fence);
+    held.retain(|(other, baseline)| other.is_held(now) && baseline.restores == restores);
+
+    let is_alone = held.is_empty() || before.restores < restores;
     oracle.expect(is_alone, "two programs never hold the lock at the same time");
-    oracle.expect(holding.fence() > before.fence, "fencing numbers never fall");
+    oracle.expect(holding.fencing_token() > before.fence, "fencing tokens never decrease");
 }
 
 fn instant(cluster: &Replicas) -> Instant {

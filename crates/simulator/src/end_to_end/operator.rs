@@ -1,5 +1,10 @@
-//! The operator of a cluster: starts and stops processes, runs commands, and follows the advice of their
-//! errors and of `docs/recovery.md`. The operator knows which machines are gone, but the commands do not.
+//! Simulates the operator of a cluster, who starts and stops processes, runs commands, and follows the advice
+//! in their errors and in `docs/recovery.md`. This tests that the advice leads back to a working cluster. The
+//! operator knows which machines are gone for good, but the commands do not.
+//!
+//! Some terms: the *epoch* numbers the cluster configurations. A restore begins a new *timeline*, a history
+//! that is separate from the earlier one. An *old copy* is an outdated copy of a data directory. An *audit*
+//! compares the values of the members, and *outvotes* one that differs from the majority.
 
 use super::{
     EndToEnd, Replicas,
@@ -7,7 +12,7 @@ use super::{
     oracle::{Oracle, updates_of},
 };
 use crate::{
-    cluster::{node_address, restarts::is_loss},
+    cluster::{node_address, restarts::is_state_loss},
     damage::Damage,
     disk::SimDisk,
     fault::{Fault, Kind},
@@ -21,8 +26,8 @@ use chinwag_catalogue::application::Payload;
 use chinwag_node::storage::{Disk, journal_file::STOPPED, journal_number};
 use chinwag_node::{
     host::{Applicant, HostError, conversion},
-    operator::{CommandError, Configure, Environment, Remove, RestoreAdvice, Survey},
-    protocol::{ErasedOp, Message, ServiceTable, Update},
+    operator::{ClusterView, CommandError, Configure, Environment, Remove, RestoreAdvice},
+    protocol::{ErasedOp, Message, ServiceVTable, Update},
     storage::{
         Backup, BackupHeader, FileStorage, FirstMember, Identity, Storage, StorageError,
         StoredReplica,
@@ -30,8 +35,8 @@ use chinwag_node::{
     wire::{Conflict, Packet},
 };
 use chinwag_proto::{
-    ClientId, KeyId, LogRecord, Member, MemberName, MemberState, ReplicaId, ReplicaManager,
-    RequestId, Sender, Serial, Setting, Timeline, Timestamp,
+    ClientId, KeyId, LogRecord, Member, MemberName, MemberState, ReplicaId, ReplicaNode, RequestId,
+    Sender, Serial, Setting, Timeline, Timestamp,
 };
 use std::{
     collections::BTreeSet,
@@ -39,18 +44,22 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-/// The time of the run's start in microseconds since 1970, from which a restored cluster counts its updates.
-const EPOCH: u64 = 1_800_000_000_000_000;
+/// The wall-clock time at which a run starts, in microseconds since 1970. A restore derives its timeline from
+/// the wall clock.
+const START_TIME_MICROS: u64 = 1_800_000_000_000_000;
 
 /// How long each command waits for its outcome.
-const PATIENCE: Duration = Duration::from_secs(15);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
-const TRUE_SUCCESS: &str = "a removal succeeds only when a majority has stored it";
+/// An address at which nobody listens.
+const UNREACHABLE_IP: [u8; 4] = [10, 9, 9, 9];
 
-/// The memory of the operator.
+const REMOVAL_IS_DURABLE: &str = "a removal succeeds only when a quorum has stored it";
+
+/// The state of the simulated operator.
 pub(super) struct Operator {
     random: Random,
-    /// The tasks that wait for the cluster.
+    /// The tasks in progress, in the order in which they began.
     running: Vec<Kind>,
     /// The number of the newest data directory. Founding members have the lowest ones.
     directory: u32,
@@ -78,7 +87,7 @@ struct OldCopy {
 impl Operator {
     pub fn new(plan: &Plan) -> Self {
         Self {
-            random: Random::of(&[plan.seed, 0x09e2]),
+            random: Random::from_seeds(&[plan.seed, 0x09e2]),
             running: Vec::new(),
             directory: 100,
             key: 0,
@@ -91,9 +100,10 @@ impl Operator {
         }
     }
 
-    /// Returns whether a task can begin now. Two operators can work at once, except in a disaster.
+    /// Returns whether a task can begin now. Two tasks may overlap, as if there were two operators, unless
+    /// one of them restores the cluster.
     pub fn is_free_for(&self, kind: Kind) -> bool {
-        let is_disaster = |kind| matches!(kind, Kind::LoseMajority | Kind::Restore);
+        let is_disaster = |kind| matches!(kind, Kind::LoseQuorum | Kind::Restore);
         match self.running[..] {
             [] => true,
             [first] => !is_disaster(first) && !is_disaster(kind),
@@ -104,15 +114,16 @@ impl Operator {
 
 // ---- the plan ----
 
-/// Does a task of the plan to its end. Returns whether it could begin.
-pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
+/// Runs a task of the plan to completion. Returns false if the task does not fit the present state.
+pub(super) fn run_task(world: &mut EndToEnd, fault: Fault) -> bool {
     let Fault { kind, amount, duration_ms, .. } = fault;
     let id = ReplicaId(fault.target);
     let node = &world.cluster.nodes[id.index()];
-    let name = node.name_in(&world.cluster.group);
+    let name = node.name_in(&world.cluster.configuration);
     let is_free = !node.is_on && name.is_none();
     let is_on = node.is_on;
-    let runs = node.host.is_some() && node.name.is_some();
+    let runs_member = node.host.is_some() && node.name.is_some();
+
     let mut has_begun = true;
     world.operator.running.push(kind);
     match (kind, name) {
@@ -121,7 +132,7 @@ pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
         (Kind::Follow, _) if is_free => install(world, id),
         (Kind::Join, _) if is_free && amount == 0 => join(world, id, node_address(id)),
         (Kind::Join, _) if is_free => {
-            join(world, id, ([10, 9, 9, 9], node_address(id).port()).into())
+            join(world, id, (UNREACHABLE_IP, node_address(id).port()).into())
         }
         (Kind::Replace, _) if is_free || amount == u64::from(id.0) => {
             has_begun = replace(world, id, ReplicaId(amount as u16))
@@ -131,26 +142,26 @@ pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
             Some(name) => drop(remove(world, name, true)),
             None => has_begun = false,
         },
-        (Kind::LoseMajority, Some(_)) if is_on => {
-            for other in machines(&world.cluster, |node| {
-                !is_reader(node) && node.id != id && amount >> node.id.0 & 1 == 0
-            }) {
+        (Kind::LoseQuorum, Some(_)) if is_on => {
+            let survives = |node: &Node| node.id == id || amount >> node.id.0 & 1 == 1;
+            for other in machines(&world.cluster, |node| !is_read_replica(node) && !survives(node))
+            {
                 world.cluster.switch_off(other);
             }
             world.pass(duration_ms);
             has_begun = follow_doctor(world);
         }
-        (Kind::Backup, _) if runs => has_begun = back_up(world, id),
+        (Kind::Backup, _) if runs_member => has_begun = back_up(world, id),
         (Kind::Restore, _) => has_begun = restore_backup(world, duration_ms),
-        (Kind::WrongValue, Some(_)) if runs => has_begun = change_value(world, id),
-        (Kind::NewKey, Some(_)) if runs => {
+        (Kind::WrongValue, Some(_)) if runs_member => has_begun = change_value(world, id),
+        (Kind::NewKey, Some(_)) if runs_member => {
             world.cluster.stop(id, world.cluster.now + 1_000);
             issue_key(world, id);
         }
         (Kind::Set, _) => {
             set_ack_replicas(world, world.cluster.plan.settings.ack_replicas + amount)
         }
-        (Kind::Move, Some(_)) if runs => {
+        (Kind::Move, Some(_)) if runs_member => {
             has_begun = relocate(world, id, ReplicaId(amount as u16), duration_ms)
         }
         (Kind::Damage | Kind::LoseJournal, _) => has_begun = damage(world, fault),
@@ -159,26 +170,29 @@ pub(super) fn act(world: &mut EndToEnd, fault: Fault) -> bool {
             world.oracle.poisons_next = true;
             world.operator.must_upgrade = true;
         }
-        (Kind::OldCopy, _) if runs => has_begun = start_old_copy(world, id),
+        (Kind::OldCopy, _) if runs_member => has_begun = start_old_copy(world, id),
         (Kind::BlockedUpdate, _) => {
             has_begun = send_blocked_update(&mut world.cluster, &mut world.oracle, id)
         }
         _ => has_begun = false,
     }
+
     world.operator.running.pop();
     has_begun
 }
 
-/// Handles a process that has ended with an error. Errors: it had no reason to end.
+/// Handles a process that has exited with an error. Returns the violated property if the exit was
+/// unjustified.
 pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String> {
     let node = &world.cluster.nodes[id.index()];
     let error = node.error.as_ref().expect("the process has ended");
-    let is_member = node.name_in(&world.cluster.group).is_some();
+    let is_member = node.name_in(&world.cluster.configuration).is_some();
     let is_misplaced =
         node.applicant.as_ref().is_some_and(|own| own.address.parse() != Ok(node_address(id)));
     let has_old_copy = world.operator.old_copy.as_ref().is_some_and(|old| old.replica == id);
     let mut known = node.known_members.iter().filter(|known| known.state == MemberState::Active);
     let is_alone = known.all(|known| known.directory == node.directory);
+
     match error {
         HostError::Left if world.oracle.members.has_lost_records(&world.cluster, node) => {
             return Err("a member whose records are lost never reports a clean leave".into());
@@ -197,12 +211,12 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
                 && world.oracle.members.was_key_of_member(node) => {}
         HostError::Superseded { .. } if !is_member => {}
         HostError::HoldsLostUpdates if world.oracle.members.has_lost() => {
-            world.cluster.counts.add(Feature::StoppedReader);
+            world.cluster.counts.add(Feature::StoppedReadReplica);
         }
-        // No peer could give it a copy.
+        // A damaged member without peers cannot get a snapshot to repair itself.
         HostError::Storage(StorageError::Unreadable(_)) if is_damaged(node) && is_alone => {}
-        _ if is_loss(error) && has_old_copy => on_refused_copy(world, id),
-        _ if is_loss(error)
+        _ if is_state_loss(error) && has_old_copy => on_refused_copy(world, id),
+        _ if is_state_loss(error)
             && (world.operator.must_restore || world.operator.abandoned.contains(&id)) => {}
         _ => return Err(format!("no healthy replica stops: {error}")),
     }
@@ -213,26 +227,29 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
 
 /// Finishes an upgrade, and starts half of the machines that are off. The others are gone for good.
 pub(super) fn end_faults(world: &mut EndToEnd) {
-    let members = machines(&world.cluster, |node| node.name_in(&world.cluster.group).is_some());
+    let members =
+        machines(&world.cluster, |node| node.name_in(&world.cluster.configuration).is_some());
     let best = members.into_iter().max_by_key(|id| {
         let node = &world.cluster.nodes[id.index()];
         (!world.operator.abandoned.contains(id), world.oracle.members.epoch_of(node), node.is_on)
     });
+
     for id in machines(&world.cluster, |_| true) {
         if world.operator.must_upgrade {
             let down_ms = world.operator.random.between(1, 1_000);
             upgrade(world, id, down_ms);
         }
-        // No command helps if no member is left.
+        // The most up-to-date member always returns, because no command helps if no member is left.
         let returns = Some(id) == best || world.operator.random.chance(500);
         if returns && may_return(world, id) && world.cluster.nodes[id.index()].error.is_none() {
             world.cluster.switch_on(id, 0);
         }
     }
-    // The commands must also work while one member is cut off from a majority that can vote.
+
+    // The commands must also work while one member is cut off, as long as the others form a quorum.
     let voters = dispensable_voters(world);
     let EndToEnd { cluster, operator, .. } = world;
-    if !voters.is_empty() && !gone(cluster).is_empty() {
+    if !voters.is_empty() && !missing_members(cluster).is_empty() {
         let cut_off = operator.random.pick(&voters);
         cluster.log(|| format!("machine {} stays cut off", cut_off.0));
         for other in machines(cluster, |_| true) {
@@ -241,39 +258,46 @@ pub(super) fn end_faults(world: &mut EndToEnd) {
     }
 }
 
-/// Returns the machines of the members that can vote, if a majority remains without any one of them.
+/// Returns the machines of the members that can take part in consensus, provided that they would still form a
+/// quorum with one fewer. Otherwise returns none.
 fn dispensable_voters(EndToEnd { cluster, oracle, .. }: &EndToEnd) -> Vec<ReplicaId> {
     let voters = machines(cluster, |node| {
         node.is_on
-            && node.name_in(&cluster.group).is_some()
-            && oracle.members.epoch_of(node) == Some(cluster.group.epoch)
+            && node.name_in(&cluster.configuration).is_some()
+            && oracle.members.epoch_of(node) == Some(cluster.configuration.epoch)
     });
-    if 2 * voters.len() > cluster.group.members().count() + 2 { voters } else { Vec::new() }
+    if 2 * voters.len() > cluster.configuration.members().count() + 2 { voters } else { Vec::new() }
 }
 
-/// Does the next piece of the work that chinwag leaves to an operator. Errors: work is left, and this
-/// property is violated if it never ends.
-pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
+/// Does the next repair that chinwag leaves to an operator. While work remains, returns as an error the
+/// property that is violated if the work never ends.
+pub(super) fn repair_next(world: &mut EndToEnd) -> Result<(), String> {
     if world.cluster.nodes.iter().any(|node| node.is_on && node.host.is_none()) {
         return Err("every replica restarts".into());
     }
+
     restore_after_old_copy(world)?;
     await_repairs(&mut world.cluster)?;
     help_stranded(world);
-    if let Some(name) = gone(&world.cluster).first() {
-        // After an earlier change, a majority can need the member that is cut off. `remove` says so.
+
+    if let Some(name) = missing_members(&world.cluster).first() {
+        // After a reconfiguration, the member that is cut off may be needed for a quorum. `chinwag remove`
+        // would say so, and the operator would repair its links.
         if dispensable_voters(world).is_empty() {
-            world.cluster.join();
+            world.cluster.repair_severed_links();
         }
         let result = remove(world, *name, true);
         if result.as_ref().is_err_and(|error| error.advises_restore) {
             world.cluster.counts.add(Feature::Remedy);
-            if gone(&world.cluster).len() == world.cluster.group.members().count() {
+            if missing_members(&world.cluster).len()
+                == world.cluster.configuration.members().count()
+            {
                 restore_any_backup(world);
             } else {
                 follow_doctor(world);
             }
         }
+
         let mut hosts =
             world.cluster.nodes.iter().filter_map(|node| node.name.and(node.host.as_ref()));
         let cause = if hosts.any(|host| host.status().recovering) {
@@ -287,49 +311,54 @@ pub(super) fn look_after(world: &mut EndToEnd) -> Result<(), String> {
             "the recommended commands lead to a writable cluster: {cause}{result:?}"
         ));
     }
-    world.cluster.join();
+
+    world.cluster.repair_severed_links();
     let cluster = &world.cluster;
-    if cluster.group.members().count() < cluster.group.settings.ack_replicas().into() {
+    if cluster.configuration.members().count()
+        < cluster.configuration.settings.ack_replicas().into()
+    {
         add_member(world);
         return Err("every join ends".into());
     }
-    if let Some(node) = cluster
-        .nodes
-        .iter()
-        .find(|node| node.host.as_ref().is_some_and(|host| host.status().needs_copy))
-    {
-        return Err(format!("a replica gets the copy that it needs: machine {}", node.id.0));
+
+    let needs_snapshot =
+        |node: &&Node| node.host.as_ref().is_some_and(|host| host.status().needs_snapshot);
+    if let Some(node) = cluster.nodes.iter().find(needs_snapshot) {
+        return Err(format!("a replica gets the snapshot that it needs: machine {}", node.id.0));
     }
+
     replace_wrong_values(world)
 }
 
 /// Returns the members whose machines are off, or have another data directory.
-pub(super) fn gone(cluster: &Replicas) -> Vec<MemberName> {
-    let gone = cluster.group.members().filter(|(name, member)| {
+pub(super) fn missing_members(cluster: &Replicas) -> Vec<MemberName> {
+    let gone = cluster.configuration.members().filter(|(name, member)| {
         let node = cluster.node_of(member);
-        !node.is_on || node.name_in(&cluster.group) != Some(*name)
+        !node.is_on || node.name_in(&cluster.configuration) != Some(*name)
     });
     gone.map(|(name, _)| name).collect()
 }
 
-/// Restarts the readers and subscribers, and stops the former members, that know too few present members.
+/// Helps the processes that know too few present members to find the cluster: restarts such read replicas and
+/// subscribers, and stops such former members.
 fn help_stranded(world: &mut EndToEnd) {
     let cluster = &mut world.cluster;
-    for id in machines(cluster, |node| node.name_in(&cluster.group).is_none()) {
+    for id in machines(cluster, |node| node.name_in(&cluster.configuration).is_none()) {
         let node = &cluster.nodes[id.index()];
         let Some(host) = &node.host else { continue };
         let is_present = |(name, known): &(MemberName, &Member)| {
             cluster
-                .group
+                .configuration
                 .members()
                 .any(|(present, member)| present == *name && member.address == known.address)
         };
-        let known = host.group().members().filter(is_present).count();
-        let has_left = host.state().replica.leave().is_some();
-        let needed = if has_left { cluster.group.members().count() / 2 + 1 } else { 1 };
+        let known = host.configuration().members().filter(is_present).count();
+        let has_left = host.state().durable.leave_request().is_some();
+        let needed = if has_left { cluster.configuration.members().count() / 2 + 1 } else { 1 };
         if known >= needed {
             continue;
         }
+
         cluster.counts.add(Feature::Stranded);
         if node.name.is_some() {
             cluster.switch_off(id);
@@ -337,6 +366,7 @@ fn help_stranded(world: &mut EndToEnd) {
             cluster.stop(id, cluster.now + 1_000);
         }
     }
+
     world.subscribers.iter_mut().for_each(|subscriber| subscriber.restart_if_stranded(cluster));
 }
 
@@ -344,19 +374,22 @@ fn help_stranded(world: &mut EndToEnd) {
 
 /// Runs `chinwag remove`.
 fn remove(world: &mut EndToEnd, name: MemberName, accepts_loss: bool) -> Result<(), CommandError> {
-    with_survey(world, |console, survey| {
-        let before = survey.group.clone();
+    with_cluster_view(world, |console, view| {
+        let before = view.configuration.clone();
         if accepts_loss {
             console.on_confirm =
                 Some(Box::new(move |world| world.oracle.members.on_loss_confirmed(name)));
         }
-        let after = Remove { name, patience: PATIENCE }.run(console, survey)?;
+        let after = Remove { name, timeout: COMMAND_TIMEOUT }.run(console, view)?;
 
         let is_removed = |(name, _): (MemberName, _)| !after.members().contains(&name);
         let oracle = &mut console.world.oracle;
-        oracle.expect(!after.members().contains(&name), TRUE_SUCCESS);
+        oracle.expect(!after.members().contains(&name), REMOVAL_IS_DURABLE);
         if before.members().any(is_removed) {
-            oracle.expect(oracle.members.is_majority_after(&after.group, &before), TRUE_SUCCESS);
+            oracle.expect(
+                oracle.members.is_quorum_after(&after.configuration, &before),
+                REMOVAL_IS_DURABLE,
+            );
         }
         Ok(())
     })
@@ -367,41 +400,49 @@ fn issue_key(world: &mut EndToEnd, id: ReplicaId) {
     world.cluster.nodes[id.index()].key = Some(world.operator.key);
 }
 
+/// Runs `chinwag set ack_replicas`. If it succeeds, checks that all members use the new value.
 fn set_ack_replicas(world: &mut EndToEnd, count: u64) {
-    let set =
-        Configure::Set(Setting::AckReplicas, count.try_into().expect("a plan has 1 at least"));
-    let Ok(survey) = with_survey(world, |console, survey| set.run(console, survey, PATIENCE))
+    let set = Configure::Set(
+        Setting::AckReplicas,
+        count.try_into().expect("`ack_replicas` is at least 1"),
+    );
+    let Ok(view) =
+        with_cluster_view(world, |console, view| set.run(console, view, COMMAND_TIMEOUT))
     else {
         return;
     };
     world.cluster.counts.add(Feature::Setting);
+
     // Another operator can have made a later change.
     let members = world
         .cluster
         .nodes
         .iter()
-        .filter(|node| node.name.is_some() && node.name_in(&survey.group).is_some());
+        .filter(|node| node.name.is_some() && node.name_in(&view.configuration).is_some());
     let all_obey = members.filter_map(|node| node.host.as_ref()).all(|host| {
-        host.group().is_after(&survey.group) || u64::from(host.status().ack_replicas) == count
+        host.configuration().is_after(&view.configuration)
+            || u64::from(host.status().ack_replicas) == count
     });
     world
         .oracle
         .expect(all_obey || !world.oracle.is_causal(), "`set` succeeds only when all members obey");
 }
 
-fn with_survey<T>(
+/// Opens a terminal, collects a cluster view, and runs a command with both.
+fn with_cluster_view<T>(
     world: &mut EndToEnd,
-    command: impl FnOnce(&mut Console<'_>, Survey) -> Result<T, CommandError>,
+    command: impl FnOnce(&mut Console<'_>, ClusterView) -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
     let mut console = Console::open(world);
-    let result = Survey::take(&mut console).and_then(|survey| command(&mut console, survey));
+    let result = ClusterView::fetch(&mut console).and_then(|view| command(&mut console, view));
     console.tell(
         result.as_ref().map_or_else(|error| &error.message[..], |_| "the command has succeeded"),
     );
     result
 }
 
-/// Returns whether a machine is off and may start. Two from before a restore could be a second cluster.
+/// Returns whether a machine is off and may start. Only one machine with a directory from before a restore
+/// may run at a time, because two could form a second cluster.
 fn may_return(world: &EndToEnd, id: ReplicaId) -> bool {
     let nodes = &world.cluster.nodes;
     let abandoned = &world.operator.abandoned;
@@ -410,7 +451,7 @@ fn may_return(world: &EndToEnd, id: ReplicaId) -> bool {
     !node.is_on && node.disk.is_some() && (!abandoned.contains(&id) || is_alone)
 }
 
-/// Deletes the data directory of a machine, and starts a reader there.
+/// Deletes the data directory of a machine, and starts a read replica there.
 fn install(world: &mut EndToEnd, id: ReplicaId) {
     world.operator.directory += 1;
     world.operator.abandoned.remove(&id);
@@ -420,6 +461,7 @@ fn install(world: &mut EndToEnd, id: ReplicaId) {
     world.cluster.exchange_disk(id, SimDisk::default(), 0);
 }
 
+/// Starts an empty replica on a machine, which asks to become a member with this address.
 fn join(world: &mut EndToEnd, id: ReplicaId, address: SocketAddr) {
     install(world, id);
     if world.operator.key > 0 {
@@ -432,7 +474,7 @@ fn join(world: &mut EndToEnd, id: ReplicaId, address: SocketAddr) {
 /// Lets a replica join on any free machine, unless one is joining already.
 fn add_member(world: &mut EndToEnd) {
     let cluster = &world.cluster;
-    let free = cluster.nodes.iter().filter(|node| node.name_in(&cluster.group).is_none());
+    let free = cluster.nodes.iter().filter(|node| node.name_in(&cluster.configuration).is_none());
     if !cluster.nodes.iter().any(Node::is_applying)
         && let Some(id) = free.min_by_key(|node| node.is_on).map(|node| node.id)
     {
@@ -440,16 +482,18 @@ fn add_member(world: &mut EndToEnd) {
     }
 }
 
-/// Starts the successor of the member on the machine `old`, unless no other member has the newest group.
+/// Removes the member on the machine `old`, and lets a successor join on `id`. Returns false if `old` has no
+/// member, or if no other running member has the newest configuration.
 fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
-    let group = &world.cluster.group;
+    let configuration = &world.cluster.configuration;
     let has_other = world.cluster.nodes.iter().any(|node| {
         node.id != old
             && node.is_on
-            && node.name_in(group).is_some()
-            && world.oracle.members.epoch_of(node) == Some(group.epoch)
+            && node.name_in(configuration).is_some()
+            && world.oracle.members.epoch_of(node) == Some(configuration.epoch)
     });
     let Some(name) = member_at(&world.cluster, old) else { return false };
+
     if has_other {
         if id == old {
             join(world, id, node_address(id));
@@ -457,7 +501,7 @@ fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
         world.operator.unreached = Some(node_address(old));
         drop(remove(world, name, true));
         if !world.cluster.nodes[id.index()].is_on
-            && world.cluster.nodes[id.index()].name_in(&world.cluster.group).is_none()
+            && world.cluster.nodes[id.index()].name_in(&world.cluster.configuration).is_none()
         {
             join(world, id, node_address(id));
         }
@@ -469,24 +513,29 @@ fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
 fn relocate(world: &mut EndToEnd, from: ReplicaId, to: ReplicaId, down_ms: u64) -> bool {
     let cluster = &mut world.cluster;
     let other = &cluster.nodes[to.index()];
-    let is_free =
-        !other.is_on && member_at(cluster, to).is_none() && other.name_in(&cluster.group).is_none();
-    let is_member = other.name.is_some() && other.name_in(&cluster.group).is_some();
+    let is_free = !other.is_on
+        && member_at(cluster, to).is_none()
+        && other.name_in(&cluster.configuration).is_none();
+    let is_member = other.name.is_some() && other.name_in(&cluster.configuration).is_some();
     if !is_free && !is_member || [from, to].iter().any(|id| world.operator.abandoned.contains(id)) {
         return false;
     }
+
     if is_free {
         cluster.nodes[to.index()] = Node::new(to, other.service);
     }
     for id in [from, to] {
         cluster.stop(id, cluster.now + down_ms * 1_000);
     }
+
     cluster.nodes.swap(from.index(), to.index());
     cluster.nodes[from.index()].id = from;
     cluster.nodes[to.index()].id = to;
+
     for id in [from, to] {
-        let peers =
-            machines(cluster, |node| node.id != id && node.name_in(&cluster.group).is_some());
+        let peers = machines(cluster, |node| {
+            node.id != id && node.name_in(&cluster.configuration).is_some()
+        });
         cluster.nodes[id.index()].hints = peers.into_iter().map(node_address).collect();
         if cluster.nodes[id.index()].is_on {
             cluster.switch_on(id, down_ms);
@@ -502,6 +551,7 @@ fn change_value(world: &mut EndToEnd, id: ReplicaId) -> bool {
     let cluster = &mut world.cluster;
     cluster.stop(id, cluster.now + 1_000);
     let node = &mut cluster.nodes[id.index()];
+
     let entry = Entry { version: node.service.version, ..Entry::new(WRONG, Payload::Noop) };
     let op = if entry.version == 1 { entry.erased() } else { ErasedOp::new::<Second>(entry) };
     let zero = cluster.config.membership.zero();
@@ -510,17 +560,22 @@ fn change_value(world: &mut EndToEnd, id: ReplicaId) -> bool {
         zero.with(ReplicaId(0), 1),
         plain_update(ClientId(0), zero, op),
     );
+
     let identity = cluster.config.identity_of(node.service, node.entry());
     let disk = node.disk.clone().expect("the member has run");
-    let storage =
-        FileStorage::on(disk, &identity, None).expect("it has just served").with_extent(EXTENT);
-    let manager = node.manager(&cluster.config);
+    let storage = FileStorage::open_on(disk, &identity, None)
+        .expect("the member has just used this disk")
+        .with_extent(EXTENT);
+    let replica_node = node.replica_node(&cluster.config);
     // This fails if the service panics on a stored update.
-    let Ok(disk) = conversion::rewrite(node.service, storage, &manager, &identity, |replica| {
-        replica.causal.value.apply(&record)
-    }) else {
+    let Ok(disk) =
+        conversion::rewrite(node.service, storage, &replica_node, &identity, |replica| {
+            replica.causal.value.apply(&record)
+        })
+    else {
         return false;
     };
+
     node.disk = Some(disk);
     world.oracle.members.on_wrong_value(node.directory);
     true
@@ -529,52 +584,57 @@ fn change_value(world: &mut EndToEnd, id: ReplicaId) -> bool {
 /// Gives all replicas the right value, if any member still has it.
 fn replace_wrong_values(world: &mut EndToEnd) -> Result<(), String> {
     let cluster = &world.cluster;
-    let is_wrong = |node: &Node| node.replica().is_some_and(|own| Ledger::of(own.value()).is_wrong);
+    let is_wrong =
+        |node: &Node| node.replica().is_some_and(|own| Ledger::from_erased(own.value()).is_wrong);
     let find = |wrong| {
         let mut members =
             cluster.nodes.iter().filter(|node| node.name.is_some() && is_wrong(node) == wrong);
-        members.find_map(|node| node.name_in(&cluster.group))
+        members.find_map(|node| node.name_in(&cluster.configuration))
     };
+
     let right = find(false);
     if let (Some(name), Some(right)) = (find(true), right) {
-        let wrong = world.oracle.members.with_wrong_value(&cluster.group);
-        let is_minority = 2 * wrong.len() < cluster.group.members().count();
-        let node = cluster.node_of(&cluster.group.entries[name.id.index()]);
+        let wrong = world.oracle.members.with_wrong_value(&cluster.configuration);
+        let is_minority = 2 * wrong.len() < cluster.configuration.members().count();
+        let node = cluster.node_of(&cluster.configuration.entries[name.id.index()]);
         let alarm = node.host.as_ref().and_then(|host| host.status().divergence);
         if !alarm.is_some_and(|alarm| alarm.is_outvoted || !is_minority) {
             return Err("an audit finds each wrong value".into());
         }
 
         if !is_minority {
-            let source = cluster.node_of(&cluster.group.entries[right.id.index()]).id;
+            let source = cluster.node_of(&cluster.configuration.entries[right.id.index()]).id;
             restore_directory(world, source, source);
         } else if remove(world, name, false).is_err() {
-            // `ack_replicas` can need all present members.
+            // The removal may have failed because it would leave fewer members than `ack_replicas`.
             add_member(world);
         }
         return Err("a removal or a restore ends a wrong value".into());
     }
-    // No audit covers a reader.
+
+    // Audits do not cover read replicas, so reinstall those that differ from the members.
     let has_data = |node: &Node| node.host.as_ref().is_some_and(|host| !host.awaits_data());
     let differing = machines(cluster, |node| {
-        is_reader(node) && has_data(node) && is_wrong(node) == right.is_some()
+        is_read_replica(node) && has_data(node) && is_wrong(node) == right.is_some()
     });
     differing.iter().for_each(|id| install(world, *id));
     if differing.is_empty() {
         Ok(())
     } else {
-        Err("a new reader gets the value of the members".into())
+        Err("a new read replica gets the value of the members".into())
     }
 }
 
 // ---- damage ----
 
+/// Corrupts rows of a replica, or deletes its journal. Returns whether the fault could be injected.
 fn damage(world: &mut EndToEnd, fault: Fault) -> bool {
     let id = ReplicaId(fault.target);
     let node = &mut world.cluster.nodes[id.index()];
     let has_data =
         node.host.as_ref().is_some_and(|host| !host.awaits_data()) && !node.is_applying();
     let Some(disk) = node.disk().filter(|_| has_data) else { return false };
+
     if fault.kind == Kind::Damage {
         let mut damage = disk.damage.lock();
         *damage = Damage {
@@ -584,28 +644,37 @@ fn damage(world: &mut EndToEnd, fault: Fault) -> bool {
         };
         return true;
     }
-    let is_alone = node.host.as_ref().is_some_and(|host| host.group().members().count() == 1);
-    if is_alone || node.may_stop || node.host.as_mut().expect("it has the disk").close().is_err() {
+
+    let is_alone =
+        node.host.as_ref().is_some_and(|host| host.configuration().members().count() == 1);
+    if is_alone
+        || node.may_stop
+        || node.host.as_mut().expect("the host is running").close().is_err()
+    {
         return false;
     }
+
     world.cluster.stop(id, world.cluster.now + fault.duration_ms * 1_000);
-    let disk = world.cluster.nodes[id.index()].disk.as_mut().expect("it has just run");
+    let disk =
+        world.cluster.nodes[id.index()].disk.as_mut().expect("a stopped host leaves its disk");
     let names = disk.names().expect("the disk works");
     if !names.iter().any(|name| name == STOPPED) {
         return false;
     }
+
     for name in names.iter().filter(|name| journal_number(name).is_some()) {
         disk.remove(name).expect("the disk works");
     }
     true
 }
 
-/// Lets the scrubs find all damage. Stops a damaged member only if no sound one has a copy that it can use.
+/// Reveals all damage, as a background scan would, and returns an error while a member is still damaged.
+/// Gives such a member up only if no intact member can send it a usable snapshot.
 fn await_repairs(cluster: &mut Replicas) -> Result<(), String> {
     let mut damaged = machines(cluster, |node| node.host.is_some());
     damaged.retain(|id| {
         let node = &mut cluster.nodes[id.index()];
-        let damage = node.disk().expect("it runs").damage.clone();
+        let damage = node.disk().expect("the host is running").damage.clone();
         let mut damage = damage.lock();
         damage.is_found = damage.permille > 0;
         node.name.is_some() && (damage.is_found || node.has_only_summary())
@@ -613,18 +682,20 @@ fn await_repairs(cluster: &mut Replicas) -> Result<(), String> {
     let Some(&id) = damaged.first() else { return Ok(()) };
 
     let node = &cluster.nodes[id.index()];
-    let own = node.replica().expect("it runs");
-    let is_member = |node: &Node| node.name.is_some() && node.name_in(&cluster.group).is_some();
-    let sound =
+    let own = node.replica().expect("the host is running");
+    let is_member =
+        |node: &Node| node.name.is_some() && node.name_in(&cluster.configuration).is_some();
+    let intact =
         cluster.nodes.iter().filter(|other| is_member(other) && !damaged.contains(&other.id));
-    let has_source = sound
+    let has_source = intact
         .filter_map(Node::replica)
         .any(|source| source.replica_ts().covers(own.discarded()) && source.epoch() >= own.epoch());
+
     if !has_source || !is_member(node) {
-        cluster.log(|| format!("machine {} gets no copy, and is given up", id.0));
+        cluster.log(|| format!("machine {} gets no snapshot, and is given up", id.0));
         cluster.switch_off(id);
     }
-    cluster.join();
+    cluster.repair_severed_links();
     Err(format!("a damaged member repairs itself: machine {}", id.0))
 }
 
@@ -639,16 +710,17 @@ fn back_up(world: &mut EndToEnd, source: ReplicaId) -> bool {
 
 /// Restores the directory that `chinwag doctor` names. Returns false if it advises no restore.
 fn follow_doctor(world: &mut EndToEnd) -> bool {
-    let advice = with_survey(world, |console, survey| {
-        survey.check_one_cluster()?;
-        Ok(RestoreAdvice::find(console, survey))
+    let advice = with_cluster_view(world, |console, view| {
+        view.check_one_cluster()?;
+        Ok(RestoreAdvice::find(console, view))
     });
     let Ok(Some(RestoreAdvice { best: Some((address, best)), .. })) = advice else { return false };
     world.oracle.expect(!best.is_damaged, "`doctor` advises no damaged directory");
 
     let cluster = &world.cluster;
     let source = machines(cluster, |node| node_address(node.id).to_string() == address)[0];
-    let members = machines(cluster, |node| node.is_on && node.name_in(&cluster.group).is_some());
+    let members =
+        machines(cluster, |node| node.is_on && node.name_in(&cluster.configuration).is_some());
     let target =
         if members.contains(&source) { source } else { *members.first().unwrap_or(&source) };
     restore_directory(world, source, target);
@@ -666,8 +738,9 @@ fn restore_directory(world: &mut EndToEnd, source: ReplicaId, target: ReplicaId)
         return restore_any_backup(world);
     };
 
-    let survivors = machines(cluster, |node| node.is_on && !is_reader(node) && node.id != target);
-    for id in machines(cluster, |node| !is_reader(node)) {
+    let survivors =
+        machines(cluster, |node| node.is_on && !is_read_replica(node) && node.id != target);
+    for id in machines(cluster, |node| !is_read_replica(node)) {
         cluster.switch_off(id);
         world.operator.abandoned.insert(id);
     }
@@ -677,9 +750,10 @@ fn restore_directory(world: &mut EndToEnd, source: ReplicaId, target: ReplicaId)
 }
 
 fn backup_of_disk(disk: SimDisk, identity: Identity) -> Option<Backup> {
-    let saved = FileStorage::on(disk, &identity, None).ok()?.with_extent(EXTENT).load().ok()?;
-    let header = BackupHeader::of(&identity, &Timestamp::zero(1), UNIX_EPOCH);
-    Some(Backup::of_replica(
+    let saved =
+        FileStorage::open_on(disk, &identity, None).ok()?.with_extent(EXTENT).load().ok()?;
+    let header = BackupHeader::new(&identity, &Timestamp::zero(1), UNIX_EPOCH);
+    Some(Backup::from_stored_replica(
         header,
         StoredReplica { identity, saved, table_bytes: 0, lock: Box::new(()) },
     ))
@@ -699,7 +773,7 @@ fn restore_any_backup(world: &mut EndToEnd) {
 fn restore_backup(world: &mut EndToEnd, within_ms: u64) -> bool {
     let Some(backup) = world.operator.backup.take() else { return false };
     let cluster = &mut world.cluster;
-    for id in machines(cluster, |node| !is_reader(node)) {
+    for id in machines(cluster, |node| !is_read_replica(node)) {
         cluster.nodes[id.index()] = Node::new(id, newest_version(cluster));
     }
     world.operator.abandoned.clear();
@@ -716,20 +790,23 @@ fn restore_backup(world: &mut EndToEnd, within_ms: u64) -> bool {
 fn begin_timeline(world: &mut EndToEnd, backup: &Backup, machine: ReplicaId, within_ms: u64) {
     let EndToEnd { cluster, oracle, operator, .. } = world;
     // Only the corrected service can restore an update on which the first one panics.
-    let service =
-        if operator.must_upgrade { ServiceTable::of::<Second>() } else { cluster.config.service };
+    let service = if operator.must_upgrade {
+        ServiceVTable::for_service::<Second>()
+    } else {
+        cluster.config.service
+    };
     let saved = backup.replica(service).expect("a backup can be read");
     let updates = updates_of(&saved);
     cluster.log(|| format!("the cluster is restored with {updates:?}"));
 
-    // The file of a member that has joined has no number.
+    // The config file of a member that joined later has no replica number, so it is restored as replica 0.
     let id = if cluster.config.membership.is_member(machine) { machine } else { ReplicaId(0) };
     operator.directory += 1;
     let directory = operator.directory;
     let identity = cluster.config.identity_of(service, id);
     let address = node_address(machine).to_string();
-    let timeline = Timeline { start: EPOCH + cluster.now, random: directory };
-    let settings = cluster.config.founding_group().settings;
+    let timeline = Timeline { start: START_TIME_MICROS + cluster.now, random: directory };
+    let settings = cluster.config.founding_configuration().settings;
     let disk = backup.restore_on(
         service,
         SimDisk::default(),
@@ -738,13 +815,14 @@ fn begin_timeline(world: &mut EndToEnd, backup: &Backup, machine: ReplicaId, wit
         &FirstMember { address: &address, settings: settings.clone(), secret: Default::default() },
         timeline,
     );
-    let mut manager = ReplicaManager::new(id, cluster.config.membership);
-    manager.settings = settings;
-    let restored = service.scope(|| manager.restore(saved, timeline, &address, directory));
-    cluster.group = manager.group(&restored).into_owned();
+
+    let mut replica_node = ReplicaNode::new(id, cluster.config.membership);
+    replica_node.settings = settings;
+    let restored = service.scope(|| replica_node.restore(saved, timeline, &address, directory));
+    cluster.configuration = replica_node.configuration(&restored).into_owned();
 
     let mut node = Node::new(machine, service);
-    node.name = cluster.group.name_of(id);
+    node.name = cluster.configuration.name_of(id);
     node.directory = directory;
     cluster.nodes[machine.index()] = node;
     let after_ms = operator.random.between(1, within_ms.max(1));
@@ -763,6 +841,7 @@ fn start_old_copy(world: &mut EndToEnd, id: ReplicaId) -> bool {
         return false;
     }
     let Some(copy) = cluster.nodes[id.index()].backup.take() else { return false };
+
     cluster.stop(id, cluster.now + 1_000);
     oracle.on_old_copy(&held_by_running_replicas(cluster));
     cluster.counts.add(Feature::OldCopy);
@@ -780,15 +859,19 @@ fn on_refused_copy(world: &mut EndToEnd, id: ReplicaId) {
             oracle.on_old_copy(&held_by_running_replicas(cluster));
             cluster.exchange_disk(id, newest, operator.random.between(1, 1_000));
         }
-        // Peers have taken updates or confirmations from the copy, so now both directories lack some.
+        // The newest directory was refused too. Peers have received updates or acknowledgements from the old
+        // copy, so each of the two directories lacks something.
         None => operator.must_restore = true,
     }
 }
 
 /// Restores the cluster if `chinwag doctor` would advise that.
 fn restore_after_old_copy(world: &mut EndToEnd) -> Result<(), String> {
-    let members =
-        world.cluster.nodes.iter().filter(|node| node.name_in(&world.cluster.group).is_some());
+    let members = world
+        .cluster
+        .nodes
+        .iter()
+        .filter(|node| node.name_in(&world.cluster.configuration).is_some());
     let mut conflicts =
         members.filter_map(|node| node.host.as_ref()).flat_map(|host| host.status().conflicts);
     if conflicts.any(|(_, conflict)| conflict == Conflict::OtherHistory) {
@@ -797,9 +880,11 @@ fn restore_after_old_copy(world: &mut EndToEnd) -> Result<(), String> {
             .expect(!world.oracle.is_causal(), "only an old copy causes different histories");
         world.operator.must_restore |= world.operator.old_copy.is_some();
     }
+
     if !world.operator.must_restore {
         return Ok(());
     }
+
     let running = machines(&world.cluster, |node| node.is_on);
     if running.is_empty() {
         return Err("only a replica that has lost state stops".into());
@@ -817,20 +902,23 @@ fn upgrade(world: &mut EndToEnd, id: ReplicaId, down_ms: u64) {
     world.operator.must_upgrade = true;
     if cluster.nodes[id.index()].service.version == 1 {
         cluster.stop(id, cluster.now + down_ms * 1_000);
-        cluster.nodes[id.index()].service = ServiceTable::of::<Second>();
+        cluster.nodes[id.index()].service = ServiceVTable::for_service::<Second>();
     }
 }
 
-/// Sends an update that depends on updates which another replica will never make, as any holder of a client
-/// key can. It stays blocked, but must stop nothing else.
+/// Sends an update that depends on updates which another replica will never make. Anyone with a client key
+/// could do so. The update stays blocked forever, but must not block anything else.
 fn send_blocked_update(cluster: &mut Replicas, oracle: &mut Oracle, id: ReplicaId) -> bool {
     let membership = cluster.config.membership;
     if membership.replicas < 2 {
         return false;
     }
+
     let (client, address) = cluster.open_socket(0);
-    let prev = membership.zero().with(ReplicaId((id.0 + 1) % membership.replicas), 2 * EPOCH);
+    let prev =
+        membership.zero().with(ReplicaId((id.0 + 1) % membership.replicas), 2 * START_TIME_MICROS);
     let update = plain_update(client, prev, oracle.new_blocked_update().erased());
+
     let codec = cluster.codec.with_types();
     let bytes = codec.encode(Sender::FrontEnd(client), &Packet::Message(Message::Update(update)));
     cluster.send(address, node_address(id), bytes.expect("the update is short"));
@@ -846,7 +934,7 @@ fn machines(cluster: &Replicas, is_wanted: impl Fn(&Node) -> bool) -> Vec<Replic
 
 /// Returns the member with the address of a machine, even if its data directory is gone.
 fn member_at(cluster: &Replicas, id: ReplicaId) -> Option<MemberName> {
-    cluster.group.find(&node_address(id).to_string())
+    cluster.configuration.find(&node_address(id).to_string())
 }
 
 /// Returns whether the directory of a stopped replica has unreadable rows.
@@ -854,7 +942,7 @@ fn is_damaged(node: &Node) -> bool {
     node.disk.as_ref().is_some_and(|disk| disk.damage.lock().permille > 0)
 }
 
-fn is_reader(node: &Node) -> bool {
+fn is_read_replica(node: &Node) -> bool {
     node.name.is_none() && node.applicant.is_none()
 }
 
@@ -870,7 +958,7 @@ fn plain_update(client: ClientId, prev: Timestamp, op: ErasedOp) -> Update {
     }
 }
 
-fn newest_version(cluster: &Replicas) -> &'static ServiceTable {
+fn newest_version(cluster: &Replicas) -> &'static ServiceVTable {
     let all = cluster.nodes.iter().map(|node| node.service);
     all.max_by_key(|service| service.version).expect("a cluster has replicas")
 }

@@ -1,41 +1,46 @@
-//! The guarantees that users and subscribers can observe, and the comparison of the final data.
+//! The test oracle of end-to-end runs. It checks the guarantees that users and subscribers can observe, and
+//! compares the final data. It gives each update a unique number, its *tag*, and every answer lists the tags
+//! that the replica has applied.
 //!
-//! Only a decision of the operator excuses a loss. A restore loses the updates after its backup, a removal
-//! those that no remaining member holds, and an old copy of a directory those that no peer holds.
+//! An acknowledged update may be lost only by a decision of the operator, and is then called *excused*. A
+//! restore excuses the updates after its backup. The removal of a member excuses those that no remaining
+//! member holds. Starting from an old copy of a data directory excuses those that no peer holds.
 
 mod members;
 mod replacing;
 mod store;
 
-pub(super) use members::{unfinished_change, unfinished_work};
+pub(super) use members::{unfinished_reconfiguration, unfinished_work};
 pub(super) use replacing::{Before, LastRead};
 
 use super::{Replicas, holder::Grants};
 use crate::{
     ledger::{Entry, FENCE, First, Ledger, Reading, Tags, entry},
-    mutations::Mutation,
+    mutations::SimulatedBug,
     node::Node,
     outcome::{Counts, Feature},
     plan::{Plan, STORE, Settings},
 };
 use chinwag_catalogue::{application::Payload, model::ServiceKind};
-use chinwag_models::mutants::{DriverMutation, StoreBug, Variant};
+use chinwag_models::mutants::{DriverBug, StoreBug, Variant};
 use chinwag_node::{
-    protocol::Replica,
+    protocol::DurableState,
     wire::{Notification, NotificationKind},
 };
 use chinwag_proto::{Order, ReplicaId, Service};
 use chinwag_services::StoreOp;
-use members::Members;
+use members::MembersOracle;
 use replacing::ReplacingOracle;
 use store::StoreOracle;
 
 pub(super) const OWN_RESULT: &str = "a client gets the result of its own request";
 
+/// Creates the updates of a run, remembers what their clients were told, and checks observations against
+/// that.
 pub(super) struct Oracle {
     /// The true time, in microseconds.
     pub now: u64,
-    pub members: Members,
+    pub members: MembersOracle,
     pub grants: Grants,
     turns: Vec<Turn>,
     store: StoreOracle,
@@ -56,9 +61,10 @@ pub(super) struct Oracle {
     refused: Tags,
     /// The updates that the operator may have given up.
     excused: Tags,
-    /// The updates that a restore has given up. A late copy can bring one back, but without any promise.
+    /// The updates that a restore has given up. A delayed duplicate can bring one back, but nothing
+    /// guarantees that it then stays.
     before_restore: Tags,
-    /// The updates with false dependencies from a holder of a client key.
+    /// The updates that were deliberately sent with dependencies that will never exist.
     blocked: Tags,
     has_old_copy: bool,
     violation: Option<&'static str>,
@@ -68,31 +74,32 @@ pub(super) struct Oracle {
 struct Turn {
     fence: u64,
     /// The number of restores before the grant. Each can lose grants and writes.
-    disasters: u64,
+    restores: u64,
     /// The updates of the replica that showed the program its grant.
     seen: Tags,
-    /// The acknowledged guarded writes.
+    /// The acknowledged guarded writes, which are writes on the condition that this program holds the lock.
     written: Tags,
 }
 
 impl Oracle {
-    pub fn new(plan: &Plan, mutation: Option<Mutation>) -> Self {
-        let store_bug = match mutation {
-            Some(Mutation::Protocol(Variant { driver: DriverMutation::Store(bug), .. })) => {
+    pub fn new(plan: &Plan, bug: Option<SimulatedBug>) -> Self {
+        let store_bug = match bug {
+            Some(SimulatedBug::Protocol(Variant { driver: DriverBug::Store(bug), .. })) => {
                 Some(bug)
             }
             _ => None,
         };
+
         Self {
             now: 0,
             grants: Grants::default(),
-            members: Members::default(),
+            members: MembersOracle::default(),
             turns: Vec::new(),
             store: StoreOracle::default(),
             replacing: ReplacingOracle::default(),
             store_bug,
             poisons_next: false,
-            serves: plan.serves,
+            serves: plan.service,
             settings: plan.settings,
             dependencies: Vec::new(),
             sent_at: Vec::new(),
@@ -110,19 +117,21 @@ impl Oracle {
 
     /// Returns the next update of a user.
     pub fn new_update(&mut self, user: u16, before: &Before<'_>) -> Entry {
-        // A user that waits for the vote makes no causal updates, so only some users do so.
-        let orders = self.settings.ordered == 1 && user.is_multiple_of(3);
+        // Only every third user sends ordered updates, because a user makes no causal updates while it waits
+        // for consensus.
+        let sends_ordered = self.settings.ordered == 1 && user.is_multiple_of(3);
         let tag = self.new_tag(before.known);
+
         let entry = match tag % 5 {
-            1 if orders => Entry::new(tag, Payload::Ordered),
-            3 if orders => Entry::new(tag, Payload::Immediate),
+            1 if sends_ordered => Entry::new(tag, Payload::Ordered),
+            3 if sends_ordered => Entry::new(tag, Payload::Immediate),
             _ if self.serves == STORE => {
                 let op = match tag % 4 {
                     0 => self.replacing.plain_write(tag, before),
                     1 => self.replacing.write_with_context(tag, before),
                     _ => self.store.new_op(tag, self.settings.lease_ms),
                 };
-                Entry::of_store(tag, op, self.store_bug)
+                Entry::from_store_op(tag, op, self.store_bug)
             }
             // Each register gets a few writes, because only then do dependencies decide its last value.
             _ if self.serves == ServiceKind::Registers => {
@@ -131,6 +140,7 @@ impl Oracle {
             }
             _ => entry(self.serves, tag),
         };
+
         Entry { tag, is_poison: std::mem::take(&mut self.poisons_next), ..entry }
     }
 
@@ -138,10 +148,11 @@ impl Oracle {
     pub fn new_plain_write(&mut self, latest: Tags) -> Entry {
         let before = Before { known: &Tags::default(), latest, read: &LastRead::default() };
         let tag = self.new_tag(before.known);
-        Entry::of_store(tag, self.replacing.plain_write(tag, &before), self.store_bug)
+        Entry::from_store_op(tag, self.replacing.plain_write(tag, &before), self.store_bug)
     }
 
-    /// Notes that a write had no timeout, and so must replace all that the replicas had when it began.
+    /// Notes that a write must replace the values of `latest`, which all replicas had when it began. This is
+    /// guaranteed only if the write did not time out.
     pub fn require_replaced(&mut self, tag: u32, latest: &Tags) {
         self.replacing.require_replaced(tag, latest);
     }
@@ -154,7 +165,7 @@ impl Oracle {
     /// Returns the next update of a program that uses the lock.
     pub fn new_lock_update(&mut self, op: StoreOp) -> Entry {
         self.store.on_sent(&op);
-        Entry::of_store(self.new_tag(&Tags::default()), op, self.store_bug)
+        Entry::from_store_op(self.new_tag(&Tags::default()), op, self.store_bug)
     }
 
     /// Returns the next causal update, which may stay blocked forever.
@@ -192,15 +203,15 @@ impl Oracle {
     /// Notes that a replica with the updates `seen` has shown a program its grant. Returns the number of the
     /// turn.
     pub fn on_grant(&mut self, fence: u64, seen: Tags) -> usize {
-        let disasters = self.members.disasters();
-        self.turns.push(Turn { fence, disasters, seen, written: Tags::default() });
+        let restores = self.members.restores();
+        self.turns.push(Turn { fence, restores, seen, written: Tags::default() });
         self.check_turns();
         self.turns.len() - 1
     }
 
     pub fn on_guarded_write(&mut self, turn: usize, tag: u32) {
         // After a restore, an earlier holder can be first in the queue again.
-        if self.turns[turn].disasters == self.members.disasters() {
+        if self.turns[turn].restores == self.members.restores() {
             self.turns[turn].written.add(tag);
             self.check_turns();
         }
@@ -210,8 +221,8 @@ impl Oracle {
     fn check_turns(&mut self) {
         let is_seen_later = |turn: &Turn| {
             let follows =
-                |other: &&Turn| other.disasters == turn.disasters && other.fence > turn.fence;
-            self.turns.iter().filter(follows).all(|later| turn.written.within(&later.seen))
+                |other: &&Turn| other.restores == turn.restores && other.fence > turn.fence;
+            self.turns.iter().filter(follows).all(|later| turn.written.is_subset(&later.seen))
         };
         self.expect(
             self.turns.iter().all(is_seen_later),
@@ -219,12 +230,14 @@ impl Oracle {
         );
     }
 
+    /// Notes that a client was told that its update had no effect.
     pub fn on_refused(&mut self, tag: u32) {
         self.refused.add(tag);
     }
 
+    /// Checks that the cluster had a reason to refuse a session token.
     pub fn on_session_refused(&mut self) {
-        // An old copy can be from before the cluster had its secret.
+        // An old copy may predate the secret with which the cluster signs its tokens.
         self.expect(self.members.has_lost() || self.has_old_copy, "only a loss ends a session");
     }
 
@@ -234,22 +247,24 @@ impl Oracle {
             return Ok(());
         }
         self.excused.merge(self.members.given_up());
+
         let replica = cluster.nodes[id.index()].replica().expect("the host has taken a step");
-        let ledger = Ledger::of(replica.value());
+        let ledger = Ledger::from_erased(replica.value());
         let applied = ledger.applied();
         if applied.iter().count() < ledger.ran.len() {
             return Err("an update is applied at most once".into());
         }
+
         let Some(store) = ledger.store() else { return Ok(()) };
-        // If two members have recorded a value, a loss can take the record that a write has seen. The other
-        // record then counts as concurrent, and the value stays.
+        // A retried write can have records at two members. If a later write saw only the record that was then
+        // lost, the other record counts as concurrent with it, and the old value rightly stays.
         self.replacing.check_replaced(store, &applied, &self.members.partly_lost(replica))?;
         self.replacing.check_kept(store, &applied, &self.excused)?;
         self.store.check(cluster.now, store, &applied.without(&self.excused))
     }
 
     /// Returns the number of acknowledged updates that this replica lacks.
-    pub fn lost_count(&self, replica: &Replica) -> u64 {
+    pub fn lost_count(&self, replica: &DurableState) -> u64 {
         self.durable.without(&updates_of(replica)).iter().count() as u64
     }
 
@@ -268,13 +283,13 @@ impl Oracle {
     }
 
     fn excuse_all_except(&mut self, kept: &Tags) {
-        for tag in (0..self.dependencies.len() as u32).filter(|tag| !kept.has(*tag)) {
+        for tag in (0..self.dependencies.len() as u32).filter(|tag| !kept.contains(*tag)) {
             self.excused.add(tag);
         }
     }
 
-    /// Returns whether sessions have their guarantees. An old copy can give the number in a token to another
-    /// update.
+    /// Returns whether the session guarantees still apply. They end when a replica starts from an old copy,
+    /// because it can reuse a sequence number that a token already refers to.
     pub fn is_causal(&self) -> bool {
         !self.has_old_copy
     }
@@ -286,31 +301,33 @@ impl Oracle {
 
     /// Checks that a fresh read reflects the ordered updates that were acknowledged when it began.
     pub fn check_fresh(&mut self, answer: &Reading, acknowledged: &Tags) {
-        let is_fresh = acknowledged.without(&self.excused).within(&answer.applied);
+        let is_fresh = acknowledged.without(&self.excused).is_subset(&answer.applied);
         self.expect(
             is_fresh || !self.is_causal(),
             "a fresh read reflects all acknowledged ordered updates",
         );
     }
 
+    /// Checks that an answer belongs to `query`, reflects the `required` updates, and is causally closed.
     pub fn check_answer(&mut self, query: u32, answer: &Reading, required: &Tags) {
         self.expect(answer.query == query, OWN_RESULT);
         if self.is_causal() {
             self.expect(
-                required.without(&self.excused).within(&answer.applied),
+                required.without(&self.excused).is_subset(&answer.applied),
                 "a read reflects everything its session has seen",
             );
             self.expect(
-                required.within(&answer.applied),
+                required.is_subset(&answer.applied),
                 "a session that has seen a lost update gets an error",
             );
+
             let is_closed =
                 answer.applied.iter().all(|tag| self.has_dependencies(tag, &answer.applied));
             self.expect(is_closed, "an answer contains the dependencies of its updates");
         }
     }
 
-    /// Checks the notification that follows the answer `before`.
+    /// Checks a notification. `before` has the updates in the subscriber's previous answer, if there was one.
     pub fn check_notification(
         &mut self,
         query: u32,
@@ -320,13 +337,14 @@ impl Oracle {
         let mut seen = before.cloned().unwrap_or_default();
         let Some(answer) = &notification.answer else { return };
         if notification.kind == NotificationKind::TooOld && self.is_causal() {
-            let has_all = seen.meet(&self.excused).within(&answer.applied);
+            let has_all = seen.intersection(&self.excused).is_subset(&answer.applied);
             self.expect(has_all, "a subscriber that has seen a lost update gets an error");
         }
         self.check_answer(query, answer, &seen);
         if !self.is_causal() {
             return;
         }
+
         let is_first = notification.kind == NotificationKind::Started;
         self.expect(
             is_first == before.is_none(),
@@ -335,56 +353,62 @@ impl Oracle {
         if notification.kind != NotificationKind::Changed {
             return;
         }
-        for tag in
-            notification.updates.iter().map(|update| update.op.tag).filter(|tag| *tag != FENCE)
-        {
+
+        let tags = notification.updates.iter().map(|update| update.op.tag);
+        for tag in tags.filter(|tag| *tag != FENCE) {
             self.expect(
                 self.has_dependencies(tag, &seen),
                 "a subscriber gets updates in causal order",
             );
             self.expect(seen.add(tag), "a subscriber gets no update twice");
         }
-        self.expect(seen.within(&answer.applied), "an answer reflects all reported updates");
-        self.expect(answer.applied.within(&seen), "a subscriber misses no update");
+        self.expect(seen.is_subset(&answer.applied), "an answer reflects all reported updates");
+        self.expect(answer.applied.is_subset(&seen), "a subscriber misses no update");
     }
 
     fn has_dependencies(&self, tag: u32, applied: &Tags) -> bool {
-        self.dependencies[tag as usize].without(&self.excused).within(applied)
+        self.dependencies[tag as usize].without(&self.excused).is_subset(applied)
     }
 
     /// Returns the property that would be violated if the run ended with these replicas.
     pub fn check_final_data(
         &self,
         cluster: &Replicas,
-        replicas: &[&Replica],
+        replicas: &[&DurableState],
     ) -> Option<&'static str> {
-        let digest = |replica: &Replica| replica.value().digest(replica.value_ts()).ok();
+        let digest = |replica: &DurableState| replica.value().digest(replica.value_ts()).ok();
         let first = replicas[0];
-        let applied = Ledger::of(first.value()).applied();
+        let applied = Ledger::from_erased(first.value()).applied();
         let held = updates_of(first);
         let waiting = held.without(&applied);
         // An update stays blocked if it depends on one that an old copy has lost.
         let present = if self.is_causal() { &applied } else { &held };
-        let all = |holds: &dyn Fn(&Replica) -> bool| replicas.iter().all(|replica| holds(replica));
+        let all =
+            |holds: &dyn Fn(&DurableState) -> bool| replicas.iter().all(|replica| holds(replica));
+
+        // `required` updates must be present. `promised` ones may be missing only if enough members were
+        // lost.
         let mut required = self.durable.without(&self.excused);
         let mut promised = Tags::default();
         if self.is_causal() {
-            required.merge(&self.durable.meet(&self.members.kept(&cluster.group)));
+            required.merge(&self.durable.intersection(&self.members.kept(&cluster.configuration)));
             promised = self
                 .durable
-                .meet(&self.members.of_present_history(&cluster.group))
+                .intersection(&self.members.updates_in_timeline(&cluster.configuration))
                 .without(&self.before_restore);
         }
         let lost = promised.without(&self.blocked).without(present);
         let lost: Vec<_> = lost.iter().map(|tag| self.members.copies_of(tag)).collect();
         let ack_replicas = self.settings.ack_replicas;
+
         let members =
             cluster.nodes.iter().filter(|node| node.name.is_some()).filter_map(Node::replica);
-        let blocked_max = members.map(Replica::pending_count).max();
+        let blocked_max = members.map(DurableState::pending_count).max();
+
         let properties = [
             (
                 all(&|r| Some(r.pending_count()) <= blocked_max),
-                "a reader applies all that the members apply",
+                "a read replica applies all that the members apply",
             ),
             (all(&|r| r.value_ts() == first.value_ts()), "idle replicas are equal"),
             (
@@ -392,12 +416,12 @@ impl Oracle {
                 "replicas with equal timestamps have equal data",
             ),
             (
-                !self.is_causal() || waiting.within(&self.blocked),
+                !self.is_causal() || waiting.is_subset(&self.blocked),
                 "only updates with false dependencies stay blocked",
             ),
-            (required.without(&self.blocked).within(present), "no acknowledged update is lost"),
+            (required.without(&self.blocked).is_subset(present), "no acknowledged update is lost"),
             (
-                promised.meet(&self.acknowledged_ordered).within(present),
+                promised.intersection(&self.acknowledged_ordered).is_subset(present),
                 "an ordered update survives the loss of a minority",
             ),
             (
@@ -408,16 +432,20 @@ impl Oracle {
                 lost.iter().all(|copies| copies.all - copies.left >= ack_replicas),
                 "an update survives fewer losses than `ack_replicas`",
             ),
-            (self.refused.meet(&held).iter().count() == 0, "a refused update has no effect"),
+            (
+                self.refused.intersection(&held).iter().count() == 0,
+                "a refused update has no effect",
+            ),
             (all(&|r| r.log_len() == r.pending_count()), "only blocked records stay in the logs"),
             (
-                Ledger::of(first.value()).store().is_none_or(store::has_expired),
+                Ledger::from_erased(first.value()).store().is_none_or(store::has_expired),
                 "every deadline eventually passes",
             ),
         ];
         properties.into_iter().find(|(holds, _)| !holds).map(|(_, name)| name)
     }
 
+    /// Records `property` as violated unless it `holds`. Only the first violation is kept.
     pub fn expect(&mut self, holds: bool, property: &'static str) {
         if !holds {
             self.violation.get_or_insert(property);
@@ -429,23 +457,22 @@ impl Oracle {
     }
 }
 
-/// Returns the updates that each replica has applied. There are none while a member is down, because its
+/// Returns the updates that all replicas have applied. The set is empty while a member is down, because its
 /// data are unknown.
 pub(super) fn applied_everywhere(cluster: &Replicas) -> Tags {
     let replicas = cluster.nodes.iter().filter(|node| node.is_on || node.name.is_some());
     let applied = |node: &Node| match node.replica() {
-        Some(replica) => Ledger::of(replica.value()).applied(),
+        Some(replica) => Ledger::from_erased(replica.value()).applied(),
         None => Tags::default(),
     };
-    replicas.map(applied).reduce(|all, more| all.meet(&more)).unwrap_or_default()
+    replicas.map(applied).reduce(|all, more| all.intersection(&more)).unwrap_or_default()
 }
 
 /// Returns the updates that a replica has applied or logged.
-pub(super) fn updates_of(replica: &Replica) -> Tags {
-    let mut updates = Ledger::of(replica.value()).applied();
-    for tag in
-        replica.log().map(|record| Entry::of(&record.update.op).tag).filter(|tag| *tag != FENCE)
-    {
+pub(super) fn updates_of(replica: &DurableState) -> Tags {
+    let mut updates = Ledger::from_erased(replica.value()).applied();
+    let logged = replica.log().map(|record| Entry::from_erased(&record.update.op).tag);
+    for tag in logged.filter(|tag| *tag != FENCE) {
         updates.add(tag);
     }
     updates

@@ -1,4 +1,5 @@
-//! A subscriber over the network, which resumes from its position in other processes.
+//! Simulates a subscriber, and passes each of its notifications to the oracle. After a restart, the
+//! subscriber resumes from its cursor, which marks the last notification that it has received.
 
 use super::{Replicas, connection::Connection, oracle::Oracle};
 use crate::{
@@ -9,7 +10,7 @@ use crate::{
 use chinwag_node::{
     protocol::ErasedQuery,
     session::{ClientError, Operation},
-    wire::{NotificationKind, Position, Since},
+    wire::{NotificationKind, Since, WatchCursor},
 };
 
 /// The pause after an error, in microseconds.
@@ -18,8 +19,8 @@ const RETRY_PAUSE: u64 = 500_000;
 pub(super) struct Subscriber {
     number: u16,
     connection: Connection,
-    position: Option<Position>,
-    /// The last answer, if there was one.
+    cursor: Option<WatchCursor>,
+    /// The updates that the last answer reflected, if there was one.
     seen: Option<Tags>,
     /// The subscriber does nothing before this time.
     paused_until: u64,
@@ -28,13 +29,13 @@ pub(super) struct Subscriber {
 impl Subscriber {
     pub fn new(number: u16, cluster: &mut Replicas) -> Self {
         let connection = subscribe(cluster, number, Since::Now);
-        Self { number, connection, position: None, seen: None, paused_until: 0 }
+        Self { number, connection, cursor: None, seen: None, paused_until: 0 }
     }
 
-    /// Ends the process. Another one continues from the last position after a pause.
+    /// Ends the process. Another one continues from the last cursor after a pause.
     pub fn restart(&mut self, cluster: &mut Replicas, pause_ms: u64) {
-        let since = self.position.clone().map_or(Since::Now, Since::Position);
-        if self.position.is_some() {
+        let since = self.cursor.clone().map_or(Since::Now, Since::Position);
+        if self.cursor.is_some() {
             cluster.counts.add(Feature::ResumedSubscription);
         }
         let connection = subscribe(cluster, self.number, since);
@@ -50,6 +51,7 @@ impl Subscriber {
             let Some(result) = self.connection.poll(cluster) else { return };
             let result = result.map(|_| self.connection.session.take_notification());
             cluster.log(|| format!("subscriber {} gets {result:?}", self.number));
+
             match result {
                 Ok(Some(notification)) => {
                     let notification = notification.typed::<First>();
@@ -58,6 +60,7 @@ impl Subscriber {
                         self.seen.as_ref(),
                         &notification,
                     );
+
                     match notification.kind {
                         NotificationKind::Changed => cluster.counts.add(Feature::Notification),
                         NotificationKind::TooOld => cluster.counts.add(Feature::PositionTooOld),
@@ -66,14 +69,15 @@ impl Subscriber {
                         | NotificationKind::Isolated
                         | NotificationKind::Connected => {}
                     }
+
                     if let Some(answer) = notification.answer {
                         self.seen = Some(answer.applied);
                     }
-                    self.position = Some(notification.position);
+                    self.cursor = Some(notification.position);
                 }
                 Err(ClientError::Refused(reason)) if reason.ends_session() => {
                     oracle.on_session_refused();
-                    self.position = None;
+                    self.cursor = None;
                     self.seen = None;
                     self.restart(cluster, RETRY_PAUSE / 1_000);
                 }
@@ -83,7 +87,7 @@ impl Subscriber {
         }
     }
 
-    /// Starts the process again with an edited file, if it cannot find the cluster.
+    /// Restarts the process with an updated config file, if it knows no present member.
     pub fn restart_if_stranded(&mut self, cluster: &mut Replicas) {
         if self.connection.is_stranded(cluster) {
             cluster.counts.add(Feature::Stranded);
@@ -92,7 +96,7 @@ impl Subscriber {
     }
 
     pub fn has_seen(&self, applied: &Tags) -> bool {
-        self.seen.as_ref().is_some_and(|seen| applied.within(seen))
+        self.seen.as_ref().is_some_and(|seen| applied.is_subset(seen))
     }
 
     pub fn next_deadline(&self) -> Option<u64> {

@@ -1,4 +1,6 @@
-//! A user of the HTTP API. It keeps its session tokens and repeats keyed updates, as `docs/http.md` advises.
+//! Simulates a user of the HTTP API. As `docs/http.md` advises, it keeps its session tokens, and retries
+//! *keyed* updates, which have an idempotency key. After the faults, it sends a *probe*: a last request that
+//! must succeed.
 
 use super::{
     Replicas,
@@ -16,7 +18,7 @@ use chinwag_node::{
     wire::{SessionError, SessionToken},
 };
 use chinwag_proto::Refusal;
-use chinwag_services::Context;
+use chinwag_services::ReadContext;
 use std::collections::VecDeque;
 
 /// How often a user sends an update with an idempotency key before it gives up.
@@ -25,7 +27,7 @@ const ATTEMPTS_MAX: u32 = 5;
 /// The share of the responses to keyed updates that their user never gets, in thousandths.
 const LOST_PERMILLE: u64 = 250;
 
-/// The pause before a repetition, in microseconds.
+/// The pause before a retry, in microseconds.
 const RETRY_PAUSE: u64 = 20_000;
 
 /// The tokens of a user, and the updates that it knows from the responses with these tokens.
@@ -50,7 +52,7 @@ pub(super) struct User {
     gateway: usize,
 }
 
-/// A request with its repetitions.
+/// A request, across all its retries.
 struct Call {
     request: Request,
     /// The updates that an answer must reflect.
@@ -60,15 +62,17 @@ struct Call {
     purpose: Purpose,
     attempts: u32,
     is_sent: bool,
-    /// When the user sends the request or, if it is sent, closes the connection.
+    /// The time at which the user sends the request. Once it is sent, the time at which the user gives up
+    /// waiting.
     deadline: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Ordinary,
+    /// Sends an edited session token.
     Forgery,
-    /// Shows that the cluster accepts updates after the faults, and is repeated until it does.
+    /// Shows that the cluster accepts updates after the faults. The user retries until it does.
     Probe,
 }
 
@@ -76,7 +80,7 @@ impl User {
     pub fn new(number: u16, plan: &Plan) -> Self {
         Self {
             number,
-            random: Random::of(&[plan.seed, number.into(), 0x05e2]),
+            random: Random::from_seeds(&[plan.seed, number.into(), 0x05e2]),
             session: UserSession::default(),
             queue: VecDeque::new(),
             has_probe: false,
@@ -90,8 +94,8 @@ impl User {
         &self.session
     }
 
-    /// Takes the tokens of another user.
-    pub fn join(&mut self, other: &UserSession) {
+    /// Merges another session into this user's own.
+    pub fn merge_session(&mut self, other: &UserSession) {
         self.session.tokens.extend(other.tokens.iter().cloned());
         self.session.tokens.sort_unstable();
         self.session.tokens.dedup();
@@ -107,7 +111,7 @@ impl User {
     }
 
     /// Returns the number of requests without a result.
-    pub fn left(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         self.queue.len() + usize::from(self.has_probe) + usize::from(self.call.is_some())
     }
 
@@ -115,24 +119,26 @@ impl User {
         self.call.as_ref().map(|call| call.deadline)
     }
 
-    /// Gives up a late request, and sends the next one.
+    /// Gives up a request that has timed out, and sends the next request or retry if one is due.
     pub fn poll(&mut self, cluster: &mut Replicas, gateways: &mut [Gateway], oracle: &mut Oracle) {
         let now = cluster.now;
         if self.call.as_ref().is_some_and(|call| call.is_sent && call.deadline <= now) {
             gateways[self.gateway].disconnect(cluster, self.number);
             self.on_response(cluster, oracle, Response::Reset);
         }
+
         while self.call.is_none() {
             if let Some(action) = self.queue.pop_front() {
                 self.call = self.prepare(action, Purpose::Ordinary, cluster, oracle);
             } else if std::mem::take(&mut self.has_probe) {
-                // The session can depend on lost updates.
+                // Begin a new session, because the old one may depend on lost updates.
                 self.session = UserSession::default();
                 self.call = self.prepare(self.probe(), Purpose::Probe, cluster, oracle);
             } else {
                 return;
             }
         }
+
         let Some(call) = self.call.as_mut().filter(|call| !call.is_sent && call.deadline <= now)
         else {
             return;
@@ -140,9 +146,10 @@ impl User {
         if call.attempts > 0 || self.random.chance(200) {
             self.gateway = (self.gateway + 1) % gateways.len();
         }
+
         let round_trip_ms = 2 * cluster.plan.settings.delay_ms;
-        // A catch-up waits for two round trips if a record is blocked, and the request takes a third. The
-        // ordered update of a fresh read adds its own one and a vote.
+        // The gateway needs up to two round trips to catch up with the replicas, and a third for the request.
+        // A fresh read adds one for its ordered update, and one for consensus.
         let round_trips = if matches!(call.request.body, Body::Query { .. }) { 5 } else { 3 };
         let timeout_ms = match call.purpose {
             // Connections keep their delays after the faults.
@@ -152,6 +159,7 @@ impl User {
             Purpose::Probe => 2_000,
             _ => self.random.pick(&[round_trip_ms, 3 * round_trip_ms + 250, 2_000, 2_000, 30_000]),
         };
+
         call.attempts += 1;
         call.is_sent = true;
         call.deadline = now + timeout_ms * 1_000;
@@ -161,11 +169,13 @@ impl User {
         gateways[self.gateway].accept(cluster, self.number, &call.request);
     }
 
-    /// A fresh read needs an ordered update, so it shows that a majority votes.
+    /// Returns the action of the probe. One user makes a fresh read, which needs an ordered update and so
+    /// shows that consensus works.
     fn probe(&self) -> Action {
         if self.number == 1 { Action::FreshQuery } else { Action::KeyedUpdate }
     }
 
+    /// Builds the request for an action. Returns `None` if there is nothing to send.
     fn prepare(
         &mut self,
         action: Action,
@@ -180,7 +190,8 @@ impl User {
 
         let body = match action {
             Action::Update | Action::Independent => {
-                // Only an update without a key catches up, because a key fixes the dependencies.
+                // The gateway catches up only for an update without a key. A keyed update must have the same
+                // dependencies in each retry.
                 before.latest = applied_everywhere(cluster);
                 Body::Update { entry: oracle.new_update(self.number, &before), key: None }
             }
@@ -208,7 +219,9 @@ impl User {
             }
             Action::Tell(_) => return None,
         };
-        // Every second user asks for checks, as the clients for Python and JavaScript do.
+
+        // Every second user sends checked updates, as the clients for Python and JavaScript do. A replica
+        // refuses such an update if its token is outdated.
         let is_checked = action == Action::KeyedUpdate && self.number % 2 == 1;
         let reuse = is_checked.then_some(TokenReuse { age_ms: 1, is_checked });
         let request = Request { tokens, reuse, body };
@@ -216,12 +229,14 @@ impl User {
         Some(Call { request, required, ordered, purpose, attempts: 0, is_sent: false, deadline: 0 })
     }
 
+    /// Reports a response to the oracle, and schedules a retry if one is needed.
     pub fn on_response(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, response: Response) {
         cluster.log(|| format!("user {} gets {response:?}", self.number));
         let mut call = self.call.take().expect("a response follows a request");
         let has_key = matches!(call.request.body, Body::Update { key: Some(_), .. });
         let is_lost = has_key && !cluster.network.is_healed && self.random.chance(LOST_PERMILLE);
         let response = if is_lost { Response::Reset } else { response };
+
         let is_refused = match &response {
             Response::Completed(Err(ClientError::Refused(reason)), _) => reason.ends_session(),
             other => matches!(other, Response::InvalidToken(SessionError::NotIssued)),
@@ -255,7 +270,7 @@ impl User {
                 self.has_probe |= call.purpose == Purpose::Probe;
                 return;
             }
-            // The sender of a token decides whether it waits or begins again.
+            // A user whose session is lost may either keep waiting or begin a new session, so try both.
             Response::Completed(Err(ClientError::SessionLost { .. }), _)
                 if self.random.chance(500) =>
             {
@@ -270,6 +285,7 @@ impl User {
             }
             Response::Completed(..) | Response::InvalidToken(_) | Response::Reset => {}
         }
+
         if has_key && call.attempts < ATTEMPTS_MAX {
             self.call = Some(Call { is_sent: false, deadline: cluster.now + RETRY_PAUSE, ..call });
         } else {
@@ -292,7 +308,7 @@ impl User {
                 oracle.on_acknowledged(&mut cluster.counts, entry);
                 known.add(entry.tag);
                 if call.attempts > 2 || call.attempts == 2 && !self.session.tokens.is_empty() {
-                    cluster.counts.add(Feature::RepeatedKey);
+                    cluster.counts.add(Feature::RetriedKey);
                 }
             }
             (Body::Query { query, is_fresh }, Some(Output::Answer { answer, ts, .. })) => {
@@ -303,14 +319,16 @@ impl User {
                     cluster.counts.add(Feature::FreshRead);
                 }
                 known = answer.applied;
-                self.session.read = LastRead { context: Context::of(ts), applied: known.clone() };
+                self.session.read =
+                    LastRead { context: ReadContext::from_timestamp(ts), applied: known.clone() };
             }
             (Body::Update { .. }, None) => {}
             _ => oracle.expect(false, OWN_RESULT),
         }
+
         if call.purpose != Purpose::Forgery {
             self.session.tokens.retain(|old| !call.request.tokens.contains(old));
-            self.join(&UserSession {
+            self.merge_session(&UserSession {
                 tokens: vec![token.to_string()],
                 known,
                 ..UserSession::default()
@@ -319,7 +337,7 @@ impl User {
     }
 }
 
-/// Raises the last count in a token, whose highest byte is at the end of the text.
+/// Forges a token by raising the last count of its timestamp. The text ends with that count's highest byte.
 fn forge(token: &mut String) {
     token.replace_range(token.len() - 2.., "7f");
 }

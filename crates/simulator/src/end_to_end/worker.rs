@@ -1,5 +1,6 @@
-//! A process that sends one guarded write in the name of a lock's holder, as a command inside `chinwag lock`
-//! does. It knows nothing about the lease, so its write can come long after the next holder has begun.
+//! Simulates a command that runs inside `chinwag lock` and sends one *guarded write*: a write on the
+//! condition that its parent still holds the lock. The worker knows nothing about the lease, so it may send
+//! the write long after the lock has passed to the next holder.
 
 use super::{Replicas, connection::Connection, oracle::Oracle};
 use crate::{ledger::Entry, outcome::Feature};
@@ -48,7 +49,7 @@ impl Worker {
             Err(error) if is_declined_by(&error, &self.guard) => {
                 cluster.counts.add(Feature::LateGuardedWrite);
                 let is_held =
-                    oracle.grants.is_held(cluster, &self.guard, oracle.members.disasters());
+                    oracle.grants.is_held(cluster, &self.guard, oracle.members.restores());
                 oracle.expect(!is_held, "a guarded write is declined only after its lease");
             }
             Err(_) => {}

@@ -1,4 +1,7 @@
-//! A program with a session of its own that writes one key in bursts, so that its updates are checked.
+//! Simulates a program that keeps its own session and writes one key in bursts.
+//!
+//! This exercises *checked updates*: a busy session skips the round trip that fetches the latest timestamp,
+//! and asks the replica to refuse the write if the session has missed a value.
 
 use super::{
     Replicas,
@@ -12,7 +15,7 @@ use crate::{
 };
 use chinwag_node::session::{Operation, SessionKind};
 
-/// The pauses between two writes, in milliseconds. Only the last one makes the session idle.
+/// The possible pauses between two writes, in milliseconds. Only the longest lets the session become idle.
 const PAUSES_MS: [u64; 5] = [0, 0, 10, 60, 1_500];
 
 pub(super) struct Writer {
@@ -34,7 +37,7 @@ impl Writer {
     pub fn new(number: u16, cluster: &mut Replicas) -> Self {
         let mut connection = Connection::open(cluster, number);
         connection.session.set_kind(SessionKind::Own);
-        let random = Random::of(&[cluster.plan.seed, number.into(), 0xc4ec]);
+        let random = Random::from_seeds(&[cluster.plan.seed, number.into(), 0xc4ec]);
         Self { connection, random, writes_at: 1_000_000, call: None, earlier: Tags::default() }
     }
 
@@ -47,7 +50,7 @@ impl Writer {
         if self.call.is_none() && self.writes_at <= cluster.now {
             let latest = applied_everywhere(cluster);
             // Even after a timeout, a write replaces the values from before the session's last reply.
-            let entry = oracle.new_plain_write(self.earlier.meet(&latest));
+            let entry = oracle.new_plain_write(self.earlier.intersection(&latest));
             self.connection.submit(cluster, Operation::Update(entry.clone().erased()));
             self.call = Some(Call { entry, latest });
         }
@@ -67,7 +70,7 @@ impl Writer {
     }
 
     fn on_success(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, tag: u32, latest: Tags) {
-        let copies = self.connection.copies();
+        let copies = self.connection.update_attempts();
         if !copies.is_checked || !copies.have_overlapped {
             oracle.require_replaced(tag, &latest);
         }

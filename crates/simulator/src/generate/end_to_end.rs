@@ -1,6 +1,7 @@
-//! Generates the plans of end-to-end runs.
+//! Generates the plans of end-to-end runs: their settings, the operations of users, and the faults.
+//! `generate/operator.rs` adds the tasks of the operator. All probabilities are in thousandths.
 
-use super::{BANK, SMALL_MS, faults, late_ms, operator::Schedule};
+use super::{BANK, FAULT_PHASE_MS, faults, late_ms, operator::Schedule};
 use crate::{
     fault::{Fault, Kind},
     plan::{Action, GATEWAYS_MAX, Operation, Plan, STORE, Settings},
@@ -9,7 +10,7 @@ use crate::{
 use chinwag_catalogue::model::ServiceKind;
 
 pub(super) fn plan(seed: u64) -> Plan {
-    let random = &mut Random::of(&[seed, 0xe2e]);
+    let random = &mut Random::from_seeds(&[seed, 0xe2e]);
     let replicas = random.pick(&[1, 2, 2, 3, 3, 3, 3, 4, 5, 5]);
     let mut settings = Settings {
         replicas,
@@ -21,7 +22,7 @@ pub(super) fn plan(seed: u64) -> Plan {
         } else {
             1
         },
-        faults_end_ms: SMALL_MS,
+        faults_end_ms: FAULT_PHASE_MS,
         loss: random.pick(&[0, 0, 20, 100, 300]),
         duplicate: random.pick(&[0, 0, 50, 300]),
         late: random.pick(&[0, 0, 0, 5]),
@@ -29,7 +30,7 @@ pub(super) fn plan(seed: u64) -> Plan {
         outlier: random.pick(&[0, 0, 20, 200]),
         delay_ms: random.pick(&[1, 5, 20, 20, 100, 100, 400, 1_000]),
         gateways: random.between(1, GATEWAYS_MAX.into()),
-        member_apis: Random::of(&[seed, 0xa91]).pick(&[0, 0, 1, 3]),
+        member_apis: Random::from_seeds(&[seed, 0xa91]).pick(&[0, 0, 1, 3]),
         subscribers: random.below(3),
         fragment: random.pick(&[0, 0, 0, 0, 1, 3]),
         backlog: random.pick(&[0, 0, 0, 5, 15]),
@@ -38,11 +39,13 @@ pub(super) fn plan(seed: u64) -> Plan {
         ..Settings::default()
     };
     if settings.backlog > 0 {
-        // Requests arrive when their periods have ended.
+        // With a backlog limit, replicas forget request identifiers within seconds. Delay some requests
+        // beyond that.
         settings.late = 20;
     }
-    let of_operator = Schedule::generate(random, &mut settings);
-    // The values of registers and sets depend on the dependencies of their updates.
+    let operator_tasks = Schedule::generate(random, &mut settings);
+
+    // Registers and sets are good tests, because wrong dependencies change their values.
     let serves = random.pick(&[
         ServiceKind::Registers,
         ServiceKind::Registers,
@@ -56,8 +59,9 @@ pub(super) fn plan(seed: u64) -> Plan {
     if serves == STORE {
         settings.lease_ms = random.pick(&[300, 1_000, 2_500, 2_500, 6_000]);
         settings.holders = random.between(1, 3);
-        settings.writers = Random::of(&[seed, 0xc4ec]).pick(&[0, 2]);
+        settings.writers = Random::from_seeds(&[seed, 0xc4ec]).pick(&[0, 2]);
     }
+
     let operations = operations(random, &settings);
     let mut faults = faults(random, &settings, settings.faults_end_ms);
     faults.retain(|fault| !fault.kind.needs_checker() && fault.kind != Kind::CopyDisk);
@@ -68,14 +72,16 @@ pub(super) fn plan(seed: u64) -> Plan {
     for fault in faults.iter_mut().filter(|fault| fault.kind == Kind::Kill).step_by(2) {
         fault.kind = Kind::Stop;
     }
-    faults.extend(of_operator);
+
+    faults.extend(operator_tasks);
     add_faults(random, &settings, &mut faults);
-    add_damage(&mut Random::of(&[seed, 0xda3a]), &settings, &mut faults);
+    add_damage(&mut Random::from_seeds(&[seed, 0xda3a]), &settings, &mut faults);
     faults.sort_by_key(|fault| fault.at_ms);
-    Plan { seed, settings, serves, operations, faults }
+
+    Plan { seed, settings, service: serves, operations, faults }
 }
 
-/// Each run chooses first which actions it has, as it does for faults.
+/// Returns the operations of all users. As with faults, each run first chooses which kinds it has.
 fn operations(random: &mut Random, settings: &Settings) -> Vec<Operation> {
     let mut actions = vec![Action::Update, Action::KeyedUpdate, Action::KeyedUpdate, Action::Query];
     for action in [Action::FreshQuery, Action::ReusedKey, Action::ForgedUpdate, Action::Tell(0)] {
@@ -83,33 +89,36 @@ fn operations(random: &mut Random, settings: &Settings) -> Vec<Operation> {
             actions.push(action);
         }
     }
+
     // Some programs keep their session, and others make a new client for each request.
-    let new_sessions = random.pick(&[0, 100, 900]);
+    let new_session_permille = random.pick(&[0, 100, 900]);
     let mut operations = Vec::new();
-    for _ in 0..random.between(20, 100) * settings.faults_end_ms / SMALL_MS {
+    for _ in 0..random.between(20, 100) * settings.faults_end_ms / FAULT_PHASE_MS {
         let at_ms = random.below(settings.faults_end_ms);
         let client = random.below(settings.clients) as u16;
         let action = match random.pick(&actions) {
             Action::Tell(_) => Action::Tell((client + 1) % settings.clients as u16),
             action => action,
         };
-        if random.chance(new_sessions) {
+        if random.chance(new_session_permille) {
             operations.push(Operation { at_ms, client, action: Action::NewSession });
         }
         operations.push(Operation { at_ms, client, action });
     }
+
     operations.sort_by_key(|operation| operation.at_ms);
     operations
 }
 
 fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
-    let any = |random: &mut Random, kind| Fault {
+    let random_fault = |random: &mut Random, kind| Fault {
         at_ms: random.between(1_000, settings.faults_end_ms),
         kind,
         target: random.below(settings.replicas) as u16,
         amount: 0,
         duration_ms: random.pick(&[10, 300, 2_000, 4_000]),
     };
+
     for (kind, permille) in [
         (Kind::KillGateway, 400),
         (Kind::Resubscribe, 600),
@@ -124,24 +133,29 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
         let count = if random.chance(permille) { random.between(1, 4) } else { 0 };
         for _ in 0..count {
             let amount = if kind == Kind::CrashStart { random.between(1, 12) } else { 0 };
-            faults.push(Fault { amount, ..any(random, kind) });
+            faults.push(Fault { amount, ..random_fault(random, kind) });
         }
     }
+
     if random.chance(400) {
-        // A user that repeats an update at another gateway then reaches other replicas.
-        let fault = any(random, Kind::Partition);
-        let amount = isolating(fault.target, settings);
+        // Partition the gateways too, so that a retry at another gateway reaches other replicas.
+        let fault = random_fault(random, Kind::Partition);
+        let amount = partition_side(fault.target, settings);
         faults.push(Fault { amount, duration_ms: random.between(1_000, 5_000), ..fault });
     }
-    // An old copy ends the guarantees that the checks of group records and leases rely on.
+
+    // Start a replica from an old copy of its directory only in runs without reconfigurations and leases,
+    // because their checks rely on guarantees that an old copy breaks.
     if settings.spares + settings.backlog + settings.lease_ms == 0 && random.chance(700) {
-        let saved =
-            Fault { at_ms: random.between(1_000, SMALL_MS / 2), ..any(random, Kind::CopyDisk) };
-        let at_ms = saved.at_ms + random.between(200, SMALL_MS / 3);
+        let saved = Fault {
+            at_ms: random.between(1_000, FAULT_PHASE_MS / 2),
+            ..random_fault(random, Kind::CopyDisk)
+        };
+        let at_ms = saved.at_ms + random.between(200, FAULT_PHASE_MS / 3);
         faults.extend([saved, Fault { at_ms, kind: Kind::OldCopy, ..saved }]);
         if random.chance(600) {
-            // Without its peers, the copy soon accepts updates.
-            let amount = isolating(saved.target, settings);
+            // Isolate the old copy, so that it accepts updates before a peer can tell it that it is outdated.
+            let amount = partition_side(saved.target, settings);
             let duration_ms = random.between(1_000, 5_000);
             faults.push(Fault {
                 at_ms: at_ms - 1,
@@ -154,13 +168,16 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
     }
 }
 
-/// Damages any machines except one, which can still be lost or removed. A damaged directory cannot be
-/// migrated or edited, and copies of a simulated disk share their damage.
+/// Adds disk corruption on any machine except one, although other faults can still remove that one.
+///
+/// Plans that migrate, edit or copy a data directory get no corruption. The first two fail on a damaged
+/// directory, and the copies of a simulated disk share their damage.
 fn add_damage(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
     let excluded = [Kind::OldCopy, Kind::Poison, Kind::Upgrade, Kind::WrongValue];
     if faults.iter().any(|fault| excluded.contains(&fault.kind)) {
         return;
     }
+
     let intact = random.below(settings.replicas) as u16;
     for _ in 0..random.pick(&[0, 3, 8]) {
         let fault = Fault {
@@ -176,7 +193,8 @@ fn add_damage(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
     }
 }
 
-/// Returns the side of a partition that has this replica and every second process outside the cluster.
-fn isolating(replica: u16, settings: &Settings) -> u64 {
-    1 << replica | 0x5555 << settings.machines() & 0xffff
+/// Returns one side of a partition as a bit set: this replica and every second machine outside the cluster.
+fn partition_side(replica: u16, settings: &Settings) -> u64 {
+    let every_second_external = (0x5555 << settings.machines()) & 0xffff;
+    (1 << replica) | every_second_external
 }

@@ -1,4 +1,5 @@
-//! Generates the work of the operator in an end-to-end run, with the faults that make it necessary or risky.
+//! Generates the tasks of the operator in an end-to-end run, such as joins, removals and restores, together
+//! with the faults that make them necessary or risky. All probabilities are in thousandths.
 
 use crate::{
     fault::{Fault, Kind},
@@ -9,13 +10,14 @@ use crate::{
 /// The number of machines beside those of the founding members.
 const SPARES: u64 = 3;
 
-/// The time after which members take a silent peer for lost, with a margin, in milliseconds.
+/// The time after which members consider a silent peer lost, plus a margin, in milliseconds.
 const LOST_AFTER_MS: u64 = 6_500;
 
 /// Adds one task of the operator to a schedule.
 type Task = fn(&mut Schedule<'_>);
 
-/// The tasks so far. The schedule assumes that each one succeeds, and a run skips those that do not fit.
+/// The tasks that are planned so far. The schedule assumes that each one succeeds. If one fails in the run,
+/// later tasks that no longer apply are skipped.
 pub(super) struct Schedule<'a> {
     random: &'a mut Random,
     settings: &'a mut Settings,
@@ -23,9 +25,9 @@ pub(super) struct Schedule<'a> {
     now_ms: u64,
     /// The machines of the members.
     members: Vec<u16>,
-    /// The machines without a process, those first that have been free for longest.
+    /// The machines without a process, in the order in which they became free.
     free: Vec<u16>,
-    /// A member that misses all tasks since this time.
+    /// A member that is kept away from its peers, and the time in milliseconds at which its absence began.
     absent: Option<(u16, u64)>,
     has_backup: bool,
 }
@@ -36,10 +38,10 @@ impl Schedule<'_> {
         let all: [(Task, u64); 8] = [
             (|schedule| schedule.join(), 700),
             (|schedule| schedule.leave(), 500),
-            (|schedule| schedule.lose(), 500),
-            (|schedule| schedule.follow(), 300),
-            (|schedule| schedule.absence(), 400),
-            (|schedule| schedule.lose_majority(), 300),
+            (|schedule| schedule.lose_member(), 500),
+            (|schedule| schedule.add_read_replica(), 300),
+            (|schedule| schedule.toggle_absence(), 400),
+            (|schedule| schedule.lose_quorum(), 300),
             (|schedule| schedule.restore(), 300),
             (|schedule| schedule.wrong_value(), 250),
         ];
@@ -47,6 +49,7 @@ impl Schedule<'_> {
         if tasks.is_empty() || random.chance(250) {
             return Vec::new();
         }
+
         settings.spares = SPARES;
         let mut schedule = Schedule {
             members: (0..settings.replicas as u16).collect(),
@@ -58,16 +61,19 @@ impl Schedule<'_> {
             random,
             settings,
         };
+
         for _ in 0..schedule.random.pick(&[2, 3, 4, 6, 6, 9]) {
             let (task, _) = schedule.random.pick(&tasks);
             task(&mut schedule);
             schedule.pause();
-            // This choice has its own generator, so that the plans without a move keep their seeds.
-            if Random::of(&[schedule.now_ms]).chance(80) {
+            // This choice has its own generator, so that it does not change the plans in which no member
+            // moves.
+            if Random::from_seeds(&[schedule.now_ms]).chance(80) {
                 schedule.relocate();
                 schedule.pause();
             }
         }
+
         schedule.end_absence();
         schedule.configure();
         schedule.settings.faults_end_ms =
@@ -77,7 +83,7 @@ impl Schedule<'_> {
 
     /// Adds new keys and settings at any time, because they do not depend on the other tasks.
     fn configure(&mut self) {
-        let mut random = Random::of(&[self.now_ms]);
+        let mut random = Random::from_seeds(&[self.now_ms]);
         for (kind, most) in [(Kind::NewKey, 6), (Kind::Set, 2)] {
             for _ in 0..random.pick(&[0, 0, most]) {
                 let target = random.below(self.settings.replicas) as u16;
@@ -106,14 +112,15 @@ impl Schedule<'_> {
         }
     }
 
-    fn follow(&mut self) {
+    fn add_read_replica(&mut self) {
         if self.free.len() > 1 {
             let machine = self.free.remove(0);
             self.add(Kind::Follow, machine, 0, 0);
         }
     }
 
-    /// Moves one member or several at once, to free machines or to those of each other.
+    /// Moves one or several members at once. Each goes to a free machine, or swaps machines with another
+    /// member.
     fn relocate(&mut self) {
         for _ in 0..self.random.pick(&[1, 1, 3]) {
             let from = self.any_member();
@@ -123,6 +130,7 @@ impl Schedule<'_> {
                 self.members.push(to);
                 self.remove(from);
             }
+
             let down_ms = self.random.between(1, 2_000);
             self.add(Kind::Move, from, to.into(), down_ms);
             self.disturb(to);
@@ -135,16 +143,20 @@ impl Schedule<'_> {
         if self.members.len() as u64 <= self.settings.ack_replicas {
             return;
         }
-        // The member is cut off with its request, and another change may overtake it.
+
+        // Isolate the member just as it asks to leave, so that another reconfiguration can overtake its
+        // request.
         if self.members.len() > 2 && self.random.chance(300) {
             self.add(Kind::Isolate, machine, 0, 3_000);
             return if self.random.chance(500) { self.join() } else { self.remove(machine) };
         }
+
         self.remove(machine);
         if self.members.len() < 3 || self.random.chance(500) {
             return self.disturb(machine);
         }
-        // The site of the member is cut off during the vote, and another machine there never returns.
+
+        // Cut the member and a neighbour off during the consensus round, and then lose the neighbour.
         let neighbour = self.any_member();
         self.wait(2 * self.settings.delay_ms, 4 * self.settings.delay_ms);
         self.add(Kind::Isolate, machine, 1 << neighbour, 4_000);
@@ -157,11 +169,13 @@ impl Schedule<'_> {
         }
     }
 
-    /// Makes a member unreachable, and has it removed. Before that, only some others get its records.
-    fn lose(&mut self) {
+    /// Makes a member unreachable, and has it removed. Some of its links fail first, so that only some peers
+    /// have its last records.
+    fn lose_member(&mut self) {
         if self.members.len() < 3 {
             return self.join();
         }
+
         let machine = self.any_member();
         let permille = self.random.pick(&[500, 1_000]);
         for other in self.members.clone() {
@@ -170,13 +184,16 @@ impl Schedule<'_> {
             }
         }
         self.wait(0, 3_000);
+
         let kind = self.random.pick(&[Kind::Off, Kind::Off, Kind::Isolate]);
         let duration_ms = self.random.between(4_000, 15_000);
         self.add(kind, machine, 0, duration_ms);
-        // `remove` asks a member that answers the operator to leave.
+        // A plain removal as lost needs a machine that is off, because `chinwag remove` asks a member that
+        // still answers to leave cleanly.
         if kind == Kind::Off && self.random.chance(500) {
             return self.remove_lost(machine);
         }
+
         self.remove(machine);
         let place = self.random.pick(&[0, self.free.len() - 1]);
         let successor = self.free.remove(place);
@@ -195,8 +212,9 @@ impl Schedule<'_> {
         self.return_later(machine);
     }
 
-    /// Keeps a member away from its peers, so that it misses changes, or needs a copy.
-    fn absence(&mut self) {
+    /// Begins or ends the absence of a member, during which it misses reconfigurations, or falls so far
+    /// behind that it needs a snapshot.
+    fn toggle_absence(&mut self) {
         if let Some(machine) = self.end_absence() {
             self.wait(1_000, 2_500);
             self.disturb(machine);
@@ -219,13 +237,15 @@ impl Schedule<'_> {
         Some(target)
     }
 
-    /// The most difficult survivor is one that has missed changes of the members.
-    fn lose_majority(&mut self) {
+    /// Switches off so many members that no quorum remains. Sometimes the survivor has missed
+    /// reconfigurations, which is the hardest case.
+    fn lose_quorum(&mut self) {
         if self.members.len() < 2 {
             return self.join();
         }
+
         if self.members.len() > 2 && self.absent.is_none() && self.random.chance(400) {
-            self.absence();
+            self.toggle_absence();
             if self.members.len() > 3 {
                 let machine = self.any_member();
                 self.add(Kind::Leave, machine, 0, 0);
@@ -237,12 +257,14 @@ impl Schedule<'_> {
             self.now_ms += 6_000;
             self.pause();
         }
-        let keeper = self.end_absence().unwrap_or_else(|| self.any_member());
-        let second = if self.members.len() > 3 { self.any_member() } else { keeper };
-        self.add(Kind::LoseMajority, keeper, 1 << second, 3_000);
+
+        let survivor = self.end_absence().unwrap_or_else(|| self.any_member());
+        let second_survivor = if self.members.len() > 3 { self.any_member() } else { survivor };
+        self.add(Kind::LoseQuorum, survivor, 1 << second_survivor, 3_000);
         self.wait(LOST_AFTER_MS, LOST_AFTER_MS + 3_000);
+
         let mut lost = self.members.clone();
-        lost.retain(|machine| ![keeper, second].contains(machine));
+        lost.retain(|machine| ![survivor, second_survivor].contains(machine));
         lost.iter().for_each(|machine| self.remove(*machine));
         if self.random.chance(500) {
             self.join();
@@ -257,21 +279,25 @@ impl Schedule<'_> {
             self.add(Kind::Backup, source, 0, 0);
             self.wait(200, 4_000);
         }
+
         self.end_absence();
         let within_ms = self.random.pick(&[10, 300, 2_000]);
         self.add(Kind::Restore, 0, 0, within_ms);
         self.wait(0, 2 * within_ms);
+
         self.free.append(&mut self.members);
         self.members.extend(0..self.settings.replicas as u16);
         self.free.retain(|machine| !self.members.contains(machine));
     }
 
-    /// The operator replaces the member at once, or only after the faults.
+    /// Corrupts the value of a member. The operator replaces that member either soon or only after the
+    /// faults.
     fn wrong_value(&mut self) {
         self.settings.audit_s = 1;
         let machine = self.any_member();
         self.add(Kind::WrongValue, machine, 0, 0);
         self.wait(1_000, 4_000);
+
         if self.random.chance(600) && self.members.len() > 2 {
             self.add(Kind::Leave, machine, 0, 0);
             self.remove(machine);
@@ -280,21 +306,24 @@ impl Schedule<'_> {
         }
     }
 
-    /// Faults are most dangerous during a copy and a vote. So is a second operator.
+    /// Sometimes adds a fault or a second operator's command just after a task has begun, because they are
+    /// most dangerous during a snapshot transfer or a consensus round.
     fn disturb(&mut self, machine: u16) {
         use Kind::{Crash, Full, Isolate, Kill, Leave, Pause, RemoveLost};
         if self.random.chance(500) {
             return;
         }
+
         let other = self.any_member();
         let kind = self
             .random
             .pick(&[Crash, Crash, Crash, Kill, Isolate, Pause, Full, Leave, Leave, RemoveLost]);
         let duration_ms = self.random.pick(&[200, 1_000, 3_000, 8_000]);
+        let delay_ms = self.random.below(10 * self.settings.delay_ms);
+        let delay_ms = if kind == Leave { delay_ms / 4 } else { delay_ms };
+
         self.faults.push(Fault {
-            at_ms: self.now_ms
-                + self.random.below(10 * self.settings.delay_ms)
-                    / if kind == Leave { 4 } else { 1 },
+            at_ms: self.now_ms + delay_ms,
             kind,
             target: self.random.pick(&[machine, other]),
             amount: if kind == Crash { self.random.pick(&[1, 1, 2, 3, 5, 8, 13, 21]) } else { 0 },

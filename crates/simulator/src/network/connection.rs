@@ -1,18 +1,18 @@
 //! One simulated connection: its handshake, its streams, its delay and its rate. `network.rs` decides when it
 //! is blocked, and when it breaks.
 //!
-//! As in `chinwag_runtime::net::quic`, short messages have priority, gossip arrives in order, and long
-//! messages share the rest of the rate with gossip. Unlike there, a connection has its full rate from the
-//! start.
+//! The model follows `chinwag_runtime::net::quic`: short messages have priority, gossip arrives in order, and
+//! long messages share the remaining bandwidth with gossip. Unlike QUIC, it has no slow start.
 
 use crate::random::Random;
-use chinwag_node::transport::{Link, SILENCE_MAX};
+use chinwag_node::transport::{Link, RESPONSE_TIMEOUT};
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
 /// A message with more bytes than this is long.
 const SHORT_BYTES_MAX: u64 = 8 << 10;
 
-/// A stream gets the link for this number of microseconds at a time, and at least for one packet.
+/// The streams take turns on the link. A turn lasts up to this many microseconds, but has room for at least
+/// one packet.
 const TURN: u64 = 2_000;
 const PACKET_BYTES: u64 = 1_200;
 
@@ -22,7 +22,7 @@ const WINDOW_BYTES_MIN: u64 = 10 * PACKET_BYTES;
 /// The shortest pause between two attempts on a blocked link, in microseconds. The pauses double.
 const PROBE_AFTER: u64 = 10_000;
 
-/// The streams of one direction.
+/// The indices of the three streams in each direction.
 const SHORT: usize = 0;
 const GOSSIP: usize = 1;
 const LONG: usize = 2;
@@ -41,19 +41,21 @@ pub struct Parcel {
 /// The properties of a link in one direction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Path {
-    /// The delay in this direction and in both together, in microseconds.
+    /// The one-way delay, in microseconds.
     pub delay: u64,
+    /// The delay of both directions together, in microseconds.
     pub round_trip: u64,
-    /// In bytes per millisecond.
+    /// The bandwidth, in bytes per millisecond.
     pub rate: u64,
-    /// Turns in a thousand that lose a packet, which delays their stream by a round trip.
+    /// The share of turns that lose a packet, in thousandths. The retransmission delays the stream by a round
+    /// trip.
     pub loss: u64,
 }
 
 /// The connection between two machines. It opens with the first message, and again after it has broken.
 #[derive(Debug, Default)]
 pub(super) struct Connection {
-    /// The end of the handshake, once that has begun.
+    /// The time at which the handshake ends, or `None` if it has not begun.
     opens_at: Option<u64>,
     /// Whether an earlier connection has measured the round trip.
     was_open: bool,
@@ -65,7 +67,7 @@ struct Direction {
     streams: [Stream; 3],
     /// The link transmits earlier bytes until this time.
     busy_until: u64,
-    /// Whether gossip had the last turn that it shares with long messages.
+    /// Gossip and long messages alternate. True if gossip had the more recent turn.
     gossip_was_last: bool,
     blocked_since: Option<u64>,
 }
@@ -74,7 +76,7 @@ struct Direction {
 struct Stream {
     /// The messages with bytes that have not left yet.
     waiting: VecDeque<Transfer>,
-    /// The other messages, each with the arrival of its last byte.
+    /// The messages that have been sent completely, each with the arrival time of its last byte.
     in_transit: VecDeque<(u64, Transfer)>,
     /// The arrival of the last byte that has left.
     last_arrival: u64,
@@ -117,12 +119,14 @@ impl Connection {
         let direction = &mut self.directions[side];
         direction.blocked_since = None;
         direction.busy_until = direction.busy_until.max(opens_at).max(now);
+
         // Short messages that are queued together leave in one step, which saves events.
         while direction.busy_until < now + TURN
             && let Some(lane) = direction.next_lane()
         {
             direction.transmit(lane, path, random);
         }
+
         let mut arrived = Vec::new();
         for stream in &mut direction.streams {
             while let Some((_, done)) = stream.in_transit.pop_front_if(|(at, _)| *at <= now) {
@@ -135,18 +139,18 @@ impl Connection {
     /// Returns when to call [`Connection::advance`]. `None` if no message is on its way.
     pub fn deadline(&self, side: usize) -> Option<u64> {
         let Direction { streams, busy_until, .. } = &self.directions[side];
-        let of_stream = |stream: &Stream| {
+        let stream_deadline = |stream: &Stream| {
             let departure = (!stream.waiting.is_empty()).then_some(*busy_until);
             stream.in_transit.front().map(|(at, _)| *at).into_iter().chain(departure).min()
         };
-        streams.iter().filter_map(of_stream).min()
+        streams.iter().filter_map(stream_deadline).min()
     }
 
-    /// Notes that the link carries nothing. Returns the time of the next attempt, or `None` if the sender has
-    /// waited so long that it gives the connection up.
+    /// Notes that the link is blocked. Returns the time of the next attempt, or `None` if the connection has
+    /// timed out.
     pub fn on_blocked(&mut self, now: u64, side: usize, path: Path) -> Option<u64> {
         let since = *self.directions[side].blocked_since.get_or_insert(now);
-        let breaks_at = since + (SILENCE_MAX.as_micros() as u64).max(6 * path.round_trip);
+        let breaks_at = since + (RESPONSE_TIMEOUT.as_micros() as u64).max(6 * path.round_trip);
         let pause = (now - since).max(path.round_trip).max(PROBE_AFTER);
         (now < breaks_at).then(|| breaks_at.min(now + pause))
     }
@@ -163,12 +167,14 @@ impl Connection {
         lost as u64
     }
 
-    /// Returns the measurements at one end, with the long messages of the session at the address `own`.
+    /// Returns the measurements at one end. Of the long messages, only those from or to the address `own`
+    /// count.
     pub fn link(&self, now: u64, side: usize, own: SocketAddr, path: Path) -> Option<Link> {
         let round_trip = Duration::from_micros(path.round_trip);
         if !self.is_open(now) {
             return self.was_open.then_some(Link::idle(round_trip));
         }
+
         let sending = self.directions[side].streams[LONG].transfers();
         let incoming = &self.directions[1 - side].streams;
         let is_arriving = |transfer: &Transfer| {
@@ -176,6 +182,7 @@ impl Connection {
                 && transfer.parcel.bytes.len() as u64 > SHORT_BYTES_MAX
                 && transfer.begins_at.is_some_and(|at| at <= now)
         };
+
         Some(Link {
             window_bytes: (path.rate * path.round_trip / 1_000).max(WINDOW_BYTES_MIN),
             sending_bytes: sending
@@ -205,10 +212,13 @@ impl Direction {
         if lane != SHORT {
             self.gossip_was_last = lane == GOSSIP;
         }
-        let repetition = if random.chance(path.loss) { path.round_trip } else { 0 };
-        stream.last_arrival = stream.last_arrival.max(self.busy_until + path.delay + repetition);
+
+        let retransmission = if random.chance(path.loss) { path.round_trip } else { 0 };
+        stream.last_arrival =
+            stream.last_arrival.max(self.busy_until + path.delay + retransmission);
         transfer.begins_at.get_or_insert(stream.last_arrival);
         transfer.unsent_bytes -= bytes;
+
         if transfer.unsent_bytes == 0 {
             stream.in_transit.push_back((stream.last_arrival, transfer));
         } else if lane == LONG {

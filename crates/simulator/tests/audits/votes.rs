@@ -1,7 +1,7 @@
-//! The vote with members that leave.
+//! Tests audits and consensus while a member leaves the cluster.
 
 use super::*;
-use chinwag_proto::{GroupAction, GroupCommand, Timeline};
+use chinwag_proto::{ConfigurationAction, ConfigurationCommand, Timeline};
 
 impl Members {
     /// Returns three members without load, of which rm0 leads.
@@ -12,7 +12,7 @@ impl Members {
         members
     }
 
-    /// Gives a member a forced update once, and waits for its position.
+    /// Sends a forced update to a member without retries, and waits until that member has applied it.
     #[track_caller]
     fn order(&mut self, at: u16) {
         let ordered = |members: &Self| members.cluster.host(at).status().value_ts.ordered();
@@ -21,17 +21,27 @@ impl Members {
         self.run_until(|members| ordered(members) > before);
     }
 
-    /// Sends the request of an operator once.
-    fn submit(&mut self, at: u16, action: GroupAction) {
-        let request = GroupRequest::Submit(Timeline::FIRST, GroupCommand { changes: 0, action });
-        self.cluster.send(Sender::Replica(ReplicaId::READER), at, &Packet::GroupRequest(request));
+    /// Sends an operator's reconfiguration request, without retries.
+    fn submit(&mut self, at: u16, action: ConfigurationAction) {
+        let request = ConfigurationRequest::Submit(
+            Timeline::FIRST,
+            ConfigurationCommand { changes: 0, action },
+        );
+        self.cluster.send(
+            Sender::Replica(ReplicaId::READ_REPLICA),
+            at,
+            &Packet::ConfigurationRequest(request),
+        );
         self.step();
-        assert!(self.replies.contains(&Packet::GroupReply(GroupReply::Submitted)));
+        assert!(self.replies.contains(&Packet::ConfigurationReply(ConfigurationReply::Submitted)));
     }
 
-    /// The member keeps running, because it is never told to end.
+    /// Makes a member leave. It keeps running afterwards, because the notices of its removal are dropped.
     fn leave(&mut self, id: u16) {
-        self.submit(id, GroupAction::Leave { id: ReplicaId(id), replica_ts: GROUP.zero() });
+        self.submit(
+            id,
+            ConfigurationAction::Leave { id: ReplicaId(id), replica_ts: MEMBERSHIP.zero() },
+        );
         self.lose(|_, _, packet| matches!(packet, Packet::Removed { .. }));
     }
 }
@@ -57,5 +67,5 @@ fn interrupted_leave_ends_under_ordered_load() {
         members.order(0);
     }
 
-    assert_eq!(members.cluster.host(0).group().members().count(), 2);
+    assert_eq!(members.cluster.host(0).configuration().members().count(), 2);
 }

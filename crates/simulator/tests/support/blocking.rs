@@ -1,4 +1,5 @@
-//! Deployed blocking clients in the simulated cluster: time passes there while they wait.
+//! A simulated cluster that a test controls directly, with the production code's blocking clients. Virtual
+//! time advances only while a client waits for a reply, or when the test lets it pass.
 
 use super::typed::TypedConnection;
 use chinwag_catalogue::model::ServiceKind;
@@ -27,7 +28,7 @@ use std::{
 };
 
 /// A simulated cluster that several clients share.
-pub struct Shared<S: Service>(Rc<RefCell<World<S>>>);
+pub struct SharedCluster<S: Service>(Rc<RefCell<World<S>>>);
 
 struct World<S: Service> {
     cluster: Cluster<Unchecked<S>>,
@@ -40,16 +41,17 @@ pub type Selector = fn(u16, u16, &Packet) -> bool;
 
 /// The messages between replicas, and the faults that a test has chosen for them.
 pub struct Traffic {
+    /// Selects the messages that the network drops.
     pub loses: Selector,
     /// Selects the messages that wait for [`Shared::release`].
     pub holds: Selector,
     held: Vec<Parcel>,
-    /// The other messages so far, each with its sender.
+    /// The messages that were neither dropped nor held, each with its sender.
     pub sent: Vec<(u16, Packet)>,
 }
 
 impl Traffic {
-    /// Returns the sender of each such packet so far.
+    /// Returns the sender of each recorded packet that `is_wanted` selects.
     pub fn senders(&self, is_wanted: fn(&Packet) -> bool) -> Vec<u16> {
         self.sent.iter().filter(|(_, packet)| is_wanted(packet)).map(|(from, _)| *from).collect()
     }
@@ -62,26 +64,26 @@ pub fn first_update<S: Service>(client: u64, prev: Timestamp, op: S::Op) -> Upda
 }
 
 /// The socket of a client.
-pub struct Socket<S: Service>(Shared<S>, SocketAddr);
+pub struct Socket<S: Service>(SharedCluster<S>, SocketAddr);
 
-pub type TestClient<S> = TypedConnection<S, Socket<S>, Shared<S>>;
+pub type TestClient<S> = TypedConnection<S, Socket<S>, SharedCluster<S>>;
 
-impl<S: Service> Clone for Shared<S> {
+impl<S: Service> Clone for SharedCluster<S> {
     fn clone(&self) -> Self {
         Self(Rc::clone(&self.0))
     }
 }
 
-impl<S: Service> Shared<S> {
-    /// Replicas that have started and know each other.
+impl<S: Service> SharedCluster<S> {
+    /// Starts a cluster, and waits until its replicas have heard from each other.
     pub fn new(replicas: u16) -> Self {
         let shared = Self::starting(replicas);
         shared.pass(Duration::from_secs(1));
         shared
     }
 
-    /// Three replicas that know each other, on connections with this rate in kB/s and this round trip. The
-    /// clients are near to all of them.
+    /// Starts three replicas on links with this rate in kB/s and this round-trip time, and waits until they
+    /// have heard from each other. Clients have a round-trip time of 1 ms to each replica.
     pub fn connected(rate: u64, round_trip_ms: u64) -> Self {
         let shared = Self::starting(3);
         shared.network().settings.rate = rate;
@@ -93,7 +95,7 @@ impl<S: Service> Shared<S> {
         shared
     }
 
-    /// Replicas that have sent nothing yet.
+    /// Creates a cluster whose replicas have sent nothing yet.
     pub fn starting(replicas: u16) -> Self {
         let settings = Settings {
             replicas: replicas.into(),
@@ -102,7 +104,8 @@ impl<S: Service> Shared<S> {
             ..Settings::default()
         };
         let serves = ServiceKind::Transcript;
-        let plan = Plan { seed: 0, settings, serves, operations: vec![], faults: vec![] };
+        let plan = Plan { seed: 0, settings, service: serves, operations: vec![], faults: vec![] };
+
         let cluster = Cluster::new(&plan, None, false);
         let sent = [(); 3].map(|()| vec![0; replicas.into()]);
         Self(Rc::new(RefCell::new(World { cluster, sent })))
@@ -113,7 +116,7 @@ impl<S: Service> Shared<S> {
         RefMut::map(self.0.borrow_mut(), |world| &mut world.cluster)
     }
 
-    /// Begins to note all messages between replicas.
+    /// Starts recording all messages between replicas. The result also lets a test drop or hold messages.
     pub fn watch(&self) -> Rc<RefCell<Traffic>> {
         let traffic = Traffic {
             loses: |_, _, _| false,
@@ -122,12 +125,14 @@ impl<S: Service> Shared<S> {
             sent: Vec::new(),
         };
         let traffic = Rc::new(RefCell::new(traffic));
+
         let shared = Rc::clone(&traffic);
         let codec = self.cluster().config.codec();
         self.cluster().filter = Box::new(move |(from, to), parcel| {
             if [parcel.from, parcel.to] != [from, to].map(ReplicaId).map(node_address) {
                 return true;
             }
+
             let mut traffic = shared.borrow_mut();
             let (_, packet) = codec.decode(&parcel.bytes).unwrap();
             if (traffic.holds)(from, to, &packet) {
@@ -138,6 +143,7 @@ impl<S: Service> Shared<S> {
             }
             false
         });
+
         traffic
     }
 
@@ -150,10 +156,11 @@ impl<S: Service> Shared<S> {
         }
     }
 
-    /// Repairs all links, and then separates these replicas from their peers. Clients still reach them.
+    /// Repairs all severed links, and then separates each of these replicas from its peers. Clients still
+    /// reach them. `isolate(&[])` therefore heals a partition.
     pub fn isolate(&self, replicas: &[u16]) {
         let cluster = &mut self.0.borrow_mut().cluster;
-        cluster.network.join();
+        cluster.network.repair_severed_links();
         for peer in 0..cluster.nodes.len() as u16 {
             for replica in replicas.iter() {
                 cluster.network.sever((*replica, peer));
@@ -195,30 +202,30 @@ impl<S: Service> Shared<S> {
         self.0.borrow().cluster.nodes[usize::from(replica)].host.is_none()
     }
 
-    /// A client that uses this replica only.
+    /// Returns a client that uses only this replica.
     pub fn client_of(&self, replica: u16, give_up_after: Duration) -> TestClient<S> {
         let mut client = self.client(replica, give_up_after);
         client.set_route(Route::Only(ReplicaId(replica)));
         client
     }
 
-    /// From now on, one replica receives nothing from the other one.
+    /// Drops all further messages from `from` to `to`. The opposite direction keeps working.
     pub fn cut(&self, from: u16, to: u16) {
         self.cluster().network.cut((from, to), u64::MAX);
     }
 
-    /// Repairs all links. From now on, messages between clients and each replica take this long.
-    pub fn delays<const N: usize>(&self, ms: [u64; N]) {
+    /// Repairs all severed links, and sets the one-way delay between the clients and each replica.
+    pub fn set_client_delays<const N: usize>(&self, ms: [u64; N]) {
         let network = &mut self.cluster().network;
-        network.join();
+        network.repair_severed_links();
         for (replica, ms) in (0..).zip(ms) {
             let links = [(replica, N as u16), (N as u16, replica)];
             network.fixed.extend(links.map(|link| (link, ms * 1_000)));
         }
     }
 
-    /// From now on, messages between these replicas take this long.
-    pub fn distance(&self, replicas: u16, ms: u64) {
+    /// Sets the one-way delay between any two of the first `replicas` replicas.
+    pub fn set_peer_delay(&self, replicas: u16, ms: u64) {
         let links = (0..replicas).flat_map(|from| (0..replicas).map(move |to| (from, to)));
         self.cluster().network.fixed.extend(links.map(|link| (link, ms * 1_000)));
     }
@@ -237,13 +244,14 @@ impl<S: Service> Shared<S> {
         }
     }
 
-    /// A client that tries `first` first, because the first choice follows from the client's number.
+    /// Returns a client that tries the replica `first` before the others.
     pub fn client(&self, first: u16, give_up_after: Duration) -> TestClient<S> {
         let (setup, socket) = self.socket(first);
         TypedConnection::new(ClientSetup { give_up_after, ..setup }, socket, self.clone())
     }
 
-    /// The settings and the socket of a new client whose number selects the replica `first`.
+    /// Returns the settings and the socket of a new client. A client's id determines which replica it tries
+    /// first, so the id is chosen to select `first`.
     pub fn socket(&self, first: u16) -> (ClientSetup, Socket<S>) {
         let cluster = &mut self.0.borrow_mut().cluster;
         let number = (cluster.external_clients.len() * cluster.nodes.len()) as u16 + first;
@@ -300,7 +308,7 @@ impl<S: Service> Shared<S> {
         self.network().fixed.extend([(a, b), (b, a)].map(|link| (link, ms * 500)));
     }
 
-    /// Time passes.
+    /// Advances virtual time, and asserts that the simulation has not ended with a failure.
     pub fn pass(&self, time: Duration) {
         let cluster = &mut self.0.borrow_mut().cluster;
         let end = cluster.now + time.as_micros() as u64;
@@ -317,7 +325,7 @@ impl<S: Service> Shared<S> {
 
     /// Returns a copy of the value of a replica.
     pub fn value(&self, replica: u16) -> S {
-        self.host(replica).state().replica.value().get::<S>().clone()
+        self.host(replica).state().durable.value().get::<S>().clone()
     }
 
     /// Returns the number of updates, queries and status requests to each replica since the last call.
@@ -328,7 +336,7 @@ impl<S: Service> Shared<S> {
     }
 }
 
-impl<S: Service> Clock for Shared<S> {
+impl<S: Service> Clock for SharedCluster<S> {
     fn now(&self) -> Duration {
         Duration::from_micros(self.0.borrow().cluster.now)
     }
@@ -348,6 +356,7 @@ impl<S: Service> Transport for Socket<S> {
         if let Some(kind) = kind {
             sent[kind][usize::from(to.socket.port() - 4_000)] += 1;
         }
+
         cluster.send(self.1, to.socket, bytes);
         Ok(())
     }
@@ -368,8 +377,9 @@ impl<S: Service> Transport for Socket<S> {
         }
     }
 
-    /// As the real transport does, this one knows that nothing was sent to an empty set of addresses.
-    fn take_back(&mut self, from: &[SocketAddr]) -> bool {
+    /// Succeeds only if there is no address to take a request back from. The real transport succeeds then
+    /// too.
+    fn cancel_unsent(&mut self, from: &[SocketAddr]) -> bool {
         from.is_empty()
     }
 

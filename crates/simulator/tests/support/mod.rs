@@ -1,4 +1,4 @@
-//! Helpers of several tests.
+//! Helpers for the simulator's tests. The functions in this file run plans with seeded bugs.
 
 pub mod blocking;
 #[allow(dead_code, reason = "the tests of other packages use the rest")]
@@ -10,19 +10,22 @@ pub mod world;
 use chinwag_models::mutants::Variant;
 use chinwag_simulator::{
     End, Plan,
-    mutations::{self, Mutation},
+    mutations::{self, SimulatedBug},
     run,
 };
 
-/// The seeded bug of this name.
-pub fn mutation(name: &str) -> Mutation {
+/// Returns the seeded bug with this name.
+pub fn seeded_bug(name: &str) -> SimulatedBug {
     let found = mutations::all().into_iter().find(|(known, ..)| *known == name);
-    found.map_or_else(|| Mutation::Protocol(Variant::with_bug(name)), |(_, mutation, _)| mutation)
+    found.map_or_else(
+        || SimulatedBug::Protocol(Variant::with_bug(name)),
+        |(_, mutation, _)| mutation,
+    )
 }
 
 /// Returns the property that the plan violates with this bug, if any.
 pub fn violation(plan: &Plan, name: &str) -> Option<String> {
-    match run(plan, Some(mutation(name)), false).end {
+    match run(plan, Some(seeded_bug(name)), false).end {
         End::Violated(what) => Some(what),
         End::Passed | End::DetectedLoss | End::UndetectableLoss => None,
     }
@@ -31,15 +34,16 @@ pub fn violation(plan: &Plan, name: &str) -> Option<String> {
 /// How many seeds [`find`] tries.
 pub const SEEDS_MAX: u64 = 1_000;
 
-/// Returns the first random plan from the seed `hint` on that violates this property with this bug.
+/// Tries the random plans of consecutive seeds, starting at `hint`, and returns the first one in which the
+/// seeded bug `name` violates `property`.
 ///
-/// Every change of a schedule changes the seeds that find a bug. A good hint only saves time, and the output
-/// names the best one.
+/// Any change to the simulator's scheduling changes which seeds find a bug. An outdated hint only costs time,
+/// and the test prints the seed to replace it with.
 pub fn find(name: &str, hint: u64, property: &str) -> Plan {
-    find_in(Plan::of_seed, name, hint, property)
+    find_in(Plan::from_seed, name, hint, property)
 }
 
-/// Does [`find`] among the plans of this generator. A plan counts only if it passes without the bug.
+/// Searches like [`find`], among the plans of `generate`. A plan counts only if it passes without the bug.
 pub fn find_in(generate: fn(u64) -> Plan, name: &str, hint: u64, property: &str) -> Plan {
     let found = (hint..hint + SEEDS_MAX).map(generate).find(|plan| {
         violation(plan, name).is_some_and(|what| what.starts_with(property))
@@ -47,6 +51,7 @@ pub fn find_in(generate: fn(u64) -> Plan, name: &str, hint: u64, property: &str)
     });
     let plan = found
         .unwrap_or_else(|| panic!("no seed from {hint} shows that `{name}` violates `{property}`"));
+
     println!("seed {} finds `{name}`", plan.seed);
     plan
 }

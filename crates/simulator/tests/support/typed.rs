@@ -1,4 +1,4 @@
-//! A connection with the types of its service, on any transport.
+//! A client connection for tests, which takes and returns a service's own types and works on any transport.
 
 use chinwag_node::{
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery},
@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-/// Has the methods of [`Connection`], but those with data of the service are typed.
+/// Wraps a [`Connection`], and converts between its type-erased data and the types of the service `S`.
 pub struct TypedConnection<S, T, C>(Connection<T, C>, PhantomData<S>);
 
 impl<S: Service, T: Transport, C: Clock> TypedConnection<S, T, C> {

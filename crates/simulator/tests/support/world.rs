@@ -1,7 +1,7 @@
-//! End-to-end runs in which a test takes the place of the plan.
+//! End-to-end simulations in which the test injects faults step by step, instead of listing them in a plan.
 
-use chinwag_node::protocol::Replica;
-use chinwag_proto::Group;
+use chinwag_node::protocol::DurableState;
+use chinwag_proto::Configuration;
 use chinwag_simulator::{
     Feature, Plan,
     end_to_end::EndToEnd,
@@ -13,11 +13,11 @@ use chinwag_simulator::{
 /// The limit for each wait, in milliseconds of virtual time.
 pub const LIMIT_MS: u64 = 30_000;
 
-/// A run whose machines have the numbers of [`Fault::target`].
+/// A running simulation. Its machines are numbered as in [`Fault::target`].
 pub struct World(pub EndToEnd);
 
 impl World {
-    /// Starts a cluster with these lines of a plan, whose users send no requests.
+    /// Starts a cluster whose users send no requests. `settings` holds additional lines of a plan.
     pub fn idle(settings: &str) -> Self {
         Self::start(settings, 0)
     }
@@ -37,11 +37,13 @@ impl World {
             client: number % 3,
             action: if number % 4 == 3 { Action::Query } else { Action::Update },
         }));
+
         let mut world = EndToEnd::new(&plan, None, false);
         world.pass(1_500);
         Self(world)
     }
 
+    /// Injects a fault or an operator's action that needs neither an amount nor a duration.
     pub fn act(&mut self, kind: Kind, target: u16) {
         self.fault(kind, target, 0, 0);
     }
@@ -65,12 +67,18 @@ impl World {
         false
     }
 
+    /// Lets time pass until a condition holds. Panics after [`LIMIT_MS`].
     #[track_caller]
     pub fn wait(&mut self, holds: impl FnMut(&Self) -> bool) {
-        assert!(self.pass_until(LIMIT_MS, holds), "{:?} in {}", self.0.cluster.end, self.group());
+        assert!(
+            self.pass_until(LIMIT_MS, holds),
+            "{:?} in {}",
+            self.0.cluster.end,
+            self.configuration()
+        );
     }
 
-    /// Ends the test with all checks of a random run.
+    /// Runs the final checks of a simulation, such as convergence, and asserts that no property was violated.
     #[track_caller]
     pub fn finish(&mut self) {
         self.0.finish();
@@ -81,15 +89,16 @@ impl World {
         &self.0.cluster.nodes[usize::from(machine)]
     }
 
-    pub fn replica(&self, machine: u16) -> &Replica {
+    pub fn replica(&self, machine: u16) -> &DurableState {
         self.node(machine).replica().expect("the host runs")
     }
 
-    pub fn group(&self) -> &Group {
-        &self.0.cluster.group
+    pub fn configuration(&self) -> &Configuration {
+        &self.0.cluster.configuration
     }
 
+    /// Returns how often the run has exercised this feature.
     pub fn count(&self, feature: Feature) -> u64 {
-        self.0.cluster.counts.of(feature)
+        self.0.cluster.counts.uses(feature)
     }
 }

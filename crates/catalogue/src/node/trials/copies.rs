@@ -1,27 +1,33 @@
-//! Trials of copies. The states before and after a step stand for two members, one of which is behind.
+//! Trials of snapshots. A *trial* tries further inputs on a clone of a replica: see `mod.rs`.
+//!
+//! The states before and after a step play two members, one of which is behind, and each tries to install a
+//! snapshot of the other.
 
 use super::{Outcome, Trial};
 use crate::application::{Application, Tags};
-use chinwag_proto::{ClusterSecret, MemberName, Replica, View, Votes};
+use chinwag_proto::{AcceptorState, ClusterSecret, DurableState, MemberName, View};
 
 impl Trial<'_> {
-    pub(super) fn try_copies(&self) -> Outcome {
-        let [before, after] = [&self.before.replica, &self.after.replica];
-        let mut copy = after.clone();
-        self.reader().adopt_copy(&mut copy);
-        let no_votes = Votes { view: View::first_of(after.epoch()), ..Votes::default() };
-        let is_blank = copy.leave().is_none() && *copy.votes() == no_votes;
-        ensure!(is_blank, "passes its votes or its leave to a reader");
-        self.reader().promote(&mut copy, MemberName { id: self.node.id, generation: 7 });
-        let has_barrier = copy.votes().barrier == after.replica_ts().ordered();
+    /// Tries the current state as a snapshot for a read replica, for a new member and for an existing member.
+    pub(super) fn try_snapshots(&self) -> Outcome {
+        let [before, after] = [&self.before.durable, &self.after.durable];
+        let mut snapshot = after.clone();
+        self.read_replica().adopt_snapshot(&mut snapshot);
+        let no_votes =
+            AcceptorState { view: View::first_in_epoch(after.epoch()), ..AcceptorState::default() };
+        let is_blank = snapshot.leave_request().is_none() && *snapshot.acceptor() == no_votes;
+        ensure!(is_blank, "passes its acceptor state or its leave to a read replica");
+
+        self.read_replica().promote(&mut snapshot, MemberName { id: self.node.id, generation: 7 });
+        let has_barrier = snapshot.acceptor().barrier == after.replica_ts().ordered();
         ensure!(has_barrier, "lets a new member record updates before an immediate one");
-        if self.node.is_reader() {
+        if self.node.is_read_replica() {
             return Ok(());
         }
 
         self.try_install(
             before,
-            copy.clone(),
+            snapshot.clone(),
             self.is_member() && before.timeline() == after.timeline(),
         )?;
         if self.is_member() {
@@ -31,6 +37,8 @@ impl Trial<'_> {
                 && before.replica_ts().covers(after.discarded());
             self.try_install(after, before.clone(), is_recent)?;
         }
+
+        // A member that has skipped the sequence numbers of a lost peer refuses a snapshot that has not.
         if let Some(gap) = after.gaps().get(before.gaps().len())
             && gap.last == before.count_of(gap.origin)
         {
@@ -38,57 +46,73 @@ impl Trial<'_> {
             ahead.commit(self.node.rules(), &chinwag_proto::Change::PassGap { gap: *gap });
             self.try_install(&ahead, before.clone(), false)?;
         }
-        copy.history.secret = Some(ClusterSecret::default());
-        self.try_install(after, copy, false)
+
+        // A snapshot from another cluster is refused.
+        snapshot.history.secret = Some(ClusterSecret::default());
+        self.try_install(after, snapshot, false)
     }
 
-    /// The state before the step is the checkpoint of a damaged member, and the step is in its journal.
+    /// Tries the repair of a corrupt member, which has only a *summary*: its own state without the value. The
+    /// state before the step plays its checkpoint, and the step's changes play its journal.
     fn try_summaries(&self) -> Outcome {
-        let [before, after] = [&self.before.replica, &self.after.replica];
+        let [before, after] = [&self.before.durable, &self.after.durable];
         let mut own = before.summary_with_log();
         for change in &self.fx.journal {
             own.commit_to_summary(self.node.rules(), change);
         }
-        let keeps_promises = own.votes() == after.votes()
-            && own.leave() == after.leave()
-            && own.group() == after.group();
+
+        let keeps_promises = own.acceptor() == after.acceptor()
+            && own.leave_request() == after.leave_request()
+            && own.configuration() == after.configuration();
         ensure!(keeps_promises, "forgets a promise in its summary");
+
         let is_recent = before.epoch() == after.epoch() && before.gaps() == after.gaps();
         self.try_install(&own, before.clone(), is_recent)?;
-        // Without its log, the member needs a copy with all of its records.
+
+        // Without its log, the member needs a snapshot that has all of its records.
         let has_all = is_recent && before.replica_ts() == after.replica_ts();
         self.try_install(&after.summary(), before.clone(), has_all)
     }
 
-    /// A member that installs a copy has the updates of both, and keeps its own place and promises.
+    /// Checks that a member in state `own` accepts the snapshot if and only if `is_usable` is set. Afterwards
+    /// it must have the updates of both states, and its own identity and promises.
     pub(super) fn try_install(
         &self,
-        own: &Replica<Application>,
-        mut copy: Replica<Application>,
-        fits: bool,
+        own: &DurableState<Application>,
+        mut snapshot: DurableState<Application>,
+        is_usable: bool,
     ) -> Outcome {
-        let result = self.node.continue_with_copy(&mut copy, own).map(drop);
-        ensure!(result.is_ok() == fits, "answers {result:?} to a copy of epoch {}", copy.epoch());
-        if !fits {
+        let result = self.node.install_snapshot(&mut snapshot, own).map(drop);
+        ensure!(
+            result.is_ok() == is_usable,
+            "answers {result:?} to a snapshot of epoch {}",
+            snapshot.epoch()
+        );
+        if !is_usable {
             return Ok(());
         }
-        let both = &self.after.replica;
-        let has_all = copy.is_sound()
-            && copy.replica_ts() == both.replica_ts()
-            && copy.value().order.len() == both.value().order.len()
-            && Tags::of(&copy.value().order) == self.ghost.applied();
-        ensure!(has_all, "loses or repeats an update with a copy");
-        let keeps_place = if copy.epoch() == own.epoch() {
-            copy.votes() == own.votes() && copy.leave() == own.leave()
+
+        let both = &self.after.durable;
+        let has_all = snapshot.is_sound()
+            && snapshot.replica_ts() == both.replica_ts()
+            && snapshot.value().order.len() == both.value().order.len()
+            && Tags::from_slice(&snapshot.value().order) == self.ghost.applied();
+        ensure!(has_all, "loses or duplicates an update with a snapshot");
+
+        let keeps_promises = if snapshot.epoch() == own.epoch() {
+            snapshot.acceptor() == own.acceptor() && snapshot.leave_request() == own.leave_request()
         } else {
-            let Votes { view, accepted, barrier } = copy.votes();
-            *view == View::first_of(copy.epoch())
+            let AcceptorState { view, accepted, barrier } = snapshot.acceptor();
+            *view == View::first_in_epoch(snapshot.epoch())
                 && accepted.is_none()
-                && *barrier >= own.votes().barrier
-                && copy.leave() == own.leave().and(both.leave())
+                && *barrier >= own.acceptor().barrier
+                && snapshot.leave_request() == own.leave_request().and(both.leave_request())
         };
-        let is_same = copy.member_epoch().generation == own.member_epoch().generation;
-        ensure!(keeps_place && is_same, "changes its name, its votes or its leave with a copy");
+        let is_same = snapshot.member_epoch().generation == own.member_epoch().generation;
+        ensure!(
+            keeps_promises && is_same,
+            "changes its name, its acceptor state or its leave with a snapshot"
+        );
         Ok(())
     }
 }

@@ -1,14 +1,22 @@
-//! Trials of changes of the members: messages of other members and epochs, parts of gossip, and requests that
-//! depend on a lost update.
+//! Trials of reconfigurations: messages from non-members and from other epochs, incomplete gossip, and
+//! requests that depend on a lost update. A *trial* tries further inputs on a clone of a replica: see
+//! `mod.rs`.
+//!
+//! Each configuration begins an *epoch*, and its *cut* is the timestamp of the records that a replica needs
+//! to enter it. A *gap* is a range of sequence numbers that is skipped because their member is lost. Each
+//! restore from a backup begins a new *timeline*.
 
-use super::{Outcome, STRANGER, Trial, missing_dependency, request, restores::LATER, visit, vote};
+use super::{
+    Outcome, Trial, UNKNOWN_REPLICA, consensus_input, missing_dependency, request, restores::LATER,
+    trial_update,
+};
 use crate::{
     application::{Application, Payload},
-    node::vote_step::open,
+    node::vote_step::open_proposal,
 };
 use chinwag_proto::{
-    Ballot, Gossip, HeldReplies, Input, MemberEpoch, MemberName, Message, OrderedRequest, Phase,
-    Proposal, Refusal, Relation, ReplicaId, Sender, Sequencing, Timer, Timestamp, View,
+    Ballot, ConsensusMessage, Gossip, HeldReplies, Input, MemberEpoch, MemberName, Message,
+    OrderedRequest, Phase, Proposal, Refusal, Relation, ReplicaId, Sender, Timer, Timestamp, View,
     WaitingQuery,
 };
 use std::sync::Arc;
@@ -16,47 +24,52 @@ use std::sync::Arc;
 impl Trial<'_> {
     pub(super) fn try_epochs(&self) -> Outcome {
         self.try_lost_dependencies()?;
-        self.check_copies_of_leaving()?;
+        self.check_leaving_members()?;
+
         if let Input::Message(Sender::Replica(from), Message::Gossip(whole)) = &self.input
-            && whole.group.sender.timeline == self.before.replica.timeline()
-            && (whole.group.sender.epoch > 0 || self.before.replica.epoch() > 0)
+            && whole.configuration.sender.timeline == self.before.durable.timeline()
+            && (whole.configuration.sender.epoch > 0 || self.before.durable.epoch() > 0)
         {
             self.check_gossip(*from, whole)?;
             if self.before != self.after {
-                self.try_parts(*from, whole)?;
+                self.try_gossip_variants(*from, whole)?;
             }
         }
-        if self.has_entered() {
+
+        if self.entered_epoch() {
             self.try_old_knowledge()?;
-            self.try_strangers()?;
+            self.try_foreign_messages()?;
         }
         Ok(())
     }
 
-    /// Gossip names each leaving member, whose copy then releases no reply, until the next change.
-    fn check_copies_of_leaving(&self) -> Outcome {
+    /// Gossip names each leaving member until the next reconfiguration. Such a member does not count towards
+    /// the replicas that must have an update before its client gets the reply.
+    fn check_leaving_members(&self) -> Outcome {
         if !self.node.reports_leaves || !self.is_member() {
             return Ok(());
         }
-        let replica = &self.after.replica;
-        let mut leaving = u16::from(replica.leave().is_some()) << self.node.id.0;
-        if replica.changes() == self.before.replica.changes() {
+
+        let replica = &self.after.durable;
+        let mut leaving = u16::from(replica.leave_request().is_some()) << self.node.id.0;
+        if replica.changes() == self.before.durable.changes() {
             leaving |= self.before.leaving_peers;
         }
         if let Input::Message(Sender::Replica(from), Message::Gossip(gossip)) = &self.input
-            && self.node.relation(replica, *from, gossip.group.sender) == Relation::Member
-            && gossip.group.leaving.changes == replica.changes()
+            && self.node.relation(replica, *from, gossip.configuration.sender) == Relation::Member
+            && gossip.configuration.leaving.changes == replica.changes()
         {
-            leaving |= gossip.group.leaving.members;
+            leaving |= gossip.configuration.leaving.members;
         }
+
         let is_silent = |sent: &Message<_>| match sent {
-            Message::Gossip(own) => own.group.leaving.members != leaving,
+            Message::Gossip(own) => own.configuration.leaving.members != leaving,
             _ => false,
         };
-        ensure!(self.has_entered() || !self.sent().any(is_silent), "does not pass on who leaves");
+        ensure!(self.entered_epoch() || !self.sent().any(is_silent), "does not pass on who leaves");
 
-        // Every row covers the empty timestamp, so only a leave can hold this reply.
-        let id = visit(Payload::Noop, 0, Timestamp::zero(1)).id;
+        // Every peer has the empty timestamp, so only a leaving member can cause this reply to be held.
+        let id = trial_update(Payload::Noop, 0, Timestamp::zero(1)).id;
         let all = self.node.members(replica).replicas;
         let is_held =
             HeldReplies::new(self.node.id, all).hold(id, &Timestamp::zero(1), (), &self.after);
@@ -64,66 +77,82 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Tries gossip as a first fragment, after a lost one, and with a cut that has a missing record. Then
-    /// tries it from other epochs, from an unknown member, and at a replica that holds a lost record.
-    fn try_parts(&self, from: ReplicaId, whole: &Gossip<Application>) -> Outcome {
+    /// Tries variations of a gossip message: as a first fragment, as the last fragment after a lost one, with
+    /// a cut that includes a missing record, from other epochs, and from an unknown member. Finally it
+    /// delivers the message to a replica that holds a record inside one of its gaps.
+    fn try_gossip_variants(&self, from: ReplicaId, whole: &Gossip<Application>) -> Outcome {
         let first = Gossip { complete: false, table: Vec::new(), ..whole.clone() };
-        let last = Gossip { ts: whole.ts.with(STRANGER, 1), ..whole.clone() };
+        let last = Gossip { ts: whole.ts.with(UNKNOWN_REPLICA, 1), ..whole.clone() };
         let mut without_cut = last.clone();
-        if let Some(group) = &mut without_cut.group.record {
-            Arc::make_mut(group).cut.set(STRANGER, 1);
+        if let Some(configuration) = &mut without_cut.configuration.record {
+            Arc::make_mut(configuration).cut.set(UNKNOWN_REPLICA, 1);
         }
+
         let table = vec![whole.ts.clone(); self.after.causal.timestamp_table.len()];
         let mut earlier = Gossip { table, ..whole.clone() };
         let mut later = earlier.clone();
-        earlier.group.sender.epoch = 0;
-        later.group.sender.epoch += 1;
+        earlier.configuration.sender.epoch = 0;
+        later.configuration.sender.epoch += 1;
         let mut unknown = Gossip { asks: true, ..whole.clone() };
-        unknown.group.sender.generation += 1;
-        for part in [first, last, without_cut, earlier, later, unknown.clone()] {
-            let step = self.run(self.before.clone(), gossip_of(from, part.clone()));
-            step.check_gossip(from, &part)?;
+        unknown.configuration.sender.generation += 1;
+
+        for variant in [first, last, without_cut, earlier, later, unknown.clone()] {
+            let step = self.run(self.before.clone(), gossip_from(from, variant.clone()));
+            step.check_gossip(from, &variant)?;
             step.try_lost_dependencies()?;
         }
-        let before = &self.before.replica;
-        if whole.group.sender.epoch > before.epoch() {
-            let step = self.run(self.before.clone(), gossip_of(STRANGER, unknown));
-            ensure!(step.has_entered() == self.has_entered(), "takes no group from a new member");
+
+        let before = &self.before.durable;
+        if whole.configuration.sender.epoch > before.epoch() {
+            let step = self.run(self.before.clone(), gossip_from(UNKNOWN_REPLICA, unknown));
+            ensure!(
+                step.entered_epoch() == self.entered_epoch(),
+                "takes no configuration from a new member"
+            );
         }
-        let gaps = whole.group.record.iter().flat_map(|group| &group.gaps);
+
+        let gaps = whole.configuration.record.iter().flat_map(|configuration| &configuration.gaps);
         for gap in gaps.filter(|gap| gap.last == before.count_of(gap.origin)) {
-            let lost = visit(Payload::Noop, before.period(), Timestamp::zero(1));
-            let step = self.again(|state| self.add_record(&mut state.replica, gap.origin, lost));
-            let passes = step.has_entered() || step.after.replica.gaps().contains(gap);
+            let lost = trial_update(Payload::Noop, before.period(), Timestamp::zero(1));
+            let step =
+                self.rerun_with(|state| self.add_record(&mut state.durable, gap.origin, lost));
+            let passes = step.entered_epoch() || step.after.durable.gaps().contains(gap);
             ensure!(!passes, "passes {gap:?} although it holds a record in it");
         }
         Ok(())
     }
 
-    /// A replica learns about its peers only from a whole message of a member, and of no later epoch.
+    /// A replica updates its knowledge of its peers only from complete gossip, and only if the sender is a
+    /// member that is not in a later epoch.
     fn check_gossip(&self, from: ReplicaId, gossip: &Gossip<Application>) -> Outcome {
-        let replica = &self.after.replica;
-        let group = self.node.group(replica);
-        let MemberEpoch { epoch, generation, .. } = gossip.group.sender;
+        let replica = &self.after.durable;
+        let configuration = self.node.configuration(replica);
+        let MemberEpoch { epoch, generation, .. } = gossip.configuration.sender;
         let is_whole = gossip.complete && replica.replica_ts().covers(&gossip.ts);
-        let is_member = group.name_of(from) == Some(MemberName { id: from, generation });
-        ensure!(replica.replica_ts().covers(&group.cut), "enters {group} without its records");
-        for (name, member) in group.members() {
+        let is_member = configuration.name_of(from) == Some(MemberName { id: from, generation });
+        ensure!(
+            replica.replica_ts().covers(&configuration.cut),
+            "enters {configuration} without its records"
+        );
+
+        for (name, member) in configuration.members() {
             let row = name.id.index();
             let old = self.before.causal.timestamp_table.get(row);
             let new = &self.after.causal.timestamp_table[row];
             let confirmed = self.before.epoch_by_peer.get(row).copied().unwrap_or(0);
             let learns = new.weight() > old.map_or(0, Timestamp::weight)
                 || self.after.epoch_by_peer[row] > confirmed;
-            // The vote can enter a further epoch in the same step.
-            let is_current = (self.before.replica.epoch()..=group.epoch).contains(&epoch);
+
+            // Consensus can move the replica into yet another epoch within the same step.
+            let is_current = (self.before.durable.epoch()..=configuration.epoch).contains(&epoch);
             let may_learn = is_whole
-                && (is_member || self.has_entered())
-                && (is_current || name.id == from && epoch < group.epoch);
+                && (is_member || self.entered_epoch())
+                && (is_current || name.id == from && epoch < configuration.epoch);
             ensure!(!learns || may_learn, "believes {gossip:?} of epoch {epoch} about {name}");
+
             let joins = self.node.joins_as(replica, gossip, member.directory).is_some();
             ensure!(
-                joins == (is_whole && epoch == group.epoch && epoch > 0),
+                joins == (is_whole && epoch == configuration.epoch && epoch > 0),
                 "would misjudge its join after {gossip:?}"
             );
         }
@@ -132,27 +161,31 @@ impl Trial<'_> {
 
     /// A request that depends on a lost update is refused, whether it arrives later or waits already.
     fn try_lost_dependencies(&self) -> Outcome {
-        let [before, after] = [&self.before.replica, &self.after.replica];
+        let [before, after] = [&self.before.durable, &self.after.durable];
         let gaps = after.gaps().iter().filter(|gap| !before.gaps().contains(gap));
         let mut lost: Vec<_> =
             gaps.map(|gap| Timestamp::zero(1).with(gap.origin, gap.last + 1)).collect();
         if after.timeline() != before.timeline() {
-            lost.push(Timestamp::zero(1).with(STRANGER, 1));
+            lost.push(Timestamp::zero(1).with(UNKNOWN_REPLICA, 1));
         }
+
         for prev in lost {
-            let update = visit(Payload::Ordered, after.period_of(self.node.id), prev.clone());
+            let update =
+                trial_update(Payload::Ordered, after.period_of(self.node.id), prev.clone());
             let id = update.id;
             let query = Message::Query { id, prev: prev.clone(), query: () };
             let waiting = WaitingQuery { prev: prev.clone(), query: () };
+
             let mut steps = vec![
-                self.again(|state| state.causal.waiting.extend([(id, waiting)])),
+                self.rerun_with(|state| state.causal.waiting.extend([(id, waiting)])),
                 self.then(Input::Message(Sender::FrontEnd(id.client), query)),
             ];
-            if self.is_member() && after.leave().is_none() {
+            if self.is_member() && after.leave_request().is_none() {
                 let kept = OrderedRequest { update: update.clone(), replies: true };
-                steps.push(self.again(|state| state.sequencer.requests.extend([(id, kept)])));
+                steps.push(self.rerun_with(|state| state.consensus.requests.extend([(id, kept)])));
                 steps.push(self.then(request(update)));
             }
+
             let refusal = Message::Refused { id, reason: Refusal::Restored };
             let refuses = |step: &Self| {
                 step.sent().any(|sent| *sent == refusal)
@@ -164,98 +197,119 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// A new epoch keeps nothing of the old vote, and nothing about an entry whose member has changed.
+    /// In a new epoch, a replica drops the unfinished consensus round of the old one, and all that it knew
+    /// about a member that was removed or replaced.
     fn try_old_knowledge(&self) -> Outcome {
-        let [old, new] = [&self.before, &self.after].map(|state| self.node.group(&state.replica));
-        let mark = missing_dependency();
-        for (id, _) in old.places().filter(|(id, _)| old.name_of(*id) != new.name_of(*id)) {
-            let Self { after, .. } = self.again(|state| {
-                state.causal.timestamp_table[id.index()].merge(&mark);
-                state.claimed.insert(id, mark.clone());
+        let [old, new] =
+            [&self.before, &self.after].map(|state| self.node.configuration(&state.durable));
+        let sentinel = missing_dependency();
+        for (id, _) in old.entries_by_id().filter(|(id, _)| old.name_of(*id) != new.name_of(*id)) {
+            let Self { after, .. } = self.rerun_with(|state| {
+                state.causal.timestamp_table[id.index()].merge(&sentinel);
+                state.claimed.insert(id, sentinel.clone());
             });
-            let is_forgotten = !after.causal.timestamp_table[id.index()].covers(&mark)
-                && after.claimed.get(&id) != Some(&mark);
+            let is_forgotten = !after.causal.timestamp_table[id.index()].covers(&sentinel)
+                && after.claimed.get(&id) != Some(&sentinel);
             ensure!(is_forgotten, "keeps its knowledge about the earlier member {id:?}");
         }
-        let votes = self.after.replica.votes();
-        let sequencer = &self.after.sequencer;
-        let mut proposals = sequencer.offered.iter().chain(open(&self.after));
+
+        let votes = self.after.durable.acceptor();
+        let sequencer = &self.after.consensus;
+        let mut proposals = sequencer.deferred_proposal.iter().chain(open_proposal(&self.after));
         let is_new = proposals.all(|proposal| proposal.ballot.view.epoch() == new.epoch)
             && (votes.view.has_leader() || sequencer.phase == Phase::Follower)
             && (self.is_member() || sequencer.requests.is_empty());
-        ensure!(is_new, "continues the vote of epoch {} in epoch {}", old.epoch, new.epoch);
+        ensure!(
+            is_new,
+            "continues the consensus round of epoch {} in epoch {}",
+            old.epoch,
+            new.epoch
+        );
         Ok(())
     }
 
-    /// Messages of removed members and of other timelines, and votes of other epochs, have no effect.
-    pub(super) fn try_strangers(&self) -> Outcome {
-        let replica = &self.after.replica;
-        let group = self.node.group(replica);
-        let is_removed = !self.is_member() && !self.node.is_reader();
+    /// A replica ignores messages from removed members and from other timelines, and consensus messages from
+    /// other epochs.
+    pub(super) fn try_foreign_messages(&self) -> Outcome {
+        let replica = &self.after.durable;
+        let configuration = self.node.configuration(replica);
+        let is_removed = !self.is_member() && !self.node.is_read_replica();
+
         let mut inputs = Vec::new();
-        for (id, member) in group.places().filter(|(id, _)| *id != self.node.id) {
-            let is_present = group.name_of(id).is_some();
+        for (id, member) in configuration.entries_by_id().filter(|(id, _)| *id != self.node.id) {
+            let is_present = configuration.name_of(id).is_some();
             let mut source = replica.clone();
             self.add_record(
                 &mut source,
                 id,
-                visit(Payload::Noop, group.period, Timestamp::zero(1)),
+                trial_update(Payload::Noop, configuration.period, Timestamp::zero(1)),
             );
             let mut gossip = Gossip::new(source.log().collect(), source.replica_ts().clone());
             let generation = member.generation + u32::from(is_present && !is_removed);
-            gossip.group.sender = MemberEpoch { generation, ..replica.member_epoch() };
+            gossip.configuration.sender = MemberEpoch { generation, ..replica.member_epoch() };
+
             let mut foreign = gossip.clone();
-            foreign.group.sender = MemberEpoch {
+            foreign.configuration.sender = MemberEpoch {
                 timeline: LATER,
-                epoch: group.epoch + 1,
+                epoch: configuration.epoch + 1,
                 generation: member.generation,
             };
-            inputs.push(gossip_of(id, foreign));
-            inputs.push(gossip_of(id, gossip));
+            inputs.push(gossip_from(id, foreign));
+            inputs.push(gossip_from(id, gossip));
+
             if !is_present {
                 let pull = Message::Pull { replica_ts: Timestamp::zero(1) };
                 inputs.push(Input::Message(Sender::Replica(id), pull));
                 inputs.push(Input::Timer(Timer::Gossip { to: id }));
             }
-            for epoch in group.epoch - 1..=group.epoch + 1 {
-                if epoch != group.epoch || !self.is_member() {
-                    let view = View { round: View::first_of(epoch).round + 1, leader: id };
+
+            for epoch in configuration.epoch - 1..=configuration.epoch + 1 {
+                if epoch != configuration.epoch || !self.is_member() {
+                    let view = View { round: View::first_in_epoch(epoch).round + 1, leader: id };
                     let ballot = Ballot { view, count: 1 };
-                    let proposal =
-                        Proposal { ballot, records: Vec::new(), group: replica.group().cloned() };
-                    inputs.push(vote(id, Sequencing::NewView { view }));
-                    inputs.push(vote(id, Sequencing::Propose(Arc::new(proposal))));
+                    let proposal = Proposal {
+                        ballot,
+                        records: Vec::new(),
+                        configuration: replica.configuration().cloned(),
+                    };
+                    inputs.push(consensus_input(id, ConsensusMessage::NewView { view }));
+                    inputs.push(consensus_input(id, ConsensusMessage::Propose(Arc::new(proposal))));
                 }
             }
         }
+
         for input in inputs {
             let step = self.then(input);
             let is_ignored = step.has_no_effect() && step.fx.start_timers.is_empty();
-            ensure!(is_ignored, "follows {:?} in {group}", step.input);
+            ensure!(is_ignored, "follows {:?} in {configuration}", step.input);
         }
         Ok(())
     }
 
-    /// Tries a step of the vote after a fragment has brought a further ordered record, which is blocked.
-    pub(super) fn try_further_position(&self) -> Outcome {
+    /// A leader proposes nothing new while an earlier ordered record waits for its dependencies. The trial
+    /// adds such a record, as a fragment of gossip could, and reruns the step.
+    pub(super) fn try_blocked_predecessor(&self) -> Outcome {
         if self.decided().is_empty() {
             return Ok(());
         }
+
         // The record must not take the position of one that this step logs.
         let mut logged =
             self.ghost.records().filter(|record| record.origin == ReplicaId::SEQUENCER);
-        if logged.any(|record| record.key().seq > self.before.replica.replica_ts().ordered()) {
+        if logged.any(|record| record.key().seq > self.before.durable.replica_ts().ordered()) {
             return Ok(());
         }
-        let update = visit(Payload::Ordered, self.before.replica.period(), missing_dependency());
-        let step = self.again(|state| {
-            self.add_record(&mut state.replica, ReplicaId::SEQUENCER, update);
+
+        let update =
+            trial_update(Payload::Ordered, self.before.durable.period(), missing_dependency());
+        let step = self.rerun_with(|state| {
+            self.add_record(&mut state.durable, ReplicaId::SEQUENCER, update);
         });
         ensure!(step.decided().is_empty(), "decides an update while an earlier one is blocked");
         Ok(())
     }
 }
 
-fn gossip_of(from: ReplicaId, gossip: Gossip<Application>) -> Input<Application> {
+fn gossip_from(from: ReplicaId, gossip: Gossip<Application>) -> Input<Application> {
     Input::Message(Sender::Replica(from), Message::Gossip(gossip))
 }

@@ -1,9 +1,10 @@
-//! Trials: further inputs that are tried on a copy of a replica after each step of a small model.
+//! A *trial* tries a further input on a clone of a replica, after each step of a small model.
 //!
-//! Many rules exist for a coincidence, such as a record that is blocked at the moment when its period ends.
-//! A model with all the steps that lead there would have millions of states. A trial adds the missing record
-//! or request to a reached state, and judges one step. It adds no state to the search, and it does not follow
-//! the consequences.
+//! Many rules of the protocol matter only in a rare coincidence, such as a duplicate that still waits for its
+//! dependencies when its identifier is due to be forgotten. A model with all the steps that lead there would
+//! have millions of states. A trial instead adds the missing record or request to a state that the search has
+//! reached, and checks the immediate result. It adds no state to the search, so it cannot find later
+//! consequences.
 
 mod commands;
 mod copies;
@@ -13,35 +14,36 @@ mod readers;
 mod restores;
 mod store;
 
-use super::{ReplicaNode, ReplicaNodeState, violation, vote_step::open};
+use super::{ModelReplica, ModelReplicaState, violation, vote_step::open_proposal};
 use crate::{
     application::{Application, FENCE, Op, Payload},
     view::Record,
 };
-use chinwag_models::mutants::DriverMutation;
+use chinwag_models::mutants::DriverBug;
 use chinwag_proto::{
-    Change, Effects, Input, MEMBERS_MAX, ManagerState, Message, Period, Proposal, Replica,
-    ReplicaId, ReplicaManager, RequestId, Sender, Sequencing, Steps, Timestamp, Update,
+    Change, ConsensusMessage, DurableState, Effects, Input, MEMBERS_MAX, Message, Period, Proposal,
+    ReplicaId, ReplicaNode, ReplicaState, RequestId, Sender, Steps, Timestamp, Update,
 };
 use std::sync::Arc;
 
-type State = ManagerState<Application>;
+type State = ReplicaState<Application>;
 
-/// The error says what the replica does wrong, in words that follow its name.
+/// The result of a trial. The error continues a sentence that begins with the replica's name, for example
+/// "forgets a setting".
 type Outcome = Result<(), String>;
 
-/// An entry that no model uses.
-pub(super) const STRANGER: ReplicaId = ReplicaId(MEMBERS_MAX - 1);
+/// A replica id that no model uses.
+pub(super) const UNKNOWN_REPLICA: ReplicaId = ReplicaId(MEMBERS_MAX - 1);
 
-/// A client that no model has.
-const VISITOR: u64 = 99;
+/// A client id that no model uses.
+const TRIAL_CLIENT: u64 = 99;
 
 /// One step of a replica: that of the model, or a variation of it.
 pub(super) struct Trial<'a> {
-    node: &'a ReplicaManager,
-    driver: DriverMutation,
+    node: &'a ReplicaNode,
+    driver: DriverBug,
     /// The ghost state after the step of the model.
-    ghost: &'a ReplicaNodeState,
+    ghost: &'a ModelReplicaState,
     before: State,
     input: Input<Application>,
     after: State,
@@ -49,47 +51,48 @@ pub(super) struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    /// Repeats the step of a model that has led to `ghost`.
-    pub fn of(
-        replica: &'a ReplicaNode,
+    /// Reruns the model's step from `before`, to obtain its effects. `ghost` is the state that it led to.
+    pub fn new(
+        replica: &'a ModelReplica,
         before: &State,
         input: &Input<Application>,
-        ghost: &'a ReplicaNodeState,
+        ghost: &'a ModelReplicaState,
     ) -> Self {
-        let ReplicaNode { ref node, driver, .. } = *replica;
+        let ModelReplica { ref node, driver, .. } = *replica;
         let mut after = before.clone();
         let fx = driver.replica(node, &mut after, input.clone());
         Self { node, driver, ghost, before: before.clone(), input: input.clone(), after, fx }
     }
 
-    /// Returns the first failed trial, as a bit of [`violation`] and a description.
+    /// Runs all trials. The error is the first failure, as a bit of [`violation`] and a description.
     pub fn check(&self) -> Result<(), (u64, String)> {
         let judge = |bit, outcome: Outcome| outcome.map_err(|failure| (bit, failure));
         judge(violation::STORE, self.compare_with_plain_store())?;
         judge(violation::STOPWATCH, self.try_stopwatches())?;
         judge(violation::EPOCH, self.try_epochs())?;
         judge(violation::PROGRESS, self.try_commands())?;
-        judge(violation::PROPOSAL, self.try_further_position())?;
-        if self.before.replica != self.after.replica {
+        judge(violation::PROPOSAL, self.try_blocked_predecessor())?;
+
+        if self.before.durable != self.after.durable {
             judge(violation::PERIOD, self.try_periods())?;
-            judge(violation::READER, self.try_polls())?;
-            judge(violation::COPY, self.try_copies())?;
+            judge(violation::READ_REPLICA, self.try_polls())?;
+            judge(violation::SNAPSHOT, self.try_snapshots())?;
             judge(violation::RESTORE, self.try_restores())?;
         }
         Ok(())
     }
 
-    /// Does [`Trial::check`] for a restore that has led from `before` to `ghost`. No input causes a restore,
-    /// so only the trials that begin after it apply.
+    /// Runs the trials for a restore that has led from `before` to `ghost`. A restore has no input that could
+    /// be rerun, so only the trials that start from the resulting state apply.
     pub fn check_restore(
-        replica: &'a ReplicaNode,
+        replica: &'a ModelReplica,
         before: &State,
-        ghost: &'a ReplicaNodeState,
+        ghost: &'a ModelReplicaState,
     ) -> Result<(), (u64, String)> {
-        let idle = Self::of(replica, &ghost.state, &Input::Clock(0), ghost);
+        let idle = Self::new(replica, &ghost.state, &Input::Clock(0), ghost);
         let step = Self { before: before.clone(), ..idle };
 
-        step.try_strangers().map_err(|failure| (violation::EPOCH, failure))?;
+        step.try_foreign_messages().map_err(|failure| (violation::EPOCH, failure))?;
         step.try_restores().map_err(|failure| (violation::RESTORE, failure))
     }
 
@@ -101,7 +104,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Runs this step again from a changed state.
-    fn again(&self, change: impl FnOnce(&mut State)) -> Self {
+    fn rerun_with(&self, change: impl FnOnce(&mut State)) -> Self {
         let mut before = self.before.clone();
         change(&mut before);
         self.run(before, self.input.clone())
@@ -115,27 +118,28 @@ impl<'a> Trial<'a> {
     /// Adds the next record of an origin to a log, as a fragment of gossip would.
     fn add_record(
         &self,
-        replica: &mut Replica<Application>,
+        replica: &mut DurableState<Application>,
         origin: ReplicaId,
         update: Update<Application>,
     ) {
         self.append(replica, next_record(replica, origin, update));
     }
 
-    fn append(&self, replica: &mut Replica<Application>, record: Record) {
+    fn append(&self, replica: &mut DurableState<Application>, record: Record) {
         let replica_ts = replica.replica_ts().with(record.origin, record.key().seq);
         let records = vec![Arc::new(record)];
         replica.commit(self.node.rules(), &Change::Log { replica_ts, records });
     }
 
     fn is_member(&self) -> bool {
-        let replica = &self.after.replica;
-        let name = self.node.group(replica).name_of(self.node.id);
+        let replica = &self.after.durable;
+        let name = self.node.configuration(replica).name_of(self.node.id);
         name.is_some_and(|name| name.generation == replica.member_epoch().generation)
     }
 
-    fn has_entered(&self) -> bool {
-        self.after.replica.epoch() > self.before.replica.epoch()
+    /// Returns whether the replica has entered a new epoch, that is, adopted a new configuration.
+    fn entered_epoch(&self) -> bool {
+        self.after.durable.epoch() > self.before.durable.epoch()
     }
 
     fn has_no_effect(&self) -> bool {
@@ -154,24 +158,25 @@ impl<'a> Trial<'a> {
         })
     }
 
-    /// Returns the records that the replica has decided in this step, and not taken from an earlier leader.
+    /// Returns the records that the replica has newly proposed as leader in this step, without those that it
+    /// has inherited from an earlier leader.
     fn decided(&self) -> Vec<&Arc<Record>> {
         let earlier = super::clock::known_proposals(&self.before, &self.input);
         let own = self.accepted().filter(|proposal| proposal.ballot.view.leader == self.node.id);
-        let records = own.chain(open(&self.after)).flat_map(|proposal| &proposal.records);
+        let records = own.chain(open_proposal(&self.after)).flat_map(|proposal| &proposal.records);
         records.filter(|record| earlier.iter().all(|old| !old.records.contains(record))).collect()
     }
 }
 
-/// Returns an update of a client that the model does not have. It changes no value.
-fn visit(payload: Payload, period: Period, prev: Timestamp) -> Update<Application> {
-    let id = RequestId::in_model(VISITOR, period.into());
+/// Returns an update for a trial, from a client outside the model. It does not change the value.
+fn trial_update(payload: Payload, period: Period, prev: Timestamp) -> Update<Application> {
+    let id = RequestId::in_model(TRIAL_CLIENT, period.into());
     let op = Op { tag: FENCE, payload };
     Update { id, period, time_ms: 0, acknowledged: Default::default(), prev, op }
 }
 
 fn next_record(
-    replica: &Replica<Application>,
+    replica: &DurableState<Application>,
     origin: ReplicaId,
     update: Update<Application>,
 ) -> Record {
@@ -181,13 +186,13 @@ fn next_record(
 
 /// Returns dependencies that no replica of a model has.
 fn missing_dependency() -> Timestamp {
-    Timestamp::zero(1).with(ReplicaId(STRANGER.0 - 1), u64::MAX >> 1)
+    Timestamp::zero(1).with(ReplicaId(UNKNOWN_REPLICA.0 - 1), u64::MAX >> 1)
 }
 
 fn request(update: Update<Application>) -> Input<Application> {
     Input::Message(Sender::FrontEnd(update.id.client), Message::Update(update))
 }
 
-fn vote(from: ReplicaId, message: Sequencing<Application>) -> Input<Application> {
-    Input::Message(Sender::Replica(from), Message::Sequencing(message))
+fn consensus_input(from: ReplicaId, message: ConsensusMessage<Application>) -> Input<Application> {
+    Input::Message(Sender::Replica(from), Message::Consensus(message))
 }

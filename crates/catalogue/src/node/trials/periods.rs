@@ -1,38 +1,51 @@
-//! Trials of periods and of the executed operation table: updates of each period, and second records.
+//! Trials of duplicate detection. A *trial* tries further inputs on a clone of a replica: see `mod.rs`.
+//!
+//! Each update names a *period*, a counter that lets replicas drop old identifiers from the executed
+//! operation table. A member accepts only updates in its *window*: its own period and the two next to it. An
+//! update gets a second record if its client retries at another replica. A record is *blocked* while it waits
+//! for its dependencies.
 
-use super::{Outcome, STRANGER, Trial, missing_dependency, next_record, request, visit, vote};
+use super::{
+    Outcome, Trial, UNKNOWN_REPLICA, consensus_input, missing_dependency, next_record, request,
+    trial_update,
+};
 use crate::{application::Payload, view::Record};
 use chinwag_proto::{
-    MemberState, Message, OrderedRequest, Period, Refusal, ReplicaId, RequestId, Sequencing,
+    ConsensusMessage, MemberState, Message, OrderedRequest, Period, Refusal, ReplicaId, RequestId,
     Timestamp, Update,
 };
 
 impl Trial<'_> {
     pub(super) fn try_periods(&self) -> Outcome {
         self.try_blocked_duplicates()?;
-        if self.is_member() && self.has_entered() {
-            self.try_repeated_decisions()?;
+        if self.is_member() && self.entered_epoch() {
+            self.try_ordered_retries()?;
         }
-        for period in 0..=self.after.replica.period() + 2 {
-            if self.is_member() && self.after.replica.leave().is_none() {
+
+        for period in 0..=self.after.durable.period() + 2 {
+            if self.is_member() && self.after.durable.leave_request().is_none() {
                 self.try_update_of(period)?;
             }
-            if self.has_entered() {
+            if self.entered_epoch() {
                 self.try_expiry_of(period)?;
             }
         }
         Ok(())
     }
 
-    /// A member records exactly the updates of its window, and then still knows all earlier ones.
+    /// A member accepts exactly the updates in its window, and accepting one makes it forget no earlier
+    /// update.
     fn try_update_of(&self, period: Period) -> Outcome {
-        let replica = &self.after.replica;
-        let own = self.node.group(replica).entries[self.node.id.index()].period;
-        // A client of the model sends the update, so that it has identifiers in two periods.
+        let replica = &self.after.durable;
+        let own = self.node.configuration(replica).entries[self.node.id.index()].period;
+        // Use the id of one of the model's clients, so that this client has identifiers in two periods.
         let id = RequestId::in_model(0, u64::MAX);
-        let next =
-            self.then(request(Update { id, ..visit(Payload::Noop, period, Timestamp::zero(1)) }));
-        let later = &next.after.replica;
+        let next = self.then(request(Update {
+            id,
+            ..trial_update(Payload::Noop, period, Timestamp::zero(1))
+        }));
+        let later = &next.after.durable;
+
         if period.abs_diff(own) > 1 {
             let refusal = Message::Refused { id, reason: Refusal::OutsideWindow { period: own } };
             let is_refused = later == replica && next.sent().eq([&refusal]);
@@ -46,6 +59,7 @@ impl Trial<'_> {
             !later.causal.is_new(id),
             "is in period {own}, and refuses an update of period {period}"
         );
+
         for old in self.ghost.records().map(|record| record.update.id) {
             let is_kept = later.finished(old.client) == replica.finished(old.client)
                 && (replica.known(old).finished
@@ -59,14 +73,17 @@ impl Trial<'_> {
 
     /// An identifier stays while a second record of its update is blocked.
     fn try_blocked_duplicates(&self) -> Outcome {
-        let [before, after] = [&self.before.replica, &self.after.replica];
+        let [before, after] = [&self.before.durable, &self.after.durable];
         for first in self.ghost.records().map(|record| &record.update) {
             if !before.has_executed(first.id) || after.has_executed(first.id) {
                 continue;
             }
+
             let second = Update { prev: missing_dependency(), ..first.clone() };
-            let step = self.again(|state| self.add_record(&mut state.replica, STRANGER, second));
-            let replica = &step.after.replica;
+            let step = self
+                .rerun_with(|state| self.add_record(&mut state.durable, UNKNOWN_REPLICA, second));
+
+            let replica = &step.after.durable;
             let is_kept = replica.has_executed(first.id)
                 && replica.decided(first.id) == before.decided(first.id);
             ensure!(is_kept, "forgets {:?} although a second record of it is blocked", first.id);
@@ -74,59 +91,66 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// A repeated ordered update gets its first outcome, also if its record is blocked, or is void because
-    /// the service has panicked.
-    fn try_repeated_decisions(&self) -> Outcome {
+    /// A retry of an ordered update gets the original outcome, even if its record is blocked, or is void
+    /// because the service has panicked.
+    fn try_ordered_retries(&self) -> Outcome {
         for (prev, is_void) in [
             (missing_dependency(), false),
             (missing_dependency(), true),
             (Timestamp::zero(1), true),
         ] {
             let mut state = self.after.clone();
-            let update = visit(Payload::Ordered, state.replica.period(), prev);
+            let update = trial_update(Payload::Ordered, state.durable.period(), prev);
             let record = Record {
                 is_void,
-                ..next_record(&state.replica, ReplicaId::SEQUENCER, update.clone())
+                ..next_record(&state.durable, ReplicaId::SEQUENCER, update.clone())
             };
-            self.append(&mut state.replica, record);
-            let forwarded =
-                self.run(state.clone(), vote(STRANGER, Sequencing::Forward(update.clone())));
+            self.append(&mut state.durable, record);
+
+            let forwarded = self.run(
+                state.clone(),
+                consensus_input(UNKNOWN_REPLICA, ConsensusMessage::Forward(update.clone())),
+            );
             ensure!(forwarded.has_no_effect(), "seeks a second position for an ordered update");
+
             let step = self.run(state, request(update));
             let is_right = step.sent().any(|sent| match sent {
                 Message::UpdateReply { decided, .. } => decided.is_some() && !is_void,
                 Message::Refused { .. } => is_void,
                 _ => false,
             });
-            ensure!(is_right, "answers a repeated ordered update with {:?}", step.fx.sends);
+            ensure!(is_right, "answers a retried ordered update with {:?}", step.fx.sends);
         }
         Ok(())
     }
 
-    /// A new group record ends the identifiers of a period together with its waiting ordered updates.
+    /// When a new configuration no longer needs a period, the replica forgets that period's identifiers and
+    /// drops its waiting ordered updates.
     fn try_expiry_of(&self, period: Period) -> Outcome {
-        let group = self.node.group(&self.after.replica);
-        let windows = group.entries.iter().filter(|member| member.state != MemberState::Free);
-        let mut middles = windows.flat_map(|member| [member.period, member.previous_period]);
-        let is_needed =
-            period + 1 >= group.period || middles.any(|middle| middle.abs_diff(period) <= 1);
-        let update = visit(Payload::Ordered, period, Timestamp::zero(1));
+        let configuration = self.node.configuration(&self.after.durable);
+        let windows =
+            configuration.entries.iter().filter(|member| member.state != MemberState::Free);
+        let mut window_centres = windows.flat_map(|member| [member.period, member.previous_period]);
+        let is_needed = period + 1 >= configuration.period
+            || window_centres.any(|centre| centre.abs_diff(period) <= 1);
+        let update = trial_update(Payload::Ordered, period, Timestamp::zero(1));
         let id = update.id;
 
-        let mut replica = self.before.replica.clone();
-        self.add_record(&mut replica, STRANGER, update.clone());
+        let mut replica = self.before.durable.clone();
+        self.add_record(&mut replica, UNKNOWN_REPLICA, update.clone());
         for change in &self.fx.journal {
             self.driver.commit(&mut replica, self.node.rules(), change);
         }
+
         let is_kept = replica.has_executed(id);
         ensure!(
             is_kept == is_needed,
             "forgets period {period} too early, or keeps it for too long"
         );
         let is_counted =
-            replica.recently_executed_count() > self.after.replica.recently_executed_count();
+            replica.recently_executed_count() > self.after.durable.recently_executed_count();
         ensure!(
-            is_counted == (period + 1 >= group.period),
+            is_counted == (period + 1 >= configuration.period),
             "miscounts the identifiers of period {period}"
         );
         if is_needed {
@@ -135,11 +159,12 @@ impl Trial<'_> {
 
         let request = OrderedRequest { update, replies: true };
         let mut state = self.after.clone();
-        state.sequencer.requests.insert(id, request.clone());
+        state.consensus.requests.insert(id, request.clone());
         let is_stalled = self.node.stalled_requests(&state).any(|stalled| stalled == id);
         ensure!(is_stalled, "would order an update of period {period}, which it has forgotten");
-        let step = self.again(|state| state.sequencer.requests.extend([(id, request)]));
-        let is_dropped = !step.after.sequencer.requests.contains_key(&id);
+
+        let step = self.rerun_with(|state| state.consensus.requests.extend([(id, request)]));
+        let is_dropped = !step.after.consensus.requests.contains_key(&id);
         ensure!(is_dropped, "keeps a request of period {period}, which no leader can order");
         Ok(())
     }

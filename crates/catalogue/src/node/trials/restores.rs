@@ -1,10 +1,15 @@
-//! Trials of restores: each state is a backup. The models `restore*` continue in such a timeline.
+//! Trials of restores, which treat each state as a backup. A *trial* tries further inputs on a clone of a
+//! replica: see `mod.rs`.
+//!
+//! A restore begins a new *timeline*, a history of the cluster in which all updates beyond the backup are
+//! lost. It skips a *gap* of sequence numbers, so that it never reuses the number of a lost update. The
+//! trials check only the restored state, whereas the models `restore*` continue to run from it.
 
-use super::{Outcome, STRANGER, Trial, visit};
+use super::{Outcome, Trial, UNKNOWN_REPLICA, trial_update};
 use crate::application::{Application, Payload, Tags};
-use chinwag_models::mutants::{CopyBug, DriverMutation};
+use chinwag_models::mutants::{DriverBug, SnapshotBug};
 use chinwag_proto::{
-    EARLIER_TIMELINES_MAX, GAP_NUMBERS, Membership, Replica, ReplicaId, ReplicaManager, Timeline,
+    DurableState, EARLIER_TIMELINES_MAX, GAP_NUMBERS, Membership, ReplicaId, ReplicaNode, Timeline,
     Timestamp,
 };
 
@@ -13,16 +18,17 @@ pub(super) const LATER: Timeline = Timeline { start: 1 << 50, random: 1 };
 
 impl Trial<'_> {
     pub(super) fn try_restores(&self) -> Outcome {
-        let backup = &self.after.replica;
+        let backup = &self.after.durable;
         let restored = self.try_restore(LATER)?;
         self.try_install(backup, restored.clone(), false)?;
-        if !self.has_entered() {
+        if !self.entered_epoch() {
             return Ok(());
         }
-        // The clock of this restore is wrong.
+
+        // A restore must also work if the clock, which gives the start of the timeline, is far behind.
         self.try_restore(Timeline { start: 0, ..LATER })?;
         self.try_orphans()?;
-        self.try_readers(&restored)?;
+        self.try_read_replicas(&restored)?;
 
         let mut last = restored;
         for _ in 0..EARLIER_TIMELINES_MAX {
@@ -37,36 +43,41 @@ impl Trial<'_> {
 
     fn restore(
         &self,
-        mut backup: Replica<Application>,
+        mut backup: DurableState<Application>,
         timeline: Timeline,
-    ) -> Replica<Application> {
-        if self.driver == DriverMutation::Copy(CopyBug::RestoreDropsBlocked) {
+    ) -> DurableState<Application> {
+        if self.driver == DriverBug::Snapshot(SnapshotBug::RestoreDropsBlocked) {
             let log = &mut backup.causal.log;
             log.wake(&Timestamp::zero(1), &Timestamp::from_iter([LATER.start; 2]));
         }
-        let node =
-            ReplicaManager::new(ReplicaId(0), Membership::of(1)).with_rules(self.node.rules());
+
+        let node = ReplicaNode::new(ReplicaId(0), Membership::new(1)).with_rules(self.node.rules());
         node.restore(backup, timeline, "restored", u32::MAX)
     }
 
-    fn try_restore(&self, timeline: Timeline) -> Result<Replica<Application>, String> {
-        let backup = &self.after.replica;
+    /// Restores the current state into `timeline`, checks the result and returns it.
+    fn try_restore(&self, timeline: Timeline) -> Result<DurableState<Application>, String> {
+        let backup = &self.after.durable;
         let new = self.restore(backup.clone(), timeline);
 
         let all: Tags = self.ghost.records().map(|record| record.update.op.tag).collect();
         let order = &new.value().order;
-        let has_all = Tags::of(order) == all && order.len() == all.0.count_ones() as usize;
-        ensure!(has_all, "has {all:?}, and a restore of it applies {:?}", Tags::of(order));
+        let has_all = Tags::from_slice(order) == all && order.len() == all.0.count_ones() as usize;
+        ensure!(has_all, "has {all:?}, and a restore of it applies {:?}", Tags::from_slice(order));
 
-        let group = self.node.group(&new);
-        let is_alone = group.members().map(|(name, _)| name).eq(group.owner_of(u32::MAX))
-            && group.entries[0].generation == new.member_epoch().generation
-            && group.entries[0].address == "restored";
+        let configuration = self.node.configuration(&new);
+        let is_alone =
+            configuration.members().map(|(name, _)| name).eq(configuration.owner_of(u32::MAX))
+                && configuration.entries[0].generation == new.member_epoch().generation
+                && configuration.entries[0].address == "restored";
         let is_fresh = new.is_sound()
-            && new.leave().is_none()
-            && new.votes().accepted.is_none()
+            && new.leave_request().is_none()
+            && new.acceptor().accepted.is_none()
             && new.period_of(ReplicaId(0)) == backup.period();
-        ensure!(is_alone && is_fresh, "is restored with other members, a vote or another period");
+        ensure!(
+            is_alone && is_fresh,
+            "is restored with other members, acceptor state or another period"
+        );
 
         let old = backup.timeline();
         let kept = backup.replica_ts();
@@ -80,7 +91,9 @@ impl Trial<'_> {
             skips && new.timeline() > old,
             "uses the numbers of lost updates again after a restore"
         );
-        // Positions that run ahead of the clock would fall with the next restore of an older backup.
+
+        // The positions of ordered updates must continue at the time of the restore. If they ran ahead of the
+        // clock, a later restore of an older backup would make them go backwards.
         let follows_clock = timeline != LATER || new.value_ts().ordered() == LATER.start;
         ensure!(follows_clock, "does not continue its positions at the time of a restore");
 
@@ -93,32 +106,43 @@ impl Trial<'_> {
         Ok(new)
     }
 
-    /// A reader gives up its data for a restored copy, unless it has a further record or another timeline.
-    fn try_readers(&self, restored: &Replica<Application>) -> Outcome {
-        let backup = &self.after.replica;
+    /// A read replica replaces its data by a snapshot of the restored cluster, unless it holds a record that
+    /// the backup lacks or comes from a different restore.
+    fn try_read_replicas(&self, restored: &DurableState<Application>) -> Outcome {
+        let backup = &self.after.durable;
         let mut ahead = backup.clone();
-        let update = visit(Payload::Noop, backup.period(), Timestamp::zero(1));
+        let update = trial_update(Payload::Noop, backup.period(), Timestamp::zero(1));
         self.add_record(&mut ahead, ReplicaId(0), update);
         let sibling = self.restore(backup.clone(), Timeline { random: 2, ..LATER });
 
         let keeps_data = [backup, &ahead, &sibling]
-            .map(|reader| ReplicaManager::holds_lost_records(reader, restored));
-        ensure!(keeps_data == [false, true, true], "misjudges which readers have lost records");
+            .map(|state| ReplicaNode::holds_lost_records(state, restored));
+        ensure!(
+            keeps_data == [false, true, true],
+            "misjudges which read replicas have lost records"
+        );
         Ok(())
     }
 
-    /// A record takes effect although it depends on a member or a gap that the backup does not know. A false
-    /// dependency raises no number.
+    /// A restore applies a record even if it depends on a member or a gap that the backup does not know. If
+    /// the dependency is too large to be real, the record stays blocked and does not inflate the timestamps.
     fn try_orphans(&self) -> Outcome {
-        for (count, is_true) in
+        for (count, is_plausible) in
             [(1, true), (LATER.start + GAP_NUMBERS, true), (2 * LATER.start, false)]
         {
-            let mut backup = self.after.replica.clone();
-            let orphan =
-                visit(Payload::Noop, backup.period(), Timestamp::zero(1).with(STRANGER, count));
+            let mut backup = self.after.durable.clone();
+            let orphan = trial_update(
+                Payload::Noop,
+                backup.period(),
+                Timestamp::zero(1).with(UNKNOWN_REPLICA, count),
+            );
             self.add_record(&mut backup, ReplicaId(0), orphan);
+
             let is_applied = self.restore(backup, LATER).pending_count() == 0;
-            ensure!(is_applied == is_true, "misjudges the lost dependency {count} in a restore");
+            ensure!(
+                is_applied == is_plausible,
+                "misjudges the lost dependency {count} in a restore"
+            );
         }
         Ok(())
     }

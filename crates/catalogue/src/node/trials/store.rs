@@ -1,30 +1,34 @@
-//! Trials of the store and of its time: each step is compared with the plain store, and is followed by a long
-//! pause.
+//! Trials of the key-value store. A *trial* tries further inputs on a clone of a replica: see `mod.rs`.
+//!
+//! Each step is compared with [`ReferenceStore`], a sequential reference implementation. Then enough time
+//! passes for all leases to expire, and the leader must propose a *tick*, the ordered update that ends them.
 
-use super::{Outcome, Trial, visit};
+use super::{Outcome, Trial, trial_update};
 use crate::{
     application::Payload,
-    node::vote_step::open,
+    node::vote_step::open_proposal,
     properties::store::{is_tick, operation, store},
-    store::{TTL_MS, plain::PlainStore},
+    store::{TTL_MS, plain::ReferenceStore},
 };
 use chinwag_proto::{AppliedUpdate, Input, OrderedRequest, Phase, Service, Timestamp, Update};
 
 impl Trial<'_> {
-    /// The value and the decisions of the open proposal are those of the plain store.
+    /// The replica's value, and the decisions that it proposes in this step, match the reference store.
     pub(super) fn compare_with_plain_store(&self) -> Outcome {
         let decided = self.decided();
-        if decided.is_empty() && self.before.replica.value() == self.after.replica.value() {
+        if decided.is_empty() && self.before.durable.value() == self.after.durable.value() {
             return Ok(());
         }
+
         let mut plain = self.plain_store();
         if let Some(store) = store(self.ghost) {
             plain.check(store)?;
         }
+
         let mut so_far = Vec::new();
         for record in decided {
-            let request = self.after.sequencer.requests.get(&record.update.id);
-            let asked = request.and_then(|request| request.update.op.of_store());
+            let request = self.after.consensus.requests.get(&record.update.id);
+            let asked = request.and_then(|request| request.update.op.as_store_op());
             if let (Some(asked), Some(decided)) = (asked, operation(record)) {
                 plain.after(&so_far).check_decision(&so_far, asked, decided)?;
                 so_far.push(decided.clone());
@@ -33,9 +37,11 @@ impl Trial<'_> {
         Ok(())
     }
 
-    fn plain_store(&self) -> PlainStore {
-        let mut plain = PlainStore::default();
-        let value_ts = self.after.replica.value_ts();
+    /// Builds the reference store from the updates that the replica has applied, in the same order.
+    fn plain_store(&self) -> ReferenceStore {
+        let mut plain = ReferenceStore::default();
+        let value_ts = self.after.durable.value_ts();
+
         for tag in self.ghost.order() {
             let mut records =
                 self.ghost.records().filter(|r| r.update.op.tag == *tag && value_ts.covers(&r.ts));
@@ -50,31 +56,33 @@ impl Trial<'_> {
         plain
     }
 
-    /// Lets the time of all leases pass after a step, without and with a waiting client, and at a reader.
+    /// Lets all leases run out. An idle leader must propose a tick, but must alternate between ticks and the
+    /// updates of waiting clients. A read replica must not measure time at all.
     pub(super) fn try_stopwatches(&self) -> Outcome {
-        let timeouts = self.after.replica.value().timeouts();
+        let timeouts = self.after.durable.value().timeouts();
         if self.ghost.clock.is_none() || timeouts.is_empty() {
             return Ok(());
         }
 
         let late = self.then(Input::Clock(0)).then(Input::Clock(TTL_MS.into()));
-        let is_idle = matches!(late.before.sequencer.phase, Phase::Leader { .. })
-            && open(&late.before).is_none();
+        let is_idle = matches!(late.before.consensus.phase, Phase::Leader { .. })
+            && open_proposal(&late.before).is_none();
         let ticks = |step: &Self| step.decided().iter().any(|record| is_tick(record));
         ensure!(ticks(&late) == is_idle, "omits a tick that is due");
 
-        let update = visit(Payload::Ordered, self.after.replica.period(), Timestamp::zero(1));
-        let busy = late.again(|state| {
-            state.sequencer.requests.insert(update.id, OrderedRequest { update, replies: true });
+        let update =
+            trial_update(Payload::Ordered, self.after.durable.period(), Timestamp::zero(1));
+        let busy = late.rerun_with(|state| {
+            state.consensus.requests.insert(update.id, OrderedRequest { update, replies: true });
         });
-        let last = busy.before.replica.votes().accepted.as_ref();
+        let last = busy.before.durable.acceptor().accepted.as_ref();
         let follows_tick = last.is_some_and(|last| last.records.iter().any(|r| is_tick(r)));
         ensure!(ticks(&busy) == (is_idle && !follows_tick), "takes no turns with a waiting client");
 
-        let reader = self.reader();
+        let read_replica = self.read_replica();
         let mut state = self.after.clone();
-        reader.on_clock(&mut state, 0, &mut Default::default());
-        ensure!(!reader.needs_clock(&state), "measures time although it must not lead");
+        read_replica.on_clock(&mut state, 0, &mut Default::default());
+        ensure!(!read_replica.needs_clock(&state), "measures time although it must not lead");
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! `chinwag update` and `chinwag query`, with and without a session file.
+//! A test client that runs `chinwag update` and `chinwag query`, with or without a session file.
 
 use super::{Client, Reply, Request};
 use crate::{common::processes::chinwag, end_to_end::seeds::TestRng};
@@ -30,10 +30,12 @@ impl Client for CommandLine {
         };
         command.args(["--json", "--timeout-ms", &timeout.as_millis().to_string()]);
         command.arg("--config").arg(&self.config);
+
         self.used_session = self.rng.random_bool(0.7);
         if self.used_session {
             command.arg("--session").arg(&self.session_file);
         }
+
         let output = command.output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         match (output.status.code(), serde_json::from_slice(&output.stdout)) {

@@ -1,4 +1,5 @@
-//! Makes the calls of `clients/scenarios.py` with the Rust client. `clients/rig.py` describes the lines.
+//! Runs the calls of `clients/scenarios.py` with the Rust client. Calls and results are lines of JSON on
+//! standard input and output, in the format that `clients/rig.py` describes.
 
 use chinwag_node::{config::Config, session::ClientError, wire::Since};
 use chinwag_runtime::client::{Client, Lease, LeaseError};
@@ -9,7 +10,7 @@ use tokio::task::{LocalSet, spawn_blocking, spawn_local};
 
 type Failure = Box<dyn Error>;
 
-/// A client, with its leases and the copy of its watch.
+/// A client with its leases and its local copy of the watched keys.
 struct User {
     config: Config,
     client: Client<Store>,
@@ -23,6 +24,7 @@ type Users = RefCell<BTreeMap<u64, Rc<User>>>;
 fn main() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let users = Rc::new(Users::default());
+
     LocalSet::new().block_on(&runtime, async {
         while let Some(line) = spawn_blocking(|| io::stdin().lines().next()).await? {
             let order: Value = serde_json::from_str(&line?)?;
@@ -106,15 +108,15 @@ fn class(error: &(dyn Error + 'static)) -> &'static str {
         (Some(LeaseError::Taken(_)), _) => "LockHeld",
         (Some(LeaseError::Lost(_)), _) => "LockLost",
         (Some(LeaseError::Unconfirmed(..)), _) => "ReleaseUnconfirmed",
-        (Some(LeaseError::NoMajority(_)), _) => "Unavailable",
+        (Some(LeaseError::NoQuorum(_)), _) => "Unavailable",
         (_, Some(ClientError::Declined(_))) => "Declined",
         (_, Some(ClientError::Invalid(_))) => "Invalid",
         (
             _,
             Some(
                 ClientError::TimedOut { .. }
-                | ClientError::NoMajority
-                | ClientError::Refused(chinwag_proto::Refusal::NoMajority),
+                | ClientError::NoQuorum
+                | ClientError::Refused(chinwag_proto::Refusal::NoQuorum),
             ),
         ) => "Unavailable",
         (_, Some(ClientError::OutcomeUnknown { .. })) => "OutcomeUnknown",

@@ -1,6 +1,6 @@
-//! Plain HTTP requests, as `docs/http.md` describes them.
+//! A test client that sends plain HTTP requests, as `docs/http.md` describes them.
 //!
-//! The client ignores some responses to updates, as if they were lost, and repeats the update at another
+//! The client ignores some responses to updates, as if they were lost, and retries the update at another
 //! server with the same idempotency key.
 
 use super::{Client, Reply, Request};
@@ -75,10 +75,11 @@ impl Http {
         let mut headers =
             Headers::from([("Authorization", format!("Bearer {}", self.access_token))]);
         headers.extend(self.session.clone().map(|token| (SESSION, token)));
+
         match request {
             Request::Update(_) => {
                 self.updates += 1;
-                // A numbered key, a key for this update alone, or no key.
+                // Choose among a numbered idempotency key, a single-use key and no key.
                 if let Some(separator) = *[Some(";n="), Some(";n="), Some("-"), Some("-"), None]
                     .choose(&mut self.rng)
                     .unwrap()
@@ -113,6 +114,7 @@ impl Http {
         for (name, value) in headers {
             builder = builder.header(*name, value);
         }
+
         let mut response = builder.config().timeout_global(Some(timeout)).build().send(body)?;
         let text = response.body_mut().read_to_string()?;
         Ok(Response {
@@ -122,7 +124,8 @@ impl Http {
         })
     }
 
-    /// Sends a request to one server. After status 428, it and all later attempts have the offered token.
+    /// Sends a request to one server. If the server demands a session token (status 428), this attempt and
+    /// all later ones use the token that it offers.
     fn attempt(
         &self,
         server: usize,
@@ -154,16 +157,19 @@ impl Client for Http {
         let gateway = self.urls.len() - 1;
         let mut headers = self.headers(request);
         let has_key = headers.contains_key(KEY);
-        let may_repeat = has_key || matches!(request, Request::Query { .. });
-        // A repetition with another session token breaks the rules. It can be refused or count twice, which
-        // is harmless for a text, but it must not make the replicas differ.
+        let may_retry = has_key || matches!(request, Request::Query { .. });
+
+        // A retry with a different session token breaks the API's rules. It may be refused or applied twice,
+        // which is harmless for a text, but it must not make the replicas diverge.
         let is_put = matches!(request, Request::Update(StoreOp::Put { .. }));
         let forgets_token = is_put && !self.keeps_session && self.rng.random_bool(0.5);
+
         // The gateway gets most queries, because all its datagrams cross the network.
         let at_gateway = matches!(request, Request::Query { .. }) && self.rng.random_bool(0.6);
         let mut server = if at_gateway { gateway } else { self.rng.random_range(0..=gateway) };
         let mut may_take_effect = false;
         self.acknowledged_by.clear();
+
         loop {
             let wait = if self.rng.random_bool(0.2) { timeout / 10 } else { timeout };
             let Response { status, session, mut body } =
@@ -174,16 +180,18 @@ impl Client for Http {
             if forgets_token && body["code"] == "key_reused" {
                 return Reply::Unknown(body.to_string());
             }
+
             may_take_effect |= status == 200 || body["may_take_effect"] == true;
             let is_lost = has_key && self.rng.random_bool(0.6);
             let has_failed = is_lost || matches!(status, 0 | 429 | 503 | 504);
-            if !(has_failed && may_repeat && Instant::now() < end) {
+            if !(has_failed && may_retry && Instant::now() < end) {
                 if self.keeps_session && session.is_some() {
                     self.session = session;
                 }
                 body["may_take_effect"] = may_take_effect.into();
                 return Reply::from_json(body);
             }
+
             if forgets_token {
                 headers.remove(SESSION);
             }
@@ -196,7 +204,7 @@ impl Client for Http {
         self.keeps_session
     }
 
-    fn repeated_elsewhere(&self) -> bool {
+    fn retried_elsewhere(&self) -> bool {
         self.acknowledged_by.len() > 1
     }
 }

@@ -20,16 +20,17 @@ use std::{env, time::Duration};
 
 /// A client of the store.
 pub trait Client: Send {
-    /// Sends a request, and repeats it until about this time has passed.
+    /// Sends a request, and retries it until roughly `timeout` has passed.
     fn send(&mut self, request: &Request, timeout: Duration) -> Reply;
 
-    /// Returns whether the last request belonged to the client's lasting session, and not to one of its own.
+    /// Returns whether the last request belonged to the client's long-lived session rather than a single-use
+    /// one.
     fn continued_session(&self) -> bool {
         true
     }
 
     /// Returns whether the last update is known to have reached several servers.
-    fn repeated_elsewhere(&self) -> bool {
+    fn retried_elsewhere(&self) -> bool {
         false
     }
 }
@@ -75,6 +76,7 @@ impl Reply {
             return serde_json::from_value(answer.take())
                 .map_or(Self::Unexpected(text), Self::Answer);
         }
+
         match json["status"].as_u64() {
             None if json["id"].is_string() => Self::Acknowledged,
             Some(403) => Self::Forbidden,
@@ -154,6 +156,7 @@ impl Kind {
         let config = deployment.client_config();
         let urls = deployment.present_urls();
         let name = format!("client{number}");
+
         match self {
             Self::RustBlocking => Box::new(rust::Blocking::new(&config, rng)),
             Self::RustAsync => Box::new(rust::Async::new(&config, rng)),

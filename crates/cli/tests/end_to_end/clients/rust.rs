@@ -73,6 +73,7 @@ impl Client for Async {
     fn send(&mut self, request: &Request, timeout: Duration) -> Reply {
         let Self { client, runtime, rng } = self;
         client.set_timeout(timeout);
+
         let call = async {
             match request.clone() {
                 Request::Update(op) => client.update(op).await.map(|_| Reply::Acknowledged),
@@ -84,6 +85,7 @@ impl Client for Async {
                 }
             }
         };
+
         let cancel_after = if rng.random_bool(0.2) {
             Duration::from_millis(rng.random_range(0..=20))
         } else {
@@ -101,14 +103,14 @@ fn failure(error: ClientError) -> Reply {
     match error {
         ClientError::OutcomeUnknown { .. } => Reply::Unknown(text),
         ClientError::TimedOut { .. }
-        | ClientError::NoMajority
+        | ClientError::NoQuorum
         | ClientError::EarlierUpdatePending
         | ClientError::Declined(_)
         | ClientError::DependencyUnavailable(_)
         | ClientError::Refused(
             Refusal::Overloaded
             | Refusal::MissingDependency
-            | Refusal::NoMajority
+            | Refusal::NoQuorum
             | Refusal::ReadOnly,
         ) => Reply::NoEffect(text),
         _ => Reply::Unexpected(text),

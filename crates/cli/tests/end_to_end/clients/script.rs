@@ -17,7 +17,8 @@ use std::{
     time::Duration,
 };
 
-/// The clients divide their time limit among their servers, so they get only the last ones of the list.
+/// How many URLs a client gets, from the end of the list. Clients divide their timeout among their servers,
+/// so a longer list would leave too little time for each.
 const URLS_MAX: usize = 4;
 
 pub const PYTHON: Language = Language {
@@ -48,18 +49,18 @@ impl Language {
 /// Selects the client object for a request.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum Mode {
-    /// The lasting client.
+    /// The long-lived client.
     Same,
     /// A client for this request alone.
     New,
-    /// The copy of the lasting client in a forked child.
+    /// The copy of the long-lived client in a forked child.
     Fork,
 }
 
 /// A running driver. It ends when this value is dropped.
 pub struct Script {
     _process: Process,
-    /// The driver's standard input and output. Unlike a pipe, a socket has a time limit.
+    /// The driver's standard input and output. Unlike a pipe, a socket has a timeout.
     socket: BufReader<UnixStream>,
     modes: &'static [Mode],
     last_mode: Mode,
@@ -78,12 +79,14 @@ impl Script {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/clients");
         let (ours, theirs) = UnixStream::pair().unwrap();
         let theirs = OwnedFd::from(theirs);
+
         let mut command = Command::new(language.interpreter);
         command
             .arg(directory.join(language.driver))
             .stdin(theirs.try_clone().unwrap())
             .stdout(theirs);
         let _process = Process::spawn(&mut command);
+
         Self {
             _process,
             socket: BufReader::new(ours),
@@ -101,6 +104,7 @@ impl Client for Script {
         let mut urls = self.present_urls.lock().unwrap().clone();
         urls.drain(..urls.len().saturating_sub(URLS_MAX));
         urls.shuffle(&mut self.rng);
+
         let mut order = json!({
             "mode": self.last_mode, "urls": urls, "token": FULL_TOKEN, "seconds": timeout.as_secs()
         });
@@ -108,9 +112,11 @@ impl Client for Script {
             Request::Update(op) => order["update"] = json!(op),
             Request::Query { query, .. } => order["query"] = json!(query),
         }
+
         let socket = self.socket.get_mut();
         socket.set_read_timeout(Some(timeout + TIMEOUT)).unwrap();
         socket.write_all(format!("{order}\n").as_bytes()).expect("the driver runs");
+
         let mut line = String::new();
         self.socket.read_line(&mut line).expect("the client obeys its time limit");
         Reply::from_json(serde_json::from_str(&line).expect("the driver prints a result"))

@@ -1,22 +1,22 @@
-//! Decides whether a message reaches the protocol. [`Admission::check`] has every reason for which a host
-//! refuses a decoded request, and `Host::refuse` is the only exit.
+//! Admission control: decides whether a message reaches the protocol. [`Admission::check`] has the reasons
+//! for which a host refuses a decoded and authorized request, and `Host::refuse` sends the refusal.
 //!
 //! **To refuse updates for a new reason, add a case to [`Admission::check_update`].** A reason that depends
-//! only on the state of the protocol belongs into `ReplicaManager::on_update` instead, where the models see
-//! it.
+//! only on the state of the protocol belongs in `ReplicaNode::on_update` instead, where the models check it.
 //!
-//! The log grows while a member is slow, or while no majority answers: see `retention.rs`.
-//! Only the disk limits it, because its records are in a table.
+//! A long log is no reason for a refusal. It grows while a member is slow or no quorum is reachable (see
+//! `retention.rs`), but its records are on disk, so only the disk's size limits it.
 
 mod waiting;
 
 use super::{
-    Context, DropReason, Envelope, HostError, Observer, lifecycle::Lifecycle,
+    DropReason, Envelope, HostError, HostParts, Observer, lifecycle::Lifecycle,
     state_machine::StateMachine,
 };
-use crate::protocol::{ErasedService, ManagerState, Message, Replica, Sequencing, Update};
+use crate::protocol::{
+    ConsensusMessage, DurableState, ErasedService, Message, ReplicaState, Update,
+};
 use chinwag_proto::{Order, Refusal, RequestId, Sender, Service, ServicePanic, UpdateClass};
-use tracing::debug;
 use waiting::WaitingRequests;
 
 /// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
@@ -26,8 +26,9 @@ use waiting::WaitingRequests;
 /// client could use up [`PENDING_UPDATES_MAX`](chinwag_proto::PENDING_UPDATES_MAX).
 pub const WAITING_UPDATES_MAX: usize = 64;
 
-/// After a record has failed, gossip may block this multiple of the updates that the own clients may block.
-/// The index of blocked records is in memory, although the log is not.
+/// After the service has panicked on a record, later records pile up behind it. Peers may add to them up to
+/// this multiple of the limit for clients' blocked updates, because the index of blocked records is in
+/// memory.
 const BLOCKED_RECORDS_FACTOR: usize = 20;
 
 /// The limits of a replica, and how much of them is in use.
@@ -40,19 +41,19 @@ pub(super) struct Admission {
 pub(super) struct Candidate<'a> {
     pub envelope: Envelope<'a>,
     pub message: &'a Message,
-    /// Whether a client names the random identity of a cluster that this replica does not have.
+    /// Whether the client's session belongs to another cluster, judging by the cluster identity that it sent.
     pub is_foreign: bool,
-    /// Whether a copy is about to replace the state, so that any change would be lost.
+    /// Whether a snapshot is about to replace the state, so that any change would be lost.
     pub is_installing: bool,
     /// Whether an update depends on one that this replica lacks and cannot get.
     pub has_unreachable_dependency: bool,
-    /// Whether the replica hands its records over, because it stops.
+    /// Whether the replica is shutting down gracefully.
     pub is_stopping: bool,
-    /// Whether an ordered update can get a vote, as far as the replica knows.
+    /// Whether a quorum is available for ordered updates, as far as the replica knows.
     pub can_order: bool,
 }
 
-/// The fate of a message.
+/// Whether a message is handled, refused or dropped.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     /// A handler gets the message, and the journal has space for its effects. The handler can still refuse
@@ -87,7 +88,7 @@ impl Admission {
     /// Decides about a message, and reserves memory and disk space for an accepted one.
     pub fn check(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         candidate: &Candidate<'_>,
         lifecycle: &Lifecycle,
     ) -> Result<Decision, HostError> {
@@ -95,10 +96,7 @@ impl Admission {
             *candidate;
         let Envelope { now, header, bytes, .. } = envelope;
         let sender = header.sender;
-        let request = match message {
-            Message::Update(Update { id, .. }) | Message::Query { id, .. } => Some(*id),
-            _ => None,
-        };
+        let request = request_id(message);
         // Only a request has a reply. Any other message counts as lost.
         let refuse = |denial: Denial| {
             Ok(request.map_or(Decision::Drop(denial.counted_as), |id| Decision::Refuse(id, denial)))
@@ -114,32 +112,35 @@ impl Admission {
             return refuse(Refusal::UnknownSession.into());
         }
         if is_installing && !matches!(message, Message::Query { .. }) {
-            // A refusal would deny that a known update has taken effect.
-            let is_new = request.is_some_and(|id| cx.machine.replica().timestamp_of(id).is_none());
+            // A refusal promises that the update has no effect, so a known update is dropped instead.
+            let is_new = request.is_some_and(|id| cx.machine.durable().timestamp_of(id).is_none());
             return if is_new {
                 refuse(Refusal::Overloaded.into())
             } else {
                 Ok(Decision::Drop(DropReason::Starting))
             };
         }
-        // A leader with a stream of updates would never finish. The sender turns to the next leader.
-        if is_stopping && matches!(message, Message::Sequencing(Sequencing::Forward(_))) {
+        // A stopping leader would never finish if peers kept forwarding updates to it. They will turn to the
+        // next leader.
+        if is_stopping && matches!(message, Message::Consensus(ConsensusMessage::Forward(_))) {
             return refuse(Refusal::ReadOnly.into());
         }
 
         cx.observer.received(sender, message);
 
-        let is_lost = |prev| cx.outbox.codec().depends_on_lost(header, prev, cx.machine.replica());
+        let is_lost = |prev| cx.outbox.codec().depends_on_lost(header, prev, cx.machine.durable());
         let mut is_duplicate = false;
         let denial = match message {
             Message::Update(update) => {
-                let class = cx.machine.manager().classify(cx.machine.replica(), update);
+                let class = cx.machine.node().classify(cx.machine.durable(), update);
                 is_duplicate = class == UpdateClass::Duplicate;
-                // A duplicate has taken effect without its lost dependencies.
+                // A duplicate has already taken effect, so it is not refused even if its dependencies were
+                // lost.
                 if !is_duplicate && is_lost(&update.prev) {
                     return refuse(Refusal::Restored.into());
                 }
-                // Otherwise its client would keep writing values that nobody can read.
+                // The update would stay blocked, and its client would keep writing values that nobody can
+                // read.
                 if class == UpdateClass::New && candidate.has_unreachable_dependency {
                     return refuse(Refusal::MissingDependency.into());
                 }
@@ -151,6 +152,7 @@ impl Admission {
         if let Some(denial) = denial {
             return refuse(denial);
         }
+
         if !self.waiting.try_reserve(cx.machine.state(), message, bytes.len()) {
             return refuse(Refusal::Overloaded.into());
         }
@@ -170,18 +172,21 @@ impl Admission {
         candidate: &Candidate<'_>,
         machine: &StateMachine,
     ) -> Option<Denial> {
-        let replica = machine.replica();
+        let replica = machine.durable();
         let is_duplicate = class == UpdateClass::Duplicate;
-        // Its acknowledgements could make the replicas ignore their own updates, so that nothing expires.
+
+        // Replicas use the reserved client ids to remove expired values. A forged update could acknowledge
+        // their future requests, which would then be ignored as duplicates.
         if update.id.client.is_reserved() {
             return Some(Refusal::Invalid.into());
         }
-        // The host needs the order before the handler validates the operation.
+        // The handler has not validated the operation yet, so the service may panic on it.
         let Ok(order) =
             ServicePanic::catch("order", &update.op, || ErasedService::order(&update.op))
         else {
             return Some(Refusal::Invalid.into());
         };
+
         if matches!(
             class,
             UpdateClass::ReadOnly | UpdateClass::OutsideWindow | UpdateClass::Implausible
@@ -189,8 +194,9 @@ impl Admission {
             // The protocol refuses the update by itself, and says why.
             return None;
         }
-        // Our clients do not send this. The leader could not decline it, so one absent replica would stop all
-        // updates.
+
+        // An immediate update blocks all others until every member has answered. If the leader could not
+        // decline it, one absent member would stall the cluster. Our own clients never send such an update.
         if order == Order::Immediate && ErasedService::declined(&update.op).is_none() {
             return Some(Refusal::Invalid.into());
         }
@@ -201,14 +207,14 @@ impl Admission {
             return None;
         }
 
-        if candidate.is_stopping && !is_in_vote(update.id, machine.state()) {
-            debug!("refusing update {:?}: this replica stops", update.id);
+        if candidate.is_stopping && !is_in_consensus(update.id, machine.state()) {
             return Some(Refusal::ReadOnly.into());
         }
-        if order != Order::Causal && !candidate.can_order && !is_in_vote(update.id, machine.state())
+        if order != Order::Causal
+            && !candidate.can_order
+            && !is_in_consensus(update.id, machine.state())
         {
-            debug!("refusing the ordered update {:?}: no majority is in reach", update.id);
-            return Some(Refusal::NoMajority.into());
+            return Some(Refusal::NoQuorum.into());
         }
 
         if !replica.value_ts().covers(&update.prev) && !may_block(update, replica) {
@@ -218,34 +224,43 @@ impl Admission {
         let is_checked = candidate.envelope.header.is_checked;
         #[cfg(feature = "mutants")]
         let is_checked = is_checked && !crate::seeded::SeededBug::SkipsCheck.is_active();
-        if is_checked && machine.manager().is_outdated(replica, update) {
-            debug!("refusing the checked update {:?}: it has not seen enough", update.id);
+        if is_checked && machine.node().is_outdated(replica, update) {
             return Some(Refusal::Outdated.into());
         }
         None
     }
 }
 
-/// Returns whether this replica keeps an earlier copy of an ordered update, or has voted for one.
-fn is_in_vote(id: RequestId, state: &ManagerState) -> bool {
-    let mut accepted = state.replica.votes().accepted.iter().flat_map(|proposal| &proposal.records);
-    state.sequencer.requests.contains_key(&id) || accepted.any(|record| record.update.id == id)
+/// Returns the identifier of a message that is a client's update or query.
+pub(super) fn request_id(message: &Message) -> Option<RequestId> {
+    match message {
+        Message::Update(Update { id, .. }) | Message::Query { id, .. } => Some(*id),
+        _ => None,
+    }
+}
+
+/// Returns whether an ordered update is already queued here, or is part of an accepted proposal. It may then
+/// still be chosen, so its retry must not be refused.
+fn is_in_consensus(id: RequestId, state: &ReplicaState) -> bool {
+    let mut accepted =
+        state.durable.acceptor().accepted.iter().flat_map(|proposal| &proposal.records);
+    state.consensus.requests.contains_key(&id) || accepted.any(|record| record.update.id == id)
 }
 
 /// Returns whether an update may wait for its dependencies. The protocol limits the total of all clients.
-fn may_block(update: &Update, replica: &Replica) -> bool {
-    replica.waiting_of(update.id.client).take(WAITING_UPDATES_MAX).count() < WAITING_UPDATES_MAX
+fn may_block(update: &Update, replica: &DurableState) -> bool {
+    replica.pending_from(update.id.client).take(WAITING_UPDATES_MAX).count() < WAITING_UPDATES_MAX
 }
 
-/// Returns whether so many records wait behind a failed one that this message must not add any. No peer knows
-/// that it must pause. To its peers, the replica then lags as an absent one does.
+/// Returns whether this message must be dropped, because too many records are blocked behind one on which the
+/// service has panicked. The peers are not told. To them, this replica lags like an absent one.
 fn is_full_after_failure(message: &Message, machine: &StateMachine) -> bool {
     let adds_records = match message {
         Message::Gossip(gossip) => !gossip.log.is_empty(),
-        other => matches!(other, Message::Sequencing(_)),
+        other => matches!(other, Message::Consensus(_)),
     };
-    let replica = machine.replica();
-    let blocked_max = machine.manager().limits.pending_updates * BLOCKED_RECORDS_FACTOR;
+    let replica = machine.durable();
+    let blocked_max = machine.node().limits.pending_updates * BLOCKED_RECORDS_FACTOR;
 
     adds_records
         && replica.failed_records().next().is_some()
@@ -260,18 +275,17 @@ fn is_impossible(sender: Sender, message: &Message, machine: &StateMachine) -> b
     let (Sender::Replica(_), Message::Pull { replica_ts }) = (sender, message) else {
         return false;
     };
-    let me = machine.manager().id;
-    machine.manager().membership.has_entry(me)
-        && replica_ts.get(me) > machine.replica().count_of(me)
+    let me = machine.node().id;
+    machine.node().membership.has_entry(me) && replica_ts.get(me) > machine.durable().count_of(me)
 }
 
-/// Returns whether the replica knows the idempotency key of an update only with other operations.
-fn reuses_key(update: RequestId, replica: &Replica) -> bool {
+/// Returns whether the idempotency key of an update has already been used, and only for other operations.
+fn reuses_key(update: RequestId, replica: &DurableState) -> bool {
     let Some(same_key) = update.same_key() else { return false };
     let executed = replica.executed_in(same_key.clone());
-    let waiting = replica.waiting_of(update.client).filter(|id| same_key.contains(id));
+    let waiting = replica.pending_from(update.client).filter(|id| same_key.contains(id));
     let mut known = executed.chain(waiting).peekable();
-    // After a partition, a key can have several updates. Each of them can still be repeated.
+    // After a partition, a key can have several updates. Each of them can still be retried.
     known.peek().is_some() && known.all(|id| id != update)
 }
 
@@ -333,15 +347,17 @@ mod tests {
     #[test]
     fn client_cannot_use_the_identifiers_of_expiries() {
         let mut forged = update(1, 0);
-        forged.id.client = ClientId::of_member(ReplicaId(0));
+        forged.id.client = ClientId::for_member(ReplicaId(0));
 
         assert_eq!(Fixture::new(&config()).denial(forged), Some(Refusal::Invalid.into()));
     }
 
     #[test]
     fn reused_key_is_not_counted_as_missing_dependency() {
-        let keyed =
-            |digest| Update { id: RequestId::of_key(ClientId(1), 0, [digest; 32]), ..update(1, 0) };
+        let keyed = |digest| Update {
+            id: RequestId::from_key(ClientId(1), 0, [digest; 32]),
+            ..update(1, 0)
+        };
         let mut host = Fixture::new(&config());
         host.parts.record(keyed(1));
 

@@ -1,23 +1,25 @@
 //! One comparison of values, on the side that asks: a member in an audit, or `chinwag doctor`. `digests.rs`
 //! answers the requests.
 //!
-//! First each replica captures its value, and reports its value timestamp. The merged timestamps are the
-//! target. Then each replica gives the digest of its value at this target.
+//! Values can be compared only after the same updates, but the replicas keep applying new ones. So first each
+//! replica *captures* its value: it keeps a clone and the records that follow, and reports its value
+//! timestamp. The merge of these timestamps is the *target*. Then each replica advances its clone to exactly
+//! the target, and reports the digest of the result.
 
 use crate::wire::{Names, NoDigest, ValueReport};
 use chinwag_proto::{ReplicaId, ServiceTypes, Timestamp};
 use chinwag_reflect::{DigestComparison, ValueDigest};
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
-/// A replica can compute its digest for any time, but must answer within this one meanwhile.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// A replica may take any time to compute its digest, but is left out if it stays silent for this long.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A result of a [`Comparison`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// These replicas, at least two, have equal values.
     Equal(Vec<ReplicaId>),
-    /// Each group of replicas has another value at this timestamp. The largest group comes first.
+    /// The values differ at this timestamp. The replicas are grouped by value, with the largest group first.
     Different(Timestamp, Vec<Vec<ReplicaId>>),
     /// These replicas were not compared with the others, for this reason.
     NotCompared(Vec<ReplicaId>, String),
@@ -43,7 +45,7 @@ impl Verdict {
 /// The state of a comparison of values. It does no I/O.
 #[derive(Debug)]
 pub struct Comparison {
-    /// The last reply of each replica that counts, with its time.
+    /// The last valid reply of each replica, and when it arrived.
     replicas: BTreeMap<ReplicaId, Option<(ValueReport, Duration)>>,
     /// The target of each replica that takes part. `None` while the replicas capture their values.
     targets: Option<BTreeMap<ReplicaId, Timestamp>>,
@@ -63,8 +65,9 @@ impl Comparison {
         Self { replicas, targets: None, phase_ends_at: captured_by, catch_up_within }
     }
 
-    /// Returns the requests to send now, each with its timestamp. The caller repeats this until there are
-    /// none, with pauses well below [`CAPTURE_IDLE_TIMEOUT`](super::CAPTURE_IDLE_TIMEOUT).
+    /// Returns the requests to send now: `None` asks a replica to capture its value, and a timestamp asks for
+    /// the digest at that target. Call this until it returns no requests, at intervals well below
+    /// [`CAPTURE_IDLE_TIMEOUT`](super::CAPTURE_IDLE_TIMEOUT).
     pub fn requests(&mut self, now: Duration) -> Vec<(ReplicaId, Option<Timestamp>)> {
         if self.targets.is_none() {
             let is_missing = |id| matches!(self.reply(id), None | Some(Err(NoDigest::RateLimited)));
@@ -72,35 +75,32 @@ impl Comparison {
                 let asked = self.ids().filter(|id| is_missing(*id) || self.has_captured(*id));
                 return asked.map(|id| (id, None)).collect();
             }
+
             self.targets = Some(self.ids().filter_map(|id| Some((id, self.target(id)?))).collect());
             self.phase_ends_at = now + self.catch_up_within;
         }
-        let is_open = |id: &ReplicaId| match &self.replicas[id] {
-            Some((ValueReport { digest: Err(NoDigest::Running), .. }, at)) => {
-                now < *at + SILENCE_MAX
-            }
-            Some((ValueReport { digest: Err(NoDigest::Captured | NoDigest::Behind), .. }, _)) => {
-                now < self.phase_ends_at
-            }
-            _ => false,
-        };
-        let open = self.targets.iter().flatten().filter(|(id, _)| is_open(id));
+
+        let open = self.targets.iter().flatten().filter(|(id, _)| self.awaits_digest(**id, now));
         open.map(|(id, target)| (*id, Some(target.clone()))).collect()
     }
 
     /// Handles the reply to a request of this comparison.
     pub fn on_report(&mut self, now: Duration, from: ReplicaId, report: ValueReport) {
-        let counts = match &self.targets {
+        let is_valid = match &self.targets {
             None => self.replicas.contains_key(&from) && report.digest.is_err(),
             Some(targets) => {
                 let is_late =
                     matches!(report.digest, Err(NoDigest::Captured | NoDigest::RateLimited));
                 // The replica can have been upgraded since its last reply.
-                let is_same = self.types(from) == Some(report.types);
-                targets.contains_key(&from) && is_same && !is_late && self.digest(from).is_none()
+                let has_same_types = self.types(from) == Some(report.types);
+                targets.contains_key(&from)
+                    && has_same_types
+                    && !is_late
+                    && self.digest(from).is_none()
             }
         };
-        if counts {
+
+        if is_valid {
             self.replicas.insert(from, Some((report, now)));
         }
     }
@@ -130,6 +130,7 @@ impl Comparison {
                 verdicts.push(Verdict::Equal(equal));
             }
         }
+
         let mut by_reason = BTreeMap::<_, Vec<_>>::new();
         for id in self.ids().filter(|id| !compared.contains(id)) {
             by_reason.entry(self.reason(id)).or_default().push(id);
@@ -139,12 +140,23 @@ impl Comparison {
         verdicts
     }
 
+    /// Returns whether a replica may still deliver its digest in time.
+    fn awaits_digest(&self, id: ReplicaId, now: Duration) -> bool {
+        let Some((report, reported_at)) = &self.replicas[&id] else { return false };
+        match report.digest {
+            Err(NoDigest::Running) => now < *reported_at + REPLY_TIMEOUT,
+            Err(NoDigest::Captured | NoDigest::Behind) => now < self.phase_ends_at,
+            _ => false,
+        }
+    }
+
     /// Returns the merged value timestamps of the replicas that can be compared with this one, if any can.
     fn target(&self, id: ReplicaId) -> Option<Timestamp> {
         let mut partners = self.partners(id).filter(|other| self.has_captured(*other)).peekable();
         if partners.peek().is_none() || !self.has_captured(id) {
             return None;
         }
+
         let mut target = self.report(id)?.value_ts.clone();
         for report in partners.filter_map(|other| self.report(other)) {
             target.merge(&report.value_ts);
@@ -156,6 +168,7 @@ impl Comparison {
     fn reason(&self, id: ReplicaId) -> String {
         let has_target = self.targets.as_ref().is_some_and(|targets| targets.contains_key(&id));
         let has_others = self.ids().any(|other| other != id && self.report(other).is_some());
+
         let reason = match self.reply(id) {
             None => "no answer",
             Some(_) if has_others && self.partners(id).next().is_none() => {
@@ -215,6 +228,7 @@ fn groups(
             None => groups.push((*digest, vec![*id])),
         }
     }
+
     groups.sort_by_key(|(_, group)| Reverse(group.len()));
     groups.into_iter().map(|(_, group)| group).collect()
 }
@@ -237,13 +251,16 @@ mod tests {
             for (id, at) in comparison.requests(now) {
                 let Some((version, balance)) = states[id.index()].clone() else { continue };
                 let digest = at.ok_or(NoDigest::Captured).and_then(|at| {
-                    Ok(ValueDigest::of(&BankAccount::with_balance(balance?), &at).unwrap().unwrap())
+                    Ok(ValueDigest::compute(&BankAccount::with_balance(balance?), &at)
+                        .unwrap()
+                        .unwrap())
                 });
                 let types = ServiceTypes { version, fingerprint: 1 };
                 let value_ts = Timestamp::zero(3).with(id, 1);
                 comparison.on_report(now, id, ValueReport { types, value_ts, digest });
             }
         }
+
         assert_eq!(comparison.requests(10 * SECOND), []);
         comparison.verdicts()
     }

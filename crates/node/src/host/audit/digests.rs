@@ -1,4 +1,8 @@
-//! Answers requests for the digest of the value, and limits their cost. `comparison.rs` makes the requests.
+//! Answers requests for the digest of the replica's value, and limits their cost.
+//!
+//! A first request *captures* the value: the replica keeps a clone of it and the records that follow. A
+//! second request names a timestamp, and gets the digest of the value at that timestamp. `comparison.rs`
+//! makes the requests.
 
 use crate::{
     host::{HostError, state_machine::StateMachine},
@@ -6,13 +10,13 @@ use crate::{
     storage::{Background, StorageError, background::Task, checkpoint::has_tables},
     wire::{DATA_PROBLEM_BYTES_MAX, NoDigest, Schema, ValueReport},
 };
-use chinwag_proto::{Reach, Rules, ServicePanic, Timestamp, encoding};
+use chinwag_proto::{Rules, ServicePanic, TargetStatus, Timestamp, encoding};
 use chinwag_reflect::ValueDigest;
 use std::time::Duration;
 
-/// After a capture or a digest, a replica rests for this multiple of the time that it took. So the requests
-/// of clients take at most a tenth of its time, however large the value is, and so do those of members.
-pub const VALUE_DIGEST_REST_FACTOR: u32 = 9;
+/// After a capture or a digest, a replica backs off for this multiple of the time that it took. So however
+/// large the value is, clients can use at most a tenth of the replica's time, and members another tenth.
+pub const VALUE_DIGEST_BACKOFF_FACTOR: u32 = 9;
 
 /// The memory for the records that follow a captured value, in bytes. Beyond it, the capture is dropped.
 pub const CAPTURE_BYTES_MAX: usize = 64 << 20;
@@ -29,14 +33,15 @@ type Digest = Result<ValueDigest, NoDigest>;
 #[derive(Debug)]
 pub(super) struct ValueDigests {
     background: Background,
-    /// [`StateMachine::replacements`] for the replica from which the capture and the digests come.
+    /// The last seen value of [`StateMachine::replacements`]. When it changes, captures and digests are
+    /// stale.
     replacements: u64,
     captured: Option<Captured>,
     /// The timestamp is `None` if the replica has been replaced since the digest began.
     running: Option<(Option<Timestamp>, Task<Digest>)>,
     last: Option<(Timestamp, Digest)>,
-    /// When the last capture or digest began, until a commit after its end shows how long it took. A host
-    /// reads no clock.
+    /// When the last capture or digest began. The host reads no clock, so the duration is known only at the
+    /// first commit after the work has ended.
     began_at: Option<Duration>,
     allowed_from: Duration,
 }
@@ -69,7 +74,7 @@ impl ValueDigests {
 
     pub fn on_processed(&mut self, step: &[ProcessedRecord]) {
         if let Some(captured) = &mut self.captured {
-            captured.capture.note(step);
+            captured.capture.append(step);
         }
         self.captured.take_if(|captured| captured.capture.bytes() > CAPTURE_BYTES_MAX);
     }
@@ -90,19 +95,22 @@ impl ValueDigests {
         self.last.as_ref().and_then(|(_, digest)| digest.clone().ok())
     }
 
-    /// Follows the time and the replica. Each commit must call this once, before [`ValueDigests::answer`].
+    /// Collects a finished digest, drops stale results, and starts the backoff. Each commit must call this
+    /// once, before [`ValueDigests::answer`].
     pub fn advance(&mut self, now: Duration, machine: &StateMachine) -> Result<(), HostError> {
-        self.collect()?;
+        self.poll_digest()?;
+
         if self.replacements != machine.replacements() {
             self.replacements = machine.replacements();
             self.captured = None;
             self.last = None;
             self.running = self.running.take().map(|(_, task)| (None, task));
         }
+
         self.captured.take_if(|captured| now >= captured.expires_at());
         if let Some(began_at) = self.began_at.take_if(|_| self.running.is_none()) {
             let took = now.saturating_sub(began_at);
-            self.allowed_from = self.allowed_from.max(now) + took * VALUE_DIGEST_REST_FACTOR;
+            self.allowed_from = self.allowed_from.max(now) + took * VALUE_DIGEST_BACKOFF_FACTOR;
         }
         Ok(())
     }
@@ -119,16 +127,18 @@ impl ValueDigests {
         if let Some(captured) = &mut self.captured {
             captured.asked_at = now;
         }
+
         let digest = match at {
             _ if awaits_data => Err(NoDigest::Starting),
             None => Err(self.capture(now, machine)),
             Some(at) => self.digest(now, at, machine)?,
         };
-        let value_ts = machine.replica().value_ts().clone();
-        Ok(ValueReport { types: Schema::of_table(machine.service()).types(), value_ts, digest })
+        let value_ts = machine.durable().value_ts().clone();
+        Ok(ValueReport { types: Schema::from_vtable(machine.service()).types(), value_ts, digest })
     }
 
-    /// An earlier capture serves as well as a new one, because it can reach every later timestamp.
+    /// Captures the value, and returns why the reply has no digest: [`NoDigest::Captured`] means success. An
+    /// existing capture is reused, because it can be advanced to any later timestamp.
     fn capture(&mut self, now: Duration, machine: &mut StateMachine) -> NoDigest {
         if self.captured.is_some() {
             return NoDigest::Captured;
@@ -136,17 +146,19 @@ impl ValueDigests {
         if now < self.allowed_from || self.began_at.is_some() {
             return NoDigest::RateLimited;
         }
+
         self.began_at = Some(now);
-        let has_tables = has_tables(machine.replica_mut());
-        let replica = machine.replica();
+        let has_tables = has_tables(machine.durable_mut());
+        let replica = machine.durable();
         let captured = ServicePanic::catch("clone", replica.value_ts(), || {
-            // Cloning a value that is too deep would overflow the stack, which ends the process. The check
-            // would read all rows of a table.
+            // Cloning a deeply nested value would overflow the stack and end the process, so let `size` check
+            // the depth first. Values with tables skip the check, because it would read all of their rows.
             if !has_tables {
                 replica.value().size()?;
             }
-            Ok::<_, encoding::DataError>(Capture::of(replica))
+            Ok::<_, encoding::DataError>(Capture::new(replica))
         });
+
         match captured {
             Ok(Ok(capture)) => {
                 self.captured = Some(Captured { capture, made_at: now, asked_at: now });
@@ -163,25 +175,30 @@ impl ValueDigests {
         at: &Timestamp,
         machine: &StateMachine,
     ) -> Result<Digest, HostError> {
-        let rules = *machine.manager().rules();
-        let reach = |captured: &Captured| captured.capture.reach(&rules, machine.replica(), at);
-        if let Some(captured) = self.captured.take_if(|captured| reach(captured) == Reach::Reached)
+        let rules = *machine.node().rules();
+        let reach =
+            |captured: &Captured| captured.capture.target_status(&rules, machine.durable(), at);
+        if let Some(captured) =
+            self.captured.take_if(|captured| reach(captured) == TargetStatus::Reached)
         {
             self.began_at.get_or_insert(now);
             let target = at.clone();
             let work = move || Ok(digest_at(captured.capture, &rules, &target));
             self.running = Some((Some(at.clone()), self.background.start("digest", work)));
-            self.collect()?;
+            self.poll_digest()?;
         }
+
         Ok(match (&self.running, &self.last, &self.captured) {
             (Some((Some(ts), _)), _, _) if ts == at => Err(NoDigest::Running),
             (_, Some((ts, digest)), _) if ts == at => digest.clone(),
-            (_, _, Some(captured)) if reach(captured) == Reach::NotYet => Err(NoDigest::Behind),
+            (_, _, Some(captured)) if reach(captured) == TargetStatus::NotYet => {
+                Err(NoDigest::Behind)
+            }
             _ => Err(NoDigest::NoCapture),
         })
     }
 
-    fn collect(&mut self) -> Result<(), HostError> {
+    fn poll_digest(&mut self) -> Result<(), HostError> {
         if let Some(digest) = self.running.as_mut().and_then(|(_, task)| task.poll()) {
             let digest = match digest {
                 Err(StorageError::Unreadable(damage)) => Err(failed(&damage)),

@@ -1,17 +1,21 @@
-//! Audits: the regular comparisons of values between members, and the alarm after a difference.
-//! `comparison.rs` has the steps of one comparison, and `digests.rs` answers its requests.
+//! Audits detect replicas that have diverged, for example because the service is not deterministic: the
+//! members regularly compare digests of their values. `comparison.rs` has the steps of one comparison, and
+//! `digests.rs` answers its requests.
 //!
-//! No member is elected for this. Each one begins an audit when it has not been compared for the interval.
-//! The lowest member is due first, and the outcome of its audit resets the timers of the others.
+//! Any difference raises an alarm in the status. A member is *outvoted* if a majority agrees on another value
+//! than its own. It then sends no snapshots to other replicas until an audit clears it.
+//!
+//! Audits need no leader. A member starts one when its value has not been compared for the audit interval.
+//! The member with the lowest id is due first, and the outcome of its audit resets the timers of the others.
 
 mod comparison;
 mod digests;
 
 pub use comparison::{Comparison, Verdict};
-pub use digests::{CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, VALUE_DIGEST_REST_FACTOR};
+pub use digests::{CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, VALUE_DIGEST_BACKOFF_FACTOR};
 
 use super::{
-    CHECKPOINT_RETRY_INTERVAL, Context, HostConfig, HostError, Observer, lifecycle::Lifecycle,
+    CHECKPOINT_RETRY_INTERVAL, HostConfig, HostError, HostParts, Observer, lifecycle::Lifecycle,
     outbox::Outbox, peers::Peers, state_machine::StateMachine,
 };
 use crate::{
@@ -23,15 +27,17 @@ use chinwag_proto::{MEMBERS_MAX, Membership, ReplicaId, Timestamp};
 use chinwag_reflect::{DigestComparison, ValueDigest};
 use digests::ValueDigests;
 use std::{collections::BTreeSet, mem, time::Duration};
+use tracing::debug;
 
 /// The time from the start of a member to its first audit, unless the interval is shorter. A restart ends
 /// the alarm of a member that is not outvoted, so it must be compared again soon.
 pub const FIRST_AUDIT_AFTER: Duration = Duration::from_secs(60);
 
-/// How often an audit repeats its requests.
+/// How often an audit retries its requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long an audit waits for captures, besides three round trips. The others keep all records meanwhile.
+/// How long an audit waits for all members to capture their values, plus three round trips. It is short
+/// because the members that have done so must keep all later records in memory.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long an audit waits until the members have applied each other's updates.
@@ -67,9 +73,9 @@ pub(super) struct Audits {
 
 impl Audits {
     pub fn new(config: &HostConfig, now: Duration, outvoted_by: &[ReplicaId]) -> Self {
-        let interval = if config.manager.is_reader() { None } else { config.audit_interval };
+        let interval = if config.node.is_read_replica() { None } else { config.audit_interval };
         let mut audits = Self {
-            me: config.manager.id,
+            me: config.node.id,
             for_clients: ValueDigests::new(config.background),
             for_members: ValueDigests::new(config.background),
             client_requests: Vec::new(),
@@ -84,7 +90,8 @@ impl Audits {
             outvoted_by: outvoted_by.to_vec(),
             store_from: now,
         };
-        audits.due_at = audits.turn(now, FIRST_AUDIT_AFTER);
+
+        audits.due_at = audits.next_audit_at(now, FIRST_AUDIT_AFTER);
         audits
     }
 
@@ -102,20 +109,22 @@ impl Audits {
     }
 
     /// Ends the alarm about former members.
-    pub fn on_group(&mut self, membership: Membership) {
+    pub fn on_configuration(&mut self, membership: Membership) {
         self.differing.retain(|peer| membership.is_member(*peer));
-        // No other value is left. `remove` refuses to bring this about.
+        // The only remaining member has nobody to differ from. `chinwag remove` refuses to leave an outvoted
+        // member alone in this way.
         if membership.members().eq([self.me]) {
             self.outvoted_by.clear();
         }
     }
 
     /// Makes a changed verdict durable. The journal must have no queued changes.
-    pub fn store_verdict(&mut self, cx: &mut Context) -> Result<(), HostError> {
-        if self.outvoted_by == cx.machine.replica().history.outvoted_by || cx.now < self.store_from
+    pub fn store_verdict(&mut self, cx: &mut HostParts) -> Result<(), HostError> {
+        if self.outvoted_by == cx.machine.durable().history.outvoted_by || cx.now < self.store_from
         {
             return Ok(());
         }
+
         let verdict = self.outvoted_by.clone();
         if !cx.machine.store_verdict(verdict, &mut cx.journal, &mut cx.observer)? {
             self.store_from = cx.now + CHECKPOINT_RETRY_INTERVAL;
@@ -155,22 +164,24 @@ impl Audits {
     /// Handles the inputs since the last commit, and queues the replies and the requests that are due.
     pub fn advance(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         lifecycle: &Lifecycle,
         peers: &Peers,
     ) -> Result<(), HostError> {
         let now = cx.now;
         self.for_clients.advance(now, &cx.machine)?;
         self.for_members.advance(now, &cx.machine)?;
+
         let awaits_data = lifecycle.awaits_data();
         for (to, round, at) in mem::take(&mut self.client_requests) {
             let report = self.for_clients.answer(now, at.as_ref(), &mut cx.machine, awaits_data)?;
             cx.outbox.queue_addressed(to, &Packet::ValueReport(round, report));
         }
         self.handle_messages(cx, awaits_data)?;
+
         if self.due_at.is_some_and(|due_at| now >= due_at) {
             if self.running.is_none() && lifecycle.is_serving() {
-                self.begin(now, cx.machine.manager().membership, peers);
+                self.begin(now, cx.machine.node().membership, peers);
             }
             self.ask(now, &mut cx.outbox);
             self.handle_messages(cx, awaits_data)?;
@@ -179,9 +190,10 @@ impl Audits {
     }
 
     fn begin(&mut self, now: Duration, membership: Membership, peers: &Peers) {
-        let answers = |id: &ReplicaId| *id == self.me || peers.answers(*id, now);
+        let answers = |id: &ReplicaId| *id == self.me || peers.is_responsive(*id, now);
         let members: Vec<_> = membership.members().filter(answers).collect();
         if members.len() > 1 && membership.is_member(self.me) {
+            debug!(?members, "audit started");
             let captured_by = now + CAPTURE_TIMEOUT + peers.longest_round_trip() * 3;
             self.running =
                 Some(Comparison::new(members.into_iter(), captured_by, CATCH_UP_TIMEOUT));
@@ -199,8 +211,10 @@ impl Audits {
             }
             return;
         }
-        // An outcome that includes this member sets a later time.
-        self.due_at = self.turn(now, self.retry_after);
+
+        // Schedule a retry. If the audit has compared this member, `on_outcome` postpones it to the full
+        // interval.
+        self.due_at = self.next_audit_at(now, self.retry_after);
         self.retry_after = self.retry_after.saturating_mul(2);
         for digests in self.running.take().map(|audit| audit.digests()).unwrap_or_default() {
             for (to, _) in &digests {
@@ -217,7 +231,7 @@ impl Audits {
         }
     }
 
-    fn handle_messages(&mut self, cx: &mut Context, awaits_data: bool) -> Result<(), HostError> {
+    fn handle_messages(&mut self, cx: &mut HostParts, awaits_data: bool) -> Result<(), HostError> {
         let now = cx.now;
         while !self.messages.is_empty() {
             match self.messages.remove(0) {
@@ -226,8 +240,9 @@ impl Audits {
                         self.for_members.answer(now, at.as_ref(), &mut cx.machine, awaits_data)?;
                     self.send(from, AuditMessage::Report(round, report), &mut cx.outbox);
                     if self.running.is_none() {
-                        // A second audit would take the captures of this one.
-                        self.due_at = self.due_at.max(self.turn(now, CAPTURE_IDLE_TIMEOUT));
+                        // Postpone this member's own audit, which would use up the captures of the peer's.
+                        self.due_at =
+                            self.due_at.max(self.next_audit_at(now, CAPTURE_IDLE_TIMEOUT));
                     }
                 }
                 (from, AuditMessage::Report(round, report)) => {
@@ -252,13 +267,14 @@ impl Audits {
         machine: &StateMachine,
         observer: &mut dyn Observer,
     ) {
-        // The outcome can be about the value before a repair.
+        // Ignore an outcome without this member's latest digest, because it may predate a repair.
         let Some(own) = self.for_members.last().filter(|own| digests.contains(&(self.me, *own)))
         else {
             return;
         };
-        let rules = machine.manager().rules();
-        let membership = machine.manager().membership;
+
+        let rules = machine.node().rules();
+        let membership = machine.node().membership;
         digests.retain(|(id, _)| *id != self.me && membership.is_member(*id));
         let mut compared = Vec::new();
         for (peer, digest) in &digests {
@@ -268,7 +284,7 @@ impl Audits {
                     self.differing.insert(*peer);
                     let agreeing = digests.iter().filter(|(_, other)| other == digest);
                     let agreeing: Vec<_> = agreeing.map(|(id, _)| *id).collect();
-                    if rules.is_majority(agreeing.len(), membership.members().count()) {
+                    if rules.is_quorum(agreeing.len(), membership.members().count()) {
                         self.outvoted_by = agreeing;
                     }
                 }
@@ -276,23 +292,27 @@ impl Audits {
             }
             compared.push(*peer);
         }
-        // Two members can have the same wrong value, and be a majority after others have left.
+
+        // A majority alone does not clear the verdict, because two members with the same wrong value can
+        // become a majority after others have left. In addition, either nobody may differ any more, or one of
+        // the members that outvoted this one must now agree with it.
         let equal: Vec<_> = compared.iter().filter(|peer| !self.differing.contains(peer)).collect();
         let is_confirmed =
             self.differing.is_empty() || equal.iter().any(|peer| self.outvoted_by.contains(peer));
-        if is_confirmed && rules.is_majority(equal.len() + 1, membership.members().count()) {
+        if is_confirmed && rules.is_quorum(equal.len() + 1, membership.members().count()) {
             self.outvoted_by.clear();
         }
+
         observer.audited(&compared, self.divergence().as_ref());
         if self.running.is_none() {
-            self.due_at = self.turn(now, Duration::MAX);
+            self.due_at = self.next_audit_at(now, Duration::MAX);
         }
         self.retry_after = FIRST_AUDIT_AFTER;
     }
 
-    /// Returns the time for an audit after a pause of at most the interval. Higher members wait a little
-    /// longer.
-    fn turn(&self, now: Duration, pause: Duration) -> Option<Duration> {
+    /// Returns when to start an audit after `pause`, which is capped at the audit interval. Members with
+    /// higher ids wait a little longer. Returns `None` if regular audits are off.
+    fn next_audit_at(&self, now: Duration, pause: Duration) -> Option<Duration> {
         let interval = self.interval?;
         let step = interval.min(FIRST_AUDIT_AFTER) / u32::from(MEMBERS_MAX);
         Some(now + pause.min(interval) + step * u32::from(self.me.0))

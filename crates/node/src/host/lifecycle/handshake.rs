@@ -1,5 +1,7 @@
-//! The timing of the questions after a start. `src/handshake.rs` decides what the replica may do
-//! meanwhile, and judges the answers.
+//! The timing of the startup handshake, in which a replica asks each peer whether it has seen records or
+//! votes that the replica has lost. The replica waits for the answers during a *grace period*.
+//!
+//! `src/handshake.rs` judges the answers, and decides what the replica may do meanwhile.
 
 use chinwag_proto::{Handshake, ReplicaId, Rules};
 use std::time::Duration;
@@ -7,8 +9,11 @@ use std::time::Duration;
 /// How long a starting replica waits for an answer before it asks again.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The round trips of a question: the handshake of the connection, the question, and one for a loss.
+/// The round trips to allow for asking a peer: one to connect, one to ask, and one in case a packet is lost.
 const QUESTION_ROUND_TRIPS: u32 = 3;
+
+/// How many more times a replica may ask before its grace period ends, while a peer checks its identity.
+const IDENTITY_CHECK_ATTEMPTS: u32 = 5;
 
 /// The answers of the peers since the start.
 #[derive(Debug)]
@@ -81,8 +86,10 @@ impl TimedHandshake {
         }
     }
 
-    /// Prolongs the grace period, so that the replica accepts no updates before a peer has decided about it.
+    /// Prolongs the grace period, so that the replica accepts no updates while a peer is checking its
+    /// identity.
     pub fn prolong(&mut self, now: Duration) {
-        self.grace_ends = self.grace_ends.max(now + 5 * ASK_INTERVAL + self.allowance);
+        self.grace_ends =
+            self.grace_ends.max(now + IDENTITY_CHECK_ATTEMPTS * ASK_INTERVAL + self.allowance);
     }
 }

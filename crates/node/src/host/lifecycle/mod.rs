@@ -1,4 +1,8 @@
-//! The start of a replica, until it serves. `peers` keeps verifying its peers afterwards.
+//! The phases of a replica from its start until it serves.
+//!
+//! A replica may have been started on an old copy of its data directory, and would then reuse record numbers.
+//! So before it accepts updates, it asks its peers in a *handshake* whether it has lost any state. `peers/`
+//! keeps checking for this afterwards.
 //!
 //! ```text
 //! without intact data:  NeedsData ─┬─> Recovering ─> Serving
@@ -11,7 +15,7 @@ mod handshake;
 
 use super::{HostConfig, state_machine::StateMachine};
 use crate::protocol::Message;
-use chinwag_proto::{Handshake, Membership, ReplicaId, ReplicaManager, Rules, Sender};
+use chinwag_proto::{Handshake, Membership, ReplicaId, ReplicaNode, Rules, Sender};
 use handshake::TimedHandshake;
 use std::time::Duration;
 
@@ -25,7 +29,7 @@ pub(super) struct Lifecycle {
 
 #[derive(Debug)]
 enum Phase {
-    /// The replica waits for a snapshot, because it is a new reader or has damaged data.
+    /// The replica waits for a snapshot, because it is a new read replica or has damaged data.
     NeedsData,
     /// Peers may still report that the replica has lost data.
     Recovering,
@@ -36,17 +40,19 @@ enum Phase {
 impl Lifecycle {
     /// Chooses the first phase for a recovered replica.
     pub fn start(config: &HostConfig, now: Duration, machine: &StateMachine) -> Self {
-        let ReplicaManager { id: me, membership, .. } = config.manager;
-        let is_reader = config.manager.is_reader();
-        // No member depends on the state of a reader, so it has no questions.
-        let peers: Vec<_> = membership.members().filter(|peer| *peer != me && !is_reader).collect();
-        let phase = if is_reader && machine.secret().is_none() {
+        let ReplicaNode { id: me, membership, .. } = config.node;
+        let is_read_replica = config.node.is_read_replica();
+        // A read replica needs no handshake, because no member depends on its state.
+        let peers: Vec<_> =
+            membership.members().filter(|peer| *peer != me && !is_read_replica).collect();
+
+        let phase = if is_read_replica && machine.secret().is_none() {
             Phase::NeedsData
         } else {
             Phase::Recovering
         };
         let handshake = TimedHandshake::new(now, &peers, config.grace);
-        Self { phase, rules: machine.manager().rules(), handshake }
+        Self { phase, rules: machine.node().rules(), handshake }
     }
 
     // ---- what the replica may do ----
@@ -105,8 +111,8 @@ impl Lifecycle {
         self.handshake.on_answer(peer);
     }
 
-    /// Stops waiting for the answers of peers that are no members any more.
-    pub fn on_group(&mut self, membership: Membership) {
+    /// Stops waiting for the answers of peers that are no longer members.
+    pub fn on_configuration(&mut self, membership: Membership) {
         self.handshake.retain(|peer| membership.is_member(peer));
     }
 
@@ -127,13 +133,13 @@ impl Lifecycle {
         }
     }
 
-    /// Notes that only the summary of the state is left.
+    /// Notes that corruption has made the state unusable, so that the replica needs a snapshot.
     pub fn on_data_lost(&mut self) {
         self.phase = Phase::NeedsData;
     }
 
-    /// Notes that a copy has replaced the state.
-    pub fn on_data(&mut self) {
+    /// Notes that a snapshot has replaced the state.
+    pub fn on_snapshot_installed(&mut self) {
         if self.awaits_data() {
             self.phase = Phase::Recovering;
         }

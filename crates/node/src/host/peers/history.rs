@@ -1,5 +1,8 @@
-//! Collects the evidence in the packets of a peer that a replica has started from an old copy of its
-//! directory. `src/digests.rs` compares records, and `src/handshake.rs` judges the evidence.
+//! Detects that a replica has started from an old copy of its data directory.
+//!
+//! Such a replica has forgotten records or consensus promises, and may reuse sequence numbers for different
+//! updates. This module collects the evidence from a peer's packets. `src/digests.rs` compares the records,
+//! and `src/handshake.rs` judges the evidence.
 //!
 //! Only the replica that has lost state stops. Other replicas cannot know which of two histories the operator
 //! wants to keep, so they refuse each other's messages and report the conflict.
@@ -7,25 +10,28 @@
 use super::Arrival;
 use crate::{
     host::{HostError, state_machine::StateMachine},
-    protocol::{Message, Replica},
+    protocol::{DurableState, Message},
     wire::{Conflict, InstanceId, Packet, PeerReport},
 };
 use chinwag_proto::{
-    Finding, Loss, PeerEvidence, Promises, RecordKey, ReplicaId, Timestamp, claims,
+    LossFinding, PeerEvidence, Promises, RecordKey, ReplicaId, StateLoss, Timestamp, digest_keys,
 };
 
 /// The evidence about the history of one peer, since the start of this replica.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// The process of the peer that has another history. Only a start from another directory changes a
-    /// history.
+    /// The peer process whose history was found to differ from ours. The conflict lasts as long as that
+    /// process, because only a restart from another directory can change its history.
     diverged: Option<(InstanceId, Conflict)>,
+    /// The consensus promises and votes that the peer has sent to us, and must therefore remember.
     promises: Promises,
 }
 
 impl History {
-    /// Returns the conflict with the sender of a packet, if there is one. `peer_digests` are those that
-    /// accompany gossip. Errors: this replica has lost state and must stop.
+    /// Compares the sender's history with ours, and returns the conflict if they have diverged.
+    /// `peer_digests` are the record digests from the header of a gossip message.
+    ///
+    /// Fails if the packet proves that this replica has lost state. It must then stop.
     pub fn check(
         &mut self,
         arrival: &Arrival<'_>,
@@ -33,16 +39,17 @@ impl History {
         machine: &StateMachine,
     ) -> Result<Option<Conflict>, HostError> {
         let Arrival { peer, instance, packet, .. } = *arrival;
+
         let mut expected = None;
         let differences = match packet {
             Packet::Message(Message::Gossip(gossip)) => machine
                 .digests()
-                .differences(claims(gossip).zip(peer_digests.iter().copied()), &gossip.log),
+                .differences(digest_keys(gossip).zip(peer_digests.iter().copied()), &gossip.log),
             Packet::HeartbeatReply(report) => {
                 expected = Some((&report.replica_ts, report.promises));
                 machine.digests().differences(report.digests.iter().copied(), &[])
             }
-            Packet::Message(Message::Sequencing(message)) => {
+            Packet::Message(Message::Consensus(message)) => {
                 self.promises.add(message);
                 Vec::new()
             }
@@ -54,22 +61,29 @@ impl History {
         } else {
             differences
         };
+
         let evidence = PeerEvidence { peer, expected, differences: &differences };
-        match evidence.judge(machine.manager().rules(), machine.manager().id, machine.replica()) {
-            Some(Finding::Lost(loss)) => return Err(error_of(loss, peer, machine.replica())),
-            Some(Finding::PeerReusedNumber) => self.diverged = Some((instance, Conflict::OldCopy)),
-            Some(Finding::OtherReusedNumber) => {
+        match evidence.detect_loss(machine.node().rules(), machine.node().id, machine.durable()) {
+            Some(LossFinding::Lost(loss)) => {
+                return Err(loss_to_error(loss, peer, machine.durable()));
+            }
+            Some(LossFinding::PeerReusedNumber) => {
+                self.diverged = Some((instance, Conflict::OldCopy))
+            }
+            Some(LossFinding::OtherReusedNumber) => {
                 self.diverged = Some((instance, Conflict::OtherHistory))
             }
             None => {}
         }
+
         Ok(self
             .diverged
             .filter(|(diverged, _)| *diverged == instance)
             .map(|(_, conflict)| conflict))
     }
 
-    /// Returns the report with which the peer, which has the records in `peer_ts`, checks its own state.
+    /// Builds the report with which the peer checks that it has not lost state. `peer_ts` is the peer's
+    /// replica timestamp.
     pub fn report(
         &self,
         peer: ReplicaId,
@@ -78,7 +92,7 @@ impl History {
     ) -> PeerReport {
         PeerReport {
             clock: None,
-            has_majority: false,
+            has_quorum: false,
             replica_ts: machine.state().expected_at(peer),
             digests: machine.digests().shared_with(peer_ts),
             promises: self.promises,
@@ -88,13 +102,13 @@ impl History {
     }
 }
 
-fn error_of(loss: Loss, peer: ReplicaId, replica: &Replica) -> HostError {
-    let peer = replica.group().and_then(|group| group.name_of(peer)).unwrap_or(peer.into());
+fn loss_to_error(loss: StateLoss, peer: ReplicaId, replica: &DurableState) -> HostError {
+    let peer = replica.configuration().and_then(|group| group.name_of(peer)).unwrap_or(peer.into());
     match loss {
-        Loss::Record(RecordKey { origin, seq: known }) => {
+        StateLoss::Record(RecordKey { origin, seq: known }) => {
             HostError::StateLost { origin, known, remembered: replica.replica_ts().get(origin) }
         }
-        Loss::Votes => HostError::VotesLost { peer },
-        Loss::Numbers => HostError::NumbersReused { peer },
+        StateLoss::Promises => HostError::VotesLost { peer },
+        StateLoss::ReusedNumber => HostError::NumbersReused { peer },
     }
 }

@@ -1,23 +1,28 @@
-//! Accepts only one process at a time as a peer. `peers/mod.rs` sends and reports the decisions.
+//! Ensures that only one process at a time is accepted as a given peer. `peers/mod.rs` sends the resulting
+//! challenges and rejections.
 //!
-//! A configuration file is copied with its cluster name and keys, and a data directory is copied with its
-//! machine. Therefore each message between replicas ends with an [`InstanceId`], to tell copies apart.
+//! Cloning a machine also clones its config file, keys and data directory, so two processes can claim to be
+//! the same replica. Each message between replicas therefore carries an [`InstanceId`]. When a new instance
+//! appears, we *challenge* the known one with a heartbeat. If it answers, the new one is a duplicate and is
+//! refused. If it stays silent, we assume that the peer has restarted.
 
 use crate::{transport::canonical, wire::InstanceId};
 use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
-/// How long a peer's last known process may take to answer before another one is accepted in its place,
-/// beside two round trips.
+/// How long a peer's last known process may take to answer before another one is accepted in its place, plus
+/// two round trips.
 const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often at most the processes that claim to be one peer get a rejection.
+/// The minimum time between two rejections sent to processes that claim to be the same peer.
 const REJECT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Refused processes that are remembered for each peer. Beyond it, the oldest is forgotten and checked again.
+/// How many refused processes are remembered for each peer. Beyond this limit, the oldest is forgotten, and
+/// is checked again if it sends another message.
 const REFUSED_MAX: usize = 16;
 
-/// Refusals end when the accepted process is silent for so long. They can rest on a late reply that it has
-/// sent before its data directory was moved.
+/// Refused processes get another chance once the accepted process has been silent for this long. A refusal
+/// can be mistaken: the old process may have sent its reply just before it was stopped and its data directory
+/// was moved.
 const REFUSALS_END_AFTER: Duration = Duration::from_secs(10);
 
 /// A message that names a peer as its sender.
@@ -25,7 +30,7 @@ const REFUSALS_END_AFTER: Duration = Duration::from_secs(10);
 pub(super) struct IdentityClaim {
     pub instance: InstanceId,
     pub from: SocketAddr,
-    /// The peer's address by the configuration.
+    /// The peer's address according to the cluster configuration.
     pub configured: Option<SocketAddr>,
 }
 
@@ -72,7 +77,7 @@ impl PeerIdentity {
         }
     }
 
-    /// Where the accepted process was heard last.
+    /// Returns the address from which the accepted process last sent a message.
     pub fn address(&self) -> Option<SocketAddr> {
         self.current.map(|(_, address)| address)
     }
@@ -90,30 +95,34 @@ impl PeerIdentity {
         if self.refused.contains(&instance) && now < self.heard_at + REFUSALS_END_AFTER {
             return IdentityCheck::Refused;
         }
+
         let is_at = |address: SocketAddr| canonical(address) == canonical(from);
         let is_configured = configured.is_some_and(is_at);
         // Two processes cannot share an address, so the earlier one has ended.
-        let succeeds = match self.current {
+        let is_successor = match self.current {
             Some((_, address)) => is_at(address),
             None => is_configured,
         };
+
         let duplicate = self.duplicate.filter(|duplicate| duplicate.instance == instance);
         // Check a duplicate again after it was silent, because the current process is challenged only while
         // the duplicate sends.
         let duplicate = duplicate.filter(|duplicate| now < duplicate.heard_at + timeout);
         let since = duplicate.map_or(now, |duplicate| duplicate.since);
-        if !succeeds && now < since + timeout {
+        if !is_successor && now < since + timeout {
             self.duplicate =
                 Some(DuplicateProcess { instance, address: from, since, heard_at: now });
             return IdentityCheck::Checking;
         }
+
         self.current = Some((instance, from));
         self.heard_at = now;
         self.duplicate = None;
         IdentityCheck::Accepted
     }
 
-    /// The accepted process has answered, so the other one is a copy. Returns the copy and its address.
+    /// Handles a heartbeat reply from the accepted process, which proves that it still runs. If another
+    /// process is being checked, refuses it and returns its instance and address.
     pub fn on_reply(&mut self) -> Option<(InstanceId, SocketAddr)> {
         let duplicate = self.duplicate.take()?;
         if self.refused.len() == REFUSED_MAX {
@@ -148,7 +157,7 @@ mod tests {
         IdentityClaim { instance, from: at(port), configured }
     }
 
-    fn met() -> PeerIdentity {
+    fn known_peer() -> PeerIdentity {
         let mut peer = PeerIdentity::default();
         assert_eq!(peer.check(MS, claim(1, 1), NEAR), IdentityCheck::Accepted);
         peer
@@ -156,13 +165,15 @@ mod tests {
 
     #[test]
     fn restart_at_the_same_address_is_accepted_at_once() {
-        assert_eq!(met().check(MS, claim(2, 1), NEAR), IdentityCheck::Accepted);
+        assert_eq!(known_peer().check(MS, claim(2, 1), NEAR), IdentityCheck::Accepted);
     }
 
     #[test]
     fn restart_at_another_address_is_accepted_after_a_silence() {
-        let mut peer = met();
+        let mut peer = known_peer();
+
         let checked = [0, 500, 999, 1_000].map(|ms| peer.check(ms * MS, claim(2, 2), NEAR));
+
         assert_eq!(
             checked,
             [[IdentityCheck::Checking; 3].as_slice(), &[IdentityCheck::Accepted]].concat()[..]
@@ -171,11 +182,13 @@ mod tests {
 
     #[test]
     fn copy_is_refused_until_the_accepted_process_is_long_silent() {
-        let mut peer = met();
+        let mut peer = known_peer();
         assert_eq!(peer.check(MS, claim(2, 2), NEAR), IdentityCheck::Checking);
+
         assert_eq!(peer.on_reply(), Some((claim(2, 2).instance, claim(2, 2).from)));
         assert!(peer.is_current(5_000 * MS, claim(1, 1).instance, claim(1, 1).from));
         let checked = [14_999, 15_000].map(|ms| peer.check(ms * MS, claim(2, 2), NEAR));
+
         assert_eq!(checked, [IdentityCheck::Refused, IdentityCheck::Checking]);
     }
 
@@ -190,7 +203,7 @@ mod tests {
     /// A process that was refused somewhere and speaks again much later must be checked again.
     #[test]
     fn silence_of_the_new_replica_does_not_count() {
-        let mut peer = met();
+        let mut peer = known_peer();
         assert_eq!(peer.check(MS, claim(2, 2), NEAR), IdentityCheck::Checking);
         assert_eq!(peer.check(9_000 * MS, claim(2, 2), NEAR), IdentityCheck::Checking);
     }

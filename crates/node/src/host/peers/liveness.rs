@@ -1,18 +1,19 @@
 //! The failure detector: finds out whether this replica and a peer hear each other, and the reason if they do
 //! not.
 //!
-//! An idle cluster sends nothing, so silence alone means nothing. A replica therefore sends each peer a
-//! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that messages arrive in both directions. So does
-//! the report that the peer has seen further gossip, which therefore saves a heartbeat. The lost contact of a
-//! peer affects only the requests that need this peer.
+//! An idle cluster sends no gossip, so silence alone means nothing. A replica therefore sends each peer a
+//! heartbeat every [`HEARTBEAT_INTERVAL`]. A reply proves that messages arrive in both directions. A report
+//! in which the peer acknowledges new gossip proves the same, so it postpones the next heartbeat. Losing
+//! contact with a peer affects only the requests that need this peer.
 //!
 //! A silent peer passes through three stages:
 //!
-//! 1. It is *overdue* once a heartbeat had to be repeated. The replica asks its other peers about it.
+//! 1. It is *overdue* once a heartbeat had to be retried. The replica asks its other peers about it.
 //! 2. After [`AWAITED_FOR`], its updates are no longer *awaited*, so sessions that need them can begin again.
 //! 3. After [`LOST_AFTER`], its contact is *lost*, and ordered updates no longer wait for its vote.
 //!
-//! Requests wait again as soon as any message of the peer arrives, because its next reply comes later.
+//! As soon as any message from the peer arrives, requests wait for the peer again, even though it has not yet
+//! replied to a heartbeat.
 
 use crate::{
     transport::canonical,
@@ -24,22 +25,24 @@ use std::{net::SocketAddr, time::Duration};
 /// How often a peer that replies gets a heartbeat.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long reports on gossip can take the place of heartbeats. Only the reply to a heartbeat names all state
-/// that the peer expects here.
-const SAVED_FOR_MAX: Duration = Duration::from_secs(30);
+/// How long acknowledgements of gossip may postpone heartbeats. An occasional heartbeat is still needed,
+/// because only its reply lists all the state that the peer expects this replica to have.
+const HEARTBEAT_POSTPONEMENT_MAX: Duration = Duration::from_secs(30);
 
-/// How often a peer gets a heartbeat if it has not replied to the last one, beside one round trip.
+/// How often a peer gets a heartbeat if it has not replied to the last one, plus one round trip.
 const HEARTBEAT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a message proves that messages from its sender arrive, beside one round trip. This covers the
-/// heartbeats of a peer that gets no replies, but not the last gossip before a crash.
+/// How long a peer counts as heard after one of its messages, plus one round trip. This is long enough to
+/// span the heartbeat retries of a peer that gets no replies, and short enough that a crashed peer soon stops
+/// counting.
 const HEARD_FOR: Duration = Duration::from_millis(1_500);
 
-/// How long a peer may leave all heartbeats unanswered before its contact counts as lost, beside two round
+/// How long a peer may leave all heartbeats unanswered before its contact counts as lost, plus two round
 /// trips. This covers a broken connection and its replacement.
 pub const LOST_AFTER: Duration = Duration::from_secs(5);
 
-/// How many heartbeats must be unanswered as well. A process that was suspended for a minute has sent none.
+/// How many heartbeats must go unanswered before contact counts as lost. Elapsed time alone is not enough,
+/// because this process may have been suspended and sent none.
 const UNANSWERED_MIN: u32 = 4;
 
 /// After this time without a reply, requests no longer wait for the updates of an overdue peer. It is shorter
@@ -49,10 +52,12 @@ const AWAITED_FOR: Duration = Duration::from_secs(3);
 /// The contact with one peer.
 #[derive(Debug)]
 pub(super) struct Liveness {
-    /// When the peer last replied to a heartbeat or to gossip, and when to a heartbeat.
+    /// When the peer last replied to either a heartbeat or gossip.
     replied_at: Duration,
     heartbeat_replied_at: Duration,
+    /// When the next heartbeat is due.
     probe_at: Duration,
+    /// The number of heartbeats sent since the last reply.
     unanswered: u32,
     /// When a message of the peer arrived last, and from which address.
     heard: Option<(Duration, SocketAddr)>,
@@ -77,7 +82,8 @@ impl Liveness {
         self.heard = Some((now, canonical(from)));
     }
 
-    /// Records a heartbeat of the peer. If the own one is due soon, it shares a datagram with the reply.
+    /// Records a heartbeat from the peer. If our own heartbeat is due soon, it is brought forward so that it
+    /// shares a datagram with our reply.
     pub fn on_heartbeat(&mut self, now: Duration) {
         if self.unanswered == 0 && self.probe_at <= now + HEARTBEAT_INTERVAL / 2 {
             self.probe_at = self.probe_at.min(now);
@@ -90,14 +96,14 @@ impl Liveness {
         self.on_contact(now);
     }
 
-    /// Records that the peer has seen further gossip.
+    /// Records that the peer has acknowledged new gossip.
     pub fn on_report(&mut self, now: Duration) {
-        if now < self.heartbeat_replied_at + SAVED_FOR_MAX {
+        if now < self.heartbeat_replied_at + HEARTBEAT_POSTPONEMENT_MAX {
             self.on_contact(now);
         }
     }
 
-    /// Begins the time of silence again.
+    /// Resets the failure detector, as if the peer had just replied.
     pub fn on_contact(&mut self, now: Duration) {
         self.replied_at = now;
         self.probe_at = now + HEARTBEAT_INTERVAL;
@@ -128,7 +134,8 @@ impl Liveness {
         self.round_trip = round_trip;
     }
 
-    /// Describes the peer if its contact is lost. `address` is its configured address, if its name has one.
+    /// Describes the peer for the status if contact with it is lost. `address` is its configured address, or
+    /// `None` if its host name has not been resolved.
     pub fn lost(
         &self,
         now: Duration,
@@ -145,7 +152,7 @@ impl Liveness {
         })
     }
 
-    /// Returns whether a heartbeat had to be repeated, and still has no reply.
+    /// Returns whether a heartbeat had to be retried, and still has no reply.
     pub fn is_overdue(&self) -> bool {
         self.unanswered > 1
     }
@@ -156,8 +163,8 @@ impl Liveness {
     }
 
     pub fn is_lost(&self, now: Duration) -> bool {
-        let patience = LOST_AFTER + self.round_trip * 2;
-        now.saturating_sub(self.replied_at) >= patience && self.unanswered >= UNANSWERED_MIN
+        let timeout = LOST_AFTER + self.round_trip * 2;
+        now.saturating_sub(self.replied_at) >= timeout && self.unanswered >= UNANSWERED_MIN
     }
 
     /// Returns whether ordered updates should still wait for a vote of the peer.
@@ -170,9 +177,11 @@ impl Liveness {
         self.heard.filter(|(at, _)| now < *at + HEARD_FOR + self.round_trip).map(|(_, from)| from)
     }
 
+    /// Returns the most likely reason why the peer does not answer.
     fn diagnose(&self, now: Duration, address: Option<SocketAddr>) -> LinkError {
         let error =
             self.last_error.filter(|(at, _)| now < *at + LOST_AFTER).map(|(_, error)| error);
+
         match (address.map(canonical), error, self.heard_from(now)) {
             (_, Some(error), None) => error,
             (None, ..) => LinkError::NoAddress,
@@ -198,6 +207,7 @@ mod tests {
         for second in 0..60 {
             liveness.probe(second * SECOND);
         }
+
         event(&mut liveness);
         liveness.lost(60 * SECOND, "rm1".parse().unwrap(), configured).map(|lost| lost.link_error)
     }
@@ -220,11 +230,14 @@ mod tests {
     fn reason_for_lost_contact_is_named() {
         let now = 59 * SECOND;
         let at = Some(address(1));
+
         assert_eq!(reason(at, |_| {}), Some(LinkError::Silent));
         assert_eq!(reason(None, |_| {}), Some(LinkError::NoAddress));
         assert_eq!(reason(at, |peer| peer.on_message(now, address(1))), Some(LinkError::OneWay));
+
         let other = LinkError::OtherAddress(address(2));
         assert_eq!(reason(at, |peer| peer.on_message(now, address(2))), Some(other));
+
         let unknown = LinkError::UnknownKey;
         assert_eq!(reason(at, |peer| peer.on_link_error(now, unknown)), Some(unknown));
         assert_eq!(
@@ -271,6 +284,7 @@ mod tests {
     #[test]
     fn idle_peer_is_rarely_probed_but_reported_lost() {
         let mut liveness = Liveness::new(Duration::ZERO);
+
         let mut asked = 0;
         for tick in 0..100 {
             let now = SECOND / 10 * tick;

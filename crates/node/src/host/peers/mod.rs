@@ -1,9 +1,13 @@
-//! Everything that a host knows about the other replicas. One [`Peer`] holds all state for one of them, and
-//! each file of this folder has one aspect of that state.
+//! Tracks the other replicas: who they are, whether they are reachable, and which records to exchange with
+//! them. One [`Peer`] holds all state for one replica, and each submodule handles one aspect of it.
 //!
-//! Of two processes that claim to be one replica, the later one ends while it starts, before it takes any
-//! update. A replica that serves reports a conflict and continues, unless all of its peers have accepted a
-//! copy in its place. Neither side takes in the other's updates.
+//! Each member owns one *entry* of the vector timestamps. Entries are reused, so a member's *generation*
+//! counts the earlier owners of its entry. The *origin* of a record is the member that accepted its update. A
+//! *timeline* is one history of the cluster, and each restore from a backup begins a new one.
+//!
+//! If two processes claim to be the same replica, the later one exits during startup, before it accepts any
+//! update. A replica that is already serving reports the conflict and continues, unless all its peers have
+//! accepted a duplicate in its place. Replicas in conflict ignore each other's updates.
 
 mod history;
 mod identity;
@@ -17,11 +21,11 @@ pub use pulls::{PULL_INTERVAL, PULLS_MAX};
 pub use replication::{QUIET_GOSSIP_INTERVAL, SILENT_AFTER, WINDOW_BYTES_MIN};
 
 use super::{
-    Context, DropReason, Envelope, HostConfig, HostError, Observer, changes, lifecycle::Lifecycle,
-    outbox::Outbox, state_machine::StateMachine,
+    DropReason, Envelope, HostConfig, HostError, HostParts, Observer, changes,
+    lifecycle::Lifecycle, outbox::Outbox, state_machine::StateMachine,
 };
 use crate::{
-    protocol::{Gossip, ManagerState, Message, Sequencing},
+    protocol::{ConsensusMessage, Gossip, Message, ReplicaState},
     transport::{Link, canonical},
     wire::{
         ClockReading, Conflict, Flow, InstanceId, LAGS_MAX, LinkError, LostPeer, Packet, PeerLink,
@@ -29,13 +33,13 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    Destination, GossipWindow, Group, MEMBERS_MAX, MemberName, RecordKey, Relation, ReplicaId,
-    ReplicaManager, Timeline, Timestamp, View,
+    Configuration, Destination, GossipWindow, MEMBERS_MAX, MemberName, RecordKey, Relation,
+    ReplicaId, ReplicaNode, Timeline, Timestamp, View,
 };
 use history::History;
 use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
 use liveness::Liveness;
-use pulls::{Need, Pulls};
+use pulls::{PullReasons, Pulls};
 use replication::Replication;
 use sources::Sources;
 use std::{
@@ -44,9 +48,9 @@ use std::{
     net::SocketAddr,
     time::Duration,
 };
-use tracing::error;
+use tracing::{debug, error};
 
-/// How long the status shows a conflict or unreadable data at least, after it was noticed last.
+/// The minimum time for which the status shows a conflict or unreadable data after it last occurred.
 const PROBLEM_SHOWN_FOR: Duration = Duration::from_secs(60);
 
 /// How often old conflicts are forgotten.
@@ -55,23 +59,23 @@ const CONFLICT_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the duration of a lost contact is reported to the observer.
 const LOST_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Gossip is sent early for a client's sake at most once in this time.
+/// The minimum time since the last gossip before a client's request can trigger gossip ahead of its timer.
 const HURRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A peer gets no further proposal while this many bytes of earlier ones are on their way, so that a slow
-/// voter keeps room on its link for gossip. The leader repeats the proposal if it needs this vote.
+/// A peer gets no further proposal while more than this many bytes are still being sent to it, so that a slow
+/// acceptor's link keeps room for gossip. The leader retries the proposal if it needs this peer's vote.
 const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
 
 /// The peers of a replica.
 #[derive(Debug)]
 pub(super) struct Peers {
-    /// By replica number. Only the entries of other members are active.
+    /// The peers, indexed by replica id. Only those that are other members of the cluster are active.
     all: Vec<Peer>,
     me: ReplicaId,
-    is_reader: bool,
+    is_read_replica: bool,
     gossip_interval: Duration,
     sources: Sources,
-    /// The addresses in the configuration, at which peers can be after a move.
+    /// The addresses from the config file. They are tried when a peer is silent, because it may have moved.
     hints: Vec<SocketAddr>,
     /// False if this replica has no data directory. It then accepts every process as its peer.
     verifies_identities: bool,
@@ -91,9 +95,9 @@ struct Peer {
     generation: u32,
     /// Whether this replica and the peer are two members of the cluster.
     is_active: bool,
-    /// Whether the peer is a member only by its own word, in a group that this replica has not entered yet.
+    /// Whether the peer claims to be a member of a newer configuration that this replica has not entered yet.
     is_newer: bool,
-    /// The address in the group, once its name is resolved.
+    /// The address in the configuration, once its name is resolved.
     address: Option<SocketAddr>,
     /// When a verified message of the peer arrived last, and from which address.
     heard: Option<(Duration, SocketAddr)>,
@@ -109,8 +113,8 @@ struct Peer {
     was_lost: bool,
     /// Whether the peer has stopped cleanly, and has not started since.
     has_stopped: bool,
-    /// Whether the peer had contact with a majority, according to its last reply to a heartbeat.
-    has_majority: bool,
+    /// Whether the peer had contact with a quorum, according to its last reply to a heartbeat.
+    has_quorum: bool,
     replication: Replication,
     pulls: Pulls,
     /// The records that the peer has according to its gossip, and when its last gossip was accepted.
@@ -118,13 +122,14 @@ struct Peer {
     reported_at: Option<Duration>,
     /// The records that the peer cannot send, because it has trimmed them.
     trimmed: Timestamp,
-    /// Gossip that has taught nothing because it has named records which had not arrived.
+    /// Gossip that will be handled again once this replica has caught up with its timestamp.
     early: Option<EarlyGossip>,
     /// The conflicts with the peer, each with the time at which it was noticed last.
     conflicts: BTreeMap<Conflict, Duration>,
 }
 
-/// Gossip that the protocol gets once more when the records of its timestamp have arrived from other peers.
+/// A gossip message whose timestamp was ahead of this replica. It is delivered to the protocol again when the
+/// missing records have arrived from other peers.
 ///
 /// A replica learns what a peer has only from gossip whose timestamp it covers. If the records of a third
 /// replica always reach the peer first, that is never the case under load, and the log would keep growing.
@@ -155,13 +160,14 @@ impl<'a> Arrival<'a> {
 }
 
 impl Peers {
-    /// `directory` is the number of the own data directory, or zero.
+    /// Creates the state for all possible peers. `directory` is the random identifier of this replica's data
+    /// directory, or zero if it has none.
     pub fn new(config: &HostConfig, directory: u32, now: Duration) -> Self {
-        let ReplicaManager { id: me, membership, .. } = config.manager;
-        let is_reader = config.manager.is_reader();
+        let ReplicaNode { id: me, membership, .. } = config.node;
+        let is_read_replica = config.node.is_read_replica();
         let members = membership.members().map(|_| 1).sum();
         let peer = |id| Peer {
-            is_active: id != me && membership.is_member(id) && !is_reader,
+            is_active: id != me && membership.is_member(id) && !is_read_replica,
             ..Peer::new(
                 id,
                 now,
@@ -171,9 +177,9 @@ impl Peers {
         Self {
             all: (0..membership.replicas.max(MEMBERS_MAX)).map(ReplicaId).map(peer).collect(),
             me,
-            is_reader,
+            is_read_replica,
             gossip_interval: config.gossip_interval,
-            sources: Sources::new(me, !is_reader, membership.zero(), config.gossip_interval),
+            sources: Sources::new(me, !is_read_replica, membership.zero(), config.gossip_interval),
             verifies_identities: directory != 0,
             sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
             report_lost_at: None,
@@ -183,33 +189,38 @@ impl Peers {
         }
     }
 
-    /// Follows a group record. Each member gets it with the next gossip.
-    pub fn set_group(&mut self, group: &Group, now: Duration) {
+    /// Updates the peers for a new cluster configuration, which each member then gets with the next gossip.
+    pub fn set_configuration(&mut self, configuration: &Configuration, now: Duration) {
         if let Some(at) = &mut self.report_lost_at {
             *at = now;
         }
-        let members = group.members().map(|_| 1).sum();
-        for (id, member) in group.places() {
-            if self.all[id.index()].is_newer && self.all[id.index()].generation > member.generation
-            {
+
+        let members = configuration.members().map(|_| 1).sum();
+        for (id, member) in configuration.entries_by_id() {
+            let known = &self.all[id.index()];
+            if known.is_newer && known.generation > member.generation {
                 continue;
             }
-            let is_active = group.name_of(id).is_some() && id != self.me && !self.is_reader;
-            let peer = self.renewed(id, member.generation, is_active, now);
+
+            let is_active =
+                configuration.name_of(id).is_some() && id != self.me && !self.is_read_replica;
+            let peer = self.update_entry(id, member.generation, is_active, now);
             peer.is_newer = false;
-            peer.replication.on_group(members);
+            peer.replication.on_configuration(members);
         }
     }
 
     /// Begins to exchange messages with a member that this replica does not know yet.
     fn add_newer(&mut self, id: ReplicaId, generation: u32, now: Duration) {
         if self.all[id.index()].generation <= generation {
-            self.renewed(id, generation, true, now).is_newer = true;
+            // The state is kept if this member was added before.
+            self.update_entry(id, generation, true, now).is_newer = true;
         }
     }
 
-    /// Returns the state for an entry, which is new unless the same member stays.
-    fn renewed(
+    /// Updates and returns the state for a timestamp entry. The state is reset if the entry has a new owner
+    /// or becomes active.
+    fn update_entry(
         &mut self,
         id: ReplicaId,
         generation: u32,
@@ -218,20 +229,22 @@ impl Peers {
     ) -> &mut Peer {
         let peer = &mut self.all[id.index()];
         if peer.generation == generation && peer.is_active && !is_active {
-            // The address stays, because the member may still get the result of the vote on its removal.
+            // Keep the address, because we may still have to tell the member that its removal was chosen.
+            debug!(peer = ?id, "peer is no longer a member");
             peer.is_active = false;
             peer.conflicts.clear();
             peer.early = None;
         } else if peer.generation != generation || peer.is_active != is_active {
             let replication =
                 Replication::new(self.me, &Timestamp::zero(1), 2, self.gossip_interval);
+            debug!(peer = ?id, generation, is_active, "reset the state of a peer");
             *peer = Peer { generation, is_active, ..Peer::new(id, now, replication) };
         }
         peer
     }
 
-    /// Returns whether the peer has answered in the last seconds, or has had too little time for it.
-    pub fn answers(&self, peer: ReplicaId, now: Duration) -> bool {
+    /// Returns true unless the failure detector considers contact with the peer lost.
+    pub fn is_responsive(&self, peer: ReplicaId, now: Duration) -> bool {
         !self.all[peer.index()].liveness.is_lost(now)
     }
 
@@ -249,9 +262,9 @@ impl Peers {
 
     /// Returns the time of the next heartbeat, pull or change of a source.
     pub fn deadline(&self) -> Option<Duration> {
-        let of_peer =
+        let peer_deadlines =
             |peer: &Peer| peer.pulls.deadline().into_iter().chain([peer.liveness.deadline()]);
-        self.active().flat_map(of_peer).chain(self.sources.deadline()).min()
+        self.active().flat_map(peer_deadlines).chain(self.sources.deadline()).min()
     }
 
     fn active(&self) -> impl Iterator<Item = &Peer> {
@@ -264,88 +277,106 @@ impl Peers {
 
     // ---- verification ----
 
-    /// Returns a reason to drop the packet of a replica that is no member, and tells a removed one so.
-    /// `group` is the newest one that this replica knows. Errors: this replica is empty, and its cluster
-    /// exists already.
+    /// Checks that the sender is a member, and otherwise returns the reason to drop its packet. A sender that
+    /// was removed or belongs to an earlier timeline is notified. `configuration` is the newest one that this
+    /// replica knows.
+    ///
+    /// Fails if this replica is empty and the sender belongs to another cluster of the same name that has
+    /// data.
     pub fn verify_membership(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         arrival: &Arrival<'_>,
-        group: &Group,
+        configuration: &Configuration,
     ) -> Result<Option<DropReason>, HostError> {
         let Arrival { envelope, peer, instance, packet } = *arrival;
         let Envelope { now, from, header, .. } = envelope;
-        let manager = cx.machine.manager();
-        let replica = cx.machine.replica();
-        if peer == ReplicaId::READER {
+        let node = cx.machine.node();
+        let replica = cx.machine.durable();
+        if peer == ReplicaId::READ_REPLICA {
             return Ok(None);
         }
+
         let codec = *cx.outbox.codec();
-        // A reader can have the last copy of its cluster, so only an empty one follows another cluster.
-        let is_empty_reader = manager.is_reader() && replica.replica_ts().weight() == 0;
-        if codec.names_other_cluster(header) && !is_empty_reader {
+        // A read replica may hold the last surviving data of its cluster, so it switches to another cluster
+        // only if it is empty.
+        let is_empty_read_replica = node.is_read_replica() && replica.replica_ts().weight() == 0;
+        if codec.names_other_cluster(header) && !is_empty_read_replica {
             return self.on_other_cluster(cx, arrival).map(Some);
         }
-        if manager.is_reader() {
+        if node.is_read_replica() {
             return Ok(None);
         }
+
         let member_epoch = header.member_epoch();
-        match manager.relation(replica, peer, member_epoch) {
+        match node.relation(replica, peer, member_epoch) {
             Relation::Member => {}
             _ if header.timeline < codec.timeline => {
                 if matches!(packet, Packet::Heartbeat { .. }) {
                     cx.outbox.queue_addressed(
                         from,
-                        &Packet::Superseded { to: instance, group: group.clone().into() },
+                        &Packet::Superseded {
+                            to: instance,
+                            configuration: configuration.clone().into(),
+                        },
                     );
                 }
                 return Ok(Some(DropReason::NoMember));
             }
-            Relation::Newer if codec.is_of_same_history(header) && peer != manager.id => {
+            Relation::Newer if codec.has_same_history(header) && peer != node.id => {
                 self.add_newer(peer, member_epoch.generation, now);
             }
-            Relation::Removed if codec.member_epoch.epoch > 0 && !manager.is_removed(replica) => {
-                let members = manager.membership.members().map(|_| 1).sum();
-                if let Some(kept) = changes::kept_of(peer, packet, replica) {
-                    let notice =
-                        Packet::Removed { to: instance, members, kept, changes: group.changes };
+            Relation::Removed if codec.member_epoch.epoch > 0 && !node.is_removed(replica) => {
+                let members = node.membership.members().map(|_| 1).sum();
+                if let Some(kept) = changes::last_kept_record(peer, packet, replica) {
+                    let notice = Packet::Removed {
+                        to: instance,
+                        members,
+                        kept,
+                        changes: configuration.changes,
+                    };
                     cx.outbox.queue_addressed(from, &notice);
                 }
                 return Ok(Some(DropReason::NoMember));
             }
             Relation::Newer | Relation::Removed => return Ok(Some(DropReason::NoMember)),
         }
-        // The state for this entry can be that for a later member.
+
+        // A later member may already have taken over the sender's entry.
         let is_known = self.all[peer.index()].generation == member_epoch.generation;
         Ok((!is_known).then_some(DropReason::NoMember))
     }
 
-    /// Handles the notice that the cluster was restored, and has the group `later`. Errors: this member has
-    /// lost its majority, so the restore has replaced it.
+    /// Handles the notice that the cluster was restored from a backup and now has the configuration `later`.
+    /// Fails if this member has lost contact with a quorum, because the restored cluster has then replaced
+    /// it.
     ///
-    /// If a majority is heard well after the first notice, the restore has not replaced the cluster. This
-    /// verdict lasts, because otherwise the next restart of a peer would end this member.
+    /// If a quorum is still heard well after the first notice, the old cluster is alive, and we only report a
+    /// conflict. We keep that conclusion, because otherwise the next restart of a peer would stop this
+    /// member.
     pub fn on_later_timeline(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         arrival: &Arrival<'_>,
-        later: &Group,
+        later: &Configuration,
         lifecycle: &mut Lifecycle,
     ) -> Result<DropReason, HostError> {
         let (now, from) = arrival.time_and_address();
         self.later_timeline.take_if(|(known, _)| *known < later.timeline());
         let (_, since) = *self.later_timeline.get_or_insert((later.timeline(), now));
 
-        // Earlier packets can be the last ones of peers that were stopped for the restore. So are all
-        // from the address that the restored member has now.
+        // Two kinds of packets do not prove that the old cluster is alive: early ones, which peers may have
+        // sent just before they were stopped for the restore, and those from the address of the restored
+        // member.
         let settled = since + LOST_AFTER;
         let is_sign_of_life = |(at, address)| at > settled && address != from;
-        if self.is_majority_with(|peer| peer.heard.is_some_and(is_sign_of_life)) {
+
+        if self.is_quorum_with(|peer| peer.heard.is_some_and(is_sign_of_life)) {
             self.on_link_error(now, from, LinkError::Refused);
             let peer = &mut self.all[arrival.peer.index()];
             return Ok(peer.record_conflict(now, from, Conflict::OtherTimeline, &mut cx.observer));
         }
-        if self.is_majority_with(|peer| !peer.liveness.is_lost(now)) {
+        if self.is_quorum_with(|peer| !peer.liveness.is_lost(now)) {
             lifecycle.on_identity_check(now);
             return Ok(DropReason::Unconfirmed);
         }
@@ -354,21 +385,23 @@ impl Peers {
         Err(HostError::Superseded { address: member.address.clone() })
     }
 
-    /// Returns whether this member and the peers that count are a majority.
-    fn is_majority_with(&self, counts: impl Fn(&&Peer) -> bool) -> bool {
+    /// Returns whether this member and the peers that satisfy `counts` together form a quorum.
+    fn is_quorum_with(&self, counts: impl Fn(&&Peer) -> bool) -> bool {
         2 * self.active().filter(counts).count() >= self.active().count()
     }
 
-    /// Handles a packet from another cluster with the same name, so that both sides report it. Errors: only
-    /// that cluster has data, so this one was probably created by mistake, and would hide them.
+    /// Handles a packet from another cluster with the same name, so that both sides report the conflict.
+    ///
+    /// Fails if only the other cluster has data. Ours was then probably created by mistake, and would serve
+    /// empty answers in place of the real data.
     fn on_other_cluster(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         arrival: &Arrival<'_>,
     ) -> Result<DropReason, HostError> {
         let (now, from) = arrival.time_and_address();
         if let Packet::Heartbeat { replica_ts: peer_ts, .. } = arrival.packet {
-            let replica_ts = cx.machine.replica().replica_ts().clone();
+            let replica_ts = cx.machine.durable().replica_ts().clone();
             if replica_ts.weight() == 0 && peer_ts.weight() > 0 {
                 return Err(HostError::OtherCluster { from });
             }
@@ -383,16 +416,17 @@ impl Peers {
             };
             cx.outbox.queue_addressed(from.into(), &reply);
         }
+
         self.on_link_error(now, from, LinkError::Refused);
         let peer = &mut self.all[arrival.peer.index()];
         Ok(peer.record_conflict(now, from, Conflict::OtherCluster, &mut cx.observer))
     }
 
-    /// Returns a reason to drop a packet unless the known process of the peer has sent it. Errors: a peer
-    /// rejects this replica, and it must stop.
+    /// Checks that a packet comes from the process that we accept as this peer, and otherwise returns the
+    /// reason to drop it. Fails if this replica is itself rejected as a duplicate and must stop.
     pub fn verify_identity(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         arrival: &Arrival<'_>,
         lifecycle: &mut Lifecycle,
     ) -> Result<Option<DropReason>, HostError> {
@@ -405,6 +439,7 @@ impl Peers {
             }
             _ => self.all[index].verify_identity(arrival, state, &mut cx.outbox, &mut cx.observer),
         };
+
         let (now, from) = arrival.time_and_address();
         if let Some(DropReason::Conflict(_)) = dropped {
             self.all[index].liveness.on_link_error(now, LinkError::Refused);
@@ -414,20 +449,22 @@ impl Peers {
         Ok(dropped)
     }
 
-    /// Returns a reason to drop a packet if the peer has another history than this replica. Errors: this
-    /// replica has lost state and must stop.
+    /// Returns a reason to drop a packet if the peer's history has diverged from ours. Fails if this replica
+    /// has lost state and must stop.
     pub fn verify_history(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         arrival: &Arrival<'_>,
     ) -> Result<Option<DropReason>, HostError> {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
         let digests = arrival.envelope.header.digests.clone();
+
         let Some(conflict) = peer.history.check(arrival, &digests, &cx.machine)? else {
             return Ok(None);
         };
-        // With this report, the peer finds the difference too.
+
+        // Send a report, so that the peer detects the divergence too.
         match arrival.packet {
             Packet::Message(Message::Gossip(Gossip { ts: peer_ts, .. }))
             | Packet::Heartbeat { replica_ts: peer_ts, .. } => {
@@ -437,10 +474,11 @@ impl Peers {
             Packet::HeartbeatReply(_) => peer.liveness.on_reply(now),
             _ => {}
         }
+
         Ok(Some(peer.record_conflict(now, from, conflict, &mut cx.observer)))
     }
 
-    /// Records that a packet has passed both checks, and handles the state of the flow in it.
+    /// Records that a packet has passed the identity and history checks, and handles its flow control fields.
     pub fn on_verified(
         &mut self,
         arrival: &Arrival<'_>,
@@ -451,16 +489,18 @@ impl Peers {
         let peer = &mut self.all[arrival.peer.index()];
         peer.heard = Some((now, from));
         peer.early.take_if(|early| early.instance != arrival.instance);
-        peer.replication.on_message(
-            matches!(arrival.packet, Packet::Message(Message::Gossip(gossip)) if !gossip.log.is_empty()),
+
+        let has_records = matches!(
+            arrival.packet,
+            Packet::Message(Message::Gossip(gossip)) if !gossip.log.is_empty()
         );
+        peer.replication.on_message(has_records);
         let is_news = flow.is_some_and(|flow| peer.replication.on_flow(now, flow));
-        // The objection of a silent peer can still arrive through another one, in the reply to a heartbeat.
-        // Only that reply also tells that an overdue member is back, and whether the peer has a majority.
-        if is_news
-            && lifecycle.has_all_answers()
-            && peer.overdue.is_empty()
-            && self.has_majority(now)
+
+        // Acknowledged gossip postpones heartbeats only while all is well. Otherwise we need the heartbeat
+        // replies: they pass on what a silent peer expects us to have, and tell us whether an overdue member
+        // is back and whether the peer reaches a quorum.
+        if is_news && lifecycle.has_all_answers() && peer.overdue.is_empty() && self.has_quorum(now)
         {
             self.all[arrival.peer.index()].liveness.on_report(now);
         }
@@ -477,6 +517,7 @@ impl Peers {
     ) -> Result<DropReason, HostError> {
         let (now, from) = arrival.time_and_address();
         let peer = &mut self.all[arrival.peer.index()];
+
         match rejection {
             Rejection::Checking => {
                 lifecycle.on_identity_check(now);
@@ -485,6 +526,7 @@ impl Peers {
             Rejection::SecondProcess => {
                 let conflict = Conflict::RefusedProcess;
                 let dropped = peer.record_conflict(now, from, conflict, observer);
+
                 // A replica that serves stops only if its further updates would reach no peer.
                 let all_refuse = self.active().all(|peer| peer.conflicts.contains_key(&conflict));
                 if all_refuse || !lifecycle.is_serving() {
@@ -495,15 +537,15 @@ impl Peers {
                 }
                 Ok(dropped)
             }
-            // The identity in the header has told this replica so before.
+            // `verify_membership` detects this case earlier, from the cluster identity in the header.
             Rejection::OtherCluster => Ok(DropReason::Unexpected),
         }
     }
 
     // ---- heartbeats ----
 
-    /// Queues a heartbeat for each peer whose turn it is, and for the peers in `also`. A silent peer can have
-    /// moved, so all other known addresses then get one too.
+    /// Queues the heartbeats that are due, and one for each peer in `also`. If one of these peers is silent,
+    /// it may have moved, so a heartbeat also goes to every known address that no peer is using.
     pub fn send_heartbeats(
         &mut self,
         now: Duration,
@@ -528,6 +570,7 @@ impl Peers {
                 must_search |= peer.heard_from(now).is_none();
             }
         }
+
         if must_search {
             let mut unused: BTreeSet<_> =
                 self.active().flat_map(|peer| &peer.hints).chain(&self.hints).collect();
@@ -541,7 +584,7 @@ impl Peers {
     /// Answers the heartbeat of a peer that has the records in `peer_ts`.
     pub fn on_heartbeat(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         peer: ReplicaId,
         peer_ts: &Timestamp,
         clock: Option<ClockReading>,
@@ -552,14 +595,14 @@ impl Peers {
         let overdue = self.active().filter(|other| other.id != peer && other.liveness.is_overdue());
         let last_record = |other: &Peer| RecordKey {
             origin: other.id,
-            seq: cx.machine.replica().count_of(other.id),
+            seq: cx.machine.durable().count_of(other.id),
         };
 
         let report = PeerReport {
             moved: moved.collect(),
             overdue: overdue.map(last_record).collect(),
             clock,
-            has_majority: self.has_majority(cx.now),
+            has_quorum: self.has_quorum(cx.now),
             ..self.all[peer.index()].report(peer_ts, &cx.machine)
         };
         cx.outbox.queue_packet(peer, Packet::HeartbeatReply(report));
@@ -570,25 +613,26 @@ impl Peers {
 
     pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId, report: &PeerReport) {
         let peer = &mut self.all[peer.index()];
-        peer.has_majority = report.has_majority;
+        peer.has_quorum = report.has_quorum;
         peer.hints = report.moved.iter().copied().take(MEMBERS_MAX.into()).collect();
         peer.overdue = report.overdue.iter().copied().take(MEMBERS_MAX.into()).collect();
         peer.liveness.on_reply(now);
     }
 
-    /// Returns the origins of which no records beyond `replica_ts` can arrive: they do not answer, and no
-    /// peer that answers hears them or has more of their records.
+    /// Returns the origins from which this replica cannot get any records beyond `replica_ts`. An origin is
+    /// unreachable if it does not answer, and no responsive peer hears it or has more of its records.
     pub fn unreachable(&self, now: Duration, replica_ts: &Timestamp) -> Vec<ReplicaId> {
         let awaited = || self.active().filter(|peer| peer.liveness.is_awaited(now));
         let may_forward = |peer: &Peer, origin| {
             peer.last_record_of(origin).is_none_or(|count| count > replica_ts.get(origin))
         };
+
         let silent = self.active().filter(|peer| !peer.liveness.is_awaited(now));
         let mut origins: Vec<_> = silent.map(|peer| peer.id).collect();
         origins.retain(|origin| !awaited().any(|peer| may_forward(peer, *origin)));
 
-        // A majority can recover every ordered update.
-        if !self.is_majority_with(|peer| !origins.contains(&peer.id))
+        // A quorum can recover every ordered update.
+        if !self.is_quorum_with(|peer| !origins.contains(&peer.id))
             && awaited().all(|peer| peer.reported.ordered() <= replica_ts.ordered())
         {
             origins.push(ReplicaId::SEQUENCER);
@@ -610,11 +654,12 @@ impl Peers {
         let mut is_due = self.report_lost_at.is_some_and(|at| now >= at);
         for peer in self.active_mut() {
             if peer.liveness.is_lost(now) {
-                peer.replication.excuse(now);
+                peer.replication.reset_stall_timer(now);
             }
             let is_lost = peer.lost(now).is_some();
             is_due |= std::mem::replace(&mut peer.was_lost, is_lost) != is_lost;
         }
+
         if is_due {
             let lost: Vec<_> = self.active().filter_map(|peer| peer.lost(now)).collect();
             self.report_lost_at = (!lost.is_empty()).then_some(now + LOST_REPORT_INTERVAL);
@@ -624,24 +669,28 @@ impl Peers {
 
     // ---- stops and isolation ----
 
-    /// Notes a clean stop. The peer is probably restarting, so it gets all of [`LOST_AFTER`] for that.
+    /// Notes that a peer has shut down cleanly. It is probably restarting, so it gets the full [`LOST_AFTER`]
+    /// timeout to come back.
     pub fn on_stopped(&mut self, now: Duration, peer: ReplicaId) {
         let peer = &mut self.all[peer.index()];
+        debug!(peer = ?peer.id, "peer has shut down cleanly");
         peer.has_stopped = true;
         peer.liveness.on_contact(now);
     }
 
-    /// Returns whether an ordered update can get a vote: this replica or a peer in reach has a majority.
+    /// Returns whether consensus on an ordered update is possible, because this replica or a reachable peer
+    /// has contact with a quorum.
     pub fn can_order(&self, now: Duration) -> bool {
-        self.has_majority(now)
-            || self.active().any(|peer| peer.liveness.may_vote(now) && peer.has_majority)
+        self.has_quorum(now)
+            || self.active().any(|peer| peer.liveness.may_vote(now) && peer.has_quorum)
     }
 
-    fn has_majority(&self, now: Duration) -> bool {
-        self.is_majority_with(|peer| peer.liveness.may_vote(now))
+    fn has_quorum(&self, now: Duration) -> bool {
+        self.is_quorum_with(|peer| peer.liveness.may_vote(now))
     }
 
-    /// Returns the peers for which it is worth waiting in a clean stop that began at this time.
+    /// Returns the peers that are worth waiting for while this replica hands over its records in a clean
+    /// shutdown, which started at `began_at`.
     pub fn reachable_in_handover(
         &self,
         now: Duration,
@@ -668,7 +717,7 @@ impl Peers {
 
     // ---- links ----
 
-    /// Takes over the measurements of the transport.
+    /// Refreshes each peer's link statistics, such as the round-trip time, from the transport.
     pub fn measure(&mut self, now: Duration, link: impl Fn(SocketAddr) -> Option<Link>) {
         for peer in self.active_mut() {
             let idle = Link::idle(peer.link.round_trip);
@@ -688,8 +737,9 @@ impl Peers {
 
     /// Returns the measurements for the peers that were ever connected.
     pub fn links(&self) -> impl Iterator<Item = PeerLink> {
-        self.active()
-            .filter_map(|peer| PeerLink::of(peer.id, peer.link, peer.replication.in_flight_bytes()))
+        self.active().filter_map(|peer| {
+            PeerLink::from_link(peer.id, peer.link, peer.replication.in_flight_bytes())
+        })
     }
 
     // ---- sending records ----
@@ -723,7 +773,7 @@ impl Peers {
     }
 
     /// Returns the peers that should get their gossip now, because a client may turn to them next.
-    pub fn to_hurry(&self, now: Duration, replica_ts: &Timestamp) -> Vec<ReplicaId> {
+    pub fn due_for_early_gossip(&self, now: Duration, replica_ts: &Timestamp) -> Vec<ReplicaId> {
         let is_due = |peer: &&Peer| {
             peer.replication.has_unsent(replica_ts)
                 && peer.replication.may_hurry(now, HURRY_INTERVAL)
@@ -732,18 +782,25 @@ impl Peers {
     }
 
     /// Sends the part of this gossip that the peer needs now. Returns the number of its records.
-    pub fn release_gossip(&mut self, cx: &mut Context, to: ReplicaId, mut gossip: Gossip) -> usize {
+    pub fn release_gossip(
+        &mut self,
+        cx: &mut HostParts,
+        to: ReplicaId,
+        mut gossip: Gossip,
+    ) -> usize {
         let now = cx.now;
-        let flow = self.flow(to, cx.machine.replica().replica_ts());
+        let flow = self.flow(to, cx.machine.durable().replica_ts());
         let peer = &mut self.all[to.index()];
         let Some(address) = peer.route(now) else {
             cx.observer.dropped(DropReason::NoAddress);
             return 0;
         };
+
         peer.replication.select(now, &mut gossip, &peer.link);
         let records = gossip.log.len();
         let fragments = cx.outbox.codec().fragments(gossip.clone());
         cx.observer.sent(Destination::Replica(to), &Message::Gossip(gossip), fragments.len());
+
         for fragment in fragments {
             let has_records = !fragment.log.is_empty();
             let flow = Flow { number: peer.replication.begin_fragment(&fragment), ..flow.clone() };
@@ -760,20 +817,22 @@ impl Peers {
         records
     }
 
-    /// Returns whether to send a message of the vote to this peer, and if so, notes it.
-    pub fn admit_vote(&mut self, peer: ReplicaId, message: &Sequencing) -> bool {
+    /// Returns whether to send a consensus message to this peer, and if so, records it as sent.
+    pub fn admit_consensus_message(&mut self, peer: ReplicaId, message: &ConsensusMessage) -> bool {
         let peer = &mut self.all[peer.index()];
         let is_behind = peer.link.sending_bytes > PROPOSAL_BACKLOG_BYTES_MAX;
-        if is_behind && matches!(message, Sequencing::Propose(_)) {
+        if is_behind && matches!(message, ConsensusMessage::Propose(_)) {
+            debug!(peer = ?peer.id, "withheld a proposal, because the link has a backlog");
             return false;
         }
-        peer.replication.on_vote(message);
+
+        peer.replication.on_consensus_message(message);
         true
     }
 
     // ---- receiving records ----
 
-    /// Returns the state of the flow for a message to this peer.
+    /// Returns the flow control fields for a message to this peer.
     pub fn flow(&self, to: ReplicaId, replica_ts: &Timestamp) -> Flow {
         Flow {
             number: 0,
@@ -783,8 +842,8 @@ impl Peers {
         }
     }
 
-    /// Notes that the protocol has handled gossip. `claim` is its timestamp if it is complete, and `before`
-    /// and `replica_ts` are the records of this replica before and after it.
+    /// Notes that the protocol has handled a gossip message. `claim` is the sender's timestamp if the gossip
+    /// is complete. `before` and `replica_ts` are our replica timestamps before and after the message.
     pub fn on_gossip(
         &mut self,
         peer: ReplicaId,
@@ -795,10 +854,12 @@ impl Peers {
     ) {
         let peer = &mut self.all[peer.index()];
         peer.pulls.on_gossip(before != replica_ts);
+
         let Some(ts) = claim else { return };
         peer.reported.merge(&ts);
         peer.reported_at = Some(envelope.now);
         self.sources.on_report(&ts);
+
         if replica_ts.covers(&ts) {
             peer.early.take_if(|early| ts.covers(&early.ts));
         } else if peer.early.is_none() {
@@ -841,7 +902,8 @@ impl Peers {
         }
     }
 
-    /// Replaces the pulls of the protocol among these messages by the pulls that are due.
+    /// Paces the requests for missing records: removes the pulls that the protocol has put into `messages`,
+    /// and adds the pulls that are due.
     pub fn pull_missing(
         &mut self,
         now: Duration,
@@ -857,8 +919,10 @@ impl Peers {
             }
             _ => true,
         });
+
         self.sources.set_leader(view.has_leader().then_some(view.leader));
         let changed = self.sources.update(now, replica_ts, &self.all);
+
         for peer in self.all.iter_mut().filter(|peer| peer.is_active) {
             let is_behind = !replica_ts.covers(&peer.reported) && {
                 let wanted = self.sources.wanted_from(peer.id);
@@ -868,7 +932,8 @@ impl Peers {
                 })
             };
             let is_requested = requested.contains(&peer.id);
-            let need = Need { is_behind, is_requested, received: replica_ts.get(peer.id) };
+            let need = PullReasons { is_behind, is_requested, received: replica_ts.get(peer.id) };
+
             if peer.pulls.try_pull(now, need, peer.link.round_trip) || changed.contains(&peer.id) {
                 let pull = Message::Pull { replica_ts: replica_ts.clone() };
                 messages.push((Destination::Replica(peer.id), pull));
@@ -892,7 +957,7 @@ impl Peers {
 
     // ---- problems, for the status ----
 
-    /// Returns the first conflicts among those that were noticed lately.
+    /// Returns up to [`LAGS_MAX`] recent conflicts.
     pub fn conflicts(&self) -> Vec<(ReplicaId, Conflict)> {
         let all = self
             .all
@@ -946,7 +1011,7 @@ impl Peer {
             liveness: Liveness::new(now),
             was_lost: false,
             has_stopped: false,
-            has_majority: true,
+            has_quorum: true,
             replication,
             pulls: Pulls::default(),
             reported: Timestamp::zero(1),
@@ -988,6 +1053,7 @@ impl Peer {
             if !self.conflicts.is_empty() {
                 return None;
             }
+
             let waited = self.replication.stalled_for(now)?;
             let seconds = u32::try_from(waited.as_secs()).unwrap_or(u32::MAX);
             Some(LostPeer {
@@ -1002,12 +1068,13 @@ impl Peer {
     fn verify_identity(
         &mut self,
         arrival: &Arrival<'_>,
-        state: &ManagerState,
+        state: &ReplicaState,
         outbox: &mut Outbox,
         observer: &mut dyn Observer,
     ) -> Option<DropReason> {
         let Arrival { instance, packet, .. } = *arrival;
         let (now, from) = arrival.time_and_address();
+
         if self.identity.is_current(now, instance, from) {
             if matches!(packet, Packet::HeartbeatReply(_))
                 && let Some((duplicate, address)) = self.identity.on_reply()
@@ -1017,15 +1084,20 @@ impl Peer {
             }
             return None;
         }
+
         let claim = IdentityClaim { instance, from, configured: self.address };
         let (rejection, reason) = match self.identity.check(now, claim, self.link.round_trip) {
-            IdentityCheck::Accepted => return None,
+            IdentityCheck::Accepted => {
+                debug!(peer = ?self.id, %from, "accepted a new process as this peer");
+                return None;
+            }
             IdentityCheck::Checking => (Rejection::Checking, DropReason::Unconfirmed),
             IdentityCheck::Refused => (
                 Rejection::SecondProcess,
                 self.record_conflict(now, from, Conflict::SecondProcess, observer),
             ),
         };
+
         // A rejection is never answered, or two replicas could reject each other without end.
         if self.address.is_some()
             && !matches!(packet, Packet::Rejected { .. })
@@ -1033,9 +1105,10 @@ impl Peer {
         {
             self.reject(instance, from, rejection, outbox);
             if rejection == Rejection::Checking {
-                self.challenge(from, state.replica.replica_ts(), outbox);
+                self.challenge(from, state.durable.replica_ts(), outbox);
             }
         }
+
         Some(reason)
     }
 
@@ -1062,7 +1135,7 @@ impl Peer {
         outbox.queue_addressed(address.into(), &rejected);
     }
 
-    /// Returns the state that the peer must have, which has the records in `peer_ts`.
+    /// Builds the report of the state that we expect the peer to have. `peer_ts` is its replica timestamp.
     fn report(&self, peer_ts: &Timestamp, machine: &StateMachine) -> PeerReport {
         let mut report = self.history.report(self.id, peer_ts, machine);
         if self.is_newer {
@@ -1091,8 +1164,8 @@ mod tests {
     use crate::host::fixtures::{MEMBERS, MS, PEER, Parts, SECOND, address, config, header};
     use chinwag_proto::Sender;
 
-    /// The challenge is repeated, because after one lost message a copy would take the place of its
-    /// original.
+    /// The challenge is retried, because otherwise one lost message would let a duplicate replace the
+    /// original process.
     #[test]
     fn known_process_is_challenged_throughout_the_check() {
         let mut parts = Parts::new(&config());

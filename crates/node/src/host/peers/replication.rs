@@ -1,33 +1,33 @@
 //! Decides which records go to one peer, and when. `sources.rs` decides which ones to ask a peer for.
 //!
-//! The protocol repeats in every message of gossip all records that the peer has not confirmed. On a reliable
-//! connection, each needs to be sent only once. So this part omits the records that were sent before, those
-//! that the peer gets from another replica, and those beyond the window of the link. The rest looks like a
-//! message whose other fragments were lost. The models contain this case.
+//! In the protocol, every gossip message retransmits all records that the peer has not confirmed. On a
+//! reliable connection, each needs to be sent only once. So this module omits the records that were sent
+//! before, those that the peer gets from another replica, and those beyond the send window. To the peer, the
+//! result looks like a message whose other fragments were lost, which is a case that the models check.
 //!
-//! Records are still lost if a connection breaks or the peer drops them. No timeout finds this. Each message
-//! of gossip has a number, and the peer reports the last number that it has seen, with the records that it
-//! holds afterwards. If some are missing, they are sent again, as a follower's log is repaired in Raft.
+//! Records can still be lost if a connection breaks or the peer drops them. This is detected without a
+//! timeout: gossip messages are numbered, and the peer *reports* the last number that it has seen, together
+//! with its replica timestamp. If the report shows that records are missing, they are retransmitted, much as
+//! Raft repairs a follower's log.
 
 use super::liveness::HEARTBEAT_INTERVAL;
 use crate::{
-    protocol::{Gossip, Sequencing},
+    protocol::{ConsensusMessage, Gossip},
     transport::Link,
     wire::{Flow, Origins, fields::record_bytes},
 };
 use chinwag_proto::{GossipWindow, ReplicaId, STEP_RECORDS_MAX, Timestamp};
 use std::{collections::VecDeque, time::Duration};
 
-/// How long a peer may leave gossip unanswered before it counts as silent, besides four intervals of gossip
-/// and two round trips.
+/// How long a peer may leave gossip unanswered before it counts as silent. Four gossip intervals and two
+/// round trips are added.
 pub const SILENT_AFTER: Duration = Duration::from_secs(2);
 
-/// How often a silent peer gets gossip, and a peer for which there is no news, unless the gossip interval is
-/// longer.
+/// The minimum gossip interval for a peer that is silent, or for which there is no news.
 pub const QUIET_GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The bytes of gossip in flight to a peer: this multiple of the window of congestion control, so that the
-/// link stays busy until the next report. It is at least and at most the two sizes below.
+/// The send window for gossip is this multiple of the transport's congestion window, so that the link stays
+/// busy until the next report. It is clamped between [`WINDOW_BYTES_MIN`] and [`WINDOW_BYTES_MAX`].
 const WINDOW_FACTOR: u64 = 4;
 /// The smallest window for the gossip in flight to a peer, in bytes.
 pub const WINDOW_BYTES_MIN: u64 = 256 << 10;
@@ -39,22 +39,22 @@ const PROBE_WINDOW_BYTES: u64 = 16 << 10;
 /// The size of a record with an empty operation, in bytes, as an estimate.
 const RECORD_BYTES_MIN: usize = 32;
 
-/// Maximum number of messages in flight that are kept apart. Further ones count as a part of the last.
+/// Maximum number of messages in flight that are tracked separately. Further ones are merged into the last.
 const IN_FLIGHT_MAX: usize = 1_024;
 
-/// Gossip counts as stalled if the peer sees none of it for this time, plus the time that the messages in
-/// flight would take at the rate below, in bytes per second.
+/// Gossip counts as stalled if the peer acknowledges none of it for this long, plus the time needed to send
+/// the bytes in flight at [`STALLED_BYTES_PER_SECOND`].
 const STALLED_AFTER: Duration = Duration::from_secs(10);
-const STALLED_RATE: u64 = 16 << 10;
+const STALLED_BYTES_PER_SECOND: u64 = 16 << 10;
 
 /// After this time without gossip, messages count as arrived if the peer has their records.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
 
-/// The gossip to one peer.
+/// The flow control and retransmission state for the gossip to one peer.
 #[derive(Debug)]
 pub(super) struct Replication {
     gossip_interval: Duration,
-    /// How often gossip without records tells a new timestamp, if the peer does not wait for it.
+    /// How often to send gossip that only announces a new timestamp, if the peer is not waiting for it.
     report_interval: Duration,
     /// The records that the peer has or will get without a further message.
     sent: Timestamp,
@@ -62,20 +62,23 @@ pub(super) struct Replication {
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: u64,
     last_number: u64,
-    /// The latest report of the peer. Before the first one, it wants the records of this replica.
+    /// The peer's replica timestamp according to its latest report.
     peer_ts: Timestamp,
+    /// The origins whose records the peer wants from us. Until its first report, that is only this replica.
     wanted: Origins,
-    /// Whether this replica stops. The peer then gets the records of all origins, which may have failed.
+    /// Whether this replica is shutting down. It then sends the records of all origins, because an origin may
+    /// have failed and be unable to send its own.
     is_handing_over: bool,
-    /// The records of the peer at the last loss, and whether it had the same ones at the loss before.
+    /// The peer's replica timestamp when records were last lost. It is cleared when the peer makes progress.
     peer_ts_at_loss: Option<Timestamp>,
+    /// Whether records were lost twice without progress. The window then shrinks to [`PROBE_WINDOW_BYTES`].
     is_probing: bool,
     /// No records are sent before this time, because the peer has dropped a probe too.
     paused_until: Duration,
     /// The first and the last position of the latest proposal that the peer got.
     proposed: Option<(u64, u64)>,
     /// The time and the timestamp of the last gossip.
-    told: Option<(Duration, Timestamp)>,
+    last_gossip: Option<(Duration, Timestamp)>,
     /// Whether records have arrived from the peer since the last gossip to it.
     owes_report: bool,
     /// When the oldest unanswered gossip was sent.
@@ -92,17 +95,19 @@ pub(super) struct Replication {
 struct InFlight {
     number: u64,
     /// The records that the peer must have after this message.
-    upto: Timestamp,
+    expected_ts: Timestamp,
     bytes: u64,
 }
 
-/// Each member would tell each other one, so the interval grows with their number.
+/// Returns the interval between timestamp announcements. It grows with the size of the cluster, because every
+/// member announces to every other one.
 fn report_interval(gossip_interval: Duration, members: u32) -> Duration {
     (gossip_interval * members.saturating_sub(2)).min(HEARTBEAT_INTERVAL)
 }
 
 impl Replication {
-    /// `zero` is the empty timestamp, and `members` the size of the cluster.
+    /// Creates the state for a peer that has been sent nothing. `zero` is the empty timestamp, and `members`
+    /// is the size of the cluster.
     pub fn new(me: ReplicaId, zero: &Timestamp, members: u32, gossip_interval: Duration) -> Self {
         Self {
             gossip_interval,
@@ -118,7 +123,7 @@ impl Replication {
             is_probing: false,
             paused_until: Duration::ZERO,
             proposed: None,
-            told: None,
+            last_gossip: None,
             owes_report: false,
             unanswered_since: None,
             advanced_at: Duration::ZERO,
@@ -127,14 +132,16 @@ impl Replication {
         }
     }
 
-    /// Lets the next gossip leave at once, because this replica has entered a group of this size.
-    pub fn on_group(&mut self, members: u32) {
+    /// Adapts to a new configuration with this many members, and lets the next gossip leave without
+    /// throttling.
+    pub fn on_configuration(&mut self, members: u32) {
         self.report_interval = report_interval(self.gossip_interval, members);
-        self.told = None;
+        self.last_gossip = None;
     }
 
     // ---- sending ----
 
+    /// Sends the records of all origins from now on, because this replica is shutting down.
     pub fn hand_over(&mut self) {
         self.is_handing_over = true;
     }
@@ -144,43 +151,48 @@ impl Replication {
         self.peer_ts.covers(ts)
     }
 
-    fn sends(&self, origin: ReplicaId) -> bool {
+    fn should_send(&self, origin: ReplicaId) -> bool {
         self.is_handing_over || self.wanted.contains(origin)
     }
 
-    /// Returns whether the timer for gossip should wait. `own` are the records of this replica.
+    /// Returns whether the gossip timer should wait. `own` is this replica's timestamp.
     pub fn is_throttled(&self, now: Duration, own: &Timestamp, link: &Link) -> bool {
-        let Some((told_at, told)) = &self.told else { return false };
+        let Some((sent_at, last_gossip)) = &self.last_gossip else { return false };
+
         let interval = if self.is_silent(now, link) {
             QUIET_GOSSIP_INTERVAL
-        } else if self.has_unsent(own) || self.owes_report || told.ordered() != own.ordered() {
+        } else if self.has_unsent(own) || self.owes_report || last_gossip.ordered() != own.ordered()
+        {
             // The reply to an immediate update waits until all replicas have reported its position.
             Duration::ZERO
-        } else if told == own && self.peer_ts.covers(own) {
+        } else if last_gossip == own && self.peer_ts.covers(own) {
             QUIET_GOSSIP_INTERVAL
         } else {
             self.report_interval
         };
-        !self.is_handing_over && interval > self.gossip_interval && now < *told_at + interval
+
+        !self.is_handing_over && interval > self.gossip_interval && now < *sent_at + interval
     }
 
     /// Returns whether the peer wants records among `own` that were not sent yet.
     pub fn has_unsent(&self, own: &Timestamp) -> bool {
-        let is_unsent = |(origin, count)| self.sends(origin) && count > self.sent.get(origin);
+        let is_unsent = |(origin, count)| self.should_send(origin) && count > self.sent.get(origin);
         own.entries().any(is_unsent)
     }
 
     /// Returns whether gossip may leave before its time, at most once in `interval`.
     pub fn may_hurry(&self, now: Duration, interval: Duration) -> bool {
-        self.told.as_ref().is_none_or(|(at, _)| now >= *at + interval)
+        self.last_gossip.as_ref().is_none_or(|(at, _)| now >= *at + interval)
     }
 
-    /// Returns the earliest time for a report on the records that have arrived, if no own records will carry
-    /// it. A report that follows its records closely shares a datagram with their acknowledgement in QUIC. It
-    /// can be a quarter of an interval early, so that it moves towards the phase of the peer's timer.
+    /// Returns the earliest time to report the records that have arrived from the peer. Returns `None` if no
+    /// report is owed, or if it can travel with records that we have to send anyway.
+    ///
+    /// A prompt report shares a datagram with QUIC's own acknowledgement. A report may therefore leave a
+    /// quarter of an interval early, which gradually aligns our timer with the peer's.
     pub fn report_at(&self, own: &Timestamp) -> Option<Duration> {
-        let (told_at, _) = self.told.as_ref()?;
-        (self.owes_report && !self.has_unsent(own)).then(|| *told_at + self.gossip_interval * 3 / 4)
+        let (sent_at, _) = self.last_gossip.as_ref()?;
+        (self.owes_report && !self.has_unsent(own)).then(|| *sent_at + self.gossip_interval * 3 / 4)
     }
 
     /// Returns the records among `own` that [`Replication::select`] would keep now.
@@ -188,29 +200,33 @@ impl Replication {
         let origins = own.entries().map(|(origin, _)| origin);
         let room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
         let bytes = usize::try_from(room).unwrap_or(usize::MAX);
+
         GossipWindow {
             sent: self.sent.clone(),
-            origins: origins.filter(|origin| self.sends(*origin)).collect(),
+            origins: origins.filter(|origin| self.should_send(*origin)).collect(),
             records: bytes.div_ceil(RECORD_BYTES_MIN).min(STEP_RECORDS_MAX),
             bytes,
         }
     }
 
-    /// Removes all from gossip that the peer does not need now.
+    /// Removes the records that the peer does not need or that exceed the window, and notes the gossip as
+    /// sent.
     pub fn select(&mut self, now: Duration, gossip: &mut Gossip, link: &Link) {
         let mut room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
         gossip.log.retain(|record| {
             let key = record.key();
-            let is_due = room > 0 && self.sends(key.origin) && key.seq > self.sent.get(key.origin);
+            let is_due =
+                room > 0 && self.should_send(key.origin) && key.seq > self.sent.get(key.origin);
             if is_due {
                 room = room.saturating_sub(record_bytes(record).unwrap_or(0) as u64);
             }
             is_due
         });
+
         if gossip.asks {
             self.unanswered_since.get_or_insert(now);
         }
-        self.told = Some((now, gossip.ts.clone()));
+        self.last_gossip = Some((now, gossip.ts.clone()));
         self.owes_report = false;
     }
 
@@ -224,28 +240,33 @@ impl Replication {
         self.last_number
     }
 
-    /// Waits for the report on the last fragment, whose records have made it this long.
+    /// Tracks the fragment just sent as in flight. `bytes` is its encoded size, or zero if it has no records.
     pub fn end_fragment(&mut self, now: Duration, bytes: u64) {
         if self.in_flight_bytes == 0 {
             self.advanced_at = now;
         }
         self.in_flight_bytes += bytes;
-        let mut next = InFlight { number: self.last_number, upto: self.sent.clone(), bytes };
-        if bytes == 0 && self.in_flight.back().is_some_and(|last| last.upto == next.upto) {
+
+        let mut next = InFlight { number: self.last_number, expected_ts: self.sent.clone(), bytes };
+        if bytes == 0
+            && self.in_flight.back().is_some_and(|last| last.expected_ts == next.expected_ts)
+        {
             return;
         }
+
         if self.in_flight.len() == IN_FLIGHT_MAX {
             next.bytes += self.in_flight.pop_back().map_or(0, |last| last.bytes);
         }
         self.in_flight.push_back(next);
     }
 
-    /// Notes a message of the vote for the peer. The updates of a chosen proposal need no gossip.
-    pub fn on_vote(&mut self, message: &Sequencing) {
-        if let Sequencing::Propose(proposal) = message {
+    /// Notes a consensus message sent to the peer. Once the peer has been sent a proposal and told that it
+    /// was chosen, gossip need not carry its records again.
+    pub fn on_consensus_message(&mut self, message: &ConsensusMessage) {
+        if let ConsensusMessage::Propose(proposal) = message {
             let first = proposal.records.first().map_or(0, |record| record.key().seq);
-            self.proposed = Some((first, proposal.last()));
-        } else if matches!(message, Sequencing::Chosen { .. })
+            self.proposed = Some((first, proposal.last_position()));
+        } else if matches!(message, ConsensusMessage::Chosen { .. })
             && let Some((first, last)) = self.proposed.take()
             && (first..=last).contains(&(self.sent.ordered() + 1))
         {
@@ -271,26 +292,30 @@ impl Replication {
         self.owes_report |= has_records;
     }
 
-    /// Handles the report in a message of the peer. Returns whether the peer has seen further gossip.
+    /// Handles the report in a message from the peer, and schedules lost records for retransmission. Returns
+    /// whether the report acknowledges new gossip.
     pub fn on_flow(&mut self, now: Duration, flow: Flow) -> bool {
         let Flow { number, seen, replica_ts: peer_ts, wanted } = flow;
         if number != 0 {
             self.seen = number;
         }
         self.wanted = wanted;
+
         // A higher number belongs to an earlier process of this replica.
         let seen = if seen > self.last_number { 0 } else { seen };
         let mut expected = None;
         while let Some(message) = self.in_flight.pop_front_if(|message| message.number <= seen) {
             self.in_flight_bytes -= message.bytes;
             self.advanced_at = now;
-            expected = Some(message.upto);
+            expected = Some(message.expected_ts);
         }
+
         if self.peer_ts_at_loss.as_ref().is_some_and(|before| !before.covers(&peer_ts)) {
             self.peer_ts_at_loss = None;
             self.is_probing = false;
             self.paused_until = Duration::ZERO;
         }
+
         if let Some(expected) = expected.filter(|expected| !peer_ts.covers(expected)) {
             if self.is_probing {
                 // A probe has at least one record, which can be long enough to fill the link.
@@ -298,12 +323,16 @@ impl Replication {
             }
             self.rewind(&expected, &peer_ts);
         }
-        // Records that were lost here can arrive through a hub. Then no further gossip clears them.
-        let is_quiet = self.told.as_ref().is_some_and(|(at, _)| now >= *at + FORGOTTEN_AFTER);
+
+        // Records lost on this link may reach the peer through a third replica. No further gossip is then
+        // sent or acknowledged, so they would stay in flight forever.
+        let is_quiet =
+            self.last_gossip.as_ref().is_some_and(|(at, _)| now >= *at + FORGOTTEN_AFTER);
         if is_quiet && peer_ts.covers(&self.sent) {
             self.in_flight.clear();
             self.in_flight_bytes = 0;
         }
+
         self.sent.merge(&peer_ts);
         self.peer_ts = peer_ts;
         let is_news = seen > self.seen_by_peer;
@@ -311,16 +340,18 @@ impl Replication {
         is_news
     }
 
-    /// Sends all records again of which the peer lacks some. It accepts none of them after the gap.
+    /// Rewinds each origin with lost records to the peer's count. All later records of that origin must be
+    /// retransmitted too, because the peer accepts them only in sequence.
     fn rewind(&mut self, expected: &Timestamp, peer_ts: &Timestamp) {
         for (origin, count) in expected.entries() {
             if count > peer_ts.get(origin) {
-                let later = self.in_flight.iter_mut().map(|message| &mut message.upto);
+                let later = self.in_flight.iter_mut().map(|message| &mut message.expected_ts);
                 for ts in later.chain([&mut self.sent]) {
                     ts.set(origin, peer_ts.get(origin));
                 }
             }
         }
+
         self.is_probing = self.peer_ts_at_loss.replace(peer_ts.clone()).is_some();
     }
 
@@ -337,19 +368,20 @@ impl Replication {
 
     /// Returns whether the peer has left gossip unanswered for so long that it is probably absent.
     pub fn is_silent(&self, now: Duration, link: &Link) -> bool {
-        let patience = SILENT_AFTER + self.gossip_interval * 4 + link.round_trip * 2;
-        self.unanswered_since.is_some_and(|since| now >= since + patience)
+        let timeout = SILENT_AFTER + self.gossip_interval * 4 + link.round_trip * 2;
+        self.unanswered_since.is_some_and(|since| now >= since + timeout)
     }
 
     /// Returns for how long the peer has seen no gossip, if that is too long for a working link.
     pub fn stalled_for(&self, now: Duration) -> Option<Duration> {
-        let patience = STALLED_AFTER + Duration::from_secs(self.in_flight_bytes / STALLED_RATE);
+        let timeout =
+            STALLED_AFTER + Duration::from_secs(self.in_flight_bytes / STALLED_BYTES_PER_SECOND);
         let waited = now.saturating_sub(self.advanced_at);
-        (self.in_flight_bytes > 0 && waited >= patience).then_some(waited)
+        (self.in_flight_bytes > 0 && waited >= timeout).then_some(waited)
     }
 
-    /// Notes that the peer does not answer at all, which explains why gossip makes no progress.
-    pub fn excuse(&mut self, now: Duration) {
+    /// Restarts the stall timer. A peer that does not answer at all is reported as lost, and not as stalled.
+    pub fn reset_stall_timer(&mut self, now: Duration) {
         self.advanced_at = now;
     }
 }
@@ -384,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn report_for_an_earlier_process_repeats_nothing() {
+    fn report_for_an_earlier_process_retransmits_nothing() {
         let mut replication = after_messages(2);
 
         replication.on_flow(MS, report(1_000, 0));
@@ -396,7 +428,7 @@ mod tests {
     fn report_is_early_only_without_own_records() {
         let zero = MEMBERS.zero();
         let mut replication = Replication::new(ME, &zero, 2, 100 * MS);
-        replication.told = Some((10 * MS, zero.clone()));
+        replication.last_gossip = Some((10 * MS, zero.clone()));
         assert_eq!(replication.report_at(&zero), None);
 
         replication.on_message(true);
@@ -415,9 +447,10 @@ mod tests {
         assert_eq!(is_news, [true, false, false, false, true]);
     }
 
-    /// The peer drops the messages after a gap, and reports each of them while the repetition is on its way.
+    /// The peer drops all messages after a lost one, and reports each of them while the retransmission is on
+    /// its way.
     #[test]
-    fn one_gap_causes_one_repetition() {
+    fn one_loss_causes_one_retransmission() {
         let mut replication = after_messages(3);
         replication.on_flow(MS, report(2, 0));
         send(&mut replication, 3);

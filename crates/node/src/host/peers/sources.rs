@@ -1,27 +1,30 @@
 //! Chooses for each origin the one peer that sends its records to this replica. `replication.rs` sends them.
 //!
-//! Normally the origin sends its own records, and the leader the ordered ones. If a peer reports records that
-//! do not arrive from there, this peer forwards them, until the usual source is heard again. So a backlog
-//! comes from one peer, and two sites that cannot reach each other are connected through a third.
+//! The *origin* of a record is the member that accepted its update. Normally each origin is the *source* of
+//! its own records, and the leader is the source of the ordered ones. If a peer reports records that do not
+//! arrive from their usual source, we ask that peer to forward them until the usual source is heard again. A
+//! backlog thus comes from only one peer, and two sites that cannot reach each other stay connected through a
+//! third.
 
 use super::Peer;
 use crate::wire::Origins;
 use chinwag_proto::{ReplicaId, Timestamp};
 use std::{collections::BTreeMap, time::Duration};
 
-/// How long a source can take beside two intervals of gossip and two round trips.
-const PATIENCE: Duration = Duration::from_millis(50);
+/// How long to wait for missing records before choosing another source. Two gossip intervals and two round
+/// trips are added.
+const SOURCE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The two intervals of gossip count with at most this time, because a request may be waiting.
+/// The most that the two gossip intervals add to [`SOURCE_TIMEOUT`], because a request may be waiting.
 const INTERVALS_MAX: Duration = Duration::from_secs(1);
 
 /// The peers from which a replica wants records.
 #[derive(Debug)]
 pub(super) struct Sources {
     me: ReplicaId,
-    /// Whether this replica gets ordered updates from the vote.
+    /// Whether this replica takes part in consensus, and learns the ordered updates that way.
     is_voter: bool,
-    patience: Duration,
+    timeout: Duration,
     leader: Option<ReplicaId>,
     /// All records that any peer has reported.
     reported: Timestamp,
@@ -36,7 +39,7 @@ impl Sources {
         Self {
             me,
             is_voter,
-            patience: PATIENCE + (gossip_interval * 2).min(INTERVALS_MAX),
+            timeout: SOURCE_TIMEOUT + (gossip_interval * 2).min(INTERVALS_MAX),
             leader: None,
             reported: zero,
             forwarders: BTreeMap::new(),
@@ -60,7 +63,8 @@ impl Sources {
         origins.filter(|origin| self.source(*origin) == Some(peer)).collect()
     }
 
-    /// Changes the sources that are late, or not needed any more. Returns the peers that must hear of it.
+    /// Replaces sources that are late, and releases forwarders that are no longer needed. Returns the old and
+    /// new sources, which must be told of the change.
     pub fn update(
         &mut self,
         now: Duration,
@@ -72,6 +76,7 @@ impl Sources {
             self.missing.clear();
             return changed;
         }
+
         for (origin, reported) in self.reported.clone().entries() {
             let before = self.source(origin);
             let count = replica_ts.get(origin);
@@ -81,7 +86,9 @@ impl Sources {
             } else {
                 self.missing.remove(&origin);
             }
+
             if self.source(origin) != before {
+                tracing::debug!(?origin, peer = ?self.source(origin), "changed the record source");
                 changed.extend(before.into_iter().chain(self.source(origin)));
             }
         }
@@ -110,40 +117,45 @@ impl Sources {
             Some(usual) => peers[usual.index()].reported_at > Some(chosen_at),
             None => self.is_voter,
         };
+
         if is_back && count >= peers[forwarder.index()].reported.get(origin) {
             self.forwarders.remove(&origin);
             self.missing.remove(&origin);
         }
     }
 
+    /// Switches to another peer that has the origin's next record, if the current source is absent or has
+    /// made no progress by its deadline. `count` is how many records of the origin this replica has.
     fn replace_if_late(&mut self, now: Duration, origin: ReplicaId, count: u64, peers: &[Peer]) {
         let source = self.source(origin).map(|source| &peers[source.index()]);
-        let is_waiting = self.missing.get(&origin).filter(|(before, _)| *before == count);
-        let is_late = match (is_waiting, source.filter(|source| source.is_active)) {
+        let current_wait = self.missing.get(&origin).filter(|(before, _)| *before == count);
+        let is_late = match (current_wait, source.filter(|source| source.is_active)) {
             (Some((_, late_at)), source) => {
                 now >= *late_at && !source.is_some_and(|source| source.link.is_receiving_gossip)
             }
             (None, source) => source.is_none_or(|source| source.is_absent(now)),
         };
-        if is_waiting.is_some_and(|(_, late_at)| now < *late_at) {
+        if current_wait.is_some_and(|(_, late_at)| now < *late_at) {
             return;
         }
+
         let source = source.map(|source| source.id);
         let has_more = |peer: &&Peer| {
             peer.is_active && (peer.trimmed.get(origin)..peer.reported.get(origin)).contains(&count)
         };
-        let others = peers.iter().filter(has_more).filter(|peer| Some(peer.id) != source);
-        let others = others.filter(|peer| !peer.is_absent(now));
-        if is_late && let Some(next) = others.max_by_key(|peer| peer.reported_at) {
+        let candidates = peers.iter().filter(has_more).filter(|peer| Some(peer.id) != source);
+        let candidates = candidates.filter(|peer| !peer.is_absent(now));
+        if is_late && let Some(next) = candidates.max_by_key(|peer| peer.reported_at) {
             if Some(next.id) == self.usual_source(origin) {
                 self.forwarders.remove(&origin);
             } else {
                 self.forwarders.insert(origin, (next.id, now));
             }
         }
+
         let link = self.source(origin).map(|source| peers[source.index()].link);
         let round_trips = link.unwrap_or_default().round_trip * 2;
-        self.missing.insert(origin, (count, now + self.patience + round_trips));
+        self.missing.insert(origin, (count, now + self.timeout + round_trips));
     }
 }
 
@@ -158,19 +170,20 @@ mod tests {
         },
         wire::{ClusterId, Codec},
     };
-    use chinwag_proto::{Membership, ReplicaManager};
+    use chinwag_proto::{Membership, ReplicaNode};
 
     /// Otherwise the origin would send the records again that are on their way from the hub.
     #[test]
     fn hub_finishes_its_backlog_before_the_origin_returns() {
-        let members = Membership::of(3);
+        let members = Membership::new(3);
         let [me, hub, origin] = [0, 1, 2].map(ReplicaId);
-        let manager = ReplicaManager::new(me, members);
+        let node = ReplicaNode::new(me, members);
         let config = HostConfig {
             grace: Duration::ZERO,
-            ..HostConfig::new(manager, Codec::new(ClusterId(7), members, COUNTER))
+            ..HostConfig::new(node, Codec::new(ClusterId(7), members, COUNTER))
         };
         let Peers { mut all, mut sources, .. } = Peers::new(&config, 0, Duration::ZERO);
+
         let records = |count| members.zero().with(origin, count);
         all[hub.index()].reported = records(10);
         sources.on_report(&records(10));

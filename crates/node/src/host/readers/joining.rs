@@ -1,37 +1,41 @@
-//! Asks for the place of a member, as soon as this reader has the data. `following.rs` keeps it up to date.
+//! Turns a read replica into a member as soon as it has caught up. `following.rs` keeps it up to date
+//! meanwhile.
 //!
-//! The reader lets the members send a probe to its address, and asks for the join only when a majority has
-//! reached it. Each step follows from the newest group record, so a reader that restarts continues by itself.
+//! The read replica first asks the members to probe its address, and requests the reconfiguration only when a
+//! quorum has reached it. Each step is derived from the newest configuration, so the join continues by itself
+//! after a restart.
 
 use super::Following;
 use crate::{
-    host::{Context, HostError, installer::SnapshotInstaller, state_machine::StateMachine},
+    host::{HostError, HostParts, installer::SnapshotInstaller, state_machine::StateMachine},
     protocol::Gossip,
-    wire::{GroupReply, GroupRequest, NameProbe, Packet},
+    wire::{ConfigurationReply, ConfigurationRequest, NameProbe, Packet},
 };
 use chinwag_proto::{
-    ChangeRefusal, Group, GroupAction, GroupCommand, KeyId, MemberName, ReplicaId,
+    ChangeRefusal, Configuration, ConfigurationAction, ConfigurationCommand, KeyId, MemberName,
+    ReplicaId,
 };
 use std::{collections::BTreeSet, time::Duration};
 use tracing::{info, warn};
 
-/// How often a request is repeated.
-const ASK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a request is retried.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a majority may take to reach the address, while the reader itself hears the members.
+/// How long a quorum may take to reach the address, while the read replica itself hears the members.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a majority may take to reach a host name. Name servers can remember for half a minute that a new
+/// How long a quorum may take to reach a host name. Name servers can remember for half a minute that a new
 /// name did not exist, as in Kubernetes.
 const NAME_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a reader waits for the entry of a lost member, before it takes another one.
+/// How long to wait for the timestamp entry of a lost member to be closed, which makes it reusable. After
+/// that, the read replica joins with another entry.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a warning about the same obstacle is repeated.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A reader that wants to become a member.
+/// A read replica that wants to become a member.
 #[derive(Clone, Debug)]
 pub struct Applicant {
     /// The address at which members and clients will reach it: `host:port`.
@@ -50,10 +54,10 @@ pub(in crate::host) struct Joining {
     reached_by: BTreeSet<ReplicaId>,
     probed_at: Option<Duration>,
     has_warned_of_name: bool,
-    /// When the reader began to wait for the closing of an entry.
+    /// When the read replica began to wait for a lost member's timestamp entry to become reusable.
     open_since: Option<Duration>,
     warned: Option<(ChangeRefusal, Duration)>,
-    /// The member that this reader becomes when its journal is durable.
+    /// The member that this read replica becomes when its journal is durable.
     joined: Option<MemberName>,
 }
 
@@ -82,15 +86,16 @@ impl Joining {
 
     /// Notes that the protocol has handled the reply of a member.
     pub fn on_reply(&mut self, reply: &Gossip, machine: &StateMachine) {
-        let replica = machine.replica();
+        let replica = machine.durable();
         self.joined =
-            self.joined.or(machine.manager().joins_as(replica, reply, self.applicant.directory));
+            self.joined.or(machine.node().joins_as(replica, reply, self.applicant.directory));
     }
 
-    /// Queues the requests that are due. Errors: the join cannot succeed.
-    pub fn ask(
+    /// Queues the next request of the join, if it is due. Fails if a member already uses this replica's key,
+    /// or if no quorum has reached its address in time.
+    pub fn send_requests(
         &mut self,
-        cx: &mut Context,
+        cx: &mut HostParts,
         following: &Following,
         installer: &SnapshotInstaller,
     ) -> Result<(), HostError> {
@@ -98,51 +103,61 @@ impl Joining {
         if now < self.ask_at {
             return Ok(());
         }
-        self.ask_at = now + ASK_INTERVAL;
-        if installer.is_active() || !following.is_current(now, cx.machine.replica().replica_ts()) {
+        self.ask_at = now + RETRY_INTERVAL;
+
+        if installer.is_active() || !following.is_current(now, cx.machine.durable().replica_ts()) {
             self.probed_at = None;
             return Ok(());
         }
-        let group = cx.machine.manager().group(cx.machine.replica());
+
+        let configuration = cx.machine.node().configuration(cx.machine.durable());
         let Applicant { address, directory } = self.applicant.clone();
-        if group.owner_of(directory).is_some() {
+        if configuration.owner_of(directory).is_some() {
             return Ok(());
         }
-        if let Some(holder) = self.key.and_then(|key| group.holder_of(key)) {
+        if let Some(holder) = self.key.and_then(|key| configuration.holder_of(key)) {
             return Err(HostError::KeyInUse(holder));
         }
-        if let Some(member) = group.find(&address) {
-            // Only the operator can give up the updates of that member.
+
+        if let Some(member) = configuration.find(&address) {
+            // Another member has this address. Only the operator may remove it, because that can lose
+            // updates.
             self.warn_of(now, ChangeRefusal::InUse(member));
-        } else if group.membership().lost != 0
+        } else if configuration.membership().lost != 0
             && now < *self.open_since.get_or_insert(now) + CLOSING_TIMEOUT
         {
-            // Otherwise each timestamp would get a further entry.
-        } else if self.is_reached(&group) {
-            let action = GroupAction::Join { address, directory, key: self.key };
-            let request = GroupRequest::Submit(
-                group.timeline(),
-                GroupCommand { changes: group.changes, action },
+            // Wait to reuse the lost member's entry, because a new entry would make every timestamp longer.
+        } else if self.is_reached_by_quorum(&configuration) {
+            let action = ConfigurationAction::Join { address, directory, key: self.key };
+            let request = ConfigurationRequest::Submit(
+                configuration.timeline(),
+                ConfigurationCommand { changes: configuration.changes, action },
             );
-            following.send_to_source(&Packet::GroupRequest(request), &mut cx.outbox);
+            following.send_to_source(&Packet::ConfigurationRequest(request), &mut cx.outbox);
         } else {
-            let probe = self.next_probe(now, &group)?;
-            following.send_to_all(&Packet::GroupRequest(probe), &mut cx.outbox);
+            let probe = self.next_probe(now, &configuration)?;
+            following.send_to_all(&Packet::ConfigurationRequest(probe), &mut cx.outbox);
         }
         Ok(())
     }
 
     /// Handles the reply of a member to a request.
-    pub fn on_group_reply(&mut self, now: Duration, from: MemberName, reply: GroupReply) {
+    pub fn on_configuration_reply(
+        &mut self,
+        now: Duration,
+        from: MemberName,
+        reply: ConfigurationReply,
+    ) {
         match reply {
-            GroupReply::Reached { directory } => {
+            ConfigurationReply::Reached { directory } => {
                 if directory == self.applicant.directory && self.reached_by.insert(from.id) {
                     info!("new replica: {from:?} reaches {}", self.applicant.address);
                 }
             }
-            // The next group record shows what to do.
-            GroupReply::Submitted | GroupReply::Refused(ChangeRefusal::Changed) => {}
-            GroupReply::Refused(objection) => self.warn_of(now, objection),
+            // The next configuration shows what to do.
+            ConfigurationReply::Submitted | ConfigurationReply::Refused(ChangeRefusal::Changed) => {
+            }
+            ConfigurationReply::Refused(objection) => self.warn_of(now, objection),
         }
     }
 
@@ -153,22 +168,28 @@ impl Joining {
                 ChangeRefusal::InUse(member) => {
                     format!(". If its data are lost, run `chinwag remove {member}`")
                 }
-                ChangeRefusal::NoMajority => ". Start them, or see `chinwag doctor`".into(),
+                ChangeRefusal::NoQuorum => ". Start them, or see `chinwag doctor`".into(),
                 _ => String::new(),
             };
             warn!("new replica: waits, because {objection}{remedy}");
         }
     }
 
-    /// Returns the request for a further probe. Errors: the members have had enough time.
-    fn next_probe(&mut self, now: Duration, group: &Group) -> Result<GroupRequest, HostError> {
+    /// Returns the next probe request. Fails if the members have not reached the address within the timeout.
+    fn next_probe(
+        &mut self,
+        now: Duration,
+        configuration: &Configuration,
+    ) -> Result<ConfigurationRequest, HostError> {
         let Applicant { address, directory } = self.applicant.clone();
         let waited = now.saturating_sub(*self.probed_at.get_or_insert(now));
-        let members = group.members().map(|(name, _)| name);
+        let members = configuration.members().map(|(name, _)| name);
         let silent: Vec<_> = members.filter(|name| !self.reached_by.contains(&name.id)).collect();
+
         match address.parse() {
-            Ok(at) if waited < PROBE_TIMEOUT => Ok(GroupRequest::Probe { at, directory }),
-            // Each member looks a name up itself, because it can have another meaning there, or none.
+            Ok(at) if waited < PROBE_TIMEOUT => Ok(ConfigurationRequest::Probe { at, directory }),
+            // Each member resolves the host name itself, because it may resolve differently there, or not at
+            // all.
             Err(_) if waited < NAME_PROBE_TIMEOUT => {
                 if waited >= PROBE_TIMEOUT && !self.has_warned_of_name {
                     self.has_warned_of_name = true;
@@ -177,15 +198,16 @@ impl Joining {
                          the port, and that they can resolve this name"
                     );
                 }
-                Ok(GroupRequest::ProbeName(NameProbe { name: address, directory }))
+                Ok(ConfigurationRequest::ProbeName(NameProbe { name: address, directory }))
             }
             Ok(_) | Err(_) => Err(HostError::Unreached { address, by: silent }),
         }
     }
 
-    fn is_reached(&self, group: &Group) -> bool {
-        let reached = group.members().filter(|(name, _)| self.reached_by.contains(&name.id));
-        2 * reached.count() > group.members().count()
+    fn is_reached_by_quorum(&self, configuration: &Configuration) -> bool {
+        let reached =
+            configuration.members().filter(|(name, _)| self.reached_by.contains(&name.id));
+        2 * reached.count() > configuration.members().count()
     }
 }
 
@@ -196,12 +218,13 @@ mod tests {
 
     #[test]
     fn name_is_probed_longer_than_an_address() {
-        let group = Group::founding(Membership::of(1), &["rm0:7400".into()]);
+        let configuration = Configuration::founding(Membership::new(1), &["rm0:7400".into()]);
 
         let seconds = ["10.0.0.1:7400", "new:7400"].map(|address| {
             let applicant = Applicant { address: address.into(), directory: 1 };
             let mut joining = Joining::new(applicant, None, Duration::ZERO);
-            (0..100).find(|now| joining.next_probe(Duration::from_secs(*now), &group).is_err())
+            (0..100)
+                .find(|now| joining.next_probe(Duration::from_secs(*now), &configuration).is_err())
         });
 
         assert_eq!(seconds, [Some(10), Some(60)]);

@@ -1,10 +1,12 @@
-//! The two ends of the exchange with readers. `src/readers.rs` decides which records a reader gets.
+//! Both ends of the exchange between members and read replicas. `src/readers.rs` decides which records a read
+//! replica gets.
 //!
-//! | Part | Runs at | Owns |
-//! |---|---|---|
-//! | [`Readers`] | a member | the held polls, and the latest records |
-//! | [`Following`] | a reader | the choice of a member, its poll, and the answers that wait for a snapshot |
-//! | [`Joining`] | a reader | its request to become a member |
+//! A *read replica* answers queries, but accepts no updates and takes no part in consensus. It stays up to
+//! date by polling a member.
+//!
+//! - [`ReadReplicas`] runs at a member. It holds the polls and retains the latest records.
+//! - [`Following`] runs at a read replica. It chooses a member and polls it.
+//! - [`Joining`] runs at a read replica that wants to become a member.
 
 mod following;
 mod joining;
@@ -15,5 +17,5 @@ pub(super) use following::Following;
 pub use following::{PROBE_MEMBERS_INTERVAL, SOURCE_TIMEOUT};
 pub(super) use joining::Joining;
 pub use joining::{Applicant, PROBE_TIMEOUT};
-pub(super) use serving::Readers;
-pub use serving::{READER_POLL_HELD_FOR, READERS_MAX, RECENT_BYTES_MAX};
+pub(super) use serving::ReadReplicas;
+pub use serving::{READ_REPLICA_POLL_HELD_FOR, READ_REPLICAS_MAX, RECENT_BYTES_MAX};

@@ -1,10 +1,14 @@
-//! Finds the changes that a subscriber must get, and writes the notification.
+//! Builds the next notification for a subscriber. `mod.rs` and `polls.rs` decide when, and deliver it.
+//!
+//! The *feed* holds the updates that the replica has applied recently, and a subscriber's *cursor* says which
+//! updates it has seen. Depending on the query, a notification carries either the unseen updates and the
+//! whole answer, or only the changes to a local copy that the subscriber keeps.
 
 use super::local::SubscriberQueue;
 use crate::{
     protocol::{ErasedAnswer, ErasedQuery, ErasedService, Feed},
     wire::{
-        Codec, Cursor, Notification, NotificationKind, Position, ResumePoint, SeenUpdate, digest,
+        Codec, Cursor, Notification, NotificationKind, ResumePoint, SeenUpdate, WatchCursor, digest,
     },
 };
 use chinwag_proto::{
@@ -34,23 +38,25 @@ pub(super) struct NotificationBuilder<'a> {
     /// The number of queries that it has answered.
     answers: usize,
     /// The number of bytes that it has processed.
-    work: usize,
-    /// The updates after the last position that was asked for, because most subscribers have the same one.
-    after: Option<(Timestamp, Rc<After>)>,
+    work_bytes: usize,
+    /// A cache of the updates after the most recently requested cursor, because most subscribers share a
+    /// cursor.
+    unseen_updates: Option<(Timestamp, Rc<UnseenUpdates>)>,
     /// The panics of the service so far.
     pub panics: Vec<ServicePanic>,
 }
 
-/// The changes after a position.
-enum After {
+/// The changes after a cursor.
+enum UnseenUpdates {
     NotYet,
     TooOld,
     Updates {
         /// The updates, each with its size in bytes.
         all: Vec<(SeenUpdate, usize)>,
-        /// Whether this replica has applied them after all updates that the subscriber has seen. Otherwise,
-        /// an update without an effect here can have one for the subscriber: it can have seen a deletion that
-        /// this replica has applied after a concurrent renewal.
+        /// Whether this replica applied these updates after all those that the subscriber has seen. If not,
+        /// an update that had no effect here may still matter to the subscriber. For example, the subscriber
+        /// may have seen a deletion, which this replica applied only after a concurrent update had written
+        /// the value again.
         is_same_order: bool,
     },
 }
@@ -61,13 +67,13 @@ pub(super) struct SizedNotification {
     pub bytes: usize,
 }
 
-/// The notification for a subscriber, and its position afterwards.
+/// The notification for a subscriber, and its cursor afterwards.
 pub(super) enum Due {
-    /// Nothing before the replica has applied more updates.
+    /// The subscriber is ahead of this replica, and must wait until it has applied more updates.
     Wait,
-    /// Nothing, because no later update concerns the query.
+    /// No new update concerns the query, so only the cursor advances.
     Nothing(ResumePoint),
-    /// This notification.
+    /// The subscriber gets this notification.
     Notify(SizedNotification, ResumePoint),
     /// The subscription ends for this reason.
     Failed(Refusal),
@@ -88,20 +94,22 @@ impl<'a> NotificationBuilder<'a> {
             codec,
             value,
             answers: 0,
-            work: 0,
-            after: None,
+            work_bytes: 0,
+            unseen_updates: None,
             panics: Vec::new(),
         }
     }
 
     /// Returns whether the replica must handle requests before it writes further notifications.
     pub fn must_pause(&self) -> bool {
-        self.answers >= ANSWERS_AT_ONCE || self.work >= BYTES_AT_ONCE
+        self.answers >= ANSWERS_AT_ONCE || self.work_bytes >= BYTES_AT_ONCE
     }
 
-    /// Returns the notification for a subscriber.
+    /// Returns what is due for a subscriber at the cursor `from`. A panic of the service or a failed disk
+    /// read ends the subscription.
     pub fn due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {
-        // The service only reads its value here, mostly in `answer`.
+        // It is safe to continue after a panic, because the service only reads its value here, mostly in
+        // `answer`.
         let find = || ServicePanic::catch("answer", query, || self.find_due(query, from));
         let reason = match crate::storage::catch_read_failure(find) {
             Ok(Ok(due)) => return due,
@@ -111,13 +119,14 @@ impl<'a> NotificationBuilder<'a> {
             }
             Err(_) => Refusal::Damaged,
         };
+
         self.answers += 1;
         Due::Failed(reason)
     }
 
     fn find_due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {
-        let place = match from {
-            // The update can have been lost after the subscriber began to wait for it.
+        let point = match from {
+            // An update that the subscriber is waiting for may have been lost in the meantime.
             Cursor::Session(ts) | Cursor::ResumePoint(ResumePoint { ts, .. })
                 if self.queue.has_lost(ts) =>
             {
@@ -126,61 +135,79 @@ impl<'a> NotificationBuilder<'a> {
             Cursor::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
                 return Due::Wait;
             }
-            Cursor::Session(_) => return self.state(NotificationKind::Started, query),
-            Cursor::ResumePoint(place) => place,
+            Cursor::Session(_) => {
+                return self.notify_current_state(NotificationKind::Started, query);
+            }
+            Cursor::ResumePoint(point) => point,
         };
-        let after = self.after(&place.ts);
-        let (all, is_same_order) = match &*after {
-            After::NotYet => return Due::Wait,
-            After::TooOld => return self.state(NotificationKind::TooOld, query),
-            After::Updates { all, is_same_order } => (all, *is_same_order),
+
+        let unseen_updates = self.unseen_updates(&point.ts);
+        let (all, is_same_order) = match &*unseen_updates {
+            UnseenUpdates::NotYet => return Due::Wait,
+            UnseenUpdates::TooOld => {
+                return self.notify_current_state(NotificationKind::TooOld, query);
+            }
+            UnseenUpdates::Updates { all, is_same_order } => (all, *is_same_order),
         };
-        self.work += all.len();
-        let mut concerning = Vec::new();
+        self.work_bytes += all.len();
+
+        // Select the updates that can affect the query.
+        let mut relevant = Vec::new();
         let mut changed = Vec::new();
-        let mut is_certain = false;
+        let mut is_certainly_affected = false;
         for (update, size) in all {
             let concerns = ErasedService::concerns(&update.op, query);
             if concerns != Some(false)
                 && let Some(keys) = self.changed_keys(update, query, is_same_order)
             {
-                is_certain |= concerns == Some(true);
-                concerning.push((update, size));
+                is_certainly_affected |= concerns == Some(true);
+                relevant.push((update, size));
                 changed.extend(keys);
             }
         }
-        if concerning.is_empty() && place.last_key.is_none() {
-            return Due::Nothing(self.reached(place.answer));
+        if relevant.is_empty() && point.last_key.is_none() {
+            return Due::Nothing(self.reached(point.answer));
         }
-        let last_key = place.last_key.as_deref();
+
+        let last_key = point.last_key.as_deref();
         if let Some(due) = self.refresh(NotificationKind::Changed, query, &changed, last_key) {
             return due;
         }
+
+        // Narrow each update to the part that the query reads. If they exceed one message, send only the
+        // answer.
         let mut updates = Vec::new();
         let mut bytes = 0;
-        for (update, size) in concerning {
+        for (update, size) in relevant {
             let part = ErasedService::narrow(&update.op, query);
             bytes += part.as_ref().map_or(*size, |op| UPDATE_BYTES + encoded_bytes(op));
             let op = part.map_or_else(|| Arc::clone(&update.op), Arc::new);
             updates.push(SeenUpdate { id: update.id, op });
             if bytes > self.codec.answer_bytes_max() {
-                self.work += bytes;
-                return self.state(NotificationKind::TooOld, query);
+                self.work_bytes += bytes;
+                return self.notify_current_state(NotificationKind::TooOld, query);
             }
         }
+
         let (answer, answer_bytes) = self.answer(query);
-        self.work += bytes;
-        let now = self.reached(digest(&answer));
-        if !is_certain && now.answer == place.answer {
-            return Due::Nothing(now);
+        self.work_bytes += bytes;
+        let new_point = self.reached(digest(&answer));
+        if !is_certainly_affected && new_point.answer == point.answer {
+            return Due::Nothing(new_point);
         }
-        self.notify(NotificationKind::Changed, updates, Some(answer), now, bytes + answer_bytes)
+        self.notify(
+            NotificationKind::Changed,
+            updates,
+            Some(answer),
+            new_point,
+            bytes + answer_bytes,
+        )
     }
 
-    /// Returns the notification of a new position.
-    pub fn progress(&self, place: &ResumePoint) -> SizedNotification {
+    /// Returns a notification that only advances the subscriber's cursor.
+    pub fn progress(&self, point: &ResumePoint) -> SizedNotification {
         let kind = NotificationKind::Progress;
-        let position = Position::new(self.codec, place);
+        let position = WatchCursor::new(self.codec, point);
         let notification =
             Arc::new(Notification { kind, updates: Vec::new(), answer: None, position });
         SizedNotification { notification, bytes: NOTIFICATION_BYTES }
@@ -193,21 +220,24 @@ impl<'a> NotificationBuilder<'a> {
         query: &ErasedQuery,
         is_same_order: bool,
     ) -> Option<Vec<Keys<'u>>> {
-        // The replica has reported a panic of this method when the update entered the feed.
+        // A panic is not reported here, because that was done when the update entered the feed.
         let find = || ErasedService::keys_of_update(&update.op);
         let mut keys =
             ServicePanic::catch("keys_of_update", &update.op, find).unwrap_or(vec![Keys::ALL]);
+
         let count = keys.len();
         keys.retain(|keys| match keys {
             Keys::One(key) => !(is_same_order && self.value.has_left_unchanged(update.id, key)),
             Keys::Prefix(_) => true,
         });
+
         let is_read = |read: &Keys<'_>| keys.iter().any(|keys| read.intersection(*keys).is_some());
         (keys.len() == count || ErasedService::keys_of_query(query).iter().any(is_read))
             .then_some(keys)
     }
 
-    /// Returns the notification for a subscriber that keeps a copy, or `None` if the query has whole answers.
+    /// Builds the notification that refreshes a subscriber's local copy. Returns `None` if the service sends
+    /// whole answers for this query.
     fn refresh(
         &mut self,
         kind: NotificationKind,
@@ -218,25 +248,30 @@ impl<'a> NotificationBuilder<'a> {
         let bytes_max = self.codec.answer_bytes_max() - NOTIFICATION_BYTES;
         let Refresh { answer, last_key } =
             self.value.refresh(query, StaleCopy { changed, last_key, bytes_max })?;
+
         let bytes = encoded_bytes(&answer);
         self.answers += 1;
-        self.work += bytes;
-        let place = ResumePoint { last_key, ..self.reached(0) };
-        Some(self.notify(kind, Vec::new(), Some(answer), place, bytes))
+        self.work_bytes += bytes;
+
+        let point = ResumePoint { last_key, ..self.reached(0) };
+        Some(self.notify(kind, Vec::new(), Some(answer), point, bytes))
     }
 
-    /// Returns the place of a subscriber that has seen everything here, and the answer with this digest.
+    /// Returns the resume point at the end of the feed. `answer` is the digest of the subscriber's last
+    /// answer.
     fn reached(&self, answer: u64) -> ResumePoint {
         ResumePoint { ts: self.feed.reached().clone(), answer, last_key: None }
     }
 
-    fn state(&mut self, kind: NotificationKind, query: &ErasedQuery) -> Due {
+    /// Builds a notification with the current answer and no updates, for a subscriber that starts afresh.
+    fn notify_current_state(&mut self, kind: NotificationKind, query: &ErasedQuery) -> Due {
         if let Some(due) = self.refresh(kind, query, &[Keys::ALL], None) {
             return due;
         }
+
         let (answer, bytes) = self.answer(query);
-        let place = self.reached(digest(&answer));
-        self.notify(kind, Vec::new(), Some(answer), place, bytes)
+        let point = self.reached(digest(&answer));
+        self.notify(kind, Vec::new(), Some(answer), point, bytes)
     }
 
     fn notify(
@@ -244,12 +279,12 @@ impl<'a> NotificationBuilder<'a> {
         kind: NotificationKind,
         updates: Vec<SeenUpdate>,
         answer: Option<ErasedAnswer>,
-        place: ResumePoint,
+        point: ResumePoint,
         bytes: usize,
     ) -> Due {
-        let position = Position::new(self.codec, &place);
+        let position = WatchCursor::new(self.codec, &point);
         let notification = Arc::new(Notification { kind, updates, answer, position });
-        Due::Notify(SizedNotification { notification, bytes: NOTIFICATION_BYTES + bytes }, place)
+        Due::Notify(SizedNotification { notification, bytes: NOTIFICATION_BYTES + bytes }, point)
     }
 
     /// Returns the answer with its size in bytes.
@@ -257,7 +292,8 @@ impl<'a> NotificationBuilder<'a> {
         self.answers += 1;
         let answer = self.value.answer(query);
         let bytes = encoded_bytes(&answer);
-        self.work += bytes;
+        self.work_bytes += bytes;
+
         if NOTIFICATION_BYTES + bytes > self.codec.answer_bytes_max()
             && let Some(short) = ErasedService::shortened(&answer)
         {
@@ -267,32 +303,36 @@ impl<'a> NotificationBuilder<'a> {
         (answer, bytes)
     }
 
-    fn after(&mut self, position: &Timestamp) -> Rc<After> {
-        if let Some((last, after)) = &self.after
-            && last == position
+    /// Returns the updates in the feed that a subscriber at `seen_ts` has not seen.
+    fn unseen_updates(&mut self, seen_ts: &Timestamp) -> Rc<UnseenUpdates> {
+        if let Some((last, unseen_updates)) = &self.unseen_updates
+            && last == seen_ts
         {
-            return Rc::clone(after);
+            return Rc::clone(unseen_updates);
         }
-        // Only a change of the position counts as work, so that subscribers at one position share the cost.
-        if let Some((_, last)) = self.after.take()
-            && let After::Updates { all, .. } = &*last
+
+        // Only a change of the cursor counts as work, so that subscribers at one cursor share the cost.
+        if let Some((_, last)) = self.unseen_updates.take()
+            && let UnseenUpdates::Updates { all, .. } = &*last
         {
-            self.work += all.iter().map(|(_, bytes)| bytes).sum::<usize>();
+            self.work_bytes += all.iter().map(|(_, bytes)| bytes).sum::<usize>();
         }
+
         let seen = |(id, op)| {
             let bytes = UPDATE_BYTES + encoded_bytes(&op);
             (SeenUpdate { id, op: Arc::new(op) }, bytes)
         };
-        let after = Rc::new(match self.feed.unseen(self.rules, position) {
-            Unseen::NotYet => After::NotYet,
-            Unseen::TooOld => After::TooOld,
-            Unseen::Updates(all) => After::Updates {
+        let unseen_updates = Rc::new(match self.feed.unseen(self.rules, seen_ts) {
+            Unseen::NotYet => UnseenUpdates::NotYet,
+            Unseen::TooOld => UnseenUpdates::TooOld,
+            Unseen::Updates(all) => UnseenUpdates::Updates {
                 is_same_order: self.feed.ends_with(all.iter().map(|(id, _)| *id)),
                 all: all.into_iter().map(seen).collect(),
             },
         });
-        self.after = Some((position.clone(), Rc::clone(&after)));
-        after
+
+        self.unseen_updates = Some((seen_ts.clone(), Rc::clone(&unseen_updates)));
+        unseen_updates
     }
 }
 

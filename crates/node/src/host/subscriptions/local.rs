@@ -1,14 +1,18 @@
-//! Subscribers inside the process of a replica, such as the connections of an HTTP API. `polls.rs` has
-//! the subscribers in other processes.
+//! Delivers notifications to subscribers inside the replica's process, such as the connections of the HTTP
+//! API. `polls.rs` serves the subscribers in other processes.
+//!
+//! Each subscriber has a bounded [`Mailbox`], which the replica's thread fills without waiting for room. A
+//! subscriber that falls behind registers again with its *cursor*, which says which updates it has seen. It
+//! then catches up from the *feed*, the replica's buffer of recently applied updates.
 
 use crate::{
-    protocol::{ErasedQuery, ErasedService, Replica},
+    protocol::{DurableState, ErasedQuery, ErasedService},
     wire::{
-        Claim, Codec, Cursor, Notification, Position, SUBSCRIBERS_MAX, SessionError, Signer, Since,
-        SubscribeError,
+        Claim, Codec, Cursor, Notification, SUBSCRIBERS_MAX, SessionError, Signer, Since,
+        SubscribeError, WatchCursor,
     },
 };
-use chinwag_proto::{ClusterSecret, Gap, Group, Refusal, Service, Timestamp};
+use chinwag_proto::{ClusterSecret, Configuration, Gap, Refusal, Service, Timestamp};
 use std::{
     collections::VecDeque,
     future::poll_fn,
@@ -19,16 +23,16 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Notifications that wait for a slow subscriber. Later updates are reported together when there is room
-/// again.
+/// Maximum number of notifications that wait for one subscriber. Later updates are combined into one
+/// notification when there is room again.
 pub const MAILBOX_MAX: usize = 8;
 
-/// The size of all notifications that wait for subscribers, in encoded bytes. Beyond it, the oldest are
-/// dropped, and their subscribers get the updates from the feed when they continue.
+/// Maximum encoded size of all unread notifications, in bytes. Beyond it, the oldest are dropped, and their
+/// subscribers catch up from the feed when they read again.
 const UNREAD_BYTES_MAX: usize = 16 << 20;
 
-/// The number of departed subscribers that may always remain before a clean-up.
-const LEFT_MAX: usize = 256;
+/// Departed subscribers are swept only when there are more than this many.
+const DEPARTED_MAX: usize = 256;
 
 /// Accepts subscribers inside the process of a replica.
 #[derive(Clone)]
@@ -43,8 +47,8 @@ pub struct Subscription {
     query: ErasedQuery,
     mailbox: Arc<Mailbox>,
     source: Subscriptions,
-    /// The position of the last notification, or the one from which the subscriber has resumed.
-    position: Option<Position>,
+    /// The cursor of the last notification, or the one from which the subscriber has resumed.
+    position: Option<WatchCursor>,
     /// Whether the subscriber was last told that the replica is isolated.
     is_isolated: bool,
 }
@@ -58,8 +62,8 @@ pub(super) struct SubscriberQueue {
     unread: Mutex<Unread>,
     count: AtomicUsize,
     /// The number of departed subscribers that the replica has not removed yet.
-    left: AtomicUsize,
-    /// Whether the replica lacks contact with a majority of the members.
+    departed: AtomicUsize,
+    /// Whether the replica lacks contact with a quorum.
     is_isolated: AtomicBool,
 }
 
@@ -86,7 +90,7 @@ impl SubscriberQueue {
             arrived,
             unread: Mutex::new(Unread { queue: VecDeque::new(), bytes: 0 }),
             count: AtomicUsize::new(0),
-            left: AtomicUsize::new(0),
+            departed: AtomicUsize::new(0),
             is_isolated: AtomicBool::new(false),
         }
     }
@@ -95,14 +99,15 @@ impl SubscriberQueue {
         self.is_isolated.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the value has changed. Then the caller must wake all mailboxes.
+    /// Sets whether the replica lacks a quorum. Returns true if that has changed, in which case the caller
+    /// must wake all mailboxes.
     pub fn set_isolated(&self, is_isolated: bool) -> bool {
         self.is_isolated.swap(is_isolated, Ordering::Relaxed) != is_isolated
     }
 
-    /// Checks further tokens and positions against the secret and the losses of this replica.
-    pub fn set_issuer(&self, replica: &Replica) {
-        *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::of(replica);
+    /// Refreshes the cluster secret and the lost updates against which tokens and cursors are validated.
+    pub fn set_issuer(&self, replica: &DurableState) {
+        *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::from_replica(replica);
     }
 
     /// Returns whether a timestamp counts an update that a restore or the loss of a member has removed.
@@ -124,13 +129,13 @@ impl SubscriberQueue {
         self.arrived().take().unwrap_or_default()
     }
 
-    /// Returns whether it is worth while to look for subscribers that have left. Then the next call
-    /// returns false.
+    /// Returns whether enough subscribers have left to make a sweep worthwhile, and if so, resets their
+    /// count.
     pub fn must_sweep(&self) -> bool {
-        let many = LEFT_MAX.max(self.count.load(Ordering::Relaxed) / 4);
-        let is_due = self.left.load(Ordering::Relaxed) > many;
+        let threshold = DEPARTED_MAX.max(self.count.load(Ordering::Relaxed) / 4);
+        let is_due = self.departed.load(Ordering::Relaxed) > threshold;
         if is_due {
-            self.left.store(0, Ordering::Relaxed);
+            self.departed.store(0, Ordering::Relaxed);
         }
         is_due
     }
@@ -140,6 +145,7 @@ impl SubscriberQueue {
         let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
         unread.queue.push_back((notification, bytes));
         unread.bytes += bytes;
+
         // The oldest one does not count, so that a notification of any size can be delivered.
         while let Some(&(ref oldest, bytes)) = unread.queue.front()
             && (Arc::weak_count(oldest) == 0 || unread.bytes - bytes > UNREAD_BYTES_MAX)
@@ -165,7 +171,7 @@ impl SubscriberQueue {
         inner.is_closed = true;
         inner.entries.clear();
         inner.waker = None;
-        self.left.fetch_add(1, Ordering::Relaxed);
+        self.departed.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -173,6 +179,7 @@ impl Subscriptions {
     /// Subscribes to the answer of a query.
     ///
     /// The first notification comes as soon as the replica has applied everything that `since` refers to.
+    /// Fails if the query or `since` is invalid, or if the replica has too many subscribers.
     pub fn subscribe(
         &self,
         query: ErasedQuery,
@@ -181,13 +188,17 @@ impl Subscriptions {
         ErasedService::validate_subscription(&query).map_err(SubscribeError::Invalid)?;
         // The replica groups its subscribers by their encoded queries.
         query.encode_checked().map_err(SubscribeError::Encoding)?;
+
         let SubscriberQueue { codec, issuer, .. } = &*self.queue;
         let from = issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec);
         let from = from.map_err(SubscribeError::Token)?;
+
         if self.queue.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
             self.queue.count.fetch_sub(1, Ordering::Relaxed);
+            tracing::debug!("refused a subscription, because there are too many subscribers");
             return Err(SubscribeError::TooMany);
         }
+
         let mailbox = self.register(query.clone(), from);
         let position = match since {
             Since::Now | Since::Session(_) => None,
@@ -228,14 +239,17 @@ impl Subscription {
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Arc<Notification>>> {
         loop {
             let mut inner = self.mailbox.lock();
-            // Under the lock, so that a change cannot fall between this check and the storing of the waker.
+
+            // Check for isolation under the lock, so that no wake-up is lost before the waker is stored.
             if let Some(position) = &self.position
                 && self.is_isolated != self.source.queue.is_isolated()
             {
                 self.is_isolated = !self.is_isolated;
-                let notification = Notification::of_contact(self.is_isolated, position.clone());
+                let notification =
+                    Notification::contact_changed(self.is_isolated, position.clone());
                 return Poll::Ready(Some(Arc::new(notification)));
             }
+
             let Some(Entry { notification, from }) = inner.entries.pop_front() else {
                 if inner.is_closed {
                     return Poll::Ready(None);
@@ -244,11 +258,14 @@ impl Subscription {
                 return Poll::Pending;
             };
             drop(inner);
+
             if let Some(notification) = notification.upgrade() {
                 self.position = Some(notification.position.clone());
                 return Poll::Ready(Some(notification));
             }
-            // Later entries would leave a gap, so the subscriber resumes with an empty mailbox.
+
+            // This notification was dropped. Delivering later ones would skip updates, so the subscriber
+            // registers again with an empty mailbox.
             self.source.queue.deregister(&self.mailbox);
             self.mailbox = self.source.register(self.query.clone(), Arc::unwrap_or_clone(from));
         }
@@ -264,17 +281,18 @@ impl Drop for Subscription {
 
 /// The notifications that a subscriber has not taken yet.
 #[derive(Default)]
-pub(super) struct Mailbox(Mutex<Inner>);
+pub(super) struct Mailbox(Mutex<MailboxState>);
 
 struct Entry {
-    /// Gone if the mailbox was full or paused, or if [`SubscriberQueue::keep`] needed the memory.
+    /// The notification. It cannot be upgraded if the mailbox was full or paused, or if
+    /// [`SubscriberQueue::keep`] has dropped it to free memory.
     notification: Weak<Notification>,
-    /// The place of the subscriber before this notification.
+    /// The cursor of the subscriber before this notification.
     from: Arc<Cursor>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct MailboxState {
     entries: VecDeque<Entry>,
     waker: Option<Waker>,
     /// The subscriber or the replica is gone.
@@ -283,7 +301,7 @@ struct Inner {
 }
 
 impl Mailbox {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, MailboxState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -298,8 +316,8 @@ impl Mailbox {
         self.push(Arc::downgrade(notification), from)
     }
 
-    /// Makes the subscriber register again at `from` when it has read the rest. So it gets the pages of a
-    /// copy at its own speed.
+    /// Makes the subscriber register again at `from` once it has emptied its mailbox. This lets it fetch the
+    /// pages of a large local copy at its own pace.
     pub fn pause(&self, from: &Arc<Cursor>) {
         self.push(Weak::new(), from);
     }
@@ -309,11 +327,13 @@ impl Mailbox {
         if inner.is_closed {
             return false;
         }
+
         let has_room = inner.entries.len() < MAILBOX_MAX;
         let notification = if has_room { notification } else { Weak::new() };
         inner.entries.push_back(Entry { notification, from: Arc::clone(from) });
         let waker = inner.waker.take();
-        // Outside the lock, because the woken thread needs it at once.
+
+        // Release the lock before waking, because the woken thread needs it at once.
         drop(inner);
         if let Some(waker) = waker {
             waker.wake();
@@ -331,6 +351,7 @@ impl Mailbox {
 
     /// Ends the subscription for this reason.
     pub fn fail(&self, reason: Refusal) {
+        tracing::debug!(?reason, "ended a subscription");
         self.lock().failure = Some(reason);
         self.close();
     }
@@ -345,54 +366,59 @@ impl Mailbox {
     }
 }
 
-/// The parts of a replica that decide whether a token or position is valid.
+/// The parts of a replica that decide whether a token or cursor is valid.
 #[derive(Default)]
 struct Issuer {
     secret: Option<ClusterSecret>,
     gaps: Vec<Gap>,
-    group: Option<Arc<Group>>,
+    configuration: Option<Arc<Configuration>>,
 }
 
 impl Issuer {
-    fn of(replica: &Replica) -> Self {
+    fn from_replica(replica: &DurableState) -> Self {
         Self {
             secret: replica.history.secret,
             gaps: replica.gaps().to_vec(),
-            group: replica.group().cloned(),
+            configuration: replica.configuration().cloned(),
         }
     }
 
-    /// Returns the start of a subscription, if this cluster has issued it and still has its updates.
+    /// Converts `since` to a cursor. Fails unless this cluster has issued it and still has all its updates.
     fn open(&self, since: &Since, codec: Codec) -> Result<Cursor, SessionError> {
         match since {
             Since::Now => Ok(Cursor::Session(codec.membership.zero())),
             Since::Session(token) => {
                 let claims = token.claims(codec)?;
                 for claim in &claims {
-                    claim
-                        .verify(&Signer::default(), self.secret.ok_or(SessionError::Unverified)?)?;
+                    let secret = self.secret.ok_or(SessionError::Unverified)?;
+                    claim.verify(&Signer::default(), secret)?;
                     self.check_claim(claim)?;
                 }
                 Ok(Cursor::Session(Claim::merged(&claims, codec.membership.replicas.into())))
             }
             Since::Position(position) => {
-                let (place, proof) = position.open(codec)?;
-                if !place.is_issued_with(self.secret, proof) {
-                    return Err(self
-                        .secret
-                        .map_or(SessionError::Unverified, |_| SessionError::NotIssued));
+                let (point, proof) = position.open(codec)?;
+                if !point.is_issued_with(self.secret, proof) {
+                    return Err(match self.secret {
+                        Some(_) => SessionError::NotIssued,
+                        None => SessionError::Unverified,
+                    });
                 }
+
                 for claim in position.session().claims(codec)? {
                     self.check_claim(&claim)?;
                 }
-                Ok(Cursor::ResumePoint(place))
+                Ok(Cursor::ResumePoint(point))
             }
         }
     }
 
     fn check_claim(&self, claim: &Claim) -> Result<(), SessionError> {
-        let timelines =
-            self.group.as_ref().map(|group| group.timelines.clone()).unwrap_or_default();
+        let timelines = self
+            .configuration
+            .as_ref()
+            .map(|configuration| configuration.timelines.clone())
+            .unwrap_or_default();
         if !timelines.keeps(claim.timeline(), claim.ts()) {
             return Err(SessionError::Lost);
         }
@@ -401,7 +427,10 @@ impl Issuer {
 
     fn check_kept(&self, ts: &Timestamp) -> Result<(), SessionError> {
         if self.gaps.iter().any(|gap| gap.has_lost(ts))
-            || self.group.as_ref().is_some_and(|group| group.has_lost_entry(ts))
+            || self
+                .configuration
+                .as_ref()
+                .is_some_and(|configuration| configuration.has_lost_entry(ts))
         {
             Err(SessionError::Lost)
         } else {
@@ -421,11 +450,11 @@ mod tests {
 
     #[test]
     fn newer_claim_does_not_hide_a_lost_one() {
-        let codec = Codec::new(ClusterId(7), Membership::of(1), COUNTER);
+        let codec = Codec::new(ClusterId(7), Membership::new(1), COUNTER);
         let secret = Some(ClusterSecret::new([1; 24]));
         let gaps = vec![Gap { origin: chinwag_proto::ReplicaId(0), last: 5, end: 1_000 }];
         let claims = [6, 1_001].map(|count| Claim::new(secret, &Timestamp::from_iter([count])));
-        let since = Since::Session(SessionToken::of(codec.cluster, &claims));
+        let since = Since::Session(SessionToken::from_claims(codec.cluster, &claims));
 
         let opened = Issuer { secret, gaps, ..Issuer::default() }.open(&since, codec);
 

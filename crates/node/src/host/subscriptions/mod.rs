@@ -1,9 +1,14 @@
 //! Decides which subscribers get a notification, and when.
 //!
-//! A subscriber is a query, a position and a mailbox. The replica forgets a subscriber whose mailbox is
-//! full. That subscriber resumes from its position when it has room, and gets all later updates in one
-//! notification. If the feed has forgotten some of them by then, it gets the current state. `builder.rs`
-//! makes the notifications, and `schedule.rs` finds the subscribers that an update can concern.
+//! The *feed* is a bounded buffer of the updates that the replica has applied recently. A subscriber has a
+//! query, a mailbox, and a *cursor* that says which updates it has seen. Subscribers with the same query form
+//! a *group*, for which each notification is built only once.
+//!
+//! The replica forgets a subscriber whose mailbox is full. That subscriber resumes from its cursor when it
+//! has room, and gets all later updates in one notification. If the feed has dropped some of them by then, it
+//! gets the current answer instead.
+//!
+//! `builder.rs` builds the notifications, and `schedule.rs` finds the subscribers that an update can affect.
 
 mod builder;
 mod local;
@@ -16,14 +21,14 @@ pub use polls::POLLS_MAX;
 
 use super::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox};
 use crate::{
-    protocol::{Event, Feed, ProcessedRecord, Replica},
+    protocol::{DurableState, Event, Feed, ProcessedRecord},
     wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll},
 };
 use builder::{Due, NotificationBuilder};
 use chinwag_proto::{Gap, Rules, ServicePanic, Timestamp};
 use local::{Mailbox, PendingSubscriber, SubscriberQueue};
 use polls::Polls;
-use schedule::{Prefix, Schedule, State, changed_keys};
+use schedule::{Prefix, Schedule, WaitState, changed_keys};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -31,15 +36,15 @@ use std::{
     time::Duration,
 };
 
-/// On average, the replica sends one progress notification for this number of updates, at most. So their
-/// cost for each update does not grow with the number of subscribers.
+/// The replica sends on average at most one progress notification per this many updates, so that the cost of
+/// an update does not grow with the number of subscribers.
 const UPDATES_PER_PROGRESS: u64 = 4;
 
 /// The subscribers of a replica.
 pub(super) struct Subscribers {
     feed: Feed,
-    /// Processed records that are not durable yet. Subscribers do not get them, because a replica that loses
-    /// them uses their numbers again.
+    /// Processed records that are not durable yet. Subscribers must not see them, because after a crash the
+    /// replica could reuse their sequence numbers for other updates.
     unsynced: Vec<ProcessedRecord>,
     /// The number of updates that were ever added to the feed.
     applied: u64,
@@ -47,7 +52,8 @@ pub(super) struct Subscribers {
     /// The subscribers of each query. They have got all earlier notifications, so they get the next ones
     /// together.
     groups: Schedule<GroupId, QueryGroup>,
-    /// Exactly the members of `groups`, by the encoding of their query, which needs no order itself.
+    /// The identifier of each group in `groups`. The key is the encoded query, because queries need not be
+    /// `Ord`.
     group_ids: BTreeMap<Arc<[u8]>, GroupId>,
     last_group_id: GroupId,
     /// The group that was last considered for a progress notification.
@@ -62,7 +68,8 @@ pub(super) struct Subscribers {
     panics: Vec<ServicePanic>,
     /// Whether the last call of [`Subscribers::publish`] has left notifications that are due.
     has_backlog: bool,
-    /// The value timestamp after a gap and all gaps, until the feed has them.
+    /// The value timestamp and the list of gaps from [`Subscribers::on_gap`], until they are passed to the
+    /// feed.
     after_gap: Option<(Timestamp, Vec<Gap>)>,
 }
 
@@ -73,7 +80,7 @@ struct QueryGroup {
     encoded_query: Arc<[u8]>,
     /// [`Subscribers::applied`] at the last notification.
     notified_at: u64,
-    /// Whether the group gets its position in its next turn, even if no update concerns it.
+    /// Whether the group gets its cursor in its next turn, even if no update concerns it.
     needs_progress: bool,
     mailboxes: Vec<Arc<Mailbox>>,
 }
@@ -90,8 +97,8 @@ impl std::fmt::Debug for Subscribers {
 }
 
 impl Subscribers {
-    /// No subscribers yet, at a replica with these recent updates. The codec reads tokens and positions.
-    pub fn new(feed: Feed, replica: &Replica, codec: Codec) -> Self {
+    /// Creates the state for a replica without subscribers. `codec` is used to decode tokens and cursors.
+    pub fn new(feed: Feed, replica: &DurableState, codec: Codec) -> Self {
         let queue = SubscriberQueue::new(codec);
         queue.set_issuer(replica);
         Self {
@@ -117,35 +124,39 @@ impl Subscribers {
         Subscriptions { queue: Arc::clone(&self.queue), waker }
     }
 
-    /// Checks further tokens and positions against the secret and the losses of this replica.
-    pub fn set_issuer(&self, replica: &Replica) {
+    /// Refreshes the cluster secret and the lost updates against which tokens and cursors are validated.
+    pub fn set_issuer(&self, replica: &DurableState) {
         self.queue.set_issuer(replica);
     }
 
-    /// Continues with another state of the replica, whose earlier updates are not known one by one.
-    pub fn follow(&mut self, rules: &Rules, replica: &Replica) {
+    /// Starts an empty feed after the replica's state was replaced, for example by a snapshot, which does not
+    /// list its individual updates.
+    pub fn on_state_replaced(&mut self, rules: &Rules, replica: &DurableState) {
         self.replace_feed(Feed::starting_at(rules, replica.value_ts()));
         self.set_issuer(replica);
     }
 
-    /// Notes that the value timestamp has passed a gap, which no record shows.
-    pub fn on_gap(&mut self, replica: &Replica) {
+    /// Notes that the value timestamp has jumped over a *gap*: a range of sequence numbers that the cluster
+    /// skips because their updates may be lost. The feed must be told, because no record marks the jump.
+    pub fn on_gap(&mut self, replica: &DurableState) {
         self.after_gap = Some((replica.value_ts().clone(), replica.gaps().to_vec()));
         self.set_issuer(replica);
     }
 
-    /// Shows a new epoch to the subscribers in other processes, because this replica may be the only member
-    /// that they know, and may leave before their polls expire.
+    /// Answers all held polls, so that remote subscribers learn of a new cluster configuration. This replica
+    /// may be the only member that they know, and may leave before their polls expire.
     pub fn on_epoch(&mut self, now: Duration) {
         self.polls.answer_all(now, self.feed.reached());
     }
 
-    /// Sets whether the replica lacks contact with a majority. Subscribers in this process learn of a change
-    /// at once, and the others with the next reply to their poll.
+    /// Sets whether the replica lacks contact with a quorum. Subscribers in this process learn of a change at
+    /// once, and the others with the next reply to their poll.
     pub fn set_isolated(&mut self, is_isolated: bool) {
         if !self.queue.set_isolated(is_isolated) {
             return;
         }
+
+        tracing::debug!(is_isolated, "contact with a quorum has changed for subscribers");
         for subscriber in &self.pending {
             subscriber.mailbox.wake();
         }
@@ -168,7 +179,7 @@ impl Subscribers {
         envelope: Envelope<'_>,
         poll: &Poll,
         codec: &Codec,
-        replica: &Replica,
+        replica: &DurableState,
         lifecycle: &Lifecycle,
     ) -> Option<DropReason> {
         self.polls.on_poll(envelope, poll, codec, replica, lifecycle, &mut self.panics)
@@ -185,15 +196,18 @@ impl Subscribers {
         if let Some((value_ts, gaps)) = self.after_gap.take() {
             self.groups.wake_all(self.feed.reached());
             self.polls.wake_all(self.feed.reached());
-            self.feed.reach(&value_ts, gaps);
+            self.feed.pass_gaps(&value_ts, gaps);
         }
+
         let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
         self.polls.reply(now, self.queue.is_isolated(), &mut builder);
         self.panics.append(&mut builder.panics);
+
         self.pending.extend(self.queue.take());
         if self.queue.must_sweep() {
             self.sweep();
         }
+
         self.schedule_progress();
         self.serve_groups(rules, codec, value);
         self.has_backlog = self.groups.has_queued();
@@ -223,31 +237,36 @@ impl Subscribers {
         if processed.is_empty() {
             return;
         }
+
         if !self.groups.is_empty() || !self.polls.is_empty() {
             let keys = changed_keys(&processed, &mut self.panics);
             self.groups.wake_for(&keys, self.feed.reached());
             self.polls.wake_for(&keys, self.feed.reached());
         }
+
         self.applied += processed.iter().filter(|record| record.is_first).count() as u64;
-        self.feed.note_within_limit(rules, &processed);
+        self.feed.append_within_limit(rules, &processed);
     }
 
-    /// Considers the groups in turn, and queues those without a recent notification, because their
-    /// subscribers cannot resume from a position that the feed has forgotten.
+    /// Schedules progress notifications, round-robin, for groups that have not been notified recently.
+    /// Otherwise their cursors would fall out of the feed, and their subscribers could not resume from them.
     fn schedule_progress(&mut self) {
         let interval = PROGRESS_INTERVAL_MIN.max(self.feed.len() as u64 / 4);
-        // A long time without subscribers must not allow a burst of any size.
+        // Cap the saved-up budget, so that a long time without subscribers does not allow an unbounded burst.
         self.progress_at = self.progress_at.max(self.applied.saturating_sub(interval));
+
         for _ in 0..self.groups.len() {
             if self.progress_at >= self.applied {
                 return;
             }
+
             let (id, group) = self.groups.next_after(self.progress_after).expect("a group exists");
             self.progress_after = id;
             if self.applied - group.notified_at < interval {
                 self.progress_at += UPDATES_PER_PROGRESS;
                 continue;
             }
+
             self.progress_at += UPDATES_PER_PROGRESS * group.mailboxes.len() as u64;
             group.needs_progress = true;
             self.groups.wake(id, self.feed.reached());
@@ -267,6 +286,7 @@ impl Subscribers {
                 Some(state)
             });
         }
+
         self.panics.append(&mut builder.panics);
     }
 
@@ -284,7 +304,8 @@ impl Subscribers {
             else {
                 continue;
             };
-            let place = match builder.due(&subscriber.query, &subscriber.from) {
+
+            let point = match builder.due(&subscriber.query, &subscriber.from) {
                 Due::Wait => {
                     self.pending.push_back(subscriber);
                     continue;
@@ -293,39 +314,42 @@ impl Subscribers {
                     subscriber.mailbox.fail(reason);
                     continue;
                 }
-                Due::Nothing(place) => place,
-                Due::Notify(built, place) => {
+                Due::Nothing(point) => point,
+                Due::Notify(built, point) => {
                     subscriber.mailbox.offer(&built.notification, &Arc::new(subscriber.from));
                     self.queue.keep(built.notification, built.bytes);
-                    if place.last_key.is_some() {
-                        subscriber.mailbox.pause(&Arc::new(Cursor::ResumePoint(place)));
+                    if point.last_key.is_some() {
+                        subscriber.mailbox.pause(&Arc::new(Cursor::ResumePoint(point)));
                         continue;
                     }
-                    place
+                    point
                 }
             };
+
             let PendingSubscriber { query, mailbox, .. } = subscriber;
-            // A query that cannot be encoded cannot have arrived either.
+            // Encoding cannot fail here, because `subscribe` has already checked the query.
             let encoded: Arc<[u8]> = query.encode().unwrap_or_default().into();
             let id = *self.group_ids.entry(Arc::clone(&encoded)).or_insert_with(|| {
                 self.last_group_id += 1;
-                let prefix = Prefix::of(&query, &mut self.panics);
+                let prefix = Prefix::from_query(&query, &mut self.panics);
                 let group = QueryGroup::new(query, encoded, self.applied);
                 self.groups.insert_idle(
                     self.last_group_id,
                     group,
-                    Cursor::ResumePoint(place),
+                    Cursor::ResumePoint(point),
                     prefix,
                 );
                 self.last_group_id
             });
+
             let (group, queued) = self.groups.get_mut(id).expect("every identifier has a group");
-            // Otherwise, the new member would get updates that it has already.
+            // Bring the group up to date first, or the new subscriber would get updates that it already has.
             if let Some(from) = queued {
                 group.notify(from, &mut builder, &self.queue, self.applied);
             }
             group.mailboxes.push(mailbox);
         }
+
         self.panics.append(&mut builder.panics);
     }
 
@@ -347,43 +371,48 @@ impl QueryGroup {
         Self { query, encoded_query, notified_at, needs_progress: false, mailboxes: Vec::new() }
     }
 
-    /// Sends all notifications after `from` and advances it, and forgets the subscribers without room for
-    /// them. Returns the next state of the group.
+    /// Sends the group the notification that follows the cursor `from`, and advances the cursor. Forgets the
+    /// subscribers whose mailboxes are full. Returns what the group waits for next.
     fn notify(
         &mut self,
         from: &mut Cursor,
         builder: &mut NotificationBuilder<'_>,
         queue: &SubscriberQueue,
         applied: u64,
-    ) -> State {
-        let (built, mut place) = match builder.due(&self.query, from) {
-            Due::Wait => return State::Ahead,
+    ) -> WaitState {
+        let (built, mut point) = match builder.due(&self.query, from) {
+            Due::Wait => return WaitState::Ahead,
             Due::Failed(reason) => {
                 for mailbox in self.mailboxes.drain(..) {
                     mailbox.fail(reason);
                 }
-                return State::Queued;
+                return WaitState::Queued;
             }
-            Due::Nothing(place) if !self.needs_progress => {
-                *from = Cursor::ResumePoint(place);
-                return State::Idle;
+            Due::Nothing(point) if !self.needs_progress => {
+                *from = Cursor::ResumePoint(point);
+                return WaitState::Idle;
             }
-            Due::Nothing(place) => (builder.progress(&place), place),
-            Due::Notify(built, place) => (built, place),
+            Due::Nothing(point) => (builder.progress(&point), point),
+            Due::Notify(built, point) => (built, point),
         };
+
         self.notified_at = applied;
         self.needs_progress = false;
-        // The members of a group have complete copies, so those that need further pages leave it.
+
+        // All subscribers in a group must have a complete local copy. If further pages follow, they leave the
+        // group and fetch those individually.
         let next_page =
-            place.last_key.is_some().then(|| Arc::new(Cursor::ResumePoint(place.clone())));
-        place.last_key = None;
-        let before = Arc::new(std::mem::replace(from, Cursor::ResumePoint(place)));
+            point.last_key.is_some().then(|| Arc::new(Cursor::ResumePoint(point.clone())));
+        point.last_key = None;
+
+        let before = Arc::new(std::mem::replace(from, Cursor::ResumePoint(point)));
         self.mailboxes.retain(|mailbox| mailbox.offer(&built.notification, &before));
         queue.keep(built.notification, built.bytes);
+
         if let Some(next_page) = next_page {
             self.mailboxes.drain(..).for_each(|mailbox| mailbox.pause(&next_page));
         }
-        State::Idle
+        WaitState::Idle
     }
 }
 
@@ -407,7 +436,7 @@ mod tests {
     use super::*;
     use crate::{
         host::fixtures::total,
-        protocol::{Change, ErasedOp, LogRecord, ServiceTable, Update, empty_replica},
+        protocol::{Change, ErasedOp, LogRecord, ServiceVTable, Update, empty_replica},
         wire::{Claim, ClusterId, NotificationKind, SessionToken, Since},
     };
     use chinwag_proto::{
@@ -461,7 +490,7 @@ mod tests {
         }
     }
 
-    /// The subscribers of a replica whose steps the test makes.
+    /// A test harness that plays the replica's part towards its subscribers.
     pub(super) struct Replica {
         pub subscribers: Subscribers,
         queue: Subscriptions,
@@ -473,8 +502,8 @@ mod tests {
         pub fn new() -> Self {
             let codec = Codec::new(
                 ClusterId(7),
-                chinwag_proto::Membership::of(1),
-                ServiceTable::of::<Counted>(),
+                chinwag_proto::Membership::new(1),
+                ServiceVTable::for_service::<Counted>(),
             );
             let feed = Feed::starting_at(&STANDARD, &codec.membership.zero());
             let subscribers = Subscribers::new(feed, &empty_replica(codec.service, 1), codec);
@@ -517,6 +546,7 @@ mod tests {
             };
             let record =
                 Arc::new(LogRecord::new(ReplicaId(0), Timestamp::from_iter([number]), update));
+
             self.subscribers.on_processed(&mut vec![ProcessedRecord { record, is_first: true }]);
             self.publish();
         }
@@ -594,7 +624,7 @@ mod tests {
         let mut replica = Replica::new();
         let mut idle = replica.subscribe(0);
         replica.put(1, 1);
-        replica.subscribers.feed.forget_while(&STANDARD, |_| true);
+        replica.subscribers.feed.evict_while(&STANDARD, |_| true);
 
         replica.put(0, 1);
 
@@ -615,20 +645,20 @@ mod tests {
 
     #[test]
     fn session_that_waits_for_a_lost_update_fails() {
-        for is_copy in [false, true] {
+        for is_snapshot in [false, true] {
             let mut replica = Replica::new();
-            let mut state = empty_replica(ServiceTable::of::<Counted>(), 1);
+            let mut state = empty_replica(ServiceVTable::for_service::<Counted>(), 1);
             state.history.secret = Some(ClusterSecret::new([1; 24]));
             replica.subscribers.set_issuer(&state);
             let claim = Claim::new(state.history.secret, &Timestamp::from_iter([1]));
-            let since = Since::Session(SessionToken::of(replica.codec.cluster, &[claim]));
+            let since = Since::Session(SessionToken::from_claims(replica.codec.cluster, &[claim]));
             let mut waiting = replica.queue.subscribe(total(), since).unwrap();
             replica.publish();
 
             let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };
             state.commit(&STANDARD, &Change::PassGap { gap });
-            if is_copy {
-                replica.subscribers.follow(&STANDARD, &state);
+            if is_snapshot {
+                replica.subscribers.on_state_replaced(&STANDARD, &state);
             } else {
                 replica.subscribers.on_gap(&state);
             }

@@ -1,13 +1,16 @@
-//! Holds the polls of subscribers in other processes until there is a notification for them. `builder.rs`
-//! makes the notifications, and `mod.rs` serves the subscribers in this process.
+//! Serves subscribers in other processes by long polling. `builder.rs` builds the notifications, and `mod.rs`
+//! serves the subscribers in this process.
+//!
+//! A *poll* asks for the next notification after the subscriber's cursor. The replica holds it until a
+//! relevant update enters the *feed*, its buffer of recently applied updates, or until the poll expires.
 
 use super::{
     builder::{Due, NotificationBuilder},
-    schedule::{Prefix, Schedule, State},
+    schedule::{Prefix, Schedule, WaitState},
 };
 use crate::{
     host::{DropReason, Envelope, Observer, lifecycle::Lifecycle, outbox::Outbox},
-    protocol::{ErasedQuery, ErasedService, Replica},
+    protocol::{DurableState, ErasedQuery, ErasedService},
     transport::Address,
     wire::{
         Codec, Cursor, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, PollError,
@@ -31,10 +34,10 @@ const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 /// The polls that a replica holds, one for each client.
 pub(super) struct Polls {
     held: Schedule<ClientId, HeldPoll>,
-    /// The held polls by their `until`, without those that were queued because they have expired.
+    /// The held polls, ordered by deadline. A poll leaves this set when it expires or is answered.
     expiries: BTreeSet<(Duration, ClientId)>,
     expire_at: Duration,
-    /// A poll without a notification is answered at once if its `until` is not after this time.
+    /// Polls with a deadline up to this time are answered at once, even if nothing has changed for them.
     released_until: Duration,
     /// The encoded results that leave with the next commit.
     replies: Vec<(Address, RequestId, Vec<u8>)>,
@@ -44,7 +47,7 @@ struct HeldPoll {
     id: RequestId,
     address: Address,
     query: ErasedQuery,
-    until: Duration,
+    deadline: Duration,
 }
 
 impl Polls {
@@ -68,7 +71,8 @@ impl Polls {
         self.held.wake_for(keys, reached);
     }
 
-    /// Queues all polls, because the feed that ends at `reached` is replaced.
+    /// Queues all polls, because any key may have changed. `reached` is the end of the feed before the
+    /// change.
     pub fn wake_all(&mut self, reached: &Timestamp) {
         self.held.wake_all(reached);
     }
@@ -85,7 +89,7 @@ impl Polls {
         envelope: Envelope<'_>,
         poll: &Poll,
         codec: &Codec,
-        replica: &Replica,
+        replica: &DurableState,
         lifecycle: &Lifecycle,
         panics: &mut Vec<ServicePanic>,
     ) -> Option<DropReason> {
@@ -94,12 +98,15 @@ impl Polls {
         if lifecycle.awaits_data() {
             return Some(DropReason::Starting);
         }
+
         let held = if is_unknown {
             Err(Refusal::UnknownSession)
         } else {
             self.hold(envelope, poll, codec, replica, panics)
         };
+
         let reason = held.err()?;
+        tracing::debug!(id = ?poll.id, ?reason, "refused a poll");
         self.replies.push((envelope.from, poll.id, encode_error(PollError::Refused(reason))));
         Some(reason.into())
     }
@@ -109,39 +116,45 @@ impl Polls {
         envelope: Envelope<'_>,
         poll: &Poll,
         codec: &Codec,
-        replica: &Replica,
+        replica: &DurableState,
         panics: &mut Vec<ServicePanic>,
     ) -> Result<(), Refusal> {
         if codec.depends_on_lost(envelope.header, &poll.ts, replica) {
             return Err(Refusal::Restored);
         }
-        // A service migrates answers to an earlier version, but not the operations in a notification.
+
+        // The versions must be equal, because a service can convert answers to an earlier version, but not
+        // the operations in a notification.
         let types = ServiceTypes { version: codec.service.version, fingerprint: codec.types };
         if poll.types.version != types.version || !poll.types.fits(types) {
             return Err(Refusal::OtherVersion { client: poll.types, replica: types });
         }
+
         let mut reader = Reader::new(&poll.query, codec.membership, codec.service);
         reader.limit_nesting();
         let (Ok(query), Ok(())) = (reader.query(), reader.end()) else {
             return Err(Refusal::Encoding);
         };
+
         let client = poll.id.client;
         let address = envelope.from;
         if self.held.len() >= POLLS_MAX && self.held.get(client).is_none() {
             return Err(Refusal::Overloaded);
         }
-        let until = envelope.now + POLL_HELD_FOR;
+
+        let deadline = envelope.now + POLL_HELD_FOR;
         if let Some(earlier) = self.held.get(client) {
-            self.expiries.remove(&(earlier.until, client));
+            self.expiries.remove(&(earlier.deadline, client));
         }
-        self.expiries.insert((until, client));
-        let prefix = Prefix::of(&query, panics);
-        let held = HeldPoll { id: poll.id, address, query, until };
+        self.expiries.insert((deadline, client));
+
+        let prefix = Prefix::from_query(&query, panics);
+        let held = HeldPoll { id: poll.id, address, query, deadline };
         self.held.enqueue(client, held, poll.start(), prefix);
         Ok(())
     }
 
-    /// Releases the prepared replies.
+    /// Sends the replies that [`Polls::reply`] and [`Polls::on_poll`] have prepared.
     pub fn release(&mut self, outbox: &mut Outbox, observer: &mut dyn Observer) {
         for (to, id, result) in std::mem::take(&mut self.replies) {
             outbox.release_to_client(to, &Packet::PollReply { id, result }, observer);
@@ -158,27 +171,33 @@ impl Polls {
         if self.is_empty() {
             return;
         }
+
         self.wake_expired(now, builder.feed.reached());
         let limit = builder.codec.answer_bytes_max() - REPLY_OVERHEAD;
         let result = if is_isolated { PollResult::ServedInIsolation } else { PollResult::Served };
+
         while self.held.has_queued() && !builder.must_pause() {
             self.held.serve_next(|held, from| {
                 let reply = match builder.due(&held.query, from) {
-                    Due::Wait if now < held.until => return Some(State::Ahead),
-                    Due::Nothing(place) if now.max(self.released_until) < held.until => {
-                        *from = Cursor::ResumePoint(place);
-                        return Some(State::Idle);
+                    Due::Wait if now < held.deadline => return Some(WaitState::Ahead),
+                    Due::Nothing(point) if now.max(self.released_until) < held.deadline => {
+                        *from = Cursor::ResumePoint(point);
+                        return Some(WaitState::Idle);
                     }
                     // This replica is behind the subscriber, which turns to another one if it gets no reply.
                     Due::Wait => None,
-                    Due::Nothing(place) => {
-                        Some(encode(result, &builder.progress(&place).notification, limit))
+                    Due::Nothing(point) => {
+                        Some(encode(result, &builder.progress(&point).notification, limit))
                     }
                     Due::Notify(built, _) => Some(encode(result, &built.notification, limit)),
-                    Due::Failed(reason) => Some(encode_error(PollError::Refused(reason))),
+                    Due::Failed(reason) => {
+                        tracing::debug!(id = ?held.id, ?reason, "refused a held poll");
+                        Some(encode_error(PollError::Refused(reason)))
+                    }
                 };
+
                 self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
-                self.expiries.remove(&(held.until, held.id.client));
+                self.expiries.remove(&(held.deadline, held.id.client));
                 None
             });
         }
@@ -189,8 +208,9 @@ impl Polls {
         if now >= self.expire_at {
             self.expire_at = now + EXPIRE_INTERVAL;
         }
-        while let Some(&(until, client)) = self.expiries.first()
-            && until <= now
+
+        while let Some(&(deadline, client)) = self.expiries.first()
+            && deadline <= now
         {
             self.expiries.pop_first();
             self.held.wake(client, reached);
@@ -204,21 +224,17 @@ fn encode(result: PollResult, notification: &Notification, limit: usize) -> Vec<
     if encoding::append::<ErasedService, _>(notification, &mut bytes).is_err() {
         return encode_error(PollError::Refused(Refusal::Encoding));
     }
+
     if bytes.len() <= limit {
         return bytes;
     }
     if notification.updates.is_empty() {
         return encode_error(PollError::AnswerTooLarge { bytes: bytes.len() as u64 });
     }
-    encode(
-        result,
-        &Notification {
-            kind: NotificationKind::TooOld,
-            updates: Vec::new(),
-            ..notification.clone()
-        },
-        limit,
-    )
+
+    let kind = NotificationKind::TooOld;
+    let answer_only = Notification { kind, updates: Vec::new(), ..notification.clone() };
+    encode(result, &answer_only, limit)
 }
 
 fn encode_error(error: PollError) -> Vec<u8> {
@@ -235,8 +251,8 @@ mod tests {
         super::tests::{CALLS, Counted, Replica as Harness},
         *,
     };
-    use crate::protocol::{Change, ServiceTable, empty_replica};
-    use chinwag_proto::{Gap, Group, ReplicaId, Sender, Serial, rules::STANDARD};
+    use crate::protocol::{Change, ServiceVTable, empty_replica};
+    use chinwag_proto::{Configuration, Gap, ReplicaId, Sender, Serial, rules::STANDARD};
     use std::net::SocketAddr;
 
     /// Sends the poll of a client that watches its own number, and has seen this many updates.
@@ -250,6 +266,7 @@ mod tests {
         let types = ServiceTypes { version: 1, fingerprint: 0 };
         let query = encoding::encode::<Counted, _>(&client.to_string()).unwrap();
         let poll = Poll { id, types, ts, answer: Some(0), proof: 0, query, last_key: None };
+
         let from = SocketAddr::from(([10, 0, 0, 1], 1)).into();
         let sender = Sender::FrontEnd(id.client);
         let envelope = Envelope {
@@ -258,13 +275,14 @@ mod tests {
             from,
             bytes: &[],
         };
+
         let polls = &mut replica.subscribers.polls;
         polls
             .hold(
                 envelope,
                 &poll,
                 &replica.codec,
-                &empty_replica(ServiceTable::of::<Counted>(), 1),
+                &empty_replica(ServiceVTable::for_service::<Counted>(), 1),
                 &mut Vec::new(),
             )
             .unwrap();
@@ -307,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn poll_ahead_of_the_replica_keeps_its_position() {
+    fn poll_ahead_of_the_replica_keeps_its_cursor() {
         let mut replica = Harness::new();
         poll(&mut replica, 7, 2);
 
@@ -326,7 +344,7 @@ mod tests {
         poll(&mut replica, 7, 1);
         poll(&mut replica, 8, 0);
 
-        let mut state = empty_replica(ServiceTable::of::<Counted>(), 1);
+        let mut state = empty_replica(ServiceVTable::for_service::<Counted>(), 1);
         let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };
         state.commit(&STANDARD, &Change::PassGap { gap });
         replica.subscribers.on_gap(&state);
@@ -341,11 +359,11 @@ mod tests {
         poll_at(&mut replica, 7, Timestamp::from_iter([0, 1]));
         poll_at(&mut replica, 8, Timestamp::from_iter([0, 101]));
 
-        let mut state = empty_replica(ServiceTable::of::<Counted>(), 1);
-        let founders = Group::founding(replica.codec.membership, &["rm0:7400".into()]);
-        let mut group = Group { epoch: 1, ..founders };
-        group.timelines.current.start = 100;
-        let enter = Change::Enter { group: group.into(), is_member: true };
+        let mut state = empty_replica(ServiceVTable::for_service::<Counted>(), 1);
+        let founders = Configuration::founding(replica.codec.membership, &["rm0:7400".into()]);
+        let mut configuration = Configuration { epoch: 1, ..founders };
+        configuration.timelines.current.start = 100;
+        let enter = Change::EnterEpoch { configuration: configuration.into(), is_member: true };
         replica.codec.service.scope(|| state.commit(&STANDARD, &enter));
         replica.subscribers.on_gap(&state);
         replica.publish();
@@ -354,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn repeated_poll_expires_once_at_its_later_time() {
+    fn retried_poll_expires_once_at_its_later_time() {
         let mut replica = Harness::new();
         poll(&mut replica, 7, 0);
         replica.now = POLL_HELD_FOR / 2;

@@ -1,5 +1,9 @@
-//! Finds the subscribers that an update can concern, without visiting the others. `builder.rs` decides
-//! whether they get a notification.
+//! Finds the subscribers that an update can affect, without visiting the others. `builder.rs` decides whether
+//! they get a notification.
+//!
+//! Idle subscribers are indexed by the key prefix that their query reads. When an update enters the *feed*,
+//! the replica's buffer of recently applied updates, the matching subscribers move to a queue. A subscriber's
+//! *cursor* says how far it has read the feed.
 
 use crate::{
     protocol::{ErasedQuery, ErasedService, ProcessedRecord},
@@ -16,54 +20,57 @@ use std::{
 /// shorter prefix is safe, because it matches more keys.
 const PREFIX_BYTES_MAX: usize = 256;
 
-/// Subscribers with their positions, and the order in which the replica serves them.
+/// Subscribers with their cursors, and the order in which the replica serves them.
 pub(super) struct Schedule<Id, T> {
     entries: BTreeMap<Id, Entry<T>>,
-    /// Exactly the subscribers in [`State::Queued`], oldest first.
+    /// Exactly the subscribers in [`WaitState::Queued`], oldest first.
     queue: VecDeque<Id>,
-    /// Exactly the subscribers in [`State::Idle`].
+    /// Exactly the subscribers in [`WaitState::Idle`].
     idle: PrefixIndex<Id>,
-    /// Exactly the subscribers in [`State::Ahead`].
+    /// Exactly the subscribers in [`WaitState::Ahead`].
     ahead: BTreeSet<Id>,
 }
 
 /// The event for which a subscriber waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum WaitState {
     /// The subscriber waits for its turn, because a notification may be due.
     Queued,
-    /// The subscriber waits for an update with its prefix. Its true position is the end of the feed, because
-    /// no update after its stored position has concerned it.
+    /// The subscriber waits for an update with its prefix. Its true cursor is the end of the feed, because no
+    /// update after its stored cursor has concerned it.
     Idle,
     /// The subscriber waits for any record, because it has seen updates that this replica lacks.
     Ahead,
 }
 
-/// The start of all keys that can concern a query.
+/// The common prefix of all keys that a query reads.
 pub(super) struct Prefix(Box<[u8]>);
 
 struct Entry<T> {
     subscriber: T,
     from: Cursor,
     prefix: Prefix,
-    state: State,
+    state: WaitState,
 }
 
 impl Prefix {
     /// Returns the prefix of a query. After a panic of the service, every update can concern the query.
-    pub fn of(query: &ErasedQuery, panics: &mut Vec<ServicePanic>) -> Self {
+    pub fn from_query(query: &ErasedQuery, panics: &mut Vec<ServicePanic>) -> Self {
         let keys =
             ServicePanic::catch("keys_of_query", query, || ErasedService::keys_of_query(query));
         let keys = keys.map_err(|panic| panics.push(panic)).unwrap_or_default();
-        let common = keys
-            .into_iter()
-            .map(cut)
-            .reduce(|one, other| &one[..one.iter().zip(other).take_while(|(a, b)| a == b).count()]);
+
+        let common = keys.into_iter().map(truncated_prefix).reduce(common_prefix);
         Self(common.unwrap_or_default().into())
     }
 }
 
-fn cut(keys: Keys<'_>) -> &[u8] {
+fn common_prefix<'a>(one: &'a [u8], other: &'a [u8]) -> &'a [u8] {
+    let length = one.iter().zip(other).take_while(|(a, b)| a == b).count();
+    &one[..length]
+}
+
+fn truncated_prefix(keys: Keys<'_>) -> &[u8] {
     let prefix = keys.prefix().as_bytes();
     &prefix[..prefix.len().min(PREFIX_BYTES_MAX)]
 }
@@ -110,10 +117,10 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
         self.entries.get(&id).map(|entry| &entry.subscriber)
     }
 
-    /// Returns a subscriber, and its position if it is queued.
+    /// Returns a subscriber, and its cursor if it is queued.
     pub fn get_mut(&mut self, id: Id) -> Option<(&mut T, Option<&mut Cursor>)> {
         let Entry { subscriber, from, state, .. } = self.entries.get_mut(&id)?;
-        Some((subscriber, (*state == State::Queued).then_some(from)))
+        Some((subscriber, (*state == WaitState::Queued).then_some(from)))
     }
 
     /// Returns the subscriber with the next higher identifier, or else the first one.
@@ -125,22 +132,22 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
 
     /// Queues a subscriber. If it replaces a queued one, it takes over its turn.
     pub fn enqueue(&mut self, id: Id, subscriber: T, from: Cursor, prefix: Prefix) {
-        let entry = Entry { subscriber, from, prefix, state: State::Queued };
+        let entry = Entry { subscriber, from, prefix, state: WaitState::Queued };
         if let Some(earlier) = self.entries.insert(id, entry) {
             match earlier.state {
-                State::Queued => return,
-                State::Idle => self.idle.remove(&earlier.prefix.0, id),
-                State::Ahead => _ = self.ahead.remove(&id),
+                WaitState::Queued => return,
+                WaitState::Idle => self.idle.remove(&earlier.prefix.0, id),
+                WaitState::Ahead => _ = self.ahead.remove(&id),
             }
         }
         self.queue.push_back(id);
     }
 
-    /// Adds a subscriber with a new identifier, whose position is the end of the feed.
+    /// Adds a subscriber with a new identifier, whose cursor is the end of the feed.
     pub fn insert_idle(&mut self, id: Id, subscriber: T, from: Cursor, prefix: Prefix) {
         self.idle.insert(&prefix.0, id);
         let earlier =
-            self.entries.insert(id, Entry { subscriber, from, prefix, state: State::Idle });
+            self.entries.insert(id, Entry { subscriber, from, prefix, state: WaitState::Idle });
         assert!(earlier.is_none(), "two subscribers have the same identifier");
     }
 
@@ -150,11 +157,13 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
         if keys.contains(&Keys::ALL) {
             return self.wake_all(reached);
         }
+
         for key in keys {
             for id in self.idle.take_matching(*key) {
                 self.push(id, reached);
             }
         }
+
         for id in mem::take(&mut self.ahead) {
             self.push(id, reached);
         }
@@ -171,27 +180,28 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
     pub fn wake(&mut self, id: Id, reached: &Timestamp) {
         let Some(entry) = self.entries.get(&id) else { return };
         match entry.state {
-            State::Queued => return,
-            State::Idle => self.idle.remove(&entry.prefix.0, id),
-            State::Ahead => _ = self.ahead.remove(&id),
+            WaitState::Queued => return,
+            WaitState::Idle => self.idle.remove(&entry.prefix.0, id),
+            WaitState::Ahead => _ = self.ahead.remove(&id),
         }
         self.push(id, reached);
     }
 
     /// Serves the first queued subscriber, if there is one. `serve` returns the subscriber's next state, or
     /// `None` to remove it.
-    pub fn serve_next(&mut self, serve: impl FnOnce(&mut T, &mut Cursor) -> Option<State>) {
+    pub fn serve_next(&mut self, serve: impl FnOnce(&mut T, &mut Cursor) -> Option<WaitState>) {
         let Some(id) = self.queue.pop_front() else { return };
         let entry = self.entries.get_mut(&id).expect("a queued subscriber has an entry");
         let Some(state) = serve(&mut entry.subscriber, &mut entry.from) else {
             self.entries.remove(&id);
             return;
         };
+
         entry.state = state;
         match state {
-            State::Queued => self.queue.push_back(id),
-            State::Idle => self.idle.insert(&entry.prefix.0, id),
-            State::Ahead => _ = self.ahead.insert(id),
+            WaitState::Queued => self.queue.push_back(id),
+            WaitState::Idle => self.idle.insert(&entry.prefix.0, id),
+            WaitState::Ahead => _ = self.ahead.insert(id),
         }
     }
 
@@ -199,11 +209,12 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
     pub fn retain(&mut self, mut keeps: impl FnMut(&mut T) -> bool) {
         self.entries.retain(|id, entry| {
             let is_kept = keeps(&mut entry.subscriber);
-            if !is_kept && entry.state == State::Idle {
+            if !is_kept && entry.state == WaitState::Idle {
                 self.idle.remove(&entry.prefix.0, *id);
             }
             is_kept
         });
+
         self.queue.retain(|id| self.entries.contains_key(id));
         self.ahead.retain(|id| self.entries.contains_key(id));
     }
@@ -211,20 +222,22 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
     /// Queues a subscriber that the caller has taken from `idle` or `ahead`.
     fn push(&mut self, id: Id, reached: &Timestamp) {
         let entry = self.entries.get_mut(&id).expect("a waiting subscriber has an entry");
-        if entry.state == State::Idle
-            && let Cursor::ResumePoint(place) = &mut entry.from
+        if entry.state == WaitState::Idle
+            && let Cursor::ResumePoint(point) = &mut entry.from
         {
-            // The feed may have forgotten the stored position, and the updates after it concern only others.
-            place.ts.clone_from(reached);
+            // Advance the cursor, because the feed may no longer reach back to it. This skips nothing, since
+            // no update has matched the subscriber while it was idle.
+            point.ts.clone_from(reached);
         }
-        entry.state = State::Queued;
+
+        entry.state = WaitState::Queued;
         self.queue.push_back(id);
     }
 }
 
-/// Identifiers by prefix.
+/// An index from key prefixes to the subscribers that watch them.
 struct PrefixIndex<Id> {
-    /// No set is empty.
+    /// The subscribers of each prefix. No set is empty.
     ids: BTreeMap<Box<[u8]>, BTreeSet<Id>>,
     /// The number of prefixes in `ids` with each length in bytes. No number is zero.
     lengths: BTreeMap<usize, usize>,
@@ -248,17 +261,19 @@ impl<Id: Copy + Ord> PrefixIndex<Id> {
         }
     }
 
-    /// Removes and returns the identifiers of all prefixes with which one of these keys begins.
+    /// Removes and returns the subscribers whose prefix matches at least one key in `keys`.
     fn take_matching(&mut self, keys: Keys<'_>) -> Vec<Id> {
-        let start = cut(keys);
+        let start = truncated_prefix(keys);
         let shorter = self.lengths.range(..=start.len()).map(|(length, _)| &start[..*length]);
         let mut found: Vec<Box<[u8]>> =
             shorter.filter(|prefix| self.ids.contains_key(*prefix)).map(Box::from).collect();
+
         if let Keys::Prefix(_) = keys {
             let later = self.ids.range::<[u8], _>((Bound::Excluded(start), Bound::Unbounded));
             let later = later.map(|(prefix, _)| prefix);
             found.extend(later.take_while(|prefix| prefix.starts_with(start)).cloned());
         }
+
         found.iter().flat_map(|prefix| self.take(prefix)).collect()
     }
 

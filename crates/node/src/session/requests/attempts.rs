@@ -1,25 +1,33 @@
-//! The attempts to send one request: its timers, the replicas that got it, and their refusals. They decide
-//! which error the request ends with, and so whether it can still take effect.
+//! Tracks the attempts to send one request: its timers, the replicas that got a copy, and their refusals.
+//! These determine the error with which the request ends, and whether it can still take effect.
+//!
+//! A *round* lasts from sending the request until its retry timeout. An update carries a *period*, a counter
+//! that lets replicas forget old identifiers. They refuse an update whose period is outside their
+//! deduplication window. The session may then *renew* it with the current period, but only if no earlier copy
+//! can take effect, because it could otherwise be applied twice.
 
 use crate::session::{
-    ClientError, Contact, Context, ReplicaDirectory, Replicas, UnavailableDependencies,
+    ClientError, Contact, ReplicaDirectory, Replicas, SessionParts, UnavailableDependencies,
 };
 use crate::wire::Header;
-use chinwag_proto::{Check, Period, Refusal, RequestId, encoding::DataError};
+use chinwag_proto::{CheckState, Period, Refusal, RequestId, encoding::DataError};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     time::Duration,
 };
+use tracing::debug;
 
-/// Maximum back-off: intervals between repetitions double up to this multiple of the first one.
-const BACK_OFF_MAX: u32 = 16;
+/// The interval between retries doubles until it reaches this multiple of the first interval.
+const BACKOFF_FACTOR_MAX: u32 = 16;
 
+/// The retry state of one request in flight.
 #[derive(Debug)]
 pub(super) struct Attempts {
-    /// The encoded request. Each repetition sends the same bytes, apart from the flag for `check`.
+    /// The encoded request. Each retry sends the same bytes, apart from the flag for `check`.
     bytes: Vec<u8>,
-    check: Check,
+    /// Whether the next copy is sent as a checked update (see `recent.rs`).
+    check: CheckState,
     /// The period in `bytes`. Queries have none.
     period: Option<Period>,
     /// Whether an idempotency key fixes the period.
@@ -38,16 +46,17 @@ pub(super) struct Attempts {
     /// The caller has given up. Later replies say nothing about response times, because they may have
     /// waited in the socket.
     is_abandoned: bool,
-    /// The request or its reply is long, so its duration says nothing about the replica.
-    is_long: bool,
+    /// Whether the request or its reply is so large that the response time says nothing about the replica.
+    is_large: bool,
     first_sent_at: Duration,
     retry_at: Option<Duration>,
-    /// The time for round trips that `retry_at` includes.
+    /// The allowance for network latency that `retry_at` already includes.
     allowance: Duration,
     /// When to check next whether a replica has the dependencies of the request.
-    check_at: Duration,
-    /// After a refusal by an isolated replica: until when the update waits for a member with a majority.
-    majority_awaited_until: Option<Duration>,
+    dependency_check_at: Duration,
+    /// After a refusal by an isolated replica: until when the update waits for a member with a quorum.
+    quorum_awaited_until: Option<Duration>,
+    id: RequestId,
 }
 
 /// The copies of a request that one replica got.
@@ -56,15 +65,21 @@ struct Copies {
     last_sent_at: Duration,
     sent: u32,
     refused: u32,
-    /// Whether a copy went to a member, or to a replica that can have become one.
+    /// Whether a copy may have reached a member. A read replica never records an update.
     may_record: bool,
 }
 
 impl Attempts {
-    pub fn new(bytes: Vec<u8>, period: Option<Period>, now: Duration, check_at: Duration) -> Self {
+    pub fn new(
+        id: RequestId,
+        bytes: Vec<u8>,
+        period: Option<Period>,
+        now: Duration,
+        dependency_check_at: Duration,
+    ) -> Self {
         Self {
             bytes,
-            check: Check::Off,
+            check: CheckState::Off,
             period,
             has_key: false,
             sent: BTreeMap::new(),
@@ -75,12 +90,13 @@ impl Attempts {
             last_refusal: None,
             bad_reply: None,
             is_abandoned: false,
-            is_long: false,
+            is_large: false,
             first_sent_at: now,
             retry_at: None,
             allowance: Duration::ZERO,
-            check_at,
-            majority_awaited_until: None,
+            dependency_check_at,
+            quorum_awaited_until: None,
+            id,
         }
     }
 
@@ -92,15 +108,17 @@ impl Attempts {
         now: Duration,
         replica: Contact,
         address: SocketAddr,
-        is_reader: bool,
+        is_read_replica: bool,
     ) -> Vec<u8> {
-        self.majority_awaited_until = None;
+        self.quorum_awaited_until = None;
         self.addresses.insert(address);
         self.round.push(replica);
+
         let copies = self.sent.entry(replica).or_default();
         copies.last_sent_at = now;
         copies.sent += 1;
-        copies.may_record |= !is_reader;
+        copies.may_record |= !is_read_replica;
+        debug!(id = ?self.id, peer = %address, copy = copies.sent, "sent a request");
 
         let mut bytes = self.bytes.clone();
         if self.check.on_send() {
@@ -121,54 +139,57 @@ impl Attempts {
         self.sent.is_empty()
     }
 
-    /// Ends the round if none of its replicas can answer any more, or none was asked. Returns whether it has.
+    /// Ends the round early if the request is unsent, or none of its receivers can serve it any more. Returns
+    /// true if the caller should retry now.
     pub fn end_useless_round(&mut self, is_useful: impl Fn(Contact) -> bool) -> bool {
         let is_useless = matches!(self.last_refusal, None | Some(Refusal::ReadOnly))
             && (self.is_unsent() || !self.round.iter().copied().any(is_useful));
         if is_useless {
             self.round.clear();
-            // The next receiver has not been slow, so it gets no back-off.
+            // Reset the backoff, because the next receiver has not been slow.
             self.rounds = self.rounds.min(1);
         }
         is_useless
     }
 
-    /// Notes the selected replica of a request that waits for the verification of its dependencies.
+    /// Remembers the replica that was selected for a request which cannot be sent yet.
     pub fn hold_for(&mut self, replica: Contact) {
+        debug!(id = ?self.id, "a request waits for a status before it is sent");
         self.round.push(replica);
     }
 
-    /// Returns the replicas of [`Attempts::hold_for`], and restarts the timer.
+    /// Returns the replicas that [`Attempts::hold_for`] has remembered, and restarts the retry timer.
     pub fn release(&mut self, retry_at: Duration) -> Vec<Contact> {
         self.retry_at = Some(retry_at);
         self.allowance = Duration::ZERO;
         std::mem::take(&mut self.round)
     }
 
-    /// Records why the last reply has refuted the tokens for which the request waits, if it has.
+    /// Records why the tokens on which this unsent request depends were rejected, or clears the reason with
+    /// `None`.
     pub fn set_refutation(&mut self, reason: Option<Refusal>) {
         self.last_refusal = reason;
     }
 
     // ---- checks and periods ----
 
-    /// Returns the attempts of an update that may ask its replica for a check.
-    pub fn with_check(self, check: Check) -> Self {
+    /// Sets whether the update is sent as a checked update.
+    pub fn with_check(self, check: CheckState) -> Self {
         Self { check, ..self }
     }
 
-    pub fn check_mut(&mut self) -> &mut Check {
+    pub fn check_mut(&mut self) -> &mut CheckState {
         &mut self.check
     }
 
-    /// Replaces an update that has failed its check at this replica. The next copy gets a whole round.
+    /// Replaces an update that has failed its check at this replica, and restarts the retry timer.
     pub fn replace_outdated(&mut self, replica: Contact, bytes: Vec<u8>, retry_at: Duration) {
         self.sent.remove(&replica);
         self.bytes = bytes;
         self.release(retry_at);
     }
 
-    /// Returns the attempts of an update whose period cannot change.
+    /// Marks the update as having an idempotency key, so that its period cannot change.
     pub fn with_key(self) -> Self {
         Self { has_key: true, ..self }
     }
@@ -178,8 +199,8 @@ impl Attempts {
         self.period.is_some() && !self.has_key
     }
 
-    /// Returns whether the last refusal has said that the update is too old. If it is too new, the replica
-    /// lags, and the others accept it.
+    /// Returns whether the last refusal said that the update's period is too old. A period that is too new
+    /// only means that this replica lags behind.
     pub fn has_expired(&self) -> bool {
         matches!(self.last_refusal, Some(Refusal::OutsideWindow { period }) if Some(period) > self.period)
     }
@@ -191,6 +212,7 @@ impl Attempts {
 
     /// Replaces the update by the same one in another period.
     pub fn renew(&mut self, bytes: Vec<u8>, period: Period) {
+        debug!(id = ?self.id, period, "moved an update to another period");
         self.bytes = bytes;
         self.period = Some(period);
         self.forget_refusals();
@@ -199,13 +221,13 @@ impl Attempts {
     // ---- timers ----
 
     pub fn deadline(&self) -> Duration {
-        self.retry_at.map_or(self.check_at, |at| at.min(self.check_at))
+        self.retry_at.map_or(self.dependency_check_at, |at| at.min(self.dependency_check_at))
     }
 
-    /// Starts the timer for the next repetition.
+    /// Starts the timer for the next retry.
     pub fn start_round(&mut self, now: Duration, retry_after: Duration) {
-        let factor = 1u32.checked_shl(self.rounds).unwrap_or(BACK_OFF_MAX);
-        self.retry_at = Some(now + retry_after * factor.min(BACK_OFF_MAX));
+        let factor = 1u32.checked_shl(self.rounds).unwrap_or(BACKOFF_FACTOR_MAX);
+        self.retry_at = Some(now + retry_after * factor.min(BACKOFF_FACTOR_MAX));
         self.allowance = Duration::ZERO;
         self.rounds += 1;
     }
@@ -213,31 +235,36 @@ impl Attempts {
     /// Ends the round if its time is over, and returns the replicas that were silent in it.
     pub fn poll_retry(&mut self, now: Duration) -> Option<Vec<Contact>> {
         self.retry_at.take_if(|at| *at <= now)?;
+        debug!(id = ?self.id, round = self.rounds, "retrying a request after a timeout");
         Some(std::mem::take(&mut self.round))
     }
 
     /// Returns whether it is time to look for the dependencies. The intervals double.
     pub fn poll_dependency_check(&mut self, now: Duration, retry_after: Duration) -> bool {
-        let is_due = self.check_at <= now;
+        let is_due = self.dependency_check_at <= now;
         if is_due {
-            self.check_at = now + now.saturating_sub(self.first_sent_at).max(retry_after);
+            self.dependency_check_at =
+                now + now.saturating_sub(self.first_sent_at).max(retry_after);
         }
         is_due
     }
 
-    /// Prolongs the round by the time that the network needs for the request.
+    /// Postpones the retry by the time that the network needs for the request.
     ///
-    /// That is a handshake and a round trip to the receiver, and `for_vote` between the replicas. A long
-    /// request or reply is not repeated while it is on its way, because a copy would slow it down.
-    pub fn allow_for_network(&mut self, cx: &Context<'_>, for_vote: Duration) {
+    /// This covers a handshake and a round trip to the receiver, plus `consensus_time` for messages between
+    /// replicas. While a large request or reply is in transit, the retry is postponed further, because a
+    /// duplicate would slow the transfer down.
+    pub fn allow_for_network(&mut self, cx: &SessionParts<'_>, consensus_time: Duration) {
         let links = || self.round.iter().map(|replica| cx.replicas.link(*replica));
         let allowance =
-            links().map(|link| link.round_trip * 2).max().unwrap_or_default() + for_vote;
+            links().map(|link| link.round_trip * 2).max().unwrap_or_default() + consensus_time;
+
         let mut retry_at = self.retry_at.map(|at| at + allowance.saturating_sub(self.allowance));
         if links().any(|link| link.is_busy()) {
-            self.is_long = true;
+            self.is_large = true;
             retry_at = retry_at.map(|at| at.max(cx.now + cx.setup.retry_after * 2 + allowance));
         }
+
         self.retry_at = retry_at;
         self.allowance = self.allowance.max(allowance);
     }
@@ -249,17 +276,18 @@ impl Attempts {
         if self.is_abandoned {
             return;
         }
-        if self.is_long {
+        if self.is_large {
             return replicas.on_answer(sender, None);
         }
+
         for (&replica, copies) in &self.sent {
             let elapsed = now.saturating_sub(copies.last_sent_at);
             if replica == sender {
-                // The reply to a repeated request may belong to either copy (Karn's algorithm).
+                // The reply to a retried request may belong to either copy (Karn's algorithm).
                 let is_usable = copies.sent == 1 || !replicas.is_measured(sender);
                 replicas.on_answer(sender, is_usable.then_some(elapsed));
             } else {
-                replicas.on_outrun(replica, elapsed);
+                replicas.on_slower_than(replica, elapsed);
             }
         }
     }
@@ -274,23 +302,24 @@ impl Attempts {
         }
     }
 
-    /// Sends no further copy before this time, unless a member shows a majority. A copy for a silent member
-    /// would make the outcome unknown.
-    pub fn await_majority(&mut self, until: Duration) {
-        self.majority_awaited_until = Some(until);
+    /// Suspends retries until this time, or until a member reports that it reaches a quorum. Sending a copy
+    /// to a silent member would turn a definite refusal into an unknown outcome.
+    pub fn await_quorum(&mut self, until: Duration) {
+        self.quorum_awaited_until = Some(until);
         self.retry_at = Some(until);
     }
 
-    /// Returns whether the update waits for a member with a majority, and this one has not refused it.
-    pub fn awaits_majority_at(&self, member: Contact) -> bool {
-        self.majority_awaited_until.is_some() && !self.sent.contains_key(&member)
+    /// Returns whether the update waits for a member with a quorum, and this one has not refused it.
+    pub fn awaits_quorum_at(&self, member: Contact) -> bool {
+        self.quorum_awaited_until.is_some() && !self.sent.contains_key(&member)
     }
 
-    pub fn has_found_no_majority(&self, now: Duration) -> bool {
-        self.majority_awaited_until.is_some_and(|until| now >= until)
+    pub fn has_found_no_quorum(&self, now: Duration) -> bool {
+        self.quorum_awaited_until.is_some_and(|until| now >= until)
     }
 
-    /// Gives an abandoned update a new chance: earlier refusals do not end the wait of another caller.
+    /// Clears the refusals, so that they do not fail a renewed update, or a new caller that waits for an
+    /// abandoned one.
     pub fn forget_refusals(&mut self) {
         self.refusals = 0;
         self.last_refusal = None;
@@ -324,17 +353,18 @@ impl Attempts {
         self.refusals > 0 || self.last_refusal.is_some() || self.bad_reply.is_some()
     }
 
-    /// Returns whether waiting is useless: the session or the service refuses for good, or the answer is
-    /// unobtainable.
+    /// Returns whether the request should fail before its deadline, because retries would be refused too, or
+    /// the reply is unusable.
     pub fn is_hopeless(&self, directory: &ReplicaDirectory) -> bool {
         let has_refused =
             |replica| self.sent.get(&replica).is_some_and(|copies| copies.refused > 0);
         let all_refuse = || directory.members().all(has_refused);
+
         let is_refused = match self.last_refusal {
             Some(Refusal::Encoding | Refusal::NotPermitted | Refusal::KeyReused) => true,
             Some(Refusal::DependencyFailed | Refusal::Damaged) => all_refuse(),
-            // An outstanding copy can still be refused, which makes a new period safe. An absent member must
-            // not keep the session waiting for that.
+            // Wait for outstanding copies, because the update can be renewed if they are refused too. But
+            // stop once most members have refused, so that a dead member cannot keep the session waiting.
             Some(Refusal::OutsideWindow { .. }) if self.has_expired() => {
                 let refusing = directory.members().filter(|member| has_refused(*member)).count();
                 !self.may_be_recorded() || 2 * refusing > directory.members().count()
@@ -344,14 +374,15 @@ impl Attempts {
             Some(Refusal::OtherVersion { client, replica }) => {
                 client.version == replica.version && all_refuse()
             }
-            _ => self.is_refused_for_good(),
+            _ => self.is_refused_permanently(),
         };
+
         is_refused || self.bad_reply.is_some()
     }
 
-    /// Returns whether repetitions would fail forever, and block all later requests of the session.
-    pub fn is_refused_for_good(&self) -> bool {
-        self.last_refusal.is_some_and(|reason| reason.ends_session() || reason.is_of_service())
+    /// Returns whether retries would fail forever, and block all later requests of the session.
+    pub fn is_refused_permanently(&self) -> bool {
+        self.last_refusal.is_some_and(|reason| reason.ends_session() || reason.is_from_service())
     }
 
     /// Returns whether a copy of the update was sent and not refused. It may be recorded, now or later.
@@ -361,9 +392,9 @@ impl Attempts {
         self.sent.values().any(|copies| copies.may_record && copies.refused < copies.sent)
     }
 
-    /// Returns whether the session has to repeat the update after its caller has given up.
-    pub fn must_repeat(&self) -> bool {
-        self.may_be_recorded() && !self.is_refused_for_good() && !self.has_expired()
+    /// Returns whether the session has to retry the update after its caller has given up.
+    pub fn must_retry(&self) -> bool {
+        self.may_be_recorded() && !self.is_refused_permanently() && !self.has_expired()
     }
 
     pub fn abandon(&mut self) {
@@ -373,16 +404,16 @@ impl Attempts {
     /// Returns the error of an update that ends now. `missing` are its unavailable dependencies.
     pub fn update_error(
         &self,
-        id: RequestId,
         is_ordered: bool,
         missing: Option<UnavailableDependencies>,
     ) -> ClientError {
         match self.last_refusal {
-            // No replica ever applies this update. The end of a session does not prove that, because a
-            // replica of another timeline can have recorded a copy.
+            // Only this refusal proves that no replica will ever apply the update. Even a refusal that ends
+            // the session does not, because a replica on the other side of a restore may have recorded a
+            // copy.
             Some(reason @ Refusal::DecisionFailed) => ClientError::Refused(reason),
             refused if self.may_be_recorded() => ClientError::OutcomeUnknown {
-                id,
+                id: self.id,
                 is_ordered,
                 refused,
                 missing: self.blame(missing),
@@ -404,15 +435,17 @@ impl Attempts {
         }
     }
 
-    /// Returns the missing dependencies, unless a refusal is the cause. It can arrive before the statuses.
+    /// Returns the missing dependencies if they explain the failure, or `None` if the last refusal explains
+    /// it better.
     fn blame(&self, missing: Option<UnavailableDependencies>) -> Option<UnavailableDependencies> {
-        let is_refusal = self.is_refused_for_good()
-            || matches!(self.last_refusal, Some(Refusal::DependencyFailed | Refusal::NoMajority));
+        let is_refusal = self.is_refused_permanently()
+            || matches!(self.last_refusal, Some(Refusal::DependencyFailed | Refusal::NoQuorum));
         // A replica often lags a little, so its lag does not explain a refusal such as that of a full disk.
         let may_have_waited = matches!(
             self.last_refusal,
             None | Some(Refusal::Overloaded | Refusal::MissingDependency)
         );
+
         missing.filter(|missing| !is_refusal && (missing.waiting_at.is_none() || may_have_waited))
     }
 }
@@ -425,7 +458,8 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn sent_to(replicas: &[u16]) -> Attempts {
-        let mut attempts = Attempts::new(Vec::new(), None, Duration::ZERO, Duration::MAX);
+        let id = RequestId { client: ClientId(0), serial: Serial::default() };
+        let mut attempts = Attempts::new(id, Vec::new(), None, Duration::ZERO, Duration::MAX);
         for replica in replicas {
             attempts.send(Duration::ZERO, Contact(*replica), ([127, 0, 0, 1], 9).into(), false);
         }
@@ -433,8 +467,7 @@ mod tests {
     }
 
     fn has_no_effect(attempts: &Attempts) -> bool {
-        let id = RequestId { client: ClientId(0), serial: Serial::default() };
-        attempts.update_error(id, false, None).had_no_effect()
+        attempts.update_error(false, None).had_no_effect()
     }
 
     #[test]
@@ -459,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_between_repetitions_double_up_to_a_limit() {
+    fn retry_intervals_double_up_to_a_limit() {
         let mut attempts = sent_to(&[0]);
 
         let intervals = [(); 6].map(|()| {

@@ -1,5 +1,5 @@
-//! The attempts of all requests in flight. Indexes spare a search of all requests after each message, which
-//! would slow down a session with many callers.
+//! Stores the retry state of all requests in flight, indexed by deadline. Without the index, each message
+//! would cause a scan of all requests, which would slow down a session with many callers.
 
 use super::attempts::Attempts;
 use std::{
@@ -8,7 +8,8 @@ use std::{
     time::Duration,
 };
 
-/// The attempts by the number of their request. Each request is in either `deadlines` or `unindexed`.
+/// The [`Attempts`] of each request, by request number. Each request is in exactly one of `deadlines` and
+/// `unindexed`.
 #[derive(Default)]
 pub(super) struct AttemptsTable {
     all: BTreeMap<u64, Attempts>,
@@ -18,6 +19,8 @@ pub(super) struct AttemptsTable {
 }
 
 impl AttemptsTable {
+    /// Returns the attempts of a request, and takes it out of the index because the caller may change its
+    /// deadline.
     pub fn get_mut(&mut self, number: u64) -> Option<&mut Attempts> {
         let attempts = self.all.get_mut(&number)?;
         if self.unindexed.insert(number) {
@@ -42,7 +45,7 @@ impl AttemptsTable {
         }
     }
 
-    /// Returns the numbers of the requests that no replica has got.
+    /// Returns the numbers of the requests that no replica has received.
     pub fn unsent(&self) -> Vec<u64> {
         let unsent = self.all.iter().filter(|(_, attempts)| attempts.is_unsent());
         unsent.map(|(number, _)| *number).collect()

@@ -1,6 +1,9 @@
-//! Runs the protocol's client: sends its requests to replicas, repeats them, and handles replies.
+//! Connects the protocol's client, [`FrontEnd`], to real replicas: sends its requests, retries them, and
+//! passes it the replies. `requests/mod.rs` enforces the deadlines of operations.
 //!
-//! Only the handlers of [`FrontEnd`] change the protocol's state. Deadlines belong to `requests/mod.rs`.
+//! The operation that waits for a request is its *owner*. If the owner gives up while an update may still
+//! take effect, the update is *abandoned*: the dispatcher keeps retrying it, because later requests must
+//! depend on it. `attempts.rs` explains periods and renewal, and `recent.rs` explains checked updates.
 
 use super::{attempts::Attempts, attempts_table::AttemptsTable};
 use crate::{
@@ -10,35 +13,40 @@ use crate::{
         reason_to_decline,
     },
     session::{
-        Acknowledged, ClientError, ClientSetup, Completion, Contact, Context, OperationId, Output,
-        Route, Transmit,
+        Acknowledged, ClientError, ClientSetup, Completion, Contact, OperationId, Output, Route,
+        SessionParts, Transmit,
     },
 };
 use chinwag_proto::{
-    Cancel, Check, ClientId, Destination, FrontEnd, Order, Period, Refusal, ReplicaId, RequestId,
-    Routing, Sender, Serial, Service, Timer, Timestamp, UpdateLabel, encoding::DataError,
+    Cancel, CheckState, ClientId, Destination, FrontEnd, Order, Period, Refusal, ReplicaId,
+    RequestId, Routing, Sender, Serial, Service, Timer, Timestamp, UpdateLabel,
+    encoding::DataError,
 };
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,
     time::Duration,
 };
+use tracing::debug;
 
-/// The round trips between replicas that an ordered update can need without any failure: it is forwarded, and
-/// waits for the open proposal and for its own one. An immediate one needs two more.
-const VOTE_ROUND_TRIPS: u32 = 5;
+/// How many round trips between replicas an ordered update can need without any failure: one to forward it to
+/// the leader, one for the consensus round in progress, one for its own round, and two more if it is
+/// immediate.
+const CONSENSUS_ROUND_TRIPS: u32 = 5;
 
-/// After this time without a reply, a session asks for the period before it sends an update. Otherwise the
-/// update could have expired, and its outcome would be unknown if its first replica is down.
+/// After this long without a reply, a session asks for the current period before it sends an update. With an
+/// expired period and a first receiver that is down, the update could be neither accepted nor renewed, and
+/// its outcome would stay unknown.
 const PERIOD_TRUSTED_FOR: Duration = Duration::from_secs(30);
 
+/// The protocol's client, together with the owner and the retry state of each request.
 pub(in crate::session) struct Dispatcher {
     front_end: FrontEnd,
     state: FrontEndState,
-    /// The operation of each request in `state.outbox`, in the same order, and its check.
-    unsent: VecDeque<(OperationId, Check)>,
+    /// For each request in `state.outbox`, in the same order: its owner, and whether it is a checked update.
+    unsent: VecDeque<(OperationId, CheckState)>,
     /// The operation that waits for a request in flight, by the request's number. An update without one was
-    /// abandoned with an unknown outcome, and is still repeated.
+    /// abandoned with an unknown outcome, and is still retried.
     owners: BTreeMap<u64, OperationId>,
     attempts: AttemptsTable,
     /// The number of requests so far.
@@ -54,6 +62,7 @@ impl Dispatcher {
         let mut front_end =
             FrontEnd::new(setup.client, setup.incarnation.into(), membership, Routing::Any);
         front_end.copies = setup.update_copies.clamp(1, COPIES_MAX);
+
         Self {
             state: front_end.start(seen),
             front_end,
@@ -114,11 +123,12 @@ impl Dispatcher {
     /// Returns whether a request of a shared session must wait for an update whose caller has given up. In
     /// other sessions, the protocol holds it back.
     ///
-    /// Only ordered updates wait for an ordered one. Otherwise a site without a majority would serve nothing.
+    /// Only ordered updates wait for an ordered one. Otherwise a site without a quorum would serve nothing.
     pub(super) fn must_hold_back(&self, request: &Request) -> bool {
         let mut abandoned =
             self.state.in_flight.iter().filter(|(number, _)| !self.owners.contains_key(number));
-        // Each owner has a request in flight, so equal numbers spare the search.
+        // Each owner has one request in flight, so with equal counts nothing is abandoned and we can skip the
+        // scan.
         self.front_end.is_shared
             && self.owners.len() < self.state.in_flight.len()
             && abandoned.any(|(_, sent)| is_ordered(request) || !is_ordered(&sent.request))
@@ -141,7 +151,8 @@ impl Dispatcher {
 
     /// Makes all later requests depend on these updates.
     pub fn observe(&mut self, seen: &Timestamp) {
-        // To the protocol, a token is a message from another client. It has no effect beside the timestamp.
+        // The protocol treats a token as a message from another client, whose only effect is to merge the
+        // timestamp.
         let told = Message::Tell { ts: seen.clone(), body: Vec::new() };
         self.handle(Input::Message(Sender::FrontEnd(self.front_end.id), told));
     }
@@ -159,17 +170,19 @@ impl Dispatcher {
     /// Forgets all requests, and continues with this identifier and these dependencies.
     pub fn restart(&mut self, next: RequestId, seen: Timestamp) {
         assert!(!self.is_awaited(), "an operation would never end");
+
         self.front_end.id = next.client;
         self.front_end.incarnation = next.serial.incarnation;
         let period = self.state.label.period;
         self.state = self.front_end.resume(seen, next.serial.number);
         self.front_end.on_period(&mut self.state, period);
+
         self.attempts = AttemptsTable::default();
         self.expired = None;
     }
 
-    /// Takes over the period that a replica has named, also for the updates that wait to be sent.
-    pub fn on_period(&mut self, cx: &Context<'_>, period: Period) {
+    /// Advances to the period that a replica has reported, and renews the updates that are not sent yet.
+    pub fn on_period(&mut self, cx: &SessionParts<'_>, period: Period) {
         if period <= self.state.label.period {
             return;
         }
@@ -179,8 +192,8 @@ impl Dispatcher {
         }
     }
 
-    /// Moves an update to the present period of the session, if that is safe. Returns whether it has.
-    fn renew(&mut self, cx: &Context<'_>, number: u64) -> bool {
+    /// Moves an update to the current period of the session, if that is safe. Returns whether it has.
+    fn renew(&mut self, cx: &SessionParts<'_>, number: u64) -> bool {
         let period = self.state.label.period;
         let attempts = self.attempts.get_mut(number).filter(|sent| sent.may_renew(period));
         let Some(attempts) = attempts else { return false };
@@ -193,10 +206,10 @@ impl Dispatcher {
 
     pub(super) fn submit(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         id: OperationId,
         request: Request,
-        check: Check,
+        check: CheckState,
     ) {
         self.submitted += 1;
         self.unsent.push_back((id, check));
@@ -206,18 +219,19 @@ impl Dispatcher {
     /// Sends an update with an idempotency key, whose identifier covers its dependencies, period and time.
     pub(super) fn submit_keyed(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         id: OperationId,
         op: ErasedOp,
         label: UpdateLabel,
-        check: Check,
+        check: CheckState,
     ) {
-        let own = self.state.label.period;
+        let session_period = self.state.label.period;
         self.state = self.front_end.resume(self.state.ts.clone(), self.state.next);
         self.state.label = label;
+
         cx.replicas.forget_statuses();
         self.submit(cx, id, Request::Update(op), check);
-        self.state.label.period = own;
+        self.state.label.period = session_period;
     }
 
     pub(super) fn poll_completion(&mut self) -> Option<Completion> {
@@ -229,6 +243,7 @@ impl Dispatcher {
         let mut numbers = self.state.in_flight.keys();
         let abandoned = || numbers.find(|number| !self.owners.contains_key(number)).copied();
         let Some(number) = self.number_of(id).or_else(abandoned) else { return false };
+
         if self.owners.insert(number, id).is_none()
             && let Some(attempts) = self.attempts.get_mut(number)
         {
@@ -237,52 +252,60 @@ impl Dispatcher {
         true
     }
 
-    /// Returns the operations for which waiting is useless.
-    pub(super) fn hopeless(&self, cx: &Context<'_>) -> impl Iterator<Item = OperationId> {
+    /// Returns the operations whose requests can no longer succeed.
+    pub(super) fn hopeless_operations(
+        &self,
+        cx: &SessionParts<'_>,
+    ) -> impl Iterator<Item = OperationId> {
         let has_no_alternative = cx.replicas.route() != Route::Fastest;
         let is_hopeless = move |attempts: &Attempts| {
             attempts.is_hopeless(cx.replicas.directory())
-                || attempts.has_found_no_majority(cx.now)
+                || attempts.has_found_no_quorum(cx.now)
                 || has_no_alternative && attempts.refusals() > 0 && !attempts.lacks_dependencies()
         };
+
         let hopeless =
             self.attempts.with_failures().filter(move |(_, attempts)| is_hopeless(attempts));
         hopeless.filter_map(|(number, _)| self.owners.get(number).copied())
     }
 
     /// Returns whether the request of this operation would stay in progress after [`Dispatcher::give_up`].
-    pub(super) fn must_repeat(&self, id: OperationId) -> bool {
+    pub(super) fn must_retry(&self, id: OperationId) -> bool {
         self.number_of(id)
-            .is_some_and(|number| !self.is_query(number) && self.attempts[&number].must_repeat())
+            .is_some_and(|number| !self.is_query(number) && self.attempts[&number].must_retry())
     }
 
     /// Stops waiting for the request of an operation, and returns its error. `None` if it has no request.
     ///
     /// An update that may be recorded stays in progress, because later requests must depend on it. Any other
     /// request is cancelled.
-    pub(super) fn give_up(&mut self, cx: &mut Context<'_>, id: OperationId) -> Option<ClientError> {
+    pub(super) fn give_up(
+        &mut self,
+        cx: &mut SessionParts<'_>,
+        id: OperationId,
+    ) -> Option<ClientError> {
         if let Some(index) = self.unsent.iter().rposition(|(unsent, _)| *unsent == id) {
             self.unsent.remove(index);
             self.step(cx, Input::Cancel(Cancel::Queued { index }));
-            return Some(
-                cx.trust
-                    .refutation()
-                    .map_or(ClientError::EarlierUpdatePending, ClientError::Refused),
-            );
+            let refusal = cx.trust.refutation().map(ClientError::Refused);
+            return Some(refusal.unwrap_or(ClientError::EarlierUpdatePending));
         }
+
         let number = self.number_of(id)?;
         let missing = cx.replicas.missing_dependencies(&self.state.in_flight[&number].prev);
         let error = if self.is_query(number) {
             self.attempts[&number].query_error(missing)
         } else {
-            self.attempts[&number].update_error(self.id(number), self.is_ordered(number), missing)
+            self.attempts[&number].update_error(self.is_ordered(number), missing)
         };
         if self.attempts[&number].has_expired() && !error.had_no_effect() {
             self.expired = Some(error.clone());
         }
-        let must_repeat = self.must_repeat(id);
+
+        let must_retry = self.must_retry(id);
+        debug!(id = ?self.id(number), keeps_retrying = must_retry, "stopped waiting for a request");
         self.owners.remove(&number);
-        if must_repeat && let Some(attempts) = self.attempts.get_mut(number) {
+        if must_retry && let Some(attempts) = self.attempts.get_mut(number) {
             attempts.abandon();
         } else {
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
@@ -290,14 +313,15 @@ impl Dispatcher {
         Some(error)
     }
 
-    /// Returns the error of an update that the session has stopped repeating, because it has expired.
+    /// Returns the error of an update that the session has stopped retrying, because it has expired.
     pub(super) fn take_expired(&mut self) -> Option<ClientError> {
         self.expired.take()
     }
 
     /// Cancels an abandoned update.
-    pub fn retract(&mut self, cx: &mut Context<'_>, id: RequestId) {
+    pub fn retract(&mut self, cx: &mut SessionParts<'_>, id: RequestId) {
         if let Some(number) = self.number(id).filter(|number| !self.owners.contains_key(number)) {
+            debug!(?id, "stopped retrying an update");
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
     }
@@ -308,15 +332,18 @@ impl Dispatcher {
         self.attempts.deadline()
     }
 
-    /// Repeats late requests, and looks for the dependencies of slow ones.
-    pub fn on_timeout(&mut self, cx: &mut Context<'_>) {
+    /// Retries the requests that have timed out, and checks whether slow ones are blocked on missing
+    /// dependencies.
+    pub fn on_timeout(&mut self, cx: &mut SessionParts<'_>) {
         let due = self.attempts.iter().filter(|(_, attempts)| attempts.deadline() <= cx.now);
         let due: Vec<_> = due.map(|(number, _)| *number).collect();
+
         for number in due {
-            let round_trips = if self.is_ordered(number) { VOTE_ROUND_TRIPS } else { 0 };
+            let round_trips = if self.is_ordered(number) { CONSENSUS_ROUND_TRIPS } else { 0 };
             let Some(attempts) = self.attempts.get_mut(number) else { continue };
             attempts.allow_for_network(cx, cx.replicas.longest_round_trip() * round_trips);
             let must_check = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
+
             if let Some(silent) = attempts.poll_retry(cx.now) {
                 cx.replicas.request_lookup();
                 for replica in silent {
@@ -324,6 +351,7 @@ impl Dispatcher {
                 }
                 self.step(cx, Input::Timer(Timer::Retry { number }));
             }
+
             let in_flight = self.state.in_flight.get(&number);
             if must_check && in_flight.is_some_and(|in_flight| in_flight.prev.weight() > 0) {
                 cx.replicas.request_dependency_check();
@@ -333,11 +361,14 @@ impl Dispatcher {
 
     // ---- replies ----
 
-    pub fn on_message(&mut self, cx: &mut Context<'_>, replica: Contact, message: Message) {
+    /// Handles a reply or a refusal from a replica.
+    pub fn on_message(&mut self, cx: &mut SessionParts<'_>, replica: Contact, message: Message) {
         match &message {
-            // The query is sent again when the session knows the group.
+            // The answer may come from the wrong replica. The query is sent again once the session knows the
+            // configuration.
             Message::QueryReply { .. } if cx.replicas.is_route_unsure() => return,
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
+                debug!(?id, peer = ?cx.replicas.address(replica), "a replica answered a request");
                 if let Some(number) = self.number(*id)
                     && self.is_awaited()
                     && let Some(attempts) = self.attempts.get(&number)
@@ -356,14 +387,15 @@ impl Dispatcher {
             }
             _ => {}
         }
-        let sender = cx.replicas.directory().id_of(replica).unwrap_or(ReplicaId::READER);
+
+        let sender = cx.replicas.directory().id_of(replica).unwrap_or(ReplicaId::READ_REPLICA);
         self.step(cx, Input::Message(Sender::Replica(sender), message));
     }
 
     /// Handles the reply of a replica with a later version of the service, which has declined an update.
     pub fn on_declined(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         sender: Contact,
         id: RequestId,
         ts: Timestamp,
@@ -376,22 +408,25 @@ impl Dispatcher {
         }
     }
 
-    /// Sends an update that has failed its check again, with the replica's `value_ts` among its dependencies.
+    /// Handles a failed check: adds the replica's `value_ts` to the update's dependencies, and sends it
+    /// again.
     pub(super) fn on_outdated(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         replica: Contact,
         id: RequestId,
         value_ts: &Timestamp,
     ) {
         let Some(number) = self.number(id) else { return };
         let Some(attempts) = self.attempts.get_mut(number) else { return };
+
         let seen = self.state.ts.clone();
         let check = attempts.check_mut();
         let Some(renewed) = self.front_end.on_outdated(&mut self.state, number, check, value_ts)
         else {
             return;
         };
+        debug!(?id, peer = ?cx.replicas.address(replica), "a checked update was outdated");
         cx.trust.on_catch_up(value_ts, &seen);
 
         if attempts.is_renewable() {
@@ -406,20 +441,23 @@ impl Dispatcher {
         }
     }
 
-    /// Sends an update again in the period of the replica, if all of its copies were refused.
+    /// Handles the refusal of an update whose period is outside the replica's deduplication window. If all
+    /// its copies were refused, sends it again in the replica's period.
     fn on_outside_window(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         replica: Contact,
         id: RequestId,
         reason: Refusal,
     ) {
         let Some(attempts) = self.attempts_mut(id) else { return };
+        debug!(?id, peer = ?cx.replicas.address(replica), ?reason, "a replica refused a request");
         attempts.on_refusal(replica, reason);
+
         let has_expired = attempts.has_expired();
-        let may_try_next = attempts.refusals() as usize <= cx.replicas.directory().in_use().count()
-            && cx.replicas.route() == Route::Fastest;
+        let may_try_next = may_retry_at_once(cx, attempts);
         self.front_end.on_refused(&mut self.state, id, reason, &mut Effects::default());
+
         let number = id.serial.number;
         let is_abandoned = !self.owners.contains_key(&number);
         if is_abandoned && has_expired {
@@ -443,48 +481,49 @@ impl Dispatcher {
     /// Records a refusal. Returns whether the protocol may send the request to the next replica at once.
     fn on_refusal(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         replica: Contact,
         id: RequestId,
         reason: Refusal,
     ) -> bool {
         let is_abandoned = !self.owners.contains_key(&id.serial.number);
         let Some(attempts) = self.attempts_mut(id) else { return false };
+        debug!(?id, peer = ?cx.replicas.address(replica), ?reason, "a replica refused a request");
         attempts.on_refusal(replica, reason);
-        // At a site that is cut off, the isolated replica is the only one in reach.
-        if !reason.is_of_service() && reason != Refusal::NoMajority {
+
+        // A missing quorum earns no penalty, because during a partition this replica may be the only one that
+        // we can reach.
+        if !reason.is_from_service() && reason != Refusal::NoQuorum {
             cx.replicas.penalise(replica);
         }
+
         if attempts.lacks_dependencies() {
             cx.replicas.request_dependency_check();
             return false;
         }
-        if is_abandoned && attempts.is_refused_for_good() {
+        if is_abandoned && attempts.is_refused_permanently() {
             self.retract(cx, id);
             return false;
         }
-        if reason == Refusal::NoMajority && !attempts.may_be_recorded() {
-            attempts.await_majority(cx.search_majority());
+        if reason == Refusal::NoQuorum && !attempts.may_be_recorded() {
+            attempts.await_quorum(cx.search_quorum());
             return false;
         }
-        // Trying the next replica at once is a busy loop if all replicas refuse. The timer repeats the
-        // request instead.
-        attempts.refusals() as usize <= cx.replicas.directory().in_use().count()
-            && cx.replicas.route() == Route::Fastest
+
+        may_retry_at_once(cx, attempts)
     }
 
-    /// Sends the updates that isolated replicas have refused to a member with a majority, if their
-    /// dependencies are among its records in `replica_ts`.
-    pub(super) fn on_majority(
+    /// Handles the news that `member` reaches a quorum. Sends it the updates that others have refused for
+    /// lack of a quorum, provided that its `replica_ts` covers their dependencies.
+    pub(super) fn on_quorum(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         member: Contact,
         replica_ts: &Timestamp,
     ) {
-        let refused = self
-            .attempts
-            .with_failures()
-            .filter(|(_, attempts)| attempts.awaits_majority_at(member));
+        let refused =
+            self.attempts.with_failures().filter(|(_, attempts)| attempts.awaits_quorum_at(member));
+
         for number in refused.map(|(number, _)| *number).collect::<Vec<_>>() {
             if replica_ts.covers(&self.state.in_flight[&number].prev)
                 && let Some(attempts) = self.attempts.get_mut(number)
@@ -511,51 +550,59 @@ impl Dispatcher {
     }
 
     /// Sends all requests in flight to a replica as well, because it has another address.
-    pub fn on_new_address(&mut self, cx: &mut Context<'_>, replica: Contact) {
+    pub fn on_new_address(&mut self, cx: &mut SessionParts<'_>, replica: Contact) {
         if !cx.replicas.is_on_route(replica) {
             return;
         }
+
         let is_member = cx.replicas.directory().is_member(replica);
         for number in self.attempts.keys().copied().collect::<Vec<_>>() {
             if (is_member || self.is_query(number))
                 && let Some(attempts) = self.attempts.get_mut(number)
             {
-                send_copy(cx, attempts, replica);
+                send_or_hold(cx, attempts, replica);
             }
         }
     }
 
-    /// Repeats the requests whose receivers have left, without waiting for their timeout.
-    pub fn on_members_changed(&mut self, cx: &mut Context<'_>) {
+    /// Retries the requests whose receivers have left, without waiting for their timeout.
+    pub fn on_members_changed(&mut self, cx: &mut SessionParts<'_>) {
         for number in self.attempts.keys().copied().collect::<Vec<_>>() {
             let is_query = self.is_query(number);
             let is_useful = |replica| {
                 cx.replicas.is_on_route(replica)
                     && (is_query || cx.replicas.directory().is_member(replica))
             };
-            // The answer to such a query can have been ignored.
+            // Always retry a query that is bound to one replica, because `on_message` may have dropped its
+            // answer.
             let is_bound = is_query && cx.replicas.route() != Route::Fastest;
+
             let attempts = self.attempts.get_mut(number);
-            if attempts.is_some_and(|own| own.end_useless_round(|to| !is_bound && is_useful(to))) {
+            if attempts.is_some_and(|sent| sent.end_useless_round(|to| !is_bound && is_useful(to)))
+            {
                 self.step(cx, Input::Timer(Timer::Retry { number }));
             }
         }
     }
 
-    /// Sends or refuses the requests that have waited for a reply of any replica, which `fastest` has sent.
-    pub fn release_held(&mut self, cx: &mut Context<'_>, fastest: Contact) {
+    /// Sends the requests that [`send_or_hold`] has held back, or marks them as refused if their tokens were
+    /// rejected. `fastest` is the replica whose reply has ended the wait.
+    pub fn release_held(&mut self, cx: &mut SessionParts<'_>, fastest: Contact) {
         let may_switch = cx.replicas.may_choose();
         let is_in_use = cx.replicas.directory().is_in_use(fastest);
         let takes_updates = cx.replicas.directory().takes_updates(fastest);
+
         for number in self.attempts.unsent() {
             let Some(held) = self.attempts.get_mut(number) else { continue };
             held.set_refutation(cx.trust.refutation());
+
             // An update waits for the nearest replica that can take it.
             let is_unable =
                 may_switch && !(takes_updates || is_in_use && is_query(&self.state, number));
             if !cx.trust.is_verified() || is_unable || cx.replicas.is_route_unsure() {
                 continue;
             }
+
             let mut selected = held.release(cx.now + cx.setup.retry_after);
             if may_switch && !selected.contains(&fastest) {
                 selected.pop();
@@ -579,12 +626,15 @@ impl Dispatcher {
         fx
     }
 
-    fn step(&mut self, cx: &mut Context<'_>, input: Input) {
+    /// Passes an input to the protocol, and carries out the resulting sends, timers and events.
+    fn step(&mut self, cx: &mut SessionParts<'_>, input: Input) {
         let fx = self.handle(input);
+
         let mut receivers = Vec::new();
         for (to, message) in fx.sends {
             self.send(cx, to, &message, &mut receivers);
         }
+
         for timer in fx.start_timers {
             if let Timer::Retry { number } = timer
                 && let Some(attempts) = self.attempts.get_mut(number)
@@ -597,6 +647,7 @@ impl Dispatcher {
                 self.attempts.remove(number);
             }
         }
+
         for event in fx.events {
             self.complete(event);
         }
@@ -607,7 +658,7 @@ impl Dispatcher {
     /// lists the replicas that got a copy in this step, each with the number of the request.
     fn send(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         to: Destination,
         message: &Message,
         receivers: &mut Vec<(u64, Contact)>,
@@ -617,12 +668,15 @@ impl Dispatcher {
             Message::Query { id, .. } => (*id, None),
             _ => return,
         };
+
         let number = id.serial.number;
         let attempts = self.attempts.get_or_insert_with(number, || {
-            let mut check = Check::Off;
+            // This is the first copy, so the request has just left the protocol's outbox. Record its owner.
+            let mut check = CheckState::Off;
             if self.unsent.len() > self.state.outbox.len()
                 && let Some((owner, wanted)) = self.unsent.pop_front()
             {
+                debug!(?id, operation = owner.0, "an operation started its request");
                 self.owners.insert(number, owner);
                 check = wanted;
             }
@@ -630,7 +684,7 @@ impl Dispatcher {
             let bytes = encode(cx, self.front_end.id, &self.state.ts, message);
             let check_after = cx.setup.retry_after.min(cx.setup.give_up_after / 2);
             let attempts =
-                Attempts::new(bytes, period, cx.now, cx.now + check_after).with_check(check);
+                Attempts::new(id, bytes, period, cx.now, cx.now + check_after).with_check(check);
             if id.same_key().is_some() { attempts.with_key() } else { attempts }
         });
 
@@ -638,19 +692,22 @@ impl Dispatcher {
         if attempts.lacks_dependencies()
             && let Message::Update(update) = message
         {
-            // A copy to the silent origin of the dependencies would only make the outcome unknown.
+            // Retry only at replicas that answer and can get the dependencies. A copy to a silent one would
+            // only make the outcome unknown.
             let is_useless = |replica: &Contact| {
                 cx.replicas.status(*replica).is_none_or(|status| status.cannot_get(&update.prev))
             };
             excluded.extend(cx.replicas.directory().in_use().filter(is_useless));
             cx.replicas.request_dependency_check();
         }
+
         if let Some(replica) = cx.replicas.select(to, &excluded) {
             receivers.push((number, replica));
-            send_copy(cx, attempts, replica);
+            send_or_hold(cx, attempts, replica);
         }
     }
 
+    /// Turns an event of the protocol into the result of the operation that waits for it, if any.
     fn complete(&mut self, event: Event) {
         let (request, result) = match event {
             Event::Acknowledged { id, ts, decided } => {
@@ -664,12 +721,14 @@ impl Dispatcher {
             Event::Answered { id, answer, ts } => (id, Ok(Output::Answer { id, answer, ts })),
             Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => return,
         };
+
         if let Some(id) = self.owners.remove(&request.serial.number) {
             self.completions.push_back(Completion::new(id, result));
         }
     }
 
-    /// Returns the number of a request of this incarnation. An earlier one can have used the same number.
+    /// Returns the number of a request, or `None` if it is from another client or an earlier incarnation,
+    /// which may have used the same numbers.
     fn number(&self, id: RequestId) -> Option<u64> {
         Some(id.serial.number).filter(|number| self.id(*number) == id)
     }
@@ -696,22 +755,30 @@ pub(super) fn is_ordered(request: &Request) -> bool {
     ErasedService::order(op) != Order::Causal
 }
 
+/// Returns whether a refused request may go to the next replica without waiting for its timer. This is
+/// limited, because it would be a busy loop if all replicas refuse.
+fn may_retry_at_once(cx: &SessionParts<'_>, attempts: &Attempts) -> bool {
+    let replica_count = cx.replicas.directory().in_use().count();
+    attempts.refusals() as usize <= replica_count && cx.replicas.route() == Route::Fastest
+}
+
 /// Encodes the request of a client that has seen these updates.
-fn encode(cx: &Context<'_>, client: ClientId, seen: &Timestamp, message: &Message) -> Vec<u8> {
+fn encode(cx: &SessionParts<'_>, client: ClientId, seen: &Timestamp, message: &Message) -> Vec<u8> {
     let codec = cx.trust.request_codec(cx.setup.codec, seen);
     // The submission has checked the encoding. If it fails now, the request counts as lost.
     codec.encode_message(Sender::FrontEnd(client), message).unwrap_or_default()
 }
 
-/// Sends a request to a replica, or holds it back until its dependencies are verified, and the nearest
-/// replica and the period are known.
-fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
+/// Sends a request to a replica, unless the session needs a status first: to verify its tokens, to find the
+/// right replica, or to learn the current period.
+fn send_or_hold(cx: &mut SessionParts<'_>, attempts: &mut Attempts, replica: Contact) {
     let may_have_expired = attempts.is_renewable()
         && cx.trust.heard_at().is_some_and(|at| cx.now >= at + PERIOD_TRUSTED_FOR);
     let must_wait = !cx.trust.is_verified()
-        || cx.replicas.is_searching()
+        || cx.replicas.is_searching_nearest()
         || cx.replicas.is_route_unsure()
         || may_have_expired;
+
     if must_wait && attempts.is_unsent() && cx.replicas.address(replica).is_some() {
         attempts.hold_for(replica);
         // Each status has the secret that verifies tokens.
@@ -720,15 +787,17 @@ fn send_copy(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
     transmit(cx, attempts, replica);
 }
 
-fn transmit(cx: &mut Context<'_>, attempts: &mut Attempts, replica: Contact) {
+fn transmit(cx: &mut SessionParts<'_>, attempts: &mut Attempts, replica: Contact) {
     if let Some(to) = cx.replicas.address(replica) {
-        let bytes = attempts.send(cx.now, replica, to, cx.replicas.directory().is_reader(replica));
+        let bytes =
+            attempts.send(cx.now, replica, to, cx.replicas.directory().is_read_replica(replica));
         cx.outbox.push_back(Transmit { to, bytes });
     }
 }
 
 fn receivers_of(number: u64, receivers: &[(u64, Contact)]) -> Vec<Contact> {
-    receivers.iter().filter(|(of, _)| *of == number).map(|(_, replica)| *replica).collect()
+    let copies = receivers.iter().filter(|(request, _)| *request == number);
+    copies.map(|(_, replica)| *replica).collect()
 }
 
 fn is_query(state: &FrontEndState, number: u64) -> bool {

@@ -1,7 +1,12 @@
-//! The operations of a session, from their submission to their result: order, catch-up, fence and deadline.
+//! Takes each operation of a session from its submission to its result.
 //!
-//! An operation waits in a queue until the earlier ones have begun. Then it may catch up (`catch_up.rs`), and
-//! hands its request to the protocol (`dispatcher.rs`), which keeps the `attempts.rs` of each request.
+//! An operation waits in a queue until the earlier ones have begun. It may then *catch up*, which adds a
+//! replica's applied updates to the session's dependencies (`catch_up.rs`). Finally, it hands its request to
+//! `dispatcher.rs`, which sends and retries it. This file enforces the order and the deadlines.
+//!
+//! A *keyed* update has an idempotency key. A *checked* update skips the catch-up (`recent.rs`). An *ordered*
+//! update goes through consensus, and a *fence* is an ordered update without effect, which a fresh read sends
+//! first. An update is *abandoned* if its caller has given up while it may still take effect.
 
 mod attempts;
 mod attempts_table;
@@ -10,7 +15,7 @@ mod dispatcher;
 mod recent;
 
 use crate::protocol::{
-    ErasedOp, ErasedQuery, ErasedService, ServiceTable, check_request, validate,
+    ErasedOp, ErasedQuery, ErasedService, ServiceVTable, check_request, validate,
 };
 pub use catch_up::Scope;
 
@@ -22,23 +27,27 @@ use self::{
 use crate::{
     protocol::{Message, Request},
     session::{
-        CausalContext, ClientError, ClientSetup, Completion, Contact, Context, IdempotencyKey,
-        OperationId, Output, Replicas, Route, SessionKind, TIMEOUT_ROUND_TRIPS, TokenReuse, Trust,
+        CausalContext, ClientError, ClientSetup, Completion, Contact, IdempotencyKey, OperationId,
+        Output, Replicas, Route, SessionKind, SessionParts, TIMEOUT_ROUND_TRIPS, TokenReuse,
+        TokenVerifier,
     },
     wire::{Claim, Codec, SessionError, SessionToken, Status, TokenTime},
 };
 use chinwag_proto::{
-    Check, ClientId, Order, Period, Refusal, ReplicaId, RequestId, Service, Timestamp, UpdateLabel,
+    CheckState, ClientId, Order, Period, Refusal, ReplicaId, RequestId, Service, Timestamp,
+    UpdateLabel,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
+use tracing::debug;
 
+/// The open operations of a session, apart from those that wait for a notification.
 pub(super) struct Requests {
     dispatcher: Dispatcher,
     /// All operations without a result.
-    open: BTreeMap<OperationId, Open>,
+    open: BTreeMap<OperationId, OpenOperation>,
     /// The deadlines in `open`, in the order of time.
     deadlines: BTreeSet<(Duration, OperationId)>,
     /// The operations that have not handed a request to the dispatcher. Only the first one runs.
@@ -46,60 +55,63 @@ pub(super) struct Requests {
     /// The requests that have left the queue, and wait for an update with an unknown outcome.
     held: BTreeMap<OperationId, Request>,
     /// `Some` while ordered updates are among `held`.
-    majority_search: Option<MajoritySearch>,
+    quorum_search: Option<QuorumSearch>,
     /// The catch-up of the first operation in the queue.
     catch_up: Option<CatchUp>,
-    /// The last operation that was submitted before the latest catch-up began.
+    /// The last operation that was submitted before the latest catch-up began. All operations up to this one
+    /// can share that catch-up.
     catch_up_serves: Option<OperationId>,
-    /// Whether that catch-up has succeeded.
+    /// Whether the latest catch-up has succeeded, and is usable for updates.
     has_caught_up: bool,
     /// Whether the first update of a session that has seen nothing catches up with its site.
     builds_on_latest: bool,
-    /// Whether this incarnation has finished any catch-up.
-    has_begun: bool,
+    /// Whether the session has finished any catch-up since its last restart.
+    has_ever_caught_up: bool,
     kind: SessionKind,
     /// Whether each update catches up with the nearest replica, or is checked by it.
     replaces_latest: bool,
     recent: Option<RecentReplica>,
     /// Whether the timeouts of further operations grow with the round trip.
     allows_for_distance: bool,
-    /// During a keyed update: the identifier of the session's next request.
+    /// The identifier of the session's next request, saved while a keyed update uses the identifier of its
+    /// key.
     own_id: Option<RequestId>,
-    /// The latest period in the tokens that this incarnation has merged.
+    /// The latest deduplication period in the tokens that were merged since the last restart.
     token_period: Period,
     /// The latest time in these tokens.
     token_time: TokenTime,
     completions: VecDeque<Completion>,
     /// The number of restarts, which only a seeded bug needs.
     #[cfg(feature = "mutants")]
-    loans: u64,
+    restart_count: u64,
 }
 
 #[derive(Clone, Copy)]
-struct Open {
+struct OpenOperation {
     kind: Kind,
     deadline: Option<Duration>,
-    /// Whether round trips are added when the deadline has come. They can be unknown at the submission.
+    /// Whether the deadline is still to be extended for network latency. That happens when it first expires,
+    /// because the round trip may be unknown at submission.
     awaits_allowance: bool,
     /// Whether an update asks for a check, because it has skipped its catch-up.
-    check: Check,
+    check: CheckState,
 }
 
-/// A round of status requests, which shows whether ordered updates wait in vain.
-struct MajoritySearch {
+/// A round of status requests that finds out whether any member could accept the held ordered updates.
+struct QuorumSearch {
     ends_at: Duration,
-    /// Whether one of the members that have answered has a majority. `None` before the first answer.
+    /// Whether one of the members that have answered has a quorum. `None` before the first answer.
     is_found: Option<bool>,
 }
 
-/// How the end of a request becomes the result of its operation.
+/// The kinds of operations that differ in how they time out or report their result.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Plain,
     Persistent,
     Fence,
     Flush,
-    /// Its round has its own allowance for round trips.
+    /// A round of status requests, which extends its deadline for network latency by itself.
     Status,
 }
 
@@ -116,18 +128,18 @@ impl Requests {
     pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
         Self {
             #[cfg(feature = "mutants")]
-            loans: 0,
+            restart_count: 0,
             dispatcher: Dispatcher::new(setup, seen),
             open: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
             held: BTreeMap::new(),
-            majority_search: None,
+            quorum_search: None,
             catch_up: None,
             catch_up_serves: None,
             has_caught_up: false,
             builds_on_latest: false,
-            has_begun: false,
+            has_ever_caught_up: false,
             kind: SessionKind::Named,
             replaces_latest: setup.codec.service.replaces_latest,
             allows_for_distance: false,
@@ -143,7 +155,7 @@ impl Requests {
         &self.dispatcher
     }
 
-    /// Returns the receiver of replies and timers. [`Requests::advance`] must follow.
+    /// Returns the dispatcher, to pass it a reply or a timeout. Call [`Requests::advance`] afterwards.
     pub fn dispatcher_mut(&mut self) -> &mut Dispatcher {
         &mut self.dispatcher
     }
@@ -162,11 +174,11 @@ impl Requests {
     }
 
     /// Returns whether an operation is open that can report the loss of the session.
-    pub fn can_fail(&self) -> bool {
+    pub fn can_report_loss(&self) -> bool {
         self.open.values().any(|open| open.kind != Kind::Status)
     }
 
-    /// Returns whether an update is in progress, which no reader can serve.
+    /// Returns whether an update is in progress, which no read replica can serve.
     pub fn needs_member(&self) -> bool {
         self.dispatcher.has_update() || self.catch_up.as_ref().is_some_and(CatchUp::is_for_update)
     }
@@ -188,9 +200,9 @@ impl Requests {
         self.allows_for_distance = allows_for_distance;
     }
 
-    /// Returns the time for round trips that a further operation gets beside its timeout.
+    /// Returns the time that is added to the timeout of a new operation for network latency.
     pub fn allowance(&self, replicas: &Replicas) -> Duration {
-        if self.allows_for_distance { round_trips(replicas) } else { Duration::ZERO }
+        if self.allows_for_distance { latency_allowance(replicas) } else { Duration::ZERO }
     }
 
     /// Returns whether an update would have to catch up first.
@@ -198,18 +210,18 @@ impl Requests {
         self.builds_on_latest && self.seen().weight() == 0 && !self.dispatcher.has_update()
     }
 
-    /// Returns whether a query would have to catch up first. A caller that names the session or the replica
-    /// has said itself what the answer must reflect.
+    /// Returns whether a query would have to catch up first. It does not if the caller has passed a token or
+    /// chosen a replica, because that already determines what the answer must reflect.
     fn query_needs_catch_up(&self, replicas: &Replicas) -> bool {
-        let is_free = self.kind == SessionKind::Own && replicas.route() == Route::Fastest;
-        is_free && !self.has_begun && self.needs_catch_up()
+        let is_unconstrained = self.kind == SessionKind::Own && replicas.route() == Route::Fastest;
+        is_unconstrained && !self.has_ever_caught_up && self.needs_catch_up()
     }
 
-    pub fn context(&self, replicas: &Replicas, trust: &Trust) -> CausalContext {
+    pub fn context(&self, replicas: &Replicas, trust: &TokenVerifier) -> CausalContext {
         CausalContext {
             seen: self.seen().clone(),
             replica: replicas.first_choice().and_then(|replica| replicas.address(replica)),
-            group: replicas.directory().known_group().cloned(),
+            configuration: replicas.directory().known_configuration().cloned(),
             issuer: trust.issuer(),
             period: self.dispatcher.state().label.period,
             time_ms: self.dispatcher.state().label.time_ms,
@@ -220,11 +232,12 @@ impl Requests {
     pub fn merge_token(
         &mut self,
         setup: &ClientSetup,
-        trust: &mut Trust,
+        trust: &mut TokenVerifier,
         token: &SessionToken,
     ) -> Result<(), SessionError> {
         let claims = token.claims(setup.codec)?;
         trust.admit(&claims, self.seen())?;
+
         self.dispatcher.observe(&Claim::merged(&claims, self.seen().len()));
         self.token_period = claims.iter().map(Claim::period).fold(self.token_period, Period::max);
         self.token_time = claims.iter().map(Claim::time).fold(self.token_time, TokenTime::max);
@@ -240,7 +253,8 @@ impl Requests {
     /// Checks that the replicas can process an operation.
     pub fn check_op(codec: Codec, op: &ErasedOp) -> Result<(), ClientError> {
         validate(op).map_err(ClientError::Invalid)?;
-        // Without a fence, one absent replica would block all later updates.
+        // An immediate update waits for all members. Without a fence to replace it, one absent member would
+        // block all later updates.
         if ErasedService::order(op) == Order::Immediate && ordered_fence(codec.service).is_none() {
             return Err(ClientError::NoFence);
         }
@@ -256,7 +270,7 @@ impl Requests {
     /// Queues an update or a query.
     pub fn submit_request(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         id: OperationId,
         request: Request,
     ) -> Result<(), ClientError> {
@@ -266,7 +280,8 @@ impl Requests {
             Request::Tell { .. } => unreachable!("programs exchange tokens instead"),
         }
 
-        // The callers of a shared session are independent, so a query skips the catch-up of another one.
+        // The callers of a shared session are independent, so a query need not wait for another caller's
+        // catch-up.
         if self.dispatcher.is_shared()
             && self.catch_up.is_some()
             && matches!(request, Request::Query(_))
@@ -281,7 +296,7 @@ impl Requests {
 
     pub fn submit_persistent(
         &mut self,
-        cx: &Context<'_>,
+        cx: &SessionParts<'_>,
         id: OperationId,
         op: ErasedOp,
     ) -> Result<(), ClientError> {
@@ -289,12 +304,13 @@ impl Requests {
         self.enqueue(id, Task::Send(Request::Update(op)), Kind::Persistent, None)
     }
 
-    /// Sends an update with an idempotency key at once, because its identifier covers the dependencies.
+    /// Sends an update with an idempotency key, without catching up.
     ///
-    /// Only the tokens and their age decide its period and its time, because all repetitions share them.
+    /// The update's identifier is a digest that includes its dependencies, period and time. These must be
+    /// equal in all retries, so they come only from the tokens and from `reuse`.
     pub fn submit_keyed(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         id: OperationId,
         key: IdempotencyKey,
         op: ErasedOp,
@@ -308,21 +324,22 @@ impl Requests {
         let own_id = self.next_id();
         let time_ms = self.token_time.ms.saturating_add(reuse.age_ms.into());
         let version = key.version.unwrap_or(cx.setup.codec.service.version);
-        let of_key = key.identifier(self.seen(), self.token_period, time_ms, version);
-        self.dispatcher.restart(of_key, self.seen().clone());
+        let keyed_id = key.identifier(self.seen(), self.token_period, time_ms, version);
+
+        self.dispatcher.restart(keyed_id, self.seen().clone());
         self.own_id = Some(own_id);
         self.register(id, Kind::Plain, Some(cx.deadline()));
 
         let label = UpdateLabel { period: self.token_period, time_ms };
         let is_checked = reuse.is_checked && self.replaces_latest;
-        let check = if is_checked { Check::Wanted } else { Check::Off };
+        let check = if is_checked { CheckState::Wanted } else { CheckState::Off };
         self.dispatcher.submit_keyed(cx, id, op, label, check);
         Ok(())
     }
 
     pub fn submit_catch_up(
         &mut self,
-        cx: &Context<'_>,
+        cx: &SessionParts<'_>,
         id: OperationId,
         order: Option<Order>,
         scope: Scope,
@@ -332,13 +349,17 @@ impl Requests {
 
     pub fn submit_synchronize(
         &mut self,
-        cx: &Context<'_>,
+        cx: &SessionParts<'_>,
         id: OperationId,
     ) -> Result<(), ClientError> {
         self.enqueue(id, Task::Synchronize, Kind::Fence, Some(cx.deadline()))
     }
 
-    pub fn submit_flush(&mut self, cx: &Context<'_>, id: OperationId) -> Result<(), ClientError> {
+    pub fn submit_flush(
+        &mut self,
+        cx: &SessionParts<'_>,
+        id: OperationId,
+    ) -> Result<(), ClientError> {
         self.enqueue(id, Task::Flush, Kind::Flush, Some(cx.deadline()))
     }
 
@@ -348,12 +369,8 @@ impl Requests {
         replicas: Option<Vec<ReplicaId>>,
         deadline: Duration,
     ) -> Result<(), ClientError> {
-        self.enqueue(
-            id,
-            Task::Status(StatusRound::new(replicas, deadline)),
-            Kind::Status,
-            Some(deadline),
-        )
+        let task = Task::Status(StatusRound::new(replicas, deadline));
+        self.enqueue(id, task, Kind::Status, Some(deadline))
     }
 
     fn enqueue(
@@ -367,6 +384,7 @@ impl Requests {
             return Err(ClientError::EarlierUpdatePending);
         }
         self.register(id, kind, deadline);
+        debug!(client = ?self.dispatcher.client_id(), operation = id.0, "queued an operation");
         self.queue.push_back((id, task));
         Ok(())
     }
@@ -374,27 +392,29 @@ impl Requests {
     /// Sets the kind and the deadline of an operation.
     fn register(&mut self, id: OperationId, kind: Kind, deadline: Option<Duration>) {
         let awaits_allowance = self.allows_for_distance && kind != Kind::Status;
-        self.insert(id, Open { kind, deadline, awaits_allowance, check: Check::Off });
+        self.insert(id, OpenOperation { kind, deadline, awaits_allowance, check: CheckState::Off });
     }
 
-    fn insert(&mut self, id: OperationId, open: Open) {
+    fn insert(&mut self, id: OperationId, open: OpenOperation) {
         self.unregister(id);
         self.open.insert(id, open);
         self.deadlines.extend(open.deadline.map(|deadline| (deadline, id)));
     }
 
-    /// Moves the deadlines that have come by their round trips, once.
-    fn add_allowances(&mut self, cx: &Context<'_>) {
+    /// Extends each expired deadline by the allowance for network latency, at most once per operation.
+    fn add_allowances(&mut self, cx: &SessionParts<'_>) {
         let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now);
         for (deadline, id) in expired.copied().collect::<Vec<_>>() {
-            let open @ Open { awaits_allowance: true, .. } = self.open[&id] else { continue };
-            let deadline = Some(deadline + round_trips(cx.replicas));
-            self.insert(id, Open { deadline, awaits_allowance: false, ..open });
+            let open @ OpenOperation { awaits_allowance: true, .. } = self.open[&id] else {
+                continue;
+            };
+            let deadline = Some(deadline + latency_allowance(cx.replicas));
+            self.insert(id, OpenOperation { deadline, awaits_allowance: false, ..open });
         }
     }
 
     fn unregister(&mut self, id: OperationId) -> Option<Kind> {
-        let Open { kind, deadline, .. } = self.open.remove(&id)?;
+        let OpenOperation { kind, deadline, .. } = self.open.remove(&id)?;
         if let Some(deadline) = deadline {
             self.deadlines.remove(&(deadline, id));
         }
@@ -412,7 +432,7 @@ impl Requests {
             self.deadlines.first().map(|(deadline, _)| *deadline),
             self.catch_up.as_ref().map(CatchUp::deadline),
             self.dispatcher.deadline(),
-            self.majority_search.as_ref().map(|search| search.ends_at),
+            self.quorum_search.as_ref().map(|search| search.ends_at),
             status_round,
         ];
         deadlines.into_iter().flatten().min()
@@ -423,42 +443,48 @@ impl Requests {
     }
 
     /// Collects results, runs the queue, and gives up the operations that cannot succeed any more.
-    pub fn advance(&mut self, cx: &mut Context<'_>) {
+    pub fn advance(&mut self, cx: &mut SessionParts<'_>) {
         while let Some(Completion { id, result, .. }) = self.dispatcher.poll_completion() {
             // A flush stays in the queue, because there can be further abandoned updates.
             if self.open[&id].kind != Kind::Flush {
                 self.complete(id, result);
             }
         }
+
         loop {
             for (id, request) in std::mem::take(&mut self.held) {
                 self.submit_or_hold(cx, id, request);
             }
             while self.run_first(cx) {}
-            self.refuse_held_without_majority(cx);
+            self.refuse_held_without_quorum(cx);
+
             self.add_allowances(cx);
             let failed = self.failed(cx);
             if failed.is_empty() {
                 return;
             }
-            // The latest first, because the end of a request sends the next one.
+
+            // Give up the latest operation first. Ending an earlier one would send the next request, although
+            // that has failed too.
             for id in failed.into_iter().rev() {
                 self.give_up(cx, id);
             }
         }
     }
 
-    /// Handles a reply of the protocol. `value_ts` is from its header, if the session can use it.
+    /// Handles a replica's reply. `value_ts` is the timestamp of that replica's applied updates, if the
+    /// header has one that the session can trust.
     pub fn on_message(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         replica: Contact,
         message: Message,
         value_ts: Option<&Timestamp>,
     ) {
         match message {
             Message::Refused { id, reason: Refusal::Outdated } => {
-                // Without a timestamp, the refusal counts as lost.
+                // The update cannot be corrected without the timestamp, so we then ignore the refusal and let
+                // the timer retry.
                 if let Some(value_ts) = value_ts {
                     self.dispatcher.on_outdated(cx, replica, id, value_ts);
                 }
@@ -477,46 +503,49 @@ impl Requests {
             }
             _ => {}
         }
+
         self.dispatcher.on_message(cx, replica, message);
     }
 
-    /// Passes a status to the updates that wait for a member with a majority.
-    pub fn on_status(&mut self, cx: &mut Context<'_>, replica: Contact, status: &Status) {
+    /// Passes a status to the updates that wait for a member with a quorum.
+    pub fn on_status(&mut self, cx: &mut SessionParts<'_>, replica: Contact, status: &Status) {
         if !cx.replicas.is_on_route(replica) || !cx.replicas.directory().takes_updates(replica) {
             return;
         }
 
-        let has_majority = cx.replicas.has_majority(status);
-        if let Some(search) = &mut self.majority_search {
-            *search.is_found.get_or_insert(false) |= has_majority;
+        let has_quorum = cx.replicas.has_quorum(status);
+        if let Some(search) = &mut self.quorum_search {
+            *search.is_found.get_or_insert(false) |= has_quorum;
         }
-        if has_majority {
-            self.dispatcher.on_majority(cx, replica, &status.replica_ts);
+        if has_quorum {
+            self.dispatcher.on_quorum(cx, replica, &status.replica_ts);
         }
     }
 
-    /// Ends the held ordered updates if only isolated members answer, which would refuse them. Otherwise,
-    /// one update from the beginning of a partition would make all later ones wait for their timeouts.
-    fn refuse_held_without_majority(&mut self, cx: &mut Context<'_>) {
-        let ended = self.majority_search.take_if(|search| search.ends_at <= cx.now);
+    /// Fails the held ordered updates if no answering member reaches a quorum, because they would be refused
+    /// anyway.
+    ///
+    /// Otherwise, one update that got stuck when a partition began would make all later ones wait for their
+    /// full timeouts.
+    fn refuse_held_without_quorum(&mut self, cx: &mut SessionParts<'_>) {
+        let ended = self.quorum_search.take_if(|search| search.ends_at <= cx.now);
         if ended.is_some_and(|search| search.is_found == Some(false)) {
             let refused: Vec<_> =
                 self.held.extract_if(.., |_, request| is_ordered(request)).collect();
             for (id, _) in refused {
-                self.complete(id, Err(ClientError::Refused(Refusal::NoMajority)));
+                self.complete(id, Err(ClientError::Refused(Refusal::NoQuorum)));
             }
         }
 
         if !self.held.values().any(is_ordered) {
-            self.majority_search = None;
-        } else if self.majority_search.is_none() {
-            self.majority_search =
-                Some(MajoritySearch { ends_at: cx.search_majority(), is_found: None });
+            self.quorum_search = None;
+        } else if self.quorum_search.is_none() {
+            self.quorum_search = Some(QuorumSearch { ends_at: cx.search_quorum(), is_found: None });
         }
     }
 
     /// Runs the first operation in the queue. Returns false if it has to wait, or if there is none.
-    fn run_first(&mut self, cx: &mut Context<'_>) -> bool {
+    fn run_first(&mut self, cx: &mut SessionParts<'_>) -> bool {
         let Some((id, task)) = self.queue.pop_front() else { return false };
         match self.run(cx, id, task) {
             Ok(None) => true,
@@ -535,7 +564,7 @@ impl Requests {
     /// Runs a task as far as possible. Returns it if it has to wait.
     fn run(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         id: OperationId,
         task: Task,
     ) -> Result<Option<Task>, ClientError> {
@@ -553,6 +582,7 @@ impl Requests {
                 if !is_prepared {
                     return Ok(Some(Task::Send(request)));
                 }
+
                 self.submit_or_hold(cx, id, request);
             }
             Task::CatchUp(order, scope) => {
@@ -567,9 +597,11 @@ impl Requests {
                 let Some(applied) = self.find_latest(cx, order, Scope::Cluster)? else {
                     return Ok(Some(task));
                 };
+
                 let fence = required_fence(cx.setup.codec.service, cx.replicas)?;
                 cx.trust.on_catch_up(&applied, self.seen());
                 self.dispatcher.observe(&applied);
+
                 if let Some(fence) = fence {
                     Self::check_op(cx.setup.codec, &fence)?;
                     self.register(id, Kind::Fence, Some(cx.deadline()));
@@ -595,13 +627,15 @@ impl Requests {
         Ok(None)
     }
 
-    fn submit_or_hold(&mut self, cx: &mut Context<'_>, id: OperationId, request: Request) {
+    /// Hands a request to the dispatcher, or holds it back while it must wait for an abandoned update.
+    fn submit_or_hold(&mut self, cx: &mut SessionParts<'_>, id: OperationId, request: Request) {
         if self.dispatcher.must_hold_back(&request) {
             self.held.insert(id, request);
             return;
         }
 
-        // An error must not rest on statuses from before the request. But a catch-up still needs its own.
+        // Statuses from before this request must not be used to explain its failure. But keep them while
+        // another request or a catch-up needs them.
         if !self.dispatcher.is_awaited() && self.catch_up.is_none() {
             cx.replicas.forget_statuses();
         }
@@ -610,28 +644,32 @@ impl Requests {
 
     /// Begins or continues the catch-up that an update needs, if any. Returns whether it can be sent.
     ///
-    /// The session learns of the values to replace before the first copy leaves. If a replica added them to
-    /// the dependencies, a repetition at another replica would replace other values.
+    /// An update replaces the values in its dependencies, so the session must fix these before it sends the
+    /// first copy. If the replica chose them, a retry at another replica would replace different values.
     fn prepare_update(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         id: OperationId,
         op: &ErasedOp,
     ) -> Result<bool, ClientError> {
         let order = ErasedService::order(op);
-        let is_served = self.has_caught_up && Some(id) <= self.catch_up_serves;
+        let shares_catch_up = self.has_caught_up && Some(id) <= self.catch_up_serves;
         let replaces = self.replaces_latest && self.open[&id].kind != Kind::Fence;
         #[cfg(feature = "mutants")]
         let replaces = replaces && !crate::seeded::SeededBug::SkipsCatchUp.is_active();
 
-        if self.catch_up.as_ref().map_or(self.needs_catch_up(), CatchUp::is_of_site) {
+        let needs_site =
+            self.catch_up.as_ref().map_or(self.needs_catch_up(), CatchUp::has_site_scope);
+        if needs_site {
             return self.poll_catch_up(cx, Some(order), Scope::Site);
         }
-        if !replaces || is_served {
+        if !replaces || shares_catch_up {
             return Ok(true);
         }
-        // The dispatcher ends a request without a receiver or with a refuted token. So each persistent update
-        // uses a number, as the background sender expects.
+
+        // If there is no receiver or a token was rejected, skip the catch-up and let the update fail in the
+        // dispatcher. It then still consumes a request number, which the runtime's background sender expects
+        // of each persistent update.
         let has_failed = cx.replicas.address_error().is_some() || cx.trust.refutation().is_some();
         if has_failed && self.open[&id].kind == Kind::Persistent {
             self.catch_up = None;
@@ -640,10 +678,11 @@ impl Requests {
 
         if self.catch_up.is_none()
             && may_be_checked(op)
-            && let Some(replica) = self.recent.as_ref().and_then(|it| it.for_checked_update(cx))
+            && let Some(replica) =
+                self.recent.as_ref().and_then(|recent| recent.for_checked_update(cx))
         {
             cx.replicas.set_first_choice(Some(replica));
-            self.open.entry(id).and_modify(|open| open.check = Check::Wanted);
+            self.open.entry(id).and_modify(|open| open.check = CheckState::Wanted);
             return Ok(true);
         }
         self.poll_catch_up(cx, Some(order), Scope::Nearest)
@@ -652,7 +691,7 @@ impl Requests {
     /// Begins or continues a catch-up. Returns whether the session has caught up.
     fn poll_catch_up(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         order: Option<Order>,
         scope: Scope,
     ) -> Result<bool, ClientError> {
@@ -660,19 +699,20 @@ impl Requests {
             self.catch_up_serves = self.open.last_key_value().map(|(id, _)| *id);
             self.has_caught_up = false;
         }
+
         let Some(applied) = self.find_latest(cx, order, scope)? else { return Ok(false) };
-        // A reader can lack updates that the next member has.
+        // Updates cannot share the catch-up of a query, which may have used a lagging read replica.
         self.has_caught_up = order.is_some();
         cx.trust.on_catch_up(&applied, self.seen());
         self.dispatcher.observe(&applied);
         Ok(true)
     }
 
-    /// Selects the replica for the next request. Returns the updates that it has applied, once they are
-    /// known.
+    /// Begins or continues the search for an up-to-date replica. Once it is found, selects it for the next
+    /// request and returns the timestamp of its applied updates.
     fn find_latest(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &mut SessionParts<'_>,
         order: Option<Order>,
         scope: Scope,
     ) -> Result<Option<Timestamp>, ClientError> {
@@ -680,8 +720,11 @@ impl Requests {
         let catch_up =
             self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order, scope, seen.clone()));
         let Some((replica, applied)) = catch_up.poll(cx)? else { return Ok(None) };
+
+        let peer = cx.replicas.address(replica);
+        debug!(client = ?self.dispatcher.client_id(), ?peer, ?scope, "caught up with a replica");
         self.catch_up = None;
-        self.has_begun = true;
+        self.has_ever_caught_up = true;
         if order == Some(Order::Causal) {
             self.recent = Some(RecentReplica::new(cx.now, replica));
         }
@@ -689,19 +732,21 @@ impl Requests {
         Ok(Some(applied))
     }
 
-    /// Returns the operations whose time is over, or for which waiting is useless.
-    fn failed(&self, cx: &Context<'_>) -> BTreeSet<OperationId> {
-        let mut failed: BTreeSet<_> = self.dispatcher.hopeless(cx).collect();
+    /// Returns the operations that have timed out, or can no longer succeed.
+    fn failed(&self, cx: &SessionParts<'_>) -> BTreeSet<OperationId> {
+        let mut failed: BTreeSet<_> = self.dispatcher.hopeless_operations(cx).collect();
         if cx.replicas.address_error().is_some() {
             // A status request is not bound to the route.
             let is_status = |id| {
-                self.queue.iter().any(|(of, task)| *of == id && matches!(task, Task::Status(_)))
+                self.queue.iter().any(|(op, task)| *op == id && matches!(task, Task::Status(_)))
             };
             failed.extend(self.open.keys().filter(|id| !is_status(**id)));
         }
+
         failed.retain(|id| {
-            self.open[id].kind != Kind::Persistent || !self.dispatcher.must_repeat(*id)
+            self.open[id].kind != Kind::Persistent || !self.dispatcher.must_retry(*id)
         });
+
         let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now);
         failed.extend(expired.map(|(_, id)| *id));
         failed
@@ -710,10 +755,11 @@ impl Requests {
     // ---- results ----
 
     /// Ends an operation as its deadline would. Does nothing if the operation has ended.
-    pub fn give_up(&mut self, cx: &mut Context<'_>, id: OperationId) {
+    pub fn give_up(&mut self, cx: &mut SessionParts<'_>, id: OperationId) {
         if !self.open.contains_key(&id) {
             return;
         }
+
         let mut error = ClientError::EarlierUpdatePending;
         if self.held.remove(&id).is_some() {
             error = cx.trust.refutation().map_or(error, ClientError::Refused);
@@ -729,38 +775,42 @@ impl Requests {
                 };
             }
         }
+
         let sent_to = self.dispatcher.destinations(id);
         let error = self.dispatcher.give_up(cx, id).unwrap_or(error);
         if self.open[&id].kind == Kind::Flush && !error.had_no_effect() {
             self.dispatcher.take_expired();
         }
+
         let cause = if error.had_no_effect() { cx.replicas.address_error() } else { None };
         self.finish(Completion { id, result: Err(cause.unwrap_or(error)), sent_to });
     }
 
     /// Ends all operations, and begins the next incarnation, which has seen nothing.
-    pub fn restart(&mut self, cx: &mut Context<'_>, client: ClientId) {
+    pub fn restart(&mut self, cx: &mut SessionParts<'_>, client: ClientId) {
         while let Some((&id, _)) = self.open.last_key_value() {
             self.give_up(cx, id);
         }
         self.end_keyed();
-        self.has_begun = false;
+
+        self.has_ever_caught_up = false;
         self.token_period = 0;
         self.token_time = TokenTime::default();
         self.recent = None;
+
         let mut next = self.next_id();
         next.client = client;
         next.serial.incarnation += 1;
         #[cfg(feature = "mutants")]
         if crate::seeded::SeededBug::CountsLoans.is_active() {
-            self.loans += 1;
-            next.serial = chinwag_proto::Serial { incarnation: 0, number: self.loans };
+            self.restart_count += 1;
+            next.serial = chinwag_proto::Serial { incarnation: 0, number: self.restart_count };
         }
         self.dispatcher.restart(next, cx.replicas.directory().membership().zero());
     }
 
-    /// Does [`Requests::restart`], and gives the open operations the error [`ClientError::SessionLost`].
-    pub fn on_session_lost(&mut self, cx: &mut Context<'_>) {
+    /// Restarts the session, and fails the open operations with [`ClientError::SessionLost`].
+    pub fn on_session_lost(&mut self, cx: &mut SessionParts<'_>) {
         let earlier = self.completions.len();
         self.restart(cx, self.own_id.unwrap_or(self.next_id()).client);
 
@@ -771,7 +821,7 @@ impl Requests {
         }
     }
 
-    /// Returns the results that no caller has got yet.
+    /// Returns the results that no caller has received yet.
     pub fn completions(&mut self) -> impl Iterator<Item = &mut Completion> {
         self.completions.iter_mut()
     }
@@ -786,14 +836,21 @@ impl Requests {
             (Some(Kind::Fence), Ok(_) | Err(ClientError::Declined(_))) => Ok(Output::Done),
             // A fence has no effect, whether it is applied later or not.
             (Some(Kind::Fence), Err(ClientError::OutcomeUnknown { .. })) => {
-                Err(ClientError::NoMajority)
+                Err(ClientError::NoQuorum)
             }
             (_, result) => result,
         };
+
+        debug!(
+            client = ?self.dispatcher.client_id(),
+            operation = id.0,
+            error = result.as_ref().err().map(ClientError::redacted),
+            "finished an operation"
+        );
         self.completions.push_back(Completion { id, result, sent_to });
     }
 
-    /// Gives the session its own identifier again, if a keyed update has ended, and forgets this update.
+    /// Restores the session's own identifier once a keyed update has ended, and stops retrying that update.
     pub fn end_keyed(&mut self) {
         if self.open.is_empty()
             && let Some(own_id) = self.own_id.take()
@@ -811,20 +868,20 @@ impl Requests {
     }
 }
 
-/// Returns whether a check can take the place of this operation's catch-up.
+/// Returns whether this operation may be sent as a checked update, instead of catching up first.
 ///
-/// An ordered update is decided elsewhere and later. A deadline needs a time that a member has told after the
-/// call began, or its value could expire early.
-pub fn may_be_checked(op: &ErasedOp) -> bool {
+/// An ordered update may not, because the leader decides it later. Neither may an update with a time to live:
+/// it needs a member's time from after the start of the call, or its value could expire early.
+pub(super) fn may_be_checked(op: &ErasedOp) -> bool {
     ErasedService::order(op) == Order::Causal && !ErasedService::may_set_deadline(op)
 }
 
-fn round_trips(replicas: &Replicas) -> Duration {
+fn latency_allowance(replicas: &Replicas) -> Duration {
     replicas.longest_round_trip() * TIMEOUT_ROUND_TRIPS
 }
 
 /// Returns the fence of the service. A causal operation cannot serve as one.
-fn ordered_fence(service: &ServiceTable) -> Option<ErasedOp> {
+fn ordered_fence(service: &ServiceVTable) -> Option<ErasedOp> {
     service.fence().filter(|fence| ErasedService::order(fence) != Order::Causal)
 }
 
@@ -833,14 +890,14 @@ fn ordered_fence(service: &ServiceTable) -> Option<ErasedOp> {
 /// A service without a fence needs none if all members have just reported that no ordered update
 /// exists. Otherwise the error is [`ClientError::NoFence`].
 fn required_fence(
-    service: &ServiceTable,
+    service: &ServiceVTable,
     replicas: &Replicas,
 ) -> Result<Option<ErasedOp>, ClientError> {
-    let mut voters = replicas.directory().members();
-    let has_no_order =
+    let mut members = replicas.directory().members();
+    let has_no_ordered_update =
         |replica| replicas.status(replica).is_some_and(|status| status.replica_ts.ordered() == 0);
     match ordered_fence(service) {
-        None if !voters.all(has_no_order) => Err(ClientError::NoFence),
+        None if !members.all(has_no_ordered_update) => Err(ClientError::NoFence),
         fence => Ok(fence),
     }
 }

@@ -1,12 +1,18 @@
-//! Decides when a session is busy enough to send a checked update, instead of catching up first.
-//! [`Check`](chinwag_proto::Check) has the protocol.
+//! Decides when a session may send a checked update instead of catching up first.
+//!
+//! An update replaces only the values that its session has seen. So a session normally *catches up*: it
+//! spends a round trip on asking for the replica's timestamp. If it has just heard from the replica, it sends
+//! a *checked update* at once instead. The replica refuses that update if catching up would have made a
+//! difference. [`CheckState`](chinwag_proto::CheckState) describes the protocol.
 
-use crate::session::{Contact, Context};
+use crate::session::{Contact, SessionParts};
 use std::time::Duration;
 
-/// How long after a replica's last reply a session sends checked updates to it: the default gossip interval.
+/// A session sends checked updates only within this time after the replica's last reply. It equals the
+/// default gossip interval.
 ///
-/// A retry after a timeout is not checked, so it can miss the values that were written in this time.
+/// The time is short because a retry after a timeout is not checked, and so may fail to replace the values
+/// written since that reply.
 const CHECKED_WITHIN: Duration = Duration::from_millis(100);
 
 /// A busy session still catches up at this interval, because the status tells it the time of the members, and
@@ -33,7 +39,7 @@ impl RecentReplica {
     }
 
     /// Returns the replica, if the next update can go to it without a catch-up.
-    pub fn for_checked_update(&self, cx: &Context<'_>) -> Option<Contact> {
+    pub fn for_checked_update(&self, cx: &SessionParts<'_>) -> Option<Contact> {
         let is_busy = cx.now < self.replied_at + CHECKED_WITHIN
             && cx.now < self.caught_up_at + CATCH_UP_INTERVAL;
         let is_usable = cx.replicas.is_on_route(self.replica)

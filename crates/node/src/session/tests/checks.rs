@@ -1,11 +1,14 @@
-//! When a session sends a checked update, and how it continues after a refusal or a timeout.
+//! Tests when a session sends a checked update, and how it continues after a refusal or a timeout.
+//!
+//! A checked update saves the status request that normally precedes a write. The replica instead checks that
+//! the session has seen the values to replace (see `recent.rs`).
 
 use super::*;
 use chinwag_services::{Blob, Condition, Store, StoreOp};
 
 const MS: Duration = Duration::from_millis(1);
 
-/// The first message of a call, or a further copy of its update with the count in its `prev`.
+/// A message that the session has sent. For an update, the number says how many updates it depends on.
 #[derive(Debug, PartialEq)]
 enum Sent {
     StatusRequest,
@@ -23,9 +26,10 @@ struct Client {
 impl Client {
     /// Returns a client of the store whose first put has just ended, at a replica with 5 updates.
     fn busy(update_copies: u16) -> Self {
-        let codec = Codec::new(ClusterId(7), Membership::of(1), ServiceTable::of::<Store>());
+        let codec =
+            Codec::new(ClusterId(7), Membership::new(1), ServiceVTable::for_service::<Store>());
         let setup = ClientSetup { codec, update_copies, ..setup(Some(1)) };
-        let session = Session::new(setup, Membership::of(1).zero());
+        let session = Session::new(setup, Membership::new(1).zero());
         let mut client = Self { session, now: START, round: 0, update: None };
 
         assert_eq!(client.call(put(None)), Some(Sent::StatusRequest));
@@ -33,6 +37,7 @@ impl Client {
         let status = Packet::Status(client.round, Box::new(status));
         let bytes = codec.encode(Sender::Replica(ReplicaId(0)), &status).unwrap();
         client.session.handle_message(START, &bytes);
+
         assert_eq!(client.sent(), Some(Sent::Unchecked(0)));
         client.acknowledge();
         client
@@ -49,7 +54,7 @@ impl Client {
         self.session.poll_completion().unwrap().result.unwrap();
     }
 
-    /// Refuses the last update at a replica with 9 updates.
+    /// Refuses the last update as a replica that has applied 9 updates. Returns what the session sends next.
     fn refuse(&mut self, reason: Refusal) -> Option<Sent> {
         self.reply(Message::Refused { id: self.update.unwrap(), reason }, 9);
         self.sent()
@@ -181,11 +186,11 @@ fn keyed_update_needs_a_time_and_one_copy() {
         [(1, 7, true, true), (1, 0, false, false), (2, 7, true, false), (2, 7, false, true)]
     {
         let setup = ClientSetup { update_copies: copies, ..setup(Some(1)) };
-        let mut session = Session::new(setup, Membership::of(1).zero());
-        let claim = Claim::new(Some(ClusterSecret::new([1; 24])), &Membership::of(1).zero());
-        let claim = claim.at(TokenTime { ms, is_for_update: false });
+        let mut session = Session::new(setup, Membership::new(1).zero());
+        let claim = Claim::new(Some(ClusterSecret::new([1; 24])), &Membership::new(1).zero());
+        let claim = claim.with_time(TokenTime { ms, is_for_update: false });
 
-        session.merge_token(&SessionToken::of(ClusterId(7), &[claim])).unwrap();
+        session.merge_token(&SessionToken::from_claims(ClusterId(7), &[claim])).unwrap();
 
         let reuse = Some(TokenReuse { age_ms: 0, is_checked });
         assert_eq!(session.has_token_for(&op, reuse), expected, "{copies}, {ms}, {is_checked}");

@@ -1,4 +1,5 @@
-//! A session learns the members from a cluster that answers at once. No timer runs unless a test says so.
+//! Tests how a session discovers members, and when it follows a restore into a new timeline. The fake cluster
+//! answers at once, and no timer fires unless a test says so.
 
 use super::*;
 use crate::{
@@ -6,13 +7,14 @@ use crate::{
     protocol::ErasedAnswer,
     wire::{Conflict, Description, LinkError, LostPeer},
 };
-use chinwag_proto::{Group, Member, MemberEpoch, MemberState};
+use chinwag_proto::{Configuration, Member, MemberEpoch, MemberState};
 use std::collections::BTreeMap;
 
+/// A fake cluster whose replicas are identified by their ports.
 struct Cluster {
-    group: Group,
+    configuration: Configuration,
     timeline: u64,
-    /// The port of a replica that was restored alone, beside the others.
+    /// The port of a replica that was restored by mistake, while the others keep running in the old timeline.
     stray: Option<u16>,
     /// The conflicts that each status reports.
     conflicts: Vec<(ReplicaId, Conflict)>,
@@ -25,13 +27,16 @@ struct Cluster {
     received: Vec<(u16, &'static str)>,
 }
 
-const READER: MemberName = MemberName { id: ReplicaId::READER, generation: 0 };
+const READ_REPLICA: MemberName = MemberName { id: ReplicaId::READ_REPLICA, generation: 0 };
 
 impl Cluster {
     fn founded_at(ports: &[u16]) -> Self {
-        let group = Group { entries: Vec::new(), ..Group::founding(Membership::of(1), &[]) };
+        let configuration = Configuration {
+            entries: Vec::new(),
+            ..Configuration::founding(Membership::new(1), &[])
+        };
         let mut cluster = Self {
-            group,
+            configuration,
             timeline: 0,
             stray: None,
             conflicts: Vec::new(),
@@ -40,18 +45,20 @@ impl Cluster {
             now: START,
             received: Vec::new(),
         };
+
         for port in ports {
             cluster.join(*port);
         }
-        cluster.group.epoch = 0;
+        cluster.configuration.epoch = 0;
         cluster
     }
 
     fn join(&mut self, port: u16) {
-        let entries = &mut self.group.entries;
+        let entries = &mut self.configuration.entries;
         let free = entries.iter().position(|member| member.state == MemberState::Free);
         let generation = free.map_or(0, |free| entries.remove(free).generation + 1);
         let at = free.unwrap_or(entries.len());
+
         let address = address(port).to_string();
         let state = MemberState::Active;
         entries.insert(
@@ -67,59 +74,65 @@ impl Cluster {
                 key: None,
             },
         );
-        self.group.epoch += 1;
+
+        self.configuration.epoch += 1;
         self.running.insert(port, MemberName { id: ReplicaId(at.try_into().unwrap()), generation });
     }
 
-    /// Removes a member from the group. It runs until the test ends it.
+    /// Removes a member from the configuration, but keeps it running.
     fn leave(&mut self, port: u16) {
-        self.group.entries[self.running[&port].id.index()].state = MemberState::Free;
-        self.group.epoch += 1;
+        self.configuration.entries[self.running[&port].id.index()].state = MemberState::Free;
+        self.configuration.epoch += 1;
     }
 
-    fn end(&mut self, port: u16) {
+    fn leave_and_stop(&mut self, port: u16) {
         self.leave(port);
         self.running.remove(&port);
     }
 
     /// Runs an operation as far as it gets without a timer.
-    fn run(&mut self, session: &mut Session, operation: Operation) -> Ended {
+    fn run(&mut self, session: &mut Session, operation: Operation) -> Outcome {
         self.received.clear();
         session.submit(self.now, operation).unwrap();
         self.exchange(session)
     }
 
     /// Runs an operation to its end, with all timers.
-    fn finish(&mut self, session: &mut Session, operation: Operation) -> Ended {
-        let mut ended = self.run(session, operation);
-        while ended.is_none() {
+    fn finish(&mut self, session: &mut Session, operation: Operation) -> Outcome {
+        let mut outcome = self.run(session, operation);
+        while outcome.is_none() {
             self.received.clear();
-            ended = self.after_timeout(session);
+            outcome = self.after_timeout(session);
         }
-        ended
+        outcome
     }
 
-    fn after_timeout(&mut self, session: &mut Session) -> Ended {
+    fn after_timeout(&mut self, session: &mut Session) -> Outcome {
         self.now += session.setup.retry_after;
         session.handle_timeout(self.now);
         self.exchange(session)
     }
 
-    fn exchange(&mut self, session: &mut Session) -> Ended {
+    /// Answers the session's messages until it sends no more, and returns the next result, if any.
+    fn exchange(&mut self, session: &mut Session) -> Outcome {
         while let Some(Transmit { to, bytes }) = session.poll_transmit() {
             let name = self.running.get(&to.port()).copied();
-            let (kind, reply) = self.reply(name.unwrap_or(READER), session.setup.codec, &bytes);
+            let (kind, reply) =
+                self.reply(name.unwrap_or(READ_REPLICA), session.setup.codec, &bytes);
             self.received.push((to.port(), kind));
             assert!(self.received.len() < 100, "{:?}", self.received);
+
             if let Some(reply) = reply
                 && name.is_some()
             {
                 session.handle_message_from(self.now, to, &reply);
             }
         }
+
         session.poll_completion().map(|completion| completion.result)
     }
 
+    /// Returns the kind of a request, and the reply that the replica `name` gives to it.
     fn reply(
         &self,
         name: MemberName,
@@ -128,25 +141,27 @@ impl Cluster {
     ) -> (&'static str, Option<Vec<u8>>) {
         let is_stray = self.stray.is_some_and(|port| self.running[&port] == name);
         let timeline = super::timeline_at(if is_stray { RESTORED } else { self.timeline });
-        let mut group = self.group.clone();
-        group.timelines.current = timeline;
+        let mut configuration = self.configuration.clone();
+        configuration.timelines.current = timeline;
+
         if description::is_request(bytes) {
             let description = Description {
                 replica: name.id,
                 settings: String::new(),
-                group,
+                configuration,
                 unconfirmed: Vec::new(),
                 is_leaving: false,
                 replica_ts: Timestamp::zero(1),
                 heard: Vec::new(),
                 cluster: None,
                 is_outvoted: false,
-                readers: Vec::new(),
+                read_replicas: Vec::new(),
                 awaits_data: false,
                 is_damaged: false,
             };
-            return ("group", Some(description::reply(&description)));
+            return ("configuration", Some(description::reply(&description)));
         }
+
         let ts = Timestamp::zero(1);
         let (kind, packet) = match codec.decode(bytes).unwrap().1 {
             Packet::StatusRequest { round, .. } => {
@@ -157,7 +172,7 @@ impl Cluster {
                 ("query", Packet::Message(Message::QueryReply { id, ts, answer }))
             }
             Packet::Message(Message::Update(Update { id, .. })) => {
-                let reply = if self.group.name_of(name.id) == Some(name) {
+                let reply = if self.configuration.name_of(name.id) == Some(name) {
                     Message::UpdateReply { id, ts, decided: None }
                 } else {
                     Message::Refused { id, reason: Refusal::ReadOnly }
@@ -166,15 +181,16 @@ impl Cluster {
             }
             _ => return ("poll", None),
         };
+
         let member_epoch =
-            MemberEpoch { timeline, epoch: self.group.epoch, generation: name.generation };
+            MemberEpoch { timeline, epoch: self.configuration.epoch, generation: name.generation };
         let codec = Codec { secret: Some(secret()), timeline, member_epoch, ..codec };
         (kind, codec.encode(Sender::Replica(name.id), &packet).ok())
     }
 
     fn status(&self) -> Status {
         Status {
-            lag: vec![0; self.group.entries.len()],
+            lag: vec![0; self.configuration.entries.len()],
             conflicts: self.conflicts.clone(),
             lost: self.lost.clone(),
             ..empty_status()
@@ -186,19 +202,20 @@ impl Cluster {
     }
 }
 
-type Ended = Option<Result<Output, ClientError>>;
+/// The result of an operation, or `None` while it is still open.
+type Outcome = Option<Result<Output, ClientError>>;
 
-/// Returns a session as a client creates it from a configuration.
-fn configured(replicas: &[u16], readers: &[u16]) -> Session {
-    let members = Membership::of(replicas.len().try_into().unwrap());
+/// Returns a session whose config file lists members and read replicas at these ports.
+fn configured(replicas: &[u16], read_replicas: &[u16]) -> Session {
+    let members = Membership::new(replicas.len().try_into().unwrap());
     let codec = Codec::new(ClusterId(7), members, COUNTER);
-    let replicas = replicas.iter().chain(readers).map(|port| Some(address(*port))).collect();
+    let replicas = replicas.iter().chain(read_replicas).map(|port| Some(address(*port))).collect();
     let mut session = Session::new(ClientSetup { codec, replicas, ..setup(None) }, members.zero());
     session.begin_at_nearest();
     session
 }
 
-/// Returns the known replicas as `rm0 1`, with their ports.
+/// Returns the name and the port of each known replica, for example `rm0 1`.
 fn known(session: &Session) -> Vec<String> {
     let text =
         |one: &KnownReplica| format!("{} {}", one.name, one.address.replace("127.0.0.1:", ""));
@@ -206,8 +223,8 @@ fn known(session: &Session) -> Vec<String> {
 }
 
 /// Returns the number of the replica that has answered a query.
-fn answering(ended: Ended) -> i128 {
-    let Some(Ok(Output::Answer { answer, .. })) = ended else { panic!("{ended:?}") };
+fn answering(outcome: Outcome) -> i128 {
+    let Some(Ok(Output::Answer { answer, .. })) = outcome else { panic!("{outcome:?}") };
     answer.into_typed::<Counter>()
 }
 
@@ -218,7 +235,7 @@ fn all_statuses() -> Operation {
 #[test]
 fn founding_list_costs_no_further_message() {
     let mut cluster = Cluster::founded_at(&[1, 2, 3]);
-    cluster.running.insert(4, READER);
+    cluster.running.insert(4, READ_REPLICA);
     let mut session = configured(&[1, 2, 3], &[4]);
 
     cluster.run(&mut session, all_statuses()).unwrap().unwrap();
@@ -228,15 +245,15 @@ fn founding_list_costs_no_further_message() {
 }
 
 #[test]
-fn any_list_leads_to_all_members() {
+fn any_seed_list_discovers_all_members() {
     for list in [&[1][..], &[3], &[2, 3, 1], &[9, 8, 2], &[1, 2, 3, 9], &[4]] {
         let mut cluster = Cluster::founded_at(&[1, 2, 3]);
-        cluster.running.insert(4, READER);
+        cluster.running.insert(4, READ_REPLICA);
         let mut session = configured(list, &[]);
 
-        let ended = cluster.run(&mut session, Operation::CatchUp(None, Scope::Cluster));
+        let outcome = cluster.run(&mut session, Operation::CatchUp(None, Scope::Cluster));
 
-        assert!(matches!(ended, Some(Ok(_))), "{list:?}: {ended:?}");
+        assert!(matches!(outcome, Some(Ok(_))), "{list:?}: {outcome:?}");
         assert_eq!(known(&session), ["rm0 1", "rm1 2", "rm2 3"], "{list:?}");
         assert_eq!(session.replicas.statuses().count(), 3, "{list:?}");
     }
@@ -258,7 +275,7 @@ fn configured_addresses_stay_in_use_after_a_change() {
 }
 
 #[test]
-fn update_leaves_a_leaving_member_without_a_timeout() {
+fn update_fails_over_from_a_leaving_member_at_once() {
     let mut cluster = Cluster::founded_at(&[1]);
     let mut session = configured(&[1], &[]);
     cluster.run(&mut session, Operation::Update(add(1))).unwrap().unwrap();
@@ -292,7 +309,7 @@ fn configured_address_helps_after_all_known_members_left() {
     cluster.leave(1);
     cluster.run(&mut session, Operation::Update(add(1))).unwrap().unwrap();
     cluster.join(1);
-    cluster.end(2);
+    cluster.leave_and_stop(2);
 
     assert!(cluster.run(&mut session, Operation::Update(add(1))).is_none());
     cluster.after_timeout(&mut session).unwrap().unwrap();
@@ -308,7 +325,7 @@ fn copy_at_a_former_member_keeps_the_outcome_unknown() {
     transmits(&mut session);
     cluster.join(2);
     cluster.leave(1);
-    cluster.running.insert(2, READER);
+    cluster.running.insert(2, READ_REPLICA);
     cluster.run(&mut session, all_statuses()).unwrap().unwrap();
 
     session.cancel(START, update);
@@ -317,15 +334,15 @@ fn copy_at_a_former_member_keeps_the_outcome_unknown() {
 }
 
 #[test]
-fn route_names_a_member_and_not_a_place() {
+fn route_uses_replica_id_not_seed_index() {
     for (list, only) in [(&[2, 1][..], 0), (&[1], 1)] {
         let mut cluster = Cluster::founded_at(&[1, 2]);
         let mut session = configured(list, &[]);
         session.set_route(Route::Only(ReplicaId(only)));
 
-        let ended = cluster.run(&mut session, Operation::Query(total()));
+        let outcome = cluster.run(&mut session, Operation::Query(total()));
 
-        assert_eq!(answering(ended), i128::from(only), "{list:?}");
+        assert_eq!(answering(outcome), i128::from(only), "{list:?}");
     }
 }
 
@@ -333,33 +350,33 @@ fn route_names_a_member_and_not_a_place() {
 fn route_to_a_former_member_fails_at_once() {
     let mut cluster = Cluster::founded_at(&[1, 2]);
     let mut session = configured(&[2], &[]);
-    cluster.end(1);
+    cluster.leave_and_stop(1);
     cluster.run(&mut session, all_statuses()).unwrap().unwrap();
     session.set_route(Route::Only(ReplicaId(0)));
 
-    let ended = cluster.run(&mut session, Operation::Update(add(1)));
+    let outcome = cluster.run(&mut session, Operation::Update(add(1)));
 
-    assert!(matches!(ended, Some(Err(ClientError::NoSuchReplica(ReplicaId(0))))), "{ended:?}");
+    assert!(matches!(outcome, Some(Err(ClientError::NoSuchReplica(ReplicaId(0))))), "{outcome:?}");
 }
 
 #[test]
-fn route_stays_with_its_reader_after_a_join() {
+fn route_stays_with_its_read_replica_after_a_join() {
     let mut cluster = Cluster::founded_at(&[1]);
-    cluster.running.insert(4, READER);
+    cluster.running.insert(4, READ_REPLICA);
     let mut session = configured(&[1], &[4]);
     session.set_route(Route::Only(ReplicaId(1)));
     cluster.run(&mut session, Operation::Query(total())).unwrap().unwrap();
     cluster.join(2);
     cluster.run(&mut session, Operation::Query(total())).unwrap().unwrap();
 
-    let ended = cluster.run(&mut session, Operation::Query(total()));
+    let outcome = cluster.run(&mut session, Operation::Query(total()));
 
-    assert_eq!(answering(ended), i128::from(READER.id.0));
+    assert_eq!(answering(outcome), i128::from(READ_REPLICA.id.0));
     assert_eq!(known(&session), ["rm0 1", "rm1 2", "rm2 4"]);
 }
 
 #[test]
-fn group_of_a_restore_follows_any_epoch() {
+fn restored_configuration_replaces_one_with_a_higher_epoch() {
     let mut cluster = Cluster::founded_at(&[1]);
     let mut session = configured(&[1], &[]);
     cluster.join(2);
@@ -372,7 +389,7 @@ fn group_of_a_restore_follows_any_epoch() {
 }
 
 #[test]
-fn session_leaves_its_timeline_only_without_a_majority() {
+fn session_leaves_its_timeline_only_without_a_quorum() {
     let mut cluster = Cluster::founded_at(&[1, 2, 3]);
     let mut session = configured(&[1, 2, 3], &[]);
     cluster.run(&mut session, all_statuses()).unwrap().unwrap();
@@ -402,7 +419,7 @@ fn outage_moves_no_session_to_a_refused_timeline() {
 }
 
 #[test]
-fn one_member_keeps_a_session_from_a_removed_one() {
+fn session_ignores_restore_of_a_removed_member() {
     let mut cluster = Cluster::founded_at(&[1, 2, 3]);
     let mut session = configured(&[1, 2, 3], &[]);
     cluster.leave(3);
@@ -434,14 +451,14 @@ fn new_session_begins_in_the_timeline_of_its_server() {
 }
 
 #[test]
-fn new_session_prefers_a_majority_to_a_restored_replica() {
+fn new_session_prefers_a_quorum_to_a_restored_replica() {
     for stray in 1..=3 {
         let mut cluster = Cluster { stray: Some(stray), ..Cluster::founded_at(&[1, 2, 3]) };
         let mut session = configured(&[1, 2, 3], &[]);
 
-        let ended = cluster.finish(&mut session, Operation::Query(total()));
+        let outcome = cluster.finish(&mut session, Operation::Query(total()));
 
-        assert_ne!(answering(ended), i128::from(stray - 1));
+        assert_ne!(answering(outcome), i128::from(stray - 1));
     }
 }
 
@@ -450,10 +467,12 @@ fn names_of_new_members_are_looked_up() {
     let mut cluster = Cluster::founded_at(&[1]);
     let mut session = configured(&[1], &[]);
     cluster.join(2);
-    cluster.group.entries[1].address = "new:2".into();
+    cluster.configuration.entries[1].address = "new:2".into();
     assert!(cluster.run(&mut session, Operation::CatchUp(None, Scope::Cluster)).is_none());
 
-    let [(number, name)] = &session.take_names().unwrap()[..] else { panic!("one name is new") };
+    let [(number, name)] = &session.take_host_names().unwrap()[..] else {
+        panic!("one name is new")
+    };
     session.handle_lookup(START, *number, name.clone(), Some(address(2)));
 
     cluster.exchange(&mut session).unwrap().unwrap();
@@ -468,7 +487,7 @@ fn addresses_of_former_members_are_forgotten() {
     for port in 2..100 {
         cluster.join(port);
         cluster.run(&mut session, all_statuses()).unwrap().unwrap();
-        cluster.end(port - 1);
+        cluster.leave_and_stop(port - 1);
         cluster.run(&mut session, all_statuses()).unwrap().unwrap();
     }
 

@@ -1,4 +1,8 @@
-//! A session follows the periods of its cluster, and never sends one update in two of them.
+//! Tests that a session follows the periods of its cluster, and never lets one update take effect in two of
+//! them.
+//!
+//! A *period* is a counter in each update. Replicas forget the identifiers of old periods, and refuse updates
+//! from them, because they could no longer detect duplicates.
 
 use super::*;
 use crate::host::fixtures::add;
@@ -13,8 +17,8 @@ fn periods(updates: &[Update]) -> Vec<Period> {
     updates.iter().map(|update| update.period).collect()
 }
 
-/// Lets the session get a packet of a replica in this period.
-fn hear(session: &mut Session, now: Duration, period: Period, packet: &Packet) {
+/// Delivers a packet from a replica that is in this period.
+fn deliver(session: &mut Session, now: Duration, period: Period, packet: &Packet) {
     let codec = Codec { period, secret: Some(ClusterSecret::new([7; 24])), ..session.setup.codec };
     session.handle_message(now, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
 }
@@ -25,7 +29,7 @@ fn session_in(period: Period) -> Session {
     session.submit(START, Operation::Update(add(1))).unwrap();
     let id = sent_updates(&mut session)[0].id;
     let reply = Message::UpdateReply { id, ts: Timestamp::from_iter([1]), decided: None };
-    hear(&mut session, START, period, &Packet::Message(reply));
+    deliver(&mut session, START, period, &Packet::Message(reply));
     session.poll_completion().unwrap().result.unwrap();
     session
 }
@@ -46,7 +50,7 @@ fn refused_update_continues_in_the_period_of_its_replica() {
     }
 }
 
-/// tigerbeetle/tigerbeetle#2153.
+/// An expired update must not make its session unusable. Compare tigerbeetle/tigerbeetle#2153.
 #[test]
 fn unanswered_update_expires_and_its_session_continues() {
     let mut session = session_in(7);
@@ -71,7 +75,7 @@ fn flush_reports_an_abandoned_update_that_has_expired() {
     session.cancel(START, operation);
     let ClientError::OutcomeUnknown { id, .. } = error(&mut session) else { panic!("it was sent") };
 
-    let repeats = [2, 40].map(|period| {
+    let keeps_retrying = [2, 40].map(|period| {
         refuse(&mut session, id, period);
         !session.state().in_flight.is_empty()
     });
@@ -80,7 +84,7 @@ fn flush_reports_an_abandoned_update_that_has_expired() {
         session.poll_completion().unwrap().result.is_ok()
     });
 
-    assert_eq!((repeats, flushed), ([true, false], [false, true]));
+    assert_eq!((keeps_retrying, flushed), ([true, false], [false, true]));
 }
 
 #[test]
@@ -90,7 +94,7 @@ fn idle_session_asks_for_the_period_first() {
 
     session.submit(later, Operation::Update(add(1))).unwrap();
     let before = sent_updates(&mut session);
-    hear(&mut session, later, 40, &Packet::Status(0, empty_status().into()));
+    deliver(&mut session, later, 40, &Packet::Status(0, empty_status().into()));
 
     assert_eq!([periods(&before), periods(&sent_updates(&mut session))], [vec![], vec![40]]);
 }
@@ -123,9 +127,9 @@ fn keyed_update_has_another_identifier_in_another_version() {
         session.submit(START, Operation::Keyed { key, op, reuse: Default::default() }).unwrap();
         sent_updates(&mut session)[0].id
     };
-    let of_store = ErasedOp::new::<Store>(StoreOp::Delete("key".into()));
-    assert_ne!(of_store.service().version, add(1).service().version);
+    let store_op = ErasedOp::new::<Store>(StoreOp::Delete("key".into()));
+    assert_ne!(store_op.service().version, add(1).service().version);
 
     assert_eq!(identifier(add(1)), identifier(add(1)));
-    assert_ne!(identifier(add(1)), identifier(of_store));
+    assert_ne!(identifier(add(1)), identifier(store_op));
 }

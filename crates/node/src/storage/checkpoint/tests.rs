@@ -13,7 +13,8 @@ use std::{collections::VecDeque, ops::Bound};
 const KEYS: [u8; 3] = [0, 1, 2];
 const PREFIX: &[u8] = &[SERVICE, 0];
 
-/// A service can stack frozen layers without end, by assigning clones. The search stops at this number.
+/// A service can pile up any number of frozen layers by assigning clones of a table, so the search needs this
+/// bound.
 const FROZEN_LAYERS_MAX: usize = 2;
 
 type Map = BTreeMap<u8, u32>;
@@ -23,7 +24,8 @@ enum Step {
     Write(u8),
     Change(u8),
     Remove(u8),
-    /// Removes the rows from `taken_from` on among the first `rows_max` ones up to `last`.
+    /// Examines the first `rows_max` rows with keys up to `last`, and removes those whose key is at least
+    /// `taken_from`.
     Extract {
         last: u8,
         rows_max: usize,
@@ -32,7 +34,7 @@ enum Step {
     Clear,
     Freeze,
     Finish,
-    /// The service assigns a clone of the table from before the end of the checkpoint.
+    /// The checkpoint finishes, and then the service overwrites the table with a clone that it took earlier.
     FinishAndAssign,
     Fail,
     Crash,
@@ -49,7 +51,7 @@ struct State {
     path: Vec<Step>,
 }
 
-fn with<T>(table: &mut Table<u8, u32>, call: impl FnOnce(&mut dyn AnyTable) -> T) -> T {
+fn with_any_table<T>(table: &mut Table<u8, u32>, call: impl FnOnce(&mut dyn AnyTable) -> T) -> T {
     let mut call = Some(call);
     let mut result = None;
     let visit =
@@ -64,7 +66,7 @@ impl State {
             table: Table::new(),
             expected: Map::new(),
             running: None,
-            disk: MemoryRows::none(),
+            disk: MemoryRows::empty(),
             durable: Map::new(),
             path: Vec::new(),
         }
@@ -76,6 +78,7 @@ impl State {
         next.path.push(step);
         let Self { table, expected, path, running, .. } = &mut next;
         let value = u32::try_from(path.len()).unwrap();
+
         match step {
             Step::Write(key) => assert_eq!(table.insert(key, value), expected.insert(key, value)),
             Step::Change(key) => {
@@ -96,7 +99,7 @@ impl State {
                 expected.clear();
             }
             Step::Freeze if self.running.is_none() && table.frozen_layers() < FROZEN_LAYERS_MAX => {
-                let layer = with(table, |table| table.freeze());
+                let layer = with_any_table(table, |table| table.freeze());
                 *running = Some((layer, table.clone(), expected.clone()));
             }
             Step::Freeze => return None,
@@ -107,31 +110,34 @@ impl State {
             }
             Step::Fail => {
                 running.take()?;
-                with(table, |table| table.thaw());
+                with_any_table(table, |table| table.thaw());
             }
             Step::Crash => {
-                with(table, |table| table.attach(&self.disk, PREFIX, self.durable.len()));
+                with_any_table(table, |table| table.attach(&self.disk, PREFIX, self.durable.len()));
                 expected.clone_from(&self.durable);
                 *running = None;
             }
         }
+
         Some(next)
     }
 
     fn finish(&mut self) -> Option<()> {
         let (layer, mut frozen, content) = self.running.take()?;
-        let detached = with(&mut frozen, |table| table.detach());
+        let detached = with_any_table(&mut frozen, |table| table.detach());
         let had_rows = !self.durable.is_empty();
         let write: Ingestion =
             Box::new(move |base, out| write_table(Some(&*detached), PREFIX, base, had_rows, out));
-        self.disk = Arc::new(MemoryRows::after(&self.disk, write).unwrap());
+
+        self.disk = Arc::new(MemoryRows::from_ingestion(&self.disk, write).unwrap());
         self.durable = content;
-        with(&mut self.table, |table| table.rebase(&layer, &self.disk, PREFIX));
+        with_any_table(&mut self.table, |table| table.rebase(&layer, &self.disk, PREFIX));
+
         let row = |(key, value): (&u8, &u32)| {
             ([PREFIX, &[*key]].concat(), postcard::to_allocvec(value).unwrap())
         };
         assert!(
-            self.disk.range(keys_with(PREFIX)).eq(self.durable.iter().map(row)),
+            self.disk.range(keys_with_prefix(PREFIX)).eq(self.durable.iter().map(row)),
             "{:?}",
             self.path
         );
@@ -144,6 +150,7 @@ impl State {
         for key in KEYS {
             assert_eq!(table.get(&key).as_deref(), expected.get(&key), "{path:?}");
         }
+
         let all = (Bound::Unbounded, Bound::Unbounded);
         for keys in [
             all,
@@ -174,26 +181,27 @@ impl State {
     }
 }
 
-/// Returns the number of states.
+/// Checks every state that is reachable with these keys, and returns the number of states.
 fn search(keys: &[u8]) -> usize {
     use Step::*;
-    let of_keys = keys.iter().flat_map(|&key| [Write(key), Change(key), Remove(key)]);
+    let key_steps = keys.iter().flat_map(|&key| [Write(key), Change(key), Remove(key)]);
     let extract = |rows_max, taken_from| Extract { last: 1, rows_max, taken_from };
     let extractions = [extract(2, 0), extract(2, 1), extract(1, 0)];
     let others = [Clear, Freeze, Finish, FinishAndAssign, Fail, Crash];
-    let steps: Vec<_> = of_keys.chain(extractions).chain(others).collect();
+    let steps: Vec<_> = key_steps.chain(extractions).chain(others).collect();
+
     let first = State::empty();
     let mut seen = BTreeSet::from([first.shape()]);
-    let mut open = VecDeque::from([first]);
+    let mut frontier = VecDeque::from([first]);
 
-    while let Some(state) = open.pop_front() {
+    while let Some(state) = frontier.pop_front() {
         for next in steps.iter().filter_map(|step| state.after(*step)) {
             next.check();
             if seen.insert(next.shape()) {
-                open.push_back(next);
+                frontier.push_back(next);
             }
         }
-        // The steps above have changed clones of this table.
+        // The steps above ran on clones of this table, which must not have affected the original.
         state.check();
     }
     seen.len()
@@ -204,9 +212,9 @@ fn table_behaves_like_a_map_whenever_checkpoints_happen() {
     assert_eq!(search(&KEYS[..2]), 9_945);
 }
 
-/// The search above has too few keys for that.
+/// A randomised test, because the exhaustive search has too few keys to produce long runs of removed rows.
 #[test]
-fn searches_that_jump_over_removed_rows_miss_no_row() {
+fn scans_that_skip_tombstones_miss_no_row() {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(1);
     let mut state = State::empty();
     for round in 0..400 {

@@ -5,23 +5,25 @@ use super::*;
 use crate::{
     host::fixtures::{MEMBERS, PEER, STORE, config, store_change, update},
     protocol::{
-        Change, Effects, ErasedOp, ErasedQuery, Input, Message, Replica, Update, empty_replica,
+        Change, DurableState, Effects, ErasedOp, ErasedQuery, Input, Message, Update, empty_replica,
     },
     storage::{
-        Checkpoint, Identity, StreamReader, encode_changes,
+        Checkpoint, Identity, SnapshotReader, encode_changes,
         engine::MemoryRows,
         migration::recover_rows,
         salvage::{DirectoryRemains, salvage},
     },
     wire::{ClusterId, Schema},
 };
-use chinwag_proto::{ClusterSecret, Group, Refusal, Sender, Service, rules::STANDARD};
+use chinwag_proto::{ClusterSecret, Configuration, Refusal, Sender, Service, rules::STANDARD};
 use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery};
 
-/// The rows of [`with_sets`]: its two keys, and then their elements.
+/// The indexes of the rows that [`with_sets`] produces: one row for each of its two keys, then one for each
+/// element.
 const ROWS: Range<usize> = 0..4;
 
-/// The elements of a set restore the row of its key, and the deletion in the journal needs that row.
+/// Each of two directories loses one row. A lost row of a key can be rebuilt from the elements of its set,
+/// and the journal deletes set `a` anyway. So data is lost only if both directories lack the element of `b`.
 #[test]
 fn salvage_loses_only_an_element_that_both_lack() {
     let deletion = |number, key: &str| store_change(number, StoreOp::Delete(key.into()));
@@ -34,7 +36,7 @@ fn salvage_loses_only_an_element_that_both_lack() {
         let mut salvaged = salvage(STORE, directories.into()).unwrap();
 
         let bytes = salvaged.stream.read(usize::MAX).unwrap();
-        let mut reader = StreamReader::default();
+        let mut reader = SnapshotReader::default();
         reader.push(&bytes).unwrap();
         let found = recovered(reader.into_rows(Arc::new(bytes), 0, "backup".into()).1);
         let loss = ((own, other) == (3, 3)).then(|| deletion(4, "b"));
@@ -46,17 +48,20 @@ fn salvage_loses_only_an_element_that_both_lack() {
 
 #[test]
 fn salvage_refuses_another_cluster_restore_or_version() {
-    let of = |replica| directory(without_row(replica, 0));
-    let mut of_other_cluster = with_sets("x");
-    of_other_cluster.history.secret = Some(ClusterSecret::new([7; 24]));
-    let mut group = Group::founding(MEMBERS, &[]);
-    group.timelines.current.random = 1;
-    let restored = after(with_sets("x"), [Change::Enter { group: group.into(), is_member: true }]);
-    let mut of_other_version = of(with_sets("x"));
-    of_other_version.identity.types = Schema::new(Store::VERSION + 1, "");
+    let damaged = |replica| directory(without_row(replica, 0));
+    let mut other_cluster = with_sets("x");
+    other_cluster.history.secret = Some(ClusterSecret::new([7; 24]));
+    let mut configuration = Configuration::founding(MEMBERS, &[]);
+    configuration.timelines.current.random = 1;
+    let restored = after(
+        with_sets("x"),
+        [Change::EnterEpoch { configuration: configuration.into(), is_member: true }],
+    );
+    let mut other_version = damaged(with_sets("x"));
+    other_version.identity.types = Schema::new(Store::VERSION + 1, "");
 
-    let errors = [of(of_other_cluster), of(restored), of_other_version]
-        .map(|other| salvage(STORE, vec![of(with_sets("x")), other]).err());
+    let errors = [damaged(other_cluster), damaged(restored), other_version]
+        .map(|other| salvage(STORE, vec![damaged(with_sets("x")), other]).err());
 
     let is_refused = errors.map(|error| format!("{error:?}").contains("of another cluster"));
     assert_eq!(is_refused, [true; 3]);
@@ -64,10 +69,10 @@ fn salvage_refuses_another_cluster_restore_or_version() {
 
 #[test]
 fn blocked_query_for_a_lost_row_is_refused() {
-    let manager = config().manager;
+    let node = config().node;
     let mut fx = Effects::default();
-    let replica = recovered(strict(without_row(with_sets("x"), 3)));
-    let mut state = STORE.scope(|| manager.start(replica, &mut fx));
+    let replica = recovered(failing_on_lost_ranges(without_row(with_sets("x"), 3)));
+    let mut state = STORE.scope(|| node.start(replica, &mut fx));
     let Update { id, prev, .. } = update(9, 3);
     let query =
         Message::Query { id, prev, query: ErasedQuery::new::<Store>(StoreQuery::Get("b".into())) };
@@ -75,11 +80,11 @@ fn blocked_query_for_a_lost_row_is_refused() {
     let later = Update { op: ErasedOp::new::<Store>(deletion.clone()), ..update(8, 0) };
 
     STORE.scope(|| {
-        manager.handle(&mut state, Input::Message(Sender::FrontEnd(id.client), query), &mut fx);
+        node.handle(&mut state, Input::Message(Sender::FrontEnd(id.client), query), &mut fx);
         assert!(state.causal.waiting.contains_key(&id));
-        state.replica.commit(&STANDARD, &store_change(3, deletion));
+        state.durable.commit(&STANDARD, &store_change(3, deletion));
         let sender = Sender::FrontEnd(later.id.client);
-        manager.handle(&mut state, Input::Message(sender, Message::Update(later)), &mut fx);
+        node.handle(&mut state, Input::Message(sender, Message::Update(later)), &mut fx);
     });
 
     let refusal = Message::Refused { id, reason: Refusal::Damaged };
@@ -91,42 +96,42 @@ fn pairs_of_rows() -> impl Iterator<Item = (usize, usize)> {
 }
 
 /// Returns a replica whose sets `a` and `b` have this element.
-fn with_sets(element: &str) -> Replica {
+fn with_sets(element: &str) -> DurableState {
     let insert =
         |key: &str| StoreOp::Insert { key: key.into(), element: element.into(), ttl_ms: None };
     after(empty_replica(STORE, 2), [store_change(1, insert("a")), store_change(2, insert("b"))])
 }
 
-fn after(mut replica: Replica, changes: impl IntoIterator<Item = Change>) -> Replica {
+fn after(mut replica: DurableState, changes: impl IntoIterator<Item = Change>) -> DurableState {
     STORE.scope(|| changes.into_iter().for_each(|change| replica.commit(&STANDARD, &change)));
     replica
 }
 
 /// Returns the checkpoint of a replica, with a hole in the place of one of the store's rows.
-fn without_row(mut replica: Replica, row: usize) -> Remains {
-    let ingestion = Checkpoint::of(&mut replica).unwrap().into_ingestion();
-    let rows = Arc::new(MemoryRows::after(&MemoryRows::none(), ingestion).unwrap());
+fn without_row(mut replica: DurableState, row: usize) -> SurvivingRows {
+    let ingestion = Checkpoint::new(&mut replica).unwrap().into_ingestion();
+    let rows = Arc::new(MemoryRows::from_ingestion(&MemoryRows::empty(), ingestion).unwrap());
     let key = rows.keys(service_keys()).nth(row).unwrap();
     let hole = key.clone()..[key, vec![0]].concat();
-    let rows = Patched { own: rows, patches: vec![hole], other: MemoryRows::none() };
-    Remains { lost: rows.patches.clone(), rows: Arc::new(rows) }
+    let rows = Patched { own: rows, patches: vec![hole], other: MemoryRows::empty() };
+    SurvivingRows { lost: rows.patches.clone(), rows: Arc::new(rows) }
 }
 
-fn recovered(rows: Arc<dyn Rows>) -> Replica {
-    recover_rows(STORE, &Schema::of::<Store>(), rows).unwrap()
+fn recovered(rows: Arc<dyn Rows>) -> DurableState {
+    recover_rows(STORE, &Schema::for_service::<Store>(), rows).unwrap()
 }
 
-fn entries(replica: &Replica) -> StoreAnswer {
+fn entries(replica: &DurableState) -> StoreAnswer {
     replica.value().get::<Store>().answer(&StoreQuery::Entries(Default::default()))
 }
 
-fn directory(tables: Remains) -> DirectoryRemains {
+fn directory(tables: SurvivingRows) -> DirectoryRemains {
     let identity = Identity {
         cluster: "test".into(),
         service: Store::NAME.into(),
         cluster_id: ClusterId(7),
         replica: PEER,
-        types: Schema::of::<Store>(),
+        types: Schema::for_service::<Store>(),
     };
     DirectoryRemains {
         path: "data".into(),

@@ -1,16 +1,20 @@
-//! Explains violations at the end of a run, and runs without an end.
+//! Explains liveness violations: work that is left undone when a run ends, and runs that never end.
+//!
+//! Each function returns sentences for the reader of a counterexample. The parent module selects one by the
+//! name of the violated property.
 
-use crate::explain::describe::{awaited, describe_request, order};
+use crate::explain::describe::{applied_order, describe_request, first_missing};
 use chinwag_catalogue::{
     application::{Tags, name},
     view::View,
 };
 
+/// Lists the updates and queries that still wait although their dependencies are applied.
 pub fn blocked_requests(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.replicas {
-        let value_ts = m.state.replica.value_ts();
-        for record in m.state.replica.pending().filter(|r| value_ts.covers(&r.update.prev)) {
+    for (id, node) in &view.replicas {
+        let value_ts = node.state.durable.value_ts();
+        for record in node.state.durable.pending().filter(|r| value_ts.covers(&r.update.prev)) {
             found.push(format!(
                 "{id:?} still blocks update {} ({:?} after {:?}), although its value is at {value_ts:?}.",
                 name(record.update.op.tag),
@@ -18,41 +22,48 @@ pub fn blocked_requests(view: &View<'_>) -> Vec<String> {
                 record.update.prev
             ));
         }
-        for (query, waits) in
-            m.state.causal.waiting.iter().filter(|(_, q)| value_ts.covers(&q.prev))
+
+        for (query, waiting) in
+            node.state.causal.waiting.iter().filter(|(_, q)| value_ts.covers(&q.prev))
         {
             found.push(format!(
                 "{id:?} still blocks query {query:?} (after {:?}), although its value is at {value_ts:?}.",
-                waits.prev
+                waiting.prev
             ));
         }
     }
     found
 }
 
+/// Describes replicas that have stopped gossiping without converging.
 pub fn unequal(view: &View<'_>) -> Vec<String> {
-    let each = view.replicas.iter().map(|(id, m)| {
-        let replica = &m.state.replica;
+    let descriptions = view.replicas.iter().map(|(id, node)| {
+        let replica = &node.state.durable;
         format!(
             "{id:?} has received {:?} and applied {} (value at {:?})",
             replica.replica_ts(),
-            order(m),
+            applied_order(node),
             replica.value_ts()
         )
     });
-    let each: Vec<_> = each.collect();
-    vec![format!("No replica has anything to send, but {}.", each.join("; "))]
+    let descriptions: Vec<_> = descriptions.collect();
+    vec![format!("No replica has anything to send, but {}.", descriptions.join("; "))]
 }
 
+/// Lists the updates that each replica has not applied, and what its pending records wait for.
 pub fn not_applied(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.replicas {
-        let missing = Tags(view.constants.updates.0 & !m.applied().0);
+    for (id, node) in &view.replicas {
+        let missing = Tags(view.constants.updates.0 & !node.applied().0);
         if missing != Tags::default() {
-            found.push(format!("{id:?} has not applied {missing:?}: its order is {}.", order(m)));
+            found.push(format!(
+                "{id:?} has not applied {missing:?}: its order is {}.",
+                applied_order(node)
+            ));
         }
-        for record in m.state.replica.pending() {
-            let awaited = awaited(&record.update.prev, m.state.replica.value_ts());
+
+        for record in node.state.durable.pending() {
+            let awaited = first_missing(&record.update.prev, node.state.durable.value_ts());
             let awaited = awaited.map_or_else(|| "nothing".into(), |key| format!("{key:?}"));
             found.push(format!(
                 "{id:?} still blocks {:?}, which waits for {awaited}.",
@@ -63,6 +74,7 @@ pub fn not_applied(view: &View<'_>) -> Vec<String> {
     found
 }
 
+/// Lists the requests that clients have not completed.
 pub fn not_answered(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, client) in view.clients.iter().enumerate() {
@@ -80,11 +92,12 @@ pub fn not_answered(view: &View<'_>) -> Vec<String> {
     found
 }
 
+/// Lists the log records that were never discarded.
 pub fn remaining_records(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in view.replicas.iter().filter(|(_, m)| m.state.replica.log_len() > 0) {
-        let log: Vec<_> = m.state.replica.log().map(|r| format!("{:?}", r.key())).collect();
-        let known = m
+    for (id, node) in view.replicas.iter().filter(|(_, node)| node.state.durable.log_len() > 0) {
+        let log: Vec<_> = node.state.durable.log().map(|r| format!("{:?}", r.key())).collect();
+        let known = node
             .state
             .causal
             .timestamp_table
@@ -101,14 +114,16 @@ pub fn remaining_records(view: &View<'_>) -> Vec<String> {
     found
 }
 
+/// Lists the entries that stay in the executed operation table although their client has acknowledged them.
 pub fn remaining_identifiers(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
-    for (id, m) in &view.replicas {
-        let replica = &m.state.replica;
+    for (id, node) in &view.replicas {
+        let replica = &node.state.durable;
         let kept = replica
             .executed()
             .map(|(id, _)| id)
             .filter(|id| id.serial < replica.finished(id.client));
+
         for request in kept {
             found.push(format!(
                 "{id:?} never removes {request:?}, although {:?} has acknowledged all requests below {:?}.",
@@ -120,6 +135,7 @@ pub fn remaining_identifiers(view: &View<'_>) -> Vec<String> {
     found
 }
 
+/// Explains a run that never ends. `busy` names the nodes that keep sending.
 pub fn busy_nodes(busy: &[String]) -> Vec<String> {
     if busy.is_empty() {
         vec!["Messages cause new messages without end.".to_owned()]

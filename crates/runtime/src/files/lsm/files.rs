@@ -140,7 +140,7 @@ impl TreeFiles {
     /// Counts an error. Unless it is known to have changed nothing, it forbids further writes.
     pub fn on_error(&self, error: &StorageError) {
         self.stats.errors.fetch_add(1, Relaxed);
-        if !error.is_undone() {
+        if !error.is_rolled_back() {
             lock(&self.failure).get_or_insert_with(|| error.to_string());
         }
     }
@@ -154,7 +154,7 @@ impl TreeFiles {
     /// Fails if this tree was replaced. Call it after a read, which may then have seen the new tree's files.
     pub fn check_current(&self) -> Result<(), ReadFailure> {
         if self.is_replaced.load(SeqCst) {
-            return Err(ReadFailure::new("a copy has replaced the damaged data. Try again"));
+            return Err(ReadFailure::new("a snapshot has replaced the damaged data. Try again"));
         }
         Ok(())
     }
@@ -238,7 +238,7 @@ impl TreeFiles {
                     .and_then(|()| fs::rename(&path, strays.join(format!("{folder}.{name}"))))
                     .map_err(io_error("move this stray file away", &path))?;
                 warn!(
-                    "{}: is no file of this replica, and was moved to {}",
+                    "{}: does not belong to this replica, and was moved to {}",
                     path.display(),
                     strays.display()
                 );
@@ -351,7 +351,7 @@ impl TreeFiles {
         let rewritten = self.rewrite(&file.name, |data| parity.repair(data));
         match rewritten.and_then(|()| self.verify(file)) {
             Ok(()) => self.on_repaired(&file.name),
-            Err(error) if error.is_undone() => return Err(damage),
+            Err(error) if error.is_rolled_back() => return Err(damage),
             Err(error) => return Err(error),
         }
         Ok(true)

@@ -15,7 +15,7 @@ use chinwag_node::storage::{
     background::{Task, catch_panic},
     disk::io_error,
     engine::{LostRows, MemoryRows},
-    remains::Remains,
+    remains::SurvivingRows,
 };
 use chinwag_proto::{EmptyRanges, EncodedRows, ReadFailure, Rows};
 use compactor::{Compactor, MergeHooks};
@@ -464,7 +464,9 @@ impl Shared {
 
         // A full disk normally leaves the tree unchanged, but a sync can report it too. If the list of files
         // on disk then differs from the one in memory, the error is fatal.
-        if error.is_undone() && self.files.begin_commit().is_ok() && !self.is_stored_list_current()
+        if error.is_rolled_back()
+            && self.files.begin_commit().is_ok()
+            && !self.is_stored_list_current()
         {
             error = failed("sync its list of files", error.to_string());
         }
@@ -518,16 +520,16 @@ impl ReadOnlyTree {
 }
 
 /// Returns the readable rows of a closed tree, and a temporary directory that must outlive them.
-pub(super) fn read_remains(
+pub(super) fn salvage_rows(
     directory: &Path,
     progress: &Progress,
-) -> Result<(Remains, tempfile::TempDir), StorageError> {
+) -> Result<(SurvivingRows, tempfile::TempDir), StorageError> {
     let links = temporary_directory()?;
     let remains = match link_and_repair(directory, links.path(), progress) {
         Ok((files, list)) => catch_panic(|| Ok(remains::salvage(&files, &list.runs))),
         // Without the list, the order of the files is unknown, so all keys count as lost.
         Err(StorageError::Unreadable(_)) => {
-            Ok(Remains { rows: MemoryRows::none(), lost: vec![vec![0]..vec![u8::MAX]] })
+            Ok(SurvivingRows { rows: MemoryRows::empty(), lost: vec![vec![0]..vec![u8::MAX]] })
         }
         Err(error) => Err(error),
     };

@@ -7,7 +7,7 @@ use super::{
 };
 use chinwag_node::storage::{
     checkpoint::table_keys,
-    remains::{KeyRanges, Remains, intersection, union},
+    remains::{KeyRanges, SurvivingRows, intersection, union},
 };
 use chinwag_proto::{EncodedRows, Merge, ReadFailure, Rows};
 use lsm_tree::{
@@ -46,7 +46,7 @@ type Items<'a> = Box<dyn DoubleEndedIterator<Item = (Vec<u8>, InternalValue)> + 
 
 /// Finds the intact rows and the lost key ranges in `runs`, which are ordered newest first. A *run* is a list
 /// of files in key order. Unwinds on a read error other than corruption.
-pub fn salvage(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> Remains {
+pub fn salvage(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> SurvivingRows {
     let mut blocks =
         IntactBlocks { files: Arc::clone(files), runs: Vec::new(), lost_blobs: Vec::new() };
     let mut lost = Vec::new();
@@ -61,7 +61,7 @@ pub fn salvage(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> Remains {
         blocks.lost_blobs = blocks.find_lost_blobs();
         lost.extend_from_slice(&blocks.lost_blobs);
     }
-    Remains { rows: Arc::new(blocks), lost: union(lost) }
+    SurvivingRows { rows: Arc::new(blocks), lost: union(lost) }
 }
 
 impl IntactBlocks {

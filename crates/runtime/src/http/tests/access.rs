@@ -1,8 +1,8 @@
-//! Tokens and encryption.
+//! Tests the HTTP API's access tokens and TLS.
 
 use super::common::{Cluster, open_to_all};
 use crate::http::{Api, Settings};
-use chinwag_node::protocol::ServiceTable;
+use chinwag_node::protocol::ServiceVTable;
 use chinwag_services::Store;
 use serde_json::json;
 use std::{
@@ -74,13 +74,17 @@ fn token_gives_rights_by_the_prefix_of_keys() {
 fn other_machines_need_tokens() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let serve = |settings| {
-        let api =
-            Api::new(ServiceTable::of::<Store>(), cluster.configs[0].clone(), &settings, None)?;
+        let api = Api::new(
+            ServiceVTable::for_service::<Store>(),
+            cluster.configs[0].clone(),
+            &settings,
+            None,
+        )?;
         api.listen(([0, 0, 0, 0], 0).into()).map(drop)
     };
     let everywhere = open_to_all();
     let refused = serve(everywhere.clone()).unwrap_err().to_string();
-    assert!(refused.contains("Name a file with tokens by `api_tokens`"), "{refused}");
+    assert!(refused.contains("Name a file of tokens in `api_tokens`"), "{refused}");
 
     let directory = tempfile::tempdir().unwrap();
     let tokens = directory.path().join("tokens.toml");

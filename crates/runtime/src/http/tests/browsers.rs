@@ -1,4 +1,4 @@
-//! Pages of other origins, and cookies behind a proxy.
+//! Tests cross-origin requests (CORS), and cookies behind a proxy.
 
 use super::common::{Cluster, open_to_all, send};
 use crate::http::Settings;

@@ -1,4 +1,4 @@
-//! `ETag`, `If-Match` and `If-None-Match`.
+//! Tests conditional requests with `ETag`, `If-Match` and `If-None-Match`.
 
 use super::common::{Cluster, open_to_all, send};
 use chinwag_services::Store;
@@ -105,7 +105,7 @@ fn one_of_several_writers_with_the_same_tag_wins() {
 }
 
 #[test]
-fn repeated_conditional_write_gets_its_first_result() {
+fn retried_conditional_write_gets_its_first_result() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let session = cluster.ask(0, "GET session", &[], "").session;
     let headers = [("If-None-Match", "*"), ("Idempotency-Key", "k"), ("Chinwag-Session", &session)];

@@ -1,4 +1,5 @@
-//! Changes of tokens, rights for conditions, and secrets in errors.
+//! Tests that credentials can be reloaded, that conditions need the right to read, and that errors reveal no
+//! secrets.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
 use crate::{
@@ -149,7 +150,8 @@ fn error_about_a_file_shows_no_secret() {
     assert!(!errors(SECRET.as_ref()).contains(SECRET));
 }
 
-/// A user's service with keys and without `concerns`. Names that end with `!` are claimed in order.
+/// A user's service that has keys but does not implement `concerns`. Claiming a name that ends with `!` is an
+/// ordered update.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Names(BTreeSet<String>);
 

@@ -1,4 +1,4 @@
-//! The HTTP servers of a [`Server`], and its routers inside the server of another program.
+//! Tests the HTTP servers of a [`Server`], and its routers when they are mounted in another program's server.
 
 use super::common::{begin, read_until, send, wait_until};
 use crate::{net::free_addresses, server::Server};
@@ -47,6 +47,7 @@ fn with_routers(
     let stop = server.stop_flag();
     let running = thread::spawn(|| server.run());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+
     test(&|what, from, token| {
         let (method, path) = what.split_once(' ').unwrap();
         let mut request = Request::builder().method(method).uri(path).header("Host", "localhost");
@@ -57,6 +58,7 @@ fn with_routers(
             request = request.extension(ConnectInfo::<SocketAddr>(from.parse().unwrap()));
         }
         let body = if method == "PUT" { "open" } else { "" };
+
         runtime.block_on(async {
             let request = request.body(Body::from(body)).unwrap();
             let response = app.clone().oneshot(request).await.unwrap();
@@ -65,6 +67,7 @@ fn with_routers(
             (status, String::from_utf8(body.into()).unwrap())
         })
     });
+
     stop.store(true, Ordering::Relaxed);
     running.join().unwrap().unwrap();
 }

@@ -1,4 +1,4 @@
-//! Greedy clients, and the room that they leave for others.
+//! Tests that a greedy client cannot take the connections and memory that other clients need.
 
 use super::{
     common::{Cluster, begin, read_until},
@@ -83,7 +83,7 @@ fn unread_responses_fill_only_their_own_quota() {
     };
     let get =
         |token, path: &str| begin(&cluster.urls[0], &format!("GET {path}"), &bearer(token), "");
-    // Six megabytes in JSON.
+    // JSON escapes each of these characters, so the value takes six megabytes.
     let large = "\u{1}".repeat(1_000_000);
     put("a", &large);
     let mut watcher = get("greedy", "watch?key=b");
@@ -109,19 +109,19 @@ fn unread_responses_fill_only_their_own_quota() {
 }
 
 #[test]
-fn requests_without_a_majority_leave_room_for_others() {
+fn requests_without_a_quorum_leave_room_for_others() {
     let files = Files::new(&[("shop", "")]);
     let cluster = Cluster::start::<Store>(2, &files.settings);
     let token = bearer("shop");
     let put = || cluster.ask(0, "PUT kv/a", &[("Authorization", &token)], "1").status;
     // A new replica takes updates only after its peers have answered.
     let config = &cluster.configs[0];
-    let patience = Duration::from_secs(60);
+    let timeout = Duration::from_secs(60);
     let client = crate::client::blocking::Client::<Store>::builder(config)
-        .timeout(patience)
+        .timeout(timeout)
         .connect()
         .unwrap();
-    while client.status(ReplicaId(0), patience).unwrap().recovering {}
+    while client.status(ReplicaId(0), timeout).unwrap().recovering {}
     cluster.stop(1);
     let lock = json!({ "compare_and_set": { "key": "lock", "value": "me" } }).to_string();
     while cluster.ask(0, "GET replicas", &[("Authorization", &token)], "").body["replicas"][1]["answers"]

@@ -1,4 +1,4 @@
-//! The HTTP API of running replicas.
+//! Tests the HTTP API against running replicas.
 
 mod access;
 mod browsers;

@@ -1,4 +1,4 @@
-//! `/readyz` and the metrics, at replicas and gateways.
+//! Tests `/readyz` and the metrics, at replicas and gateways.
 
 use super::common::{Cluster, begin, open_to_all, read_until, send, wait_until};
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     net::SystemClock,
     telemetry::{Metrics, pages::Pages},
 };
-use chinwag_node::protocol::ServiceTable;
+use chinwag_node::protocol::ServiceVTable;
 use chinwag_services::Store;
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -44,9 +44,13 @@ fn api_of_a_recovering_replica_is_not_ready() {
 #[test]
 fn metrics_count_requests_and_open_watches_without_keys() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
-    let api =
-        Api::new(ServiceTable::of::<Store>(), cluster.configs[0].clone(), &open_to_all(), None)
-            .unwrap();
+    let api = Api::new(
+        ServiceVTable::for_service::<Store>(),
+        cluster.configs[0].clone(),
+        &open_to_all(),
+        None,
+    )
+    .unwrap();
     let any_port = (Ipv4Addr::LOCALHOST, 0).into();
     let servers = [api.listen(any_port).unwrap(), api.serve_metrics(any_port).unwrap()];
     let url = format!("http://{}/v1", servers[0].address());

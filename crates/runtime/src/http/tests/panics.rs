@@ -1,4 +1,4 @@
-//! A service that panics or refuses an operation, over HTTP.
+//! Tests what HTTP clients see when a service panics or refuses an operation.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
 use chinwag_proto::{AppliedUpdate, Order, Service};

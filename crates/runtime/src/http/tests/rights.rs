@@ -1,4 +1,4 @@
-//! The rights of a token hold for each key of a request or an event that has several.
+//! Tests that a token's rights are checked for every key when a request or an event involves several keys.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
 use crate::http::Settings;

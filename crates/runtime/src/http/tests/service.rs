@@ -1,4 +1,4 @@
-//! Updates and queries of a user-defined service.
+//! Tests updates, queries, sessions and idempotency keys over HTTP, with a user-defined service.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
 use chinwag_proto::{AppliedUpdate, Order, RequestId, Service};
@@ -208,20 +208,20 @@ fn checked_put_is_recorded_only_if_it_is_safe() {
 }
 
 #[test]
-fn repetition_of_a_checked_put_has_the_same_age() {
+fn retry_of_a_checked_put_has_the_same_age() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let token = cluster.ask(0, "GET kv/door", &[], "").session;
     assert_eq!(checked_put(&cluster, "door", &token, ""), None);
-    let repeat = |more: &[(&str, &str)]| {
+    let retry = |more: &[(&str, &str)]| {
         let same = [("Idempotency-Key", "door"), ("Chinwag-Session", &token)];
         cluster.ask(0, "PUT kv/door", &[&same, more].concat(), "new").status
     };
     let age = ("Chinwag-Token-Age", "3");
     let other_connection = format!("127.0.0.1:9 {}", cluster.urls[0].split('/').nth(2).unwrap());
 
-    assert_eq!(repeat(&[age]), 200);
-    assert_eq!(repeat(&[("Chinwag-Token-Age", "4")]), 422);
-    assert_eq!(repeat(&[age, ("Chinwag-Checked", &other_connection)]), 428);
+    assert_eq!(retry(&[age]), 200);
+    assert_eq!(retry(&[("Chinwag-Token-Age", "4")]), 422);
+    assert_eq!(retry(&[age, ("Chinwag-Checked", &other_connection)]), 428);
 }
 
 #[test]

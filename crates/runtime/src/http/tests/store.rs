@@ -1,8 +1,8 @@
-//! The paths for the store, and the description of all paths.
+//! Tests the store's HTTP routes, and the API's description of all routes.
 
 use super::common::{Cluster, open_to_all};
 use crate::{client::blocking::Client, http::description};
-use chinwag_node::{protocol::ServiceTable, session::Route};
+use chinwag_node::{protocol::ServiceVTable, session::Route};
 use chinwag_proto::ReplicaId;
 use chinwag_services::{Store, StoreOp};
 use serde_json::{Value, json};
@@ -107,7 +107,7 @@ fn description_has_every_path_and_method() {
 fn schemas_of_all_bodies_come_from_the_types() {
     let written: Value = include_str!("../openapi.json").parse().unwrap();
 
-    let api: Value = description::openapi(ServiceTable::of::<Store>()).parse().unwrap();
+    let api: Value = description::openapi(ServiceVTable::for_service::<Store>()).parse().unwrap();
 
     assert!(!written["paths"].to_string().contains(r#""properties""#));
     let schemas = &api["components"]["schemas"];
@@ -147,8 +147,8 @@ fn value_can_have_a_megabyte() {
 fn replica_records_the_updates_of_its_own_api() {
     let cluster = Cluster::start::<Store>(3, &open_to_all());
     let config = &cluster.configs[0];
-    let patience = Duration::from_secs(60);
-    let client = Client::<Store>::builder(config).timeout(patience).connect().unwrap();
+    let timeout = Duration::from_secs(60);
+    let client = Client::<Store>::builder(config).timeout(timeout).connect().unwrap();
     for at in 0..3 {
         client.set_route(Route::Only(ReplicaId(at)));
         client.update(StoreOp::Delete("door".into())).unwrap();

@@ -1,4 +1,5 @@
-//! Ordinary serde types in the updates, queries and answers of a user-defined service.
+//! Tests that ordinary serde types pass unchanged through the updates, queries and answers of a user-defined
+//! service.
 
 use super::common::{Cluster, open_to_all};
 use chinwag_proto::{AppliedUpdate, Service};

@@ -1,4 +1,4 @@
-//! Bytes, raw values, expiry and deletion by prefix.
+//! Tests binary and raw values, expiry, and deletion by prefix over HTTP.
 
 use super::common::{Cluster, open_to_all, send, wait_until};
 use chinwag_services::Store;

@@ -1,4 +1,4 @@
-//! Clients and servers with different versions of a service.
+//! Tests HTTP clients and servers that have different versions of a service.
 
 use super::common::{Cluster, Reply, begin, open_to_all, read_until};
 use chinwag_proto::{AppliedUpdate, MigrateFrom, Migrations, Order, Service};
@@ -14,7 +14,7 @@ const VERSION: &str = "Chinwag-Service-Version";
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Till<const VERSION: u32>(u32);
 
-/// The leader reduces an amount from here on to this one.
+/// The leader caps amounts at this value.
 const LARGE: u32 = 1000;
 
 impl<const VERSION: u32> Service for Till<VERSION> {
@@ -184,7 +184,7 @@ fn earlier_version_gets_a_success_without_the_decision() {
 }
 
 #[test]
-fn update_repeated_across_an_upgrade_is_applied_once() {
+fn update_retried_across_an_upgrade_is_applied_once() {
     let mut cluster = till::<1>();
     let token = cluster.ask(0, "GET session", &[], "").session;
     let send = |cluster: &Cluster, at, version| {

@@ -1,4 +1,4 @@
-//! Changes as server-sent events.
+//! Tests watches, which deliver changes as server-sent events.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
 use chinwag_services::Store;
@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-/// The events of one connection: the position and the content of each.
+/// Opens a watch, and returns the cursor and the content of each event.
 fn events(
     cluster: &Cluster,
     at: usize,
@@ -19,6 +19,7 @@ fn events(
         .build()
         .new_agent();
     let response = agent.get(format!("{}/watch?{what}", cluster.urls[at])).call().unwrap();
+
     let lines = BufReader::new(response.into_body().into_reader()).lines();
     let mut fields = lines.map(Result::unwrap).filter_map(|line| {
         line.split_once(": ").map(|(name, value)| (name.to_string(), value.to_string()))

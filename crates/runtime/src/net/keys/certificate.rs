@@ -161,7 +161,7 @@ impl Root {
     pub(super) fn issue(&self, holder: SenderKey, name: &str, own: &KeyPair) -> Key {
         let signer = self.key_pair.as_deref().expect("only the operator issues keys");
 
-        let mut params = params(&holder.role.to_string(), holder.id, name);
+        let mut params = params(role_attribute(holder.role), holder.id, name);
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -201,7 +201,7 @@ impl Identity {
 
         let role = match attribute(subject, ROLE_OID)? {
             "client" => KeyRole::Client,
-            "reader" => KeyRole::Reader,
+            "reader" => KeyRole::ReadReplica,
             "member" => KeyRole::Member,
             "operator" => KeyRole::Operator,
             _ => return None,
@@ -221,6 +221,16 @@ pub(crate) fn client_verifier(roots: Vec<TrustAnchor<'static>>) -> Arc<dyn Clien
         .clear_root_hint_subjects()
         .build()
         .expect("a ring has a root key")
+}
+
+/// Returns the name of a role in a certificate's subject. These names are signed, so they must not change.
+fn role_attribute(role: KeyRole) -> &'static str {
+    match role {
+        KeyRole::Client => "client",
+        KeyRole::ReadReplica => "reader",
+        KeyRole::Member => "member",
+        KeyRole::Operator => "operator",
+    }
 }
 
 /// Returns the fields that all certificates have.
@@ -268,7 +278,7 @@ impl Key {
         let Identity { key, name, root_name } = &self.identity;
         let own = KeyPair::try_from(self.private_key.clone()).unwrap();
         let issuers = [
-            params(&key.role.to_string(), key.id, name),
+            params(role_attribute(key.role), key.id, name),
             params("root", self.id.into(), root_name),
         ];
 

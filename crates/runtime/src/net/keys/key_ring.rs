@@ -9,7 +9,7 @@
 //! remove the old one. That way, every replica accepts the connections of all others at every step.
 
 use super::Key;
-use crate::files::directory::replace_within;
+use crate::files::directory::replace_file_with_mode_max;
 use chinwag_node::{
     config::{from_secret_toml, secret_file_name},
     transport::{KeyRole, SenderKey},
@@ -129,7 +129,7 @@ impl KeyRing {
         self.check_operator()?;
 
         let last = self.keys.last().map_or(0, |key| key.id);
-        let id = last.checked_add(1).ok_or("the numbers of keys are used up")?;
+        let id = last.checked_add(1).ok_or("there are no unused key numbers left")?;
 
         let key = Key::new_operator(id, &random_key_pair()?, &random_key_pair()?);
         self.keys.push(Key { primary: self.keys.is_empty(), ..key });
@@ -221,14 +221,14 @@ impl KeyRing {
         }
 
         let start = text.find("-----BEGIN").ok_or(
-            "this is no key ring, because it has no certificate in PEM. `chinwag keygen` makes a ring",
+            "this is not a key ring, because it has no certificate in PEM. `chinwag keygen` makes a ring",
         )?;
         let Preamble { named } = from_secret_toml(&text[..start])
             .map_err(|reason| format!("not valid in a key ring: {reason}"))?;
 
         // The errors of the libraries are not shown, because they could quote a private key.
         let damaged = "a certificate or a private key is damaged, missing, or not from chinwag. Copy the \
-                       whole file again, or repeat `chinwag keys issue`";
+                       whole file again, or run `chinwag keys issue` again";
         let mut blocks =
             pem::parse_many(&text[start..]).map_err(|_| damaged)?.into_iter().peekable();
         let mut keys = Vec::new();
@@ -270,7 +270,7 @@ impl KeyRing {
         text +=
             &pem::encode_many_config(&blocks, EncodeConfig::new().set_line_ending(LineEnding::LF));
 
-        replace_within(0o640, path, text.as_bytes()).map_err(|e| KeyRingError {
+        replace_file_with_mode_max(0o640, path, text.as_bytes()).map_err(|e| KeyRingError {
             path: path.into(),
             problem: format!("cannot be written: {e}"),
             kind: e.kind(),
@@ -280,7 +280,8 @@ impl KeyRing {
 
 fn random_key_pair() -> Result<KeyPair, String> {
     let mut seed = [0; 32];
-    getrandom::fill(&mut seed).map_err(|error| format!("no randomness: {error}"))?;
+    getrandom::fill(&mut seed)
+        .map_err(|error| format!("cannot generate random numbers: {error}"))?;
     Ok(key_pair(&seed))
 }
 

@@ -47,7 +47,7 @@ impl KeyRing {
     }
 
     /// Marks these keys as revoked. Returns whether the ring has changed.
-    pub fn note_revoked(&mut self, revoked: &BTreeSet<KeyId>) -> bool {
+    pub fn mark_revoked(&mut self, revoked: &BTreeSet<KeyId>) -> bool {
         let before = self.named.clone();
         for key in &mut self.named {
             key.revoked |= revoked.contains(&key.id);
@@ -58,7 +58,8 @@ impl KeyRing {
     /// Picks an ID for a new key. It is random, because another copy of this ring may have issued keys too.
     fn unused_id(&self) -> Result<KeyId, String> {
         loop {
-            let id = getrandom::u32().map_err(|error| format!("no randomness: {error}"))?;
+            let id = getrandom::u32()
+                .map_err(|error| format!("cannot generate random numbers: {error}"))?;
             if id != 0 && self.named.iter().all(|key| key.id != id) {
                 return Ok(id);
             }

@@ -1,4 +1,4 @@
-//! Tests of the rings that the operator issues. `quic/tests/handshakes.rs` has the handshakes.
+//! Tests the key rings that the operator issues. `quic/tests/handshakes.rs` tests their use in handshakes.
 
 use super::*;
 use chinwag_node::transport::KeyRole;
@@ -21,7 +21,7 @@ fn name_keeps_its_key_until_it_is_revoked() {
 
     ring.add().unwrap();
     assert_eq!(issue(&mut ring).sender_key(), old.sender_key());
-    assert!(ring.note_revoked(&[old.sender_key().id].into()));
+    assert!(ring.mark_revoked(&[old.sender_key().id].into()));
 
     let new = issue(&mut ring);
     assert_ne!(new.sender_key(), old.sender_key());

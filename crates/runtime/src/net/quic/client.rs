@@ -74,7 +74,7 @@ impl ClientTransport {
     }
 
     /// Opens a transport that shares no connections, as if its session ran in a separate process.
-    pub fn open_alone(options: ClientOptions) -> io::Result<Self> {
+    pub fn open_unshared(options: ClientOptions) -> io::Result<Self> {
         Ok(Self::with_driver(start_driver(&options)?, options))
     }
 
@@ -120,7 +120,7 @@ impl ClientTransport {
         if self.process.is_current() {
             return Ok(());
         }
-        Err(io::Error::other("the client belongs to the process before a fork: open a new one"))
+        Err(io::Error::other("the client was opened before this process forked: open a new one"))
     }
 }
 
@@ -175,9 +175,9 @@ impl Transport for ClientTransport {
         }
     }
 
-    fn take_back(&mut self, from: &[SocketAddr]) -> bool {
+    fn cancel_unsent(&mut self, from: &[SocketAddr]) -> bool {
         !from.contains(&IN_PROCESS)
-            && self.driver.with(|endpoint| endpoint.take_back(self.number, from))
+            && self.driver.with(|endpoint| endpoint.cancel_unsent(self.number, from))
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::net::keys::Identity;
 use bytes::Bytes;
-use chinwag_node::transport::{CongestionControl, Link, SILENCE_MAX};
+use chinwag_node::transport::{CongestionControl, Link, RESPONSE_TIMEOUT};
 use quinn_proto::{ConnectionError, Event, TransportConfig, VarInt};
 use std::{
     net::SocketAddr,
@@ -18,7 +18,7 @@ use std::{
 };
 
 /// On a slow link, a connection times out after this many round trips without an answer.
-const SILENCE_ROUND_TRIPS: u32 = 6;
+const TIMEOUT_ROUND_TRIPS: u32 = 6;
 
 /// How often a connection that expects an answer checks whether one has arrived.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -237,7 +237,7 @@ impl Connection {
 
         let is_handshaking = self.established_at.is_none();
         let is_silent = self.frames() == wait.frames;
-        let is_unresponsive = is_silent && now >= wait.since + silence_max(self.quic.rtt());
+        let is_unresponsive = is_silent && now >= wait.since + response_timeout(self.quic.rtt());
         let is_handshake_overdue = is_handshaking && now >= self.began_at + HANDSHAKE_DURATION_MAX;
 
         if self.quic.is_closed() || is_unresponsive || is_handshake_overdue {
@@ -292,8 +292,8 @@ impl Connection {
 }
 
 /// Returns how long a connection with this round trip waits for any answer.
-pub(super) fn silence_max(round_trip: Duration) -> Duration {
-    SILENCE_MAX.max(round_trip * SILENCE_ROUND_TRIPS)
+pub(super) fn response_timeout(round_trip: Duration) -> Duration {
+    RESPONSE_TIMEOUT.max(round_trip * TIMEOUT_ROUND_TRIPS)
 }
 
 fn window(bytes: usize) -> u32 {

@@ -16,7 +16,7 @@ use crate::net::{
     socket::{ReadBuffer, UdpSocket},
 };
 use chinwag_node::{
-    transport::{Address, CongestionControl, Link, canonical, machine},
+    transport::{Address, CongestionControl, Link, canonical, machine_address},
     wire::{
         Direction, LinkError, MESSAGE_BYTES_MAX,
         payload::{Kind, is_notice},
@@ -198,7 +198,7 @@ impl Endpoint {
         let mut server = None;
         if let Some(Serving { id, .. }) = serving {
             // After a restart, the replica must recognise the identifiers of its old connections and be able
-            // to reset them. Otherwise their other ends would wait for `SILENCE_MAX`.
+            // to reset them. Otherwise their other ends would wait for `RESPONSE_TIMEOUT`.
             let secret = keys.tls.restart_secret(id, "reset");
             let seed = keys.tls.restart_secret(id, "identifiers");
             let seed = u64::from_le_bytes(*seed.first_chunk().expect("it has 32 bytes"));
@@ -245,8 +245,8 @@ impl Endpoint {
         self.sessions.remove(&session);
     }
 
-    /// See [`Transport::take_back`](chinwag_node::transport::Transport::take_back).
-    pub fn take_back(&mut self, session: u32, from: &[SocketAddr]) -> bool {
+    /// See [`Transport::cancel_unsent`](chinwag_node::transport::Transport::cancel_unsent).
+    pub fn cancel_unsent(&mut self, session: u32, from: &[SocketAddr]) -> bool {
         let reached = &self.sessions[&session].reached;
         if from.iter().any(|address| reached.contains_key(&canonical(*address))) {
             return false;
@@ -718,7 +718,7 @@ impl Endpoint {
         let mut by_address = BTreeMap::<IpAddr, Vec<_>>::new();
         for handle in candidates {
             let Connection { address, used_at, .. } = self.connections[&handle].connection;
-            by_address.entry(machine(address.ip())).or_default().push((used_at, handle));
+            by_address.entry(machine_address(address.ip())).or_default().push((used_at, handle));
         }
 
         let busiest = by_address.into_values().max_by_key(Vec::len).unwrap_or_default();

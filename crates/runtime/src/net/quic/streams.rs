@@ -4,7 +4,7 @@
 //!
 //! | Stream | Content | Because |
 //! |---|---|---|
-//! | first | short messages, with priority | a vote or a reply must not wait behind a backlog |
+//! | first | short messages, with priority | consensus and replies must not wait behind a backlog |
 //! | second | gossip | its receiver accepts no record after a gap |
 //! | each further one | one long message | it must delay no other message |
 

@@ -1,4 +1,5 @@
-//! Tests with real sockets on loopback: admission, delivery, and the limits for a hostile end.
+//! Tests the QUIC transport with real sockets on loopback: who may connect, how messages are delivered, and
+//! which limits restrain a hostile endpoint.
 
 mod handshakes;
 
@@ -9,8 +10,8 @@ use super::{
 };
 use crate::net::{KeyFile, KeyRing, Role, STOP_POLL};
 use chinwag_node::{
-    protocol::{Message, ServiceTable},
-    transport::{Address, CongestionControl, KeyRole, SILENCE_MAX, Transport},
+    protocol::{Message, ServiceVTable},
+    transport::{Address, CongestionControl, KeyRole, RESPONSE_TIMEOUT, Transport},
     wire::{ClusterId, Codec, LinkError, Packet},
 };
 use chinwag_proto::{ClientId, Membership, ReplicaId, Sender};
@@ -23,10 +24,11 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The time limit for every expected event. After it, the test fails.
+/// The timeout for every expected event. After it, the test fails.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const REQUEST_BYTES_MAX: usize = 1 << 20;
-const CODEC: Codec = Codec::new(ClusterId(7), Membership::of(2), ServiceTable::of::<Counter>());
+const CODEC: Codec =
+    Codec::new(ClusterId(7), Membership::new(2), ServiceVTable::for_service::<Counter>());
 
 /// The ring of a cluster, and a directory for its files.
 struct Keys(KeyRing, TempDir);
@@ -42,11 +44,11 @@ impl Keys {
         path
     }
 
-    fn of_replicas(&self) -> Option<KeyFile> {
+    fn replica_key(&self) -> Option<KeyFile> {
         Some(KeyFile::open(&self.write(&self.0, "ring"), Role::Replica).unwrap())
     }
 
-    fn of_clients(&self) -> Option<KeyFile> {
+    fn client_key(&self) -> Option<KeyFile> {
         Some(
             KeyFile::open(&self.write(&self.0.for_clients().unwrap(), "clients"), Role::Client)
                 .unwrap(),
@@ -71,7 +73,7 @@ fn replica(keys: Option<KeyFile>) -> ReplicaTransport {
 }
 
 fn client(keys: Option<KeyFile>) -> ClientTransport {
-    ClientTransport::open_alone(ClientOptions { keys, ..ClientOptions::default() }).unwrap()
+    ClientTransport::open_unshared(ClientOptions { keys, ..ClientOptions::default() }).unwrap()
 }
 
 /// Returns a message with this sender and kind, followed by this number of bytes.
@@ -127,8 +129,8 @@ fn wait_until(mut is_reached: impl FnMut() -> bool) {
 #[test]
 fn messages_of_any_size_arrive_in_both_directions() {
     let keys = Keys::new();
-    let mut replica = replica(keys.of_replicas());
-    let mut client = client(keys.of_clients());
+    let mut replica = replica(keys.replica_key());
+    let mut client = client(keys.client_key());
 
     for length in [0, SHORT_BYTES_MAX - 20, SHORT_BYTES_MAX, 300_000] {
         send(&mut client, replica.address(), request(length));
@@ -142,8 +144,8 @@ fn messages_of_any_size_arrive_in_both_directions() {
 #[test]
 fn sessions_share_a_connection_and_get_their_own_replies() {
     let keys = Keys::new();
-    let mut replica = replica(keys.of_replicas());
-    let options = ClientOptions { keys: keys.of_clients(), ..ClientOptions::default() };
+    let mut replica = replica(keys.replica_key());
+    let options = ClientOptions { keys: keys.client_key(), ..ClientOptions::default() };
     let mut sessions = [(); 2].map(|()| ClientTransport::open(options.clone()).unwrap());
 
     for (length, session) in sessions.iter_mut().enumerate() {
@@ -158,7 +160,7 @@ fn sessions_share_a_connection_and_get_their_own_replies() {
     wait_until(|| replica.client_connections() == 0);
 }
 
-/// It would encrypt with the nonces of its parent.
+/// A forked child must not send, because it would reuse its parent's encryption nonces.
 #[test]
 fn child_of_a_fork_sends_nothing() {
     let replica = replica(None);
@@ -171,9 +173,9 @@ fn child_of_a_fork_sends_nothing() {
 
 #[test]
 fn session_in_the_process_needs_no_connection() {
-    let mut replica = replica(Keys::new().of_replicas());
+    let mut replica = replica(Keys::new().replica_key());
     let options = ClientOptions { in_process: Some(replica.in_process()), ..Default::default() };
-    let mut client = ClientTransport::open_alone(options).unwrap();
+    let mut client = ClientTransport::open_unshared(options).unwrap();
 
     send(&mut client, IN_PROCESS, request(0));
     let (from, _) = receive(&mut replica);
@@ -185,7 +187,7 @@ fn session_in_the_process_needs_no_connection() {
 #[test]
 fn peer_is_answered_on_the_connection_that_it_opened() {
     let keys = Keys::new();
-    let [mut outside, mut inside] = [(); 2].map(|()| replica(keys.of_replicas()));
+    let [mut outside, mut inside] = [(); 2].map(|()| replica(keys.replica_key()));
 
     send(&mut inside, outside.address(), pull());
     let (from, _) = receive(&mut outside);
@@ -201,17 +203,17 @@ fn stranger_is_refused_with_the_reason() {
     rotated.0.add().and_then(|id| rotated.0.make_primary(id)).unwrap();
     let strangers = [
         (None, TransportDrop::MissingKey),
-        (other.of_clients(), TransportDrop::UnknownKey),
+        (other.client_key(), TransportDrop::UnknownKey),
         (rotated.issue("mallory"), TransportDrop::UnknownKey),
     ];
 
     for (keys, reason) in strangers {
-        let mut replica = replica(Keys::new().of_replicas());
+        let mut replica = replica(Keys::new().replica_key());
         let mut stranger = client(keys);
         send(&mut stranger, replica.address(), request(0));
 
         expect_drop(&mut replica, reason);
-        assert!(stranger.take_back(&[replica.address()]), "its request has no effect");
+        assert!(stranger.cancel_unsent(&[replica.address()]), "its request has no effect");
         wait_until(|| stranger.is_refused(replica.address()));
     }
 }
@@ -224,7 +226,7 @@ fn manual_client(keys: Option<KeyFile>) -> Endpoint {
 
 #[test]
 fn refused_client_pauses_before_it_dials_again() {
-    let replica = replica(Keys::new().of_replicas());
+    let replica = replica(Keys::new().replica_key());
     let mut client = manual_client(None);
     let start = Instant::now();
     let mut dials_at = |now| {
@@ -243,7 +245,7 @@ fn refused_client_pauses_before_it_dials_again() {
     assert_eq!(dials, [true, false, true]);
 }
 
-/// The first request waits for the handshake, and so takes another way than later ones.
+/// The first request waits for the handshake, and so takes a different code path from later ones.
 #[test]
 fn delivered_request_cannot_be_taken_back() {
     let mut replica = replica(None);
@@ -252,12 +254,12 @@ fn delivered_request_cannot_be_taken_back() {
     send(&mut client, replica.address(), request(0));
     receive(&mut replica);
 
-    assert!(!client.take_back(&[replica.address()]));
+    assert!(!client.cancel_unsent(&[replica.address()]));
 }
 
 #[test]
 fn peers_name_the_difference_of_their_keys() {
-    let [mut with, mut without] = [Keys::new().of_replicas(), None].map(replica);
+    let [mut with, mut without] = [Keys::new().replica_key(), None].map(replica);
     let mut errors = [None, None];
 
     wait_until(|| {
@@ -275,8 +277,8 @@ fn peers_name_the_difference_of_their_keys() {
 #[test]
 fn client_cannot_send_the_messages_of_a_peer() {
     let keys = Keys::new();
-    let mut replica = replica(keys.of_replicas());
-    let mut client = client(keys.of_clients());
+    let mut replica = replica(keys.replica_key());
+    let mut client = client(keys.client_key());
 
     send(&mut client, replica.address(), pull());
 
@@ -287,7 +289,7 @@ fn client_cannot_send_the_messages_of_a_peer() {
 fn revocation_closes_an_open_connection() {
     let mut keys = Keys::new();
     let mut alice = client(keys.issue("alice"));
-    let mut replica = replica(keys.of_replicas());
+    let mut replica = replica(keys.replica_key());
     send(&mut alice, replica.address(), request(0));
     receive(&mut replica);
 
@@ -306,14 +308,14 @@ fn revocation_closes_an_open_connection() {
         assert_eq!(replica.receive(STOP_POLL).unwrap(), None);
         alice.is_refused(replica.address())
     });
-    assert!(!alice.take_back(&[replica.address()]));
+    assert!(!alice.cancel_unsent(&[replica.address()]));
 }
 
 #[test]
 fn removed_member_gets_only_the_notice() {
     let mut keys = Keys::new();
     let mut removed = replica(keys.issue_as("paris", KeyRole::Member));
-    let mut member = replica(keys.of_replicas());
+    let mut member = replica(keys.replica_key());
     let notice = Packet::Removed { to: Default::default(), members: 1, kept: 0, changes: 1 };
     let notice = message(Sender::Replica(ReplicaId(0)), &notice, 0);
     member.set_revoked(&[removed.key().id].into());
@@ -332,7 +334,7 @@ fn revoked_key_holds_only_a_few_connections() {
     let key = keys.issue_as("paris", KeyRole::Member);
     let mut removed =
         [(); super::endpoint::REVOKED_CONNECTIONS_MAX + 1].map(|()| replica(key.clone()));
-    let mut member = replica(keys.of_replicas());
+    let mut member = replica(keys.replica_key());
     member.set_revoked(&[removed[0].key().id].into());
 
     for one in &mut removed {
@@ -347,9 +349,9 @@ fn revoked_key_holds_only_a_few_connections() {
 #[test]
 fn new_secret_under_the_same_number_closes_connections() {
     let mut keys = Keys::new();
-    let file = keys.of_replicas();
+    let file = keys.replica_key();
     let mut replica = replica(file.clone());
-    let mut client = client(keys.of_clients());
+    let mut client = client(keys.client_key());
     send(&mut client, replica.address(), request(0));
     receive(&mut replica);
 
@@ -368,14 +370,14 @@ fn new_secret_under_the_same_number_closes_connections() {
 fn new_primary_key_takes_over_without_a_loss() {
     let mut keys = Keys::new();
     let new = keys.0.add().unwrap();
-    let mut replica = replica(keys.of_replicas());
-    let file = keys.of_clients();
+    let mut replica = replica(keys.replica_key());
+    let file = keys.client_key();
     let mut client = client(file.clone());
     send(&mut client, replica.address(), request(0));
     let (before, _) = receive(&mut replica);
 
     keys.0.make_primary(new).unwrap();
-    keys.of_clients();
+    keys.client_key();
     file.unwrap().reload().unwrap();
     send(&mut client, replica.address(), request(0));
     let (after, _) = receive(&mut replica);
@@ -412,7 +414,7 @@ fn long_message_in_transit_is_not_sent_twice() {
     assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
 }
 
-/// Neither end waits for a message, as during a write to the disk.
+/// Connections must make progress while neither end waits for a message, for example during a disk write.
 #[test]
 fn connections_work_while_nobody_waits() {
     let replica = replica(None);
@@ -433,7 +435,7 @@ fn unread_replies_leave_memory_for_others() {
     });
     let large = [reply(0), vec![0; 8 << 20]].concat();
 
-    // Each reply is for another session, so none is a repetition.
+    // Each reply is for another session, so none is a duplicate.
     for session in 1..=1_000 {
         let to = Address { channel: greedy.channel + session, ..greedy };
         replica.send(to, large.clone()).unwrap();
@@ -486,7 +488,7 @@ fn failed_handshakes_do_not_accumulate() {
     let keys = Keys::new();
     let serving = endpoint::Serving { id: ReplicaId(0), request_bytes_max: REQUEST_BYTES_MAX };
     let mut replica =
-        Endpoint::new(socket, keys.of_replicas(), CongestionControl::Cubic, Some(serving));
+        Endpoint::new(socket, keys.replica_key(), CongestionControl::Cubic, Some(serving));
     let now = Instant::now();
 
     for refused in 1..=endpoint::CLOSING_MAX as u64 + 10 {
@@ -555,6 +557,7 @@ fn relay(target: &Arc<Mutex<Option<SocketAddr>>>) -> SocketAddr {
     socket.set_read_timeout(Some(STOP_POLL)).unwrap();
     let address = socket.local_addr().unwrap();
     let target = Arc::downgrade(target);
+
     std::thread::spawn(move || {
         let mut buffer = [0; 2_000];
         let mut client = None;
@@ -578,7 +581,7 @@ fn behind_relay(
 ) -> (ClientTransport, SocketAddr, Arc<Mutex<Option<SocketAddr>>>) {
     let target = Arc::new(Mutex::new(Some(replica.address())));
     let address = relay(&target);
-    let mut client = client(keys.of_clients());
+    let mut client = client(keys.client_key());
     send(&mut client, address, request(0));
     let (from, _) = receive(replica);
     send(replica, from, reply(0));
@@ -589,12 +592,12 @@ fn behind_relay(
 #[test]
 fn restarted_replica_resets_an_old_connection() {
     let keys = Keys::new();
-    let mut first = replica(keys.of_replicas());
-    let mut second = replica(keys.of_replicas());
+    let mut first = replica(keys.replica_key());
+    let mut second = replica(keys.replica_key());
     let target = Arc::new(Mutex::new(Some(first.address())));
     let address = relay(&target);
     // No timer of this client ever fires, so only a reset can end its connection.
-    let mut client = manual_client(keys.of_clients());
+    let mut client = manual_client(keys.client_key());
     let mut reach = |replica: &mut ReplicaTransport| {
         *lock(&target) = Some(replica.address());
         wait_until(|| {
@@ -609,8 +612,8 @@ fn restarted_replica_resets_an_old_connection() {
     reach(&mut second);
 }
 
-/// Otherwise, anyone who sees a packet could pass it to another replica, and use the answer to end the
-/// connection.
+/// With a shared secret, anyone who sees a packet could forward it to another replica, and use that replica's
+/// stateless reset to end the connection.
 #[test]
 fn each_replica_has_its_own_reset_secret() {
     let keys = tls::Tls::new(Some(Keys::new().0));
@@ -622,15 +625,15 @@ fn each_replica_has_its_own_reset_secret() {
 
 #[test]
 fn distant_connection_may_be_silent_for_longer() {
-    let waits = [1, 1_000].map(|ms| connection::silence_max(Duration::from_millis(ms)));
+    let waits = [1, 1_000].map(|ms| connection::response_timeout(Duration::from_millis(ms)));
 
-    assert_eq!(waits, [SILENCE_MAX, Duration::from_secs(6)]);
+    assert_eq!(waits, [RESPONSE_TIMEOUT, Duration::from_secs(6)]);
 }
 
 #[test]
 fn silent_connection_ends_before_its_idle_timeout() {
     let keys = Keys::new();
-    let mut replica = replica(keys.of_replicas());
+    let mut replica = replica(keys.replica_key());
     let (mut client, address, target) = behind_relay(&keys, &mut replica);
 
     *lock(&target) = None;
@@ -647,10 +650,10 @@ fn silent_connection_ends_before_its_idle_timeout() {
 #[test]
 fn unfinished_handshakes_leave_room_for_a_client() {
     let keys = Keys::new();
-    let mut replica = replica(keys.of_replicas());
+    let mut replica = replica(keys.replica_key());
     let sink = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut buffer = [0; 2_000];
-    let mut victim = client(keys.of_clients());
+    let mut victim = client(keys.client_key());
     let mut has_retry = false;
     let end = Instant::now() + TIMEOUT;
     while !has_retry {
@@ -673,7 +676,7 @@ fn unfinished_handshakes_leave_room_for_a_client() {
         }
     }
 
-    let mut client = client(keys.of_clients());
+    let mut client = client(keys.client_key());
     send(&mut client, replica.address(), request(0));
 
     assert_eq!(receive(&mut replica).1, request(0));

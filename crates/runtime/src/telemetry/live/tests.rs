@@ -1,8 +1,8 @@
-//! The timing and the size limit of snapshots.
+//! Tests how often a replica publishes its state for the live view, and how a long log is truncated there.
 
 use super::*;
-use chinwag_node::protocol::{ErasedOp, Input, Message, ServiceTable, Update, empty_replica};
-use chinwag_proto::{ClientId, Membership, ReplicaManager, Sender, Serial};
+use chinwag_node::protocol::{ErasedOp, Input, Message, ServiceVTable, Update, empty_replica};
+use chinwag_proto::{ClientId, Membership, ReplicaNode, Sender, Serial};
 use chinwag_services::Counter;
 
 const fn ms(ms: u64) -> Duration {
@@ -20,12 +20,14 @@ fn snapshots_are_on_demand_and_rate_limited() {
         });
         made.get()
     };
+
     assert_eq!(publish(ms(1_000)), 0, "the page was never requested");
     assert_eq!(live.request(ms(1_010)), Value::Null);
     assert_eq!(publish(ms(1_020)), 1);
     assert_eq!(publish(ms(1_219)), 1, "the last one is young");
     assert_eq!(publish(ms(1_220)), 2);
     assert_eq!(live.request(ms(1_250)), json!({ "age_ms": 30, "state": 2 }));
+
     assert_eq!(publish(ms(6_249)), 3, "someone asked five seconds ago");
     assert_eq!(publish(ms(6_500)), 3, "the page is no longer requested");
     assert_eq!(live.request(ms(60_000)), Value::Null, "the old picture is not taken for a new one");
@@ -37,11 +39,12 @@ fn id(number: u64) -> RequestId {
 
 /// A replica with this number of updates from different clients. The last `waiting` ones depend on a
 /// missing update of rm1.
-fn sent(updates: u64, waiting: u64) -> ManagerState {
-    let membership = Membership::of(2);
-    let manager = ReplicaManager::new(ReplicaId(0), membership);
-    let service = ServiceTable::of::<Counter>();
-    let mut state = manager.start(empty_replica(service, 2), &mut Default::default());
+fn sent(updates: u64, waiting: u64) -> ReplicaState {
+    let membership = Membership::new(2);
+    let node = ReplicaNode::new(ReplicaId(0), membership);
+    let service = ServiceVTable::for_service::<Counter>();
+    let mut state = node.start(empty_replica(service, 2), &mut Default::default());
+
     for number in 1..=updates {
         let mut prev = membership.zero();
         prev.set(ReplicaId(1), u64::from(number > updates - waiting));
@@ -55,21 +58,22 @@ fn sent(updates: u64, waiting: u64) -> ManagerState {
             time_ms: 0,
         };
         let input = Input::Message(Sender::FrontEnd(id.client), Message::Update(update));
-        service.scope(|| manager.handle(&mut state, input, &mut Default::default()));
+        service.scope(|| node.handle(&mut state, input, &mut Default::default()));
     }
     state
 }
 
 /// Returns the numbers of the shown records. Those of blocked records are negative.
-fn shown(state: &ManagerState) -> Vec<i64> {
+fn shown(state: &ReplicaState) -> Vec<i64> {
     let seen = live_view(
         ReplicaId(0),
-        Membership::of(2),
+        Membership::new(2),
         state,
         &BTreeMap::new(),
         &BTreeMap::new(),
         ms(0),
     );
+
     let rows = seen["log"].as_array().unwrap();
     let number = |row: &Value| -> i64 {
         let seq = row["id"].as_str().unwrap().trim_start_matches("rm0:").parse::<i64>().unwrap();
@@ -79,6 +83,7 @@ fn shown(state: &ManagerState) -> Vec<i64> {
         );
         if row["waits"] == true { -seq } else { seq }
     };
+
     rows.iter().map(number).collect()
 }
 
@@ -91,7 +96,7 @@ fn truncated_log_shows_blocked_records_first() {
 
     let seen = live_view(
         ReplicaId(0),
-        Membership::of(2),
+        Membership::new(2),
         &mixed,
         &BTreeMap::new(),
         &BTreeMap::new(),
@@ -99,7 +104,7 @@ fn truncated_log_shows_blocked_records_first() {
     );
     let notes = [
         "200 records in the log, of which 40 are shown",
-        "190 updates in the deduplication table, of which 40 are shown",
+        "190 updates in the executed operation table, of which 40 are shown",
     ];
     assert_eq!(seen["notes"], json!(notes));
     assert_eq!(seen["waiting_updates"], 10);

@@ -1,4 +1,6 @@
-//! A client in a run of few updates: the client of the models, with all its notes for the checker.
+//! The client of a fully checked run. A production session sends its requests, and a client of the models
+//! mirrors them, so that the properties of the models can be checked. A *tag* is the number of an update
+//! within the run.
 
 use crate::{
     checker::Workload,
@@ -10,26 +12,28 @@ use crate::{
 use chinwag_catalogue::{
     application::{Application, Op, Operations, Payload, REGISTER, TAGS_MAX, Tag, Tags, name},
     model::ServiceKind,
-    node::{ClientAction, ClientEvent, ClientNode, ClientNodeState},
+    node::{ClientAction, ClientEvent, ModelClient, ModelClientState},
 };
-use chinwag_models::mutants::DriverMutation;
+use chinwag_models::mutants::DriverBug;
 use chinwag_node::session::ClientSetup;
 use chinwag_proto::{ClientId, FrontEnd, Request, RequestId, Routing};
 use chinwag_services::{OrSetOp, Post, StoreOp};
 use std::{cell::Cell, collections::VecDeque, time::Duration};
 
-/// A client with few requests. It contains the client of the models.
+/// A production session, and the model client that mirrors it.
 pub struct FullClient {
-    client: ClientNode,
+    client: ModelClient,
     driver: Driver,
-    pub(super) local: ClientNodeState,
+    /// The state of the model client, which the properties inspect.
+    pub(super) local: ModelClientState,
     /// The tags of the client's next updates. They are assigned in advance, because the actions of one client
     /// must not depend on those of others.
     tags: Vec<Tag>,
-    pub(super) is_new: Cell<bool>,
-    /// Messages of other clients that arrived while it waited for an answer: sender, content and bytes. It
-    /// takes them after the answer, because it did not know of them when it asked.
-    held: VecDeque<(ClientId, Vec<u8>, Vec<u8>)>,
+    /// Whether the state has changed since the last check.
+    pub(super) has_changed: Cell<bool>,
+    /// Messages from other clients that arrived during a query: sender, content and encoded message. They are
+    /// handled after the answer, because the answer need not reflect what the client learned after asking.
+    deferred: VecDeque<(ClientId, Vec<u8>, Vec<u8>)>,
     /// Updates without a reply when the client's process ended. Each may or may not take effect.
     pub(super) abandoned: Tags,
 }
@@ -42,56 +46,58 @@ impl Workload for FullClient {
     fn poll(&mut self, now: Duration) {
         self.process_results(now, None);
         while self.local.required.is_none()
-            && let Some((from, body, bytes)) = self.held.pop_front()
+            && let Some((from, body, bytes)) = self.deferred.pop_front()
         {
             self.driver.handle_message(now, &bytes);
             self.process_results(now, Some((from, &body)));
         }
     }
 
-    fn ask(&mut self, now: Duration, action: Action) {
-        let line = match action {
+    fn start_action(&mut self, now: Duration, action: Action) {
+        let scripted = match action {
             Action::Update => ClientAction::Update(self.tags.remove(0)),
             Action::Independent => ClientAction::Independent(self.tags.remove(0)),
             Action::Query => ClientAction::Query,
             Action::Tell(to) => ClientAction::Tell(to.into()),
             _ => unreachable!("only an end-to-end run has this action"),
         };
-        self.client.script.push(line);
+        self.client.script.push(scripted);
         self.poll(now);
     }
 
-    fn hear(&mut self, now: Duration, from: ClientId, body: &[u8], bytes: &[u8]) {
-        self.held.push_back((from, body.into(), bytes.into()));
+    fn on_client_message(&mut self, now: Duration, from: ClientId, body: &[u8], bytes: &[u8]) {
+        self.deferred.push_back((from, body.into(), bytes.into()));
         self.poll(now);
     }
 
-    fn renew(&mut self, now: Duration, setup: ClientSetup) {
-        let left = self.driver.renew(setup);
+    fn restart(&mut self, now: Duration, setup: ClientSetup) {
+        let left = self.driver.restart(setup);
         for request in left.iter().rev() {
             self.abandon(&typed().request(request));
         }
+
         self.local.state = typed().front_end(self.driver.state());
         self.local.required = None;
-        self.held.clear();
+        self.deferred.clear();
         self.set_local(self.local.clone());
         self.poll(now);
     }
 
-    fn left(&self) -> usize {
-        self.client.script.len() - self.local.script_position + self.driver.left()
+    fn pending_count(&self) -> usize {
+        self.client.script.len() - self.local.script_position + self.driver.pending_count()
     }
 }
 
 impl FullClient {
     /// Creates a client that has done nothing.
     pub fn new(plan: &Plan, config: &ClusterConfig, client: u16, driver: Driver) -> Self {
-        let Plan { operations, serves, .. } = plan;
+        let Plan { operations, service: serves, .. } = plan;
         let updates =
             operations.iter().filter(|e| matches!(e.action, Action::Update | Action::Independent));
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
-        let client = ClientNode {
-            // This value only describes the session, which runs a client of its own.
+
+        let client = ModelClient {
+            // This front end only supplies the constants. The session in `driver` runs the real one.
             node: FrontEnd::new(ClientId(client.into()), 0, config.membership, Routing::Any),
             script: Vec::new(),
             route: None,
@@ -104,25 +110,26 @@ impl FullClient {
             keeps_history: !operations.iter().any(|e| e.action == Action::Independent),
             gives_up: false,
             checks_updates: false,
-            driver: DriverMutation::None,
+            driver: DriverBug::None,
             step_properties: false,
         };
+
         let (local, _) = client.start();
         let tags = tags.collect();
-        let held = VecDeque::new();
+        let deferred = VecDeque::new();
         let is_new = Cell::new(true);
         let abandoned = Tags::default();
-        Self { client, driver, local, tags, is_new, held, abandoned }
+        Self { client, driver, local, tags, has_changed: is_new, deferred, abandoned }
     }
 
-    fn set_local(&mut self, next: ClientNodeState) {
-        self.is_new.set(true);
+    fn set_local(&mut self, next: ModelClientState) {
+        self.has_changed.set(true);
         self.local = next;
     }
 
     /// Removes an abandoned request from the session. An abandoned update may or may not take effect.
     fn abandon(&mut self, request: &Request<Application>) {
-        let named_counts = match request {
+        let event = match request {
             Request::Update(op) | Request::Independent(op) => {
                 self.abandoned = self.abandoned.with(op.tag);
                 self.local.own.0 &= !(1 << op.tag);
@@ -131,19 +138,21 @@ impl FullClient {
             Request::Query(()) => ClientEvent::Queried,
             Request::Tell { to, .. } => ClientEvent::Told(to.0),
         };
+
         let history = &mut self.local.history;
-        if let Some(at) = history.iter().rposition(|known| *known == named_counts) {
+        if let Some(at) = history.iter().rposition(|known| *known == event) {
             history.remove(at);
         }
     }
 
     /// Returns a separate session for each abandoned update, because the history checker must know of it.
-    pub(super) fn sessions_of_abandoned(&self) -> Vec<ClientNodeState> {
+    pub(super) fn sessions_of_abandoned(&self) -> Vec<ModelClientState> {
         if !self.client.keeps_history {
             return Vec::new();
         }
+
         let tags = (0..TAGS_MAX as Tag).filter(|tag| self.abandoned.contains(*tag));
-        let session = |tag| ClientNodeState {
+        let session = |tag| ModelClientState {
             history: vec![ClientEvent::Updated(tag)],
             ..self.client.start().0
         };
@@ -158,20 +167,22 @@ impl FullClient {
             self.client.receive_client_message(&mut next, from, body);
         }
         next.state = typed().front_end(driver.state());
+
         let events = driver.take_events().into_iter().map(|event| typed().event(event)).collect();
         self.client.react(&self.local, &mut next, events, &mut |next, request| {
             driver.request(now, erased().request(&request));
             next.state = typed().front_end(driver.state());
         });
+
         if next != self.local {
             self.set_local(next);
         }
     }
 }
 
-/// Returns the operation of each update.
+/// Returns the mapping from the tag of an update to its operation, for this service.
 pub(super) fn operation(serves: ServiceKind) -> Operations {
-    Operations::Of(match serves {
+    Operations::Function(match serves {
         ServiceKind::Transcript
         | ServiceKind::NaiveBank
         | ServiceKind::Settling(_)

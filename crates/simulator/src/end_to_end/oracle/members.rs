@@ -1,4 +1,9 @@
-//! The checks of group records, and of the data that each member has made durable.
+//! Checks each reconfiguration, and the data that each member has made durable.
+//!
+//! The *epoch* numbers the configurations. A *renewal* is a new configuration with the same members. Each
+//! restore begins a new *timeline*, a separate history. A *gap* is a range of sequence numbers that was given
+//! up with a lost member. Request identifiers expire in *periods*. An *audit* compares the values of the
+//! members, and *outvotes* one that differs from the majority.
 
 use super::updates_of;
 use crate::{
@@ -8,13 +13,14 @@ use crate::{
     node::Node,
     outcome::Feature,
 };
-use chinwag_node::protocol::{Change, Replica};
+use chinwag_node::protocol::{Change, DurableState};
 use chinwag_proto::{
-    Group, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timeline, Timestamp, View,
+    Configuration, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timeline, Timestamp,
+    View,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// More equal renewals in a row mean a loop.
+/// More consecutive renewals that change nothing but the epoch are reported as a livelock.
 const IDLE_RENEWALS_MAX: u32 = 100;
 
 const LOSS_IS_REPORTED: &str = "the operator accepts each loss before it happens";
@@ -22,9 +28,9 @@ const LOSS_IS_REPORTED: &str = "the operator accepts each loss before it happens
 /// The number of a data directory.
 type Directory = u32;
 
-/// The facts since the last restore.
+/// The oracle's knowledge of the members. A restore resets most of it.
 #[derive(Default)]
-pub struct Members {
+pub struct MembersOracle {
     histories: BTreeMap<Timeline, History>,
     /// The last durable state of each directory, also of deleted ones.
     stored: BTreeMap<Directory, Stored>,
@@ -40,21 +46,22 @@ pub struct Members {
     /// The number of members that were removed as lost.
     removals: u64,
     /// The number of restores.
-    disasters: u64,
-    /// The number of group records in a row that differ only in their epochs.
+    restores: u64,
+    /// The number of configurations in a row that differ only in their epochs.
     idle_renewals: u32,
     /// Whether a value has changed without an update.
     has_wrong_value: bool,
-    /// The newest directory at the time when an audit outvoted a wrong value.
+    /// The highest directory number at the time when an audit outvoted a wrong value. Later directories must
+    /// never get that value.
     outvoted_at: Option<u32>,
 }
 
 /// The decisions on which all members must agree.
 #[derive(Default)]
 struct History {
-    groups: BTreeMap<u64, Group>,
+    configurations: BTreeMap<u64, Configuration>,
     records: BTreeMap<RecordKey, RequestId>,
-    /// The longest [`Ledger::ordered`].
+    /// The longest sequence of ordered updates at any member. Those of all others must be prefixes of it.
     ordered: Vec<(u32, u64)>,
     /// The updates that were first stored in this history.
     updates: Tags,
@@ -62,6 +69,7 @@ struct History {
     is_given_up: bool,
 }
 
+/// The durable state of one data directory.
 #[derive(Clone, PartialEq)]
 struct Stored {
     timeline: Timeline,
@@ -71,21 +79,22 @@ struct Stored {
     value_ts: Timestamp,
     /// The updates that the replica has stored as a member, before it began to leave.
     updates: Tags,
-    /// The same, with those since then.
+    /// All updates that the replica has stored as a member, including those after it began to leave.
     held: Tags,
     is_member: bool,
     is_wrong: bool,
 }
 
-/// Numbers of members that have stored an update.
+/// How many members have ever stored an update, and how many of those have since left the cluster.
 pub(super) struct Copies {
     pub all: u64,
     pub left: u64,
 }
 
-impl Members {
-    /// Checks the changes of a machine as soon as they are durable. Returns whether there were any. After an
-    /// old copy, members can differ and go back.
+impl MembersOracle {
+    /// Checks the changes of a machine as soon as they are durable. Returns whether there were any, or the
+    /// violated property. `has_old_copy` turns most checks off, because members may disagree or lose records
+    /// once a replica has started from an old copy of its directory.
     pub(super) fn check_step(
         &mut self,
         cluster: &mut Replicas,
@@ -100,44 +109,51 @@ impl Members {
         if !has_old_copy && cluster.plan.settings.audit_s > 0 {
             self.check_audit(cluster, id)?;
         }
+
         let node = &cluster.nodes[id.index()];
         let replica = node.replica().expect("a running host has the disk");
         let before = self.stored.get(&node.directory).cloned();
-        let mut now = Stored {
+        let mut current = Stored {
             timeline: replica.timeline(),
             epoch: replica.epoch(),
-            view: replica.votes().view,
+            view: replica.acceptor().view,
             replica_ts: replica.replica_ts().clone(),
             value_ts: replica.value_ts().clone(),
             updates: before.as_ref().map(|before| before.updates.clone()).unwrap_or_default(),
             held: before.as_ref().map(|before| before.held.clone()).unwrap_or_default(),
             is_member: node.name.is_some(),
-            is_wrong: Ledger::of(replica.value()).is_wrong,
+            is_wrong: Ledger::from_erased(replica.value()).is_wrong,
         };
-        if changes.is_empty() && before.as_ref() == Some(&now) {
+        if changes.is_empty() && before.as_ref() == Some(&current) {
             return Ok(false);
         }
+
+        // A machine without a member name runs a read replica.
         let Some(name) = node.name else {
             let is_lost = |before: &Stored| {
                 replica.has_lost(&before.replica_ts)
                     || !replica.keeps(before.timeline, &before.replica_ts)
             };
             if !has_old_copy && before.as_ref().is_some_and(is_lost) {
-                return Err("a reader never drops an update that its cluster has lost".into());
+                return Err("a read replica never drops an update that its cluster has lost".into());
             }
+
             let was_empty = before.is_none_or(|before| before.value_ts.weight() == 0);
-            if was_empty && now.value_ts.weight() > 0 && !node.is_applying() {
-                cluster.counts.add(Feature::Reader);
+            if was_empty && current.value_ts.weight() > 0 && !node.is_applying() {
+                cluster.counts.add(Feature::ReadReplica);
             }
-            self.stored.insert(node.directory, now);
+            self.stored.insert(node.directory, current);
             return Ok(true);
         };
+
         let mut updates = updates_of(replica);
         if node.has_only_summary() {
-            // The copy must bring these back.
-            updates.merge(&now.updates);
+            // The member is damaged. Its updates still count, because the snapshot that repairs it must bring
+            // them back.
+            updates.merge(&current.updates);
             cluster.counts.add(Feature::Summary);
         }
+
         let new =
             self.histories.values().fold(updates.clone(), |new, old| new.without(&old.updates));
         let history = self.histories.entry(replica.timeline()).or_default();
@@ -146,34 +162,41 @@ impl Members {
         if !has_old_copy {
             history.check(replica, &changes)?;
         }
-        now.held.merge(&updates);
-        if replica.leave().is_none() {
-            now.updates = updates;
+
+        current.held.merge(&updates);
+        if replica.leave_request().is_none() {
+            current.updates = updates;
         }
+
         if let Some(before) = before
             && before.is_member
             && !has_old_copy
         {
-            if !now.replica_ts.covers(&before.replica_ts) {
+            if !current.replica_ts.covers(&before.replica_ts) {
                 return Err(format!("a member never loses a record: {name}"));
             }
-            if now.view < before.view {
+            if current.view < before.view {
                 return Err(format!("a member never forgets a vote: {name}"));
             }
-            if changes.is_empty() && before.epoch < now.epoch && before.replica_ts != now.replica_ts
+            if changes.is_empty()
+                && before.epoch < current.epoch
+                && before.replica_ts != current.replica_ts
             {
-                cluster.counts.add(Feature::Copy);
+                cluster.counts.add(Feature::Snapshot);
             }
         }
+
         let directory = node.directory;
-        let last_group = replica.group().cloned();
+        let last_configuration = replica.configuration().cloned();
         for change in changes {
             match change {
-                Change::Enter { group, .. } => self.check_group(cluster, &group)?,
+                Change::EnterEpoch { configuration, .. } => {
+                    self.check_configuration(cluster, &configuration)?
+                }
                 Change::Trim { .. } => cluster.counts.add(Feature::Trim),
                 Change::Log { records, .. } => {
                     for record in records {
-                        let entry = Entry::of(&record.update.op);
+                        let entry = Entry::from_erased(&record.update.op);
                         if entry.tag != FENCE {
                             self.records.entry(entry.tag).or_default().insert(record.key());
                         } else if entry.store_op().is_some() {
@@ -184,33 +207,38 @@ impl Members {
                 _ => {}
             }
         }
-        if let Some(group) = last_group {
-            self.check_group(cluster, &group)?;
+        if let Some(configuration) = last_configuration {
+            self.check_configuration(cluster, &configuration)?;
         }
-        self.stored.insert(directory, now);
-        self.give_up_lost(&cluster.group);
+
+        self.stored.insert(directory, current);
+        self.give_up_lost(&cluster.configuration);
         Ok(true)
     }
 
+    /// Checks that audits raise no false alarm, and that an outvoted value does not spread.
     fn check_audit(&mut self, cluster: &mut Replicas, id: ReplicaId) -> Result<(), String> {
         let Node { host: Some(host), name: Some(_), directory, .. } = &cluster.nodes[id.index()]
         else {
             return Ok(());
         };
-        let is_wrong = Ledger::of(host.state().replica.value()).is_wrong;
+        let is_wrong = Ledger::from_erased(host.state().durable.value()).is_wrong;
         if is_wrong && self.outvoted_at.is_some_and(|newest| *directory > newest) {
             return Err("an outvoted value never reaches a new member".into());
         }
+
         let Some(divergence) = host.status().divergence else { return Ok(()) };
         if !self.has_wrong_value {
             return Err(format!("no audit raises a false alarm: {divergence:?}"));
         }
-        // All wrong values of a run are equal, so a second one without a verdict could be the source.
+
+        // All wrong values of a run are equal. So wait until every member with one is outvoted, because a new
+        // member could otherwise rightly get the value from another of them.
         let has_verdict = |name: &MemberName| {
-            let node = cluster.node_of(&cluster.group.entries[name.id.index()]);
+            let node = cluster.node_of(&cluster.configuration.entries[name.id.index()]);
             node.replica().is_some_and(|own| !own.history.outvoted_by.is_empty())
         };
-        let mut others = self.with_wrong_value(&cluster.group);
+        let mut others = self.with_wrong_value(&cluster.configuration);
         others.retain(|other| Some(*other) != cluster.nodes[id.index()].name);
         if is_wrong
             && divergence.is_outvoted
@@ -224,42 +252,61 @@ impl Members {
         Ok(())
     }
 
-    fn check_group(&mut self, cluster: &mut Replicas, group: &Group) -> Result<(), String> {
-        let history = self.histories.entry(group.timeline()).or_default();
-        let known = history.groups.entry(group.epoch).or_insert_with(|| group.clone());
-        if known != group && !history.is_given_up {
-            return Err(format!("each epoch has one group: {known} and {group}"));
+    /// Checks a configuration that a member has stored. If it is the newest, adopts it and checks each
+    /// removal and join in it.
+    fn check_configuration(
+        &mut self,
+        cluster: &mut Replicas,
+        configuration: &Configuration,
+    ) -> Result<(), String> {
+        let history = self.histories.entry(configuration.timeline()).or_default();
+        let known = history
+            .configurations
+            .entry(configuration.epoch)
+            .or_insert_with(|| configuration.clone());
+        if known != configuration && !history.is_given_up {
+            return Err(format!("each epoch has one configuration: {known} and {configuration}"));
         }
-        if !group.is_after(&cluster.group) {
+        if !configuration.is_after(&cluster.configuration) {
             return Ok(());
         }
-        cluster.log(|| format!("the group is {group}"));
-        let before = std::mem::replace(&mut cluster.group, group.clone());
-        let is_idle = Group { epoch: group.epoch, ..before.clone() } == *group;
+
+        cluster.log(|| format!("the configuration is {configuration}"));
+        let before = std::mem::replace(&mut cluster.configuration, configuration.clone());
+        let is_idle =
+            Configuration { epoch: configuration.epoch, ..before.clone() } == *configuration;
         self.idle_renewals = if is_idle { self.idle_renewals + 1 } else { 0 };
         if self.idle_renewals > IDLE_RENEWALS_MAX {
             return Err("renewals do not repeat without a change".into());
         }
-        if group.members().any(|(name, _)| {
+
+        let has_moved_member = configuration.members().any(|(name, _)| {
+            let index = name.id.index();
             before.name_of(name.id) == Some(name)
-                && before.entries[name.id.index()].address != group.entries[name.id.index()].address
-        }) {
+                && before.entries[index].address != configuration.entries[index].address
+        });
+        if has_moved_member {
             cluster.counts.add(Feature::Move);
         }
-        if group.period > before.period {
+        if configuration.period > before.period {
             cluster.counts.add(Feature::Period);
         }
-        for (name, member) in
-            before.members().filter(|(name, _)| group.name_of(name.id) != Some(*name))
-        {
+
+        let removed =
+            before.members().filter(|(name, _)| configuration.name_of(name.id) != Some(*name));
+        for (name, member) in removed {
             match member.key {
-                Some(key) if group.settings.revoked.contains(&key) => {
+                Some(key) if configuration.settings.revoked.contains(&key) => {
                     cluster.counts.add(Feature::EndedKey)
                 }
                 Some(_) => return Err(format!("a key ends with its member: {name}")),
                 None => {}
             }
-            if group.entries.get(name.id.index()).is_some_and(|now| now.state == MemberState::Free)
+
+            if configuration
+                .entries
+                .get(name.id.index())
+                .is_some_and(|current| current.state == MemberState::Free)
             {
                 cluster.counts.add(Feature::Leave);
                 self.left.insert(member.directory);
@@ -270,15 +317,17 @@ impl Members {
                 self.removals += 1;
             }
         }
-        for (name, member) in
-            group.members().filter(|(name, _)| before.name_of(name.id) != Some(*name))
-        {
+
+        let joined =
+            configuration.members().filter(|(name, _)| before.name_of(name.id) != Some(*name));
+        for (name, member) in joined {
             if member.address.parse() != Ok(node_address(machine_of(member))) {
                 return Err("a wrong address never becomes a member".into());
             }
             if !self.names.insert(name) {
                 return Err(format!("a name is given only once: {name}"));
             }
+
             cluster.counts.add(Feature::Join);
             if name.generation > 0 {
                 cluster.counts.add(Feature::ReusedEntry);
@@ -290,10 +339,10 @@ impl Members {
     // ---- the decisions of the operator ----
 
     pub(super) fn on_restore(&mut self) {
-        let Self { disasters, has_wrong_value, records, mut stored, .. } = std::mem::take(self);
+        let Self { restores, has_wrong_value, records, mut stored, .. } = std::mem::take(self);
         stored.retain(|_, stored| !stored.is_member);
         *self =
-            Self { disasters: disasters + 1, has_wrong_value, records, stored, ..Self::default() };
+            Self { restores: restores + 1, has_wrong_value, records, stored, ..Self::default() };
     }
 
     /// Notes that the operator has accepted the loss of a member.
@@ -309,24 +358,28 @@ impl Members {
 
     // ---- the facts ----
 
-    pub fn disasters(&self) -> u64 {
-        self.disasters
+    pub fn restores(&self) -> u64 {
+        self.restores
     }
 
-    /// Returns the members of a group that have stored a wrong value.
-    pub fn with_wrong_value(&self, group: &Group) -> Vec<MemberName> {
-        self.select(group, |stored| stored.is_wrong)
+    /// Returns the members of a configuration that have stored a wrong value.
+    pub fn with_wrong_value(&self, configuration: &Configuration) -> Vec<MemberName> {
+        self.select(configuration, |stored| stored.is_wrong)
     }
 
-    /// Returns whether most members of a group have stored a later group than `before`.
-    pub fn is_majority_after(&self, group: &Group, before: &Group) -> bool {
+    /// Returns whether a quorum of `configuration` has stored a later configuration than `before`.
+    pub fn is_quorum_after(&self, configuration: &Configuration, before: &Configuration) -> bool {
         let is_later =
             |stored: &Stored| (stored.timeline, stored.epoch) > (before.timeline(), before.epoch);
-        2 * self.select(group, is_later).len() > group.members().count()
+        2 * self.select(configuration, is_later).len() > configuration.members().count()
     }
 
-    fn select(&self, group: &Group, holds: impl Fn(&Stored) -> bool) -> Vec<MemberName> {
-        let selected = group
+    fn select(
+        &self,
+        configuration: &Configuration,
+        holds: impl Fn(&Stored) -> bool,
+    ) -> Vec<MemberName> {
+        let selected = configuration
             .members()
             .filter(|(_, member)| self.stored.get(&member.directory).is_some_and(&holds));
         selected.map(|(name, _)| name).collect()
@@ -334,18 +387,19 @@ impl Members {
 
     /// Returns how many members have ever stored an update, and how many of these have left.
     pub(super) fn copies_of(&self, tag: u32) -> Copies {
-        let holders = || self.stored.iter().filter(|(_, stored)| stored.held.has(tag));
+        let holders = || self.stored.iter().filter(|(_, stored)| stored.held.contains(tag));
         let left = holders().filter(|(directory, _)| self.left.contains(directory));
         Copies { all: holders().count() as u64, left: left.count() as u64 }
     }
 
     /// Returns whether the operator has ever accepted a loss.
     pub fn has_lost(&self) -> bool {
-        self.removals + self.disasters > 0
+        self.removals + self.restores > 0
     }
 
-    /// Returns the updates with several records, of which this replica knows one to be lost.
-    pub(super) fn partly_lost(&self, replica: &Replica) -> Tags {
+    /// Returns the updates that were logged more than once, and of which this replica knows one record to be
+    /// lost.
+    pub(super) fn partly_lost(&self, replica: &DurableState) -> Tags {
         let is_lost =
             |key: &RecordKey| replica.has_lost(&Timestamp::zero(1).with(key.origin, key.seq));
         let mut tags = Tags::default();
@@ -357,10 +411,13 @@ impl Members {
         tags
     }
 
-    /// Returns whether any group record has had the key of a machine.
+    /// Returns whether any configuration has had the key of a machine.
     pub fn was_key_of_member(&self, node: &Node) -> bool {
-        let mut groups = self.histories.values().flat_map(|history| history.groups.values());
-        node.key.is_some_and(|key| groups.any(|group| group.holder_of(key).is_some()))
+        let mut configurations =
+            self.histories.values().flat_map(|history| history.configurations.values());
+        node.key.is_some_and(|key| {
+            configurations.any(|configuration| configuration.holder_of(key).is_some())
+        })
     }
 
     pub fn has_left(&self, node: &Node) -> bool {
@@ -370,7 +427,7 @@ impl Members {
     /// Returns whether a machine has records of its own that the cluster has given up with its removal.
     pub fn has_lost_records(&self, cluster: &Replicas, node: &Node) -> bool {
         let Some(stored) = self.stored.get(&node.directory) else { return false };
-        let mut gaps = cluster.nodes.iter().filter_map(Node::replica).flat_map(Replica::gaps);
+        let mut gaps = cluster.nodes.iter().filter_map(Node::replica).flat_map(DurableState::gaps);
         !self.has_left(node)
             && gaps.any(|gap| gap.origin == node.entry() && gap.has_lost(&stored.replica_ts))
     }
@@ -381,26 +438,26 @@ impl Members {
         stored.is_member.then_some(stored.epoch)
     }
 
-    /// Returns the updates that the members of this group have stored, or those that have left it.
-    pub(super) fn kept(&self, group: &Group) -> Tags {
-        let members = group.members().map(|(_, member)| member.directory);
+    /// Returns the updates that the members of this configuration have stored, or those that have left it.
+    pub(super) fn kept(&self, configuration: &Configuration) -> Tags {
+        let members = configuration.members().map(|(_, member)| member.directory);
+        let directories = members.chain(self.left.iter().copied());
+
         let mut kept = Tags::default();
-        for stored in
-            members.chain(self.left.iter().copied()).filter_map(|one| self.stored.get(&one))
-        {
+        for stored in directories.filter_map(|directory| self.stored.get(&directory)) {
             kept.merge(&stored.updates);
         }
         kept
     }
 
-    /// Returns the updates that only lost members had at some time.
+    /// Returns the updates that, at some time, were held only by lost members.
     pub(super) fn given_up(&self) -> &Tags {
         &self.given_up
     }
 
-    fn give_up_lost(&mut self, group: &Group) {
+    fn give_up_lost(&mut self, configuration: &Configuration) {
         if self.has_lost() {
-            let kept = self.kept(group);
+            let kept = self.kept(configuration);
             for stored in self.stored.values() {
                 self.given_up.merge(&stored.updates.without(&kept));
             }
@@ -408,8 +465,8 @@ impl Members {
     }
 
     /// Returns the updates of the present timeline.
-    pub(super) fn of_present_history(&self, group: &Group) -> Tags {
-        match self.histories.get(&group.timeline()) {
+    pub(super) fn updates_in_timeline(&self, configuration: &Configuration) -> Tags {
+        match self.histories.get(&configuration.timeline()) {
             Some(history) if !history.is_given_up => history.updates.clone(),
             _ => Tags::default(),
         }
@@ -417,12 +474,13 @@ impl Members {
 }
 
 impl History {
-    fn check(&mut self, replica: &Replica, changes: &[Change]) -> Result<(), String> {
-        let ordered = &Ledger::of(replica.value()).ordered;
+    fn check(&mut self, replica: &DurableState, changes: &[Change]) -> Result<(), String> {
+        let ordered = &Ledger::from_erased(replica.value()).ordered;
         self.ordered.extend(ordered.iter().skip(self.ordered.len()));
         if !self.ordered.starts_with(ordered) {
             return Err("ordered updates have one order, and immediate ones one place".into());
         }
+
         for change in changes {
             let Change::Log { records, .. } = change else { continue };
             for record in records {
@@ -437,67 +495,87 @@ impl History {
 }
 
 /// Returns the property about the members that would be violated if the run ended now.
-pub fn unfinished_change(cluster: &Replicas) -> Option<String> {
-    let group = &cluster.group;
+pub fn unfinished_reconfiguration(cluster: &Replicas) -> Option<String> {
+    let configuration = &cluster.configuration;
     first_violated(cluster, |node, replica| {
         [
-            (node.name.is_none() || node.name == node.name_in(group), "a former member ends"),
+            (
+                node.name.is_none() || node.name == node.name_in(configuration),
+                "a former member ends",
+            ),
             (!node.is_applying(), "every join ends"),
             (
-                replica.timeline() == group.timeline() && replica.epoch() == group.epoch,
-                "all replicas enter the newest group",
+                replica.timeline() == configuration.timeline()
+                    && replica.epoch() == configuration.epoch,
+                "all replicas enter the newest configuration",
             ),
             (
-                node.name.is_none() || group.find(&node_address(node.id).to_string()) == node.name,
-                "the group has the address of each member",
+                node.name.is_none()
+                    || configuration.find(&node_address(node.id).to_string()) == node.name,
+                "the configuration has the address of each member",
             ),
-            (replica.leave().is_none(), "every leave ends"),
+            (replica.leave_request().is_none(), "every leave ends"),
             (
-                node.key.is_none() || group.members().any(|(_, member)| member.key == node.key),
-                "the group has the key of each member",
+                node.key.is_none()
+                    || configuration.members().any(|(_, member)| member.key == node.key),
+                "the configuration has the key of each member",
             ),
-            (group.membership().lost == 0, "the entries of lost members are closed"),
+            (configuration.membership().lost == 0, "the entries of lost members are closed"),
         ]
     })
 }
 
 /// Returns the property about the work in the background that would be violated if the run ended now.
 pub fn unfinished_work(cluster: &Replicas) -> Option<String> {
-    let group = &cluster.group;
+    let configuration = &cluster.configuration;
     first_violated(cluster, |node, replica| {
-        let mut state = node.host.as_ref().expect("it has the replica").state().clone();
-        let manager = node.manager(&cluster.config);
-        // These requests wait for no vote. The host drops them after up to a minute.
-        for id in manager.stalled_requests(&state).collect::<Vec<_>>() {
+        let mut state = node.host.as_ref().expect("the host is running").state().clone();
+        let replica_node = node.replica_node(&cluster.config);
+        // Ignore stalled requests, because they do not wait for consensus. The host drops them within a
+        // minute.
+        for id in replica_node.stalled_requests(&state).collect::<Vec<_>>() {
             state.give_up(id);
         }
-        let mut peers = group.members().map(|(name, _)| name.id).filter(|id| *id != manager.id);
-        let is_reader = node.name.is_none();
-        // A reader can keep identifiers that all members have forgotten, and cannot end their period.
-        let awaits_period = is_reader
-            && replica.kept_periods().all(|period| group.is_live(manager.rules(), period));
+
+        let mut peers =
+            configuration.members().map(|(name, _)| name.id).filter(|id| *id != replica_node.id);
+        let is_read_replica = node.name.is_none();
+        // A read replica may keep request identifiers that all members have forgotten, because it cannot end
+        // their period itself.
+        let awaits_period = is_read_replica
+            && replica
+                .kept_periods()
+                .all(|period| configuration.is_period_live(replica_node.rules(), period));
         let may_keep = cluster.plan.settings.backlog == 0 || awaits_period;
         let mut gaps = replica.gaps().iter();
+
         [
             (gaps.all(|gap| replica.value_ts().get(gap.origin) >= gap.end), "values pass all gaps"),
-            (!node.service.scope(|| manager.awaits_order(&state)), "every vote ends"),
+            (
+                !node.service.scope(|| replica_node.awaits_order(&state)),
+                "every consensus round ends",
+            ),
             (
                 may_keep || replica.recently_executed_count() < 2,
                 "the identifiers of old sessions expire",
             ),
             (
-                replica.period_of(manager.id) == replica.period(),
+                replica.period_of(replica_node.id) == replica.period(),
                 "all members reach the newest period",
             ),
-            (is_reader || peers.all(|to| !manager.has_reason(&state, to)), "gossip ends"),
+            (
+                is_read_replica || peers.all(|to| !replica_node.should_gossip(&state, to)),
+                "gossip ends",
+            ),
         ]
     })
 }
 
-/// Returns the earliest property that any running replica violates, because it is the most likely cause.
+/// Returns the first property in the list that any running replica violates, because it is the most likely
+/// cause of the others.
 fn first_violated<const N: usize>(
     cluster: &Replicas,
-    properties: impl Fn(&Node, &Replica) -> [(bool, &'static str); N],
+    properties: impl Fn(&Node, &DurableState) -> [(bool, &'static str); N],
 ) -> Option<String> {
     let violated = cluster.nodes.iter().filter_map(|node| {
         let all = properties(node, node.replica()?);

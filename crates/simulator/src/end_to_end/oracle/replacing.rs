@@ -1,12 +1,15 @@
-//! Checks which values a write to the store replaces. Each text is the tag of its write, so the check needs
-//! no timestamps.
+//! Checks which values a write to the store replaces. A key keeps concurrent values side by side, so a write
+//! must remove those that came before it.
+//!
+//! Each write stores its own tag, the number of the update, as its text. So the values of a key show which
+//! writes have survived, and the check needs no timestamps.
 
 use crate::{
     ledger::Tags,
     outcome::{Counts, Feature},
 };
 use chinwag_catalogue::store::{texts, write};
-use chinwag_services::{Context, Store, StoreOp};
+use chinwag_services::{ReadContext, Store, StoreOp};
 use std::collections::BTreeMap;
 
 /// The key of plain writes, which replace all values that their replica has.
@@ -18,7 +21,7 @@ const DRAFT: &str = "draft";
 /// The last answer that a user has got.
 #[derive(Clone, Default)]
 pub struct LastRead {
-    pub context: Context,
+    pub context: ReadContext,
     pub applied: Tags,
 }
 
@@ -26,7 +29,7 @@ pub struct LastRead {
 pub struct Before<'a> {
     /// The updates that the user knows.
     pub known: &'a Tags,
-    /// The further updates that its session learns from whichever replica it asks.
+    /// The updates that all replicas have, so that the session learns of them whichever replica it asks.
     pub latest: Tags,
     pub read: &'a LastRead,
 }
@@ -36,14 +39,15 @@ pub struct Before<'a> {
 pub(super) struct ReplacingOracle {
     notes: BTreeMap<u32, Tags>,
     drafts: BTreeMap<u32, Tags>,
-    /// The writes that would have another effect if they replaced just the values that their user knows.
+    /// The writes that really test the rule, because replacing just the values known to their user would give
+    /// another result. They are counted to show that runs cover these cases.
     witnesses: BTreeMap<u32, Feature>,
 }
 
 impl ReplacingOracle {
     pub fn plain_write(&mut self, tag: u32, before: &Before<'_>) -> StoreOp {
         let unknown = before.latest.without(before.known);
-        if self.notes.keys().any(|note| unknown.has(*note)) {
+        if self.notes.keys().any(|note| unknown.contains(*note)) {
             self.witnesses.insert(tag, Feature::ReplacingWrite);
         }
 
@@ -60,7 +64,7 @@ impl ReplacingOracle {
     pub fn write_with_context(&mut self, tag: u32, before: &Before<'_>) -> StoreOp {
         let LastRead { context, applied } = before.read.clone();
         let unread = before.known.without(&applied);
-        if self.drafts.keys().any(|draft| unread.has(*draft)) {
+        if self.drafts.keys().any(|draft| unread.contains(*draft)) {
             self.witnesses.insert(tag, Feature::ContextWrite);
         }
 
@@ -87,15 +91,15 @@ impl ReplacingOracle {
             (DRAFT, &self.drafts, "a write with a context replaces the values of its read"),
         ] {
             let replaced = replaced_by(writes, applied).without(excused);
-            if writes_in(store, key).iter().any(|write| replaced.has(write)) {
+            if writes_in(store, key).iter().any(|write| replaced.contains(write)) {
                 return Err(property);
             }
         }
         Ok(())
     }
 
-    /// Checks that writes with a context have removed no other values. The `excused` updates may have been
-    /// lost and come back, so nothing is known about theirs.
+    /// Checks that writes with a context have removed only the values that their reads showed. The `excused`
+    /// updates are ignored, because they may have been lost and come back.
     pub fn check_kept(
         &self,
         store: &Store,
@@ -104,14 +108,14 @@ impl ReplacingOracle {
     ) -> Result<(), &'static str> {
         let expected = applied.without(&replaced_by(&self.drafts, applied)).without(excused);
         let missing = expected.without(&writes_in(store, DRAFT));
-        if self.drafts.keys().any(|draft| missing.has(*draft)) {
+        if self.drafts.keys().any(|draft| missing.contains(*draft)) {
             return Err("a write with a context keeps the values that its read has not shown");
         }
         Ok(())
     }
 }
 
-/// Returns the writes whose values a key has.
+/// Returns the tags of the writes whose values are now stored under `key`.
 fn writes_in(store: &Store, key: &str) -> Tags {
     let mut writes = Tags::default();
     for text in texts(store, key) {
@@ -120,10 +124,10 @@ fn writes_in(store: &Store, key: &str) -> Tags {
     writes
 }
 
-/// Returns the updates that the applied ones among these writes must replace.
+/// Returns the updates that must have been replaced by those `writes` that are in `applied`.
 fn replaced_by(writes: &BTreeMap<u32, Tags>, applied: &Tags) -> Tags {
     let mut all = Tags::default();
-    for (_, replaced) in writes.iter().filter(|(tag, _)| applied.has(**tag)) {
+    for (_, replaced) in writes.iter().filter(|(tag, _)| applied.contains(**tag)) {
         all.merge(replaced);
     }
     all

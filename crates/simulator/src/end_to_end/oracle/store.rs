@@ -1,5 +1,6 @@
-//! The updates of users of the store, and the checks of expiry, locks, conditions and batches. The checks use
-//! the replies, the values of replicas and the true time, and read no tick.
+//! Generates the users' updates of the store, and checks expiry, locks, conditions and batches. The checks
+//! rely on replies, the replicas' values and the simulator's true time, and not on the store's own
+//! timekeeping.
 
 use crate::{
     ledger::Tags,
@@ -10,29 +11,30 @@ use chinwag_proto::Service;
 use chinwag_services::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The updates that have taken effect. Times are in microseconds of true time.
+/// Remembers the updates of the store that have taken effect. Times are in microseconds of true time.
 #[derive(Default)]
 pub struct StoreOracle {
     timed_writes: Vec<TimedWrite>,
     /// The holders that have sent a release.
     released: BTreeSet<String>,
-    /// The version that each granted write of [`SETTING`] has named. `None` stands for the absent key.
+    /// For each successful conditional write of [`SETTING`], the version that it required. `None` means that
+    /// it required the key to be absent.
     replaced: BTreeMap<u32, Option<Version>>,
     /// The version of [`SETTING`] at the replica that was checked last.
     version: Option<Version>,
 }
 
-/// An acknowledged write with a duration.
+/// An acknowledged write with a time to live.
 struct TimedWrite {
     tag: u32,
     key: String,
     text: String,
-    /// The end of the duration, from the moment at which the client first sent the write.
+    /// The earliest time at which the value may expire, counted from when the client first sent the write.
     until: u64,
 }
 
 impl StoreOracle {
-    /// Returns the operation of a user.
+    /// Returns the operation for the update with the number `tag`, cycling through the kinds of operation.
     pub(super) fn new_op(&self, tag: u32, ttl_ms: u64) -> StoreOp {
         let changes = PAIR.map(|key| write(key, &tag.to_string(), None)).to_vec();
         match tag % 9 {
@@ -68,7 +70,8 @@ impl StoreOracle {
         if matches!(op, StoreOp::Batch { changes, .. } if changes.len() > 1) {
             counts.add(Feature::Batch);
         }
-        match parts(op) {
+
+        match first_condition_and_change(op) {
             (
                 _,
                 StoreOp::Write { key, value: Blob::Text(text), ttl_ms: Some(ttl_ms) }
@@ -97,19 +100,27 @@ impl StoreOracle {
         if let StoreAnswer::Items(items) = store.answer(&StoreQuery::Read(vec![SETTING.into()])) {
             self.version = items.first().map(|item| item.version);
         }
+
         let [left, right] = PAIR.map(|key| texts(store, key));
         if left != right {
             return Err(format!(
                 "a batch takes effect whole or not at all: {left:?} and {right:?}"
             ));
         }
-        let mut named = BTreeSet::new();
-        if self.replaced.iter().any(|(tag, version)| applied.has(*tag) && !named.insert(version)) {
+
+        let mut replaced_versions = BTreeSet::new();
+        if self
+            .replaced
+            .iter()
+            .any(|(tag, version)| applied.contains(*tag) && !replaced_versions.insert(version))
+        {
             return Err("a conditional write replaces only its version".into());
         }
-        // A write that replaces another one has the same text, and a later end.
+
+        // Overwriting does not disturb this check, because the later write has the same text and expires
+        // later.
         for TimedWrite { tag, key, text, until } in &self.timed_writes {
-            let must_last = now < *until && applied.has(*tag) && !self.released.contains(text);
+            let must_last = now < *until && applied.contains(*tag) && !self.released.contains(text);
             if must_last && !texts(store, key).contains(text) {
                 return Err(format!(
                     "nothing expires early: {key} lacks {text:?} {} µs too soon",
@@ -121,14 +132,14 @@ impl StoreOracle {
     }
 }
 
-/// Returns whether all keys with a duration are gone.
+/// Returns whether all keys with a time to live have expired.
 pub(super) fn has_expired(store: &Store) -> bool {
     let keys = [LOCK.into(), format!("{PRESENCE}/0"), format!("{PRESENCE}/1")];
     keys.iter().all(|key| texts(store, key).is_empty())
 }
 
 /// Returns the first condition and the first change of an update.
-fn parts(op: &StoreOp) -> (Option<&Condition>, &StoreOp) {
+fn first_condition_and_change(op: &StoreOp) -> (Option<&Condition>, &StoreOp) {
     match op {
         StoreOp::Batch { conditions, changes } => (conditions.first(), &changes[0]),
         op => (None, op),

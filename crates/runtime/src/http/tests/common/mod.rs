@@ -1,11 +1,11 @@
-//! Replicas and the HTTP API in this process, and requests to it.
+//! Helpers that run replicas with the HTTP API in this process, and send requests to them.
 
 use crate::{
     http::{Api, Settings},
     net,
     server::{Server, ServerOptions, creation},
 };
-use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceTable};
+use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceVTable};
 use chinwag_proto::Service;
 use serde_json::Value;
 use std::{
@@ -31,7 +31,8 @@ pub fn serve<S: Service>(
     settings: &Settings,
     replica: Option<(net::InProcess, Subscriptions)>,
 ) -> String {
-    let api = Api::new(ServiceTable::of::<S>(), config.clone(), settings, replica).unwrap();
+    let api =
+        Api::new(ServiceVTable::for_service::<S>(), config.clone(), settings, replica).unwrap();
     let server = api.listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let scheme = if settings.certificate.is_some() { "https" } else { "http" };
     let url = format!("{scheme}://{}/v1", server.address());
@@ -75,6 +76,7 @@ impl Cluster {
         let directory = tempfile::tempdir().unwrap();
         let addresses: Vec<_> =
             net::free_addresses(replicas).unwrap().iter().map(SocketAddr::to_string).collect();
+
         let mut urls = Vec::new();
         let mut configs = Vec::new();
         let mut stop = Vec::new();
@@ -88,7 +90,8 @@ impl Cluster {
             fs::write(&path, text).unwrap();
             configs.push(Config::read(&path).unwrap());
         }
-        creation::create(ServiceTable::of::<S>(), &configs).unwrap();
+        creation::create(ServiceVTable::for_service::<S>(), &configs).unwrap();
+
         for config in &configs {
             let server = Server::<S>::start(config.clone(), ServerOptions::default()).unwrap();
             stop.push(server.stop_flag());
@@ -96,6 +99,7 @@ impl Cluster {
             thread::spawn(|| server.run());
             urls.push(serve::<S>(config, settings, replica));
         }
+
         Self { urls, configs, stop, _directory: directory }
     }
 
@@ -139,6 +143,7 @@ pub fn send(what: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
+
     let agent = ureq::Agent::config_builder()
         .http_status_as_error(false)
         .allow_non_standard_methods(true)
@@ -146,6 +151,7 @@ pub fn send(what: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
         .build()
         .new_agent();
     let mut response = agent.run(request.body(body).unwrap()).unwrap();
+
     let all = |name| {
         let found = response.headers().get_all(name).iter();
         found.map(|value| value.to_str().unwrap().to_string()).collect::<Vec<_>>()

@@ -19,15 +19,15 @@ use rustls::{
 };
 use std::{sync::Arc, time::Duration};
 
-/// Returns the key of a member that is named like its root key. So only the verifier can tell the two apart
-/// as issuers.
+/// Returns a member's key that has the same name as its root key, so that the issuer's name alone cannot tell
+/// the two apart.
 fn member_of(keys: &mut Keys) -> Key {
     let name = keys.0.primary().identity.root_name.clone();
     keys.0.issue(&name, KeyRole::Member).unwrap().primary().clone()
 }
 
-/// Shows any certificate to a replica, and returns how the replica has ended the connection. The caller
-/// knows the public root certificate, so it never ends the handshake itself.
+/// Presents an arbitrary certificate to a replica, and returns how the replica ended the connection. The
+/// connecting side trusts the root certificate, so it never aborts the handshake itself.
 fn call(
     replica: &ReplicaTransport,
     cluster: &Keys,
@@ -73,7 +73,7 @@ fn replica_refuses_false_certificates_of_clients_and_peers() {
         ("issued by a member", Some(below_leaf.into())),
         ("issued by a member in the name of the root key", Some(in_name_of_root.into())),
     ];
-    let replica = replica(keys.of_replicas());
+    let replica = replica(keys.replica_key());
 
     for (what, shown) in certificates {
         for caller in [Caller::Client, Caller::Peer] {
@@ -88,7 +88,7 @@ fn replica_refuses_false_certificates_of_clients_and_peers() {
 fn client_cannot_call_as_a_peer() {
     let mut keys = Keys::new();
     let mut impostor = replica(keys.issue("mallory"));
-    let mut member = replica(keys.of_replicas());
+    let mut member = replica(keys.replica_key());
 
     send(&mut impostor, member.address(), pull());
 
@@ -100,8 +100,8 @@ fn client_cannot_call_as_a_peer() {
 fn client_cannot_answer_as_a_replica() {
     let mut keys = Keys::new();
     let mut impostors = [(); 2].map(|()| replica(keys.issue("mallory")));
-    let mut member = replica(keys.of_replicas());
-    let mut client = client(keys.of_clients());
+    let mut member = replica(keys.replica_key());
+    let mut client = client(keys.client_key());
 
     send(&mut member, impostors[0].address(), pull());
     send(&mut client, impostors[1].address(), request(0));
@@ -115,9 +115,9 @@ fn client_cannot_answer_as_a_replica() {
 #[test]
 fn request_with_a_revoked_key_has_no_effect() {
     let mut keys = Keys::new();
-    let mut replica = replica(keys.of_replicas());
+    let mut replica = replica(keys.replica_key());
 
-    for role in [KeyRole::Client, KeyRole::Reader, KeyRole::Member] {
+    for role in [KeyRole::Client, KeyRole::ReadReplica, KeyRole::Member] {
         let key = keys.issue_as(&role.to_string(), role).unwrap();
         replica.set_revoked(&[key.ring().sender_key().id].into());
         let mut revoked = client(Some(key));
@@ -126,7 +126,7 @@ fn request_with_a_revoked_key_has_no_effect() {
 
         wait_until(|| revoked.is_refused(replica.address()));
         assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
-        assert!(revoked.take_back(&[replica.address()]));
+        assert!(revoked.cancel_unsent(&[replica.address()]));
     }
 }
 
@@ -134,7 +134,7 @@ fn request_with_a_revoked_key_has_no_effect() {
 fn replica_tells_its_version_to_other_versions() {
     let mut keys = Keys::new();
     let member = member_of(&mut keys).certified;
-    let mut replica = replica(keys.of_replicas());
+    let mut replica = replica(keys.replica_key());
     let protocols =
         [Caller::Client.protocol(WIRE_VERSION + 1), Caller::Peer.protocol(WIRE_VERSION - 1)];
 
@@ -165,6 +165,6 @@ fn callers_learn_the_version_of_a_newer_replica() {
     let expected = LinkError::OtherVersion { theirs: 99, ours: WIRE_VERSION };
     wait_until(|| peer.link_error() == Some((address, expected)));
     wait_until(|| client.other_wire_version(address) == Some(99));
-    assert!(client.take_back(&[address]));
+    assert!(client.cancel_unsent(&[address]));
     refusing.abort();
 }
