@@ -45,7 +45,7 @@ impl Shows {
     }
 }
 
-/// The controls of `proofs/coq`.
+/// The controls of `proofs/controls`.
 #[rustfmt::skip]
 const CONTROLS: &[(&str, Shows)] = &[
     ("order_broken", Shows::Seeded("applies in key order", late_cause, "value")),
@@ -266,8 +266,8 @@ fn named<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
 /// This finds a control without a case, and a case without a control.
 #[test]
 fn corpus_lists_every_control_of_coq() {
-    let files = ["Controls", "ControlsRest", "Forged"];
-    let sources = files.map(|file| text(&format!("proofs/coq/{file}.v")));
+    let files = ["CausalControls", "GossipControls", "TraceControls"];
+    let sources = files.map(|file| text(&format!("proofs/controls/{file}.v")));
     let stated = ["Example", "Theorem", "Lemma", "Corollary", "Fact", "Remark"];
     let stated: BTreeSet<_> = sources.iter().flat_map(|s| named(s, &stated)).collect();
     let known = CONTROLS.iter().map(|(name, _)| *name).chain(BESIDE);
@@ -277,7 +277,7 @@ fn corpus_lists_every_control_of_coq() {
     let (_, table) = page.split_once("## Seeded bugs").expect("the page has this section");
     let cells = |row: &str| row.trim_matches('|').split('|').map(|c| c.trim().to_owned()).collect();
     let rows: Vec<Vec<String>> =
-        table.lines().filter(|l| l.contains("](coq/")).map(cells).collect();
+        table.lines().filter(|l| l.contains("](controls/")).map(cells).collect();
     let said: Vec<_> = rows
         .iter()
         .map(|row| (row[1].split('`').nth(1).expect("a name"), row.last().expect("cells").as_str()))

@@ -1,0 +1,92 @@
+(** The claims about closing the timestamp entry of a member that was removed as lost. They are not about the handlers.
+    [ClosingHolds] has the proofs, and [ClosingControls] runs and the negative controls.
+
+    The first claim says that no member holds a record beyond the entry's last number. So these records are lost for
+    all members. The second claim assumes this, and says that a replica may then raise its timestamps over the gap. *)
+From Coq Require Import List Arith Bool.
+Import ListNotations.
+From Chinwag Require Import Timestamp Replica Consensus SnapshotClaim.
+
+(** ** The last number *)
+
+(** The rules that the controls remove one by one. The protocol has all of them. *)
+Record rules := mkrules {
+  ignores_removed : bool;     (* a replica takes records only from members *)
+  waits_for_all : bool;       (* all members must confirm, not only a majority *)
+  needs_this_epoch : bool;    (* only gossip of the current epoch confirms *)
+  joins_without_lost : bool }.  (* a reader that holds a lost record does not become a member *)
+Definition protocol : rules := mkrules true true true true.
+
+Section Confirming.
+Variable R : rules.
+(** The members of each epoch. By [EpochClaim], all replicas agree on them. *)
+Variable members : nat -> list nat.
+(** The removed replica, and the epoch whose vote chooses the group record that closes its entry. *)
+Variables lost closing : nat.
+
+(** A removed replica never returns under its name. *)
+Definition removed_for_good : Prop :=
+  (forall e, closing <= e -> ~ In lost (members e)) /\
+  forall k a b c, a <= b <= c -> In k (members a) -> In k (members c) -> In k (members b).
+
+(** [holds] counts the records of [lost] that a replica holds. A gossip message has its sender, the sender's epoch and
+    this count. Messages are kept, so they can arrive at any time, repeatedly, or never. *)
+Record state := mkstate { epoch : nat -> nat; holds : nat -> nat; gossip : list (nat * nat * nat); last : option nat }.
+Definition initial : state := mkstate (fun _ => 0) (fun _ => 0) [] None.
+
+Definition is_member (s : state) (k : nat) : Prop := In k (members (epoch s k)).
+Definition holding (s : state) (k n : nat) : state := mkstate (epoch s) (at_i k n (holds s)) (gossip s) (last s).
+
+(** Leader [i] has gossip of [k] from the current epoch, and holds all records that this gossip counts. *)
+Definition confirmed (s : state) (i k : nat) : Prop :=
+  exists e n, In (k, e, n) (gossip s) /\ (needs_this_epoch R = true -> e = closing) /\ n <= holds s i.
+
+Inductive step (s : state) : state -> Prop :=
+(* The removed replica may run on forever. *)
+| records : step s (holding s lost (S (holds s lost)))
+(* A replica outside of its group is a reader. It may get any records, also from [lost], or drop its state. *)
+| reads k n : ~ is_member s k -> step s (holding s k n)
+| sends k : is_member s k -> step s (mkstate (epoch s) (holds s) ((k, epoch s k, holds s k) :: gossip s) (last s))
+(* The sender must be in the receiver's group, or in its own group if that is newer. Any part of a message may arrive. *)
+| receives k j e n m : In (j, e, n) (gossip s) -> holds s k <= m <= n ->
+    (ignores_removed R = true -> In j (members (Nat.max e (epoch s k)))) -> step s (holding s k m)
+(* Leader [i] makes the proposal that will be chosen. Its cut has the last number. *)
+| closes i l : last s = None -> In i (members closing) -> epoch s i = closing -> Forall (confirmed s i) l ->
+    (if waits_for_all R then incl (members closing) l else majority (members closing) l = true) ->
+    step s (mkstate (epoch s) (holds s) (gossip s) (Some (holds s i)))
+(* A replica may skip epochs. The epochs after [closing] exist only after the closing. *)
+| enters k e : epoch s k < e ->
+    (closing < e -> exists n, last s = Some n /\
+       (joins_without_lost R = true -> ~ is_member s k -> In k (members e) -> holds s k <= n)) ->
+    step s (mkstate (at_i k e (epoch s)) (holds s) (gossip s) (last s)).
+
+Inductive reachable : state -> Prop :=
+| at_first : reachable initial
+| at_next s s' : reachable s -> step s s' -> reachable s'.
+
+(** No member of the closing epoch or of a later one ever holds a record of [lost] beyond the last number. *)
+Definition last_claim : Prop := removed_for_good -> forall s n, reachable s -> last s = Some n ->
+  forall k e, closing <= e -> In k (members e) -> is_member s k -> holds s k <= n.
+End Confirming.
+
+(** ** The gap *)
+Section Raising.
+Context {Op Val : Type} {P : Params Op Val}.
+Notation urec := (@urec Op).
+Notation rm := (@rm Op Val).
+
+(** A replica that holds exactly the records of entry [o] up to [n] raises both timestamps to [top], and applies the
+    records that become ready. In the program, [top] is [n + 2^32]. *)
+Definition raised (s : rm) (o top : nat) : rm :=
+  mkrm (me s) (vset nR (rts s) o top) (vset nR (vts s) o top) (pend s) (done s) (exec s) (val s) (fin s) (gone s) (tbl s).
+Definition close (s : rm) (o n top : nat) : rm * list urec :=
+  if get (rts s) o =? n then settle (raised s o top) else (s, []).
+
+(** If no record has a number in the gap, the replica stays [sound]: its value timestamp covers exactly the applied
+    records, and each update takes effect once. Both timestamps pass the gap, so no record waits for a lost one. *)
+Definition gap_claim (closes : rm -> nat -> nat -> nat -> rm * list urec) : Prop :=
+  forall all floor s h o n top, well_made all -> sound all floor s h -> o < nR -> n <= top ->
+  (forall r, In r all -> r_org r = o -> ~ n < r_seq r <= top) ->
+  let (s', ran) := closes s o n top in exists floor', sound all floor' s' (h ++ ran) /\
+    (get (rts s) o = n -> floor' = vset nR floor o top /\ rts s' = vset nR (rts s) o top /\ get (vts s') o = top).
+End Raising.
