@@ -1,11 +1,13 @@
 (** Prints the axioms that the theorems use, which must be none. One query covers all theorems, because that is
     faster. check.sh compares the output with [assumptions.expected], and verifies that the list contains every
     example and every theorem to which a page links. *)
-From Chinwag Require Timestamp Replica Handlers Execution System Invariant Preservation Reachable Commutativity Safety Fragments Convergence
-  Refinement TornJournal Quiescence SystemQuiescence HandlerEffects HandlerQuiescence SystemTheorems Replies Claim RequestInvariants ClaimHolds ClientHistories Services TraceChecker CausalControls
-  TraceControls GossipControls ClaimControls QuiescenceWitness ClaimWitness SystemWitness Consensus Positions ConsensusSafety
-  ForcedHandlers ConsensusRefinement ConsensusControls FairRuns ForcedHolds ForcedControls EpochHolds EpochControls SnapshotHolds SnapshotControls
-  ClosingHolds ClosingControls TrimHolds TrimControls PeriodHolds PeriodControls.
+From Chinwag Require Timestamp Replica Handlers Execution System Invariant Preservation Reachable Commutativity Safety
+  Fragments Convergence Refinement TornJournal Quiescence SystemQuiescence HandlerEffects HandlerQuiescence
+  SystemTheorems Replies Claim RequestInvariants ClaimHolds ClientHistories Services TraceChecker CausalControls
+  TraceControls GossipControls ClaimControls QuiescenceWitness ClaimWitness SystemWitness Consensus Positions
+  ConsensusSafety ForcedHandlers ConsensusRefinement ConsensusControls FairRuns ForcedHolds ForcedControls EpochHolds
+  EpochControls SnapshotHolds SnapshotControls ClosingHolds ClosingControls TrimHolds TrimControls PeriodHolds
+  PeriodControls.
 Definition proved : True :=
   let _ := @Execution.settle_settles in
   let _ := @Safety.replica_ts_correct in
@@ -44,7 +46,7 @@ Definition proved : True :=
   let _ := @SystemTheorems.liveness in
   let _ := @SystemTheorems.handlers_rest in
   let _ := @SystemTheorems.in_the_end in
-  let _ := @SystemTheorems.handlers_come_to_rest in
+  let _ := @SystemTheorems.handlers_become_quiescent in
   let _ := @ClaimHolds.claim_holds in
   let _ := @ClientHistories.is_causally_consistent in
   let _ := @ClientHistories.nobody_waits_in_the_end in
@@ -110,19 +112,19 @@ Definition proved : True :=
   let _ := @GossipControls.all_pieces in
   let _ := @GossipControls.out_of_order in
   let _ := @GossipControls.unclaimed in
-  let _ := @GossipControls.refused_by_reader in
+  let _ := @GossipControls.refused_by_read_replica in
   let _ := @GossipControls.taken_by_other in
-  let _ := @GossipControls.taken_by_reader in
+  let _ := @GossipControls.taken_by_read_replica in
   let _ := @ClaimControls.silence_refuted in
   let _ := @ClaimControls.refusal_refuted in
-  let _ := @ClaimControls.impatience_refuted in
+  let _ := @ClaimControls.query_refusal_refuted in
   let _ := @ClaimControls.lost_reply_refuted in
   let _ := @ClaimControls.acknowledgement_refuted in
   let _ := @ClaimControls.forgetting_refuted in
-  let _ := @QuiescenceWitness.resting_run_exists in
+  let _ := @QuiescenceWitness.quiescent_run_exists in
   let _ := @ClaimWitness.session_exists in
   let _ := @ClaimWitness.fair_run_exists in
-  let _ := @SystemWitness.reader_run_exists in
+  let _ := @SystemWitness.read_replica_run_exists in
   let _ := @ConsensusSafety.same_sequence in
   let _ := @ConsensusSafety.one_order in
   let _ := @ConsensusSafety.one_outcome in
@@ -136,7 +138,7 @@ Definition proved : True :=
   let _ := @ConsensusControls.leads_after_restart in
   let _ := @ConsensusControls.takes_the_highest in
   let _ := @ConsensusControls.takes_the_lowest in
-  let _ := @ConsensusControls.waits_for_a_majority in
+  let _ := @ConsensusControls.waits_for_a_quorum in
   let _ := @ConsensusControls.one_is_enough in
   let _ := @ForcedHolds.forced_claim_holds in
   let _ := @ForcedControls.lock_claim in
@@ -159,27 +161,27 @@ Definition proved : True :=
   let _ := @EpochHolds.epoch_claim_holds in
   let _ := @EpochControls.epochs_exist in
   let _ := @EpochControls.continued_epoch_refuted in
-  let _ := @EpochControls.two_groups_exist in
+  let _ := @EpochControls.two_configurations_exist in
   let _ := @EpochControls.foreign_vote_refuted in
   let _ := @EpochControls.missing_cut_refuted in
   let _ := @EpochControls.kept_proposal_refuted in
   let _ := @SnapshotHolds.gossip_is_sound in
   let _ := @SnapshotHolds.trim_is_sound in
   let _ := @SnapshotHolds.sound_alike in
-  let _ := @SnapshotHolds.copy_claim_holds in
+  let _ := @SnapshotHolds.snapshot_claim_holds in
   let _ := @SnapshotHolds.reachable_is_sound in
-  let _ := @SnapshotHolds.copy_equals_gossip in
+  let _ := @SnapshotHolds.snapshot_equals_gossip in
   let _ := @SnapshotControls.installation_exists in
   let _ := @SnapshotControls.no_replay_refuted in
-  let _ := @SnapshotControls.any_copy_refuted in
-  let _ := @SnapshotControls.no_copy_refuted in
-  let _ := @SnapshotControls.forgetful_trim_repeats in
+  let _ := @SnapshotControls.any_snapshot_refuted in
+  let _ := @SnapshotControls.no_snapshot_refuted in
+  let _ := @SnapshotControls.forgetful_trim_applies_twice in
   let _ := @ClosingHolds.last_claim_holds in
   let _ := @ClosingHolds.loss_is_sound in
   let _ := @ClosingHolds.gap_claim_holds in
   let _ := @ClosingControls.closing_exists in
   let _ := @ClosingControls.hearing_removed_refuted in
-  let _ := @ClosingControls.closing_majority_refuted in
+  let _ := @ClosingControls.closing_quorum_refuted in
   let _ := @ClosingControls.old_report_refuted in
   let _ := @ClosingControls.lost_record_joins_refuted in
   let _ := @ClosingControls.gap_exists in
@@ -188,8 +190,8 @@ Definition proved : True :=
   let _ := @ClosingControls.blocked_orphan_refuted in
   let _ := @TrimHolds.trim_claim_holds in
   let _ := @TrimControls.trimming_exists in
-  let _ := @TrimControls.majority_trim_is_stuck in
-  let _ := @TrimControls.majority_trim_refuted in
+  let _ := @TrimControls.quorum_trim_is_stuck in
+  let _ := @TrimControls.quorum_trim_refuted in
   let _ := @TrimControls.shrinking_cut_refuted in
   let _ := @TrimControls.forgetting_trimmed_refuted in
   let _ := @PeriodHolds.period_claim_holds in
@@ -205,6 +207,6 @@ Definition proved : True :=
   let _ := @PeriodControls.dropped_lost_refuted in
   let _ := @PeriodControls.dropped_blocked_refuted in
   let _ := @PeriodControls.entry_without_cut_refuted in
-  let _ := @PeriodControls.older_group_refuted in
+  let _ := @PeriodControls.older_configuration_refuted in
   I.
 Print Assumptions proved.

@@ -1,4 +1,5 @@
-(** The functions that the tests evaluate beside the handlers in Rust. *)
+(** Extracts the proved functions to JSON, so that the tests can run them beside the Rust code. check.sh compares the
+    result with extracted/core.json. *)
 From Chinwag Require Import Timestamp Replica Handlers Fragments TraceChecker Services ConsensusRefinement.
 Require Extraction.
 Extraction Language JSON.

@@ -1,8 +1,10 @@
-(** The proof of [Claim]: every run of the handlers is a run of [System], for which [SystemTheorems] holds. *)
+(** Proves the main claim, [Claim.claim]. Every run of the handlers corresponds to a run of [System], so the results of
+    [SystemTheorems] carry over to it. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Commutativity Safety Refinement
-  Fragments Convergence Quiescence HandlerEffects SystemTheorems Replies Claim RequestInvariants FairRuns.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Commutativity
+  Safety Refinement Fragments Convergence Quiescence HandlerEffects SystemTheorems Replies Claim RequestInvariants
+  FairRuns.
 
 Section ClaimHolds.
 Context {Op Val : Type} {P : Params Op Val}.

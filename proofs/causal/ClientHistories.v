@@ -1,9 +1,11 @@
-(** Two theorems about the runs of [Claim]. (1) Client histories are causally consistent; for a service that ignores
-    timestamps this is "CC" of Bouajjani et al. (POPL 2017). (2) In a fair run in which updates stop, eventually no query
-    waits for an update that some replica has applied. *)
+(** Proves two guarantees from the clients' point of view, for the runs of [Claim]:
+    - Client histories are causally consistent. For a service that ignores timestamps, the definition is meant to match
+      "CC" of Bouajjani et al. (POPL 2017).
+    - In a fair run in which updates stop, eventually no query waits for an update that some replica has applied. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Reachable Safety Refinement Claim RequestInvariants ClaimHolds.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Reachable Safety Refinement Claim
+  RequestInvariants ClaimHolds.
 
 Section ClientHistories.
 Context {Op Val : Type} {P : Params Op Val}.

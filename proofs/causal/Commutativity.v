@@ -1,5 +1,5 @@
-(** Two causal linearisations of the same set give the same value, provided operations that
-    are not causally related commute. (The argument of strong eventual consistency.) *)
+(** Proves that two causal orders of the same updates give the same value, provided that concurrent updates commute.
+    This is the usual argument for strong eventual consistency. *)
 From Coq Require Import List Arith Lia Permutation.
 Import ListNotations.
 

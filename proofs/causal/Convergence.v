@@ -1,8 +1,9 @@
-(** Gossip brings every replica up to date: it can, from every reachable state; and it does, if it
-    is fair and updates stop for long enough. *)
+(** Proves that gossip brings every replica of [System] up to date. This is possible from every reachable state, and it
+    is certain if gossip is fair and updates stop for long enough. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation Reachable Commutativity Safety Fragments.
+From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation Reachable Commutativity Safety
+  Fragments.
 
 Section Convergence.
 Context {Op Val : Type} {P : Params Op Val}.

@@ -1,4 +1,5 @@
-(** The effects of execution at one replica, relative to a fixed set [acc] of accepted records. *)
+(** Describes what happens when one replica applies its stable records, those whose dependencies it has applied. The
+    lemmas ignore the network, and take the set [acc] of all accepted records as fixed. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica.
@@ -141,7 +142,7 @@ Definition ready (v : vec) (p : list urec) (r : urec) : Prop :=
 (** Nothing that waits is stable. *)
 Definition LF (s : rm) : Prop := forall r, In r (pend s) -> ~ vle (r_prev r) (vts s).
 
-(** Execution as a relation: any ready record may be next, until none is stable. The proofs use this relation, and the
+(** Execution as a relation: any stable record may be next, until none is stable. The proofs use this relation, and the
     function is one instance of it. *)
 Inductive settles : rm -> list urec -> rm -> Prop :=
 | Se_end s : LF s -> settles s [] s

@@ -1,4 +1,5 @@
-(** The fairness assumption of [Claim] can be met. [ClaimHolds] proves the other parts of the claim. *)
+(** Proves that a fair run starts from every reachable state (machine closure). Without this, the convergence in [Claim]
+    could hold merely because no run is fair. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers Claim.

@@ -1,4 +1,5 @@
-(** The records that a gossip message delivers, whole or in fragments. *)
+(** A long gossip message is split into fragments. This file defines the splitting, and proves that the fragments
+    deliver the same records as the whole message if they arrive in order. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation Reachable Commutativity Safety.

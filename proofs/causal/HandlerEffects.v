@@ -1,8 +1,9 @@
-(** The effects of the handlers on the timestamp table and on pending acknowledgements. *)
+(** Describes how each handler changes the timestamp table and the acknowledgements that a replica owes its peers.
+    [HandlerQuiescence] needs these lemmas to show that gossip stops. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Convergence Refinement
-  Quiescence SystemQuiescence.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety
+  Convergence Refinement Quiescence SystemQuiescence.
 
 Section HandlerEffects.
 Context {Op Val : Type} {P : Params Op Val}.

@@ -1,10 +1,12 @@
-(** Liveness of the handlers: eventually all replicas have all records, know this, and stop gossiping. It assumes that
-    every timer fires infinitely often, and that a replica that keeps sending keeps getting messages through. No
-    replica crashes any more or is read-only, and all replicas are gossip partners. *)
+(** Proves that a cluster running the handlers becomes quiescent once updates stop: all replicas get all records, learn
+    that their peers have them, and stop gossiping.
+
+    We assume that every timer fires infinitely often, and that a replica that keeps sending keeps getting messages
+    through. All replicas are writable and gossip with each other, and none crashes any more. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Fragments Convergence
-  Refinement Quiescence SystemQuiescence HandlerEffects.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety
+  Fragments Convergence Refinement Quiescence SystemQuiescence HandlerEffects.
 
 (** ** Runs of handlers *)
 Section Run.
@@ -374,15 +376,15 @@ Proof.
   - now apply timer_rests.
 Qed.
 
-(** So gossip terminates. [handlers_come_to_rest] spells this out. *)
-Theorem all_come_to_rest : exists t1, forall t i, t1 <= t -> i < nM ->
+(** So gossip terminates. [handlers_become_quiescent] spells this out. *)
+Theorem all_become_quiescent : exists t1, forall t i, t1 <= t -> i < nM ->
   (forall r, In r (acc (s t)) -> In r (hist (s t) i)) /\ knows_all (m t i) /\
   pend (core (m t i)) ++ done (core (m t i)) = [] /\
   (forall j, j < nM -> j <> i -> is_owed (m t i) j = false -> on_gossip_timer (C i) (m t i) j = start (m t i)) /\
   (forall u f c, ~ In (c, fts (fes (s u) f)) (waiting (m t i))).
 Proof.
   destruct (converges s R goes_calm t0 is_fair updates_stop) as [ta Ha].
-  destruct (comes_to_rest s R goes_calm t0 is_fair updates_stop is_told remembers all_members) as [tb Hb].
+  destruct (becomes_quiescent s R goes_calm t0 is_fair updates_stop is_told remembers all_members) as [tb Hb].
   destruct (queries_are_answered s R goes_calm t0 is_fair updates_stop nobody_lies) as [tc Hc].
   exists (Nat.max (Nat.max ta tb) tc). intros t i Ht Hi.
   assert (Mi : member (s t) i) by (apply (run_member s R goes_calm t); auto).

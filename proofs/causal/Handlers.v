@@ -1,6 +1,9 @@
-(** The handlers of the replica, with everything that they decide and send: each follows the
-    function of the same name in src/causal/, with the limits of src/replica_manager/. [Refinement] proves that a handler does
-    nothing but steps of [System]. *)
+(** The handlers of the causal protocol, as pure functions from a state and an input to the next state and the messages
+    to send. Each mirrors the function of the same name in src/causal/, with the limits of src/replica_manager/. The
+    tests run them beside the Rust code.
+
+    [Claim] states what the handlers guarantee, and [Refinement] proves that each call is a sequence of steps of
+    [System]. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica.
@@ -9,15 +12,17 @@ Section Handlers.
 Context {Op Val : Type} {P : Params Op Val}.
 Notation rm := (@rm Op Val).
 
-(** The configuration. [epoch], [newcomers], [hear], [on_copy] and [may_ask] remain from the replacement of replicas,
-    because the comparison with Rust calls them. No theorem is about a run in which the configuration changes. *)
+(** The settings of a replica.
+
+    [epoch], [newcomers], [hear], [on_copy] and [may_ask] belong to a removed feature, the replacement of replicas. They
+    remain because they are part of the extracted code. No theorem is about a run that replaces a replica. *)
 Record cfg := mkcfg {
   partners : list nat; batch : nat; pulls : bool; relays : bool;
   pend_max : nat; wait_max : nat;
   epoch : nat;                      (* how many members were replaced so far *)
-  absent : list nat;                (* places of those that are not, or no longer, members *)
-  newcomers : list nat;             (* places of those that took the place of another one *)
-  sequencer : option (nat * nat) }. (* the entry of ordered updates, and the leader, which is asked for them *)
+  absent : list nat;                (* indices that belong to no current member *)
+  newcomers : list nat;             (* indices of the replicas that replaced another one *)
+  sequencer : option (nat * nat) }. (* the timestamp entry of ordered updates, and the leader to pull them from *)
 
 Record mgr := mkmgr {
   core : rm;
@@ -27,7 +32,7 @@ Record mgr := mkmgr {
 
 Inductive refusal := ReadOnly | UnknownPast | Overloaded.
 
-(** The outputs, in order. [OLost] is the event StateLost, not a message. *)
+(** An output of a handler. All are messages except [OLost], which is the event StateLost. *)
 Inductive out :=
 | OReply (c : cid) (t : vec)
 | OAnswer (c : cid) (v : Val) (t : vec)      (* the answer is the query evaluated on [v] *)
@@ -36,7 +41,7 @@ Inductive out :=
 | OPull (dst : nat) (t : vec)
 | OLost (known remembered : nat).
 
-(** A handler at work: the state, and its effects so far. *)
+(** The intermediate or final result of a handler: the current state, and the effects so far. *)
 Record work := mkwork {
   now : mgr;
   sent : list out;
@@ -53,7 +58,7 @@ Definition with_ctl (wt : list (cid * vec)) (ow : list bool) (un : nat) (w : wor
   mkwork (mkmgr (core (now w)) wt ow un) (sent w) (jrnl w) (ran w).
 Definition core_of (w : work) : rm := core (now w).
 
-(** The only way in which the durable replica changes: here and in the journal. *)
+(** Applies a change to the durable state and appends it to the journal. Handlers change that state in no other way. *)
 Definition do_commit (c : change) (w : work) : work :=
   let (s, l) := commit (core_of w) c in
   mkwork (mkmgr s (waiting (now w)) (owed (now w)) (unsent (now w))) (sent w) (jrnl w ++ [c]) (ran w ++ l).
@@ -65,12 +70,12 @@ Definition counted (s : rm) : list nat := filter (fun k => negb (is_absent k)) (
 
 (** ** Choice of gossip *)
 
-(** The goal of gossip to [j]: that [j] holds all records of this replica. A relaying replica continues until it knows
-    this of all replicas. *)
+(** The records that this replica knows [j] to hold, or all peers if it relays. It keeps gossiping to [j] until they
+    include all of its own. *)
 Definition known_through (s : rm) (j : nat) : vec :=
   if relays C then fold_left (fun v k => vmin nR v (tget s k)) (counted s) (tget s j) else tget s j.
-(** A read-only replica has no partners, but gossips while its log is not empty. It needs its peers to confirm these
-    records, and they may assume that they have already done so. *)
+(** A read-only replica has no partners, but gossips while its log is not empty. It can discard records only after its
+    peers confirm them, and a peer that believes it has done so will not confirm again unless it is asked. *)
 Definition drains (s : rm) (j : nat) : bool :=
   negb (updatable (me s)) && keeps s j && (0 <? length (pend s ++ done s)).
 Definition own_reason (s : rm) (j : nat) : bool :=
@@ -95,9 +100,9 @@ Definition drop_needless_receipts (w : work) : work :=
   let still j := nth j (owed (now w)) false && ((j =? me s) || negb (own_reason s j)) in
   with_ctl (waiting (now w)) (map still (seq 0 nM)) (unsent (now w)) w.
 
-(** The first entry in which [v] is beyond [u]. *)
+(** Finds the first entry in which [v] is greater than [u]. *)
 Definition first_beyond (v u : vec) : option nat := find (fun o => get u o <? get v o) (seq 0 nR).
-(** The target of a pull for this entry: the origin of the records, or the leader for ordered updates. *)
+(** The replica to ask for missing records of entry [o]: their origin, or the leader if they are ordered updates. *)
 Definition source (o : nat) : nat :=
   match sequencer C with Some (entry, leader) => if o =? entry then leader else o | None => o end.
 Definition pull_for (prev : vec) (w : work) : work :=
@@ -198,18 +203,18 @@ Definition on_gossip_timer (m : mgr) (j : nat) : work :=
   let w := start m in
   if has_reason m j then gossip j w else w.
 
-(** The first start, a restart after a crash, or a restart with a configuration that records a replacement. A new
-    replica is assumed to hold nothing until it reports its timestamp. *)
+(** Initializes the timestamp table when a replica starts or restarts. A newcomer is assumed to hold nothing until it
+    reports its timestamp. *)
 Definition begins (s : rm) : rm :=
   with_tbl s (map (fun k => if is_absent k || is_new k then [] else tget (restart s) k) (seq 0 nM)).
 Definition on_start (s : rm) : mgr := mkmgr (begins s) [] (map (fun _ => false) (seq 0 nM)) 0.
 
-(** The new replica [i] starts with a copy of the durable replica of another one. *)
+(** Starts the new replica [i] from a snapshot [x] of another replica. *)
 Definition on_copy (i : nat) (x : rm) : mgr :=
   on_start (mkrm i (rts x) (vts x) (pend x) (done x) (exec x) (val x) (fin x) (gone x) []).
-(** The new replica may request a copy when this many peers have confirmed the replacement. *)
+(** A new replica may request a snapshot once all others have confirmed the replacement. *)
 Definition may_ask (confirmed others : nat) : bool := confirmed =? others.
 
-(** The durable replica after the changes of a journal. *)
+(** Recovers the durable state by applying the changes of a journal in order. *)
 Definition replay_journal (s : rm) (l : list change) : rm := fold_left (fun s c => fst (commit s c)) l s.
 End Handlers.

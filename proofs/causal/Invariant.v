@@ -1,4 +1,5 @@
-(** The invariant of all reachable states. *)
+(** Defines the inductive invariant of the causal protocol, which relates the logs, timestamps and messages of [System].
+    [Preservation] and [Reachable] prove that it always holds, and [Safety] derives the guarantees from it. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution System.

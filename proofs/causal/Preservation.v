@@ -1,4 +1,5 @@
-(** The steps of clients and replicas keep the invariant. *)
+(** Proves that the steps of clients and replicas preserve the invariant of the causal protocol ([Invariant]).
+    [Reachable] combines these lemmas in an induction over runs. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution System Invariant.

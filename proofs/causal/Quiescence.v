@@ -1,10 +1,10 @@
-(** How the cluster becomes idle. After a handler, no answerable query is blocked and no discardable record is kept. A
-    replica that knows that all peers have its records sends nothing. If updates stop and gossip is fair, every
-    replica eventually knows this. *)
+(** Proves the lemmas about quiescence, the state in which a cluster has nothing left to do. After a handler, no
+    answerable query is blocked and no discardable record is kept. A replica that knows that all peers have its records
+    sends nothing. If updates stop and gossip is fair, every replica eventually knows this. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Fragments Convergence
-  Refinement.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety
+  Fragments Convergence Refinement.
 
 Section Quiescence.
 Context {Op Val : Type} {P : Params Op Val}.

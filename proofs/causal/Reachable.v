@@ -1,4 +1,5 @@
-(** Every step keeps the invariant, so it holds in every reachable state. *)
+(** Proves by induction that the invariant of the causal protocol ([Invariant]) holds in every reachable state of
+    [System]. The lemmas for single steps are in [Preservation]. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation.

@@ -1,9 +1,9 @@
-(** A handler takes only steps of [System]. So the theorems about the system also hold for the handlers and their
-    messages. *)
+(** Proves that the handlers refine the transition system: each call of a function of [Handlers] is a sequence of steps
+    of [System]. So the theorems about the system also hold for the handlers and their messages. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Commutativity Safety Fragments
-  Convergence.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Commutativity
+  Safety Fragments Convergence.
 
 Section Refinement.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -13,7 +13,7 @@ Notation work := (@work Op Val).
 Variable C : cfg.
 Hypothesis partners_are_members : forall j, In j (partners C) -> j < nM.
 
-(** The actions of a handler of [i]. They are steps of the system if the configuration keeps records for all peers
+(** The actions of a handler of [i]. They are steps of the system if the settings keep records for all peers
     that need them. The handler acts on gossip that satisfies [heard]. *)
 Inductive act (heard : @gsp Op -> Prop) (i : nat) : st -> st -> Prop :=
 | A_tell s m : (forall g, m <> MGsp g) -> (forall c p d, m <> MQry c p d) -> step s (send s m) ->
@@ -265,7 +265,7 @@ Proof.
   { destruct (finished _ _); simpl; [eauto|].
     destruct (timestamp_of (core m) (q_cid q)) as [t|] eqn:T; simpl; [|eauto].
     exists (send s0 (MRep (q_cid q) t (held s0 i (q_cid q)))). apply sim_send; auto.
-    - apply A_tell; [discriminate|discriminate|]. apply S_repeat; auto. rewrite (Z_core _ _ _ _ _ Z). exact T.
+    - apply A_tell; [discriminate|discriminate|]. apply S_retry; auto. rewrite (Z_core _ _ _ _ _ Z). exact T.
     - simpl. eexists; now left. }
   destruct (updatable (me (core m))) eqn:U; simpl; [|exists s0; now apply sim_emit].
   destruct (plausible (core m) q) eqn:Pl; simpl.

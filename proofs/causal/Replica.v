@@ -1,19 +1,19 @@
-(** A replica's durable state and timestamp table, as pure functions. They follow
-    src/causal/replica.rs and the parts of its neighbours that touch this state, function
-    by function. [Handlers] adds the rest; both are extracted. *)
+(** The data of one replica (value, update log, timestamps and tables), and the pure functions that change it. They
+    mirror src/causal/replica.rs and its neighbours, function by function. [Handlers] decides when to call them and
+    which messages to send. Both files are extracted for the comparison with Rust. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp.
 
-(** Names a request: the client, and the request's serial in the order that its client issued it. *)
+(** Identifies a request by its client and a serial number, which counts that client's requests. *)
 Definition cid := (nat * nat)%type.
 Definition ceqb (a b : cid) : bool := (fst a =? fst b) && (snd a =? snd b).
 Definition memc (c : cid) (l : list cid) : bool := existsb (ceqb c) l.
 Global Arguments memc : simpl never.
 
-(** [nR] replicas are writable: [0 .. nR-1]. [nX] more are read-only: [nR .. nM-1].
-    [apply] executes an update: its name, operation, dependencies and timestamp. [also] is told of a further
-    timestamp of an update that was executed before. *)
+(** The cluster and the service. The [nR] replicas [0 .. nR-1] are writable, and the [nX] replicas [nR .. nM-1] are
+    read-only. [apply] applies an update, given its identifier, operation, dependencies and timestamp. [also] is called
+    instead for each further record of the same update. *)
 Class Params (Op Val : Type) := {
   nR : nat;
   nX : nat;
@@ -21,7 +21,7 @@ Class Params (Op Val : Type) := {
   also : cid -> Op -> vec -> vec -> Val -> Val;
   v0 : Val }.
 
-(** Watermarks: for each client, below which serial every request is finished. *)
+(** One watermark for each client. All its requests with a lower serial number are finished. *)
 Definition lows := list (nat * nat).
 Definition lowof (l : lows) (f : nat) : nat :=
   fold_right (fun p m => if fst p =? f then Nat.max (snd p) m else m) 0 l.
@@ -31,7 +31,7 @@ Definition addlow (f n : nat) (l : lows) : lows :=
 Section Replica.
 Context {Op Val : Type} {P : Params Op Val}.
 
-(** All members. *)
+(** The number of replicas. *)
 Definition nM : nat := nR + nX.
 
 (** An update as a client sends it. [q_ack] is its cumulative acknowledgement. *)
@@ -47,7 +47,7 @@ Record rm := mkrm {
   vts : vec;                    (* value timestamp: counts applied records *)
   pend : list urec;             (* the log records that wait *)
   done : list urec;             (* the applied log records *)
-  exec : list (cid * vec);      (* deduplication table: with the merged timestamps *)
+  exec : list (cid * vec);      (* executed operation table: with the merged timestamps *)
   val : Val;
   fin : lows;                   (* finished: requests below are refused *)
   gone : vec;                   (* discarded: everyone has these; only blocked ones stay in the log *)
@@ -69,12 +69,12 @@ Definition with_tbl (s : rm) (t : list vec) : rm :=
 
 Definition stable (v : vec) (r : urec) : bool := vleb nR (r_prev r) v.
 
-(** Orders records by the weight of their dependencies, then by key. *)
+(** Orders records by the sum of their dependencies' entries, then by origin and number. *)
 Definition before_in_rank (a b : urec) : bool :=
   let wa := vsum nR (r_prev a) in let wb := vsum nR (r_prev b) in
   (wa <? wb) || ((wa =? wb) && ((r_org a <? r_org b) || ((r_org a =? r_org b) && (r_seq a <? r_seq b)))).
 
-(** The first, in the order of [lt], of those that satisfy [f]; and the others. *)
+(** Takes the least element that satisfies [f] out of [l], and returns it with the remaining list. *)
 Fixpoint pick {A} (f : A -> bool) (lt : A -> A -> bool) (l : list A) : option (A * list A) :=
   match l with
   | [] => None
@@ -85,7 +85,7 @@ Fixpoint pick {A} (f : A -> bool) (lt : A -> A -> bool) (l : list A) : option (A
       end
   end.
 
-(** The deduplication table with one more timestamp of [c]. *)
+(** Merges timestamp [t] into the entry of request [c] in the executed operation table. *)
 Definition eput (c : cid) (t : vec) (e : list (cid * vec)) : list (cid * vec) :=
   if memc c (map fst e) then map (fun p => if ceqb c (fst p) then (fst p, vmax nR (snd p) t) else p) e
   else (c, t) :: e.
@@ -108,21 +108,23 @@ Fixpoint drain (n : nat) (s : rm) : rm * list urec :=
   end.
 Definition settle (s : rm) : rm * list urec := drain (length (pend s)) s.
 
-(** ** Collection *)
+(** ** Garbage collection *)
 
-(** May the identifier leave the deduplication table when these records, which everyone holds, leave the log? *)
+(** Request [c] may leave the executed operation table if one of the [dropped] records, which all peers hold,
+    acknowledges it, and none of its own records is still blocked. *)
 Definition forgotten (s : rm) (dropped : list urec) (c : cid) : bool :=
   existsb (fun r => (fst (r_cid r) =? fst c) && (snd c <? r_ack r)) dropped
   && negb (existsb (fun r => ceqb c (r_cid r)) (pend s)).
 
-(** Blocked records stay. If one is applied after [gone] has passed it, it leaves with the next [discard]. *)
+(** Discards the applied records up to [upto]. A blocked record stays in the log until the first call after it is
+    applied. *)
 Definition discard (s : rm) (upto : vec) : rm :=
   let leaves r := r_seq r <=? get (vmax nR (gone s) upto) (r_org r) in
   mkrm (me s) (rts s) (vts s) (pend s) (filter (fun r => negb (leaves r)) (done s))
        (filter (fun p => negb (forgotten s (filter leaves (done s)) (fst p))) (exec s))
        (val s) (fin s) (vmax nR (gone s) upto) (tbl s).
 
-(** ** The one way in which the durable replica changes; a journal holds these. *)
+(** ** Changes of the durable state, as the journal stores them *)
 
 Inductive change :=
 | CLog (replica_ts : vec) (records : list urec)
@@ -145,7 +147,7 @@ Definition known (s : rm) (c : cid) : bool :=
   finished s c || memc c (map fst (exec s)) || existsb (fun r => ceqb c (r_cid r)) (pend s).
 Definition plausible (s : rm) (q : req) : bool := get (q_prev q) (me s) <=? get (rts s) (me s).
 
-(** The merged timestamps of all records that were ever seen here of an update that is known. *)
+(** Merges the timestamps of all records of update [c] that this replica remembers. *)
 Definition timestamp_of (s : rm) (c : cid) : option vec :=
   match map r_ts (filter (fun r => ceqb c (r_cid r)) (pend s))
         ++ map snd (filter (fun p => ceqb c (fst p)) (exec s)) with
@@ -153,7 +155,8 @@ Definition timestamp_of (s : rm) (c : cid) : option vec :=
   | t :: l => Some (fold_left (vmax nR) l t)
   end.
 
-(** The record of a new update. Its timestamp is its dependencies with this replica's own count. *)
+(** Creates the record of a new update. Its timestamp equals its dependencies, except that this replica's entry has the
+    next number. *)
 Definition stamp (s : rm) (q : req) : urec :=
   mkrec (me s) (vset nR (q_prev q) (me s) (S (get (rts s) (me s)))) (q_cid q) (q_ack q) (q_prev q) (q_op q).
 Definition count (s : rm) (r : urec) : vec := vset nR (rts s) (me s) (r_seq r).
@@ -162,11 +165,11 @@ Definition count (s : rm) (r : urec) : vec := vset nR (rts s) (me s) (r_seq r).
 
 Definition tget (s : rm) (j : nat) : vec := nth j (tbl s) [].
 
-(** The log records that a peer may lack: collection has not passed them. *)
+(** The log records that a peer may still lack, because garbage collection has not reached them. *)
 Definition unconfirmed (s : rm) : list urec :=
   filter (fun r => get (gone s) (r_org r) <? r_seq r) (pend s ++ done s).
 
-(** Those beyond [v], ascending. *)
+(** The unconfirmed records that [v] does not count, sorted by origin and number. *)
 Definition beyond (s : rm) (v : vec) : list urec :=
   flat_map (fun o =>
     flat_map (fun k =>
@@ -175,11 +178,12 @@ Definition beyond (s : rm) (v : vec) : list urec :=
       | None => []
       end) (seq (S (get v o)) (get (rts s) o - get v o))) (seq 0 nR).
 
-(** Gossip for [j], of which [v] is known. *)
+(** Builds the gossip message for peer [j], which is known to hold the records up to [v]. *)
 Definition make_gossip (s : rm) (j : nat) (v : vec) (asks relays : bool) : gsp :=
   mkgsp (me s) j (beyond s v) (rts s) true asks (if relays then map (tget s) (seq 0 nM) else []).
 
-(** The records that leave no gap and lie within the timestamp of the message, and the resulting replica timestamp. *)
+(** Selects the records of a message that continue the log without a gap and that its timestamp [claimed] counts.
+    Returns the new replica timestamp and these records. *)
 Fixpoint take (claimed v : vec) (l : list urec) : vec * list urec :=
   match l with
   | [] => (v, [])
@@ -204,13 +208,13 @@ Definition keeps (s : rm) (k : nat) : bool := updatable (me s) || updatable k.
 Definition peers (s : rm) : list nat := filter (fun k => negb (k =? me s)) (seq 0 nM).
 Definition needed (s : rm) : list nat := filter (keeps s) (peers s).
 
-(** The counts up to which all of these replicas have the records. *)
+(** The timestamp up to which this replica and all peers in [asked] hold every record. *)
 Definition discardable (asked : list nat) (s : rm) : vec :=
   fold_left (fun floor k => vmin nR floor (tget s k)) asked (rts s).
-(** Was a record applied after collection had passed it? *)
+(** Tests whether the log has an applied record that garbage collection skipped while it was blocked. *)
 Definition applied_late (s : rm) : bool := existsb (fun r => r_seq r <=? get (gone s) (r_org r)) (done s).
 
-(** Is there anything to discard, and then up to where? *)
+(** Returns the timestamp up to which records can be discarded, or [None] if there is nothing to do. *)
 Definition collects (asked : list nat) (s : rm) : option vec :=
   let upto := discardable asked s in if vleb nR upto (gone s) && negb (applied_late s) then None else Some upto.
 

@@ -1,8 +1,10 @@
-(** The handlers reply to updates and answer queries. [Claim] needs these lemmas for [right_update] and [right_query].
-    Without those two clauses, handlers that do nothing would satisfy [Claim.claim]. *)
+(** Proves that a handler replies to updates and answers queries, and refuses them only for a permitted reason. [Claim]
+    needs these lemmas for [right_update] and [right_query]. Without those two clauses, handlers that do nothing would
+    satisfy [Claim.claim]. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Refinement Quiescence.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety
+  Refinement Quiescence.
 
 Section Replies.
 Context {Op Val : Type} {P : Params Op Val}.

@@ -1,5 +1,5 @@
-(** In every run of [Claim]: a replica treats a request as acknowledged only if its client has said so, and no query
-    waits for updates that the replica has applied. *)
+(** Proves two invariants that keep requests from being neglected in the runs of [Claim]. A replica treats a request as
+    acknowledged only if its client has said so, and no query waits for updates that the replica has applied. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers Execution Quiescence Replies Claim.

@@ -1,5 +1,6 @@
-(** The guarantees of the gossip architecture, for any number of replicas and clients, any service, and every finite
-    run over a network that may lose, duplicate and reorder messages. *)
+(** Derives the safety guarantees of the causal protocol from [Invariant], such as causal order, at-most-once execution
+    and safe garbage collection. They hold for any number of replicas and clients, any service, and every finite run
+    over a network that may lose, duplicate and reorder messages. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation Reachable Commutativity.
@@ -273,8 +274,8 @@ Proof.
   intros H. destruct (I_net _ I _ H) as (A & _ & r & Hr & Hc). destruct (A r Hr). eauto.
 Qed.
 
-(** 9. Of the records that collection has not passed, the log holds exactly the received ones. A discarded record has
-    reached all replicas; if a read-only replica discarded it, all writable ones. *)
+(** 9. Of the records that garbage collection has not passed, the log holds exactly the received ones. A discarded
+    record has reached all replicas; if a read-only replica discarded it, all writable ones. *)
 Lemma log_received i r : i < nM -> In r (pend (rms s i) ++ done (rms s i)) -> received s i r.
 Proof.
   intros Hi H. apply in_app_or in H as [H|H]; [now right|left]. now apply (L_done _ _ _ _ (loc i Hi)).
@@ -336,9 +337,9 @@ Proof.
   - pose proof (I_tbl _ I o j HoM Hj Hmj (r_org r) Ho). lia.
 Qed.
 
-(** 9b. Collection of the deduplication table is safe: once a replica has forgotten an identifier, every writable
-    replica refuses it, and all its records have been applied here. So at-most-once (4) holds with a bounded table,
-    and without clocks. *)
+(** 9b. Garbage collection of the executed operation table is safe: once a replica has forgotten an identifier, every
+    writable replica refuses it, and all its records have been applied here. So at-most-once (4) holds with a bounded
+    table, and without clocks. *)
 Theorem egc_safe i c : i < nM -> In c (map r_cid (hist s i)) -> ~ In c (keys (rms s i)) ->
   (forall k, k < nR -> member s k -> known (rms s k) c = true) /\
   (forall r, In r (acc s) -> r_cid r = c -> In r (hist s i)).

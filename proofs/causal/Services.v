@@ -1,9 +1,11 @@
-(** Three lawful services of crates/services/src: the map of registers, the observed-remove set and the counter. So in
-    every reachable state, replicas with equal value timestamps hold equal registers, sets and sums, even with
-    dishonest clients. *)
+(** Replicas agree on a value only if concurrent updates commute. This file proves that they do for models of three
+    services in crates/services/src: the map of registers, the observed-remove set and the counter. So in every
+    reachable state, replicas with equal value timestamps hold equal registers, sets and sums, even with dishonest
+    clients. *)
 From Coq Require Import List Arith Lia Bool Sorted Permutation ZArith.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Claim ClaimHolds.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Claim
+  ClaimHolds.
 
 (** ** An order for sorted lists, so that lists with the same elements are equal *)
 

@@ -98,7 +98,7 @@ Inductive step : st -> st -> Prop :=
     settles (add_all (rms s i) (count (rms s i) (stamp (rms s i) q)) [stamp (rms s i) q]) l a ->
     step s (put (made (send s (MRep (q_cid q) (r_ts (stamp (rms s i) q)) [stamp (rms s i) q]))
                   (stamp (rms s i) q)) i a l)
-| S_repeat s i c t :          (* the same update again: the same answer, or a later one *)
+| S_retry s i c t :          (* the same update again: the same answer, or a later one *)
     i < nM -> timestamp_of (rms s i) c = Some t ->
     step s (send s (MRep c t (held s i c)))
 | S_reply s c t d :

@@ -1,9 +1,9 @@
-(** In the end, if updates stop and gossip is fair: every query is answered, everyone knows that everyone has
-    everything, and the logs are empty. *)
+(** Proves how a run of [System] ends if updates stop and gossip is fair: every query is answered, every replica knows
+    that its peers have all records, and the logs are empty. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Fragments Convergence
-  Quiescence.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety
+  Fragments Convergence Quiescence.
 
 Section SystemQuiescence.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -140,7 +140,7 @@ Qed.
 
 (** Then replicas that follow the handlers have empty logs, if clients were honest, and initiate no gossip
     ([silent_timer], [silent_gossip]). Otherwise only blocked records remain ([log_is_least]). *)
-Theorem comes_to_rest : told -> remember -> (forall k, k < nM -> member (run 0) k) ->
+Theorem becomes_quiescent : told -> remember -> (forall k, k < nM -> member (run 0) k) ->
   exists t1, forall u i C m, t1 <= u -> i < nM -> rms (run u) i = core m -> thrifty C m ->
     knows_all m /\ (lied (run u) = false -> pend (core m) ++ done (core m) = []).
 Proof.

@@ -1,31 +1,31 @@
-(** Stronger statements than [Claim]. To trust them, read this file, [System] (which defines runs), and these
-    definitions with their own dependencies (check.sh verifies that none is missing): Timestamp [get] [vle] [veq];
-    Replica [Params] [nM] [urec] [r_seq] [rm0] [known] [replay]; Execution [ordered]; Safety [law]; Refinement [asked]
-    [Sim]; Convergence [calm] [fair] [converged]; SystemQuiescence [told] [remember]; Quiescence [rests] [answers] [knows_all]
-    [partners_kept]; HandlerQuiescence [event] [undisturbed]; Handlers
-    [cfg] [mgr] [start] [is_owed]. The proofs need no trust: Coq checks them. Nor do the functions that the claim
-    is about (Handlers [on_update] [on_query_message] [on_gossip] [on_pull] [on_gossip_timer] [on_start]); but
-    see the README for how they are tied to src.
+(** The main theorems about the transition system, collected for review. They say more than [Claim], for example that
+    gossip eventually stops, but they need more definitions.
 
-    Vocabulary. [nR] replicas are writable, [nX] more are read-only, [nM] is their sum; all three
-    are arbitrary, and count places, including unused ones.
-    [vle nR u v] is [u <= v] in each of the [nR] entries, [veq] is equality in each.
-    In a state [s] of the system:
+    To trust them, read this file, [System] (which defines runs), and these definitions with their own dependencies
+    (check.sh verifies that none is missing): Timestamp [get] [vle] [veq]; Replica [Params] [nM] [urec] [r_seq] [rm0]
+    [known] [replay]; Execution [ordered]; Safety [law]; Refinement [asked] [Sim]; Convergence [calm] [fair]
+    [converged]; SystemQuiescence [told] [remember]; Quiescence [rests] [answers] [knows_all] [partners_kept];
+    HandlerQuiescence [event] [undisturbed]; Handlers [cfg] [mgr] [start] [is_owed]. The proofs need no trust: Coq
+    checks them. Nor do the functions that the claim is about (Handlers [on_update] [on_query_message] [on_gossip]
+    [on_pull] [on_gossip_timer] [on_start]); but see the README for how they are tied to src.
 
-    - [rms s i] is replica [i]: [rts] replica timestamp, [vts] value timestamp, [pend] and [done]
-      the log (waiting, executed), [exec] deduplication table, [fin] watermarks, [gone] discarded, [val] value.
+    Vocabulary. [nR] replicas are writable, [nX] more are read-only, [nM] is their sum; all three are arbitrary, and
+    count places, including unused ones. [vle nR u v] is [u <= v] in each of the [nR] entries, [veq] is equality in
+    each. In a state [s] of the system:
+
+    - [rms s i] is replica [i]: [rts] replica timestamp, [vts] value timestamp, [pend] and [done] the log (waiting,
+      executed), [exec] executed operation table, [fin] watermarks, [gone] discarded, [val] value.
     - [acc s] are all records that were ever created.
     - [hist s i] are the records that [i] applied, in order. It is kept for the statement only; no function reads it.
     - [net s] is every message that was ever sent. Any of them may arrive at any time, again, or never.
-    - [gdep s c] are the records of which the client knew when it submitted [c]: those of its own updates
-      that were replied to, all that its answers reflected, and those that other clients told it of. This
-      mentions no timestamp.
+    - [gdep s c] are the records of which the client knew when it submitted [c]: those of its own updates that were
+      replied to, all that its answers reflected, and those that other clients told it of. This mentions no timestamp.
     - [lied s] says whether a client ever sent dependencies that it had not seen.
     - [member s i] says that place [i] belongs to a member of the cluster. The members never change. *)
 From Coq Require Import List Arith.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Fragments Convergence
-  Refinement Quiescence SystemQuiescence HandlerEffects HandlerQuiescence.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety
+  Fragments Convergence Refinement Quiescence SystemQuiescence HandlerEffects HandlerQuiescence.
 
 Section SystemTheorems.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -50,11 +50,11 @@ Record Correct (s : st) (i : nat) : Prop := {
   value_ts_exact : forall r, In r (hist s i) <-> (In r (acc s) /\ vle (r_ts r) (vts (rms s i)));
   replica_ts_exact : forall r, received s i r <-> (In r (acc s) /\ r_seq r <= get (rts (rms s i)) (r_org r));
   value_within : vle (vts (rms s i)) (rts (rms s i));
-  (** Log collection: a discarded record has reached all peers that may need it from this replica. *)
+  (** Garbage collection: a discarded record has reached all peers that may need it from this replica. *)
   log_safe : forall r j, received s i r -> ~ In r (pend (rms s i) ++ done (rms s i)) ->
     j < nM -> member s j -> minds i j -> received s j r;
-  (** Collection of the deduplication table: all records of a forgotten update are applied here, and every writable
-      replica refuses the update. *)
+  (** Garbage collection of the executed operation table: all records of a forgotten update are applied here, and every
+      writable replica refuses the update. *)
   table_safe : forall c, In c (map r_cid (hist s i)) -> ~ In c (map fst (exec (rms s i))) ->
     (forall k, k < nR -> member s k -> known (rms s k) c = true) /\
     (forall r, In r (acc s) -> r_cid r = c -> In r (hist s i)) }.
@@ -144,7 +144,7 @@ Theorem in_the_end (run : nat -> st) (t0 : nat) :
      rms (run t) i = core m -> rests C m -> forall u f c, ~ In (c, fts (fes (run u) f)) (waiting m)).
 Proof.
   intros R0 G Hf Hq Ht Hr Ha. split.
-  - destruct (comes_to_rest run R0 G t0 Hf Hq Ht Hr Ha) as [t1 H1]. exists t1. intros t i C m Hle Hi Em [_ Tm].
+  - destruct (becomes_quiescent run R0 G t0 Hf Hq Ht Hr Ha) as [t1 H1]. exists t1. intros t i C m Hle Hi Em [_ Tm].
     destruct (H1 t i C m Hle Hi Em Tm) as [K L]. split; [exact K|split; [exact L|]]. intros j A Hj Hn Ho.
     apply silent_timer; auto. rewrite <- Em. now rewrite (me_i _ i (reach_inv _ (run_reach run R0 G t)) Hi).
   - intros L. destruct (queries_are_answered run R0 G t0 Hf Hq L) as [t1 H1]. exists t1.
@@ -154,12 +154,12 @@ Qed.
 (** Termination for runs of the handlers that satisfy [undisturbed]. Eventually, every replica has applied all records
     and knows that its peers have them, the logs are empty, timers send only pending acknowledgements, and no query
     with honest dependencies is blocked. *)
-Theorem handlers_come_to_rest (C : nat -> cfg) (s : nat -> st) (m : nat -> nat -> mgr) (ev : nat -> event) t0 :
+Theorem handlers_become_quiescent (C : nat -> cfg) (s : nat -> st) (m : nat -> nat -> mgr) (ev : nat -> event) t0 :
   undisturbed C s m ev t0 -> exists t1, forall t i, t1 <= t -> i < nM ->
     (forall r, In r (acc (s t)) -> In r (hist (s t) i)) /\ knows_all (m t i) /\
     pend (core (m t i)) ++ done (core (m t i)) = [] /\
     (forall j, j < nM -> j <> i -> is_owed (m t i) j = false ->
       on_gossip_timer (C i) (m t i) j = start (m t i)) /\
     (forall u f c, ~ In (c, fts (fes (s u) f)) (waiting (m t i))).
-Proof. exact (all_come_to_rest C s m ev t0). Qed.
+Proof. exact (all_become_quiescent C s m ev t0). Qed.
 End SystemTheorems.

@@ -1,9 +1,9 @@
-(** A crash between two changes of one handler leaves only some of them in the journal. The recovered state is still
-    reachable in the system, by a run in which the handler crashed at this point. *)
+(** A replica can crash when a handler has written only some of its changes to the journal. This file proves that the
+    recovered state is still reachable in [System], so the safety theorems apply to it. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Fragments Convergence
-  Refinement.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety
+  Fragments Convergence Refinement.
 
 Section TornJournal.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -37,7 +37,7 @@ Proof.
   - exists []. rewrite app_nil_r. auto.
 Qed.
 
-(** A handler writes at most two changes. So a prefix has none, all, or only the change before log collection. *)
+(** A handler writes at most two changes. So a prefix has none, all, or only the change before garbage collection. *)
 Lemma parts {A} n (a b : list A) : length a <= 1 -> length b <= 1 ->
   firstn n (a ++ b) = [] \/ firstn n (a ++ b) = a \/ firstn n (a ++ b) = a ++ b.
 Proof.

@@ -3,8 +3,8 @@
     proved handler, and verifies that every received message was sent. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Fragments Convergence
-  Refinement.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety
+  Fragments Convergence Refinement.
 From Chinwag Require Import SystemTheorems.
 
 Section TraceChecker.

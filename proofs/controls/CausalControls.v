@@ -1,5 +1,5 @@
-(** Negative controls. Each removes one rule of the protocol and computes a run that fails. With the rule, the same
-    run is correct. *)
+(** Shows that the rules of the causal protocol are needed. Each negative control removes one rule and computes a run
+    that goes wrong, for example by losing an update. With the rule, the same run is correct. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica.

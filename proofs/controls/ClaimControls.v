@@ -1,4 +1,5 @@
-(** Negative controls of [Claim]: broken handlers, and for each the proof that the claim is false for them. *)
+(** Shows that [Claim] is strong enough to reject broken handlers, such as ones that do nothing. Each negative control
+    seeds one bug and proves that the claim is then false. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers Claim CausalControls.
@@ -67,7 +68,7 @@ Qed.
 (** ** They refuse each query that would have to wait. *)
 Definition never_wait (C : cfg) (m : mgr3) (c : cid) (prev : vec) : work3 :=
   match answer c prev (start m) with Some w => w | None => emit (ORefuse c Overloaded) (start m) end.
-Theorem impatience_refuted : ~ claim_of (with_query never_wait).
+Theorem query_refusal_refuted : ~ claim_of (with_query never_wait).
 Proof.
   intros [R _]. destruct (right_refusal _ (R _ begins_so) 1 C1 (Query (0, 2) [1]) (0, 2) Overloaded) as (_ & _ & _ & N).
   - now apply is_there, Nat.ltb_lt.

@@ -1,5 +1,5 @@
-(** Negative controls for ordered updates. Each takes one rule of the vote away, and then two replicas execute different
-    updates at the first position. With the rule, the same run keeps one order. *)
+(** Negative controls for ordered updates. Each takes one rule of consensus away, and then two replicas execute
+    different updates at the first position. With the rule, the same run keeps one order. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers ConsensusRefinement Consensus ForcedHandlers.
@@ -18,7 +18,7 @@ Notation orderer := (@orderer op (list op)).
 Notation note := (@note op).
 Definition new (i : nat) : orderer := mkorderer (mkmgr (rm0 i) [] [] 0) (mkseat (0, 0) None Follower) [] None.
 
-(** The replicas, and the voting messages in flight: sender, receiver and content. *)
+(** The replicas, and the consensus messages in flight: sender, receiver and content. *)
 Record net := mknet { at_ : nat -> orderer; under_way : list (nat * nat * note) }.
 Definition quiet : net := mknet new [].
 Definition done_by (i : nat) (w : @owork op (list op)) (n : net) : net :=
@@ -81,12 +81,12 @@ Definition then_1_leads (seen : note -> note) : net :=
   talk seen 30 [0; 1] (done_by 1 (on_order_timer 3 as_asked 10 config (at_ n 1)) (lost n)).
 Example takes_the_highest : values (then_1_leads plain) = [[8; 9]; [8; 9]; [8]].
 Proof. reflexivity. Qed.
-(** The leader misses the newer of the two proposals that the majority has accepted. *)
+(** The leader misses the newer of the two proposals that the quorum has accepted. *)
 Example takes_the_lowest : values (then_1_leads accepted_unseen) = [[8; 9]; [7; 9]; [8]].
 Proof. reflexivity. Qed.
 
-(** ** A majority must accept *)
-Example waits_for_a_majority : values (orders config 1 8 8 (orders config 0 7 7 quiet)) = [[]; []; []].
+(** ** A quorum must accept *)
+Example waits_for_a_quorum : values (orders config 1 8 8 (orders config 0 7 7 quiet)) = [[]; []; []].
 Proof. reflexivity. Qed.
 Example one_is_enough : values (orders (alone 1) 1 8 8 (orders (alone 0) 0 7 7 quiet)) = [[7]; [8]; []].
 Proof. reflexivity. Qed.
@@ -98,7 +98,8 @@ Definition happen (G : cluster) (i : nat) x : cluster :=
   if i =? 3 then G else ConsensusRefinement.after 3 as_asked (fun _ => config) 10 G i x.
 Definition play (G : cluster) (e : event) : cluster := match e with
   | Asked i o => happen G i (ConsensusRefinement.Orders (mkreq (o, 1) 0 [] o))
-  | Heard i n => match nth_error (ConsensusRefinement.told G) n with Some (j, x) => happen G i (ConsensusRefinement.Says j x) | None => G end
+  | Heard i n => match nth_error (ConsensusRefinement.told G) n with
+    Some (j, x) => happen G i (ConsensusRefinement.Says j x) | None => G end
   end.
 Notation possible := (ConsensusRefinement.possible 3 as_asked (fun _ => config)).
 Lemma play_possible l : forall G, possible G -> possible (fold_left play l G).
@@ -106,7 +107,8 @@ Proof.
   assert (K : forall G i x, possible G -> ConsensusRefinement.arrives G x -> possible (happen G i x)).
   { intros G i x H A. unfold happen. destruct (Nat.eqb_spec i 3); auto. now apply ConsensusRefinement.goes_on. }
   induction l as [|e l IH]; simpl; auto. intros G H. apply IH. destruct e as [i o|i n]; simpl; [now apply K|].
-  destruct (nth_error (ConsensusRefinement.told G) n) as [[j x]|] eqn:E; auto. apply K; auto. simpl. now apply nth_error_In in E.
+  destruct (nth_error (ConsensusRefinement.told G) n) as [[j x]|] eqn:E; auto. apply K; auto. simpl.
+  now apply nth_error_In in E.
 Qed.
 Example ordered_run_exists : exists G, possible G /\ map r_op (ConsensusRefinement.ordered_at 3 G 0) = [7; 8] /\
   map r_op (ConsensusRefinement.ordered_at 3 G 1) = [7].

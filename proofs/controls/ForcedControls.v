@@ -1,9 +1,9 @@
-(** A run that meets the assumptions of [ForcedClaim], a lock that has one holder because of the claim, and
-    broken handlers for which the claim is false. *)
+(** Shows that [ForcedClaim] is neither vacuous nor too weak. An example run meets its assumptions, the claim implies
+    that a simple lock has at most one holder, and it is false for handlers with seeded bugs. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Consensus ForcedHandlers ConsensusRefinement ForcedClaim ForcedSafety
-  ForcedHolds.
+From Chinwag Require Import Timestamp Replica Handlers Execution Consensus ForcedHandlers ConsensusRefinement
+  ForcedClaim ForcedSafety ForcedHolds.
 
 (** Three replicas, and a service with a maximum and a lock. An operation below 10 is causal, and raises the
     maximum. A higher one is forced, and asks for the lock. The decided operation 10 means "declined". *)
@@ -33,7 +33,7 @@ Lemma within_iff u v : within u v <-> vleb 4 u v = true.
 Proof. symmetry. apply (vleb_spec 4). Qed.
 
 (** ** Scripts *)
-(** [Says i j]: the last message of [i] in the vote reaches [j]. [Gossips i j]: so does new gossip of [i]. *)
+(** [Says i j]: the last consensus message of [i] reaches [j]. [Gossips i j]: so does new gossip of [i]. *)
 Inductive action :=
 | Sends (i : nat) (q : request) | Asks (i : nat) (c : cid) (prev : vec) | TimesOut (i : nat)
 | Says (i j : nat) | Gossips (i j : nat).
@@ -46,14 +46,16 @@ Variable h : handlers.
 Definition give (w : world) (i : nat) (x : input) : world :=
   if i <? 3 then after (H := h) config w i x else w.
 Definition issue (w : world) (q : request) : world :=
-  mkworld (at_ w) (history w) (q :: issued w) (asked w) (told w) (votes w).
+  mkworld (at_ w) (history w) (q :: issued w) (asked w) (told w) (consensus_messages w).
 Definition act (w : world) (a : action) : world := match a with
   | Sends i q => if memc (q_cid q) (map q_cid (issued w)) then w else give (issue w q) i (Update q)
   | Asks i c prev =>
-      give (mkworld (at_ w) (history w) (issued w) ((c, prev) :: asked w) (told w) (votes w)) i (Query c prev)
-  | TimesOut i => give w i VoteTimer
+      give (mkworld (at_ w) (history w) (issued w) ((c, prev) :: asked w) (told w) (consensus_messages w))
+        i (Query c prev)
+  | TimesOut i => give w i ConsensusTimer
   | Says i j =>
-      match find (fun x => fst x =? i) (votes w) with Some (k, x) => give w j (Vote k x) | None => w end
+      match find (fun x => fst x =? i) (consensus_messages w) with
+      Some (k, x) => give w j (ConsensusMessage k x) | None => w end
   | Gossips i j =>
       let u := give w i (GossipTimer j) in
       match told u with OGossip g :: _ => give u j (Gossip g) | _ => u end
@@ -112,7 +114,7 @@ Example lingering_leader_resumes :
   let leads := issue (play protocol (Sends 0 ann :: vote 0 1 ++ [Says 0 1])) bob in
   let lingers := after (mksettings config 0) leads 0 (Update bob) in
   let resumes := fold_left (act protocol) [Says 0 1; Says 1 0] (after config lingers 0 (Update bob)) in
-  votes lingers = votes leads /\ map fst (wanted (at_ lingers 0)) = [q_cid bob] /\
+  consensus_messages lingers = consensus_messages leads /\ map fst (wanted (at_ lingers 0)) = [q_cid bob] /\
   map r_cid (history resumes 0) = [q_cid ann; q_cid bob].
 Proof. vm_compute. auto. Qed.
 
@@ -186,7 +188,7 @@ Proof.
   exact (vle_nil 4 _).
 Qed.
 
-(** One order: each replica takes its own vote for a majority. *)
+(** One order: each replica takes its own vote for a quorum. *)
 Definition votes_alone : handlers := fun C m =>
   let others := remove Nat.eq_dec (me (core (causal m))) [0; 1; 2; 3] in
   protocol (mksettings (mkcfg [] 0 false false 1 1 0 others [] None) (batch_max C)) m.
@@ -197,9 +199,9 @@ Proof.
   revert E. vm_compute. now intros [|].
 Qed.
 
-(** One order: a new leader ignores the proposals that its voters have accepted. *)
+(** One order: a new leader ignores the proposals that its acceptors have accepted. *)
 Definition ignores_accepted : handlers := fun C m x =>
-  protocol C m match x with Vote j (Joined v _) => Vote j (Joined v None) | _ => x end.
+  protocol C m match x with ConsensusMessage j (Joined v _) => ConsensusMessage j (Joined v None) | _ => x end.
 Theorem lost_proposal_refuted : ~ claim_of ignores_accepted.
 Proof.
   intros C. destruct (safe_order _ (play_safe _ (Sends 0 ann :: vote 0 1 ++ Sends 2 bob :: vote 2 1) C) 0 2)
@@ -243,7 +245,7 @@ Proof.
   all: vm_compute; auto.
 Qed.
 
-(** Collection: a replica discards a forced record as soon as it is chosen. *)
+(** Garbage collection: a replica discards a forced record as soon as it is chosen. *)
 Definition first_record : urec := mkrec 3 [0; 0; 0; 1] (1, 1) 0 [0; 0; 0; 0] 11.
 Definition discards_chosen : handlers :=
   followed_by (fun b => do_commit (CDiscard [0; 0; 0; held 3 (core_of b)]) b).
@@ -254,7 +256,7 @@ Proof.
   vm_compute. intros X. destruct X; auto.
 Qed.
 
-(** Collection: a replica forgets a forced update that the others would still order. *)
+(** Garbage collection: a replica forgets a forced update that the others would still order. *)
 Definition forgets_requests : handlers := followed_by (fun b => let a := core_of b in
   with_core (mkrm (me a) (rts a) (vts a) (pend a) (done a) [] (val a) (fin a) (gone a) (tbl a)) b).
 Theorem early_forgetting_refuted : ~ claim_of forgets_requests.
@@ -267,7 +269,7 @@ Qed.
 
 (** Queries: a chosen update does not release the queries that wait for it. *)
 Definition keeps_queries : handlers := fun C m x => match x with
-  | Vote _ _ =>
+  | ConsensusMessage _ _ =>
       with_base (fun b => with_ctl (waiting (causal m)) (owed (now b)) (unsent (now b)) b) (protocol C m x)
   | _ => protocol C m x
   end.
@@ -315,18 +317,19 @@ Proof.
     now vm_compute.
 Qed.
 
-(** The vote: forced updates are dropped. Nothing wrong is ever applied, because nothing is. *)
+(** Consensus: forced updates are dropped. Nothing wrong is ever applied, because nothing is. *)
 Definition drops_forced : handlers := fun C m x =>
   match x with Update q => if is_forced (q_op q) then begin m else protocol C m x | _ => protocol C m x end.
 Definition untouched (m : @orderer nat value) : Prop :=
   passive m /\ rts (core (causal m)) = [] /\ forall j, is_owed (causal m) j = false.
 Lemma stays_silent (w w' : world) : leads_to (H := drops_forced) w w' -> issued w = [ann] -> asked w = [] ->
-  told w = [] -> votes w = [] -> (forall i, untouched (at_ w i)) -> told w' = [].
+  told w = [] -> consensus_messages w = [] -> (forall i, untouched (at_ w i)) -> told w' = [].
 Proof.
   induction 1 as [|w i C x w' _ _ Hx _ IH]; auto. intros Is As To Vo U.
   enough (X : let u := drops_forced C (at_ w i) x in sent (base u) = [] /\ notes u = [] /\
     untouched (next_state u)).
-  { destruct X as (A & B & D). apply IH; auto; cbn [after told votes at_]; unfold react; rewrite ?A, ?B; auto.
+  { destruct X as (A & B & D).
+    apply IH; auto; cbn [after told consensus_messages at_]; unfold react; rewrite ?A, ?B; auto.
     intros k. now destruct (k =? i). }
   destruct (U i) as (((Ro & W & O) & A) & R & Ow). pose proof (U i) as Ui.
   assert (L : forall t, vleb nR (rts (core (causal (at_ w i)))) t = true) by (intros t; now rewrite R).

@@ -1,8 +1,9 @@
-(** Negative controls for termination of gossip, fragments and read-only replicas, with two replicas and the real
-    handlers. *)
+(** Shows that the rules for ending gossip, for fragments and for read-only replicas are needed. Each negative control
+    removes one rule from the handlers and computes a run of two replicas that goes wrong. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Safety Fragments Convergence Refinement Quiescence.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Safety Fragments Convergence Refinement
+  Quiescence.
 
 Local Instance P2 : Params nat (list nat) :=
   {| nR := 2; nX := 0; apply := fun _ o _ _ v => v ++ [o]; also := fun _ _ _ _ v => v; v0 := [] |}.
@@ -41,7 +42,7 @@ Proof. intros E. induction n as [|n IH]; [reflexivity|]. simpl. now rewrite IH. 
 Definition asking (g : gsp2) : gsp2 := mkgsp (g_src g) (g_dst g) (g_log g) (g_ts g) (g_comp g) true (g_tbl g).
 Theorem echoes n : speaks (Nat.iter n (round asking) (exchange_with asking)) = [1; 0].
 Proof. rewrite for_ever; vm_compute; reflexivity. Qed.
-(** If gossip requested no acknowledgement, replica 0 would repeat it forever and keep its log. *)
+(** If gossip requested no acknowledgement, replica 0 would retransmit it forever and keep its log. *)
 Definition not_asking (g : gsp2) : gsp2 := mkgsp (g_src g) (g_dst g) (g_log g) (g_ts g) (g_comp g) false
   (g_tbl g).
 Theorem never_told n : let x := Nat.iter n (round not_asking) (exchange_with not_asking) in
@@ -84,7 +85,7 @@ Local Instance P21 : Params nat (list nat) :=
 Definition C21 : cfg := mkcfg [] 0 false false 9 9 0 [] [] None.
 Definition q21 : @req nat := mkreq (0, 0) 0 [] 7.
 Definition fresh (i : nat) : @mgr nat (list nat) := on_start C21 (rm0 i).
-Example refused_by_reader : sent (on_update C21 (fresh 2) q21) = [ORefuse (0, 0) ReadOnly].
+Example refused_by_read_replica : sent (on_update C21 (fresh 2) q21) = [ORefuse (0, 0) ReadOnly].
 Proof. reflexivity. Qed.
 (** The state of [i] if it does not refuse, and the state of replica 0 after gossip from [i]. *)
 Definition taken_by (i : nat) : list nat * list nat :=
@@ -92,5 +93,5 @@ Definition taken_by (i : nat) : list nat * list nat :=
   (val m, val (core (now (on_gossip C21 (fresh 0) (make_gossip m 0 [] true false))))).
 Example taken_by_other : taken_by 1 = ([7], [7]).
 Proof. reflexivity. Qed.
-Example taken_by_reader : taken_by 2 = ([7], []).
+Example taken_by_read_replica : taken_by 2 = ([7], []).
 Proof. reflexivity. Qed.

@@ -1,8 +1,10 @@
-(** A run of the handlers that satisfies [undisturbed], so the theorems that assume it are not vacuous. Replica 0
-    accepts an update and gossips it, and replica 1 acknowledges it. Then their timers fire in turn. *)
+(** Shows that the theorems of [HandlerQuiescence] are not vacuous, with a run that meets their assumption
+    [undisturbed]. Replica 0 accepts an update and gossips it, and replica 1 acknowledges it. Then their timers fire in
+    turn. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Reachable Safety Refinement Quiescence HandlerQuiescence GossipControls.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Reachable Safety Refinement Quiescence
+  HandlerQuiescence GossipControls.
 
 Local Existing Instance P2.
 Local Notation st2 := (@st nat (list nat)).
@@ -173,7 +175,7 @@ Proof.
   do 6 (destruct t as [|t]; [first [exact at0|exact at1|exact at2|exact at3|exact at4|exact at5]|]). apply later.
 Qed.
 
-Theorem resting_run_exists : undisturbed C2 state managers events 2.
+Theorem quiescent_run_exists : undisturbed C2 state managers events 2.
 Proof.
   constructor.
   - split; [apply reach_init|]. intros [|[|i]] Hi; computed.

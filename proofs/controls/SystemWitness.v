@@ -1,7 +1,9 @@
-(** A run with a read-only replica that satisfies the assumptions of [in_the_end] and [liveness]. *)
+(** Shows that the theorems [in_the_end] and [liveness] of [SystemTheorems] are not vacuous, with a run that meets their
+    assumptions and includes a read-only replica. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation Reachable Safety Convergence SystemQuiescence.
+From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation Reachable Safety Convergence
+  SystemQuiescence.
 
 Section Moves.
 Context {P : Params nat (list nat)}.
@@ -63,17 +65,18 @@ Ltac computed := vm_compute; reflexivity.
 Ltac covered := apply vleb_spec; computed.
 
 (** ** One writable and one read-only replica *)
-Section Reader.
+Section ReadReplica.
 Local Instance P11 : Params nat (list nat) :=
   {| nR := 1; nX := 1; apply := fun _ o _ _ v => v ++ [o]; also := fun _ _ _ _ v => v; v0 := [] |}.
 Definition r1 : @st nat (list nat) := sends init 0 0 7.
 Definition r2 := takes r1 0 (request 0 0 7).
 Definition r3 := tells r2 0 1.
 Definition r4 := tells r3 1 0.
-Definition reader_run (t : nat) : @st nat (list nat) := match t with 0 => init | 1 => r1 | 2 => r2 | 3 => r3 | _ =>
+Definition read_replica_run (t : nat) : @st nat (list nat) :=
+  match t with 0 => init | 1 => r1 | 2 => r2 | 3 => r3 | _ =>
 r4 end.
 
-Lemma reader_goes : calm init r1 /\ calm r1 r2 /\ calm r2 r3 /\ calm r3 r4.
+Lemma read_replica_goes : calm init r1 /\ calm r1 r2 /\ calm r2 r3 /\ calm r3 r4.
 Proof.
   pose proof (@reach_init nat (list nat) P11) as R0.
   assert (C1 : calm init r1) by (apply sends_calm; cbn; lia). pose proof (calm_on _ _ C1 R0) as R1.
@@ -85,20 +88,22 @@ Proof.
   assert (C4 : calm r3 r4) by (apply tells_calm; [assumption|unfold nM; cbn; lia..]). auto.
 Qed.
 
-Theorem reader_run_exists :
-  reach (reader_run 0) /\ (forall t, calm (reader_run t) (reader_run (S t))) /\ fair reader_run /\
-  (forall t, 4 <= t -> acc (reader_run t) = acc (reader_run 4)) /\ SystemQuiescence.told reader_run /\ remember reader_run 4 /\
-  (forall k, k < nM -> member (reader_run 0) k) /\ (forall t, lied (reader_run t) = false) /\
-  val (rms (reader_run 4) 1) = [7].
+Theorem read_replica_run_exists :
+  reach (read_replica_run 0) /\ (forall t, calm (read_replica_run t) (read_replica_run (S t))) /\
+    fair read_replica_run /\
+  (forall t, 4 <= t -> acc (read_replica_run t) = acc (read_replica_run 4)) /\ SystemQuiescence.told read_replica_run /\
+    remember read_replica_run 4 /\
+  (forall k, k < nM -> member (read_replica_run 0) k) /\ (forall t, lied (read_replica_run t) = false) /\
+  val (rms (read_replica_run 4) 1) = [7].
 Proof.
-  destruct reader_goes as (C1 & C2 & C3 & C4).
-  assert (Last : forall t, 4 <= t -> reader_run t = r4) by (intros t Ht; do 4 (destruct t as [|t]; [lia|]);
+  destruct read_replica_goes as (C1 & C2 & C3 & C4).
+  assert (Last : forall t, 4 <= t -> read_replica_run t = r4) by (intros t Ht; do 4 (destruct t as [|t]; [lia|]);
   reflexivity).
   assert (K01 : vle nR (rts (rms r4 0)) (tget (rms r4 0) 1)) by covered.
   assert (K10 : vle nR (rts (rms r4 1)) (tget (rms r4 0) 1)) by covered.
   assert (L01 : vle nR (rts (rms r4 0)) (tget (rms r4 1) 0)) by covered.
   split; [apply reach_init|]. split; [|split; [|split; [|split; [|split; [|split; [|split]]]]]].
-  - intros [|[|[|[|t]]]]; cbn [reader_run]; [exact C1|exact C2|exact C3|exact C4|apply calm_refl].
+  - intros [|[|[|[|t]]]]; cbn [read_replica_run]; [exact C1|exact C2|exact C3|exact C4|apply calm_refl].
   - intros i j t Hi Hj Hn _ _. exists (4 + t). split; [lia|left]. rewrite Last by lia. unfold nM in Hj. cbn in Hi, Hj.
     replace i with 0 by lia. replace j with 1 by lia. exact K01.
   - intros t Ht. now rewrite !Last by lia.
@@ -110,4 +115,4 @@ Proof.
   - intros [|[|[|[|t]]]]; computed.
   - computed.
 Qed.
-End Reader.
+End ReadReplica.

@@ -1,7 +1,9 @@
-(** Negative controls for the checker of [TraceChecker]: without one of its checks, it accepts a trace that is not a run. *)
+(** Negative controls for the checker of [TraceChecker]: without one of its checks, it accepts a trace that is not a
+    run. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable TraceChecker CausalControls.
+From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable TraceChecker
+  CausalControls.
 
 Definition C3 : cfg := mkcfg [] 0 false false 9 9 0 [] [] None.
 Definition accepts (l : list event) : bool := match check Nat.eqb t0 l with Some _ => true | None => false end.

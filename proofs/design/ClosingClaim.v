@@ -1,8 +1,10 @@
-(** The claims about closing the timestamp entry of a member that was removed as lost. They are not about the handlers.
-    [ClosingHolds] has the proofs, and [ClosingControls] runs and the negative controls.
+(** When a member is lost for good, other records may wait forever for updates that only it held. The cluster therefore
+    closes its timestamp entry: it agrees on the number of the last surviving record, and skips a gap of numbers after
+    it. This file makes two claims about an abstract model of closing, not about the handlers. [ClosingHolds] has the
+    proofs, and [ClosingControls] runs and the negative controls.
 
-    The first claim says that no member holds a record beyond the entry's last number. So these records are lost for
-    all members. The second claim assumes this, and says that a replica may then raise its timestamps over the gap. *)
+    The first claim says that no member holds a record beyond the entry's last number. So these records are lost for all
+    members. The second claim assumes this, and says that a replica may then raise its timestamps over the gap. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Consensus SnapshotClaim.
@@ -12,16 +14,16 @@ From Chinwag Require Import Timestamp Replica Consensus SnapshotClaim.
 (** The rules that the controls remove one by one. The protocol has all of them. *)
 Record rules := mkrules {
   ignores_removed : bool;     (* a replica takes records only from members *)
-  waits_for_all : bool;       (* all members must confirm, not only a majority *)
+  waits_for_all : bool;       (* all members must confirm, not only a quorum *)
   needs_this_epoch : bool;    (* only gossip of the current epoch confirms *)
-  joins_without_lost : bool }.  (* a reader that holds a lost record does not become a member *)
+  joins_without_lost : bool }.  (* a read replica that holds a lost record does not become a member *)
 Definition protocol : rules := mkrules true true true true.
 
 Section Confirming.
 Variable R : rules.
 (** The members of each epoch. By [EpochClaim], all replicas agree on them. *)
 Variable members : nat -> list nat.
-(** The removed replica, and the epoch whose vote chooses the group record that closes its entry. *)
+(** The removed replica, and the epoch in which consensus chooses the configuration that closes its entry. *)
 Variables lost closing : nat.
 
 (** A removed replica never returns under its name. *)
@@ -44,10 +46,12 @@ Definition confirmed (s : state) (i k : nat) : Prop :=
 Inductive step (s : state) : state -> Prop :=
 (* The removed replica may run on forever. *)
 | records : step s (holding s lost (S (holds s lost)))
-(* A replica outside of its group is a reader. It may get any records, also from [lost], or drop its state. *)
+(* A replica outside of its configuration is a read replica. It may get any records, also from [lost], or drop its
+   state. *)
 | reads k n : ~ is_member s k -> step s (holding s k n)
 | sends k : is_member s k -> step s (mkstate (epoch s) (holds s) ((k, epoch s k, holds s k) :: gossip s) (last s))
-(* The sender must be in the receiver's group, or in its own group if that is newer. Any part of a message may arrive. *)
+(* The sender must be in the receiver's configuration, or in its own configuration if that is newer. Any part of a
+   message may arrive. *)
 | receives k j e n m : In (j, e, n) (gossip s) -> holds s k <= m <= n ->
     (ignores_removed R = true -> In j (members (Nat.max e (epoch s k)))) -> step s (holding s k m)
 (* Leader [i] makes the proposal that will be chosen. Its cut has the last number. *)
@@ -76,7 +80,7 @@ Notation urec := (@urec Op).
 Notation rm := (@rm Op Val).
 
 (** A replica that holds exactly the records of entry [o] up to [n] raises both timestamps to [top], and applies the
-    records that become ready. In the program, [top] is [n + 2^32]. *)
+    records that become stable. In the program, [top] is [n + 2^32]. *)
 Definition raised (s : rm) (o top : nat) : rm :=
   mkrm (me s) (vset nR (rts s) o top) (vset nR (vts s) o top) (pend s) (done s) (exec s) (val s) (fin s) (gone s) (tbl s).
 Definition close (s : rm) (o n top : nat) : rm * list urec :=

@@ -1,20 +1,23 @@
-(** Runs that satisfy the assumptions of [ClosingClaim], and negative controls. *)
+(** Shows that [ClosingClaim] is neither vacuous nor too weak. Examples close the timestamp entry of a lost member, and
+    each negative control removes a rule and shows what goes wrong. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Execution Consensus SnapshotClaim SnapshotHolds SnapshotControls ClosingClaim.
+From Chinwag Require Import Timestamp Replica Execution Consensus SnapshotClaim SnapshotHolds SnapshotControls
+  ClosingClaim.
 
 (** ** The last number
     Epoch 1 removes replica 3 as lost. Epoch 2 closes its entry, and adds replica 4. *)
-Definition groups (e : nat) : list nat := match e with 0 => [0; 1; 2; 3] | 1 => [0; 1; 2] | _ => [0; 1; 2; 4] end.
-Lemma three_is_removed : removed_for_good groups 3 1.
+Definition configurations (e : nat) : list nat :=
+  match e with 0 => [0; 1; 2; 3] | 1 => [0; 1; 2] | _ => [0; 1; 2; 4] end.
+Lemma three_is_removed : removed_for_good configurations 3 1.
 Proof. split; [intros [|[|e]]|intros k [|[|a]] [|[|b]] [|[|c]]]; simpl; lia. Qed.
 
 (** Some run from [s] reaches a state that satisfies [goal]. *)
 Definition can (R : rules) (goal : state -> Prop) (s : state) : Prop :=
-  reachable R groups 3 1 s -> exists s', reachable R groups 3 1 s' /\ goal s'.
-Lemma can_step R goal s s' : step R groups 3 1 s s' -> can R goal s' -> can R goal s.
+  reachable R configurations 3 1 s -> exists s', reachable R configurations 3 1 s' /\ goal s'.
+Lemma can_step R goal s s' : step R configurations 3 1 s s' -> can R goal s' -> can R goal s.
 Proof. intros S C H. eapply C, at_next; eauto. Qed.
-Lemma from_start R goal : can R goal initial -> exists s, reachable R groups 3 1 s /\ goal s.
+Lemma from_start R goal : can R goal initial -> exists s, reachable R configurations 3 1 s /\ goal s.
 Proof. intros C. apply C, at_first. Qed.
 
 Ltac any_message := (left; reflexivity) + (right; any_message).
@@ -35,7 +38,7 @@ Ltac confirm i := enter i 1; send i.
 Ltac close_with who := next (apply closes with (i := 0) (l := who)).
 
 (** Replica 2 gets the first record of replica 3 after the others have confirmed. The second record is lost. *)
-Example closing_exists : removed_for_good groups 3 1 /\ exists s, reachable protocol groups 3 1 s /\
+Example closing_exists : removed_for_good configurations 3 1 /\ exists s, reachable protocol configurations 3 1 s /\
   last s = Some 1 /\ map (holds s) [0; 1; 2; 3; 4] = [1; 1; 1; 2; 1] /\ epoch s 4 = 2.
 Proof.
   split; [exact three_is_removed|]. apply from_start. confirm 0. confirm 1. three_records. hear 2 3 0 1. confirm 2.
@@ -44,23 +47,23 @@ Proof.
 Qed.
 
 (** In each control the last number is 0, and member [k] holds record 1. *)
-Lemma beyond_last R k : can R (fun s => last s = Some 0 /\ holds s k = 1 /\ In k (groups 2) /\ is_member groups s k) initial ->
-  ~ last_claim R groups 3 1.
+Lemma beyond_last R k : can R (fun s => last s = Some 0 /\ holds s k = 1 /\ In k (configurations 2) /\ is_member configurations s k) initial ->
+  ~ last_claim R configurations 3 1.
 Proof.
   intros K C. apply from_start in K as (s & H & L & N & M & J).
   assert (holds s k <= 0) by (apply (C three_is_removed s 0 H L k 2); auto). lia.
 Qed.
 
-Example hearing_removed_refuted : ~ last_claim (mkrules false true true true) groups 3 1.
+Example hearing_removed_refuted : ~ last_claim (mkrules false true true true) configurations 3 1.
 Proof. apply (beyond_last _ 2). confirm 0. confirm 1. confirm 2. close_with [0; 1; 2]. three_records. hear 2 3 0 1. finish. Qed.
 
-Example closing_majority_refuted : ~ last_claim (mkrules true false true true) groups 3 1.
+Example closing_quorum_refuted : ~ last_claim (mkrules true false true true) configurations 3 1.
 Proof. apply (beyond_last _ 2). three_records. hear 2 3 0 1. confirm 0. confirm 1. close_with [0; 1]. finish. Qed.
 
-Example old_report_refuted : ~ last_claim (mkrules true true false true) groups 3 1.
+Example old_report_refuted : ~ last_claim (mkrules true true false true) configurations 3 1.
 Proof. apply (beyond_last _ 2). send 2. three_records. hear 2 3 0 1. confirm 0. confirm 1. close_with [0; 1; 2]. finish. Qed.
 
-Example lost_record_joins_refuted : ~ last_claim (mkrules true true true false) groups 3 1.
+Example lost_record_joins_refuted : ~ last_claim (mkrules true true true false) configurations 3 1.
 Proof.
   apply (beyond_last _ 4). three_records. next (apply reads with (k := 4) (n := 1)).
   confirm 0. confirm 1. confirm 2. close_with [0; 1; 2]. enter 4 2. finish.
@@ -98,11 +101,11 @@ Proof.
   apply (covers_applied _ _ _ _ S seven_at_0). split; [now left|now apply vleb_spec].
 Qed.
 
-(** A replica raises its timestamps, but does not apply the records that become ready. *)
+(** A replica raises its timestamps, but does not apply the records that become stable. *)
 Example idle_raise_refuted : ~ gap_claim (fun (s : rm) o n top => (if get (rts s) o =? n then raised s o top else s, [])).
 Proof.
   intros C. destruct (applied_to _ _ _ C waiting_is_sound) as (floor & S & _).
-  apply (none_ready _ _ _ _ S orphan); [now left|now apply vleb_spec].
+  apply (none_stable _ _ _ _ S orphan); [now left|now apply vleb_spec].
 Qed.
 
 (** A replica raises only its replica timestamp. Update 5 then waits forever. *)

@@ -1,4 +1,5 @@
-(** The proofs of [ClosingClaim]. *)
+(** Proves that closing the timestamp entry of a lost member is safe ([ClosingClaim]): no member holds a record beyond
+    the last number, and a replica may skip the gap after it. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution Consensus SnapshotClaim SnapshotHolds ClosingClaim.

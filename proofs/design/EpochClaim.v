@@ -1,40 +1,41 @@
-(** The claim that there is one order across epochs. It is about an abstract vote, not about the handlers.
-    [EpochHolds] has the proof, and [EpochControls] a run and the negative controls.
+(** Reconfiguration changes the replicas that take part in consensus. This file claims that ordered updates still have
+    one order. It is about an abstract model, not about the handlers. [EpochHolds] has the proof, and [EpochControls] an
+    example and the negative controls.
 
-    Each epoch has a group, and a vote of its own among the members of this group. The vote chooses ordered updates, and
-    at last the group record of the next epoch. The members of two epochs need not overlap. The model leaves out all
-    rules that the order does not need: any replica may lead or vote, and a voter need not hold any record. *)
+    Each epoch has a configuration, whose members run their own instance of consensus. They choose ordered updates, and
+    finally the configuration of the next epoch. The members of two epochs need not overlap. The model leaves out all
+    rules that the order does not need: any replica may lead or vote, and an acceptor need not hold any record. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Consensus.
 
 (** The rules that the controls remove one by one. The protocol has all of them. *)
 Record rules := mkrules {
-  ends_at_group : bool;          (* a leader proposes nothing else after a group record that may be chosen *)
+  ends_at_configuration : bool;          (* a leader proposes nothing else after a configuration that may be chosen *)
   ignores_other_epochs : bool;   (* a replica votes only on proposals of its own epoch *)
-  enters_with_cut : bool;        (* a replica enters a group only if it holds the cut *)
-  drops_accepted : bool }.       (* a replica that enters a group drops its accepted proposal *)
+  enters_with_cut : bool;        (* a replica enters a configuration only if it holds the cut *)
+  drops_accepted : bool }.       (* a replica that enters a configuration drops its accepted proposal *)
 Definition protocol : rules := mkrules true true true true.
 
 Section Epochs.
-(** The record of an ordered update, and the fields of a group record that the vote does not read. *)
+(** The record of an ordered update, and the fields of a configuration that consensus does not read. *)
 Context {Update Details : Type}.
 
-(** A group follows position [cut] of the order. *)
-Record group := mkgroup { epoch : nat; cut : nat; members : list nat; details : Details }.
+(** A configuration takes effect after position [cut] of the order. *)
+Record configuration := mkconfiguration { epoch : nat; cut : nat; members : list nat; details : Details }.
 
-(** A proposal has updates for the positions after [p], or the next group, which follows position [p]. *)
+(** A proposal has updates for the positions after [p], or the next configuration, which follows position [p]. *)
 Inductive proposal :=
 | Updates (p : nat) (l : list Update)
 | Change (p : nat) (next_members : list nat) (d : Details).
 Definition after (x : proposal) : nat := match x with Updates p _ | Change p _ _ => p end.
 
-(** A leader counts its proposals. [last] is its previous one, or at first the newest one that a voter reported. *)
+(** A leader counts its proposals. [last] is its previous one, or at first the newest one that an acceptor reported. *)
 Inductive role := Follows | Stands | Leads (count : nat) (last : option proposal).
 
 (** [log] has the ordered updates from position 1 on, including discarded ones. A crash loses only [acts]. *)
 Record replica := mkreplica {
-  within : group; log : list Update; promised : view; vote : option (ballot * proposal); acts : role }.
+  within : configuration; log : list Update; promised : view; vote : option (ballot * proposal); acts : role }.
 
 (** Each message names its epoch. Messages are kept, so they can arrive at any time, repeatedly, or never. *)
 Inductive message :=
@@ -42,17 +43,17 @@ Inductive message :=
 | Proposed (e : nat) (b : ballot) (x : proposal)
 | Voted (voter e : nat) (b : ballot).
 
-(** [ordered] has the epoch, position and record of each chosen update, and [formed] each chosen group. Gossip can
-    bring them to any replica. *)
+(** [ordered] has the epoch, position and record of each chosen update, and [formed] each chosen configuration. Gossip
+    can bring them to any replica. *)
 Record state := mkstate {
-  replicas : nat -> replica; sent : list message; ordered : list (nat * nat * Update); formed : list group }.
+  replicas : nat -> replica; sent : list message; ordered : list (nat * nat * Update); formed : list configuration }.
 
 Variable R : rules.
-Variable founders : group.
+Variable founders : configuration.
 
 Definition initial : state := mkstate (fun _ => mkreplica founders [] (0, 0) None Follows) [] [] [founders].
 
-(** Replica [i] becomes [a], and sends [l]. *)
+(** The state after replica [i] has changed to [a] and sent the messages [l]. *)
 Definition becomes (s : state) (i : nat) (a : replica) (l : list message) : state :=
   mkstate (fun k => if k =? i then a else replicas s k) (l ++ sent s) (ordered s) (formed s).
 Definition acting (a : replica) (r : role) : replica := mkreplica (within a) (log a) (promised a) (vote a) r.
@@ -63,7 +64,7 @@ Fixpoint numbered (e p : nat) (l : list Update) : list (nat * nat * Update) :=
 Definition takes_effect (s : state) (e : nat) (x : proposal) : state :=
   match x with
   | Updates p l => mkstate (replicas s) (sent s) (numbered e p l ++ ordered s) (formed s)
-  | Change p m d => mkstate (replicas s) (sent s) (ordered s) (mkgroup (S e) p m d :: formed s)
+  | Change p m d => mkstate (replicas s) (sent s) (ordered s) (mkconfiguration (S e) p m d :: formed s)
   end.
 
 (** The reported vote with the highest ballot. *)
@@ -74,12 +75,12 @@ Fixpoint highest (l : list (nat * option (ballot * proposal))) : option (ballot 
   | (_, Some x) :: l => match highest l with Some y => if lower (fst x) (fst y) then Some y else Some x | None => Some x end
   end.
 
-(** A leader may make a new proposal if its log reaches the end of the last one. A group record is never finished. *)
+(** A leader may make a new proposal if its log reaches the end of the last one. A configuration is never finished. *)
 Definition finished (a : replica) (last : option proposal) : Prop :=
   match last with
   | None => True
   | Some (Updates p l) => p + length l <= length (log a)
-  | Some (Change _ _ _) => ends_at_group R = false
+  | Some (Change _ _ _) => ends_at_configuration R = false
   end.
 
 (** The steps of replica [i], whose state is [a]. A view is a round and its leader. *)
@@ -101,7 +102,7 @@ Inductive step_of (s : state) (i : nat) (a : replica) : state -> Prop :=
 | counts b l x : In (Proposed (epoch (within a)) b x) (sent s) -> majority (members (within a)) l = true ->
     Forall (fun k => In (Voted k (epoch (within a)) b) (sent s)) l ->
     step_of s i a (takes_effect s (epoch (within a)) x)
-(* A replica may receive updates of later epochs before their group, and may skip epochs. *)
+(* A replica may receive updates of later epochs before their configuration, and may skip epochs. *)
 | receives e u : In (e, S (length (log a)), u) (ordered s) ->
     step_of s i a (becomes s i (mkreplica (within a) (log a ++ [u]) (promised a) (vote a) (acts a)) [])
 | enters g : In g (formed s) -> epoch (within a) < epoch g -> (enters_with_cut R = true -> cut g <= length (log a)) ->
@@ -114,14 +115,14 @@ Inductive reachable : state -> Prop :=
 Record one_order (s : state) : Prop := {
   (** No position gets two records, in one epoch or in two. *)
   one_record : forall e e' p u u', In (e, p, u) (ordered s) -> In (e', p, u') (ordered s) -> e = e' /\ u = u';
-  (** No epoch gets two group records. *)
-  one_group : forall g g', In g (formed s) -> In g' (formed s) -> epoch g = epoch g' -> g = g';
-  (** A group follows exactly the updates of the earlier epochs. *)
+  (** No epoch gets two configurations. *)
+  one_configuration : forall g g', In g (formed s) -> In g' (formed s) -> epoch g = epoch g' -> g = g';
+  (** The updates before a configuration's cut are exactly those of the earlier epochs. *)
   in_its_epoch : forall e p u g, In (e, p, u) (ordered s) -> In g (formed s) -> (e < epoch g <-> p <= cut g);
   (** The logs of two replicas agree at each position that both have. *)
   logs_agree : forall i j n u u',
     nth_error (log (replicas s i)) n = Some u -> nth_error (log (replicas s j)) n = Some u' -> u = u' }.
 
-(** The founding group has any members, and precedes all updates. *)
+(** The founding configuration has any members, and precedes all updates. *)
 Definition claim : Prop := epoch founders = 0 -> cut founders = 0 -> forall s, reachable s -> one_order s.
 End Epochs.

@@ -4,7 +4,7 @@ Import ListNotations.
 From Chinwag Require Import Consensus EpochClaim.
 
 (** Replicas 0, 1 and 2 found the cluster. An update is a number. *)
-Definition three : @group unit := mkgroup 0 0 [0; 1; 2] tt.
+Definition three : @configuration unit := mkconfiguration 0 0 [0; 1; 2] tt.
 Notation state := (@state nat unit).
 
 (** Some run from [s] reaches a state that satisfies [goal]. *)
@@ -39,12 +39,12 @@ Ltac decide_on i l y := match goal with |- can _ _ ?s =>
   let c := eval vm_compute in (promised a, match acts a with Leads m _ => m | _ => 0 end) in
   propose i y; accept l n c y; count i l c y end.
 Ltac receive i n w := at_replica i (eapply receives with (e := n) (u := w)).
-Ltac enter i n p l := at_replica i (eapply enters with (g := mkgroup n p l tt)).
+Ltac enter i n p l := at_replica i (eapply enters with (g := mkconfiguration n p l tt)).
 Notation update p u := (@Updates nat unit p [u]).
 Notation change p l := (@Change nat unit p l tt).
 
-(** Leader 0 gets one vote for a new group, and leader 1 completes this proposal. The group of replicas 3 and 4 has no
-    old member. Replica 5 skips epoch 1. Each epoch orders an update. *)
+(** Leader 0 gets one vote for a new configuration, and leader 1 completes this proposal. The configuration of replicas
+    3 and 4 has no old member. Replica 5 skips epoch 1. Each epoch orders an update. *)
 Example epochs_exist : exists s : state, reachable protocol three s /\
   ordered s = [(2, 3, 9); (1, 2, 8); (0, 1, 7)] /\ map members (formed s) = [[5]; [3; 4]; [0; 1; 2]] /\
   log (replicas s 5) = [7; 8; 9].
@@ -64,16 +64,16 @@ Proof.
   intros K C. apply from_start in K as (s & H & A & B). now destruct (one_record s (C eq_refl eq_refl s H) _ _ _ _ _ A B).
 Qed.
 
-(** The old leader goes on after the group record. *)
+(** The old leader goes on after the configuration. *)
 Example continued_epoch_refuted : ~ @claim nat unit (mkrules false true true true) three.
 Proof.
   apply (clash _ 0 1). elect 1 0 [0; 1]. decide_on 0 [0; 1] (change 0 [3]). decide_on 0 [0; 1] (update 0 7).
   enter 3 1 0 [3]. elect 1 3 [3]. decide_on 3 [3] (update 0 8). finish.
 Qed.
 
-(** Without the same rule, a new leader passes over a chosen group record, and epoch 1 gets two. *)
-Example two_groups_exist : exists s : state, reachable (mkrules false true true true) three s /\
-  formed s = [mkgroup 1 0 [4] tt; mkgroup 1 0 [3] tt; three].
+(** Without the same rule, a new leader passes over a chosen configuration, and epoch 1 gets two. *)
+Example two_configurations_exist : exists s : state, reachable (mkrules false true true true) three s /\
+  formed s = [mkconfiguration 1 0 [4] tt; mkconfiguration 1 0 [3] tt; three].
 Proof.
   apply from_start. elect 1 0 [0; 1]. decide_on 0 [0; 1] (change 0 [3]).
   elect 2 2 [1; 2]. decide_on 2 [1; 2] (change 0 [4]). finish.
@@ -87,7 +87,7 @@ Proof.
   enter 3 1 0 [3]. elect 1 3 [3]. decide_on 3 [3] (update 0 8). finish.
 Qed.
 
-(** Replica 3 enters its group with an empty log, and so gives position 1 away again. *)
+(** Replica 3 enters its configuration with an empty log, and so gives position 1 away again. *)
 Example missing_cut_refuted : ~ @claim nat unit (mkrules true true false true) three.
 Proof.
   apply (clash _ 0 1). elect 1 0 [0; 1]. decide_on 0 [0; 1] (update 0 7). receive 0 0 7.

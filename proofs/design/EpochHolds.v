@@ -1,4 +1,5 @@
-(** The proof of [EpochClaim]. Within an epoch the argument is that of Paxos, and the cuts separate the epochs. *)
+(** Proves that ordered updates keep one order across reconfigurations ([EpochClaim]). Within an epoch the argument is
+    that of Paxos, and the cuts separate the epochs. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Execution Consensus ConsensusSafety EpochClaim.
@@ -24,15 +25,15 @@ Ltac order := unfold view_below, at_most, view_upto in *; cbn [fst snd] in *; li
 
 Section Holds.
 Context {Update Details : Type}.
-Variable founders : @group Details.
+Variable founders : @configuration Details.
 Hypothesis first_epoch : epoch founders = 0.
 Hypothesis first_cut : cut founders = 0.
 Notation state := (@state Update Details).
 Notation replica := (@replica Update Details).
 Notation proposal := (@proposal Update Details).
-Notation group := (@group Details).
+Notation configuration := (@configuration Details).
 Notation step_of := (step_of protocol).
-Implicit Types (s : state) (a : replica) (x y : proposal) (g : group).
+Implicit Types (s : state) (a : replica) (x y : proposal) (g : configuration).
 
 (** If [x] is chosen, then [y] may have a higher ballot of the same epoch. *)
 Definition precedes x y : Prop := x = y \/ exists p l, x = Updates p l /\ p + length l <= after y.
@@ -108,10 +109,10 @@ Section Consequences.
 Variable s : state.
 Hypothesis I : Inv s.
 
-Definition has_one_group (e : nat) : Prop :=
+Definition has_one_configuration (e : nat) : Prop :=
   forall g g', In g (formed s) -> In g' (formed s) -> epoch g = e -> epoch g' = e -> g = g'.
 
-Lemma decisions_agree e x y : has_one_group e -> decides s e x -> decides s e y -> precedes x y \/ precedes y x.
+Lemma decisions_agree e x y : has_one_configuration e -> decides s e x -> decides s e y -> precedes x y \/ precedes y x.
 Proof.
   intros U (g & b & Hg & Eg & Hx & Cx) (g' & c & Hg' & Eg' & Hy & Cy). rewrite (U g' g) in Cy by assumption.
   assert (K : forall b c x y, In (Proposed e b x) (sent s) -> In (Proposed e c y) (sent s) -> chosen s g b ->
@@ -122,7 +123,7 @@ Proof.
   destruct (ballots_compare b c) as [->|[L|L]]; eauto. left; left. eapply I_once; eauto.
 Qed.
 
-Lemma groups_agree e : has_one_group e.
+Lemma configurations_agree e : has_one_configuration e.
 Proof.
   induction e as [|e IH]; intros g g' H H' E E';
     destruct (I_formed _ I g H) as [->|(d & D & X)], (I_formed _ I g' H') as [->|(d' & D' & X')]; try congruence.
@@ -132,14 +133,15 @@ Proof.
 Qed.
 
 Lemma safe_in g b x : In g (formed s) -> In (Proposed (epoch g) b x) (sent s) -> safe s g b (Some x).
-Proof. intros F H. destruct (I_safe _ I _ _ _ H) as (g' & F' & E & S). now rewrite (groups_agree (epoch g) g g'). Qed.
+Proof. intros F H. destruct (I_safe _ I _ _ _ H) as (g' & F' & E & S).
+  now rewrite (configurations_agree (epoch g) g g'). Qed.
 
 (** A decision lies after the cuts of its own epoch and of all earlier ones. *)
 Lemma after_cut g : In g (formed s) -> forall e x, decides s e x -> epoch g <= e -> cut g <= after x.
 Proof.
   intros F e. induction e as [e IH] using lt_wf_ind. intros x (g' & b & F' & <- & H & _) L.
   pose proof (proj1 (safe_in g' b x F' H) x eq_refl) as A.
-  destruct (Nat.eq_dec (epoch g) (epoch g')) as [E|N]; [now rewrite (groups_agree (epoch g') g g')|].
+  destruct (Nat.eq_dec (epoch g) (epoch g')) as [E|N]; [now rewrite (configurations_agree (epoch g') g g')|].
   destruct (I_formed _ I g' F') as [->|(d & D & X)]; [lia|]. apply IH in X; simpl in *; lia.
 Qed.
 
@@ -149,7 +151,7 @@ Proof.
   intros X g. remember (epoch g) as n eqn:E. revert g E. induction n as [|n IH]; intros g E F L; [lia|].
   destruct (I_formed _ I g F) as [->|(d & D & Y)]; [lia|]. replace d with n in * by lia.
   destruct (Nat.eq_dec e n) as [->|N].
-  - destruct (decisions_agree _ _ _ (groups_agree n) X Y) as [[Q|(p' & l' & Q & B)]|[Q|(p' & l' & Q & _)]];
+  - destruct (decisions_agree _ _ _ (configurations_agree n) X Y) as [[Q|(p' & l' & Q & B)]|[Q|(p' & l' & Q & _)]];
       try discriminate. now injection Q as <- <-.
   - pose proof Y as (g' & _ & F' & E' & _). apply (after_cut g' F') in Y; [|lia].
     specialize (IH g' (eq_sym E') F'). simpl in Y. lia.
@@ -169,18 +171,18 @@ Proof.
     pose proof (placed _ _ _ g H F). pose proof (placed _ _ _ g' H F').
     pose proof (placed _ _ _ g H' F). pose proof (placed _ _ _ g' H' F'). lia. }
   split; auto. apply numbered_spec in N as (A & B & _), N' as (A' & B' & _).
-  destruct (decisions_agree _ _ _ (groups_agree e) X X') as [[Q|(p0 & l0 & Q & C)]|[Q|(p0 & l0 & Q & C)]];
+  destruct (decisions_agree _ _ _ (configurations_agree e) X X') as [[Q|(p0 & l0 & Q & C)]|[Q|(p0 & l0 & Q & C)]];
     injection Q as <- <-; simpl in *; congruence || lia.
 Qed.
 
 Lemma inv_one_order : one_order s.
 Proof.
-  constructor; [exact records_agree|intros g g' F F' E; now apply (groups_agree (epoch g'))|exact placed|].
+  constructor; [exact records_agree|intros g g' F F' E; now apply (configurations_agree (epoch g'))|exact placed|].
   intros i j n u u' H H'. apply (I_replica _ I i) in H as (e & H). apply (I_replica _ I j) in H' as (e' & H').
   now apply (records_agree _ _ _ _ _ H H').
 Qed.
 
-(** The answers of a majority reveal each lower ballot that can be chosen. *)
+(** The answers of a quorum reveal each lower ballot that can be chosen. *)
 Lemma answers_are_safe g v l : In g (formed s) -> majority (members g) (map fst l) = true ->
   Forall (fun r => In (Joined (fst r) (epoch g) v (snd r)) (sent s)) l -> safe s g (v, 0) (option_map snd (highest l)).
 Proof.
@@ -374,5 +376,6 @@ Proof.
 Qed.
 End Holds.
 
-Theorem epoch_claim_holds (Update Details : Type) (founders : @group Details) : @claim Update Details protocol founders.
+Theorem epoch_claim_holds (Update Details : Type) (founders : @configuration Details)
+  : @claim Update Details protocol founders.
 Proof. intros E C s R. eapply inv_one_order; eauto using reachable_inv. Qed.

@@ -1,6 +1,6 @@
-(** The claim that no update takes effect twice, although replicas drop the deduplication tables of old periods. It is
-    about an abstract model, not about the handlers. [PeriodHolds] has the proof, and [PeriodControls] a run and the
-    negative controls.
+(** A replica cannot remember every request forever. So each request belongs to a period, and replicas drop the executed
+    operation tables of old periods. This file claims that still no update takes effect twice. It is about an abstract
+    model, not about the handlers. [PeriodHolds] has the proof, and [PeriodControls] a run and the negative controls.
 
     The model has any number of replicas, and any of them may be absent for any time. It leaves out timestamps and
     acknowledgements: a replica receives records in any order, and applies a received record at any later time. *)
@@ -12,33 +12,34 @@ Inductive rule :=
 | KeepsPeriod      (* a client never changes the period of a request *)
 | RefusesOld       (* a member records no request below the window of its own period *)
 | RefusesNew       (* a member records no request above this window *)
-| MovesConfirmed   (* a group record moves only members that have confirmed *)
+| MovesConfirmed   (* a configuration moves only members that have confirmed *)
 | KeepsOwn         (* the window of each member's period is live *)
 | KeepsPrevious    (* the window of each member's previous period is live *)
 | KeepsFuture      (* the periods above the window of the newest one are live *)
 | KeepsLost        (* a lost member counts until its entry is closed *)
 | KeepsBlocked     (* the identifier of a blocked record outlasts its period *)
-| EntersWithCut    (* a replica enters a group only if it holds the cut *)
-| KeepsEpoch.      (* a replica installs no copy of an older epoch *)
+| EntersWithCut    (* a replica enters a configuration only if it holds the cut *)
+| KeepsEpoch.      (* a replica installs no snapshot of an older epoch *)
 Definition protocol (x : rule) : Prop := True.
 Definition without (missing x : rule) : Prop := x <> missing.
 
 (** Replica [origin] has recorded [update] in epoch [made_in]. Only the definition of [confirmed] reads this epoch. *)
 Record record := mkrecord { origin : nat; made_in : nat; update : nat; period : nat }.
 
-(** The entry of a replica in a group. A name is never used again, so a new member has an entry that was [Unused]. *)
+(** The entry of a replica in a configuration. A name is never used again, so a new member has an entry that was
+    [Unused]. *)
 Inductive entry := Unused | Member (own previous : nat) | Lost (own previous : nat) | Free.
-Record group := mkgroup { epoch : nat; newest : nat; entries : list entry; cut : list record }.
-Definition entry_of (g : group) (k : nat) : entry := nth k (entries g) Unused.
+Record configuration := mkconfiguration { epoch : nat; newest : nat; entries : list entry; cut : list record }.
+Definition entry_of (g : configuration) (k : nat) : entry := nth k (entries g) Unused.
 
 (** [tables] has a period and an update for each identifier. [effects] lists the updates that took effect. *)
 Record replica := mkreplica {
-  within : group; holds : list record; applied : list record; tables : list (nat * nat); effects : list nat }.
+  within : configuration; holds : list record; applied : list record; tables : list (nat * nat); effects : list nat }.
 Definition is_blocked (a : replica) (r : record) : Prop := In r (holds a) /\ ~ In r (applied a).
 Definition remembers (a : replica) (r : record) : Prop := In (period r, update r) (tables a).
 
-(** [made] has all records, and [formed] all group records. Gossip can bring them to any replica at any time. *)
-Record state := mkstate { replicas : nat -> replica; made : list record; formed : list group }.
+(** [made] has all records, and [formed] all configurations. Gossip can bring them to any replica at any time. *)
+Record state := mkstate { replicas : nat -> replica; made : list record; formed : list configuration }.
 
 (** Period [q] is in the window of period [p]. *)
 Definition near (p q : nat) : Prop := p <= S q /\ q <= S p.
@@ -48,7 +49,7 @@ Variable R : rule -> Prop.
 (** The number of founding members, and the period that the client of each update has chosen. *)
 Variables (size : nat) (period_of : nat -> nat).
 
-Definition founders : group := mkgroup 0 0 (repeat (Member 0 0) size) [].
+Definition founders : configuration := mkconfiguration 0 0 (repeat (Member 0 0) size) [].
 Definition initial : state := mkstate (fun _ => mkreplica founders [] [] [] []) [] [founders].
 
 Definition needs (x : entry) (q : nat) : Prop :=
@@ -57,7 +58,7 @@ Definition needs (x : entry) (q : nat) : Prop :=
   | Lost p o => R KeepsLost /\ (near p q \/ near o q)
   | Unused | Free => False
   end.
-Definition is_live (g : group) (q : nat) : Prop :=
+Definition is_live (g : configuration) (q : nat) : Prop :=
   near (newest g) q \/ R KeepsFuture /\ newest g < q \/ exists k, needs (entry_of g k) q.
 
 (** Replica [k] has entered the epoch of leader [a], which holds each record that [k] has made in an earlier epoch. *)
@@ -65,7 +66,7 @@ Definition confirmed (s : state) (a : replica) (k : nat) : Prop :=
   epoch (within a) <= epoch (within (replicas s k)) /\
   forall r, In r (made s) -> origin r = k -> made_in r < epoch (within a) -> In r (holds a).
 
-(** The changes of one entry in a group record whose newest period is [n]. *)
+(** The changes of one entry in a configuration whose newest period is [n]. *)
 Inductive changes (has_confirmed : Prop) (n : nat) : entry -> entry -> Prop :=
 | stays x : changes has_confirmed n x x
 | moves p o : (R MovesConfirmed -> has_confirmed) -> changes has_confirmed n (Member p o) (Member n p)
@@ -79,8 +80,9 @@ Definition takes (s : state) (a : replica) (r : record) : Prop :=
 
 Definition adding (a : replica) (l : list record) : replica :=
   mkreplica (within a) (l ++ holds a) (applied a) (tables a) (effects a).
-Definition entering (a : replica) (g : group) : replica := mkreplica g (holds a) (applied a) (tables a) (effects a).
-(** Replica [i] becomes [a], and makes the records [l]. *)
+Definition entering (a : replica) (g : configuration) : replica :=
+  mkreplica g (holds a) (applied a) (tables a) (effects a).
+(** The state after replica [i] has changed to [a] and created the records [l]. *)
 Definition becomes (s : state) (i : nat) (a : replica) (l : list record) : state :=
   mkstate (fun k => if k =? i then a else replicas s k) (l ++ made s) (formed s).
 
@@ -102,13 +104,13 @@ Inductive step_of (s : state) (i : nat) (a : replica) : state -> Prop :=
 (* The leader of the newest epoch makes the proposal that will be chosen. By [EpochClaim], there is only one. *)
 | proposes n l : (forall g, In g (formed s) -> epoch g <= epoch (within a)) ->
     newest (within a) <= n <= S (newest (within a)) ->
-    let g := mkgroup (S (epoch (within a))) n l (holds a) in
+    let g := mkconfiguration (S (epoch (within a))) n l (holds a) in
     (forall k, changes (confirmed s a k) n (entry_of (within a) k) (entry_of g k)) ->
     step_of s i a (mkstate (replicas s) (made s) (g :: formed s))
 (* A replica may skip epochs. *)
 | enters g : In g (formed s) -> epoch (within a) < epoch g -> (R EntersWithCut -> incl (cut g) (holds a)) ->
     step_of s i a (becomes s i (entering a g) [])
-(* A replica installs a copy of [j], and replays any records [l] on top. *)
+(* A replica installs a snapshot of [j], and replays any records [l] on top. *)
 | installs j l : Forall (takes s (replicas s j)) l -> (R KeepsEpoch -> epoch (within a) <= epoch (within (replicas s j))) ->
     step_of s i a (becomes s i (adding (replicas s j) l) []).
 

@@ -44,7 +44,7 @@ Ltac run i := match goal with |- can _ _ ?s =>
   lazymatch eval vm_compute in (holds (replicas s i)) with
   | ?x :: _ => (at_replica i (apply skips with (r := x))) || at_replica i (apply applies with (r := x)) end end.
 Ltac drop i n := at_replica i (apply drops with (q := n) (u := n)).
-(** Replica [i] enters the newest group. *)
+(** Replica [i] enters the newest configuration. *)
 Ltac enter i := match goal with |- can _ _ ?s =>
   lazymatch eval vm_compute in (formed s) with ?x :: _ => at_replica i (apply enters with (g := x)) end end.
 Ltac renew m x := (at_replica 0 (apply proposes with (n := m) (l := x))); enter 0.
@@ -100,7 +100,7 @@ Proof.
   drop 0 2. record 1 2. receive 0 1. run 0. finish.
 Qed.
 
-(** Replica 1 confirms an epoch, but misses the group record that moves it. *)
+(** Replica 1 confirms an epoch, but misses the configuration that moves it. *)
 Example dropped_previous_refuted : fails_without KeepsPrevious.
 Proof.
   apply (twice _ 0 0). renew 1 [Member 1 0; Member 0 0]. enter 1. record 0 0. run 0. renew 2 [Member 2 1; Member 2 0].
@@ -121,15 +121,16 @@ Proof. apply (twice _ 0 0). record 0 0. run 0. to_three (Lost 0 0). late_record.
 Example dropped_blocked_refuted : fails_without KeepsBlocked.
 Proof. apply (twice _ 0 0). record 0 0. run 0. record 1 0. receive 0 1. to_three Free. drop 0 0. run 0. finish. Qed.
 
-(** Reader 2 enters a group before it has the second record of update 0. *)
+(** Read replica 2 enters a configuration before it has the second record of update 0. *)
 Example entry_without_cut_refuted : fails_without EntersWithCut.
 Proof.
   apply (twice _ 2 0). record 0 0. record 1 0. receive 0 1. receive 2 1. run 2. to_three Free. enter 2.
   drop 2 0. receive 2 0. run 2. finish.
 Qed.
 
-(** Replica 1 has been moved twice. It then installs the copy of reader 2, and so returns to the founding group. *)
-Example older_group_refuted : fails_without KeepsEpoch.
+(** Replica 1 has been moved twice. It then installs the snapshot of read replica 2, and so returns to the founding
+    configuration. *)
+Example older_configuration_refuted : fails_without KeepsEpoch.
 Proof.
   apply (twice _ 0 0). record 0 0. run 0. receive 1 0. renew 1 [Member 1 0; Member 0 0].
   enter 1. renew 2 [Member 2 1; Member 2 0]. enter 1. renew 2 [Member 2 2; Member 2 2].

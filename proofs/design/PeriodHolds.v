@@ -1,5 +1,6 @@
-(** The proof of [PeriodClaim]. A period that is not live never becomes live again, and each record outside the cut of
-    a group has a period that is live in this group. So a dropped identifier is never needed. *)
+(** Proves that no update takes effect twice when replicas forget the requests of old periods ([PeriodClaim]). A period
+    that is not live never becomes live again, and each record outside the cut of a configuration has a period that is
+    live in this configuration. So a dropped identifier is never needed. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import PeriodClaim.
@@ -10,18 +11,18 @@ Notation is_live := (is_live protocol).
 Notation step_of := (step_of protocol period_of).
 Local Hint Unfold protocol : core.
 
-(** Group [g] still has period [p], which a member had in epoch [e], or has freed the entry. *)
-Definition accounts (g : group) (k e p : nat) : Prop :=
+(** Configuration [g] still has period [p], which a member had in epoch [e], or has freed the entry. *)
+Definition accounts (g : configuration) (k e p : nat) : Prop :=
   match entry_of g k with
   | Member own o | Lost own o => own = p \/ e < epoch g /\ o = p
   | Free => True
   | Unused => False
   end.
 (** Replica [k] has left epoch [e], and the cut of [g] has all records that it has made there. *)
-Definition is_over (s : state) (g : group) (k e : nat) : Prop :=
+Definition is_over (s : state) (g : configuration) (k e : nat) : Prop :=
   e < epoch (within (replicas s k)) /\ forall r, In r (made s) -> origin r = k -> made_in r = e -> In r (cut g).
 
-Record groups_ok (s : state) : Prop := {
+Record configurations_ok (s : state) : Prop := {
   G_shrinks : forall h g q, In h (formed s) -> In g (formed s) -> epoch h <= epoch g -> is_live g q -> is_live h q;
   G_accounts : forall h g k p o, In h (formed s) -> In g (formed s) -> epoch h <= epoch g -> entry_of h k = Member p o ->
     accounts g k (epoch h) p \/ is_over s g k (epoch h);
@@ -32,7 +33,7 @@ Definition is_needed (a : replica) (r : record) : Prop :=
   is_live (within a) (period r) \/ exists b, is_blocked a b /\ period b = period r /\ update b = update r.
 
 Record replica_ok (s : state) (a : replica) : Prop := {
-  R_group : In (within a) (formed s);
+  R_configuration : In (within a) (formed s);
   R_cut : incl (cut (within a)) (holds a);
   R_made : incl (holds a) (made s);
   R_applied : incl (applied a) (holds a);
@@ -45,11 +46,11 @@ Lemma own_is_live g k p o q : entry_of g k = Member p o -> near p q -> is_live g
 Proof. intros E N. right. right. exists k. rewrite E. simpl. auto. Qed.
 
 (** The heart of the argument: a record that a replica can still take has a live period. *)
-Lemma taken_is_live s a r : groups_ok s -> replica_ok s a -> takes s a r -> is_live (within a) (period r).
+Lemma taken_is_live s a r : configurations_ok s -> replica_ok s a -> takes s a r -> is_live (within a) (period r).
 Proof.
   intros G A (M & New & F). destruct (G_made _ G r M) as (_ & h & p & o & H & E & Own & N).
   destruct (le_ge_dec (epoch h) (epoch (within a))) as [L|L].
-  - destruct (G_accounts _ G _ _ _ _ _ H (R_group _ _ A) L Own) as [K|[_ K]]; [|elim New; apply A, K; auto].
+  - destruct (G_accounts _ G _ _ _ _ _ H (R_configuration _ _ A) L Own) as [K|[_ K]]; [|elim New; apply A, K; auto].
     right. right. exists (origin r). unfold accounts in K.
     destruct (entry_of (within a) (origin r)); simpl; try easy; destruct K as [->|[_ ->]]; auto.
   - apply (G_shrinks _ G _ h); [apply A|auto..]. eapply own_is_live; eauto.
@@ -64,13 +65,13 @@ Proof.
     apply in_app_or in B1 as [B1|B1]; [left; rewrite <- E; now apply L|right; now exists b].
 Qed.
 
-Lemma taking_ok s a l : groups_ok s -> replica_ok s a -> Forall (takes s a) l -> replica_ok s (adding a l).
+Lemma taking_ok s a l : configurations_ok s -> replica_ok s a -> Forall (takes s a) l -> replica_ok s (adding a l).
 Proof.
   intros G A L. rewrite Forall_forall in L. apply adding_ok; auto. intros r H.
   split; [now apply L|eauto using taken_is_live].
 Qed.
 
-Lemma entering_ok s a g : groups_ok s -> replica_ok s a -> In g (formed s) -> epoch (within a) <= epoch g ->
+Lemma entering_ok s a g : configurations_ok s -> replica_ok s a -> In g (formed s) -> epoch (within a) <= epoch g ->
   incl (cut g) (holds a) -> replica_ok s (entering a g).
 Proof.
   intros G A F L C. constructor; try apply A; simpl; auto. intros r H N. apply (R_tables _ _ A r H).
@@ -84,7 +85,8 @@ Lemma still_needed a r t e x : is_needed (mkreplica (within a) (holds a) (r :: a
 Proof. intros [N|(b & [B1 B2] & E)]; [now left|right]. exists b. simpl in *. unfold is_blocked. tauto. Qed.
 
 (** A blocked record keeps its identifier, so the replica recognizes an update that has taken effect. *)
-Lemma recognizes s a r : groups_ok s -> replica_ok s a -> is_blocked a r -> In (update r) (effects a) -> remembers a r.
+Lemma recognizes s a r : configurations_ok s -> replica_ok s a -> is_blocked a r -> In (update r) (effects a) ->
+  remembers a r.
 Proof.
   intros G A B H. apply A, in_map_iff in H as (x & U & X).
   assert (E : period x = period r).
@@ -92,7 +94,8 @@ Proof.
   unfold remembers. rewrite <- U, <- E. apply (R_tables _ _ A x X). right. now exists r.
 Qed.
 
-Lemma step_replicas s i s' : groups_ok s -> (forall k, replica_ok s (replicas s k)) -> step_of s i (replicas s i) s' ->
+Lemma step_replicas s i s' : configurations_ok s -> (forall k, replica_ok s (replicas s k)) ->
+  step_of s i (replicas s i) s' ->
   forall k, replica_ok s' (replicas s' k).
 Proof.
   intros G All S k. pose proof (All i) as A.
@@ -124,12 +127,12 @@ Proof.
   - now apply taking_ok.
 Qed.
 
-(** A step without a new group keeps [groups_ok], if the replica does not return to an older epoch. *)
-Lemma becomes_ok s i a l : groups_ok s -> In (within (replicas s i)) (formed s) ->
+(** A step without a new configuration keeps [configurations_ok], if the replica does not return to an older epoch. *)
+Lemma becomes_ok s i a l : configurations_ok s -> In (within (replicas s i)) (formed s) ->
   epoch (within (replicas s i)) <= epoch (within a) ->
   (forall r, In r l -> origin r = i /\ made_in r = epoch (within (replicas s i)) /\ period r = period_of (update r) /\
      exists p o, entry_of (within (replicas s i)) i = Member p o /\ near p (period r)) ->
-  groups_ok (becomes s i a l).
+  configurations_ok (becomes s i a l).
 Proof.
   intros G F L New. constructor; simpl; [apply G|..].
   - intros h g k p o H H' E Own. destruct (G_accounts _ G _ _ _ _ _ H H' E Own) as [K|[K1 K2]]; auto. right. split; simpl.
@@ -139,9 +142,10 @@ Proof.
     split; auto. exists (within (replicas s i)), p, o. auto.
 Qed.
 
-Lemma step_groups s i s' : groups_ok s -> replica_ok s (replicas s i) -> step_of s i (replicas s i) s' -> groups_ok s'.
+Lemma step_configurations s i s' : configurations_ok s -> replica_ok s (replicas s i) ->
+  step_of s i (replicas s i) s' -> configurations_ok s'.
 Proof.
-  intros G A S. pose proof (R_group _ _ A) as F.
+  intros G A S. pose proof (R_configuration _ _ A) as F.
   destruct S as [u q p o E Q Old New r|r T|r B N|r B N|q u D B rest|n l Top N g C|g _ E%Nat.lt_le_incl _|j l T E];
     try (apply becomes_ok; simpl; auto; try easy).
   { intros x [<-|[]]. simpl. repeat split; auto. exists p, o. repeat split; auto. }
@@ -167,9 +171,10 @@ Proof.
   - intros r M. destruct (G_made _ G r M) as (Q & h & p & o & H & K). split; auto. exists h, p, o. simpl. auto.
 Qed.
 
-Lemma reachable_ok s : reachable protocol size period_of s -> groups_ok s /\ forall k, replica_ok s (replicas s k).
+Lemma reachable_ok s : reachable protocol size period_of s ->
+  configurations_ok s /\ forall k, replica_ok s (replicas s k).
 Proof.
-  induction 1 as [|s i s' _ [G A] S]; [|split; eauto using step_groups, step_replicas].
+  induction 1 as [|s i s' _ [G A] S]; [|split; eauto using step_configurations, step_replicas].
   split; [|intros k]; constructor; simpl; auto using NoDup_nil; try easy.
   - now intros h g q [<-|[]] [<-|[]].
   - intros h g k p o [<-|[]] [<-|[]] _ E. left. unfold accounts. rewrite E. auto.

@@ -1,4 +1,5 @@
-(** An installation that satisfies the assumptions of [SnapshotClaim], and negative controls. *)
+(** Shows that [SnapshotClaim] is neither vacuous nor too weak. One example installs a snapshot correctly, and each
+    negative control removes a rule and shows what goes wrong. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution SnapshotClaim SnapshotHolds.
@@ -48,7 +49,7 @@ Qed.
 
 Definition value_of (x : option (rm * list urec)) : option (list nat) := option_map (fun x => val (fst x)) x.
 
-(** Gossip no longer brings update 8, but the copy does. Update 9 survives, and update 7 takes effect once. *)
+(** Gossip no longer brings update 8, but the snapshot does. Update 9 survives, and update 7 takes effect once. *)
 Example installation_exists : well_made four /\
   (sound four [] absent [seven_at_1; nine] /\ sound four [] source [seven_at_0; eight] /\
    no_gap four (rts source) (rts absent)) /\
@@ -57,26 +58,27 @@ Proof. split; [exact four_are_well_made|]. split; [exact assumptions_hold|]. now
 
 (** Without the replay, replica 1 loses its own records. *)
 Example no_replay_refuted :
-  ~ claim_for four (fun own copy => if vleb 3 (gone own) (rts copy) then Some (as_own own copy, []) else None).
+  ~ claim_for four (fun own snapshot =>
+    if vleb 3 (gone own) (rts snapshot) then Some (as_own own snapshot, []) else None).
 Proof.
   destruct assumptions_hold as (A & B & N). intros C. destruct (C four_are_well_made _ _ _ _ _ A B N) as (_ & E & _).
   now specialize (E 1 (le_S _ _ (le_n 2))).
 Qed.
 
-(** If replica 1 has discarded a record that the copy lacks, it loses this record and all later ones. *)
-Example any_copy_refuted : ~ claim_for four (fun own copy => Some (receive (as_own own copy) own)).
+(** If replica 1 has discarded a record that the snapshot lacks, it loses this record and all later ones. *)
+Example any_snapshot_refuted : ~ claim_for four (fun own snapshot => Some (receive (as_own own snapshot) own)).
 Proof.
   destruct assumptions_hold as (A & B & N). apply (trim_is_sound _ four_are_well_made _ _ _ [0; 1; 0]) in A.
   intros C. destruct (C four_are_well_made _ _ _ _ _ A B N) as (_ & E & _). now specialize (E 1 (le_S _ _ (le_n 2))).
 Qed.
 
-(** The claim is false for a replica that never installs a copy. *)
-Example no_copy_refuted : ~ claim_for four (fun _ _ => None).
+(** The claim is false for a replica that never installs a snapshot. *)
+Example no_snapshot_refuted : ~ claim_for four (fun _ _ => None).
 Proof.
   destruct assumptions_hold as (A & B & N). intros C. apply (C four_are_well_made _ _ _ _ _ A B N), vle_nil.
 Qed.
 
 (** If the source forgets identifiers when it trims, it is not sound, and update 7 takes effect twice. *)
 Definition forgetful (s : rm) : rm := mkrm (me s) (rts s) (vts s) (pend s) (done s) [] (val s) (fin s) (gone s) (tbl s).
-Example forgetful_trim_repeats : value_of (install absent (forgetful source)) = Some [7; 8; 7; 9].
+Example forgetful_trim_applies_twice : value_of (install absent (forgetful source)) = Some [7; 8; 7; 9].
 Proof. reflexivity. Qed.

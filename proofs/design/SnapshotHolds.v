@@ -1,7 +1,9 @@
-(** The proof of [SnapshotClaim], and the proof that the replicas of [System] satisfy its assumptions. *)
+(** Proves that installing a snapshot has the same result as receiving gossip ([SnapshotClaim]), and that the replicas
+    of [System] meet the assumptions of this claim. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation Reachable Safety Fragments SnapshotClaim.
+From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation Reachable Safety Fragments
+  SnapshotClaim.
 
 Section Sound.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -16,7 +18,7 @@ Implicit Types (s : rm) (h : list urec).
 Lemma made_wf r : In r all -> WF r.
 Proof. apply made. Qed.
 
-(** The part of [sound] that also holds while ready records wait. *)
+(** The part of [sound] that also holds while stable records wait. *)
 Record amid (floor : vec) s h : Prop := {
   A_counts : forall r, In r (h ++ pend s) <-> In r all /\ r_seq r <= get (rts s) (r_org r);
   A_covers : forall r, In r h -> vle (r_ts r) (vts s);
@@ -137,7 +139,7 @@ Proof.
   { apply (is_least _ _ _ _ S); [apply S'|]. intros r H R.
     destruct (proj1 (counts_received _ _ _ _ S r)) as [A B]; auto using in_or_app.
     assert (K : In r (h' ++ pend s')) by (apply S'; split; auto; specialize (L _ (proj1 (made_wf r A))); lia).
-    apply in_app_or in K as [K|K]; [now apply (covers_applied _ _ _ _ S')|now elim (none_ready _ _ _ _ S' r K)]. }
+    apply in_app_or in K as [K|K]; [now apply (covers_applied _ _ _ _ S')|now elim (none_stable _ _ _ _ S' r K)]. }
   split; auto. intros r H. apply (covers_applied _ _ _ _ S) in H as [A B]. apply S'. eauto using vle_trans.
 Qed.
 
@@ -218,10 +220,10 @@ Section Holds.
 Context {Op Val : Type} {P : Params Op Val}.
 Notation vle := (vle nR).
 
-Theorem copy_claim_holds (all : list (@urec Op)) : claim_for all install.
+Theorem snapshot_claim_holds (all : list (@urec Op)) : claim_for all install.
 Proof.
-  intros M floor own h copy k O C N. unfold install. destruct (vleb _ _ _) eqn:G; [|now apply vleb_false].
-  apply vleb_spec in G. assert (C' : sound all floor (as_own own copy) k) by (constructor; apply C).
+  intros M floor own h snapshot k O C N. unfold install. destruct (vleb _ _ _) eqn:G; [|now apply vleb_false].
+  apply vleb_spec in G. assert (C' : sound all floor (as_own own snapshot) k) by (constructor; apply C).
   destruct (receive_sound all M _ _ _ _ _ C' O) as [S E]. specialize (E G N). destruct (receive _ _) as [s ran].
   simpl in *. splits; auto.
   - apply (holds_more all M _ _ _ _ _ O S). intros j Hj. rewrite E by assumption. now apply vle_vmax_l.
@@ -253,14 +255,15 @@ Proof.
   - intros u o n Ho N. pose proof (I_rts _ I i Hi o Ho). apply (I_cnt _ I); auto; lia.
 Qed.
 
-(** Let both replicas trim their logs, so that gossip can no longer bring all records. If [i] then installs a copy of
-    [j], the result is like the result of gossip from [j] without trimming. *)
-Theorem copy_equals_gossip i j u w s' ran : i < nR -> j < nM -> member s i ->
+(** Let both replicas trim their logs, so that gossip can no longer bring all records. If [i] then installs a snapshot
+    of [j], the result is like the result of gossip from [j] without trimming. *)
+Theorem snapshot_equals_gossip i j u w s' ran : i < nR -> j < nM -> member s i ->
   install (trim (rms s i) u) (trim (rms s j) w) = Some (s', ran) ->
   let gossiped := receive (rms s i) (rms s j) in alike (acc s) s' (hist s j ++ ran) (fst gossiped) (hist s i ++ snd gossiped).
 Proof.
   intros Hi Hj Mi E. destruct reachable_is_sound as [M K]. destruct (K i (nR_nM _ Hi)) as [Si Ni], (K j Hj) as [Sj Nj].
-  pose proof (copy_claim_holds _ M _ _ _ _ _ (trim_is_sound _ M _ _ _ u Si) (trim_is_sound _ M _ _ _ w Sj) (Ni _)) as C.
+  pose proof (snapshot_claim_holds _ M _ _ _ _ _ (trim_is_sound _ M _ _ _ u Si) (trim_is_sound _ M _ _ _ w Sj) (Ni _))
+    as C.
   rewrite E in C. destruct C as (_ & T & _ & C). destruct (receive_sound _ M _ _ _ _ _ Si Sj) as [S V]. apply C; auto.
   intros o Ho. rewrite T, V, !get_vmax; auto; [apply Nat.max_comm|]. apply (I_gone _ (reach_inv s R)); auto. now right.
 Qed.

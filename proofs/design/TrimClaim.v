@@ -1,7 +1,9 @@
-(** The claim that members may trim their logs, and catch up by copies. It is about runs of replicas of [Replica], not about
-    the handlers. [TrimHolds] has the proof, and [TrimControls] a run and the negative controls.
+(** While a member is absent, the logs of the others would grow without limit. So they trim their logs up to an agreed
+    timestamp, the cut, and the member later catches up from a snapshot. This file claims that this is safe. It is about
+    runs of the functions of [Replica], not about the handlers. [TrimHolds] has the proof, and [TrimControls] a run and
+    the negative controls.
 
-    The members are fixed, so a group record has only its cut. Any member may be absent for any time. The functions
+    The members are fixed, so a configuration has only its cut. Any member may be absent for any time. The functions
     [trim], [receive] and [install], and the invariant [sound], are those of [SnapshotClaim]. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
@@ -10,11 +12,11 @@ From Chinwag Require Import Timestamp Replica SnapshotClaim.
 (** The rules that the controls remove one by one. The protocol has all of them. *)
 Record rules := mkrules {
   trims_within_cut : bool;     (* a member discards a record that another one may lack only within its cut *)
-  enters_with_cut : bool;      (* a member enters a group only if it holds the cut *)
+  enters_with_cut : bool;      (* a member enters a configuration only if it holds the cut *)
   forgets_everywhere : bool }. (* a member forgets an update only if all members hold its acknowledgement *)
 Definition protocol : rules := mkrules true true true.
 
-Record group := mkgroup { epoch : nat; cut : vec }.
+Record configuration := mkconfiguration { epoch : nat; cut : vec }.
 
 Section Trimming.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -24,12 +26,14 @@ Notation rm := (@rm Op Val).
 Variable R : rules.
 
 (** [applied] has the applied records in their order. [everywhere] counts records that all members hold. *)
-Record member := mkmember { core : rm; applied : list urec; within : group; everywhere : vec }.
+Record member := mkmember { core : rm; applied : list urec; within : configuration; everywhere : vec }.
 
-(** [made] has all records, oldest first, [formed] all group records, and [reports] the sender and replica timestamp of
+(** [made] has all records, oldest first, [formed] all configurations, and [reports] the sender and replica timestamp of
     each gossip message. They can reach any member at any time, repeatedly, or never. *)
-Record state := mkstate { members : nat -> member; made : list urec; formed : list group; reports : list (nat * vec) }.
-Definition initial : state := mkstate (fun i => mkmember (rm0 i) [] (mkgroup 0 []) []) [] [mkgroup 0 []] [].
+Record state :=
+  mkstate { members : nat -> member; made : list urec; formed : list configuration; reports : list (nat * vec) }.
+Definition initial : state :=
+  mkstate (fun i => mkmember (rm0 i) [] (mkconfiguration 0 []) []) [] [mkconfiguration 0 []] [].
 
 Definition held (a : member) : vec := rts (core a).
 Definition counts (v : vec) (r : urec) : Prop := r_seq r <= get v (r_org r).
@@ -37,7 +41,7 @@ Definition counts (v : vec) (r : urec) : Prop := r_seq r <= get v (r_org r).
 Definition acknowledges (s : state) (v : vec) (c : cid) : Prop :=
   exists r, In r (made s) /\ counts v r /\ fst (r_cid r) = fst c /\ snd c < r_ack r.
 
-(** Member [a] takes the records of [l] that leave no gap and lie within [claimed], and applies the ready ones. *)
+(** Member [a] takes the records of [l] that leave no gap and lie within [claimed], and applies the stable ones. *)
 Definition hearing (a : member) (claimed : vec) (l : list urec) : member :=
   let (v, taken) := take claimed (held a) l in let (c, ran) := commit (core a) (CLog v taken) in
   mkmember c (applied a ++ ran) (within a) (everywhere a).
@@ -46,7 +50,7 @@ Definition forget (s : rm) (c : cid) : rm :=
     (gone s) (tbl s).
 Definition with_core (a : member) (c : rm) : member := mkmember c (applied a) (within a) (everywhere a).
 
-(** Member [i] becomes [a], and makes the records [l]. *)
+(** The state after member [i] has changed to [a] and created the records [l]. *)
 Definition becomes (s : state) (i : nat) (a : member) (l : list urec) : state :=
   mkstate (fun k => if k =? i then a else members s k) (made s ++ l) (formed s) (reports s).
 
@@ -65,7 +69,8 @@ Inductive step_of (s : state) (i : nat) (a : member) : state -> Prop :=
     ~ In c (map r_cid (pend (core a))) -> step_of s i a (becomes s i (with_core a (forget (core a) c)) [])
 (* The leader of the newest epoch makes the proposal that will be chosen. By [EpochClaim], there is only one. *)
 | proposes : (forall g, In g (formed s) -> epoch g <= epoch (within a)) ->
-    step_of s i a (mkstate (members s) (made s) (mkgroup (S (epoch (within a))) (held a) :: formed s) (reports s))
+    step_of s i a (mkstate (members s) (made s) (mkconfiguration (S (epoch (within a))) (held a) :: formed s)
+      (reports s))
 (* A member may skip epochs. *)
 | enters g : In g (formed s) -> epoch (within a) < epoch g -> (enters_with_cut R = true -> vle (cut g) (held a)) ->
     step_of s i a (becomes s i (mkmember (core a) (applied a) g (everywhere a)) [])
@@ -80,7 +85,7 @@ Inductive reachable : state -> Prop :=
 | at_next s i s' : reachable s -> i < nR -> step_of s i (members s i) s' -> reachable s'.
 
 Definition is_union (c : rm) (a b : member) : Prop := veq nR (rts c) (vmax nR (held a) (held b)).
-(** Member [a] can install the copy of [b], and the log of [a] has all records that [b] lacks. *)
+(** Member [a] can install the snapshot of [b], and the log of [a] has all records that [b] lacks. *)
 Definition can_follow (a b : member) : Prop :=
   install (core a) (core b) <> None /\ epoch (within a) <= epoch (within b) /\
   is_union (fst (receive (core b) (core a))) a b.
@@ -93,8 +98,9 @@ Record trims_safely (s : state) : Prop := {
   (** No step makes a member lose a record, or undo an applied one. *)
   nothing_lost : forall i s' k, i < nR -> step_of s i (members s i) s' -> k < nR ->
     vle (held (members s k)) (held (members s' k)) /\ incl (applied (members s k)) (applied (members s' k));
-  (** A copy gives the records of both, and the same result as gossip of the source from a log that was never trimmed. *)
-  copy_is_gossip : forall i j c ran, i < nR -> j < nR -> let a := members s i in let b := members s j in
+  (** After installing a snapshot, a member holds its own records and the source's, as if the source had gossiped a log
+      that was never trimmed. *)
+  snapshot_is_gossip : forall i j c ran, i < nR -> j < nR -> let a := members s i in let b := members s j in
     install (core a) (core b) = Some (c, ran) -> let told := hearing a (held b) (made s) in
     is_union c a b /\ alike (made s) c (applied b ++ ran) (core told) (applied told);
   (** Any two members can get each other's records, in one step each and without a third member. *)

@@ -1,5 +1,5 @@
 (** A run with an absent member, and negative controls: [TrimClaim] is false without any one of its three rules.
-    [SnapshotControls] has the controls for the installation of a copy. *)
+    [SnapshotControls] has the controls for the installation of a snapshot. *)
 From Coq Require Import List Arith Lia.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica SnapshotClaim TrimClaim.
@@ -33,9 +33,9 @@ Ltac finish := intros H; eexists; split; [exact H|vm_compute; auto].
 (** Member [i] records the request [u] of client 0, which acknowledges the requests below [n]. Its operation is [u]. *)
 Ltac record i u n := at_member i (apply records with (c := (0, u)) (ack := n) (prev := []) (op := u)).
 Ltac receive i v := now_in ltac:(fun s => at_member i (apply receives with (claimed := v) (l := made s))).
-Ltac enter i e v := at_member i (apply enters with (g := mkgroup e v)).
+Ltac enter i e v := at_member i (apply enters with (g := mkconfiguration e v)).
 Ltac trim i v := at_member i (apply trims with (upto := v)).
-(** Member [i] makes the group record of epoch [e] with the cut [v], and trims its log. *)
+(** Member [i] makes the configuration of epoch [e] with the cut [v], and trims its log. *)
 Ltac cut_and_trim i e v := (at_member i (apply proposes)); enter i e v; trim i v.
 Ltac install i k := now_in ltac:(fun s =>
   lazymatch eval vm_compute in (install (core (members s i)) (core (members s k))) with
@@ -46,7 +46,7 @@ Ltac forget i u n := now_in ltac:(fun s => lazymatch eval vm_compute in (nth_err
 Definition value_at (s : state) (i : nat) : list nat := val (core (members s i)).
 
 (** The absent member 2 records requests 1 and 3. Member 0 records requests 1 and 2, and trims its log. Member 2 returns
-    by a copy, and request 1 takes effect once. When all members hold its acknowledgement, member 0 forgets it. *)
+    by a snapshot, and request 1 takes effect once. When all members hold its acknowledgement, member 0 forgets it. *)
 Example trimming_exists : exists s : state, reachable protocol s /\
   map (value_at s) [0; 1; 2] = [[1; 2; 3]; [1; 2; 3]; [1; 2; 3]] /\ gone (core (members s 2)) = [2; 0; 0] /\
   map fst (exec (core (members s 0))) = [(0, 3); (0, 2)].
@@ -59,21 +59,21 @@ Proof.
   forget 0 1 3. finish.
 Qed.
 
-(** Neither of the members [i] and [j] can install the copy of the other. *)
+(** Neither of the members [i] and [j] can install the snapshot of the other. *)
 Definition is_stuck (s : state) (i j : nat) : Prop :=
   install (core (members s i)) (core (members s j)) = None /\ install (core (members s j)) (core (members s i)) = None.
 Lemma deadlock R : (exists s, reachable R s /\ is_stuck s 0 1) -> ~ claim R.
 Proof. intros (s & H & A & B) C. destruct (no_deadlock _ _ (C s H) 0 1) as [[K _]|[K _]]; auto; cbv; auto. Qed.
 
-(** Each record is discarded only when a majority holds it. Afterwards no member can install any other one's copy. *)
-Example majority_trim_is_stuck : exists s : state, reachable (mkrules false true true) s /\
+(** Each record is discarded only when a quorum holds it. Afterwards no member can install any other one's snapshot. *)
+Example quorum_trim_is_stuck : exists s : state, reachable (mkrules false true true) s /\
   is_stuck s 0 1 /\ is_stuck s 1 2 /\ is_stuck s 2 0.
 Proof.
   apply from_start. record 0 1 0. record 1 2 0. record 2 3 0. receive 0 [0; 1; 0]. receive 1 [0; 0; 1]. receive 2 [1; 0; 0].
   trim 0 [1; 1; 0]. trim 1 [0; 1; 1]. trim 2 [1; 0; 1]. finish.
 Qed.
-Example majority_trim_refuted : ~ claim (mkrules false true true).
-Proof. apply deadlock. destruct majority_trim_is_stuck as (s & H & K & _). eauto. Qed.
+Example quorum_trim_refuted : ~ claim (mkrules false true true).
+Proof. apply deadlock. destruct quorum_trim_is_stuck as (s & H & K & _). eauto. Qed.
 
 (** Member 1 enters epoch 1 without its cut, so its own cut does not cover that one. *)
 Example shrinking_cut_refuted : ~ claim (mkrules true false true).

@@ -1,5 +1,6 @@
-(** The proof of [TrimClaim]. Each member stays [sound] for all records that the cluster may still make, so the theorems
-    about one step in [SnapshotHolds] apply to each step of a run. *)
+(** Proves that members can safely trim their logs and catch up from snapshots ([TrimClaim]). Each member stays [sound]
+    for all records that the cluster may still make, so the theorems about one step in [SnapshotHolds] apply to each
+    step of a run. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution Preservation Fragments SnapshotClaim SnapshotHolds TrimClaim.
@@ -69,7 +70,7 @@ Proof.
   pose proof (drain_keeps (length (pend c)) c) as K. destruct (drain _ c). now destruct K.
 Qed.
 
-Lemma install_keeps (own copy c : rm) ran : install own copy = Some (c, ran) -> gone c = gone copy.
+Lemma install_keeps (own snapshot c : rm) ran : install own snapshot = Some (c, ran) -> gone c = gone snapshot.
 Proof.
   unfold install, receive. destruct (vleb _ _ _); [|easy]. destruct (take _ _ _). intros [= E].
   change c with (fst (c, ran)). rewrite <- E. unfold settle. now rewrite (proj2 (drain_keeps _ _)).
@@ -92,7 +93,7 @@ Definition possible s (all : list urec) : Prop :=
 Record member_ok s a : Prop := {
   M_sound : forall all, possible s all -> sound all [] (core a) (applied a);
   M_top : forall o, o < nR -> get (held a) o <= top (made s) o;
-  M_group : In (within a) (formed s);
+  M_configuration : In (within a) (formed s);
   M_cut : vle (cut (within a)) (held a);
   M_gone : vle (gone (core a)) (vmax nR (cut (within a)) (everywhere a));
   M_everywhere : forall k, k < nR -> vle (everywhere a) (held (members s k));
@@ -141,7 +142,8 @@ Qed.
 Lemma installed s a b c ran all : numbered (made s) -> member_ok s a -> member_ok s b -> possible s all ->
   install (core a) (core b) = Some (c, ran) -> sound all [] c (applied b ++ ran) /\ is_union c a b.
 Proof.
-  intros N A B All E. pose proof (copy_claim_holds all (proj1 All) _ _ _ _ _ (M_sound _ _ A _ All) (M_sound _ _ B _ All)
+  intros N A B All E.
+  pose proof (snapshot_claim_holds all (proj1 All) _ _ _ _ _ (M_sound _ _ A _ All) (M_sound _ _ B _ All)
     (has_no_gap _ _ _ _ N A All)) as K. rewrite E in K. split; apply K.
 Qed.
 

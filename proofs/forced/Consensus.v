@@ -1,8 +1,10 @@
-(** The vote on ordered updates: its decisions as functions, and the system in which replicas take them.
+(** An abstract model of consensus on ordered updates, in the style of Paxos: its rules as functions, and a transition
+    system in which replicas follow them.
 
-    An ordered update is a log record whose origin [SEQ] is no replica. Its number is its position in the total order.
-    Replicas make such records only by a vote: a leader proposes records under a ballot, and a majority accepts them.
-    [ConsensusSafety] proves that all replicas execute the same ordered updates in the same order. *)
+    An ordered update is a log record whose origin is the sequencer [SEQ], which is not a replica. Its number is its
+    position in the total order. Such records are created only by consensus: a leader proposes records under a ballot,
+    and a quorum accepts them. [ConsensusSafety] proves that all replicas execute the same ordered updates in the same
+    order. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica.
@@ -75,7 +77,7 @@ Definition choose (s : rm) (l : list urec) : @change Op :=
 
 (** ** The system *)
 (** The replicas with their seats, and, for the statements, their histories and every record that was ever in a log.
-    Voting messages are kept, so they can arrive at any time, any number of times, or never. *)
+    Consensus messages are kept, so they can arrive at any time, any number of times, or never. *)
 Record state := mkstate {
   rms : nat -> rm;
   hist : nat -> list urec;

@@ -1,5 +1,5 @@
-(** The handlers of [ForcedHandlers] take only steps of [Consensus]. So in every run of the handlers, all replicas apply the
-    same ordered updates in the same order. *)
+(** Proves that each call of a function of [ForcedHandlers] is a sequence of steps of the abstract model [Consensus]. So
+    in every run of the handlers, all replicas apply the same ordered updates in the same order. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers Execution Consensus Positions ConsensusSafety ForcedHandlers.
@@ -254,7 +254,7 @@ Proof.
   simpl. eapply still_trans; [apply still_answer|]. split; auto.
 Qed.
 
-(** ** The vote *)
+(** ** Consensus *)
 Section Next.
 Variable next : owork -> owork.
 Hypothesis next_good : forall w s, Sim w s -> does (next w).
@@ -661,13 +661,13 @@ Notation orderer := (@orderer Op Val).
 Variable SEQ : nat.
 Hypothesis place : SEQ < nR.
 Variable decide : Val -> list Op -> Op -> Op.
-(** The configuration of each replica. All have the same voters. *)
+(** The settings of each replica. All have the same acceptors. *)
 Variable config : nat -> cfg.
 Variable voters : list nat.
 Hypothesis same_voters : forall i, ForcedHandlers.voters (config i) = voters.
 
-(** The inputs of a replica. [Says] is a voting message, [Orders] an ordered update of a client, and [Updates] a
-    causal one. [Clock] is the timer of the vote. *)
+(** The inputs of a replica. [Says] is a consensus message, [Orders] an ordered update of a client, and [Updates] a
+    causal one. [Clock] is the consensus timer. *)
 Inductive input :=
 | Orders (q : req) | Says (from : nat) (x : @note Op) | Clock | Updates (q : req) | Queries (c : cid) (prev : vec)
 | Hears (n : nat) (g : @gsp Op) | Pulls (from : nat) (t : vec) | Ticks (to : nat) | Restarts.
@@ -684,7 +684,7 @@ Definition handle (batch_max : nat) (C : cfg) (m : orderer) (x : input) : owork 
   | Restarts => begin (on_order_start C (core (causal m)) (own m))
   end.
 
-(** The replicas, their histories, and the voting messages with their senders. *)
+(** The replicas, their histories, and the consensus messages with their senders. *)
 Record cluster := mkcluster { at_ : nat -> orderer; history : nat -> list urec; told : list (nat * @note Op) }.
 Definition empty : cluster :=
   mkcluster (fun i => mkorderer (mkmgr (rm0 i) [] [] 0) (mkseat (0, 0) None Follower) [] None) (fun _ => []) [].
@@ -715,10 +715,12 @@ Record Is (G : cluster) (s : @state Op Val) : Prop := {
     (forall p, offered (at_ G i) = Some p -> In p (proposed s)) /\ ascending (wanted (at_ G i));
   Is_told : forall i x, In (i, x) (told G) -> said (config i) s i x }.
 
-Lemma said_same C D (s : @state Op Val) i x : ForcedHandlers.voters C = ForcedHandlers.voters D -> said C s i x -> said D s i x.
+Lemma said_same C D (s : @state Op Val) i x : ForcedHandlers.voters C = ForcedHandlers.voters D -> said C s i x ->
+  said D s i x.
 Proof. intros E. destruct x; simpl; auto. now rewrite E. Qed.
 
-Lemma handled batch_max C s0 i (m : orderer) x : ForcedHandlers.voters C = voters -> reachable SEQ voters s0 -> i <> SEQ ->
+Lemma handled batch_max C s0 i (m : orderer) x : ForcedHandlers.voters C = voters -> reachable SEQ voters s0 ->
+  i <> SEQ ->
   Sim SEQ C s0 i (begin m) s0 -> (forall j n, x = Says j n -> said C s0 j n) ->
   (forall n g r, x = Hears n g -> In r (g_log g) -> In r (made s0)) ->
   exists s, Sim SEQ C s0 i (handle batch_max C m x) s.

@@ -1,4 +1,5 @@
-(** All replicas execute the same ordered updates in the same order. The argument about votes is that of Paxos. *)
+(** Proves that in every run of [Consensus], all replicas apply the same ordered updates in the same order. As in Paxos,
+    any two quorums intersect, so later ballots preserve a chosen proposal. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution Consensus Positions.
@@ -42,7 +43,7 @@ Proof. unfold at_most. lia. Qed.
 Lemma at_most_dec a b : at_most a b \/ at_most b a.
 Proof. unfold at_most. lia. Qed.
 
-(** Two majorities have a member in common. *)
+(** Two quorums have a member in common. *)
 Lemma filters_meet {A} (f g : A -> bool) l : length l < length (filter f l) + length (filter g l) ->
   exists x, In x l /\ f x = true /\ g x = true.
 Proof.
@@ -68,7 +69,7 @@ Notation majority := (majority voters).
 Notation is_ordered := (is_ordered SEQ).
 Notation turns := (turns SEQ).
 
-Lemma majorities_meet l m : majority l = true -> majority m = true -> exists k, In k l /\ In k m.
+Lemma quorums_intersect l m : majority l = true -> majority m = true -> exists k, In k l /\ In k m.
 Proof.
   unfold Consensus.majority. rewrite !Nat.ltb_lt. intros A B.
   destruct (filters_meet (fun k => existsb (Nat.eqb k) l) (fun k => existsb (Nat.eqb k) m) voters) as (k & _ & F & G);
@@ -144,7 +145,7 @@ Proof.
 Qed.
 
 (** ** The invariant *)
-(** A majority joined the view, and the newest proposal that it had accepted is as [R] says. *)
+(** A quorum joined the view, and the newest proposal that it had accepted is as [R] says. *)
 Definition elected (s : state) (v : view) (R : list urec -> Prop) : Prop := exists l, majority (map fst l) = true /\
   (forall j x, In (j, x) l -> In (j, v, x) (answered s) /\ forall b p, x = Some (b, p) -> earlier (fst b) v = true) /\
   forall j b p, newest l = Some (j, (b, p)) -> R p.
@@ -210,7 +211,7 @@ Proof.
   - destruct D as [D|[_ D]]; cycle 1.
     { destruct (I_proposed _ I _ _ Hp) as (J' & _). unfold justified in J'. now replace (snd c) with 0 in J' by lia. }
     destruct J as (l & M & Hl & HR), Hc as (m & M' & Hm).
-    destruct (majorities_meet _ _ M M') as (j & Hjl & Hjm).
+    destruct (quorums_intersect _ _ M M') as (j & Hjl & Hjm).
     apply in_map_iff in Hjl as ([j' x] & Ej & Hx). simpl in Ej. subst j'. destruct (Hl j x Hx) as [Hjx _].
     destruct (S_answered _ _ _ (I_seat _ I j) _ x Hjx) as [_ Hv].
     destruct (Hv c (Hm j Hjm) D) as (d & r & -> & Ud).
@@ -539,7 +540,7 @@ Proof.
     + rewrite Eheld. intros n Hn. destruct (Kn n Hn) as (r & A & B & C). exists r. splits; auto.
 Qed.
 
-(** A leader whose proposal has a majority, with its own vote. *)
+(** A leader whose proposal has a quorum, with its own vote. *)
 Lemma votes_all s i n b p m : Inv s -> role (seats s i) = Leader n (Some (b, p)) m ->
   forall k, In k (i :: m) -> In (k, b) ((i, b) :: voted s).
 Proof.

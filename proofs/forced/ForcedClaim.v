@@ -1,31 +1,36 @@
-(** The claim for runs with causal and forced updates, readable alone. [ForcedHolds.forced_claim_holds] is its
-    proof. The claim has no immediate updates and no change of the group.
+(** The claim for runs with both causal and forced updates: the replicas are safe, agree on one order of the forced
+    updates, and converge. It covers neither immediate updates nor reconfiguration. [ForcedHolds.forced_claim_holds] is
+    the proof.
 
-    Nothing here looks into the handlers, so they need no trust. This file uses only data types of the other
-    files (check.sh verifies this):
-    - [Params]: there are [nM] places, and the first [nR] are writable. The service has the initial value
-      [v0]. [apply] applies an update to a value, and [also] is told of a further record of an applied update.
-    - [cid], the name of a request: a client and a serial. [vec], a timestamp: one number for each writable
-      place, and missing numbers are 0.
-    - [req], an update of a client: its name [q_cid], its dependencies [q_prev] and its operation [q_op]. The
-      client has finished all its requests with a serial below [q_ack].
-    - [urec], a record of an update: [r_cid], [r_prev], [r_op], its origin [r_org] and its timestamp [r_ts].
-    - [gsp], gossip: the sender [g_src], records [g_log], a timestamp [g_ts], a table [g_tbl], and whether it
-      is the last fragment [g_comp]. [note] is a message of the vote on forced updates.
-    - [orderer], the state of a replica. [waiting (causal m)] are its waiting queries. [core (causal m)] is
-      its data: the value [val] with its timestamp [vts], the counts of received records [rts], the records of
-      the log that are blocked [pend] and applied [done], and the deduplication table [exec].
-    - [owork], the result of a handler: the parts of the next state, the messages of the vote [notes], the
-      other messages [sent (base _)], and the applied records [ran (base _)]. [OReply] is the reply to an
-      update, [OAnswer] the answer to a query, [ORefuse] a refusal, and [OGossip] gossip.
-    - [cfg], a configuration: the [partners] for gossip, the [absent] places, and limits. *)
+    You need not read the handlers, because the claim describes only their results. Apart from their names, it takes
+    only the following data types from other files, and check.sh verifies this:
+    - [Params] describes the cluster and the service. There are [nM] replica indices, and the first [nR] are writable.
+      The service starts with the value [v0]. [apply] applies an update, and [also] is called instead for each further
+      record of the same update.
+    - [cid] identifies a request by its client and a serial number.
+    - [vec] is a vector timestamp, with one entry for each writable index. Missing entries count as 0.
+    - [req] is an update as its client sends it, with the identifier [q_cid], the dependencies [q_prev] and the
+      operation [q_op]. The client has finished all its requests with a serial number below [q_ack].
+    - [urec] is the log record of an update, with [r_cid], [r_prev], [r_op], the origin [r_org] and the timestamp
+      [r_ts].
+    - [gsp] is a gossip message from [g_src], with the records [g_log], the timestamp [g_ts] and the timestamp table
+      [g_tbl]. [g_comp] is true for a whole message and for its last fragment.
+    - [note] is a consensus message.
+    - [orderer] is the state of a replica, with its waiting queries [waiting (causal m)] and its data [core (causal m)].
+      The data includes the value [val], the value timestamp [vts], the replica timestamp [rts], the blocked records
+      [pend], the applied records [done] and the executed operation table [exec].
+    - [owork] is the result of a handler: the next state, the consensus messages [notes], the other messages
+      [sent (base _)], and the applied records [ran (base _)]. [OReply] is the reply to an update, [OAnswer] the answer to a query,
+      [ORefuse] a refusal, and [OGossip] gossip.
+    - [cfg] holds the settings of a replica: its gossip [partners], the [absent] indices that belong to no member, and
+      its limits. *)
 From Coq Require Import List Arith.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers Consensus ForcedHandlers ConsensusRefinement.
 
-(** [SEQ] is the origin of forced updates: a writable place that no replica has. The service says which
-    operations are forced. [decide] turns such an operation into the one that all replicas apply, from a value
-    and the earlier decisions of the same proposal. *)
+(** [SEQ] is the sequencer: the timestamp entry of forced updates, which belongs to no replica. The service says which
+    operations are forced. [decide] turns such an operation into the one that all replicas apply, given a value and the
+    earlier decisions of the same proposal. *)
 Class Forcing (Op Val : Type) := {
   SEQ : nat;
   is_forced : Op -> bool;
@@ -54,17 +59,17 @@ Record world := mkworld {
   issued : list req;
   asked : list (cid * vec);
   told : list (@out Op Val);
-  votes : list (nat * @note Op) }.
+  consensus_messages : list (nat * @note Op) }.
 Definition data (w : world) (i : nat) := core (causal (at_ w i)).
 
 Definition empty : world :=
   let new i := mkorderer (mkmgr (rm0 i) [] [] 0) (mkseat (0, 0) None Follower) [] None in
   mkworld new (fun _ => []) [] [] [] [].
 
-(** The inputs of a replica. After a crash, [Restart] keeps only its data and its promises in the vote. *)
+(** The inputs of a replica. [Restart] is a crash, after which the replica has only its data and its acceptor state. *)
 Inductive input :=
 | Update (q : req) | Query (c : cid) (prev : vec) | Gossip (g : gsp) | Pull (from : nat) (t : vec)
-| Vote (from : nat) (x : @note Op) | GossipTimer (to : nat) | VoteTimer | Restart.
+| ConsensusMessage (from : nat) (x : @note Op) | GossipTimer (to : nat) | ConsensusTimer | Restart.
 
 (** The reaction of a replica to an input. The claim is true for [protocol], the last definition of this file,
     and false for the broken handlers in ForcedControls.v. *)
@@ -73,7 +78,8 @@ Context {H : handlers}.
 Definition next_state (did : owork) := mkorderer (now (base did)) (seat_ did) (wanted_ did) (offered_ did).
 Definition output (C : settings) (w : world) (i : nat) (x : input) := sent (base (react C (at_ w i) x)).
 
-(** A fragment has any records of a message. If it is marked complete, it makes the claims of the message. *)
+(** A fragment [g] carries any records of the message [whole]. If it is marked complete, it also carries the timestamp
+    and the timestamp table of that message. *)
 Definition part (whole g : gsp) : Prop := g_src g = g_src whole /\ incl (g_log g) (g_log whole) /\
   (g_comp g = true -> g_comp whole = true /\ g_ts g = g_ts whole /\ g_tbl g = g_tbl whole).
 
@@ -83,8 +89,8 @@ Definition arrives (w : world) (x : input) : Prop := match x with
   | Update q => In q (issued w)
   | Query c prev => In (c, prev) (asked w)
   | Gossip g => exists whole, In (OGossip whole) (told w) /\ part whole g
-  | Vote j x => In (j, x) (votes w)
-  | Pull _ _ | GossipTimer _ | VoteTimer | Restart => True
+  | ConsensusMessage j x => In (j, x) (consensus_messages w)
+  | Pull _ _ | GossipTimer _ | ConsensusTimer | Restart => True
   end.
 
 (** Each call may have any settings in which all replicas are members, so [batch_max] may vary freely. *)
@@ -93,13 +99,15 @@ Definition proper (C : settings) : Prop := absent C = [SEQ].
 Definition after (C : settings) (w : world) (i : nat) (x : input) : world := let did := react C (at_ w i) x in
   mkworld (fun k => if k =? i then next_state did else at_ w k)
     (fun k => if k =? i then history w i ++ ran (base did) else history w k) (issued w) (asked w)
-    (sent (base did) ++ told w) (map (fun n => (i, snd n)) (notes did) ++ votes w).
+    (sent (base did) ++ told w) (map (fun n => (i, snd n)) (notes did) ++ consensus_messages w).
 
-(** Clients send any queries, and updates with any dependencies and acknowledgements, but with new names. *)
+(** One step of a run. Clients may send any query, and updates with any dependencies and acknowledgements. We assume
+    only that each update has a new identifier. *)
 Inductive happens (w : world) : world -> Prop :=
 | issues q : ~ In (q_cid q) (map q_cid (issued w)) ->
-    happens w (mkworld (at_ w) (history w) (q :: issued w) (asked w) (told w) (votes w))
-| asks c prev : happens w (mkworld (at_ w) (history w) (issued w) ((c, prev) :: asked w) (told w) (votes w))
+    happens w (mkworld (at_ w) (history w) (q :: issued w) (asked w) (told w) (consensus_messages w))
+| asks c prev :
+  happens w (mkworld (at_ w) (history w) (issued w) ((c, prev) :: asked w) (told w) (consensus_messages w))
 | handles i C x : replica i -> proper C -> arrives w x -> happens w (after C w i x).
 
 Inductive possible : world -> Prop :=
@@ -116,7 +124,7 @@ Definition somewhere (w : world) (r : urec) : Prop := exists i, replica i /\ has
 (** The forced updates of a history. *)
 Definition forced (h : list urec) : list urec := filter (fun r => r_org r =? SEQ) h.
 
-(** A history has each record once, and after all records that its dependencies cover. *)
+(** A history is in causal order if each record occurs once, after all records that its dependencies cover. *)
 Definition in_causal_order (w : world) (h : list urec) : Prop := NoDup h /\
   forall l1 u l2 d, h = l1 ++ u :: l2 -> somewhere w d -> within (r_ts d) (r_prev u) -> In d l1.
 
@@ -133,13 +141,14 @@ Fixpoint result (applied : list cid) (v : Val) (h : list urec) : Val := match h 
 Definition explains (w : world) (h : list urec) (v : Val) (t : vec) : Prop :=
   v = result [] v0 h /\ in_causal_order w h /\ forall r, In r h <-> somewhere w r /\ within (r_ts r) t.
 
-(** A lawful service: the same records give the same result in each causal order with the same sequence of
+(** A service is lawful if the same records give the same result in all causal orders that agree on the order of the
     forced updates. So forced updates need not commute with each other. *)
 Definition lawful (w : world) : Prop := forall h1 h2, (forall r, In r h1 -> somewhere w r) ->
   (forall r, In r h1 <-> In r h2) -> in_causal_order w h1 -> in_causal_order w h2 -> forced h1 = forced h2 ->
   result [] v0 h1 = result [] v0 h2.
 
-(** The events of a client. No other client sends a query with the same name. *)
+(** An event at a client: it sends an update, receives a reply, or receives the answer to a query whose identifier no
+    other query has. *)
 Inductive event :=
 | Writes (q : req) | IsAcknowledged (c : cid) (t : vec) | Reads (c : cid) (prev : vec) (v : Val) (t : vec).
 Definition takes_place (w : world) (e : event) : Prop := match e with
@@ -152,7 +161,7 @@ Definition received_ts (e : event) : vec :=
   match e with Writes _ => [] | IsAcknowledged _ t | Reads _ _ _ t => t end.
 Definition sent_ts (e : event) : vec :=
   match e with Writes q => q_prev q | IsAcknowledged _ _ => [] | Reads _ prev _ _ => prev end.
-(** An update comes after [r] on every replica that applies it. An answer includes [r]. *)
+(** An update reflects record [r] if no replica applies it before [r]. An answer reflects [r] if it includes it. *)
 Definition reflects (w : world) (e : event) (r : urec) : Prop := match e with
   | Writes q => forall i l1 u l2, replica i -> history w i = l1 ++ u :: l2 -> r_cid u = q_cid q -> In r l1
   | IsAcknowledged _ _ => True
@@ -176,13 +185,13 @@ Record safe (w : world) : Prop := {
       r_op r = decide v (map r_op earlier) (q_op q) /\ within (q_prev q) t /\ within t (r_prev r) /\
       forall i l1 l2, replica i -> forced (history w i) = l1 ++ r :: l2 -> l1 = forced h ++ earlier
     else r_org r <> SEQ /\ q_prev q = r_prev r /\ q_op q = r_op r;
-  (** One order: of the forced updates that two replicas have applied, one sequence begins with the other. *)
+  (** One order: for any two replicas, the forced updates that one has applied are a prefix of the other's. *)
   safe_order : forall i j, replica i -> replica j -> exists l,
     forced (history w i) = forced (history w j) ++ l \/ forced (history w j) = forced (history w i) ++ l;
   (** One outcome: a forced update has only one record. *)
   safe_outcome : forall r r', somewhere w r -> somewhere w r' -> r_org r = SEQ -> r_cid r = r_cid r' ->
     r = r';
-  (** Equal timestamps, equal values. *)
+  (** If the service is lawful, replicas with equal value timestamps have equal values. *)
   safe_agreement : lawful w -> forall i j, replica i -> replica j ->
     within (vts (data w i)) (vts (data w j)) -> within (vts (data w j)) (vts (data w i)) ->
     val (data w i) = val (data w j);
@@ -196,15 +205,16 @@ Record safe (w : world) : Prop := {
       timestamp of an earlier reply or answer, then it reflects all records under that timestamp. *)
   safe_session : forall e e' r, takes_place w e -> takes_place w e' -> within (received_ts e) (sent_ts e') ->
     somewhere w r -> within (r_ts r) (received_ts e) -> reflects w e' r;
-  (** A discarded record has reached all replicas; if a read-only replica discarded it, all writable ones. *)
+  (** A writable replica discards a record only after all replicas have it, and a read-only replica only after all
+      writable ones have it. *)
   safe_log : forall i j r, replica i -> replica j -> i < nR \/ j < nR ->
     In r (history w i) -> ~ In r (done (data w i)) -> has w j r;
-  (** If an update has left the deduplication table, then all its records are applied here, and writable
-      replicas ignore it. *)
+  (** If an update has left the executed operation table, then all its records are applied here, and writable replicas
+      ignore it. *)
   safe_table : forall i r, replica i -> In r (history w i) -> ~ In (r_cid r) (map fst (exec (data w i))) ->
     (forall r', somewhere w r' -> r_cid r' = r_cid r -> In r' (history w i)) /\
     forall k C q, writable k -> q_cid q = r_cid r -> next_state (react C (at_ w k) (Update q)) = at_ w k;
-  (** A causal update whose dependencies are applied gets its reply at once, whatever the vote does. *)
+  (** A causal update whose dependencies are applied gets its reply at once, whatever consensus does. *)
   safe_update : forall i C q, writable i -> is_forced (q_op q) = false -> ~ acknowledged w (q_cid q) ->
     within (q_prev q) (vts (data w i)) -> exists t, In (OReply (q_cid q) t) (output C w i (Update q));
   (** A query whose dependencies are applied gets its answer at once. *)
@@ -220,25 +230,25 @@ Record safe (w : world) : Prop := {
 Definition goes_on (run : nat -> world) : Prop :=
   possible (run 0) /\ forall t, happens (run t) (run (S t)) \/ run (S t) = run t.
 
-(** Fragment [g] of the message [whole] brings replica [j] the next record that it lacks of some origin. *)
+(** Fragment [g] of the message [whole] contains the next record that replica [j] needs from some origin. *)
 Definition brings_next (w : world) (j : nat) (g whole : gsp) : Prop :=
   part whole g /\ within (g_ts g) (g_ts whole) /\ exists r, In r (g_log g) /\
     nth (r_org r) (r_ts r) 0 <= nth (r_org r) (g_ts g) 0 /\
     nth (r_org r) (r_ts r) 0 = S (nth (r_org r) (rts (data w j)) 0).
 
-(** The gossip timer of each writable replica fires infinitely often for each peer. Then the replica sends
-    nothing, or its message arrives: whole, or as such a fragment. Nothing is assumed about the vote. *)
+(** The gossip timer of each writable replica fires infinitely often for each peer. Then the replica sends nothing, or
+    its message arrives: whole, or as such a fragment. Nothing is assumed about consensus. *)
 Definition fair (run : nat -> world) : Prop := forall i j t, writable i -> replica j -> i <> j -> exists t1 C,
   t <= t1 /\ proper C /\ In j (partners C) /\ run (S t1) = after C (run t1) i (GossipTimer j) /\
   let said := output C (run t1) i (GossipTimer j) in
   said = [] \/ exists whole g t2 D, In (OGossip whole) said /\ t1 < t2 /\ proper D /\
     run (S t2) = after D (run t2) j (Gossip g) /\ (g = whole \/ brings_next (run t2) j g whole).
 
-(** From [t0] on, no record is made. *)
+(** A run is quiet if no record is created after time [t0]. *)
 Definition quiet (run : nat -> world) (t0 : nat) : Prop :=
   forall t r, t0 <= t -> somewhere (run t) r -> somewhere (run t0) r.
 
-(** Honest clients send only merges of timestamps that replicas have sent. *)
+(** Clients are honest if they build their dependencies only by merging timestamps that replicas have sent. *)
 Definition honest (w : world) : Prop := forall q k, In q (issued w) -> k < nR -> nth k (q_prev q) 0 = 0 \/
   exists t c, (In (OReply c t) (told w) \/ exists v, In (OAnswer c v t) (told w)) /\
     within t (q_prev q) /\ nth k t 0 = nth k (q_prev q) 0.
@@ -249,7 +259,7 @@ Definition converged (w : world) : Prop := forall i, replica i ->
   (forall j, replica j -> within (vts (data w i)) (vts (data w j))) /\
   forall r, somewhere w r -> has w i r /\ (r_org r = SEQ \/ honest w -> In r (history w i)).
 
-(** Steps of the replicas, without new requests of clients. *)
+(** The replicas can get from one world to the other without any new request from a client. *)
 Inductive leads_to (w : world) : world -> Prop :=
 | stays : leads_to w w
 | steps i C x w' : replica i -> proper C -> arrives w x -> leads_to (after C w i x) w' -> leads_to w w'.
@@ -261,9 +271,8 @@ Record claim : Prop := {
     exists t1, forall t, t1 <= t -> converged (run t);
   (** From every possible world, some run meets all assumptions of [convergence]. *)
   fair_runs : forall w, possible w -> exists run t0, run 0 = w /\ goes_on run /\ fair run /\ quiet run t0;
-  (** The vote is never stuck: a forced update whose dependencies a writable replica has applied can still
-      get its reply. The steps that lead there choose their settings and may include restarts. A fair run need
-      not take them. *)
+  (** Consensus is never stuck: a forced update whose dependencies a writable replica has applied can still get its
+      reply. The steps that lead there choose their settings and may include restarts. A fair run need not take them. *)
   no_dead_end : forall w i q, possible w -> writable i -> In q (issued w) -> is_forced (q_op q) = true ->
     ~ acknowledged w (q_cid q) -> within (q_prev q) (vts (data w i)) ->
     exists w' t, leads_to w w' /\ In (OReply (q_cid q) t) (told w') }.
@@ -274,5 +283,5 @@ Global Instance protocol {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val
   fun C m x => handle SEQ decide (batch_max C) C m match x with
     | Update q => if is_forced (q_op q) then Orders q else Updates q
     | Query c prev => Queries c prev | Gossip g => Hears (epoch C) g | Pull j t => Pulls j t
-    | Vote j x => Says j x | GossipTimer j => Ticks j | VoteTimer => Clock | Restart => Restarts
+    | ConsensusMessage j x => Says j x | GossipTimer j => Ticks j | ConsensusTimer => Clock | Restart => Restarts
     end.

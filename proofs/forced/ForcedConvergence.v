@@ -1,8 +1,9 @@
-(** Fair runs of [ForcedClaim] converge, and such runs exist. *)
+(** Proves two parts of [ForcedClaim]: the replicas converge if gossip is fair and no more records are created, and such
+    a run starts from every reachable state. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Fragments Convergence Quiescence HandlerEffects ClaimHolds Consensus
-  ForcedHandlers ConsensusRefinement ForcedClaim ForcedInvariant ForcedPreservation ForcedSafety.
+From Chinwag Require Import Timestamp Replica Handlers Execution Fragments Convergence Quiescence HandlerEffects
+  ClaimHolds Consensus ForcedHandlers ConsensusRefinement ForcedClaim ForcedInvariant ForcedPreservation ForcedSafety.
 
 Section ForcedConvergence.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -13,7 +14,7 @@ Notation world := (@world Op Val).
 Notation owork := (@owork Op Val).
 Hypothesis place : SEQ < nR.
 
-(** ** The vote takes no record away *)
+(** ** Consensus takes no record away *)
 Definition grows (f : owork -> owork) : Prop :=
   forall v w, vle v (rts (rm_of w)) -> vle v (rts (rm_of (f w))).
 
@@ -295,7 +296,7 @@ Qed.
 End Run.
 
 (** ** Fair runs exist
-    All replicas restart, so that no vote is open. Then they gossip in turn. *)
+    All replicas restart, so that no consensus round is open. Then they gossip in turn. *)
 Lemma leads_trans (a b c : world) : leads_to a b -> leads_to b c -> leads_to a c.
 Proof. induction 1; eauto using ForcedClaim.steps. Qed.
 Lemma leads_once (w : world) i x : replica i -> arrives w x -> leads_to w (after full w i x).
@@ -431,7 +432,7 @@ Proof.
   - intros [|t] r Ht; [easy|]. apply Q. lia.
 Qed.
 
-(** So each world leads to one in which all replicas have converged and no vote is open. *)
+(** So each world leads to one in which all replicas have converged and no consensus round is open. *)
 Lemma can_settle (w : world) : possible w -> exists w', leads_to w w' /\ all_idle w' /\ converged w'.
 Proof.
   intros Hw. destruct (restart_all w) as (u & L & Id). destruct (leads_possible w u L Hw) as [Hu _].

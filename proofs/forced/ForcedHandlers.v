@@ -1,5 +1,8 @@
-(** The handlers of ordered updates: each follows the function of the same name in
-    src/replica_manager/sequencer.rs. [ConsensusRefinement] proves that they take only steps of [Consensus]. *)
+(** The handlers that order forced updates by consensus, on top of the causal [Handlers]. Each mirrors the function of
+    the same name in src/replica_manager/sequencer.rs, and the tests run them beside the Rust code.
+
+    [ForcedClaim] states what they guarantee, and [ConsensusRefinement] proves that each call is a sequence of steps of
+    [Consensus]. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers Consensus.
@@ -11,15 +14,15 @@ Notation mgr := (@mgr Op Val).
 Notation work := (@work Op Val).
 Notation proposal := (@proposal Op).
 
-(** The entry of ordered updates in timestamps: a place that no replica has. *)
+(** The sequencer: the timestamp entry of ordered updates, which belongs to no replica. *)
 Variable SEQ : nat.
-(** The decision of the service, from its value and the earlier operations of the same proposal. *)
+(** The service decides an operation, given its value and the earlier operations of the same proposal. *)
 Variable decide : Val -> list Op -> Op -> Op.
 (** How many updates fit in a proposal. *)
 Variable batch_max : nat.
 Variable C : cfg.
 
-(** A request that needs a position, and whether this replica replies to it. *)
+(** The requests that wait for a position. Each has a flag that says whether this replica must reply to it. *)
 Definition requests := list (cid * (req * bool)).
 Record orderer := mkorderer { causal : mgr; own : @seat Op; wanted : requests; offered : option proposal }.
 
@@ -28,7 +31,8 @@ Inductive note :=
 | Accepted (b : ballot) | Chosen (b : ballot).
 Inductive promise := Join (v : view) | Accept (p : proposal).
 
-(** A handler at work: [base] is the work on the causal part, with all that is sent to clients, and gossip and pulls. *)
+(** The intermediate or final result of a handler. [base] is the causal part, which includes gossip, pulls and all
+    messages to clients. *)
 Record owork := mkowork {
   base : work; seat_ : @seat Op; wanted_ : requests; offered_ : option proposal;
   notes : list (nat * note); promises : list promise }.
@@ -44,7 +48,7 @@ Definition with_offered (o : option proposal) (w : owork) : owork :=
   mkowork (base w) (seat_ w) (wanted_ w) o (notes w) (promises w).
 Definition say (to : list nat) (x : note) (w : owork) : owork :=
   mkowork (base w) (seat_ w) (wanted_ w) (offered_ w) (notes w ++ map (fun k => (k, x)) to) (promises w).
-(** Promises are kept in the journal. *)
+(** Makes a promise and writes it to the journal, so that it survives a crash. *)
 Definition promise_to (x : promise) (w : owork) : owork :=
   let a := seat_ w in
   let a := match x with Join v => mkseat v (accepted a) (role a) | Accept p => mkseat (fst (fst p)) (Some p) (role a)
@@ -53,13 +57,13 @@ Definition promise_to (x : promise) (w : owork) : owork :=
 Definition rm_of (w : owork) : @rm Op Val := core_of (base w).
 
 Definition voters : list nat := filter (fun k => updatable k && negb (is_absent C k)) (seq 0 nM).
-(** The leader of the view is asked for missing ordered updates. Before the first view, nobody is. *)
+(** A replica pulls missing ordered updates from the leader of its view. Before the first view, it has nobody to ask. *)
 Definition asking (a : @seat Op) : cfg :=
   mkcfg (partners C) (batch C) (pulls C) (relays C) (pend_max C) (wait_max C) (epoch C) (absent C) (newcomers C)
     (if fst (joined a) =? 0 then None else Some (SEQ, snd (joined a))).
 Definition others (w : owork) : list nat := filter (fun k => negb (k =? me (rm_of w))) voters.
 
-(** Ascending, as all maps here. *)
+(** Inserts an entry into a map, which is a list sorted by key. *)
 Fixpoint put {A} (k : nat) (x : A) (l : list (nat * A)) : list (nat * A) := match l with
   | [] => [(k, x)]
   | (j, y) :: t => if k =? j then (k, x) :: t else if k <? j then (k, x) :: l else (j, y) :: put k x t
@@ -72,8 +76,8 @@ Fixpoint want (c : cid) (x : req * bool) (l : requests) : requests := match l wi
       else (d, y) :: want c x t
   end.
 
-(** The requests in the order in which a leader proposes them: it begins after the last update that was accepted here, so
-    that every client has its turn. *)
+(** The requests in the order in which a leader proposes them: it begins after the last update that was accepted here,
+    so that every client has its turn. *)
 Definition in_turn (a : option proposal) (l : requests) : requests :=
   match match a with Some (_, p) => fold_left (fun _ r => Some (r_cid r)) p None | None => None end with
   | Some c =>
@@ -201,7 +205,7 @@ Definition on_ordered_update (q : req) (replies : bool) (w : owork) : owork :=
         else if replies then say [snd v] (Forward q) w else w
     end.
 
-(** An ordered update of a client. *)
+(** Handles a forced update from a client. *)
 Definition on_forced (m : orderer) (q : req) : owork :=
   let w := begin m in let s := rm_of w in let c := q_cid q in
   if known s c then with_base (reply c (if finished s c then None else timestamp_of s c)) w
@@ -214,7 +218,7 @@ Definition on_new_view (from : nat) (v : view) (w : owork) : owork :=
   let mine := joined (seat_ w) in
   if earlier v mine then say [from] (NewView mine) w
   else if snd v =? me (rm_of w) then
-    (* Only after a power loss that took a promise: this replica has led the view. *)
+    (* This replica has led the view itself, which is possible only if a power loss erased its promise. *)
     if earlier mine v then start_view (with_role Follower (promise_to (Join v) w)) else w
   else
     let w := if earlier mine v then follow (snd v) (promise_to (Join v) w) else w in
@@ -242,7 +246,7 @@ Definition on_sequencing (m : orderer) (from : nat) (x : note) : owork :=
   | Chosen b => match accepted a with Some (c, _) => if equal c b then record_chosen w else w | None => w end
   end.
 
-(** A candidate with a majority drops the answers whose dependencies it lacks, because their senders may have failed. *)
+(** A candidate with a quorum drops the answers whose dependencies it lacks, because their senders may have failed. *)
 Definition usable (s : @rm Op Val) (l : list (nat * option proposal)) : list (nat * option proposal) :=
   let is_held x := match x with Some (_, p) => vleb nR (depends p) (rts s) | None => true end in
   filter (fun x => negb (majority voters (map fst l)) || (fst x =? me s) || is_held (snd x)) l.
@@ -263,10 +267,10 @@ Definition on_order_timer (m : orderer) : owork :=
   | Leader _ None _ => w
   end.
 
-(** The handlers of the causal protocol, with ordered updates beside it. *)
+(** Runs a handler of the causal protocol on a replica that also takes part in consensus. *)
 Definition on_causal (f : mgr -> work) (m : orderer) : owork :=
   mkowork (f (causal m)) (own m) (wanted m) (offered m) [] [].
-(** New records may let the vote go on, unless the message was ignored. *)
+(** Handles gossip. Unless the message is ignored, its records may allow a waiting consensus round to continue. *)
 Definition hear_ordered (m : orderer) (said : nat) (g : @gsp Op) : owork :=
   let s := core (causal m) in
   let ignored := negb (said =? epoch C) || (updatable (me s) && (get (rts s) (me s) <? get (g_ts g) (me s))) in

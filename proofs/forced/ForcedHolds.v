@@ -1,10 +1,12 @@
-(** The proof of [ForcedClaim]. Its last part is here: from every possible world, a forced update can get its
-    reply. The replicas restart and converge. Then the one with the highest round starts a view, and the
-    others vote for its proposal. This fills a position, and is repeated until the update has one. *)
+(** Completes the proof of [ForcedClaim] with its last part: from every reachable state, a forced update can still get
+    its reply.
+
+    We construct a run that leads there. The replicas restart and converge. Then the one with the highest round starts a
+    view, and the others vote for its proposal. This fills a position, and is repeated until the update has one. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Replies Consensus ConsensusSafety ForcedHandlers ConsensusRefinement ForcedClaim
-  ForcedInvariant ForcedPreservation ForcedSafety ForcedConvergence.
+From Chinwag Require Import Timestamp Replica Handlers Execution Replies Consensus ConsensusSafety ForcedHandlers
+  ConsensusRefinement ForcedClaim ForcedInvariant ForcedPreservation ForcedSafety ForcedConvergence.
 
 Section ForcedHolds.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -24,7 +26,7 @@ Proof.
   rewrite orb_false_r, andb_true_iff, negb_true_iff, Nat.ltb_lt, Nat.eqb_neq. lia.
 Qed.
 
-Lemma all_are_a_majority k l : writable k -> incl (voters full) l -> majority l = true.
+Lemma all_are_a_quorum k l : writable k -> incl (voters full) l -> majority l = true.
 Proof.
   intros Wk H. apply voter_iff in Wk. apply Nat.ltb_lt. replace (filter _ (voters full)) with (voters full).
   - destruct (voters full); [easy|simpl; lia].
@@ -57,7 +59,7 @@ Lemma peer_iff k : In k peers <-> writable k /\ k <> leader.
 Proof. unfold peers. now rewrite filter_In, voter_iff, negb_true_iff, Nat.eqb_neq. Qed.
 Lemma peers_suffice l : incl (leader :: peers) l -> majority l = true.
 Proof.
-  intros H. apply (all_are_a_majority leader); auto. intros k Hk. apply H.
+  intros H. apply (all_are_a_quorum leader); auto. intros k Hk. apply H.
   destruct (Nat.eq_dec leader k); [now left|right]. apply peer_iff. split; auto. now apply voter_iff.
 Qed.
 Lemma said_to_peers x (u u' : owork) j :
@@ -125,7 +127,7 @@ Proof.
     intros k Hk. simpl. rewrite get_vset by assumption. destruct (Nat.eqb_spec k SEQ) as [->|]; auto.
 Qed.
 
-(** *** The other voters *)
+(** *** The other acceptors *)
 Definition willing (m : orderer) : Prop := let c := core (causal m) in
   updatable (me c) = true /\ leader <> me c /\ vle (rts a) (rts c) /\
   (fst (joined (own m)) <= round \/ joined (own m) = v) /\ reported (accepted (own m)) /\
@@ -134,7 +136,7 @@ Definition willing (m : orderer) : Prop := let c := core (causal m) in
 Lemma view_is_new m : willing m -> earlier v (joined (own m)) = false.
 Proof. intros (_ & _ & _ & [J| ->] & _); apply not_earlier; unfold view_upto; simpl; lia. Qed.
 
-Lemma joins m : willing m -> let u := react full m (Vote leader (NewView v)) in
+Lemma joins m : willing m -> let u := react full m (ConsensusMessage leader (NewView v)) in
   willing (next_state u) /\ In (leader, Joined v (accepted (own m))) (notes u).
 Proof.
   intros Wm. pose proof (view_is_new m Wm) as V. destruct Wm as (U & N & L & J & Rp & A). dispatch.
@@ -146,7 +148,7 @@ Proof.
 Qed.
 
 Lemma accepts m p : willing m -> adds p ->
-  In (leader, Accepted b) (notes (react full m (Vote leader (Propose (b, p))))).
+  In (leader, Accepted b) (notes (react full m (ConsensusMessage leader (Propose (b, p))))).
 Proof.
   intros Wm [D Lt]. pose proof (view_is_new m Wm) as V. destruct Wm as (U & _ & L & _ & _ & A). dispatch.
   unfold on_sequencing, on_proposal. change (rm_of (begin m)) with (core (causal m)).
@@ -161,7 +163,7 @@ Qed.
 (** *** All together *)
 Definition wins (w : world) : Prop := exists w', leads_to w w' /\ held a < held (data w' leader).
 Definition has_done (w : world) (u : owork) : Prop :=
-  at_ w leader = next_state u /\ forall j x, In (j, x) (notes u) -> In (leader, x) (votes w).
+  at_ w leader = next_state u /\ forall j x, In (j, x) (notes u) -> In (leader, x) (consensus_messages w).
 
 Lemma wins_later w w' : leads_to w w' -> wins w' -> wins w.
 Proof. intros L (u & L' & H). exists u. eauto using leads_trans. Qed.
@@ -170,25 +172,25 @@ Proof. intros [E _] H. exists w. split; [constructor|]. unfold data. now rewrite
 
 Lemma leader_reacts w x : arrives w x -> exists w', leads_to w w' /\
   has_done w' (react full (at_ w leader) x) /\
-  incl (votes w) (votes w') /\ forall k, In k peers -> at_ w' k = at_ w k.
+  incl (consensus_messages w) (consensus_messages w') /\ forall k, In k peers -> at_ w' k = at_ w k.
 Proof.
   intros Hx. exists (after full w leader x). splits.
   - apply leads_once; auto using writable_replica.
-  - split; cbn [after at_ votes]; [now rewrite Nat.eqb_refl|]. intros j y Hy. apply in_or_app. left.
+  - split; cbn [after at_ consensus_messages]; [now rewrite Nat.eqb_refl|]. intros j y Hy. apply in_or_app. left.
     now apply (in_map (fun n => (leader, snd n))) in Hy.
   - apply incl_appr, incl_refl.
   - intros k Hk. apply peer_iff in Hk as [_ N]. cbn [after at_]. now rewrite (proj2 (Nat.eqb_neq _ _) N).
 Qed.
 
 (** Peer [j] gets the message [x], and the leader gets its answer [y]. *)
-Lemma exchange w j x y : let u := react full (at_ w j) (Vote leader x) in
-  In j peers -> In (leader, x) (votes w) -> In (leader, y) (notes u) ->
-  exists w', leads_to w w' /\ has_done w' (react full (at_ w leader) (Vote j y)) /\
-    incl (votes w) (votes w') /\
+Lemma exchange w j x y : let u := react full (at_ w j) (ConsensusMessage leader x) in
+  In j peers -> In (leader, x) (consensus_messages w) -> In (leader, y) (notes u) ->
+  exists w', leads_to w w' /\ has_done w' (react full (at_ w leader) (ConsensusMessage j y)) /\
+    incl (consensus_messages w) (consensus_messages w') /\
     forall k, In k peers -> at_ w' k = if k =? j then next_state u else at_ w k.
 Proof.
   intros u Hj Hx Hy. apply peer_iff in Hj as [Wj N].
-  destruct (leader_reacts (after full w j (Vote leader x)) (Vote j y)) as (w' & L & D & V & O).
+  destruct (leader_reacts (after full w j (ConsensusMessage leader x)) (ConsensusMessage j y)) as (w' & L & D & V & O).
   { apply in_or_app. left. now apply (in_map (fun n => (j, snd n))) in Hy. }
   cbn [after at_] in D. rewrite (proj2 (Nat.eqb_neq leader j)) in D by auto. exists w'. splits; auto.
   - eapply leads_trans; [|exact L]. apply leads_once; auto using writable_replica.
@@ -197,7 +199,8 @@ Qed.
 
 Lemma collects_votes p js : adds p -> NoDup js -> forall w l, proposing (at_ w leader) p l ->
   incl peers (l ++ js) ->
-  (forall j, In j js -> In j peers /\ willing (at_ w j) /\ In (leader, Propose (b, p)) (votes w)) -> wins w.
+  (forall j, In j js -> In j peers /\ willing (at_ w j) /\ In (leader, Propose (b, p)) (consensus_messages w)) ->
+    wins w.
 Proof.
   intros A. induction 1 as [|j js Nj _ IH]; intros w l (R & Ro & M) All H.
   { rewrite app_nil_r in All. rewrite peers_suffice in M; [easy|].
@@ -227,7 +230,7 @@ Qed.
 
 Lemma collects_answers js : forall w l, candidate (at_ w leader) l -> majority (map fst l) = false ->
   incl js peers -> incl (leader :: peers) (map fst l ++ js) ->
-  (forall j, In j peers -> willing (at_ w j) /\ In (leader, NewView v) (votes w)) -> wins w.
+  (forall j, In j peers -> willing (at_ w j) /\ In (leader, NewView v) (consensus_messages w)) -> wins w.
 Proof.
   induction js as [|j js IH]; intros w l (R & J & Ro & W & Rp) M Sub All H.
   { rewrite app_nil_r in All. now rewrite peers_suffice in M. }
@@ -274,7 +277,7 @@ Proof.
   set (u := with_base _ _).
   assert (Ru : rm_of u = a) by (rewrite <- R; apply still_pull). change (seat_ u) with (own m). rewrite Ro.
   destruct (_ || _); intros D; [now apply (view_wins w1 u)|].
-  destruct (leader_reacts w1 VoteTimer I) as (w2 & L2 & D2 & _ & O2). apply (wins_later _ _ L2). revert D2.
+  destruct (leader_reacts w1 ConsensusTimer I) as (w2 & L2 & D2 & _ & O2). apply (wins_later _ _ L2). revert D2.
   rewrite (proj1 D). set (m1 := next_state _). unfold react, protocol. cbn [handle]. unfold on_order_timer.
   change (seat_ (begin m1)) with (own m). change (wanted_ (begin m1)) with request.
   change (rm_of (begin m1)) with (rm_of u). rewrite Ro, Ru. cbn [existsb request fst snd].

@@ -1,8 +1,8 @@
-(** The invariant of the logs in runs with causal and forced updates, and the changes of one replica that keep
-    it. [ConsensusSafety] proves that the vote agrees on each position; here, that is a condition of [add_one].
+(** The invariant of the logs in runs with causal and forced updates, and the changes of one replica that keep it.
+    [ConsensusSafety] proves that consensus agrees on each position; here, that is a condition of [add_one].
 
-    [Invariant] does not hold in these runs, because the vote can record a request after its client has
-    acknowledged it. The deduplication table is safe nevertheless, because such a request has one record. *)
+    [Invariant] does not hold in these runs, because consensus can record a request after its client has acknowledged
+    it. The executed operation table is safe nevertheless, because such a request has one record. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers Execution Preservation Positions ForcedClaim.

@@ -1,9 +1,9 @@
-(** Each handler of a replica that orders updates keeps the invariant of [ForcedInvariant]. [ConsensusRefinement] follows
-    the same handlers for the invariant of the vote. *)
+(** Proves that each function of [ForcedHandlers] preserves the invariant of the logs ([ForcedInvariant]).
+    [ConsensusRefinement] does the corresponding work for consensus. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Preservation Quiescence Consensus Positions ConsensusSafety ForcedHandlers
-  ConsensusRefinement ForcedClaim ForcedInvariant.
+From Chinwag Require Import Timestamp Replica Handlers Execution Preservation Quiescence Consensus Positions
+  ConsensusSafety ForcedHandlers ConsensusRefinement ForcedClaim ForcedInvariant.
 
 Section ForcedPreservation.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -242,14 +242,14 @@ Variable m : @mgr Op Val.
 Hypothesis D0 : Did (start m) s0.
 Let R0 : rms s0 i = core m := did_rm _ _ D0.
 
-Lemma did_repeat c : Did (reply c (if finished (core m) c then None else timestamp_of (core m) c)
+Lemma did_retry c : Did (reply c (if finished (core m) c then None else timestamp_of (core m) c)
   (start m)) s0.
 Proof. destruct (finished _ _); auto. rewrite <- R0. now apply did_reply. Qed.
 
 Lemma did_update q : In q (reqs s0) -> is_forced (q_op q) = false -> (forall r, r_org r = i -> New r) ->
   does s0 (on_update C m q).
 Proof.
-  intros Hq Fq N. unfold on_update. destruct (known _ _) eqn:K; [apply did_does, did_repeat|].
+  intros Hq Fq N. unfold on_update. destruct (known _ _) eqn:K; [apply did_does, did_retry|].
   destruct (updatable _) eqn:U; [|now apply did_does, did_emit].
   destruct (plausible _ _) eqn:Pl; [|now apply did_does, did_emit; [apply did_emit|]].
   cbn [negb]. destruct (_ && _); [now apply did_does, did_emit|].
@@ -315,10 +315,10 @@ Proof.
 Qed.
 End Configured.
 
-(** ** The vote
+(** ** Consensus
     The records that a handler adds to the log are still there at its end. So it is enough to know that the
     forced records agree in the end, and [ConsensusSafety] has proved that. *)
-Section Vote.
+Section ConsensusMessage.
 Variables (C : settings) (m0 : @mgr Op Val).
 Hypothesis HC : proper C.
 Hypothesis Wi : i < nR.
@@ -604,7 +604,7 @@ Qed.
 Variable m : @orderer Op Val.
 Hypothesis G0 : Good (begin m).
 
-Lemma good_sequencing from x : valid_note s0 x -> Good (on_sequencing SEQ decide (batch_max C) C m from x).
+Lemma good_consensus from x : valid_note s0 x -> Good (on_sequencing SEQ decide (batch_max C) C m from x).
 Proof.
   intros V. unfold on_sequencing. destruct (negb _); auto. destruct x as [q|v|v y|p|b|b].
   - destruct (known _ _); auto. now apply good_request.
@@ -633,6 +633,6 @@ Proof.
   - apply (good_step (begin m)); [auto|easy|]. intros s K. apply ok_say; auto.
     pose proof (V_role _ _ _ _ _ (K_votes _ s K)) as L. rewrite R in L. now apply L.
 Qed.
-End Vote.
+End ConsensusMessage.
 End One.
 End ForcedPreservation.

@@ -1,9 +1,9 @@
-(** The safety part of [ForcedClaim]: each possible world satisfies the invariant of the logs
-    ([ForcedInvariant]) and the invariant of the vote ([ConsensusSafety]). *)
+(** Proves the safety part of [ForcedClaim] by combining two invariants: [ForcedInvariant] for the logs, and that of
+    [ConsensusSafety] for consensus. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Quiescence HandlerEffects Replies RequestInvariants Consensus Positions ConsensusSafety
-  ForcedHandlers ConsensusRefinement ForcedClaim ForcedInvariant ForcedPreservation.
+From Chinwag Require Import Timestamp Replica Handlers Execution Quiescence HandlerEffects Replies RequestInvariants
+  Consensus Positions ConsensusSafety ForcedHandlers ConsensusRefinement ForcedClaim ForcedInvariant ForcedPreservation.
 
 (** Unfolds a reaction to the handler of its input. *)
 Ltac dispatch := unfold react, protocol in *; cbn [handle on_causal base] in *.
@@ -17,7 +17,7 @@ Notation orderer := (@orderer Op Val).
 Notation owork := (@owork Op Val).
 Hypothesis place : SEQ < nR.
 
-(** ** Replicas that take no part in a vote *)
+(** ** Replicas that take no part in consensus *)
 Definition idle (m : orderer) : Prop := role (own m) = Follower /\ wanted m = [] /\ offered m = None.
 Definition passive (m : orderer) : Prop := idle m /\ accepted (own m) = None.
 
@@ -28,10 +28,10 @@ Proof.
 Qed.
 
 Lemma passive_reacts C m x : passive m -> updatable (me (core (causal m))) = false ->
-  passive (next_state (react C m x)) /\ (x = VoteTimer -> react C m x = begin m).
+  passive (next_state (react C m x)) /\ (x = ConsensusTimer -> react C m x = begin m).
 Proof.
   intros [Id A] U. pose proof Id as (R & W & O).
-  assert (T : react C m VoteTimer = begin m).
+  assert (T : react C m ConsensusTimer = begin m).
   { dispatch. unfold on_order_timer. simpl. now rewrite R, A, W. }
   split; [|now intros ->]. destruct x; rewrite ?T, ?idle_hears by assumption; try (now repeat split);
     clear T; dispatch.
@@ -40,11 +40,11 @@ Proof.
   - unfold on_sequencing. change (rm_of (begin m)) with (core (causal m)). rewrite U. now repeat split.
 Qed.
 
-(** ** The vote *)
+(** ** Consensus *)
 (** Settings in which each replica gossips to all others, and a proposal has room for one update. *)
 Definition full : settings := mksettings (mkcfg (seq 0 nM) 0 true false 1 1 0 [SEQ] [] None) 1.
 Definition Voted (C : cfg) (w : world) : Consensus.state -> Prop :=
-  ConsensusRefinement.Is SEQ (fun _ => C) (voters full) (mkcluster (at_ w) (history w) (votes w)).
+  ConsensusRefinement.Is SEQ (fun _ => C) (voters full) (mkcluster (at_ w) (history w) (consensus_messages w)).
 
 Lemma same_voters C : proper C -> voters C = voters full.
 Proof. intros H. unfold voters, is_absent. now rewrite H. Qed.
@@ -77,7 +77,7 @@ Lemma voted_after C w z i x : Voted full w z -> replica i -> proper C -> arrives
 Proof.
   intros V Hi HC Hx Hg. apply (voted_with full C) in V; [|easy|easy].
   assert (X : exists y, react C (at_ w i) x = handle SEQ decide (batch_max C) C (at_ w i) y /\
-    ConsensusRefinement.arrives (mkcluster (at_ w) (history w) (votes w)) y).
+    ConsensusRefinement.arrives (mkcluster (at_ w) (history w) (consensus_messages w)) y).
   { eexists. split; [reflexivity|]. destruct x; simpl; auto; [now destruct (is_forced (q_op q))|].
     intros r Hr. destruct (Hg g r) as (k & _ & H); eauto. }
   destruct X as (y & E & Hy).
@@ -108,7 +108,7 @@ Record Is (w : world) (s : st) : Prop := {
   S_reqs : reqs s = issued w;
   S_queries : queries s = asked w;
   S_told : forall o, In o (told w) -> shown s o;
-  S_votes : forall j x, In (j, x) (votes w) -> valid_note s x }.
+  S_votes : forall j x, In (j, x) (consensus_messages w) -> valid_note s x }.
 
 Lemma votes_for_later z s s' : Inv s -> ext s s' -> votes_for z (valid s) -> votes_for z (valid s').
 Proof. intros I E A j b (p & Hp & V)%A. eauto using valid_later. Qed.
@@ -189,13 +189,13 @@ Proof.
     dispatch. unfold hear_ordered, hear in *. rewrite Nat.eqb_refl in *.
     destruct (_ || _); eauto. apply good_ordering; auto. intros _. eauto.
   - apply Causal; unfold on_pull; destruct (vleb _ _ _); auto using did_does, did_send; now left.
-  - destruct (Nat.ltb_spec i nR); [apply good_sequencing; auto; now apply (S_votes w s K j)|].
+  - destruct (Nat.ltb_spec i nR); [apply good_consensus; auto; now apply (S_votes w s K j)|].
     dispatch. unfold on_sequencing. change (rm_of (begin m)) with (core (causal m)).
     rewrite Up. eauto.
   - apply Causal; unfold on_gossip_timer; destruct (has_reason _ _ _); auto using did_does, did_gossip;
       now left.
   - destruct (Nat.ltb_spec i nR) as [|Rd]; [now apply good_timer|].
-    rewrite (proj2 (passive_reacts C m VoteTimer (Ro Rd) Up)); eauto.
+    rewrite (proj2 (passive_reacts C m ConsensusTimer (Ro Rd) Up)); eauto.
   - destruct (did_restart i New s Hi C _ D0) as (s' & E & D). exists s'.
     apply (votes_later s s' I E) in V as []. now constructor.
 Qed.
@@ -204,7 +204,7 @@ Lemma is_after_reaction i C x New m0 s' : replica i -> Ok i New s m0 (react C (a
   Is (after C w i x) s'.
 Proof.
   intros Hi [[[I' E R H O [Rq Qs] _] Fx Sn W] [Pa _] V N]. pose proof (S_inv w s K) as I.
-  constructor; cbn [after at_ history issued asked told votes]; auto.
+  constructor; cbn [after at_ history issued asked told consensus_messages]; auto.
   - intros j Hj. destruct (S_runs w s K j Hj) as [A B D G Vj Ro]. destruct (Nat.eqb_spec j i) as [->|Nj].
     + constructor; auto; [now rewrite Qs|]. intros Rd. apply passive_reacts; auto.
       fold (data w i). rewrite (L_me _ _ _ _ (is_log i Hi)). now apply Nat.ltb_ge.
@@ -221,7 +221,7 @@ Qed.
 
 Lemma is_after_clients l qs : incl (issued w) l -> incl (asked w) qs ->
   (forall q q', In q l -> In q' l -> q_cid q = q_cid q' -> q = q') ->
-  exists s', Is (mkworld (at_ w) (history w) l qs (told w) (votes w)) s' /\ ext s s'.
+  exists s', Is (mkworld (at_ w) (history w) l qs (told w) (consensus_messages w)) s' /\ ext s s'.
 Proof.
   intros L Q N. rewrite <- (S_reqs w s K) in L. rewrite <- (S_queries w s K) in Q.
   set (s' := mkst (rms s) (hist s) (acc s) l qs). pose proof (S_inv w s K) as I.
@@ -345,7 +345,7 @@ Proof.
   apply (somewhere_iff w s K) in Hr as (j & _ & Hr).
   destruct (has_elected w z j r V Hr O) as (b & p & Hp & Ch & (e & rest & E)%in_split).
   assert (Vp : valid s p).
-  { destruct Ch as (l & M & A), (majorities_meet SEQ _ place l l M M) as (k & (p' & Hp' & Vp)%A%Vo & _).
+  { destruct Ch as (l & M & A), (quorums_intersect SEQ _ place l l M M) as (k & (p' & Hp' & Vp)%A%Vo & _).
     now rewrite (I_one _ _ _ I b p p'). }
   destruct Vp as (v & t & l & limit & (_ & _ & h & Ev & N & Or & T & M) & Q & Ep & _).
   pose proof E as Er. rewrite Ep in Er. apply decided_after in Er as (q & [[Hq Fq] L]%Q & Er).

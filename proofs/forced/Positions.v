@@ -1,4 +1,5 @@
-(** One replica executes ordered updates by position, whatever else is in its log. *)
+(** Proves that a single replica applies ordered updates in the order of their positions, whatever else is in its log.
+    [ConsensusSafety] adds that all replicas agree on the update at each position. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Execution Consensus.
