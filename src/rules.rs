@@ -71,7 +71,7 @@ rules! {
     /// member in another epoch.
     fn takes_table(message_epoch: u64, own_epoch: u64) -> bool { message_epoch == own_epoch }
 
-    // ---- collection ----
+    // ---- garbage collection ----
 
     /// A record stays in the log until every member has it. A lost member blocks garbage collection until its
     /// entry is closed, because records from it can still arrive.
@@ -138,7 +138,7 @@ rules! {
     /// timestamp.
     fn feed_floor_at_start(value_ts: &Timestamp) -> Timestamp { value_ts.clone() }
 
-    // ---- readers ----
+    // ---- read replicas ----
 
     /// A member has news for a read replica if it has received more, has discarded more, or has a newer
     /// configuration.
@@ -157,7 +157,7 @@ rules! {
         everywhere.clone()
     }
 
-    // ---- comparison of values ----
+    // ---- audits ----
 
     /// A captured value can only be advanced, so the target must cover it. The target must not count a lost
     /// update either, because a read replica may have applied that update while the members skipped it.
@@ -178,7 +178,7 @@ rules! {
     /// being beyond the target.
     fn is_fresh_in_capture(is_first: bool, first_is_skipped: bool) -> bool { is_first || first_is_skipped }
 
-    // ---- the start ----
+    // ---- startup ----
 
     /// A replica serves after the grace period even if peers are silent.
     fn may_start_alone(is_grace_over: bool) -> bool { is_grace_over }
@@ -199,7 +199,7 @@ rules! {
     /// has lost state and must stop.
     fn has_reused(origin: ReplicaId, me: ReplicaId) -> bool { origin == me }
 
-    // ---- changes of the members ----
+    // ---- reconfiguration ----
 
     /// A command takes effect only if the cluster was not reconfigured since its sender looked. Otherwise a
     /// delayed join could bring back a removed replica, or a delayed leave could remove a member that accepts

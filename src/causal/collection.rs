@@ -64,7 +64,7 @@ impl<S: Service> Replica<S> {
         // - Every replica manager has record 2, and so ignores request 1 from now on (`is_new`).
         // - If one had recorded request 1 before, that record has arrived here (`update_timestamp_table`).
         //
-        // The proof is `egc_safe` in `proofs/coq`. Ladin et al. assume a maximum message delay instead.
+        // The proof is `egc_safe` in `proofs`. Ladin et al. assume a maximum message delay instead.
         //
         // Neither reason holds for a *trimmed* record, which is removed although an absent member still lacks
         // it. So only the records that every replica manager has may release identifiers.

@@ -269,7 +269,8 @@ fn changes_inside_and_behind_ready_made_types_are_noticed() {
     macro_rules! shown {
         ($($wrapper:ty),*) => {$({
             type Wrapper<T> = $wrapper;
-            assert_ne!(Schema::for_service::<With<Wrapper<Old>>>(), Schema::for_service::<With<Wrapper<New>>>());
+            let old = Schema::for_service::<With<Wrapper<Old>>>();
+            assert_ne!(old, Schema::for_service::<With<Wrapper<New>>>());
         })*};
     }
 

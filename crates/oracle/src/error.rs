@@ -9,7 +9,7 @@ pub enum Error {
     /// The file is JSON, but not a program that this evaluator knows how to run.
     #[error(
         "the extracted functions, in `{declaration}`: {what}; \
-         if proofs/coq has changed, crates/oracle/src must follow"
+         if proofs has changed, crates/oracle/src must follow"
     )]
     Program {
         /// The name of the declaration.

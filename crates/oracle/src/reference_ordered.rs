@@ -1,4 +1,4 @@
-//! The Coq types of consensus (`Ordering.v`) as Rust types. `reference.rs` has those of the causal protocol.
+//! The Coq types of consensus (`ForcedHandlers.v`) as Rust types. `reference.rs` has those of the causal protocol.
 //! The name in backticks at the start of a comment is the type's name in Coq.
 
 use crate::{
@@ -66,7 +66,7 @@ mirror_enum! {
     Promise { Join = JOIN(view: View), Accept = ACCEPT(proposal: Proposal) }
 }
 mirror_enum! {
-    /// `input` of `Ordered.v`: an input of a replica. `Orders` is a forced update, `Says` a consensus
+    /// `input` of `ConsensusRefinement.v`: an input of a replica. `Orders` is a forced update, `Says` a consensus
     /// message, `Clock` the consensus timer, and `Ticks` a gossip timer.
     Given {
         Orders = ORDERS(request: Request),

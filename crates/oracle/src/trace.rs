@@ -1,4 +1,4 @@
-//! Checks a recorded run with the proved checker (`check1` of `proofs/coq/Trace.v`). Every run that the
+//! Checks a recorded run with the proved checker (`check1` of `proofs/causal/TraceChecker.v`). Every run that the
 //! checker accepts is a run of the proved system.
 //!
 //! The recording need not order the events of different replicas. The checker advances each replica until it

@@ -49,7 +49,7 @@ impl Shows {
     }
 }
 
-/// The controls of `proofs/coq`.
+/// The controls of `proofs/controls`.
 #[rustfmt::skip]
 const CONTROLS: &[(&str, Shows)] = &[
     ("order_broken", Shows::Seeded("applies in key order", late_cause, "value")),
@@ -68,7 +68,7 @@ const CONTROLS: &[(&str, Shows)] = &[
         At::Cut, "fragments")),
     ("reads_too_early", Shows::Seeded("answers too early", early_query, "waiting queries")),
     ("uncounted_lost", Shows::Seeded("never advances the replica timestamp", first_update, "replica timestamp")),
-    ("taken_by_reader", Shows::Seeded("accepts updates as a read replica", at_a_read_replica, "replica timestamp")),
+    ("taken_by_read_replica", Shows::Seeded("accepts updates as a read replica", at_a_read_replica, "replica timestamp")),
     ("echoes", Shows::Function("all gossip asks", &[Change::Call("send_gossip", "negb", "True")],
         At::Step(receipt), "sent messages")),
     ("never_told", Shows::Seeded("never acknowledges gossip", asked_for_a_receipt, "pending acknowledgements")),
@@ -107,7 +107,7 @@ const OTHER_DEFINITIONS: [&str; 29] = [
     "collected_answered",
     "all_pieces",
     "out_of_order",
-    "refused_by_reader",
+    "refused_by_read_replica",
     "taken_by_other",
     "forged_refused",
     "forged_believed",
@@ -281,8 +281,8 @@ fn declared_names<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
 /// Fails if Coq has a control without a case here, or the reverse.
 #[test]
 fn corpus_lists_every_control_of_coq() {
-    let files = ["Controls", "ControlsRest", "Forged"];
-    let sources = files.map(|file| read_file(&format!("proofs/coq/{file}.v")));
+    let files = ["CausalControls", "GossipControls", "TraceControls"];
+    let sources = files.map(|file| read_file(&format!("proofs/controls/{file}.v")));
     let stated = ["Example", "Theorem", "Lemma", "Corollary", "Fact", "Remark"];
     let stated: BTreeSet<_> = sources.iter().flat_map(|s| declared_names(s, &stated)).collect();
     let known = CONTROLS.iter().map(|(name, _)| *name).chain(OTHER_DEFINITIONS);
@@ -292,7 +292,7 @@ fn corpus_lists_every_control_of_coq() {
     let (_, table) = page.split_once("## Seeded bugs").expect("the page has this section");
     let cells = |row: &str| row.trim_matches('|').split('|').map(|c| c.trim().to_owned()).collect();
     let rows: Vec<Vec<String>> =
-        table.lines().filter(|l| l.contains("](coq/")).map(cells).collect();
+        table.lines().filter(|l| l.contains("](controls/")).map(cells).collect();
     let said: Vec<_> = rows
         .iter()
         .map(|row| (row[1].split('`').nth(1).expect("a name"), row.last().expect("cells").as_str()))
