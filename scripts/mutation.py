@@ -1,7 +1,7 @@
 """Measures the blind spots of the default `check-all` (docs/contributing.md).
 
 Compiles a copy of the protocol and the store in which each condition and each step is behind a switch. Without
-options, fails unless the models take each condition both ways, apart from those in crates/catalogue/one_sided.txt.
+options, fails unless the models take each condition both ways, apart from those in crates/model-catalogue/one_sided.txt.
 The store's sequences, which a test runs, count as one more model.
 """
 
@@ -21,8 +21,8 @@ import tree_sitter_rust
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 WORK = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "mutation").resolve()
-EXCEPTIONS = "crates/catalogue/one_sided.txt"
-MEASURED = re.compile(r"src/.*\.rs|crates/services/src/(store/.*|data/expiring|stamps)\.rs")
+EXCEPTIONS = "crates/model-catalogue/one_sided.txt"
+MEASURED = re.compile(r"src/.*\.rs|crates/service/src/(store/.*|data/expiring|stamps)\.rs")
 # Tests, constants, printing and sorting decide nothing in a run.
 SKIPPED = re.compile(rb"mod tests|(pub\S* )?(const |static |fn \w*_cmp\b)|impl\b[^{]*\b(Debug|Display) for")
 COMPARISONS = {b"==", b"!=", b"<", b"<=", b">", b">="}
@@ -46,8 +46,8 @@ pub fn condition(id: usize, value: bool) -> bool { value != on(id + usize::from(
 """
 
 JUDGE = """//! Searches the models on standard input, each with its bound, up to the first violation.
-use chinwag_catalogue::{catalogue::CATALOGUE, engine::{Options, Tables}, model::{ExpectedVerdict, Tier}};
-use chinwag_catalogue::{pairs::PAIRS, store::sequences, system::{System, search}};
+use chinwag_model_catalogue::{catalogue::CATALOGUE, engine::{Options, Tables}, model::{ExpectedVerdict, Tier}};
+use chinwag_model_catalogue::{pairs::PAIRS, store::sequences, system::{System, search}};
 use chinwag_models::{mutants::Variant};
 use chinwag_proto::mistake::{ACTIVE, REACHED};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
@@ -153,7 +153,7 @@ def build(patch):
             files[path] = with_switches(path, files[path], switches)
     files["src/lib.rs"] += b"pub mod mistake;\n"
     files["src/mistake.rs"] = SWITCH.encode()
-    files["crates/catalogue/examples/judge.rs"] = JUDGE.encode()
+    files["crates/model-catalogue/examples/judge.rs"] = JUDGE.encode()
     copy = WORK / "source"
     for old in copy.rglob("*.rs"):
         if str(old.relative_to(copy)) not in files:
@@ -162,7 +162,7 @@ def build(patch):
         (copy / path).parent.mkdir(parents=True, exist_ok=True)
         if not (copy / path).exists() or (copy / path).read_bytes() != content:
             (copy / path).write_bytes(content)
-    command = ["cargo", "build", "--quiet", "--package=chinwag-catalogue", "--example=judge", f"--target-dir={WORK}"]
+    command = ["cargo", "build", "--quiet", "--package=chinwag-model-catalogue", "--example=judge", f"--target-dir={WORK}"]
     subprocess.run(command, cwd=copy, check=True)
     return dict(enumerate(switches, FIRST_SWITCH))
 

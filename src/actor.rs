@@ -32,9 +32,11 @@
 //! writes its file without a sync. Use `chinwag serve` or `Server` for real data.
 
 use crate::{
-    ClientId, Destination, DurableState, Effects, Event, FrontEnd, FrontEndState, Handlers,
-    Hashable, Input, Membership, Message, ReplicaId, ReplicaNode, ReplicaState, Request, Routing,
-    Sender, Service, Steps, Timer, Timestamp,
+    Destination, Effects, Event, Message, Sender, Timer,
+    causal::{ClientId, FrontEnd, FrontEndState, ReplicaId, Routing, Timestamp},
+    membership::Membership,
+    node::{DurableState, Handlers, Input, ReplicaNode, ReplicaState, Steps},
+    service::{Hashable, Request, Service},
 };
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};

@@ -2,11 +2,12 @@
 //!
 //! Handlers do no I/O. They describe it in [`Effects`], which a server carries out and a model simulates.
 
-use super::{
-    Change, ClientId, Message, ProcessedRecord, Refusal, ReplicaId, RequestId, Service,
-    ServicePanic, Timestamp, Unanswered,
+use super::{Message, Refusal};
+use crate::{
+    causal::{ClientId, ProcessedRecord, ReplicaId, RequestId, Timestamp},
+    node::Change,
+    service::{Hashable, Service, ServicePanic, Unanswered},
 };
-use crate::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -183,7 +184,7 @@ impl<S: Service> Effects<S> {
     pub(super) fn last_answer_bytes(&self) -> usize {
         let Some((_, Message::QueryReply { answer, .. })) = self.sends.last() else { return 0 };
         // An answer that cannot be encoded is not sent.
-        crate::encoding::size::<S, _>(answer).unwrap_or(0)
+        crate::storage::encoding::size::<S, _>(answer).unwrap_or(0)
     }
 
     pub(super) fn refuse(&mut self, id: RequestId, reason: Refusal) {

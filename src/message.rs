@@ -1,4 +1,4 @@
-//! All messages of the protocol. `record.rs` has the updates and log records that they carry.
+//! All messages of the protocol. `causal/record.rs` has the updates and log records that they carry.
 //!
 //! | message | from | to |
 //! |---|---|---|
@@ -7,12 +7,13 @@
 //! | `Gossip`, `Pull`, `Consensus` | replica | replica |
 //! | `Tell` | client | client |
 
-use super::{
-    ConfigurationReport, ConsensusMessage, DurableState, LogRecord, Period, RequestId, Service,
-    ServiceTypes, Timestamp, Update,
-    record::{records_cmp, update_cmp},
+use crate::{
+    causal::{LogRecord, RequestId, Timestamp, Update, records_cmp, update_cmp},
+    membership::{ConfigurationReport, Period},
+    node::DurableState,
+    ordered::ConsensusMessage,
+    service::{Hashable, Service, ServiceTypes},
 };
-use crate::Hashable;
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{cmp::Ordering, fmt, sync::Arc};
@@ -143,8 +144,8 @@ pub enum Refusal {
     NotPermitted,
     /// The update needs consensus, and the replica cannot reach a quorum of the members.
     NoQuorum,
-    /// The update has asked for an optimistic [check](crate::CheckState), and its client has not seen a value
-    /// that it should replace. The session retries automatically with newer dependencies.
+    /// The update has asked for an optimistic [check](crate::node::CheckState), and its client has not seen a
+    /// value that it should replace. The session retries automatically with newer dependencies.
     Outdated,
 }
 

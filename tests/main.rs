@@ -2,9 +2,7 @@
 
 mod common;
 
-mod inductive;
-mod protocol;
-mod schedules;
-mod statements;
+mod corner_cases;
+mod lecture_note;
+mod random;
 mod tidy;
-mod timestamps;

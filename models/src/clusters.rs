@@ -2,15 +2,14 @@
 //! number of states grows exponentially with replicas, requests and faults.
 
 use crate::{
-    Transcript,
-    mutants::Variant,
-    script,
+    Transcript, script,
+    seeded_bugs::Variant,
     test_cluster::replica_at,
     witnesses::{self, Witness},
 };
 use chinwag_proto::{
-    ReplicaId,
     actor::{GossipActor, Role},
+    causal::ReplicaId,
 };
 use std::{fmt, sync::Arc};
 

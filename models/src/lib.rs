@@ -9,15 +9,15 @@
 //! 4. [`search`] runs the checker, and prints a counterexample if there is one.
 //! 5. [`mutants`] has deliberate bugs, which show that the properties can fail.
 //!
-//! The models of consensus, reconfiguration and the store are in `crates/catalogue`.
+//! The models of consensus, reconfiguration and the store are in `crates/model-catalogue`.
 
 pub mod clusters;
 mod fair_run;
 pub mod model;
-pub mod mutants;
 pub mod properties;
 pub mod script;
 pub mod search;
+pub mod seeded_bugs;
 pub mod test_cluster;
 mod transcript;
 pub mod witnesses;

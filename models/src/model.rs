@@ -12,13 +12,13 @@
 use crate::{
     Transcript,
     clusters::{Cluster, Feature},
-    mutants::Variant,
     properties, script,
+    seeded_bugs::Variant,
 };
 use chinwag_proto::{
     Message, Timer,
     actor::{GossipActor, Role, Sortable},
-    panic_message,
+    service::panic_message,
 };
 use stateright::{
     Model, Path, Property,

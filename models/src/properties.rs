@@ -13,8 +13,10 @@ use crate::{
     model::{ClusterModel, State},
 };
 use chinwag_proto::{
-    ClientId, DurableState, ReplicaId, Request,
     actor::{ActorState, Line, Role},
+    causal::{ClientId, ReplicaId},
+    node::DurableState,
+    service::Request,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -12,7 +12,11 @@
 //! A suffix such as `@rm2` names the replica that the front end tries first.
 
 use crate::Transcript;
-use chinwag_proto::{ClientId, ReplicaId, Request, actor::Line};
+use chinwag_proto::{
+    actor::Line,
+    causal::{ClientId, ReplicaId},
+    service::Request,
+};
 
 /// Parses one word. Returns `None` if it is malformed, or names a replica that the cluster does not have.
 pub fn parse(word: &str, replicas: u16) -> Option<Line<Transcript>> {

@@ -3,11 +3,15 @@
 //! There is no clock, so a test fires the timers that it needs. The cluster checks nothing itself: a [`Hook`]
 //! sees each step. Hosts, disks and time are the subject of the simulator.
 
-use crate::{Transcript, mutants::Variant};
+use crate::{Transcript, seeded_bugs::Variant};
 use chinwag_proto::{
-    Change, ClientId, Destination, DurableState, Effects, Event, FrontEnd, FrontEndState, Input,
-    Membership, Message, ReplicaId, ReplicaNode, ReplicaState, Request, RequestId, Routing, Sender,
-    Serial, Service, Steps, Timer, Timestamp, Update,
+    Destination, Effects, Event, Message, Sender, Timer,
+    causal::{
+        ClientId, FrontEnd, FrontEndState, ReplicaId, RequestId, Routing, Serial, Timestamp, Update,
+    },
+    membership::Membership,
+    node::{Change, DurableState, Input, ReplicaNode, ReplicaState, Steps},
+    service::{Request, Service},
 };
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! A service that remembers the order of execution, for checkers. It is not meant for applications.
 
-use chinwag_proto::{AppliedUpdate, Encoding, Service};
+use chinwag_proto::service::{AppliedUpdate, Encoding, Service};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

@@ -8,7 +8,12 @@ use crate::{
     model::{ClusterModel, State},
     properties::replicas,
 };
-use chinwag_proto::{ClientId, DurableState, Message, ReplicaId, RequestId, actor::ActorState};
+use chinwag_proto::{
+    Message,
+    actor::ActorState,
+    causal::{ClientId, ReplicaId, RequestId},
+    node::DurableState,
+};
 
 /// A situation that occurs in some state of a model.
 #[derive(Clone, Copy, Debug)]

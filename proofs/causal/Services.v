@@ -1,5 +1,5 @@
 (** Replicas agree on a value only if concurrent updates commute. This file proves that they do for models of three
-    services in crates/services/src: the map of registers, the observed-remove set and the counter. So in every
+    services in crates/service/src: the map of registers, the observed-remove set and the counter. So in every
     reachable state, replicas with equal value timestamps hold equal registers, sets and sums, even with dishonest
     clients. *)
 From Coq Require Import List Arith Lia Bool Sorted Permutation ZArith.
@@ -124,8 +124,8 @@ Proof.
 Qed.
 End Keyed.
 
-(** ** Registers that keep concurrent values side by side (crates/services/src/store/mod.rs). The observed-remove set
-    (crates/services/src/or_set.rs) is the same with nothing to keep: an addition puts, a removal deletes. *)
+(** ** Registers that keep concurrent values side by side (crates/service/src/store/mod.rs). The observed-remove set
+    (crates/service/src/demos/or_set.rs) is the same with nothing to keep: an addition puts, a removal deletes. *)
 Inductive register_op (X : Type) :=
 | Put (k : list nat) (x : X)     (* replaces the values of this key that the client had seen *)
 | Delete (k : list nat).         (* only deletes them *)
@@ -466,7 +466,7 @@ Corollary or_sets_agree (R E : nat) (P := or_set R E) (w : world) i j : possible
   val (core (at_ w i)) = val (core (at_ w j)).
 Proof. apply registers_agree. Qed.
 
-(** ** Services whose operations commute, like the counter (crates/services/src/counter.rs) *)
+(** ** Services whose operations commute, like the counter (crates/service/src/demos/counter.rs) *)
 Section Commuting.
 Context {Op Val : Type} (f : Op -> Val -> Val) (first : Val) (R E : nat).
 Definition commuting : Params Op Val :=
@@ -519,7 +519,7 @@ Corollary counters_converge (R E : nat) (P := counter R E) (run : nat -> world) 
   exists t1, forall t i j, t1 <= t -> i < nM -> j < nM -> val (core (at_ (run t) i)) = val (core (at_ (run t) j)).
 Proof. apply equal_in_the_end, counter_law. Qed.
 
-(** ** The example of crates/services/src/or_set.rs, which shows why a service needs the timestamps of duplicates: two
+(** ** The example of crates/service/src/demos/or_set.rs, which shows why a service needs the timestamps of duplicates: two
     replicas record an addition, and a removal has seen only one of the records *)
 Example the_removal_had_not_seen_it :
   map b_id (put_or_delete 2 (0, 3) (Remove [1]) [1; 0] [2; 0]

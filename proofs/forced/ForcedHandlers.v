@@ -1,5 +1,5 @@
 (** The handlers that order forced updates by consensus, on top of the causal [Handlers]. Each mirrors the function of
-    the same name in src/replica_manager/sequencer.rs, and the tests run them beside the Rust code.
+    the same name in src/ordered/paxos/handlers.rs, and the tests run them beside the Rust code.
 
     [ForcedClaim] states what they guarantee, and [ConsensusRefinement] proves that each call is a sequence of steps of
     [Consensus]. *)

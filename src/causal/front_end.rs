@@ -2,8 +2,11 @@
 //! client has seen, sends it with each request as `prev`, and merges the timestamp of each response.
 
 use crate::{
-    ClientId, Destination, Effects, Event, Hashable, Limits, Membership, Message, ReplicaId,
-    Request, RequestId, Serial, Service, Timer, Timestamp, Update, UpdateLabel,
+    Destination, Effects, Event, Message, Timer,
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp, Update, UpdateLabel},
+    membership::Membership,
+    node::Limits,
+    service::{Hashable, Request, Service},
 };
 use derive_where::derive_where;
 use std::collections::{BTreeMap, VecDeque};

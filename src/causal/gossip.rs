@@ -8,8 +8,9 @@
 
 use super::{Replica, ReplicaManager, VolatileState};
 use crate::{
-    Destination, Effects, Gossip, LogRecord, Message, RecordKey, ReplicaId, Service, Timer,
-    Timestamp,
+    Destination, Effects, Gossip, Message, Timer,
+    causal::{LogRecord, RecordKey, ReplicaId, Timestamp},
+    service::Service,
 };
 use std::sync::Arc;
 

@@ -6,7 +6,8 @@
 //!
 //! The aim is a highly available service. Its data are replicated close to the clients, and one reachable
 //! replica is enough for a client to work, unless it lacks an update that a query must reflect. A
-//! [`Service`](crate::Service) defines the data, their operations, and the order that each update needs.
+//! [`Service`](crate::service::Service) defines the data, their operations, and the order that each update
+//! needs.
 //!
 //! A client makes its requests through a *front end*. A request is a *query*, which only reads, or an
 //! *update*, which only writes. The front end sends it to any one *replica manager*. Replica managers pass
@@ -17,8 +18,9 @@
 //! 2. **Replicas converge.** In the end, each one applies every update, in causal order. Until then, a client
 //!    can read stale data.
 //!
-//! Both rest on vector [timestamps](crate::Timestamp), which count the updates that each replica manager has
-//! accepted. `a <= b` compares them entry by entry, and `a.merge(&b)` takes the maximum of each entry.
+//! Both rest on vector [timestamps](crate::causal::Timestamp), which count the updates that each replica
+//! manager has accepted. `a <= b` compares them entry by entry, and `a.merge(&b)` takes the maximum of each
+//! entry.
 //!
 //! # The five phases of a request
 //!
@@ -31,15 +33,15 @@
 //! | 3. execution | the operation is applied, once | `replica.rs` | `execute` |
 //! | 4. query response | sent with the value timestamp | `replica_node.rs` | `answer` |
 //! | 5. agreement | logs are exchanged | `gossip.rs` | `on_gossip` |
-//! | | what all replicas have is discarded | `collection.rs` | `collect` |
+//! | | what all replicas have is discarded | `garbage_collection.rs` | `collect` |
 //!
 //! # Messages
 //!
 //! | Textbook | Type | Fields |
 //! |---|---|---|
-//! | update `u` | [`Update`](crate::Update) | `op`; `prev`, all that the client has seen; a unique `id` |
+//! | update `u` | [`Update`](crate::causal::Update) | `op`; `prev`, all that the client has seen; a unique `id` |
 //! | query `q` | [`Message::Query`](crate::Message::Query) | `query`, `prev`, `id` |
-//! | log record | [`LogRecord`](crate::LogRecord) | `origin`, the `i` that accepted it; `ts`; `update` |
+//! | log record | [`LogRecord`](crate::causal::LogRecord) | `origin`, the `i` that accepted it; `ts`; `update` |
 //! | gossip `m` | [`Gossip`](crate::Gossip) | `log`; `ts`, the replica timestamp of the sender |
 //!
 //! A handler gets the constants (`self`), the variables and one input. It writes its outgoing messages and
@@ -57,17 +59,36 @@
 //! request, the response, and its share of the gossip. Acknowledgements, pulls and retries come on top of
 //! that if no other gossip does their work. A larger G ([`ReplicaManager::batch`]) saves messages,
 //! and updates spread more slowly. If most requests are queries, add read-only replicas. They run the same
-//! handlers, but get updates only by gossip, and nobody waits for them (`../readers.rs`).
+//! handlers, but get updates only by gossip, and nobody waits for them (`membership/read_replicas.rs`).
 //!
 //! Concurrent updates are applied in any order, and after any delay. So this protocol alone suits neither a
 //! bank account, which two withdrawals could overdraw, nor data that must be current, as in a conference.
 
-mod collection;
+mod executed;
 mod front_end;
+mod garbage_collection;
 mod gossip;
+mod label;
+mod pacing;
+mod pending;
+mod record;
 mod replica;
 mod replica_manager;
+mod request_id;
+mod timestamp;
+mod update_log;
+mod value;
 
+pub use executed::ExecutedOperations;
 pub use front_end::{Cancel, FrontEnd, FrontEndState, InFlight, Routing};
+pub use label::UpdateLabel;
+pub(crate) use pacing::take_round_robin;
+pub use pacing::{GossipWindow, Pacing};
+pub use record::{LogRecord, ProcessedRecord, Update};
+pub(crate) use record::{records_cmp, update_cmp};
 pub use replica::Replica;
 pub use replica_manager::{Peers, ReplicaManager, VolatileState, WaitingQuery};
+pub use request_id::{ClientId, RecordKey, RequestId, Serial};
+pub use timestamp::{ReplicaId, Timestamp};
+pub use update_log::{GAPS_MAX, UpdateLog};
+pub use value::Value;

@@ -1,11 +1,15 @@
-//! The data of a replica manager, and how stable updates are applied to it. `collection.rs` shortens the log.
+//! The data of a replica manager, and how stable updates are applied to it. `garbage_collection.rs` shortens
+//! the log.
 //!
 //! An update is *stable* once the value reflects everything that its client had seen (`prev <= value_ts`).
 //! Until it is applied, its record is *blocked* in the log.
 
 use crate::{
-    ExecutedOperations, Hashable, LogRecord, ProcessedRecord, RecordKey, RequestId, Service,
-    Timestamp, UpdateLog, Value,
+    causal::{
+        ExecutedOperations, LogRecord, ProcessedRecord, RecordKey, RequestId, Timestamp, UpdateLog,
+        Value,
+    },
+    service::{Hashable, Service},
 };
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
@@ -18,7 +22,7 @@ use std::{collections::BTreeMap, sync::Arc};
 /// value is encoded separately.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[derive_where(Eq, Hash; S: Hashable, V)]
-#[serde(bound = "V: crate::Datum")]
+#[serde(bound = "V: crate::service::Datum")]
 pub struct Replica<S: Service, V = S> {
     /// The value: the data of the service. It must be the first field, because snapshots rely on that.
     pub value: Value<V>,

@@ -3,8 +3,10 @@
 
 use super::Replica;
 use crate::{
-    Change, Effects, Hashable, LogRecord, Message, Pacing, ReplicaId, RequestId, Service,
-    Timestamp, Update,
+    Effects, Message,
+    causal::{LogRecord, Pacing, ReplicaId, RequestId, Timestamp, Update},
+    node::Change,
+    service::{Hashable, Service},
 };
 use derive_where::derive_where;
 use smallvec::SmallVec;

@@ -1,8 +1,12 @@
 //! The cluster of most tests: its service is [`Transcript`], and [`InvariantChecker`] checks each step.
 
-use super::{Transcript, ghost::InvariantChecker, variant};
+use super::{Transcript, invariant_checker::InvariantChecker, variant};
 use chinwag_models::test_cluster::{self, TestCluster};
-use chinwag_proto::{Membership, ReplicaId, ReplicaNode, RequestId, Timestamp};
+use chinwag_proto::{
+    causal::{ReplicaId, RequestId, Timestamp},
+    membership::Membership,
+    node::ReplicaNode,
+};
 use std::collections::BTreeSet;
 
 pub type Cluster = TestCluster<Transcript, InvariantChecker>;

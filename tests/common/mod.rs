@@ -6,17 +6,17 @@
 #![allow(dead_code, reason = "each test file uses its part")]
 
 mod cluster;
-mod ghost;
+mod invariant_checker;
 mod seeded_bug;
 mod transcript;
 
 pub use chinwag_models::test_cluster::{TestReplica, pairs};
 pub use cluster::{Cluster, ClusterExt, Packet, Texts};
-pub use ghost::InvariantChecker;
+pub use invariant_checker::InvariantChecker;
 pub use seeded_bug::variant;
 pub use transcript::{Transcript, entries};
 
-use chinwag_proto::{ReplicaId, Timestamp};
+use chinwag_proto::causal::{ReplicaId, Timestamp};
 
 /// Returns the identifier of replica `n`.
 pub fn rm(n: u16) -> ReplicaId {

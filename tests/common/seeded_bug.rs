@@ -3,7 +3,7 @@
 //! `CHINWAG_BUG="deduplicates only by the log" cargo test --test protocol protocol` puts this
 //! seeded bug into every cluster of the tests. `check-all --list --verbose` lists the bugs.
 
-use chinwag_models::mutants::Variant;
+use chinwag_models::seeded_bugs::Variant;
 
 /// Returns the variant of the protocol for every cluster in this process.
 pub fn variant() -> Variant {

@@ -1,7 +1,10 @@
 //! The service of the tests. Its value lists the applied updates in order.
 
 use chinwag_models::test_cluster::Numbered;
-use chinwag_proto::{AppliedUpdate, Service, Timestamp};
+use chinwag_proto::{
+    causal::Timestamp,
+    service::{AppliedUpdate, Service},
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 

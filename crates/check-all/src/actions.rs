@@ -3,17 +3,18 @@
 //! A delivery is *eager* if the model performs it immediately instead of interleaving it with other actions.
 //! This reduction keeps the state space small.
 
-use chinwag_catalogue::{
-    engine::{Envelope, Receivers, System as _},
+use crate::counterexample::{self, Action, ModelState};
+use chinwag_model_catalogue::{
+    model_checker::{Envelope, Receivers, System as _},
     system::{NodeEvent, System},
 };
 use chinwag_proto::Timer;
-use chinwag_runs::explain::{self, Action, ModelState};
 
 /// Describes an action in one line.
 pub fn describe(system: &System, action: &Action) -> String {
     let names: Vec<_> = (0..system.nodes()).map(|node| system.node_name(node)).collect();
-    let describe_message = |envelope: &Envelope<_>| explain::describe_envelope(envelope, &names);
+    let describe_message =
+        |envelope: &Envelope<_>| counterexample::describe_envelope(envelope, &names);
 
     match action {
         Action::Deliver { envelope, node } => {
@@ -30,7 +31,7 @@ pub fn describe(system: &System, action: &Action) -> String {
             node,
             event: event @ (NodeEvent::Membership(_) | NodeEvent::Timer(Timer::Order)),
         } => {
-            format!("{} {}", names[*node], explain::describe_event(event))
+            format!("{} {}", names[*node], counterexample::describe_event(event))
         }
         Action::Drop(envelope) => format!("lost: {}", describe_message(envelope)),
         Action::LoseAll => "everything under way is lost".to_owned(),

@@ -9,25 +9,19 @@
 
 mod actions;
 mod cli;
-mod console;
-mod custom;
+pub mod counterexample;
+mod cross_check;
 mod explore;
-mod json;
 mod list;
-mod mutants;
-mod names;
-mod numbers;
-mod progress;
+mod output;
 mod runner;
+mod seeded_bugs;
 mod show;
-mod summary;
-mod table;
 mod vacuity;
 mod verify;
-mod with_stateright;
 
 use cli::{Cli, Command};
-use console::Console;
+use output::console::Console;
 use std::{env, panic, process::ExitCode};
 
 /// The shell command that runs this program. It prefixes the commands that the output suggests.
@@ -60,7 +54,7 @@ pub type CommandResult = Result<Exit, CliError>;
 pub fn main() -> ExitCode {
     let cli = Cli::parse_or_exit(env::args_os().skip(1));
     let console = Console::new(&cli.common);
-    progress::handle_interrupts();
+    output::progress::handle_interrupts();
     runner::capture_panics();
 
     let outcome = panic::catch_unwind(panic::AssertUnwindSafe(|| run(&cli, &console)));
@@ -97,7 +91,11 @@ fn run(cli: &Cli, console: &Console) -> CommandResult {
     }
 
     let exit = dispatch(cli, console)?;
-    json::write_exit_code(common, cli.command.as_ref().map_or("verify", Command::name), exit)?;
+    output::json::write_exit_code(
+        common,
+        cli.command.as_ref().map_or("verify", Command::name),
+        exit,
+    )?;
     Ok(exit)
 }
 
@@ -107,10 +105,10 @@ fn dispatch(cli: &Cli, console: &Console) -> CommandResult {
         None if cli.list => list::list(cli, console),
         None => verify::verify(cli, console),
         Some(Command::Mutants { name: None, states_max }) => {
-            mutants::check_all(*states_max, common, console)
+            seeded_bugs::check_all(*states_max, common, console)
         }
         Some(Command::Mutants { name: Some(name), .. }) => {
-            mutants::check_one(name, common, console)
+            seeded_bugs::check_one(name, common, console)
         }
         Some(Command::Show { model, property, mutant }) => {
             show::show(model, property.as_deref(), mutant.as_deref(), common, console)

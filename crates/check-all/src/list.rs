@@ -2,19 +2,18 @@
 
 use crate::{
     CommandResult, Exit,
-    cli::Cli,
-    console::{Console, Style, count},
-    custom,
+    cli::{Cli, custom_model},
+    counterexample,
+    output::console::{Console, Style, count},
 };
-use chinwag_catalogue::{
+use chinwag_model_catalogue::{
     catalogue::CATALOGUE,
     model::{ExpectedVerdict, Model, Tier},
     pairs::PAIRS,
     properties::{Kind, PROPERTIES, invariants},
     reachability::required_witnesses,
 };
-use chinwag_models::mutants::{BUGS, Bug, Expected, Mutant};
-use chinwag_runs::explain;
+use chinwag_models::seeded_bugs::{BUGS, Bug, Expected, Mutant};
 
 /// Lists the names of the models and the features. `--verbose` adds all details.
 pub fn list(cli: &Cli, console: &Console) -> CommandResult {
@@ -57,7 +56,7 @@ fn print_models(console: &Console) {
     console.print_line(&console.style(Style::Bold, "Models"));
     for model in CATALOGUE {
         console.print_line(&format!("  {}: {}", name_and_tier(model), model.purpose));
-        console.print_line(&format!("      {}", explain::describe_bounds(model, None)));
+        console.print_line(&format!("      {}", counterexample::describe_bounds(model, None)));
         if let ExpectedVerdict::Violated(property_name) = model.expected {
             console.print_line(&format!("      refutes: {property_name}"));
         }
@@ -79,7 +78,7 @@ fn print_features(console: &Console) {
         "{} further models combine two features, such as query+crash. To define your own model, pass any of \
          these to --with: {}.",
         PAIRS.len(),
-        custom::feature_names().join(", ")
+        custom_model::feature_names().join(", ")
     ));
 }
 

@@ -2,15 +2,15 @@
 
 use crate::{
     cli::Common,
-    progress::{self, ProgressLine},
+    output::progress::{self, ProgressLine},
 };
-use chinwag_catalogue::{
-    engine::{Expectation, Options, PropertyInfo, Report, SearchEnd, Tables, Target, Trace},
+use chinwag_model_catalogue::{
     model::Model,
+    model_checker::{Expectation, Options, PropertyInfo, Report, SearchEnd, Tables, Target, Trace},
     node::is_panic_judged,
     system::{System, search, shortest},
 };
-use chinwag_models::mutants::{Mutant, Variant};
+use chinwag_models::seeded_bugs::{Mutant, Variant};
 use std::{
     collections::BTreeMap,
     fs,

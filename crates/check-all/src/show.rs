@@ -2,20 +2,21 @@
 
 use crate::{
     COMMAND, CliError, CommandResult, Exit,
-    cli::Common,
-    console::{Console, Style},
-    json, names,
+    cli::{Common, lookup},
+    counterexample::{self, RunContext},
+    output::{
+        console::{Console, Style},
+        json, table,
+    },
     runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
-    table,
 };
-use chinwag_catalogue::{
-    engine::{Expectation, PropertyInfo, SearchEnd, Tables, Trace},
+use chinwag_diagrams::{self as render, Run};
+use chinwag_model_catalogue::{
     model::{ExpectedVerdict, Model},
+    model_checker::{Expectation, PropertyInfo, SearchEnd, Tables, Trace},
     system::System,
 };
-use chinwag_models::mutants::Mutant;
-use chinwag_render::{self as render, Run};
-use chinwag_runs::explain::{self, RunContext};
+use chinwag_models::seeded_bugs::Mutant;
 use std::path::PathBuf;
 
 /// A run that is ready to be drawn or exported.
@@ -37,8 +38,11 @@ impl Counterexample {
         command: &str,
     ) -> Self {
         let model = &system.model;
-        let run =
-            explain::build_run(system, trace, &RunContext { mutant, property, replay: command });
+        let run = counterexample::build_run(
+            system,
+            trace,
+            &RunContext { mutant, property, replay: command },
+        );
         let parts = [Some(model.name), mutant.map(|m| m.name), property.map(|p| p.name)];
         let stem = slug(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "));
         Counterexample { run, stem }
@@ -112,17 +116,17 @@ pub fn show(
     common: &Common,
     console: &Console,
 ) -> CommandResult {
-    let model = names::model(model)?;
-    let mutant = names::optional_mutant(mutant)?;
+    let model = lookup::model(model)?;
+    let mutant = lookup::optional_mutant(mutant)?;
     let runner = SearchRunner::new(common);
     let tables = runner::tables(model, mutant);
 
     let property = match (property_name, model.expected) {
         (Some(property_name), _) => {
-            PathResult::Found(names::property(tables.system(), property_name)?)
+            PathResult::Found(lookup::property(tables.system(), property_name)?)
         }
         (None, ExpectedVerdict::Violated(property_name)) => {
-            PathResult::Found(names::property(tables.system(), property_name)?)
+            PathResult::Found(lookup::property(tables.system(), property_name)?)
         }
         (None, ExpectedVerdict::Holds) => first_violated(&runner, model, mutant)?,
     };

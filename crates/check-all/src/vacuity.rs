@@ -2,9 +2,9 @@
 //! no client ever retried during the search.
 
 use crate::verify::ModelResult;
-use chinwag_catalogue::{
-    engine::Report,
+use chinwag_model_catalogue::{
     model::{Links, Model, NetworkModel},
+    model_checker::Report,
     node::ClientAction,
     properties::{Premise, TERMINATION, premise_of},
 };
@@ -73,9 +73,9 @@ fn allowed(model: &Model) -> Vec<&'static str> {
 mod tests {
     use super::*;
     use crate::runner;
-    use chinwag_catalogue::{
-        engine::{Options, search},
+    use chinwag_model_catalogue::{
         model::DEFAULTS,
+        model_checker::{Options, search},
     };
 
     fn unused_in(model: &Model) -> Vec<&'static str> {

@@ -2,21 +2,24 @@
 
 use crate::{
     CliError, CommandResult, Exit,
-    cli::{Cli, Custom, Engine},
-    console::{Console, Style},
-    custom, json, names,
+    cli::{Cli, Custom, Engine, custom_model, lookup},
+    cross_check,
+    output::{
+        console::{Console, Style},
+        json,
+        summary::{self, Vacuous},
+        table,
+    },
     runner::{self, Panicked, PathResult, SearchLimits, SearchRunner},
     show,
-    summary::{self, Vacuous},
-    table, with_stateright,
 };
-use chinwag_catalogue::{
-    engine::{Finding, Report, SearchEnd},
+use chinwag_model_catalogue::{
     model::{ExpectedVerdict, Family, Model, Tier},
+    model_checker::{Finding, Report, SearchEnd},
     reachability::required_witnesses,
     shard::Shard,
 };
-use chinwag_models::mutants::Mutant;
+use chinwag_models::seeded_bugs::Mutant;
 
 /// The result for one model.
 #[derive(Debug)]
@@ -60,13 +63,13 @@ impl ModelResult {
 /// Verifies the models that the command line selects.
 pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     let selected = selected_models(cli)?;
-    let mutant = names::optional_mutant(cli.mutant.as_deref())?;
+    let mutant = lookup::optional_mutant(cli.mutant.as_deref())?;
     let runner = SearchRunner::new(&cli.common);
     let shard = cli.shard.unwrap_or(Shard::ALL);
     let models = (0..).zip(selected).filter(|(index, _)| shard.contains(*index));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
     if cli.engine == Some(Engine::Stateright) {
-        return with_stateright::verify(&models, mutant, &runner, cli, console);
+        return cross_check::verify(&models, mutant, &runner, cli, console);
     }
 
     let is_full_run = cli.tier().is_some();
@@ -137,15 +140,15 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
 
 fn selected_models(cli: &Cli) -> Result<Vec<&'static Model>, CliError> {
     if cli.custom != Custom::default() {
-        return Ok(vec![custom::model(&cli.custom)?]);
+        return Ok(vec![custom_model::model(&cli.custom)?]);
     }
     let Some(tier) = cli.tier() else {
         let named =
             cli.models.iter().enumerate().filter(|(at, name)| !cli.models[..*at].contains(name));
-        return named.map(|(_, name)| names::model(name)).collect();
+        return named.map(|(_, name)| lookup::model(name)).collect();
     };
 
-    let mut all: Vec<_> = names::models().filter(|model| model.tier() <= tier).collect();
+    let mut all: Vec<_> = lookup::models().filter(|model| model.tier() <= tier).collect();
     all.sort_by_key(|model| model.family());
     Ok(all)
 }
@@ -222,7 +225,7 @@ fn find_problems(model: &Model, report: &Report) -> Vec<String> {
     if report.end == SearchEnd::States && model.states_max.is_some() {
         problems.push(
             "NOT EXHAUSTIVE, although expected: the pair has more states than before. If this is intended, \
-             raise PAIR_STATES_MAX, or remove the pair from crates/catalogue/src/exhaustive_pairs.txt"
+             raise PAIR_STATES_MAX, or remove the pair from crates/model-catalogue/src/exhaustive_pairs.txt"
                 .to_owned(),
         );
     }
@@ -314,9 +317,9 @@ fn report_counterexamples(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use chinwag_catalogue::{
+    use chinwag_model_catalogue::{
         catalogue,
-        engine::{Options, search},
+        model_checker::{Options, search},
     };
 
     fn verified(name: &str, options: &Options) -> ModelResult {
@@ -374,7 +377,7 @@ mod tests {
 
     #[test]
     fn pair_must_be_exhaustive() {
-        let pair = names::model("query+crash").expect("it is a pair");
+        let pair = lookup::model("query+crash").expect("it is a pair");
         let options = Options { states_max: Some(10), ..Options::default() };
 
         let report = search(&runner::tables(pair, None), &options, &mut |_| {});

@@ -1,7 +1,7 @@
 //! Stateright's checker and explorer on the models of the catalogue.
 
 use super::check_cli::{assert_exit, check, stdout};
-use chinwag_models::mutants::{self, Expected, MUTANTS, Mutant};
+use chinwag_models::seeded_bugs::{self, Expected, MUTANTS, Mutant};
 use serde_json::Value;
 use std::{
     io::{BufRead, BufReader, Lines, Read, Write},
@@ -141,7 +141,7 @@ fn explorer_has_a_counterexample_for_every_seeded_bug() {
 #[test]
 fn explorer_has_the_last_properties() {
     for name in ["renews the lease of another holder", "keeps its value before a gap"] {
-        assert!(has_counterexample(mutants::find(name).expect("it exists")), "{name}");
+        assert!(has_counterexample(seeded_bugs::find(name).expect("it exists")), "{name}");
     }
 }
 

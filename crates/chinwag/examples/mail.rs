@@ -8,7 +8,7 @@
 
 use chinwag::{
     AppliedUpdate, Order, Service, Table,
-    data::{DataTable, Expiring, Expiry, Place, Register},
+    crdt::{DataTable, Expiring, Expiry, Place, Register},
     testing::{Completed, Samples},
 };
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ pub mod v1;
 
 use chinwag::{
     AppliedUpdate, MigrateFrom, Migrations, RequestId, Service,
-    data::{Map, Register},
+    crdt::{Map, Register},
     testing::{Request, Samples, model},
 };
 use serde::{Deserialize, Serialize};

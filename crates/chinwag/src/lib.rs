@@ -6,7 +6,7 @@
 //!
 //! | Task | Start at | Feature |
 //! |---|---|---|
-//! | define replicated data | [`Service`], with the types of [`data`]; or one of the [`services`] | |
+//! | define replicated data | [`Service`], with the types of [`crdt`]; or one of the [`services`] | |
 //! | keep more data than fit into memory | [`Table`] | |
 //! | send updates and queries | [`Client`], or [`blocking::Client`] | |
 //! | follow changes | [`subscription`] | |
@@ -53,23 +53,43 @@
 pub mod testing;
 
 pub use chinwag_node::{
+    client::{Acknowledged, ClientError, Route},
     config::{Config, ConfigError},
-    session::{Acknowledged, ClientError, Route},
     wire::{Schema, SessionError, SessionToken},
 };
 pub use chinwag_proto::{
-    AppliedUpdate, Datum, Encoding, KEY_BYTES_MAX, Key, Keys, MigrateFrom, Migrations, Order,
-    Refresh, Refusal, ReplicaId, RequestId, Service, StaleCopy, Table, Tables, Timeout, Timestamp,
-    TupleKey,
+    Refusal,
+    causal::{ReplicaId, RequestId, Timestamp},
+    service::{
+        AppliedUpdate, Datum, Encoding, Keys, MigrateFrom, Migrations, Order, Refresh, Service,
+        StaleCopy, Timeout,
+    },
+    storage::{KEY_BYTES_MAX, Key, Table, Tables, TupleKey},
 };
-pub use chinwag_reflect::erased::migrations_from;
 pub use chinwag_runtime::{
     client::{Client, ClientBuilder, ConnectError, Lease, LeaseError, blocking},
     server::{Server, ServerError, ServerOptions},
     settings::fetch_config,
 };
+pub use chinwag_service::dynamic::erased::migrations_from;
 #[doc(inline)]
-pub use chinwag_services::{self as services, data, data_fields, impl_data};
+pub use chinwag_service::{crdt, data_fields, impl_data};
+
+/// The ready-made services that come with chinwag, and the CRDTs in [`data`] for building your own. A
+/// *service* is the replicated state machine that a cluster runs.
+///
+/// | service | value | concurrent updates |
+/// |---|---|---|
+/// | [`Counter`] | a number | add up |
+/// | [`OrSet`] | a set of strings | an addition survives a removal that did not see it |
+/// | [`Store`] | texts, counters, sets, maps and lists by key | merge; concurrent texts are all kept |
+/// | [`BulletinBoard`] | posts and replies | are all shown, replies after their posts |
+/// | [`BankAccount`] | a balance | deposits commute; withdrawals have one order |
+/// | [`NaiveAccount`] | a balance | **diverge**: a counterexample |
+pub mod services {
+    #[doc(inline)]
+    pub use chinwag_service::{crdt::Stamps, demos::*, store::*};
+}
 
 /// Subscriptions to the answer of a query. [`Client::subscribe`] begins one over the network, and
 /// [`Server::subscriptions`] inside the process of a replica:
@@ -100,10 +120,10 @@ pub mod subscription {
 /// The details inside a [`ClientError`].
 pub mod error {
     pub use chinwag_node::{
-        session::{MissingUpdates, UnavailableDependencies},
+        client::{MissingUpdates, UnavailableDependencies},
         wire::EncodeError,
     };
-    pub use chinwag_proto::encoding::DataError;
+    pub use chinwag_proto::storage::encoding::DataError;
 }
 
 /// Compiles the README's examples as doctests.

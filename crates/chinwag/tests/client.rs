@@ -8,14 +8,14 @@ use chinwag::{
     blocking, services::Counter, subscription::Since,
 };
 use chinwag_node::{
+    client::{IdempotencyKey, MissingUpdates},
     config::ClientConfig,
-    host::{Counters, Host, HostConfig, Input},
     protocol::{ErasedOp, ServiceVTable},
-    session::{IdempotencyKey, MissingUpdates},
+    replica::{Counters, Host, HostConfig, Input},
     transport::Transport,
 };
-use chinwag_proto::{ClientId, ReplicaNode};
-use chinwag_runtime::net::{ReplicaOptions, ReplicaTransport};
+use chinwag_proto::{causal::ClientId, node::ReplicaNode};
+use chinwag_runtime::quic::{ReplicaOptions, ReplicaTransport};
 use std::{
     cell::Cell,
     collections::BTreeSet,

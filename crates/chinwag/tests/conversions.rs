@@ -4,9 +4,9 @@
 use crate::data_types::a_history;
 use chinwag::{
     AppliedUpdate, MigrateFrom, Service,
-    services::data::{Data, Map, Register},
+    crdt::{Data, Map, Register},
 };
-use chinwag_catalogue::world::{HistoryGenerator, Move};
+use chinwag_model_catalogue::history_generator::{HistoryGenerator, Move};
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, rc::Rc};

@@ -5,7 +5,7 @@ use crate::fuzz::{
     TARGETS,
     messages::{codec, named},
 };
-use chinwag_proto::encoding::take_from_bytes;
+use chinwag_proto::storage::encoding::take_from_bytes;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
 use std::{fs, panic::catch_unwind, path::Path};
 

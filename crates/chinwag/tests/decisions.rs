@@ -3,7 +3,7 @@
 
 use chinwag::{AppliedUpdate, Schema, Service};
 use chinwag_node::protocol::{ErasedOp, ServiceVTable};
-use chinwag_reflect::json::parse_data;
+use chinwag_service::dynamic::json::parse_data;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -8,13 +8,16 @@ mod space;
 use crate::common::hosts::{self, MS, address, open, request};
 use chinwag::{ReplicaId, Timestamp, services::Counter};
 use chinwag_node::{
-    host::{Host, HostConfig, HostError, Input, Output},
     protocol::{ErasedQuery, Message},
+    replica::{Host, HostConfig, HostError, Input, Output},
     storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, StorageError},
     transport::Address,
     wire::{ClusterId, Codec, Packet},
 };
-use chinwag_proto::{Membership, Sender, Setting};
+use chinwag_proto::{
+    Sender,
+    membership::{Membership, Setting},
+};
 use std::{net::SocketAddr, time::Duration};
 
 const MEMBERSHIP: Membership = Membership::new(3);

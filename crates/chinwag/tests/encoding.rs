@@ -5,21 +5,24 @@
 use crate::common::{blocking::SharedCluster, hosts};
 use chinwag::{
     AppliedUpdate, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Timestamp,
-    services::data::{List, Map, Register, Set, Sum},
+    crdt::{List, Map, Register, Set, Sum},
     subscription::Since,
 };
 use chinwag_cli::Syntax;
 use chinwag_node::{
-    host::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Host, HostError},
+    replica::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Host, HostError},
     storage::{MemoryStorage, Storage},
     transport::Clock,
     wire::Schema,
 };
 use chinwag_proto::{
-    DurableState, Effects, Membership, Message, Refusal, ReplicaNode, Serial, Update, WaitingQuery,
-    encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
+    Effects, Message, Refusal,
+    causal::{Serial, Update, WaitingQuery},
+    membership::Membership,
+    node::{DurableState, ReplicaNode},
+    storage::encoding::{self, DEPTH_MAX, REQUEST_DEPTH_MAX},
 };
-use chinwag_simulator::{cluster::clients::RETRY_AFTER, disk::SimStorage};
+use chinwag_simulator::{cluster::clients::RETRY_AFTER, machine::disk::SimStorage};
 use chrono::{DateTime, Utc};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};

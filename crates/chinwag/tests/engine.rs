@@ -6,8 +6,8 @@ use chinwag_node::storage::{
     Disk, Engine, FaultyDisk, FileStorage, StorageError, catch_read_failure, no_progress,
     remains::SurvivingRows,
 };
-use chinwag_proto::Rows;
-use chinwag_runtime::files::{DirectoryDisk, salvage_directory};
+use chinwag_proto::storage::Rows;
+use chinwag_runtime::disk::{DirectoryDisk, salvage_directory};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
     collections::BTreeMap,

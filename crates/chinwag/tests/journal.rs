@@ -7,15 +7,19 @@
 use crate::common::hosts::{self, address};
 use chinwag::{ReplicaId, RequestId, Timestamp};
 use chinwag_node::{
-    host::{Host, HostError, Input},
+    replica::{Host, HostError, Input},
     storage::{
         Checkpoint, Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, SavedState, Storage,
         StorageError, with_checksum, without_checksum,
     },
     wire::ClusterId,
 };
-use chinwag_proto::{ClientId, Membership, Rows, Serial};
-use chinwag_runtime::files::{self, DirectoryDisk, DirectoryStorage};
+use chinwag_proto::{
+    causal::{ClientId, Serial},
+    membership::Membership,
+    storage::Rows,
+};
+use chinwag_runtime::disk::{self, DirectoryDisk, DirectoryStorage};
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 mod copies;
@@ -42,7 +46,7 @@ pub fn identity() -> Identity {
 }
 
 fn open(directory: &Path) -> Result<(DirectoryStorage, SavedState), StorageError> {
-    let mut storage = files::open_storage(directory, &identity(), false)?;
+    let mut storage = disk::open_storage(directory, &identity(), false)?;
     let saved = storage.load()?;
     Ok((storage, saved))
 }
@@ -163,7 +167,7 @@ fn a_batch_that_is_missing_is_noticed() {
 fn directory_admits_one_process_of_its_owner() {
     let (directory, _) = directory_with(&[b"one"]);
     let path = directory.path();
-    let open = |identity: &Identity, init| files::open_storage(path, identity, init);
+    let open = |identity: &Identity, init| disk::open_storage(path, identity, init);
     let other = Identity { replica: ReplicaId(2), ..identity() };
 
     let serving = open(&identity(), false).unwrap();
@@ -181,9 +185,9 @@ fn empty_directory_is_created_only_on_request() {
     let missing = directory.path().join("missing");
 
     for path in [directory.path(), &missing] {
-        let refused = files::open_storage(path, &identity(), false);
+        let refused = disk::open_storage(path, &identity(), false);
         assert!(matches!(refused, Err(StorageError::Uninitialised { .. })));
-        assert!(files::open_storage(path, &identity(), true).is_ok());
+        assert!(disk::open_storage(path, &identity(), true).is_ok());
     }
 }
 
@@ -195,7 +199,7 @@ fn lost_identity_file_is_no_first_start() {
     }
 
     for init in [false, true] {
-        assert!(files::open_storage(directory.path(), &identity(), init).is_err());
+        assert!(disk::open_storage(directory.path(), &identity(), init).is_err());
     }
 }
 

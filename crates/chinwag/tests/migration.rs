@@ -5,16 +5,21 @@ use chinwag::{
     AppliedUpdate, ClientError, Config, MigrateFrom, ReplicaId, RequestId, Service, migrations_from,
 };
 use chinwag_node::{
+    client::{ClientSetup, Operation, Session},
     config::ReplicaConfig,
-    host::{Host, HostConfig, HostError, Input, replica_node},
     protocol::{ErasedOp, ErasedQuery, Message, ServiceVTable, Update},
-    session::{ClientSetup, Operation, Session},
+    replica::{Host, HostConfig, HostError, Input, replica_node},
     storage::{Backup, StorageError, no_progress},
     wire::{Codec, DecodeError, LinkError, Packet},
 };
-use chinwag_proto::{ClientId, Membership, Migrations, Refusal, Sender, Serial, ServiceTypes};
+use chinwag_proto::{
+    Refusal, Sender,
+    causal::{ClientId, Serial},
+    membership::Membership,
+    service::{Migrations, ServiceTypes},
+};
 use chinwag_runtime::{
-    files::{inspect, open_storage},
+    disk::{inspect, open_storage},
     server::migration,
 };
 use serde::{Deserialize, Serialize};

@@ -7,10 +7,10 @@
 
 use chinwag::{
     AppliedUpdate, Keys, MigrateFrom, Migrations, Order, ReplicaId, Service,
-    data::{Data, Expiring, Expiry, Register},
+    crdt::{Data, Expiring, Expiry, Register},
     testing::{Check, Cluster, Completed, Request, Samples, model},
 };
-use chinwag_search::{Failure, Mistake};
+use chinwag_service::check::{Failure, Mistake};
 use serde::{Deserialize, Serialize};
 use std::{
     cell::Cell,

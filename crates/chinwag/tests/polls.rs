@@ -4,13 +4,19 @@
 use crate::common::hosts::{MS, address, codec, config, open, request, update};
 use chinwag::testing::Cluster;
 use chinwag_node::{
-    host::{Host, Input, POLLS_MAX},
+    replica::{Host, Input, POLLS_MAX},
     storage::MemoryStorage,
     wire::{Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, Since},
 };
-use chinwag_proto::{Membership, Refusal, Sender, Service, ServiceTypes};
-use chinwag_reflect::erased::{ErasedOp, ErasedQuery, ErasedService, ServiceVTable};
-use chinwag_services::Counter;
+use chinwag_proto::{
+    Refusal, Sender,
+    membership::Membership,
+    service::{Service, ServiceTypes},
+};
+use chinwag_service::{
+    demos::Counter,
+    dynamic::erased::{ErasedOp, ErasedQuery, ErasedService, ServiceVTable},
+};
 use std::time::Duration;
 
 const MEMBERSHIP: Membership = Membership::new(1);

@@ -6,11 +6,13 @@
 
 use chinwag::{
     AppliedUpdate, Order, RequestId, Service,
-    data::Register,
+    crdt::Register,
     testing::{Check, Completed, Samples, model},
 };
-use chinwag_reflect::erased::ServiceVTable;
-use chinwag_search::{Counterexample, Failure, Mistake, Options};
+use chinwag_service::{
+    check::{Counterexample, Failure, Mistake, Options},
+    dynamic::erased::ServiceVTable,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     cell::Cell,
@@ -471,7 +473,7 @@ fn endless_loop_is_reported() {
     let service = ServiceVTable::for_service::<Sequence>();
     let options = Options { on_hang: Some(&|found| _ = HANG.set(found)), ..Options::default() };
 
-    service.scope(|| chinwag_search::check(service.samples(), options)).unwrap_err();
+    service.scope(|| chinwag_service::check::check(service.samples(), options)).unwrap_err();
 
     let found = HANG.get().expect("the watchdog has reported the call");
     println!("{found}");

@@ -4,7 +4,7 @@
 use chinwag::{
     AppliedUpdate, ClientError, Keys, ReplicaId, RequestId, Route, Service, Timestamp,
     blocking::Client,
-    data::{Expiring, Expiry},
+    crdt::{Expiring, Expiry},
     services::{
         BATCH_LEN_MAX, Blob, Condition, Eviction, Item, Page, Store, StoreAnswer, StoreOp,
         StoreQuery, StoreValue, TTL_MS_MAX, Version,
@@ -12,7 +12,7 @@ use chinwag::{
     subscription::{Since, SubscribeError, WatchCursor},
     testing::{Check, Cluster, Samples},
 };
-use chinwag_proto::validate;
+use chinwag_proto::service::validate;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};

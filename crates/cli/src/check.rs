@@ -2,10 +2,10 @@
 //! the result.
 
 use crate::{CliError, error::exit, output, services};
-use chinwag_proto::{Samples, Service};
-use chinwag_reflect::erased::ErasedService;
-use chinwag_search::{
-    self as search, Counterexample, Coverage, Failure, Mistake, Options, Searched,
+use chinwag_proto::service::{Samples, Service};
+use chinwag_service::{
+    check::{self as search, Counterexample, Coverage, Failure, Mistake, Options, Searched},
+    dynamic::erased::ErasedService,
 };
 use clap::Args;
 use indicatif::HumanCount;

@@ -1,10 +1,15 @@
 //! The list of all commands. To add one, write a module with its options and its function, and list it here.
 
 use crate::{
-    CliError, backup, call, cluster, directory,
+    CliError,
+    admin::{doctor, keys, members, set, status},
+    client::{call, lock, store},
+    cluster,
+    data::{backup, directory, salvage},
     error::{EXIT_CODES, LOCK_EXIT_CODES},
-    gateway, generate, health, keys, lock, members, output, salvage, serve, services, set, status,
-    store,
+    generate, output,
+    server::{gateway, serve},
+    services,
 };
 use clap::{FromArgMatches, Subcommand};
 use std::process::{ExitCode, Termination};
@@ -55,7 +60,7 @@ commands! {
     /// Show the state of each replica.
     Status(status::StatusArgs) => status::status;
     /// Find the problems of a cluster, and print their remedies.
-    Doctor(health::DoctorArgs) => health::doctor;
+    Doctor(doctor::DoctorArgs) => doctor::doctor;
     /// Measure the speed of a cluster, or the limits of this machine.
     #[command(subcommand)]
     Bench(crate::bench::BenchCommand) => crate::bench::run, if "bench";

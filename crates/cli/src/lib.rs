@@ -16,45 +16,29 @@ macro_rules! eprintln {
     }};
 }
 
-mod backup;
+mod admin;
 #[cfg(feature = "bench")]
 mod bench;
-mod call;
 #[cfg(feature = "check")]
 mod check;
+mod client;
 mod cluster;
 mod commands;
-mod comparison;
-mod contents;
-mod directory;
+mod data;
 mod error;
-mod gateway;
 mod generate;
-mod health;
-mod keys;
-mod live;
-mod lock;
 mod logs;
-mod members;
 mod output;
-mod progress;
 #[doc(hidden)]
 pub mod relay;
-mod restore_steps;
-mod salvage;
-mod serve;
+mod server;
 mod services;
-mod set;
-mod status;
-mod store;
-mod syntax;
-mod terminal;
 
-pub use syntax::Syntax;
+pub use client::syntax::Syntax;
 
 use chinwag_node::config::Config;
-use chinwag_proto::Service;
-use chinwag_reflect::erased::ServiceVTable;
+use chinwag_proto::service::Service;
+use chinwag_service::dynamic::erased::ServiceVTable;
 use error::CliError;
 use services::ErasedSyntax;
 use std::{

@@ -5,11 +5,14 @@
 
 use crate::{
     CliError, Syntax,
-    syntax::{JSON_USAGE, parse_json, render_json},
+    client::syntax::{JSON_USAGE, parse_json, render_json},
 };
 use chinwag_node::config::Config;
-use chinwag_reflect::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable};
-use chinwag_services::{BankAccount, BulletinBoard, Counter, OrSet, Store};
+use chinwag_service::{
+    demos::{BankAccount, BulletinBoard, Counter, OrSet},
+    dynamic::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable},
+    store::Store,
+};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use std::{path::Path, sync::OnceLock};
 

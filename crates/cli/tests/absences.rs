@@ -2,10 +2,13 @@
 //! idle sessions expire.
 
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
-use chinwag_node::{config::ReplicaConfig, session::Route};
-use chinwag_proto::ReplicaId;
+use chinwag_node::{client::Route, config::ReplicaConfig};
+use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::{client::blocking::Client, net};
-use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_service::{
+    demos::Counter,
+    store::{Store, StoreAnswer, StoreOp, StoreQuery},
+};
 use std::{
     io::{Read, Write},
     net::TcpStream,

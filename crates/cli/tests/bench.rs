@@ -2,7 +2,7 @@
 //! they depend on the machine.
 
 use crate::common::processes::{Cluster, chinwag, text};
-use chinwag_services::Counter;
+use chinwag_service::demos::Counter;
 use serde_json::Value;
 use std::process::Output;
 

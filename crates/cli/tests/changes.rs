@@ -6,9 +6,9 @@ use crate::common::processes::{
     Cluster, Process, TIMEOUT, chinwag, copy_directory, text, toml_of, wait_until,
 };
 use chinwag_node::config::DurabilityConfig;
-use chinwag_proto::Configuration;
+use chinwag_proto::membership::Configuration;
 use chinwag_runtime::{net, server::Server, settings};
-use chinwag_services::{OrSet, Store};
+use chinwag_service::{demos::OrSet, store::Store};
 use std::{
     collections::BTreeSet,
     fs,

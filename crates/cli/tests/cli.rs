@@ -2,12 +2,15 @@
 
 use crate::common::processes::{Cluster, Process, TIMEOUT};
 use chinwag_node::{config::Config, protocol::ServiceVTable, transport::Transport, wire::Packet};
-use chinwag_proto::{ReplicaId, Service};
+use chinwag_proto::{causal::ReplicaId, service::Service};
 use chinwag_runtime::{
-    net::{ClientOptions, ClientTransport, ReplicaTransport},
+    quic::{ClientOptions, ClientTransport, ReplicaTransport},
     settings,
 };
-use chinwag_services::{BulletinBoard, Counter, OrSet, Store};
+use chinwag_service::{
+    demos::{BulletinBoard, Counter, OrSet},
+    store::Store,
+};
 use serde_json::{Value, json};
 use std::{
     fs,

@@ -2,11 +2,13 @@
 //! mistakes, such as reading the clock or having updates that do not commute.
 
 use crate::common::processes::{self, chinwag, wait_until};
-use chinwag_node::{config::Config, host::CHECKPOINT_BYTES_MIN, session::Route};
-use chinwag_proto::{AppliedUpdate, MigrateFrom, Migrations, ReplicaId, Service, Timestamp};
-use chinwag_reflect::erased;
+use chinwag_node::{client::Route, config::Config, replica::CHECKPOINT_BYTES_MIN};
+use chinwag_proto::{
+    causal::{ReplicaId, Timestamp},
+    service::{AppliedUpdate, MigrateFrom, Migrations, Service},
+};
 use chinwag_runtime::{client::blocking::Client, net, server::Server};
-use chinwag_services::Store;
+use chinwag_service::{dynamic::erased, store::Store};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{

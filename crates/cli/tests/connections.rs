@@ -1,7 +1,7 @@
 //! Tests that connections to the HTTP API cannot use up the file descriptors of a replica process.
 
 use crate::common::processes::{Process, TIMEOUT, program};
-use chinwag_node::host::CHECKPOINT_BYTES_MIN;
+use chinwag_node::replica::CHECKPOINT_BYTES_MIN;
 use std::{
     io::{BufRead, BufReader, Write},
     net::TcpStream,

@@ -18,7 +18,7 @@ mod members;
 mod observability;
 mod operating;
 mod ordered;
-mod readers;
+mod read_replicas;
 mod reload;
 mod secure;
 mod store;

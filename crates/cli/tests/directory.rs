@@ -3,16 +3,19 @@
 
 use crate::common::processes;
 use chinwag_node::{
-    host::{Host, HostConfig, Input, SPACE_RETRY_INTERVAL},
     protocol::{ErasedOp, Message, ServiceVTable, Update},
+    replica::{Host, HostConfig, Input, SPACE_RETRY_INTERVAL},
     storage::Identity,
     wire::{ClusterId, Codec, Packet},
 };
 use chinwag_proto::{
-    ClientId, Membership, Refusal, ReplicaId, ReplicaNode, RequestId, Sender, Serial,
+    Refusal, Sender,
+    causal::{ClientId, ReplicaId, RequestId, Serial},
+    membership::Membership,
+    node::ReplicaNode,
 };
-use chinwag_runtime::files::{self, DirectoryDisk};
-use chinwag_services::Counter;
+use chinwag_runtime::disk::{self, DirectoryDisk};
+use chinwag_service::demos::Counter;
 use std::{
     fs,
     net::SocketAddr,
@@ -45,7 +48,7 @@ fn open(directory: &Path, init: bool) -> DiskHost {
         grace: Duration::ZERO,
         ..HostConfig::new(ReplicaNode::new(ReplicaId(0), GROUP), codec())
     };
-    let storage = files::open_storage(directory, &identity, init).unwrap();
+    let storage = disk::open_storage(directory, &identity, init).unwrap();
     Host::open(config, storage, (), Duration::ZERO).unwrap()
 }
 

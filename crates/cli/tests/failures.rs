@@ -7,14 +7,17 @@ mod system;
 
 use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag_node::{
+    client::Route,
     protocol::{ErasedQuery, Message, ServiceVTable},
-    session::Route,
     transport::Transport,
     wire::{Packet, Status},
 };
-use chinwag_proto::{ClientId, ReplicaId, RequestId, Sender, Serial};
-use chinwag_runtime::net::{ClientOptions, ClientTransport};
-use chinwag_services::Counter;
+use chinwag_proto::{
+    Sender,
+    causal::{ClientId, ReplicaId, RequestId, Serial},
+};
+use chinwag_runtime::quic::{ClientOptions, ClientTransport};
+use chinwag_service::demos::Counter;
 use std::{
     fs,
     net::{Ipv4Addr, SocketAddr, UdpSocket},

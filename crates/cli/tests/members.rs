@@ -4,7 +4,7 @@
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
 use chinwag_node::{config::Config, wire::Since};
 use chinwag_runtime::net;
-use chinwag_services::Counter;
+use chinwag_service::demos::Counter;
 use serde_json::Value;
 use std::{
     fs,

@@ -4,27 +4,32 @@
 use crate::common::openmetrics;
 use chinwag_node::{
     config::Config,
-    host::{Host, HostConfig, Input},
     protocol::{ErasedOp, ErasedQuery, Message, ServiceVTable, Update},
+    replica::{Host, HostConfig, Input},
     storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
     transport::{Address, Clock, Transport},
     wire::{ClusterId, Codec, Packet, PeerReport},
 };
 use chinwag_proto::{
-    ClientId, Membership, ReplicaId, ReplicaNode, RequestId, Sender, Serial, Timestamp,
+    Sender,
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
+    membership::Membership,
+    node::ReplicaNode,
 };
 use chinwag_runtime::{
     http::pages::{
         BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEADERS_MAX, TRANSFER_TIMEOUT,
         serve_monitoring,
     },
-    net::{KeyRing, ReplicaTransport, SystemClock},
+    net::SystemClock,
+    quic::ReplicaTransport,
     settings,
     telemetry::{
         HEALTHY_WITHIN, Health, Metrics, SAMPLE_INTERVAL, Telemetry, TimedStorage, pages::Pages,
     },
+    tls::KeyRing,
 };
-use chinwag_services::Counter;
+use chinwag_service::demos::Counter;
 use std::{
     collections::BTreeMap,
     io::{Read, Write},

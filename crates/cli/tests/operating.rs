@@ -5,10 +5,10 @@ use crate::common::{
     processes::{Cluster, Process, TIMEOUT, chinwag, program, wait_until},
 };
 use chinwag_cli::Syntax;
-use chinwag_node::session::Route;
-use chinwag_proto::ReplicaId;
+use chinwag_node::client::Route;
+use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::net;
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use rustix::process::Signal;
 use std::{
     fs,

@@ -2,12 +2,18 @@
 
 use crate::common::processes::{Cluster, TIMEOUT, text, wait_until};
 use chinwag_node::{
+    client::{ClientError, Route},
     config::Config,
-    session::{ClientError, Route},
 };
-use chinwag_proto::{AppliedUpdate, Order, ReplicaId, Service};
+use chinwag_proto::{
+    causal::ReplicaId,
+    service::{AppliedUpdate, Order, Service},
+};
 use chinwag_runtime::{client::blocking::Client, net, server::Server};
-use chinwag_services::{BankAccount, BankOp, Store, StoreOp, StoreQuery};
+use chinwag_service::{
+    demos::{BankAccount, BankOp},
+    store::{Store, StoreOp, StoreQuery},
+};
 use serde::{Deserialize, Serialize};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 use std::{sync::Mutex, thread, time::Duration};

@@ -2,7 +2,7 @@
 
 use crate::common::processes::{Process, TIMEOUT, chinwag, wait_until};
 use chinwag_node::transport::KeyRole;
-use chinwag_runtime::net::KeyRing;
+use chinwag_runtime::tls::KeyRing;
 use rustix::process::Signal;
 use std::{
     fs,

@@ -2,10 +2,13 @@
 //! rotation and revocation.
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, text, wait_until};
-use chinwag_node::{config::Config, session::ClientError, transport::KeyRole, wire::Status};
-use chinwag_proto::{Refusal, ReplicaId};
+use chinwag_node::{client::ClientError, config::Config, transport::KeyRole, wire::Status};
+use chinwag_proto::{Refusal, causal::ReplicaId};
 use chinwag_runtime::{client::blocking::Client, net};
-use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_service::{
+    demos::Counter,
+    store::{Store, StoreAnswer, StoreOp, StoreQuery},
+};
 use rustix::process::Signal;
 use std::{
     fs,
@@ -153,7 +156,7 @@ fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
 #[test]
 fn old_key_is_revoked_although_its_name_is_reused() {
     let mut cluster = Cluster::on_free_ports::<Counter>(1).with_keys();
-    let mut ring = net::KeyRing::read(&cluster.file("ring")).unwrap();
+    let mut ring = chinwag_runtime::tls::KeyRing::read(&cluster.file("ring")).unwrap();
     for (name, role) in [("tokyo", KeyRole::Member), ("shop", KeyRole::Client)] {
         let old = ring.issue(name, role).unwrap();
         old.write(&cluster.file(&format!("old-{name}"))).unwrap();

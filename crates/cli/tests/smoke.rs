@@ -5,7 +5,7 @@
 #[path = "common/processes.rs"]
 mod processes;
 
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use processes::{Cluster, text};
 use std::process::Command;
 

@@ -1,13 +1,13 @@
 //! Tests the store's own commands with real processes: locks, expiry, versions, export and import.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, text, wait_until};
-use chinwag_node::session::Route;
-use chinwag_proto::ReplicaId;
+use chinwag_node::client::Route;
+use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::client::{
     LeaseError,
     blocking::{Client, Lease},
 };
-use chinwag_services::{Store, StoreOp, StoreQuery};
+use chinwag_service::store::{Store, StoreOp, StoreQuery};
 use rustix::process::Signal;
 use serde_json::json;
 use std::{

@@ -6,15 +6,18 @@ mod remote;
 use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag_node::{
     config::Config,
-    host::CHECKPOINT_BYTES_MIN,
+    replica::CHECKPOINT_BYTES_MIN,
     wire::{Notification, NotificationKind, Since},
 };
-use chinwag_proto::Service;
+use chinwag_proto::service::Service;
 use chinwag_runtime::{
     client::blocking::Client,
     server::{Server, Subscription, Subscriptions},
 };
-use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_service::{
+    demos::Counter,
+    store::{Store, StoreAnswer, StoreOp, StoreQuery},
+};
 use std::{
     path::PathBuf,
     sync::{

@@ -2,16 +2,16 @@
 
 use crate::common::processes::{Cluster, TIMEOUT, chinwag, copy_directory, text, wait_until};
 use chinwag_node::{
+    client::Route,
     protocol::ServiceVTable,
-    session::Route,
     wire::{ClusterId, Codec, Conflict, SessionError},
 };
-use chinwag_proto::{Membership, ReplicaId};
+use chinwag_proto::{causal::ReplicaId, membership::Membership};
 use chinwag_runtime::{
     client::{SessionFile, SessionFileError},
     net,
 };
-use chinwag_services::{Counter, Store};
+use chinwag_service::{demos::Counter, store::Store};
 use std::{fs, path::Path, process::Command};
 
 #[test]

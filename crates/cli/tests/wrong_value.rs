@@ -4,13 +4,16 @@
 use crate::common::processes::{Cluster, wait_until};
 use chinwag_node::{
     config::Config,
-    host::{Host, HostConfig, Input},
     protocol::{ErasedOp, Message, ServiceVTable, Update},
+    replica::{Host, HostConfig, Input},
     wire::Packet,
 };
-use chinwag_proto::{ClientId, ReplicaId, RequestId, Sender, Serial, Timestamp};
-use chinwag_runtime::{files, net};
-use chinwag_services::Counter;
+use chinwag_proto::{
+    Sender,
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
+};
+use chinwag_runtime::{disk, net};
+use chinwag_service::demos::Counter;
 use std::{
     fs,
     io::{Read, Write},
@@ -35,7 +38,7 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
         let config = Config::read(cluster.path(id)).unwrap();
         let identity = config.identity(ServiceVTable::for_service::<Counter>(), ReplicaId(id));
         let storage =
-            files::open_storage(&cluster.file(&format!("rm{id}")), &identity, false).unwrap();
+            disk::open_storage(&cluster.file(&format!("rm{id}")), &identity, false).unwrap();
         let alone = HostConfig {
             grace: Duration::ZERO,
             ..HostConfig::from_config(&config, ServiceVTable::for_service::<Counter>(), 1)

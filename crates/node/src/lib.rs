@@ -1,17 +1,15 @@
 //! A replica and a client without sockets: they get bytes and the time, and return bytes and a deadline.
 //! `chinwag-runtime` connects them to the network and to files, and the simulator to virtual ones.
 //!
-//! Start at [`host::Host`] for a replica, and at [`session::Session`] for a client.
+//! Start at [`replica::Host`] for a replica, and at [`client::Session`] for a client.
 
+pub mod admin;
+pub mod client;
 pub mod config;
-pub mod host;
-pub mod lease;
-pub mod operator;
-pub mod pool;
 pub mod protocol;
+pub mod replica;
 #[cfg(feature = "mutants")]
-pub mod seeded;
-pub mod session;
+pub mod seeded_bugs;
 pub mod storage;
 pub mod transport;
 pub mod wire;

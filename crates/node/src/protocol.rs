@@ -1,53 +1,53 @@
 //! Aliases for the generic types of `chinwag-proto`, applied to a type-erased service. The other modules use
-//! these aliases, so they are compiled only once and not once per service. `chinwag_reflect::erased` explains
-//! how the erasure works.
+//! these aliases, so they are compiled only once and not once per service. `chinwag_service::dynamic::erased`
+//! explains how the erasure works.
 
 use chinwag_proto::{
-    Datum,
-    encoding::{self, DataError},
+    service::Datum,
+    storage::encoding::{self, DataError},
 };
-pub use chinwag_reflect::erased::{
+pub use chinwag_service::dynamic::erased::{
     ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable,
 };
 
 /// A replica as it was at one timestamp, for an audit.
-pub type Capture = chinwag_proto::Capture<ErasedService>;
+pub type Capture = chinwag_proto::node::Capture<ErasedService>;
 /// A change of the durable state.
-pub type Change = chinwag_proto::Change<ErasedService>;
+pub type Change = chinwag_proto::node::Change<ErasedService>;
 /// The results of one step.
 pub type Effects = chinwag_proto::Effects<ErasedService>;
 /// Something that a step reports.
 pub type Event = chinwag_proto::Event<ErasedService>;
 /// The recent updates, for subscribers.
-pub type Feed = chinwag_proto::Feed<ErasedService>;
+pub type Feed = chinwag_proto::node::Feed<ErasedService>;
 /// The protocol state of a client.
-pub type FrontEndState = chinwag_proto::FrontEndState<ErasedService>;
+pub type FrontEndState = chinwag_proto::causal::FrontEndState<ErasedService>;
 /// A gossip message.
 pub type Gossip = chinwag_proto::Gossip<ErasedService>;
 /// The input of one step.
-pub type Input = chinwag_proto::Input<ErasedService>;
+pub type Input = chinwag_proto::node::Input<ErasedService>;
 /// A record of the update log.
-pub type LogRecord = chinwag_proto::LogRecord<ErasedService>;
+pub type LogRecord = chinwag_proto::causal::LogRecord<ErasedService>;
 /// The whole protocol state of a replica, both durable and volatile.
-pub type ReplicaState = chinwag_proto::ReplicaState<ErasedService>;
+pub type ReplicaState = chinwag_proto::node::ReplicaState<ErasedService>;
 /// A message of the protocol.
 pub type Message = chinwag_proto::Message<ErasedService>;
 /// A record that a replica has applied or skipped.
-pub type ProcessedRecord = chinwag_proto::ProcessedRecord<ErasedService>;
+pub type ProcessedRecord = chinwag_proto::causal::ProcessedRecord<ErasedService>;
 /// A leader's proposal in a consensus round.
-pub type Proposal = chinwag_proto::Proposal<ErasedService>;
+pub type Proposal = chinwag_proto::ordered::Proposal<ErasedService>;
 /// A member's reply to the poll of a read replica.
-pub type ReadReplicaReply = chinwag_proto::ReadReplicaReply<ErasedService>;
+pub type ReadReplicaReply = chinwag_proto::membership::ReadReplicaReply<ErasedService>;
 /// The recent records that a member keeps for its read replicas.
-pub type RecentRecords = chinwag_proto::RecentRecords<ErasedService>;
+pub type RecentRecords = chinwag_proto::membership::RecentRecords<ErasedService>;
 /// The part of a replica's state that survives a crash.
-pub type DurableState = chinwag_proto::DurableState<ErasedService>;
+pub type DurableState = chinwag_proto::node::DurableState<ErasedService>;
 /// A request of the program that uses a client.
-pub type Request = chinwag_proto::Request<ErasedService>;
+pub type Request = chinwag_proto::service::Request<ErasedService>;
 /// A message of the consensus protocol.
-pub type ConsensusMessage = chinwag_proto::ConsensusMessage<ErasedService>;
+pub type ConsensusMessage = chinwag_proto::ordered::ConsensusMessage<ErasedService>;
 /// An update request.
-pub type Update = chinwag_proto::Update<ErasedService>;
+pub type Update = chinwag_proto::causal::Update<ErasedService>;
 
 /// Returns a replica without updates, whose timestamps have this number of entries.
 pub fn empty_replica(service: &'static ServiceVTable, entries: usize) -> DurableState {
@@ -57,12 +57,12 @@ pub fn empty_replica(service: &'static ServiceVTable, entries: usize) -> Durable
 /// Returns the explanation for the client if the leader has declined an ordered update. `decided` is the
 /// operation that the leader has put in its place.
 pub fn reason_to_decline(decided: &ErasedOp) -> Option<String> {
-    decided.service().scope(|| chinwag_proto::reason_to_decline::<ErasedService>(decided))
+    decided.service().scope(|| chinwag_proto::service::reason_to_decline::<ErasedService>(decided))
 }
 
 /// Checks that a client may send an operation. The error is a message for its user.
 pub fn validate(op: &ErasedOp) -> Result<(), String> {
-    op.service().scope(|| chinwag_proto::validate::<ErasedService>(op))
+    op.service().scope(|| chinwag_proto::service::validate::<ErasedService>(op))
 }
 
 /// Checks that replicas can read an operation or a query, and that it arrives unchanged.

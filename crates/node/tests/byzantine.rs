@@ -2,17 +2,21 @@
 
 use crate::common::hosts::{self, config, open};
 use chinwag_node::{
-    host::{Counters, DropReason, Host, Input, WAITING_UPDATES_MAX},
     protocol::{ErasedOp, ErasedQuery, Message, Update},
+    replica::{Counters, DropReason, Host, Input, WAITING_UPDATES_MAX},
     storage::MemoryStorage,
     transport::{Address, KeyRole, SenderKey},
     wire::{Codec, ConfigurationRequest, IncomingSnapshot, Packet},
 };
 use chinwag_proto::{
-    ClientId, ConfigurationAction, ConfigurationCommand, Membership, Refusal, ReplicaId, RequestId,
-    Sender, Serial, Timeline, Timestamp,
+    Refusal, Sender,
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
+    membership::{ConfigurationAction, ConfigurationCommand, Membership, Timeline},
 };
-use chinwag_services::{Counter, Store, StoreQuery};
+use chinwag_service::{
+    demos::Counter,
+    store::{Store, StoreQuery},
+};
 use std::{net::SocketAddr, time::Duration};
 
 const MEMBERSHIP: Membership = Membership::new(2);

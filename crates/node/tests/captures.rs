@@ -5,16 +5,22 @@
 //! capture was taken.
 
 use chinwag_models::{
-    mutants::{Variant, rules_with_bug},
+    seeded_bugs::{Variant, rules_with_bug},
     test_cluster::{Hook, Numbered, Setting, Step, TestCluster, TestReplica},
 };
 use chinwag_proto::{
-    AppliedUpdate, Capture, Change, ClientId, DurableState, Effects, Gap, Interruption, LogRecord,
-    ReplicaId, ReplicaNode, ReplicaState, RequestId, Rules, Serial, Service, ServicePanic,
-    TargetStatus, Timestamp, Update, rules::STANDARD,
+    Effects, Rules,
+    causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
+    membership::Gap,
+    node::{Capture, Change, DurableState, ReplicaNode, ReplicaState, TargetStatus},
+    rules::STANDARD,
+    service::{AppliedUpdate, Interruption, Service, ServicePanic},
 };
-use chinwag_reflect::ValueDigest;
-use chinwag_services::{Counter, Store, StoreOp};
+use chinwag_service::{
+    demos::Counter,
+    dynamic::ValueDigest,
+    store::{Store, StoreOp},
+};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};

@@ -5,26 +5,28 @@
 
 use chinwag_node::{
     protocol::empty_replica,
-    storage::{SavedState, encode_changes, migration::recover_from, snapshot},
+    storage::{SavedState, encode_changes, migration::recover_from, root},
     wire::Schema,
 };
 use chinwag_proto::{
-    AppliedUpdate, Change, DurableState, Encoding, Keys, LogRecord, Membership, MigrateFrom,
-    Migrations, Order, Refresh, ReplicaId, ReplicaNode, RequestId, Service, ServicePanic,
-    StaleCopy, Timeout, Timestamp, Update,
-    encoding::{self, Origin},
-    model,
+    causal::{LogRecord, ReplicaId, RequestId, Timestamp, Update},
+    membership::Membership,
+    node::{Change, DurableState, ReplicaNode},
     rules::STANDARD,
-    validate,
+    service::{
+        AppliedUpdate, Encoding, Keys, MigrateFrom, Migrations, Order, Refresh, Service,
+        ServicePanic, StaleCopy, Timeout, model, validate,
+    },
+    storage::encoding::{self, Origin},
 };
-use chinwag_reflect::{
-    ValueDigest,
-    erased::{EarlierVersion, ErasedOp, ErasedQuery, ErasedService, ServiceVTable},
-    json,
-};
-use chinwag_services::{
-    BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Page, Post, Store, StoreOp,
-    StoreQuery,
+use chinwag_service::{
+    demos::{BankAccount, BankOp, BulletinBoard, Counter, OrSet, OrSetOp, Post},
+    dynamic::{
+        ValueDigest,
+        erased::{EarlierVersion, ErasedOp, ErasedQuery, ErasedService, ServiceVTable},
+        json,
+    },
+    store::{Page, Store, StoreOp, StoreQuery},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -166,13 +168,14 @@ impl Service for Notes {
     }
 
     fn migrations() -> Migrations<Self> {
-        chinwag_reflect::erased::migrations_from::<Titles, _>()
+        chinwag_service::dynamic::erased::migrations_from::<Titles, _>()
     }
 
-    fn samples() -> chinwag_proto::Samples<Self> {
-        let update = chinwag_proto::Request::Update(write("a", json!(1)));
+    fn samples() -> chinwag_proto::service::Samples<Self> {
+        let update = chinwag_proto::service::Request::Update(write("a", json!(1)));
         let model = model("one note").replicas(3).client([update]);
-        let samples = chinwag_proto::Samples::new().operations(|_| vec![write("b", json!(2))]);
+        let samples =
+            chinwag_proto::service::Samples::new().operations(|_| vec![write("b", json!(2))]);
         samples.model(model.always("is empty", |value: &Self| value.notes.is_empty()))
     }
 }
@@ -275,7 +278,7 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
     for model in S::samples().models {
         note!(model, model.replicas);
         for (name, property) in &model.properties {
-            let chinwag_proto::Property::Always(holds) = property else { continue };
+            let chinwag_proto::service::Property::Always(holds) = property else { continue };
             note!(name, holds(&S::default()), holds(replica.value()));
         }
     }
@@ -355,7 +358,7 @@ fn stored_and_sent_data_of_an_earlier_version_are_migrated() {
     let title = |text: &str| ErasedOp::new::<Titles>(text.to_owned());
     let mut stored = empty_replica(old, 2);
     old.scope(|| stored.commit(&STANDARD, &record(1, &title("stored"))));
-    let snapshot = snapshot::encode(&stored).unwrap();
+    let snapshot = root::encode(&stored).unwrap();
     let batch = encode_changes(&[record(2, &title("logged"))]).unwrap();
     let saved = SavedState { root: Some(snapshot), batches: vec![batch], ..SavedState::default() };
     let node = ReplicaNode::new(ReplicaId(0), Membership::new(2));

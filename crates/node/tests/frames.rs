@@ -5,7 +5,7 @@ use chinwag_node::{
     storage::{FRAME_BYTES_MAX, FaultyDisk, FileStorage, Identity, Storage, StorageError},
     wire::ClusterId,
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 
 /// The huge buffer costs no memory, because the operating system maps zeroed pages lazily.
 #[test]

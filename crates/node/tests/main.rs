@@ -6,7 +6,7 @@ mod byzantine;
 mod captures;
 mod erased;
 mod frames;
-mod leading;
+mod leader;
 mod replication;
 mod tables;
 mod value_digests;

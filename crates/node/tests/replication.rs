@@ -3,19 +3,22 @@
 
 use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address, codec, config, open, request};
 use chinwag_node::{
-    host::{
+    protocol::{ErasedQuery, Message},
+    replica::{
         Counters, DropReason, Host, Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL,
         READ_REPLICAS_MAX, WINDOW_BYTES_MIN,
     },
-    protocol::{ErasedQuery, Message},
     storage::MemoryStorage,
     transport::Address,
     wire::{Pace, Packet, ReadReplicaPoll},
 };
 use chinwag_proto::{
-    BACKLOG_RECORDS_MIN, Membership, ReadReplicaProgress, ReplicaId, STEP_RECORDS_MAX, Sender,
+    Sender,
+    causal::ReplicaId,
+    membership::{Membership, ReadReplicaProgress},
+    node::{BACKLOG_RECORDS_MIN, STEP_RECORDS_MAX},
 };
-use chinwag_services::Counter;
+use chinwag_service::demos::Counter;
 use std::time::Duration;
 
 const MEMBERSHIP: Membership = Membership::new(2);

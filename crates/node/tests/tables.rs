@@ -5,13 +5,18 @@
 
 use crate::common::hosts;
 use chinwag_node::{
-    host::{Counters, Host, Input},
     protocol::{ErasedOp, Message, ServiceVTable, Update, empty_replica},
+    replica::{Counters, Host, Input},
     storage::{Checkpoint, MemoryStorage, Storage},
     wire::Packet,
 };
-use chinwag_proto::{AppliedUpdate, Membership, Sender, Service, Table, Tables};
-use chinwag_services::Counter;
+use chinwag_proto::{
+    Sender,
+    membership::Membership,
+    service::{AppliedUpdate, Service},
+    storage::{Table, Tables},
+};
+use chinwag_service::demos::Counter;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -1,21 +1,24 @@
 //! Tests the digests by which replicas compare their values, and the limits on the work that they cause.
-//! `comparison.rs` tests `doctor` with running replicas.
+//! `crates/node/src/wire/audit.rs` tests `doctor` with running replicas.
 //!
 //! A comparison takes two requests. The first makes the replica *capture* its value, and the second asks for
 //! the digest at a timestamp.
 
 use crate::common::hosts;
 use chinwag_node::{
-    host::{CAPTURE_IDLE_TIMEOUT, Host, Input, VALUE_DIGEST_BACKOFF_FACTOR},
     protocol::ErasedOp,
+    replica::{CAPTURE_IDLE_TIMEOUT, Host, Input, VALUE_DIGEST_BACKOFF_FACTOR},
     storage::MemoryStorage,
     wire::{NoDigest, Packet},
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Datum, Membership, ReplicaId, Sender, Service, Timestamp,
-    encoding::DEPTH_MAX,
+    Sender,
+    causal::{ClientId, ReplicaId, Timestamp},
+    membership::Membership,
+    service::{AppliedUpdate, Datum, Service},
+    storage::encoding::DEPTH_MAX,
 };
-use chinwag_reflect::{DigestComparison, ValueDigest};
+use chinwag_service::dynamic::{DigestComparison, ValueDigest};
 use proptest::{collection::vec, prelude::*};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
@@ -292,7 +295,7 @@ impl Fixture {
     fn add(&mut self, op: i64) {
         self.updates += 1;
         let id = hosts::request(self.updates);
-        let update = chinwag_proto::Update {
+        let update = chinwag_proto::causal::Update {
             id,
             period: 0,
             acknowledged: id.serial,

@@ -5,11 +5,11 @@
 
 use crate::common::{hosts, packets};
 use chinwag_node::{
-    host::{Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
     protocol::{
         ConsensusMessage, ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message,
         ReadReplicaReply, Update,
     },
+    replica::{Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
     storage::MemoryStorage,
     wire::{
         COUNT_MAX, Chunk, ClusterId, DecodeError, Flow, Header, MESSAGE_BYTES_MAX,
@@ -18,10 +18,13 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    AppliedUpdate, Change, ClientId, Digests, Encoding, ReadReplicaProgress, Refusal, ReplicaId,
-    RequestId, Sender, Serial, Service, Timestamp,
+    Refusal, Sender,
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
+    membership::{Digests, ReadReplicaProgress},
+    node::Change,
+    service::{AppliedUpdate, Encoding, Service},
 };
-use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use packets::{MEMBERSHIP, codec, packet};
 use proptest::{collection::vec, prelude::*};
 use std::{net::SocketAddr, sync::Arc, time::Duration};

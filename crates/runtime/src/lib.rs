@@ -3,10 +3,12 @@
 //! Start at [`server::Server`] for a replica, and at [`client::Client`] for a client.
 
 pub mod client;
-pub mod files;
+pub mod disk;
 #[cfg(feature = "http")]
 pub mod http;
 pub mod net;
+pub mod quic;
 pub mod server;
 pub mod settings;
 pub mod telemetry;
+pub mod tls;

@@ -2,12 +2,12 @@
 //! which is a deliberate defect that shows whether the simulator's checks work.
 
 use crate::{
-    mutations::SimulatedBug,
     outcome::{End, Feature, RunResult},
     plan::Plan,
     run::run,
+    seeded_bugs::SimulatedBug,
 };
-use chinwag_catalogue::shard::Shard;
+use chinwag_model_catalogue::shard::Shard;
 use std::{
     collections::BTreeMap,
     panic,

@@ -8,14 +8,17 @@
 
 use crate::random::Random;
 use chinwag_node::{
-    protocol::{Event, FrontEndState, Message, Request},
-    session::{
+    client::{
         ClientError, ClientSetup, Completion, Operation, OperationId, Output, Route, Session,
     },
+    protocol::{Event, FrontEndState, Message, Request},
     transport::Link,
     wire::{Codec, Packet},
 };
-use chinwag_proto::{ClientId, Limits, Timestamp};
+use chinwag_proto::{
+    causal::{ClientId, Timestamp},
+    node::Limits,
+};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,

@@ -14,22 +14,16 @@
 pub mod campaign;
 pub mod checker;
 pub mod cluster;
-pub mod damage;
-pub mod disk;
 pub mod driver;
 pub mod end_to_end;
-pub mod fault;
-pub mod generate;
-pub mod ledger;
-pub mod mutations;
+pub mod machine;
 pub mod network;
-pub mod node;
 mod outcome;
 pub mod plan;
 pub mod program;
 pub mod random;
 pub mod run;
-pub mod shrink;
+pub mod seeded_bugs;
 pub mod typed;
 
 pub use outcome::{End, Feature, RunResult};

@@ -1,6 +1,6 @@
 //! The result of a simulated run: how it ended, and which events and features occurred. `run.rs` computes it.
 
-use crate::{fault::Kind, network::NetworkStats};
+use crate::{network::NetworkStats, plan::fault::Kind};
 use std::collections::BTreeMap;
 
 /// How a run ended.

@@ -5,11 +5,11 @@
 use crate::{
     End, Feature, PLAN_BEGINS, Plan, RunResult,
     campaign::{self, Search, Summary},
-    generate,
-    mutations::{self, SimulatedBug},
-    run, shrink,
+    plan::{generate, shrink},
+    run,
+    seeded_bugs::{self, SimulatedBug},
 };
-use chinwag_catalogue::shard::Shard;
+use chinwag_model_catalogue::shard::Shard;
 use clap::Parser;
 use std::{
     path::PathBuf,
@@ -145,8 +145,8 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     let seeds = first..=last;
 
     let lacks_some_bugs = cli.mutants && !cfg!(feature = "mutants");
-    if lacks_some_bugs || bug.is_some_and(|bug| !mutations::is_available(bug)) {
-        return Err((EXIT_USAGE, mutations::NEEDS_FEATURE.into()));
+    if lacks_some_bugs || bug.is_some_and(|bug| !seeded_bugs::is_available(bug)) {
+        return Err((EXIT_USAGE, seeded_bugs::NEEDS_FEATURE.into()));
     }
 
     if let Some(path) = &cli.plan {
@@ -200,7 +200,7 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
 
 /// Finds a seeded bug by its name, or by a part that only one name contains.
 fn find_seeded_bug(part: &str) -> Result<SimulatedBug, Failure> {
-    let all = mutations::all();
+    let all = seeded_bugs::all();
     let exact = all.iter().find(|(name, ..)| *name == part);
     let found: Vec<_> = all.iter().filter(|(name, ..)| name.contains(part)).collect();
     match (exact, found.as_slice()) {
@@ -338,7 +338,7 @@ fn report_pairs(summary: &Summary) {
 /// Searches for every seeded bug, prints a row for each, and returns the exit code.
 fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
     println!("seeds from {}, at most {} for each", seeds.start(), cli.seeds);
-    let all = mutations::all();
+    let all = seeded_bugs::all();
     let next = AtomicUsize::new(0);
     let found = Mutex::new(Vec::new());
 

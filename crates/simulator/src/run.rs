@@ -6,8 +6,8 @@ use crate::{
     checker::{CheckPhase, Checker, full::FullChecker},
     cluster::Cluster,
     end_to_end::EndToEnd,
-    mutations::{self, SimulatedBug},
     plan::Plan,
+    seeded_bugs::{self, SimulatedBug},
 };
 use std::panic;
 
@@ -75,11 +75,11 @@ impl<C: Checker> Simulation for Cluster<C> {
 ///
 /// # Panics
 ///
-/// If the bug is not [available](mutations::is_available) in this build.
+/// If the bug is not [available](seeded_bugs::is_available) in this build.
 pub fn run(plan: &Plan, bug: Option<SimulatedBug>, logs_events: bool) -> RunResult {
-    assert!(bug.is_none_or(mutations::is_available), "{}", mutations::NEEDS_FEATURE);
+    assert!(bug.is_none_or(seeded_bugs::is_available), "{}", seeded_bugs::NEEDS_FEATURE);
     #[cfg(feature = "mutants")]
-    let _switch = bug.and_then(mutations::switch_on);
+    let _switch = bug.and_then(seeded_bugs::switch_on);
 
     if plan.is_end_to_end() {
         complete(EndToEnd::new(plan, bug, logs_events))

@@ -3,9 +3,11 @@
 
 use chinwag_node::protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService};
 use chinwag_proto::{
-    Change, ConsensusState, Converter, Event, FrontEndState, InFlight, Input, LogRecord, Message,
-    OrderedRequest, Phase, Proposal, ReplicaState, Request, Service, Update, WaitingQuery,
-    causal::VolatileState,
+    Event, Message,
+    causal::{FrontEndState, InFlight, LogRecord, Update, VolatileState, WaitingQuery},
+    node::{Change, Input, ReplicaState},
+    ordered::{ConsensusState, OrderedRequest, Phase, Proposal},
+    service::{Converter, Request, Service},
 };
 use std::{convert::Infallible, sync::Arc};
 

@@ -6,9 +6,9 @@
 //! equal.
 
 use crate::support::world::World;
-use chinwag_catalogue::store::write;
-use chinwag_proto::ReplicaId;
-use chinwag_simulator::{Feature, fault::Kind};
+use chinwag_model_catalogue::store::write;
+use chinwag_proto::causal::ReplicaId;
+use chinwag_simulator::{Feature, plan::fault::Kind};
 
 /// The number of records that the members keep for an absent peer before they trim their logs.
 const BACKLOG: u64 = 10;

@@ -3,9 +3,11 @@
 //!
 //! These tests run audits under load. The simulator's random runs also cover audits during reconfigurations.
 
+mod leaving;
+
 use crate::support::blocking::{Selector, SharedCluster, Traffic, first_update};
 use chinwag_node::{
-    host::{CHECKPOINT_BYTES_MIN, FIRST_AUDIT_AFTER, HostConfig},
+    replica::{CHECKPOINT_BYTES_MIN, FIRST_AUDIT_AFTER, HostConfig},
     transport::Clock,
     wire::{
         AuditMessage, ChunkRequest, ConfigurationReply, ConfigurationRequest, Divergence, NoDigest,
@@ -13,7 +15,10 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Encoding, Membership, Order, ReplicaId, Sender, Service,
+    Sender,
+    causal::{ClientId, ReplicaId},
+    membership::Membership,
+    service::{AppliedUpdate, Encoding, Order, Service},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -21,8 +26,6 @@ use std::{
     rc::Rc,
     time::Duration,
 };
-
-mod votes;
 
 /// The time that each message takes, and the time between two updates at each member.
 const DELAY: Duration = Duration::from_millis(20);

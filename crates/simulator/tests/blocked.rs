@@ -2,11 +2,14 @@
 //! dependencies are missing. They must hold up neither other updates nor garbage collection.
 
 use crate::support::blocking::SharedCluster;
-use chinwag_node::session::{ClientError, Route};
+use chinwag_node::client::{ClientError, Route};
 use chinwag_proto::{
-    ClientId, Membership, Refusal, ReplicaId, ReplicaNode, RequestId, Serial, Timestamp, Update,
+    Refusal,
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp, Update},
+    membership::Membership,
+    node::ReplicaNode,
 };
-use chinwag_services::Counter;
+use chinwag_service::demos::Counter;
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);

@@ -3,12 +3,15 @@
 
 use crate::support::blocking::{SharedCluster, TestClient};
 use chinwag_node::{
-    session::{ClientError, MissingUpdates, PROBE_INTERVAL, Route, Session},
+    client::{ClientError, MissingUpdates, PROBE_INTERVAL, Route, Session},
     transport::Clock,
     wire::{ClusterId, SessionError, SessionToken},
 };
-use chinwag_proto::{Refusal, ReplicaId, Service};
-use chinwag_services::{Counter, Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_proto::{Refusal, causal::ReplicaId, service::Service};
+use chinwag_service::{
+    demos::Counter,
+    store::{Store, StoreAnswer, StoreOp, StoreQuery},
+};
 use chinwag_simulator::cluster::clients::RETRY_AFTER;
 use std::time::Duration;
 

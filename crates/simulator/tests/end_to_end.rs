@@ -7,8 +7,8 @@
 
 #[cfg(feature = "mutants")]
 use crate::support::{find_in, seeded_bug, violation};
-use chinwag_catalogue::shard::Shard;
-use chinwag_simulator::{End, Feature, Plan, campaign, generate, run};
+use chinwag_model_catalogue::shard::Shard;
+use chinwag_simulator::{End, Feature, Plan, campaign, plan::generate, run};
 
 /// Returns a plan of three replicas, two users, two gateways and one subscriber.
 fn plan(rest: &str) -> Plan {
@@ -106,7 +106,7 @@ fn failing_run_is_reduced_and_replayed_from_its_text() {
          do 2000 0 forged-update\ndo 3000 0 query\ndo 3500 1 update",
     );
 
-    let (small, _) = chinwag_simulator::shrink::shrink(&plan, Some(seeded_bug(name)));
+    let (small, _) = chinwag_simulator::plan::shrink::shrink(&plan, Some(seeded_bug(name)));
 
     let again = Plan::parse(&small.to_string()).unwrap();
     assert!(violation(&again, name).is_some_and(|what| what.starts_with(property)), "{small}");
@@ -137,7 +137,7 @@ fn checked_writes_replace_the_values_of_other_sessions() {
 
     #[cfg(feature = "mutants")]
     {
-        let _bug = chinwag_node::seeded::SeededBug::SkipsCheck.activate();
+        let _bug = chinwag_node::seeded_bugs::SeededBug::SkipsCheck.activate();
         let end = run(&plan, None, false).end;
         assert!(
             matches!(&end, End::Violated(what) if what.starts_with("a write replaces all")),
@@ -165,7 +165,7 @@ fn writes_replace_the_latest_values_or_those_of_their_context() {
             "a write with a context keeps",
         );
 
-        let _bug = chinwag_node::seeded::SeededBug::SkipsCatchUp.activate();
+        let _bug = chinwag_node::seeded_bugs::SeededBug::SkipsCatchUp.activate();
         let end = run(&plan, None, false).end;
         assert!(
             matches!(&end, End::Violated(what) if what.starts_with("a write replaces all")),
@@ -201,7 +201,7 @@ fn crash_costs_a_client_one_error() {
 
     #[cfg(feature = "mutants")]
     {
-        let _bug = chinwag_node::seeded::SeededBug::AwaitsUnreachableUpdates.activate();
+        let _bug = chinwag_node::seeded_bugs::SeededBug::AwaitsUnreachableUpdates.activate();
         let end = run(&plan, None, false).end;
         assert_eq!(end, End::Violated("a crash costs one error, and no outage".into()));
     }

@@ -3,13 +3,20 @@
 
 use crate::support::blocking::{SharedCluster, Socket, first_update};
 use chinwag_node::{
+    client::{ClientError, Operation, Output, Route, Scope, Session, SessionKind},
     protocol::{ErasedOp, ErasedQuery, Message},
-    session::{ClientError, Operation, Output, Route, Scope, Session, SessionKind},
     transport::{Clock, Transport},
     wire::{Packet, Since},
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, Service, Timestamp};
-use chinwag_services::{BankAccount, BankOp, Store, StoreOp, StoreQuery};
+use chinwag_proto::{
+    Refusal,
+    causal::{ReplicaId, Timestamp},
+    service::{Order, Service},
+};
+use chinwag_service::{
+    demos::{BankAccount, BankOp},
+    store::{Store, StoreOp, StoreQuery},
+};
 use chinwag_simulator::cluster::node_address;
 use std::time::Duration;
 

@@ -2,10 +2,13 @@
 
 use crate::support::blocking::{SharedCluster, TestClient};
 use chinwag_node::{
-    session::{ClientError, Route},
+    client::{ClientError, Route},
     wire::VALUE_BYTES_DEFAULT,
 };
-use chinwag_proto::{AppliedUpdate, Order, ReplicaId, Service};
+use chinwag_proto::{
+    causal::ReplicaId,
+    service::{AppliedUpdate, Order, Service},
+};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
 

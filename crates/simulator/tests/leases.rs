@@ -2,10 +2,10 @@
 //! come from etcd's bug reports. A *tick* is an ordered update with which the leader ends overdue leases.
 
 use crate::support::world::World;
-use chinwag_catalogue::store::{LOCK, PRESENCE, texts, write};
-use chinwag_proto::ReplicaId;
-use chinwag_services::StoreOp;
-use chinwag_simulator::{fault::Kind, ledger::Ledger};
+use chinwag_model_catalogue::store::{LOCK, PRESENCE, texts, write};
+use chinwag_proto::causal::ReplicaId;
+use chinwag_service::store::StoreOp;
+use chinwag_simulator::{end_to_end::ledger::Ledger, plan::fault::Kind};
 
 fn cluster() -> World {
     World::idle("service store\nlease_ms 1000")

@@ -1,6 +1,10 @@
 //! Tests ordered updates, which go through consensus, in simulated runs with full disks and crashes.
 
-use chinwag_simulator::{End, Plan, fault::Kind, generate, run};
+use chinwag_simulator::{
+    End, Plan,
+    plan::{fault::Kind, generate},
+    run,
+};
 
 fn three_replicas(rest: &str) -> Plan {
     let text = format!(

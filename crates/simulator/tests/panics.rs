@@ -7,18 +7,20 @@ use crate::support::{
     hosts::{self, GOSSIP_INTERVAL, MS, address},
 };
 use chinwag_node::{
-    host::Input,
+    client::{ClientError, Route},
     protocol::{ErasedOp, Message, ServiceVTable},
-    session::{ClientError, Route},
+    replica::Input,
     storage::Identity,
     transport::Clock,
     wire::{Packet, PanicReport, Since},
 };
 use chinwag_proto::{
-    AppliedUpdate, ClientId, Membership, Order, Refusal, ReplicaId, RequestId, Sender, Service,
-    Timestamp, Update,
+    Refusal, Sender,
+    causal::{ClientId, ReplicaId, RequestId, Timestamp, Update},
+    membership::Membership,
+    service::{AppliedUpdate, Order, Service},
 };
-use chinwag_runtime::files;
+use chinwag_runtime::disk;
 use proptest::{
     collection::vec,
     prelude::*,
@@ -368,7 +370,7 @@ fn reload_keeps_other_updates_of_the_batch() {
     };
 
     let open = |init| {
-        let storage = files::open_storage(directory.path(), &identity, init).unwrap();
+        let storage = disk::open_storage(directory.path(), &identity, init).unwrap();
         hosts::open(hosts::config_for::<Faulty>(0, membership), storage, Duration::ZERO)
     };
     let mut host = open(true);
@@ -656,7 +658,7 @@ fn log_drains_after_a_corrected_program_applies_failed_records() {
 #[test]
 #[cfg(feature = "mutants")]
 fn random_schedules_find_a_covered_failed_record() {
-    use chinwag_simulator::mutations::switch_on;
+    use chinwag_simulator::seeded_bugs::switch_on;
     use proptest::test_runner::TestError;
 
     let _bug = switch_on(crate::support::seeded_bug("applies dependents of a failed record"));

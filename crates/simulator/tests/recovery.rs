@@ -4,9 +4,13 @@
 
 use crate::support::blocking::SharedCluster;
 use chinwag_node::wire::Conflict;
-use chinwag_proto::{Limits, ReplicaId, Service, Timestamp};
-use chinwag_services::Counter;
-use chinwag_simulator::{disk::SimDisk, random::Random};
+use chinwag_proto::{
+    causal::{ReplicaId, Timestamp},
+    node::Limits,
+    service::Service,
+};
+use chinwag_service::demos::Counter;
+use chinwag_simulator::{machine::disk::SimDisk, random::Random};
 use std::time::Duration;
 
 /// The interval between gossip messages.
@@ -75,7 +79,9 @@ fn two_empty_clusters_only_report_each_other() {
 fn listed_replica_that_is_no_member_is_no_peer() {
     let cluster = cluster();
 
-    cluster.restart_with(|config| config.node.membership = chinwag_proto::Membership::new(5));
+    cluster.restart_with(|config| {
+        config.node.membership = chinwag_proto::membership::Membership::new(5)
+    });
     write(&cluster, 0, 1);
     cluster.pass(100 * ROUND);
     cluster.restart(0);
@@ -299,7 +305,7 @@ fn busy_old_copy_hears_an_objection_through_a_hub() {
 /// loss.
 #[test]
 fn old_copy_without_its_vote_stops() {
-    use chinwag_services::{BankAccount, BankOp};
+    use chinwag_service::demos::{BankAccount, BankOp};
     let cluster = SharedCluster::<BankAccount>::new(3);
     let mut client = cluster.client_of(1, 50 * ROUND);
     client.update(BankOp::Deposit(2)).unwrap();

@@ -5,7 +5,11 @@
 //! fault is written as `fault TIME_MS KIND TARGET AMOUNT DURATION_MS`.
 
 use crate::support;
-use chinwag_simulator::{End, PLAN_BEGINS, Plan, fault::Kind, generate, run};
+use chinwag_simulator::{
+    End, PLAN_BEGINS, Plan,
+    plan::{fault::Kind, generate},
+    run,
+};
 
 use support::{find, violation};
 
@@ -110,7 +114,7 @@ fn each_special_fault_finds_a_bug_of_its_own() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 #[cfg(feature = "mutants")]
 fn a_failing_run_is_shrunk() {
-    use chinwag_simulator::shrink::shrink;
+    use chinwag_simulator::plan::shrink::shrink;
     use support::seeded_bug;
 
     let plan = find("scans blocked updates only once", 1, "nothing stays blocked");

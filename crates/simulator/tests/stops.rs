@@ -3,15 +3,15 @@
 
 use crate::support::blocking::{SharedCluster, first_update};
 use chinwag_node::{
-    host::{HANDOVER_TIMEOUT, SILENT_AFTER},
+    client::ClientError,
     protocol::Message,
-    session::ClientError,
+    replica::{HANDOVER_TIMEOUT, SILENT_AFTER},
     transport::Clock,
     wire::Packet,
 };
-use chinwag_proto::{Refusal, Timestamp};
-use chinwag_services::{BankAccount, BankOp};
-use chinwag_simulator::fault::{Fault, Kind};
+use chinwag_proto::{Refusal, causal::Timestamp};
+use chinwag_service::demos::{BankAccount, BankOp};
+use chinwag_simulator::plan::fault::{Fault, Kind};
 use std::time::Duration;
 
 type Bank = SharedCluster<BankAccount>;

@@ -3,11 +3,11 @@
 
 use crate::support::blocking::{SharedCluster, TestClient};
 use chinwag_node::{
-    session::ClientError,
+    client::ClientError,
     wire::{SessionToken, Since, WatchCursor},
 };
 use chinwag_proto::Refusal;
-use chinwag_services::Counter;
+use chinwag_service::demos::Counter;
 use std::{str::FromStr, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,14 +4,17 @@
 
 use crate::{large::Texts, support::blocking::SharedCluster};
 use chinwag_node::{
+    client::{Operation, Session},
     protocol::ErasedOp,
-    session::{Operation, Session},
     transport::{Clock, Transport},
     wire::LinkError,
 };
-use chinwag_proto::{ClientId, ReplicaId, RequestId, Serial, Service, Timestamp, Update};
-use chinwag_services::{BankAccount, BankOp, Counter};
-use chinwag_simulator::disk::SimStorage;
+use chinwag_proto::{
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp, Update},
+    service::Service,
+};
+use chinwag_service::demos::{BankAccount, BankOp, Counter};
+use chinwag_simulator::machine::disk::SimStorage;
 use std::time::Duration;
 
 const MS: Duration = Duration::from_millis(1);

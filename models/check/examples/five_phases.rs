@@ -4,10 +4,10 @@
 
 use chinwag_models::{
     Transcript,
-    mutants::Variant,
+    seeded_bugs::Variant,
     test_cluster::{Hook, Packet, TestCluster},
 };
-use chinwag_proto::{Membership, ReplicaId, Sender};
+use chinwag_proto::{Sender, causal::ReplicaId, membership::Membership};
 
 const RM0: ReplicaId = ReplicaId(0);
 const RM1: ReplicaId = ReplicaId(1);

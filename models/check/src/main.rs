@@ -8,7 +8,7 @@ mod verify;
 use chinwag_models::{
     clusters::{CLUSTERS, Cluster},
     model::ClusterModel,
-    mutants::{
+    seeded_bugs::{
         self, Variant,
         causal::{self, Effect},
     },
@@ -188,7 +188,7 @@ fn find_bug(text: &str) -> Result<Variant> {
             }
             Ok(Variant::with_bug(name))
         }
-        [] if mutants::variants().any(|(name, _)| name.contains(text)) => Err(format!(
+        [] if seeded_bugs::variants().any(|(name, _)| name.contains(text)) => Err(format!(
             "\"{text}\" is a bug outside the causal protocol, so these models would not run it; use check-all"
         ).into()),
         [] => Err(format!("there is no seeded bug \"{text}\"; `check --list` names them").into()),

@@ -3,9 +3,11 @@
 use crate::{Exit, Result, state_file::StateFile};
 use chinwag_models::{Transcript, script};
 use chinwag_proto::{
-    DurableState, Effects, Event, FrontEnd, FrontEndState, Handlers, Input, MEMBERS_MAX, Message,
-    ReplicaId, ReplicaNode, ReplicaState, Routing, Sender, Steps, Timestamp,
+    Effects, Event, Message, Sender,
     actor::{ActorState, GossipActor, Line, Role},
+    causal::{FrontEnd, FrontEndState, ReplicaId, Routing, Timestamp},
+    membership::MEMBERS_MAX,
+    node::{DurableState, Handlers, Input, ReplicaNode, ReplicaState, Steps},
 };
 use clap::{Args, value_parser};
 use serde::{Deserialize, Serialize};

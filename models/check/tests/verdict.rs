@@ -5,13 +5,16 @@ use chinwag_models::{
     Transcript,
     clusters::{CLUSTERS, Cluster},
     model::ClusterModel,
-    mutants::{
+    search::{Outcome, search},
+    seeded_bugs::{
         self, DriverBug, Variant,
         causal::{BUGS, Effect},
     },
-    search::{Outcome, search},
 };
-use chinwag_proto::{Effects, Input, ReplicaNode, ReplicaState, Steps};
+use chinwag_proto::{
+    Effects,
+    node::{Input, ReplicaNode, ReplicaState, Steps},
+};
 use std::sync::Arc;
 
 /// The seeded bugs that wrap a handler but concern code outside `src/causal/`, so `check` need not find them.
@@ -73,7 +76,7 @@ fn each_other_bug_keeps_the_guarantees() {
 fn each_bug_of_a_handler_is_classified() {
     use DriverBug::{Client, Commit, Drops, Replica};
 
-    for (bug, variant) in mutants::variants() {
+    for (bug, variant) in seeded_bugs::variants() {
         if let Client(_) | Replica(_) | Commit(_) | Drops(_) = variant.driver {
             let is_causal = BUGS.iter().any(|(name, _)| *name == bug);
             assert_ne!(

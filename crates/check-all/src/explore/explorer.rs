@@ -9,13 +9,20 @@ use super::{
     path,
     view::{self, View},
 };
-use crate::{CliError, actions, cli::Common, names, runner, show::Counterexample};
-use chinwag_catalogue::{
-    engine::{self, Expectation, InternedModel, Options, PropertyInfo, SearchEnd, Target, Trace},
+use crate::{
+    CliError, actions,
+    cli::{Common, lookup},
+    counterexample::Action,
+    runner,
+    show::Counterexample,
+};
+use chinwag_model_catalogue::{
+    model_checker::{
+        self, Expectation, InternedModel, Options, PropertyInfo, SearchEnd, Target, Trace,
+    },
     system::System,
 };
-use chinwag_models::mutants::Mutant;
-use chinwag_runs::explain::Action;
+use chinwag_models::seeded_bugs::Mutant;
 use serde_json::{Value, json};
 use std::{
     collections::VecDeque,
@@ -101,10 +108,10 @@ impl Explorer {
     fn search(&self, location: &Location) -> Result<Value, CliError> {
         let explored = self.load_model(location)?;
         let property_name = location.until.as_deref().unwrap_or_default();
-        let property = names::property(explored.model.tables().system(), property_name)?;
+        let property = lookup::property(explored.model.tables().system(), property_name)?;
 
         // Use separate tables, because those of a search are large and are not needed afterwards.
-        let model = names::model(&location.model)?;
+        let model = lookup::model(&location.model)?;
         let mutant = explored.mutant;
         let tables = runner::tables(model, mutant);
         let options = Options {
@@ -126,7 +133,7 @@ impl Explorer {
                 location.model
             ))
         };
-        let trace = engine::shortest(&tables, Target::from_property(&property), &options)
+        let trace = model_checker::shortest(&tables, Target::from_property(&property), &options)
             .map_err(limit_error)?;
         let trace = trace.ok_or_else(|| {
             CliError(format!(
@@ -186,8 +193,8 @@ impl Explorer {
         if location.path.len() > PATH_MAX {
             return Err(CliError(format!("a path has at most {PATH_MAX} steps")));
         }
-        let model = names::model(&location.model)?;
-        let mutant = names::optional_mutant(location.mutant.as_deref())?;
+        let model = lookup::model(&location.model)?;
+        let mutant = lookup::optional_mutant(location.mutant.as_deref())?;
         let name = (model.name, mutant.map(|mutant| mutant.name));
 
         let mut models = locked(&self.models);
@@ -218,11 +225,11 @@ fn replay_location(explored: &ExploredModel, location: &Location) -> Result<View
     let goal = location
         .until
         .as_deref()
-        .map(|property_name| names::property(tables.system(), property_name));
+        .map(|property_name| lookup::property(tables.system(), property_name));
     let goal = goal.transpose()?;
     let replayed = match &goal {
-        Some(goal) => engine::replay_to(tables, &whole.actions, Target::from_property(goal)),
-        None => engine::replay(tables, &whole.actions),
+        Some(goal) => model_checker::replay_to(tables, &whole.actions, Target::from_property(goal)),
+        None => model_checker::replay(tables, &whole.actions),
     };
     let trace = replayed.map_err(|error| CliError(error.to_string()))?;
 
@@ -238,10 +245,10 @@ fn replay_location(explored: &ExploredModel, location: &Location) -> Result<View
     let trace = if is_whole {
         trace
     } else {
-        truncate(trace, &ends, at, || engine::replay(tables, &here.actions))?
+        truncate(trace, &ends, at, || model_checker::replay(tables, &here.actions))?
     };
 
-    let all = names::properties(tables.system());
+    let all = lookup::properties(tables.system());
     let found = |p: &PropertyInfo| p.is_found_by(trace.verdict);
     let is_violated = |p: &PropertyInfo| p.expectation != Expectation::Sometimes && found(p);
     let unmet = goal.filter(|goal| is_whole && !found(goal));
@@ -259,7 +266,7 @@ fn truncate(
     mut trace: Trace<System>,
     ends: &[usize],
     at: usize,
-    chosen: impl FnOnce() -> Result<Trace<System>, engine::ReplayError>,
+    chosen: impl FnOnce() -> Result<Trace<System>, model_checker::ReplayError>,
 ) -> Result<Trace<System>, CliError> {
     let chosen = chosen().map_err(|error| CliError(error.to_string()))?;
     let steps = match at.checked_sub(1) {

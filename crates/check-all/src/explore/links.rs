@@ -1,18 +1,18 @@
 //! The index on the explorer's page, which links to models, seeded bugs and reachability checks.
 
 use super::FIRST_MODEL;
-use crate::names;
-use chinwag_catalogue::{
+use crate::cli::lookup;
+use chinwag_model_catalogue::{
     model::{ExpectedVerdict, Family, Model, Tier},
     properties::{Kind, PROPERTIES},
 };
-use chinwag_models::mutants::{Expected, MUTANTS};
+use chinwag_models::seeded_bugs::{Expected, MUTANTS};
 use serde_json::{Value, json};
 
 /// Returns the index as JSON. It omits the largest models and the generated pairs of features.
 pub fn catalogue() -> Value {
     let is_listed = |model: &&Model| model.tier() != Tier::All && model.family() != Family::Pairs;
-    let models = names::models().filter(is_listed).map(|model| {
+    let models = lookup::models().filter(is_listed).map(|model| {
         let refutes = match model.expected {
             ExpectedVerdict::Violated(property_name) => Some(property_name),
             ExpectedVerdict::Holds => None,

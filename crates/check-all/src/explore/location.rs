@@ -1,7 +1,7 @@
 //! Identifies what the explorer shows. Every URL and API request contains a [`Location`].
 
-use chinwag_catalogue::model::Model;
-use chinwag_models::mutants::Mutant;
+use chinwag_model_catalogue::model::Model;
+use chinwag_models::seeded_bugs::Mutant;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of steps in a path.

@@ -20,13 +20,15 @@ mod view;
 
 use crate::{
     CliError, CommandResult, Exit,
-    cli::{Common, ExploreArgs},
-    console::{Console, bytes},
-    names, progress,
+    cli::{Common, ExploreArgs, lookup},
+    counterexample,
+    output::{
+        console::{Console, bytes},
+        progress,
+    },
     runner::SearchRunner,
 };
-use chinwag_catalogue::engine::resident_bytes;
-use chinwag_runs::explain;
+use chinwag_model_catalogue::model_checker::resident_bytes;
 use explorer::Explorer;
 use std::{
     io,
@@ -39,8 +41,8 @@ pub const FIRST_MODEL: &str = "two-clients";
 
 /// Serves both explorers until interrupted.
 pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> CommandResult {
-    let model = names::model(&args.model)?;
-    let mutant = names::optional_mutant(args.mutant.as_deref())?;
+    let model = lookup::model(&args.model)?;
+    let mutant = lookup::optional_mutant(args.mutant.as_deref())?;
     let start_page = location::start_fragment(model, mutant);
 
     let port_error = |error: io::Error| {
@@ -55,7 +57,7 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     let reserved = reserve_port_after(args.port).map_err(no_port)?;
     let stateright_port = reserved.local_addr().map_err(no_port)?.port();
 
-    console.print_line(&explain::describe_model(model, mutant));
+    console.print_line(&counterexample::describe_model(model, mutant));
     console.print_line(&format!("http://127.0.0.1:{port}/{start_page}  (Ctrl-C to stop)"));
     let threads = common.threads.max(1);
     let name = model.name;

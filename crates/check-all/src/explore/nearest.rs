@@ -1,11 +1,11 @@
 //! Explores onwards from the state that the user is viewing, by breadth-first search or by a random walk.
 
 use super::path::{self, Path};
-use chinwag_catalogue::{
-    engine::{InternedModel, InternedState},
+use crate::counterexample::Action;
+use chinwag_model_catalogue::{
+    model_checker::{InternedModel, InternedState},
     system::System,
 };
-use chinwag_runs::explain::Action;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use stateright::Model as _;
 use std::{

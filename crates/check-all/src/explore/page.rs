@@ -12,8 +12,8 @@ use crate::{
     CliError,
     runner::{self, Panicked},
 };
-use chinwag_catalogue::model::Model;
-use chinwag_reflect::view::{CARDS, STYLE};
+use chinwag_model_catalogue::model::Model;
+use chinwag_service::dynamic::view::{CARDS, STYLE};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use std::{io, net::TcpListener};

@@ -4,12 +4,11 @@
 //! The steps of a state are sorted by their text, so a list of numbers leads to the same state in every
 //! process of one version. Eager deliveries happen at once and have no number.
 
-use crate::{CliError, actions};
-use chinwag_catalogue::{
-    engine::{InternedAction, InternedModel, InternedState, Stage, Trace},
+use crate::{CliError, actions, counterexample::Action};
+use chinwag_model_catalogue::{
+    model_checker::{InternedAction, InternedModel, InternedState, Stage, Trace},
     system::System,
 };
-use chinwag_runs::explain::Action;
 use stateright::Model as _;
 
 /// A step that the user can choose in the current state.

@@ -1,19 +1,22 @@
 //! Adapts a model of the catalogue to stateright's explorer, with readable states and sequence diagrams.
 
-use crate::{actions, names, runner, vacuity};
-use chinwag_catalogue::{
-    engine::{
+use crate::{
+    actions,
+    cli::lookup,
+    counterexample::{self, Action, RunContext},
+    runner, vacuity,
+};
+use chinwag_diagrams as render;
+use chinwag_model_catalogue::{
+    model::{Model, SMALL_STATES_MAX},
+    model_checker::{
         EvaluatedModel, Expectation, InternedAction, InternedModel, InternedState, Options,
         PathStep, PropertyInfo, Stage, System as _, Tables, Target, Trace, stateright_properties,
     },
-    model::{Model, SMALL_STATES_MAX},
     properties::is_step_property,
-    system,
-    system::System,
+    system::{self, System},
 };
-use chinwag_models::mutants::{Expected, Mutant};
-use chinwag_render as render;
-use chinwag_runs::explain::{self, Action, RunContext};
+use chinwag_models::seeded_bugs::{Expected, Mutant};
 use serde_json::Value;
 use stateright::{Model as _, Path, Property};
 use std::{
@@ -50,7 +53,7 @@ fn applicable_properties(
     mutant: Option<&Mutant>,
     tables: &Tables<System>,
 ) -> Vec<PropertyInfo> {
-    let mut properties = names::properties(tables.system());
+    let mut properties = lookup::properties(tables.system());
     if !model.is_small() {
         return properties;
     }
@@ -92,7 +95,7 @@ fn shortest_counterexample(tables: &Tables<System>, mutant: &Mutant) -> Option<V
         return None;
     }
 
-    let property = names::property(tables.system(), by).ok()?;
+    let property = lookup::property(tables.system(), by).ok()?;
     let liveness = property.expectation == Expectation::Finally;
     let options = Options { liveness, states_max: Some(STATES_MAX), ..Options::default() };
     let trace = system::shortest(tables, Target::from_property(&property), &options).ok()??;
@@ -132,14 +135,14 @@ impl fmt::Debug for ReadableState {
         let snapshot = self.state.snapshot();
         for (name, local) in self.names.iter().zip(&snapshot.locals) {
             writeln!(f, "{name}")?;
-            let Value::Object(fields) = explain::describe(local) else { continue };
+            let Value::Object(fields) = counterexample::describe(local) else { continue };
             for (field, value) in fields.iter().filter(|(_, value)| !is_empty(value)) {
                 writeln!(f, "  {field}: {}", value.to_string().replace('"', ""))?;
             }
         }
 
         for envelope in &snapshot.in_flight {
-            writeln!(f, "in flight: {}", explain::describe_envelope(envelope, &self.names))?;
+            writeln!(f, "in flight: {}", counterexample::describe_envelope(envelope, &self.names))?;
         }
         Ok(())
     }
@@ -183,7 +186,7 @@ impl ExplorerModel {
         let actions =
             path.iter().filter_map(|(_, action)| action.as_ref().map(InternedAction::action));
 
-        let step = |(action, pair): (Action, &[Arc<explain::ModelState>])| PathStep {
+        let step = |(action, pair): (Action, &[Arc<counterexample::ModelState>])| PathStep {
             action,
             stage: Stage::Chosen,
             before: Arc::clone(&pair[0]),
@@ -228,10 +231,11 @@ impl stateright::Model for ExplorerModel {
 
     fn format_step(&self, last: &ReadableState, action: Self::Action) -> Option<String> {
         let before = last.state.snapshot();
-        let (node, words, _) = explain::describe_action(self.system(), &action.action(), &before);
+        let (node, words, _) =
+            counterexample::describe_action(self.system(), &action.action(), &before);
         let after = self.inner.next_state(&last.state, action)?.snapshot();
-        let old_fields = explain::describe(&before.locals[node]);
-        let new_fields = explain::describe(&after.locals[node]);
+        let old_fields = counterexample::describe(&before.locals[node]);
+        let new_fields = counterexample::describe(&after.locals[node]);
 
         let mut text = format!("{} {words}\n", self.system().node_name(node));
         for change in render::diff(&old_fields, &new_fields) {
@@ -246,7 +250,7 @@ impl stateright::Model for ExplorerModel {
     fn as_svg(&self, path: Path<ReadableState, Self::Action>) -> Option<String> {
         let trace = self.trace(path)?;
         let context = RunContext { mutant: self.mutant, property: None, replay: "" };
-        Some(render::svg(&explain::build_run(self.system(), &trace, &context)))
+        Some(render::svg(&counterexample::build_run(self.system(), &trace, &context)))
     }
 
     fn properties(&self) -> Vec<Property<Self>> {

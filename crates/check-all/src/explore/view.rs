@@ -5,18 +5,18 @@
 //! immediately.
 
 use super::path::Choice;
-use chinwag_catalogue::{
+use crate::counterexample::{self, Action, RunContext};
+use chinwag_diagrams::{self as render, Run};
+use chinwag_model_catalogue::{
     application::Application,
-    engine::{
+    model_checker::{
         Envelope, Expectation, InternedModel, PathStep, PropertyInfo, Stage, System as _, Trace,
     },
     node::NodeState,
     system::System,
 };
-use chinwag_models::mutants::Mutant;
+use chinwag_models::seeded_bugs::Mutant;
 use chinwag_proto::Message;
-use chinwag_render::{self as render, Run};
-use chinwag_runs::explain::{self, Action, RunContext};
 use serde_json::{Value, json};
 
 /// The result of replaying the path in a URL.
@@ -49,14 +49,14 @@ pub fn to_json(
     let names: Vec<_> = (0..system.nodes()).map(|node| system.node_name(node)).collect();
     let trace = &view.trace;
     let context = RunContext { mutant, property: view.property.as_ref(), replay: "" };
-    let run = explain::build_run(system, trace, &context);
+    let run = counterexample::build_run(system, trace, &context);
 
     let last = last_position_start(view);
     let after = trace.end();
     let before = trace.steps.get(last).map_or(after, |step| &step.before);
     let nodes = before.locals.iter().zip(&after.locals).enumerate();
 
-    let properties = crate::names::properties(system);
+    let properties = crate::cli::lookup::properties(system);
     let (seen, violated): (Vec<_>, Vec<_>) = properties
         .iter()
         .filter(|p| p.is_found_by(trace.verdict))
@@ -66,7 +66,7 @@ pub fn to_json(
 
     let choices = view.choices.iter().enumerate();
     json!({
-        "about": explain::describe_model(&system.model, mutant),
+        "about": counterexample::describe_model(&system.model, mutant),
         "purpose": system.model.purpose,
         "assumption": mutant.map(|mutant| mutant.assumption),
         "at": view.at,
@@ -114,7 +114,7 @@ fn describe_last_steps(system: &System, trace: &Trace<System>, from: usize) -> V
     let steps = trace.steps[from..].iter();
     let steps = steps.filter(|s| !(s.stage == Stage::Fair && matches!(s.action, Action::Drop(_))));
     let line = |step: &PathStep<System>| {
-        let (node, words, _) = explain::describe_action(system, &step.action, &step.before);
+        let (node, words, _) = counterexample::describe_action(system, &step.action, &step.before);
         match step.action {
             Action::LoseAll => words,
             _ => format!("{} {words}", system.node_name(node)),
@@ -128,12 +128,12 @@ fn node_view(name: &str, before: &NodeState, after: &NodeState) -> Value {
         NodeState::Replica(_) => "manager",
         NodeState::Client(_) => "front-end",
     };
-    let changes = render::diff(&explain::describe(before), &explain::describe(after));
+    let changes = render::diff(&counterexample::describe(before), &counterexample::describe(after));
     json!({
         "name": name,
         "kind": kind,
-        "before": explain::state_view(before),
-        "after": explain::state_view(after),
+        "before": counterexample::state_view(before),
+        "after": counterexample::state_view(after),
         "changes": changes,
     })
 }
@@ -144,7 +144,7 @@ type Envelopes = [Envelope<Message<Application>>];
 fn messages(system: &System, before: &Envelopes, after: &Envelopes, names: &[String]) -> Value {
     let row = |envelope: &Envelope<_>, mark: &str| {
         let kind = system.message_kind(&envelope.message);
-        json!({ "text": explain::describe_envelope(envelope, names), "kind": kind, "mark": mark })
+        json!({ "text": counterexample::describe_envelope(envelope, names), "kind": kind, "mark": mark })
     };
 
     let mut old: Vec<_> = before.iter().collect();

@@ -3,14 +3,14 @@
 
 use super::{network::Network, world::World};
 use chinwag_node::{
+    client::Route,
     config::Config,
     protocol::{DurableState, ErasedService, ServiceVTable},
-    session::Route,
     transport::Clock,
 };
-use chinwag_proto::{ReplicaId, Service, encoding::Origin};
-use chinwag_reflect::{DigestComparison, erased::EarlierVersion};
+use chinwag_proto::{causal::ReplicaId, service::Service, storage::encoding::Origin};
 use chinwag_runtime::client::{Client, blocking};
+use chinwag_service::dynamic::{DigestComparison, erased::EarlierVersion};
 use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 /// The time in which a new cluster becomes ready.

@@ -14,10 +14,10 @@ mod network;
 #[cfg(feature = "testing")]
 mod world;
 
-pub use chinwag_proto::{Completed, Model, Request, Samples, model};
+pub use chinwag_proto::service::{Completed, Model, Request, Samples, model};
 #[cfg(feature = "checker")]
-pub use chinwag_proto::{Membership, actor};
+pub use chinwag_proto::{actor, membership::Membership};
 #[cfg(feature = "testing")]
-pub use chinwag_search::{Check, Coverage, Searched};
+pub use chinwag_service::check::{Check, Coverage, Searched};
 #[cfg(feature = "testing")]
 pub use cluster::Cluster;

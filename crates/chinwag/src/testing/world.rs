@@ -2,8 +2,8 @@
 
 use chinwag_node::{
     config::Config,
-    host::{Host, HostConfig, Input, replica_node},
     protocol::{DurableState, ServiceVTable},
+    replica::{Host, HostConfig, Input, replica_node},
     storage::{
         Checkpoint, MemoryStorage, Storage, StorageError, migration::recover_from,
         write_initial_state,
@@ -11,7 +11,11 @@ use chinwag_node::{
     transport::Address,
     wire::Schema,
 };
-use chinwag_proto::{ClusterSecret, Configuration, Membership, ReplicaId, Service, ServicePanic};
+use chinwag_proto::{
+    causal::ReplicaId,
+    membership::{ClusterSecret, Configuration, Membership},
+    service::{Service, ServicePanic},
+};
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,

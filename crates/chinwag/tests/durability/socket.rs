@@ -3,8 +3,8 @@
 use super::{address, config, is_reply, open, query, update};
 use chinwag::{ReplicaId, ServerError};
 use chinwag_node::{
-    host::{BATCH_INPUTS_MAX, Counters, DropReason},
     protocol::Message,
+    replica::{BATCH_INPUTS_MAX, Counters, DropReason},
     storage::MemoryStorage,
     transport::{Address, Clock, Transport},
     wire::{Packet, payload::is_read},

@@ -2,8 +2,8 @@
 
 use super::*;
 use chinwag_node::{
-    host::{CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL},
     protocol::{ErasedOp, Gossip, LogRecord, Update},
+    replica::{CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL},
 };
 use chinwag_proto::Refusal;
 use std::sync::Arc;

@@ -16,10 +16,14 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    ClientId, Configuration, ConfigurationAction, ConfigurationCommand, ConfigurationReport,
-    MemberEpoch, Membership, Promises, RecordKey, Refusal, Sender, Serial, Timeline, Timelines,
+    Refusal, Sender,
+    causal::{ClientId, RecordKey, Serial},
+    membership::{
+        Configuration, ConfigurationAction, ConfigurationCommand, ConfigurationReport, MemberEpoch,
+        Membership, Promises, Timeline, Timelines,
+    },
 };
-use chinwag_reflect::ValueDigest;
+use chinwag_service::dynamic::ValueDigest;
 use std::sync::Arc;
 
 /// The membership of the cluster that the messages belong to.

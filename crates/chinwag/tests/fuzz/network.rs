@@ -7,18 +7,22 @@ use super::{
 };
 use chinwag::{
     ReplicaId, RequestId, Service, SessionToken,
-    data::Place,
+    crdt::Place,
     services::{BankAccount, BulletinBoard, Counter, OrSet, Store, StoreOp, StoreQuery},
     subscription::{Since, WatchCursor},
 };
 use chinwag_node::{
-    host::{Counters, Host, HostConfig, HostError, Input},
+    client::{ClientSetup, Session},
     protocol::{ErasedOp, ErasedQuery, Message, Update},
-    session::{ClientSetup, Session},
+    replica::{Counters, Host, HostConfig, HostError, Input},
     storage::MemoryStorage,
     wire::{Packet, description},
 };
-use chinwag_proto::{ClientId, ReplicaNode, Sender, Serial};
+use chinwag_proto::{
+    Sender,
+    causal::{ClientId, Serial},
+    node::ReplicaNode,
+};
 use std::{
     fmt::{Debug, Display},
     net::SocketAddr,

@@ -9,11 +9,11 @@ use chinwag_node::{
     protocol::{Change, LogRecord, ServiceVTable, empty_replica},
     storage::{
         Backup, BackupWriter, Disk, FaultyDisk, FileStorage, Identity, SavedState, SnapshotWriter,
-        Storage, StorageError, decode_changes, encode_changes, snapshot, verify_tables,
+        Storage, StorageError, decode_changes, encode_changes, root, verify_tables,
     },
     wire::Schema,
 };
-use chinwag_proto::{View, rules::STANDARD};
+use chinwag_proto::{ordered::View, rules::STANDARD};
 use std::{path::Path, sync::LazyLock};
 
 /// The journal grows in small steps, so that it fits into a short input.
@@ -117,9 +117,9 @@ pub fn batch_seeds() -> Vec<Vec<u8>> {
 
 /// Decodes the input as the state of a replica, as found in a checkpoint, a backup or a snapshot.
 pub fn snapshot(bytes: &[u8]) -> bool {
-    let decode = |bytes: &[u8]| snapshot::decode(ServiceVTable::for_service::<Store>(), bytes);
+    let decode = |bytes: &[u8]| root::decode(ServiceVTable::for_service::<Store>(), bytes);
     let Ok(replica) = bounded(bytes, || decode(bytes)) else { return false };
-    let written = snapshot::encode(&replica).expect("a decoded state can be encoded");
+    let written = root::encode(&replica).expect("a decoded state can be encoded");
     assert_eq!(decode(&written).ok().as_ref(), Some(&replica));
     replica.is_sound()
 }
@@ -128,7 +128,7 @@ pub fn snapshot_seeds() -> Vec<Vec<u8>> {
     let mut replica =
         empty_replica(ServiceVTable::for_service::<Store>(), MEMBERSHIP.replicas.into());
     replica.commit(&STANDARD, &log());
-    vec![snapshot::encode(&replica).unwrap()]
+    vec![root::encode(&replica).unwrap()]
 }
 
 /// Parses the input as the snapshot in a backup file, after adding a valid header and correcting the

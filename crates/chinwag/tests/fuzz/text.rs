@@ -7,11 +7,11 @@ use chinwag::{
     services::{Store, StoreOp},
 };
 use chinwag_node::{
-    pool::parse_idempotency_key,
+    client::pool::parse_idempotency_key,
     protocol::{ErasedOp, ServiceVTable},
     transport::KeyRole,
 };
-use chinwag_runtime::{http::Tokens, net::KeyRing};
+use chinwag_runtime::{http::Tokens, tls::KeyRing};
 use chinwag_simulator::Plan;
 use std::{fs, path::Path};
 use tempfile::NamedTempFile;

@@ -5,8 +5,8 @@ use chinwag::{
     AppliedUpdate, Datum, Encoding, Service,
     services::{StoreOp, StoreQuery},
 };
-use chinwag_proto::encoding;
-use chinwag_reflect::json::{parse as parse_json, write as write_json};
+use chinwag_proto::storage::encoding;
+use chinwag_service::dynamic::json::{parse as parse_json, write as write_json};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@ use chinwag_node::{
     protocol::{ErasedAnswer, ErasedOp, Message, Update},
     wire::Packet,
 };
-use chinwag_proto::{Membership, Sender};
+use chinwag_proto::{Sender, membership::Membership};
 use serde::{Deserialize, Serialize};
 
 /// Defines a service that stores notes. The two blocks list the fields of a note and additional operations.

@@ -3,7 +3,7 @@
 
 use super::{open, send};
 use chinwag::{AppliedUpdate, MigrateFrom, Service, Table, Tables};
-use chinwag_proto::Migrations;
+use chinwag_proto::service::Migrations;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::Path};
 

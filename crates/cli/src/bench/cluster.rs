@@ -1,21 +1,22 @@
 //! Runs a cluster inside this process, and counts the messages between its replicas.
 
 use chinwag_node::{
-    host::{Counters, Host, HostConfig},
+    client::ClientSetup,
     protocol::ServiceVTable,
-    session::ClientSetup,
+    replica::{Counters, Host, HostConfig},
     storage::Identity,
     transport::{Address, Link, Transport},
     wire::{ClusterId, Codec, Schema},
 };
-use chinwag_proto::{Membership, ReplicaId, ReplicaNode};
+use chinwag_proto::{causal::ReplicaId, membership::Membership, node::ReplicaNode};
 use chinwag_runtime::{
     client::{self, AnyTransport, ClientClock, QuicConnection},
-    files::{self, DirectoryStorage},
-    net::{ClientOptions, ClientTransport, ReplicaOptions, ReplicaTransport, SystemClock},
+    disk::{self, DirectoryStorage},
+    net::SystemClock,
+    quic::{ClientOptions, ClientTransport, ReplicaOptions, ReplicaTransport},
     server,
 };
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use std::{
     error::Error,
     io,
@@ -126,7 +127,7 @@ impl Cluster {
             types: Schema::for_service::<Store>(),
         };
         let data = directory.join(format!("rm{}", replica.0));
-        let storage = files::open_storage(&data, &identity, true)?;
+        let storage = disk::open_storage(&data, &identity, true)?;
 
         let (sender, peer_addresses) = channel();
         self.address_senders.push(sender);

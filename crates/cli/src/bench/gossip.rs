@@ -4,14 +4,16 @@ use super::{
     cluster::{Cluster, GossipSettings},
     sessions::Sessions,
 };
-use chinwag_node::{protocol::Request, session::Route, transport::Transport};
-use chinwag_proto::ReplicaId;
-use chinwag_reflect::erased::{ErasedOp, ErasedQuery};
+use chinwag_node::{client::Route, protocol::Request, transport::Transport};
+use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::{
     client,
-    net::{ClientOptions, ClientTransport},
+    quic::{ClientOptions, ClientTransport},
 };
-use chinwag_services::{Store, StoreOp, StoreQuery};
+use chinwag_service::{
+    dynamic::erased::{ErasedOp, ErasedQuery},
+    store::{Store, StoreOp, StoreQuery},
+};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::{

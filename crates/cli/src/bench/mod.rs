@@ -6,12 +6,12 @@ mod load;
 mod report;
 mod sessions;
 
-use crate::{CliError, config_with, services, terminal};
+use crate::{CliError, admin::terminal, config_with, services};
 use chinwag_node::{config::Config, protocol::Request};
-use chinwag_proto::MemberName;
+use chinwag_proto::membership::MemberName;
 use chinwag_runtime::{
-    client,
-    net::{self, ClientOptions, ClientTransport},
+    client, net,
+    quic::{ClientOptions, ClientTransport},
     settings,
 };
 use clap::{Args, Subcommand};

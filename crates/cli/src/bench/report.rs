@@ -4,7 +4,7 @@ use super::{
     gossip::{GossipReport, formula},
     load::{Load, Measurement},
 };
-use chinwag_render::{Scale, Series, chart};
+use chinwag_diagrams::{Scale, Series, chart};
 use serde::Serialize;
 use std::{fmt::Write as _, path::Path};
 

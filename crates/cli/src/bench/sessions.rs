@@ -5,7 +5,10 @@ use chinwag_node::{
     protocol::{Effects, Event, FrontEndState, Input, Message, Request},
     wire::{Codec, Packet},
 };
-use chinwag_proto::{ClientId, FrontEnd, Refusal, Routing, Sender};
+use chinwag_proto::{
+    Refusal, Sender,
+    causal::{ClientId, FrontEnd, Routing},
+};
 use std::{collections::HashMap, net::SocketAddr};
 
 /// The step between the identifiers of short-lived sessions, which spreads them out like random ones.

@@ -2,10 +2,10 @@
 //!
 //! A link is a proxy with two sockets in this process, and each replica takes one of them for its peer. The
 //! replicas therefore need no code for injecting faults, and clients still reach all of them directly.
-//! `live.rs` receives the requests to change a link.
+//! `live/mod.rs` receives the requests to change a link.
 
 use crate::relay::{self, Relay};
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use std::{

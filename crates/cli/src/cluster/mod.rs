@@ -1,24 +1,25 @@
 //! `chinwag cluster`: runs a cluster on this machine, with one process for each replica.
 
 pub mod links;
+pub(crate) mod live;
 
 use crate::{
     CliError,
+    admin::terminal,
     error::exit,
-    live,
     output::program_name,
     read_config, reload_flag,
     services::{IfOffered, ServiceArgs},
-    stop_flag, terminal,
+    stop_flag,
 };
 use chinwag_node::{
     config::{Config, Origin, REPLICAS_MAX, ReplicaConfig},
     transport::Clock,
     wire::ENTRIES_MAX,
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::{
-    files::{create_private_directory, replace_file},
+    disk::{create_private_directory, replace_file},
     net::{self, STOP_POLL, SystemClock},
     server::creation,
 };
@@ -434,7 +435,7 @@ fn create_cluster(args: &ClusterArgs, main: &Path) -> Result<Vec<(ReplicaId, Pat
     let mut replicas: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
     let read_replicas = replicas.split_off(args.replicas.unwrap_or(REPLICAS_DEFAULT).into());
 
-    let ring = net::KeyRing::generate().map_err(CliError::usage)?;
+    let ring = chinwag_runtime::tls::KeyRing::generate().map_err(CliError::usage)?;
     ring.write(&args.dir.join(KEY_FILE)).map_err(CliError::usage)?;
     let mut config = Config {
         // The name is random, so that a session file of an earlier cluster is recognised as foreign.

@@ -4,7 +4,7 @@
 use super::{free_address, run, spawn, wait_for_members};
 use crate::common::processes::{Cluster, Process, program, text, toml_of};
 use chinwag_node::config::Config;
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use std::{env, fs, path::Path, process::Command};
 
 fn pod(cluster: &Cluster, number: u16, address: &str) -> Process {

@@ -4,7 +4,7 @@
 
 use crate::common::processes::copy_directory;
 use chinwag_node::storage::{Disk, Ingestion};
-use chinwag_runtime::files::DirectoryDisk;
+use chinwag_runtime::disk::DirectoryDisk;
 use rustix::io::Errno;
 use std::{
     env,

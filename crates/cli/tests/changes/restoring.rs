@@ -1,16 +1,21 @@
 //! Tests backup and restore with real processes: a running cluster is backed up, and a new one starts from
 //! the backup.
 
-use crate::common::history::{History, Outcome};
-use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
+use crate::common::{
+    history::{History, Outcome},
+    processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until},
+};
 use chinwag_node::{
+    client::{ClientError, Route},
     config::Config,
-    session::{ClientError, Route},
     wire::{SessionToken, Since},
 };
-use chinwag_proto::{Refusal, ReplicaId};
+use chinwag_proto::{Refusal, causal::ReplicaId};
 use chinwag_runtime::{client::blocking::Client, net};
-use chinwag_services::{Counter, OrSet, Page, Store, StoreOp, StoreQuery};
+use chinwag_service::{
+    demos::{Counter, OrSet},
+    store::{Page, Store, StoreOp, StoreQuery},
+};
 use std::{
     fs,
     os::unix::fs::PermissionsExt,

@@ -6,10 +6,10 @@ use crate::{
     common::namespaces::{in_own_namespaces, may, move_to_small_disk},
     common::processes::{Cluster, Process, TIMEOUT, program, text, wait_until},
 };
-use chinwag_node::session::{ClientError, Route};
-use chinwag_proto::{Refusal, ReplicaId};
+use chinwag_node::client::{ClientError, Route};
+use chinwag_proto::{Refusal, causal::ReplicaId};
 use chinwag_runtime::client::blocking::Client;
-use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
+use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
     fs,

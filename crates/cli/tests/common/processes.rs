@@ -1,12 +1,12 @@
 //! Child processes, a cluster of them on loopback, and functions that run the program's commands.
 
 use chinwag_node::{
+    client::Route,
     config::{Config, DurabilityConfig, ReplicaConfig},
     protocol::ServiceVTable,
-    session::Route,
     wire::Status,
 };
-use chinwag_proto::{ReplicaId, Service};
+use chinwag_proto::{causal::ReplicaId, service::Service};
 use chinwag_runtime::{
     client::blocking::Client,
     net,

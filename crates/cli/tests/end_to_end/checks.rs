@@ -8,7 +8,7 @@ use super::{
     workload::{BASE, Event},
 };
 use crate::common::history::{History, Outcome};
-use chinwag_services::{StoreAnswer, StoreOp, StoreQuery, StoreValue};
+use chinwag_service::store::{StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A kind of violation.

@@ -13,13 +13,16 @@ use crate::common::processes::{
     wait_until,
 };
 use chinwag_node::{
+    client::Route,
     config::{Config, ReplicaConfig},
-    session::Route,
     wire::Status,
 };
-use chinwag_proto::{MemberName, ReplicaId, Timestamp};
+use chinwag_proto::{
+    causal::{ReplicaId, Timestamp},
+    membership::MemberName,
+};
 use chinwag_runtime::{client::blocking::Client, settings};
-use chinwag_services::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
+use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::{

@@ -19,7 +19,9 @@ use super::{
     deployment::Data,
     workload::Event,
 };
-use chinwag_services::{Blob, Condition, StoreAnswer, StoreOp, StoreQuery, StoreValue, Version};
+use chinwag_service::store::{
+    Blob, Condition, StoreAnswer, StoreOp, StoreQuery, StoreValue, Version,
+};
 use std::time::Duration;
 
 /// The duration of every lease and of every text that expires.
@@ -216,7 +218,7 @@ fn entries(event: &Event) -> Option<Data> {
 fn wrong_leases_and_batches_are_detected() {
     use super::clients::Kind;
     use Problem::*;
-    use chinwag_services::Page;
+    use chinwag_service::store::Page;
     const LOCK: &str = "public/0/batch/timed/lock";
     const TWIN: &str = "public/0/batch/twin/a";
     const SETTING: &str = "public/0/batch/setting";

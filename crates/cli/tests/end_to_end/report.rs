@@ -8,7 +8,7 @@ use super::{
     leases,
     workload::Event,
 };
-use chinwag_services::StoreOp;
+use chinwag_service::store::StoreOp;
 use std::{
     collections::BTreeMap,
     fmt,

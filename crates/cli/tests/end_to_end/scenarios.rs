@@ -6,9 +6,9 @@ use super::{
     seeds::seed,
 };
 use crate::common::processes::{chinwag, text, toml_of};
-use chinwag_node::{config::Config, session::Route};
-use chinwag_proto::ReplicaId;
-use chinwag_services::StoreOp;
+use chinwag_node::{client::Route, config::Config};
+use chinwag_proto::causal::ReplicaId;
+use chinwag_service::store::StoreOp;
 use std::{fs, process::Output, thread, time::Duration};
 
 /// A paused replica continues with all datagrams that waited in its socket, and with overdue timers.

@@ -19,7 +19,7 @@ use super::{
     seeds::{TestRng, rng_of},
 };
 use crate::common::processes::TIMEOUT;
-use chinwag_services::{Page, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_service::store::{Page, StoreAnswer, StoreOp, StoreQuery};
 use rand::{RngExt, seq::IndexedRandom};
 use std::{
     panic::{self, AssertUnwindSafe},

@@ -5,7 +5,7 @@ use crate::common::{
     namespaces::{in_own_namespaces, may},
     processes::{Cluster, TIMEOUT, open_log, program},
 };
-use chinwag_services::{OrSet, OrSetOp};
+use chinwag_service::demos::{OrSet, OrSetOp};
 use std::{collections::BTreeSet, fs, os::unix::fs::symlink, process::Command, time::Duration};
 
 /// Restricts a replica with the `prlimit` option that `limit` returns. The replica must exit with code 4 and

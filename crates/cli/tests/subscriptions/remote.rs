@@ -3,14 +3,17 @@
 use super::Site;
 use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag_node::{
+    client::{ClientError, IdempotencyKey, Route},
     protocol::ErasedOp,
-    session::{ClientError, IdempotencyKey, Route},
     transport::KeyRole,
     wire::{Notification, NotificationKind, Since},
 };
-use chinwag_proto::{ReplicaId, Service};
+use chinwag_proto::{causal::ReplicaId, service::Service};
 use chinwag_runtime::client::blocking::Client;
-use chinwag_services::{Counter, Store, StoreOp, StoreQuery};
+use chinwag_service::{
+    demos::Counter,
+    store::{Store, StoreOp, StoreQuery},
+};
 use serde_json::json;
 use std::{
     collections::BTreeSet,
@@ -161,7 +164,7 @@ fn commands_treat_no_other_service_as_the_store() {
 #[test]
 fn named_key_carries_long_updates_and_notifications() {
     use chinwag_node::config::Config;
-    use chinwag_runtime::{client::Client, net::KeyRing};
+    use chinwag_runtime::{client::Client, tls::KeyRing};
     let cluster = Cluster::start_with_keys::<Store>(1);
     let [all, own] = ["ring", "own"].map(|name| cluster.directory.path().join(name));
     let mut ring = KeyRing::read(&all).unwrap();

@@ -25,7 +25,10 @@ use crate::{
     transport::{CongestionControl, VirtualNetwork},
     wire::{ClusterId, Codec, ENTRIES_MAX, Schema, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE},
 };
-use chinwag_proto::{ADDRESS_BYTES_MAX, Configuration, Membership, ReplicaId, Setting, Settings};
+use chinwag_proto::{
+    causal::ReplicaId,
+    membership::{ADDRESS_BYTES_MAX, Configuration, Membership, Setting, Settings},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,

@@ -2,7 +2,7 @@
 //! replica's thread. Also converts panics and failed table reads, which both unwind, into errors.
 
 use crate::{storage::StorageError, wire::StateError};
-use chinwag_proto::{ReadFailure, panic_message};
+use chinwag_proto::{service::panic_message, storage::ReadFailure};
 use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},

@@ -1,7 +1,7 @@
 //! Backup files: the state of one replica at one moment, from which a new cluster can start.
 //!
 //! A backup file begins with a [`BackupHeader`] as text, so that an operator can inspect it with `head`. The
-//! checksum of the header follows, and then a snapshot of the replica in the format of `stream.rs`.
+//! checksum of the header follows, and then a snapshot of the replica in the format of `snapshot_format.rs`.
 
 use crate::{
     protocol::{Change, DurableState, ServiceVTable, empty_replica},
@@ -18,8 +18,11 @@ use crate::{
     wire::{Schema, StateError},
 };
 use chinwag_proto::{
-    ClusterSecret, Configuration, Membership, ReplicaId, ReplicaNode, Rows, Settings, Timeline,
-    Timestamp, rules::STANDARD,
+    causal::{ReplicaId, Timestamp},
+    membership::{ClusterSecret, Configuration, Membership, Settings, Timeline},
+    node::ReplicaNode,
+    rules::STANDARD,
+    storage::Rows,
 };
 use serde::{Deserialize, Serialize};
 use std::{

@@ -5,7 +5,7 @@ use crate::storage::{
     Disk, RowSink, StorageError, background::catch_panic, disk::replace_atomically,
     journal_file::corrupt,
 };
-use chinwag_proto::{EncodedRows, Merge, ReadFailure, Rows};
+use chinwag_proto::storage::{EncodedRows, Merge, ReadFailure, Rows};
 use std::{
     collections::BTreeMap,
     fmt,

@@ -34,7 +34,7 @@ use crate::{
     },
     wire::Schema,
 };
-use chinwag_proto::{ReplicaId, Rows};
+use chinwag_proto::{causal::ReplicaId, storage::Rows};
 use std::{
     io,
     path::{Path, PathBuf},

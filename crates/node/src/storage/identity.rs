@@ -6,7 +6,7 @@ use crate::{
     storage::{FORMAT_VERSION, StorageError},
     wire::{COUNT_MAX, ClusterId, Schema},
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::{io, path::Path};
 

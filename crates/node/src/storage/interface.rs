@@ -6,7 +6,10 @@ use crate::{
     storage::{Checkpoint, Disk, checkpoint::read_root, engine::MemoryRows},
     wire::StateError,
 };
-use chinwag_proto::{ReadFailure, Rows, ServiceTypes};
+use chinwag_proto::{
+    service::ServiceTypes,
+    storage::{ReadFailure, Rows},
+};
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
@@ -25,8 +28,8 @@ pub trait Storage {
     fn load(&mut self) -> Result<SavedState, StorageError>;
 
     /// Loads what has survived corruption: the root of a checkpoint or a
-    /// [summary](chinwag_proto::DurableState::summary), and all batches after it. Returns `None` if a batch
-    /// may be missing. The next checkpoint must install a peer's snapshot.
+    /// [summary](chinwag_proto::node::DurableState::summary), and all batches after it. Returns `None` if a
+    /// batch may be missing. The next checkpoint must install a peer's snapshot.
     fn load_after_corruption(&mut self) -> Result<Option<SavedState>, StorageError> {
         Ok(None)
     }

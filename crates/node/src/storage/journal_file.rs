@@ -12,7 +12,7 @@ use crate::storage::{
     frames::{Frame, intact_frames, read_frames},
     remains::SurvivingRows,
 };
-use chinwag_proto::Rows;
+use chinwag_proto::storage::Rows;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Recovers a replica that any supported version of its service has stored. `chinwag-reflect`
+//! Recovers a replica that any supported version of its service has stored. `chinwag-service`
 //! converts the data.
 
 use crate::{
@@ -6,8 +6,8 @@ use crate::{
     storage::{SavedState, StorageError, background::catch_panic, recovery::recover},
     wire::{Schema, StateError},
 };
-use chinwag_proto::{Membership, ReplicaId, ReplicaNode, Rows};
-use chinwag_reflect::erased::EarlierVersion;
+use chinwag_proto::{causal::ReplicaId, membership::Membership, node::ReplicaNode, storage::Rows};
+use chinwag_service::dynamic::erased::EarlierVersion;
 use std::sync::Arc;
 
 /// Recovers a replica from a checkpoint and its later batches, written by any supported version of the

@@ -16,6 +16,7 @@
 
 pub mod background;
 mod backup;
+pub mod batch;
 pub mod checkpoint;
 pub mod disk;
 pub mod engine;
@@ -24,21 +25,21 @@ pub mod file_storage;
 pub(crate) mod frames;
 pub(crate) mod identity;
 mod interface;
-pub mod journal;
 pub mod journal_file;
 pub mod migration;
 pub mod progress;
 pub(crate) mod recovery;
 pub mod remains;
+pub mod root;
 pub mod salvage;
-pub mod snapshot;
-mod stream;
+mod snapshot_format;
 
 pub use background::{Background, catch_read_failure};
 pub use backup::{
     Backup, BackupError, BackupHeader, BackupWriter, FirstMember, StoredReplica, create_on,
     write_initial_state,
 };
+pub use batch::{CHANGE_BYTES_EXTRA, decode_changes, encode_changes};
 pub use checkpoint::{Checkpoint, RowSink, verify_tables};
 pub use disk::Disk;
 pub use engine::{Engine, EngineStats, Ingestion, TABLES};
@@ -49,10 +50,9 @@ pub use identity::{
     Identity, copy_name, has_checksum, read_original_or_copy, with_checksum, without_checksum,
 };
 pub use interface::{FORMAT_VERSION, MemoryStorage, REMEDY, SavedState, Storage, StorageError};
-pub use journal::{CHANGE_BYTES_EXTRA, decode_changes, encode_changes};
 pub use journal_file::{FoundBatch, journal_name, journal_number};
 pub use progress::{Progress, no_progress};
-pub use stream::{ReadAt, SnapshotReader, SnapshotWriter};
+pub use snapshot_format::{ReadAt, SnapshotReader, SnapshotWriter};
 
 pub(crate) use frames::{Chain, FRAME_OVERHEAD, Frames};
 pub use identity::{HEADER_BYTES, Header};

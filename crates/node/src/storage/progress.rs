@@ -1,6 +1,6 @@
 //! Reports how far a command has read the rows of a replica. The command draws the progress bar.
 
-use chinwag_proto::{EncodedRows, Rows};
+use chinwag_proto::storage::{EncodedRows, Rows};
 use std::{ops::Range, sync::Arc};
 
 /// A callback that receives the number of bytes read since its previous call. Any thread can call it.

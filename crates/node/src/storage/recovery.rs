@@ -3,10 +3,15 @@
 
 use crate::{
     protocol::{Change, DurableState, Feed, ServiceVTable},
-    storage::{SavedState, catch_read_failure, checkpoint::attach, journal::read_batch, snapshot},
+    storage::{SavedState, batch::read_batch, catch_read_failure, checkpoint::attach, root},
     wire::StateError,
 };
-use chinwag_proto::{Digests, Interruption, ReadFailure, ReplicaNode, panic_message};
+use chinwag_proto::{
+    membership::Digests,
+    node::ReplicaNode,
+    service::{Interruption, panic_message},
+    storage::ReadFailure,
+};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Recovers a replica from a checkpoint and the batches after it.
@@ -98,7 +103,7 @@ fn decode_root(
     let Some(root) = &saved.root else {
         return Ok(DurableState::empty(node.membership.replicas.into()));
     };
-    snapshot::decode(service, root)
+    root::decode(service, root)
         .map_err(|reason| StateError::Unreadable { what: "checkpoint", reason: reason.to_string() })
 }
 

@@ -11,19 +11,21 @@ use crate::{
     storage::{
         Checkpoint, Identity, SnapshotWriter, StorageError,
         background::catch_panic,
+        batch::read_batch,
         catch_read_failure,
         checkpoint::{attach_surviving_rows, describe_key, read_root, root_keys, service_keys},
         engine::Overlay,
-        journal::read_batch,
         migration::{find_migration, recover_rows},
         remains::{SurvivingRows, failing_on_lost_ranges, fill_lost_ranges, intersection},
-        snapshot,
+        root,
     },
     wire::{Schema, StateError},
 };
 use chinwag_proto::{
-    Configuration, Digests, Gap, LogRecord, Membership, RecordKey, ReplicaId, Service, Timeline,
-    Timestamp, rules::STANDARD,
+    causal::{LogRecord, RecordKey, ReplicaId, Timestamp},
+    membership::{Configuration, Digests, Gap, Membership, Timeline},
+    rules::STANDARD,
+    service::Service,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -139,7 +141,7 @@ fn combine(
             let reason = format!(
                 "{path} is of another cluster, restore or version than {first_path}. Leave one of them out"
             );
-            return Err(chinwag_proto::ReadFailure::new(reason).into());
+            return Err(chinwag_proto::storage::ReadFailure::new(reason).into());
         }
 
         if let Some(damage) = &directory.lost_end {
@@ -152,7 +154,7 @@ fn combine(
     let mut candidates = candidates.collect::<Result<Vec<_>, _>>()?;
     candidates.sort_by_key(|one| (one.losses.len(), one.is_doubtful, one.rows.lost.len()));
     let Some((base, others)) = candidates.split_first() else {
-        return Err(chinwag_proto::ReadFailure::new(
+        return Err(chinwag_proto::storage::ReadFailure::new(
             "no directory has a checkpoint or a summary. Restore a backup",
         )
         .into());
@@ -377,6 +379,6 @@ impl Source {
 }
 
 fn decode(service: &'static ServiceVTable, root: &[u8]) -> Result<DurableState, StateError> {
-    snapshot::decode(service, root)
+    root::decode(service, root)
         .map_err(|reason| StateError::Unreadable { what: "checkpoint", reason: reason.to_string() })
 }

@@ -2,7 +2,7 @@
 //! virtual time.
 
 use crate::wire::LinkError;
-use chinwag_proto::KeyId;
+use chinwag_proto::membership::KeyId;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,

@@ -1,6 +1,6 @@
 //! The identifier of a cluster, derived from its name and service.
 
-use chinwag_proto::MEMBERS_MAX;
+use chinwag_proto::membership::MEMBERS_MAX;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

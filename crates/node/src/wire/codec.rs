@@ -5,7 +5,7 @@ use crate::{
     protocol::ServiceVTable,
     wire::{ClusterId, InstanceId, Schema, VALUE_BYTES_DEFAULT},
 };
-use chinwag_proto::{ClusterSecret, MemberEpoch, Membership, Period, Timeline};
+use chinwag_proto::membership::{ClusterSecret, MemberEpoch, Membership, Period, Timeline};
 
 /// Writes and reads the messages of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Codec {
         membership: Membership,
         service: &'static ServiceVTable,
     ) -> Self {
-        let records_max = chinwag_proto::STEP_RECORDS_MAX;
+        let records_max = chinwag_proto::node::STEP_RECORDS_MAX;
         let instance = InstanceId { directory: 0, process: 0 };
         let value_bytes_max = VALUE_BYTES_DEFAULT;
 

@@ -7,7 +7,10 @@ use crate::{
     protocol::{LogRecord, Update},
     wire::{COUNT_MAX, DecodeError, ENTRIES_MAX, Reader, Writer},
 };
-use chinwag_proto::{ClientId, Period, RecordKey, ReplicaId, RequestId, Timestamp};
+use chinwag_proto::{
+    causal::{ClientId, RecordKey, ReplicaId, RequestId, Timestamp},
+    membership::Period,
+};
 use std::sync::Arc;
 
 /// The record has the same origin as the previous one, and the next sequence number.

@@ -1,6 +1,6 @@
 //! Disagreements about the identity of a replica, as operators see them.
 
-use chinwag_proto::MemberName;
+use chinwag_proto::membership::MemberName;
 use serde::{Deserialize, Serialize};
 
 /// Why a replica refuses a peer, or is refused by it.

@@ -4,7 +4,11 @@
 //! kind instead of a full header, and need no [`Codec`](super::Codec).
 
 use super::payload::Kind;
-use chinwag_proto::{Configuration, ReplicaId, Timestamp, encoding::take_from_bytes};
+use chinwag_proto::{
+    causal::{ReplicaId, Timestamp},
+    membership::Configuration,
+    storage::encoding::take_from_bytes,
+};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 

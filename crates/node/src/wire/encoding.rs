@@ -19,10 +19,13 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    MemberEpoch, Refusal, ReplicaId, RequestId, Sender, Service, ServicePanic, ServiceTypes,
-    Timestamp, encoding::DataError,
+    Refusal, Sender,
+    causal::{ReplicaId, RequestId, Timestamp},
+    membership::MemberEpoch,
+    service::{Service, ServicePanic, ServiceTypes},
+    storage::encoding::DataError,
 };
-use chinwag_reflect::erased::EarlierVersion;
+use chinwag_service::dynamic::erased::EarlierVersion;
 
 /// Maximum size of the records in one fragment of gossip, in bytes, unless a single record is larger. The
 /// receiver applies a backlog one fragment at a time.

@@ -1,6 +1,9 @@
 //! Errors of decoding and encoding.
 
-use chinwag_proto::{ServicePanic, ServiceTypes, encoding::DataError};
+use chinwag_proto::{
+    service::{ServicePanic, ServiceTypes},
+    storage::encoding::DataError,
+};
 
 /// The reason why received bytes were rejected. Rejected bytes have no effect on the replica's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
@@ -144,7 +147,8 @@ pub enum StateError {
          service, correct it first; then try again"
     )]
     Panicked {
-        /// The message of the panic, at most [`PANIC_TEXT_MAX`](chinwag_proto::PANIC_TEXT_MAX) bytes.
+        /// The message of the panic, at most [`PANIC_TEXT_MAX`](chinwag_proto::service::PANIC_TEXT_MAX)
+        /// bytes.
         reason: String,
     },
     /// A restore applies all stored updates, and the service panicked on one of them.

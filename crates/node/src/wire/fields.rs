@@ -1,7 +1,8 @@
-//! The compact encoding of timestamps and records. `compact.rs`, `token.rs` and `journal.rs` combine
-//! them into gossip, tokens and files.
+//! The compact encoding of timestamps and records. `compact.rs`, `token.rs` and
+//! `replica/durability/journal.rs` combine them into gossip, tokens and files.
 //!
-//! `postcard` encodes each value, except for the data of the service: see [`chinwag_proto::encoding`].
+//! `postcard` encodes each value, except for the data of the service: see
+//! [`chinwag_proto::storage::encoding`].
 //!
 //! Redundant data is left out: the trailing zeros of a timestamp, and the timestamp of a record, which
 //! follows from its dependencies and its sequence number.
@@ -15,14 +16,14 @@ use crate::{
     wire::Schema,
 };
 use chinwag_proto::{
-    ClientId, MEMBERS_MAX, Membership, RecordKey, ReplicaId, RequestId, Serial, ServiceTypes,
-    Timestamp,
-    encoding::{Append, DataError, Origin, take_from_bytes},
+    causal::{ClientId, RecordKey, ReplicaId, RequestId, Serial, Timestamp},
+    membership::{MEMBERS_MAX, Membership},
+    service::ServiceTypes,
+    storage::encoding::{Append, DataError, Origin, take_from_bytes},
 };
-use chinwag_reflect::erased::{EarlierVersion, Erased, Part};
+use chinwag_service::dynamic::erased::{EarlierVersion, Erased, Part};
 use serde::{Serialize, de::DeserializeOwned};
-use std::cmp::Ordering;
-use std::sync::Arc;
+use std::{cmp::Ordering, sync::Arc};
 
 /// Maximum count or number. No cluster reaches it, and the limit excludes overflow in all calculations with
 /// counts.

@@ -1,7 +1,7 @@
 //! The fields with which two replicas control the flow of records between them. The protocol never sees them,
-//! and `host/peers/replication.rs` explains their use.
+//! and `replica/peers/replication.rs` explains their use.
 
-use chinwag_proto::{ReplicaId, Timestamp};
+use chinwag_proto::causal::{ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The flow control fields that a replica attaches to its gossip, its pulls and its heartbeat replies.

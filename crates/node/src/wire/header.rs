@@ -8,7 +8,10 @@
 
 use super::{ClusterId, Flow, payload::Kind};
 use chinwag_proto::{
-    ClusterSecret, MemberEpoch, Period, ReplicaId, Sender, ServiceTypes, Timeline, Timestamp,
+    Sender,
+    causal::{ReplicaId, Timestamp},
+    membership::{ClusterSecret, MemberEpoch, Period, Timeline},
+    service::ServiceTypes,
 };
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +47,7 @@ pub struct Header {
     pub generation: u32,
     /// From a replica: its current period. It accepts only updates whose period is close to this one.
     pub period: Period,
-    /// In gossip: digests of the sender's records. `src/digests.rs` selects the records.
+    /// In gossip: digests of the sender's records. `src/membership/digests.rs` selects the records.
     pub digests: Vec<u64>,
     /// Between replicas: the flow control fields.
     pub flow: Option<Flow>,

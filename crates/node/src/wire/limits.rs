@@ -1,7 +1,7 @@
 //! The size limits of messages.
 
 use crate::wire::{Codec, EncodeError};
-use chinwag_reflect::erased::{Erased, Part};
+use chinwag_service::dynamic::erased::{Erased, Part};
 use std::ops::RangeInclusive;
 
 /// The default of the setting `value_bytes_max`.

@@ -1,7 +1,7 @@
-//! The reasons why a replica has no contact with a peer. `host/peers/liveness.rs` detects them.
+//! The reasons why a replica has no contact with a peer. `replica/peers/liveness.rs` detects them.
 
 use crate::wire::DecodeError;
-use chinwag_proto::{MemberName, ReplicaId, ServiceTypes};
+use chinwag_proto::{causal::ReplicaId, membership::MemberName, service::ServiceTypes};
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::SocketAddr};
 

@@ -6,12 +6,11 @@
 // A truncated length makes stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
-mod changes;
+pub(crate) mod audit;
 pub(crate) mod chunks;
 mod cluster_id;
 pub(crate) mod codec;
 pub(crate) mod compact;
-pub(crate) mod comparison;
 mod conflict;
 pub mod description;
 mod encoding;
@@ -27,8 +26,8 @@ mod outline;
 mod packet;
 pub mod payload;
 mod poll;
-pub(crate) mod position;
-mod readers;
+mod read_replicas;
+mod reconfiguration;
 mod relay;
 mod schema;
 pub(crate) mod signature;
@@ -37,16 +36,16 @@ mod status;
 mod tests;
 mod token;
 pub(crate) mod validate;
+pub(crate) mod watch_cursor;
 
-pub use changes::{ConfigurationReply, ConfigurationRequest, NameProbe, configuration_bytes_max};
-pub use chinwag_proto::ServiceTypes;
+pub use audit::{AuditMessage, NoDigest, ValueReport};
+pub use chinwag_proto::service::ServiceTypes;
 pub use chunks::{
     CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT,
     TRANSFER_ID_BYTES, TransferId,
 };
 pub use cluster_id::{ClusterId, ENTRIES_MAX};
 pub use codec::{Codec, WIRE_VERSION};
-pub use comparison::{AuditMessage, NoDigest, ValueReport};
 pub use conflict::{Conflict, Rejection};
 pub use description::Description;
 pub use error::{DecodeError, EncodeError, StateError};
@@ -61,17 +60,20 @@ pub use notification::{
 };
 pub use packet::{ClockReading, Direction, LAGS_MAX, Losses, Packet, PeerReport};
 pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
-pub use position::WatchCursor;
-pub use readers::{Pace, ReadReplicaAnswer, ReadReplicaPoll};
+pub use read_replicas::{Pace, ReadReplicaAnswer, ReadReplicaPoll};
+pub use reconfiguration::{
+    ConfigurationReply, ConfigurationRequest, NameProbe, configuration_bytes_max,
+};
 pub use relay::{Relay, Requester};
 pub use schema::Schema;
 pub use status::{DATA_PROBLEM_BYTES_MAX, Divergence, PanicReport, PeerLink, Readiness, Status};
 pub use token::{SessionError, SessionToken, TokenTime};
+pub use watch_cursor::WatchCursor;
 
 pub(crate) use encoding::Unreadable;
 pub(crate) use fields::{Reader, Writer};
 pub(crate) use notification::PROGRESS_INTERVAL_MIN;
 pub(crate) use poll::{Cursor, PollError, PollResult};
-pub(crate) use position::{ResumePoint, digest};
 pub(crate) use signature::{Signature, Signer};
 pub use token::Claim;
+pub(crate) use watch_cursor::{ResumePoint, digest};

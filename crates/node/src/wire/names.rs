@@ -3,7 +3,10 @@
 //! A replica id is an *entry* of the vector timestamps, and a new member can reuse the entry of a removed
 //! one. A name therefore also includes the *generation*, which counts the earlier owners of the entry.
 
-use chinwag_proto::{Configuration, MEMBERS_MAX, MemberName, ReplicaId};
+use chinwag_proto::{
+    causal::ReplicaId,
+    membership::{Configuration, MEMBERS_MAX, MemberName},
+};
 
 /// The name of the current or most recent owner of each entry. By default, all generations are zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

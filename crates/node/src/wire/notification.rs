@@ -1,11 +1,11 @@
 //! The types that a subscriber to a query sees: where its subscription starts, its notifications, and its
-//! errors. `host/subscriptions/mod.rs` decides what a subscriber gets.
+//! errors. `replica/subscriptions/mod.rs` decides what a subscriber gets.
 
 use crate::{
     protocol::ErasedService,
     wire::{POLL_QUERY_BYTES_MAX, SessionError, SessionToken, WatchCursor},
 };
-use chinwag_proto::{RequestId, Service, encoding::DataError};
+use chinwag_proto::{causal::RequestId, service::Service, storage::encoding::DataError};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -12,7 +12,12 @@ use crate::{
         DecodeError, Packet, Poll, ReadReplicaAnswer, Reader, Writer, compact, validate::ensure,
     },
 };
-use chinwag_proto::{AppliedUpdate, Converter, Message, ReadReplicaReply, RequestId, Service};
+use chinwag_proto::{
+    Message,
+    causal::RequestId,
+    membership::ReadReplicaReply,
+    service::{AppliedUpdate, Converter, Service},
+};
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, convert::Infallible};
 

@@ -11,7 +11,9 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    Configuration, Gap, KeyId, Promises, RecordKey, RequestId, ServiceTypes, Timelines, Timestamp,
+    causal::{RecordKey, RequestId, Timestamp},
+    membership::{Configuration, Gap, KeyId, Promises, Timelines},
+    service::ServiceTypes,
 };
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, time::Duration};

@@ -6,7 +6,7 @@ use crate::wire::{
     outline::Outline,
     validate::{self, ensure},
 };
-use chinwag_proto::{Message, Sender, Service};
+use chinwag_proto::{Message, Sender, service::Service};
 use serde::{Deserialize, Serialize};
 
 /// The class of a message, in its first byte. The transport derives the message's direction, stream and

@@ -1,12 +1,17 @@
-//! The messages of a subscription over the network. `host/subscriptions/polls.rs` and
-//! `session/subscription.rs` exchange them.
+//! The messages of a subscription over the network. `replica/subscriptions/polls.rs` and
+//! `client/subscription.rs` exchange them.
 //!
 //! A *poll* asks for the next notification after a *cursor*, which says which updates the subscriber has
 //! seen. Only the subscriber stores its cursor, so lost messages, duplicates and replica crashes cannot make
 //! it miss an update or see one twice.
 
 use crate::wire::ResumePoint;
-use chinwag_proto::{ClusterSecret, Refusal, RequestId, ServiceTypes, Timestamp};
+use chinwag_proto::{
+    Refusal,
+    causal::{RequestId, Timestamp},
+    membership::ClusterSecret,
+    service::ServiceTypes,
+};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! so reaches exactly the peers that the replica reaches and accepts.
 
 use crate::wire::Status;
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 

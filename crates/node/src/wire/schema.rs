@@ -1,13 +1,13 @@
 //! Detects that a service's types were changed without a new version, which would make programs misread each
-//! other's data. `chinwag_reflect::tracer` finds the structure of the types.
+//! other's data. `chinwag_service::schema` finds the structure of the types.
 //!
 //! A *place* is a path to a part of a type, such as `operation.Pay.1`. The *fingerprint* is a checksum of the
 //! whole schema.
 
-use chinwag_proto::{Encoding, Service, ServiceTypes};
-use chinwag_reflect::{
-    erased::ServiceVTable,
-    tracer::{OPAQUE, parse_places, resolve_place, split_description},
+use chinwag_proto::service::{Encoding, Service, ServiceTypes};
+use chinwag_service::{
+    dynamic::erased::ServiceVTable,
+    schema::{OPAQUE, parse_places, resolve_place, split_description},
 };
 use std::{
     any::TypeId,

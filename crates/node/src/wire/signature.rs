@@ -1,7 +1,7 @@
 //! Signs the timestamps in session tokens and watch cursors, so that users cannot forge dependencies.
-//! `wire/token.rs` and `wire/position.rs` define their formats.
+//! `wire/token.rs` and `watch_cursor.rs` define their formats.
 
-use chinwag_proto::{ClusterSecret, Timestamp};
+use chinwag_proto::{causal::Timestamp, membership::ClusterSecret};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::{cell::RefCell, fmt};

@@ -4,7 +4,10 @@ use crate::{
     transport::Link,
     wire::{Conflict, LostPeer, Names},
 };
-use chinwag_proto::{RecordKey, ReplicaId, ServicePanic, Timestamp};
+use chinwag_proto::{
+    causal::{RecordKey, ReplicaId, Timestamp},
+    service::ServicePanic,
+};
 use serde::{Deserialize, Serialize, Serializer};
 use std::{fmt, time::Duration};
 
@@ -177,7 +180,7 @@ pub enum PanicReport {
         /// The panic, which names the operation.
         panic: ServicePanic,
     },
-    /// The replica no longer calls [`Service::settled`](chinwag_proto::Service::settled).
+    /// The replica no longer calls [`Service::settled`](chinwag_proto::service::Service::settled).
     Settling(ServicePanic),
     /// One request has failed, and the replica has no problem.
     Request(ServicePanic),

@@ -5,8 +5,8 @@ use super::{
     *,
 };
 use crate::protocol::{ErasedOp, LogRecord, Update};
-use chinwag_proto::{ClientId, ReplicaId, RequestId, Serial, Timestamp};
-use chinwag_services::{Store, StoreOp};
+use chinwag_proto::causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp};
+use chinwag_service::store::{Store, StoreOp};
 
 #[test]
 fn computed_sizes_equal_the_encoded_sizes() {

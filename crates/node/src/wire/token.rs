@@ -1,14 +1,17 @@
 //! Session tokens: the updates that a session has seen, signed by its cluster.
 //!
-//! A client passes a token to another session, which then sees at least the same updates. `session/trust.rs`
-//! verifies tokens.
+//! A client passes a token to another session, which then sees at least the same updates.
+//! `client/token_verifier.rs` verifies tokens.
 //!
 //! A token consists of *claims*, each of which is a signed timestamp. A claim can also name its *timeline*,
 //! which changes with each restore from a backup, and a *period*, the span of time by which replicas
 //! garbage-collect request identifiers.
 
 use crate::wire::{ClusterId, Codec, Reader, Signature, Signer, Writer};
-use chinwag_proto::{ClusterSecret, Period, Timeline, Timestamp};
+use chinwag_proto::{
+    causal::Timestamp,
+    membership::{ClusterSecret, Period, Timeline},
+};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 

@@ -11,9 +11,14 @@ use crate::{
     },
 };
 use chinwag_proto::{
-    ADDRESS_BYTES_MAX, Ballot, Configuration, ConfigurationAction, ConfigurationCommand,
-    GAP_NUMBERS, Gap, KEY_BYTES_MAX, MEMBERS_MAX, Membership, ReadReplicaProgress, ReplicaId,
-    RequestId, Sender, Timestamp, View,
+    Sender,
+    causal::{ReplicaId, RequestId, Timestamp},
+    membership::{
+        ADDRESS_BYTES_MAX, Configuration, ConfigurationAction, ConfigurationCommand, GAP_NUMBERS,
+        Gap, MEMBERS_MAX, Membership, ReadReplicaProgress,
+    },
+    ordered::{Ballot, View},
+    storage::KEY_BYTES_MAX,
 };
 
 /// The highest sequence number at which a new member or a restored cluster may start counting. It keeps all

@@ -2,8 +2,8 @@
 //! whole clusters use the simulator instead.
 
 use chinwag_node::{
-    host::{Counters, Host, HostConfig},
     protocol::{DurableState, ErasedOp, Message, ServiceVTable, Update},
+    replica::{Counters, Host, HostConfig},
     storage::{
         BackupWriter, Identity, MemoryStorage, SavedState, SnapshotWriter, Storage,
         write_initial_state,
@@ -11,10 +11,13 @@ use chinwag_node::{
     wire::{ClusterId, Codec, Packet},
 };
 use chinwag_proto::{
-    ClientId, ClusterSecret, Configuration, Membership, ReplicaId, ReplicaNode, RequestId, Sender,
-    Serial, Service, Timestamp,
+    Sender,
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
+    membership::{ClusterSecret, Configuration, Membership},
+    node::ReplicaNode,
+    service::Service,
 };
-use chinwag_services::Counter;
+use chinwag_service::demos::Counter;
 use std::{net::SocketAddr, time::Duration};
 
 pub const MS: Duration = Duration::from_millis(1);

@@ -1,7 +1,7 @@
 //! The parts that several tests share.
 #![allow(dead_code, reason = "each test file uses its part")]
 
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 
 pub mod hosts;
 pub mod packets;

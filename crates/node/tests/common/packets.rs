@@ -12,11 +12,16 @@ use chinwag_node::{
     },
 };
 use chinwag_proto::{
-    Ballot, ClientId, Configuration, ConfigurationAction, ConfigurationCommand,
-    ConfigurationReport, MemberEpoch, Membership, Promises, RecordKey, Refusal, ReplicaId,
-    RequestId, Sender, Serial, ServicePanic, ServiceTypes, Timeline, Timelines, Timestamp, View,
+    Refusal, Sender,
+    causal::{ClientId, RecordKey, ReplicaId, RequestId, Serial, Timestamp},
+    membership::{
+        Configuration, ConfigurationAction, ConfigurationCommand, ConfigurationReport, MemberEpoch,
+        Membership, Promises, Timeline, Timelines,
+    },
+    ordered::{Ballot, View},
+    service::{ServicePanic, ServiceTypes},
 };
-use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
+use chinwag_service::store::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use proptest::{collection::vec, prelude::*};
 use std::sync::Arc;
 
@@ -118,17 +123,16 @@ fn report() -> impl Strategy<Value = ConfigurationReport> {
 
 fn command() -> impl Strategy<Value = ConfigurationCommand> {
     let id = || (0..16u16).prop_map(ReplicaId);
-    let action =
-        prop_oneof![
-            ("[a-z]{1,9}:7", 1..u32::MAX).prop_map(|(address, directory)| {
-                ConfigurationAction::Join { key: None, address, directory }
-            }),
-            (id(), vec(0..99u64, 3)).prop_map(|(id, counts)| ConfigurationAction::Leave {
-                id,
-                replica_ts: Timestamp::from_iter(counts)
-            }),
-            id().prop_map(|id| ConfigurationAction::RemoveLost { id }),
-        ];
+    let action = prop_oneof![
+        ("[a-z]{1,9}:7", 1..u32::MAX).prop_map(|(address, directory)| {
+            ConfigurationAction::Join { key: None, address, directory }
+        }),
+        (id(), vec(0..99u64, 3)).prop_map(|(id, counts)| ConfigurationAction::Leave {
+            id,
+            replica_ts: Timestamp::from_iter(counts)
+        }),
+        id().prop_map(|id| ConfigurationAction::RemoveLost { id }),
+    ];
     (any::<u64>(), action).prop_map(|(changes, action)| ConfigurationCommand { changes, action })
 }
 

@@ -10,16 +10,19 @@ use super::{
 };
 use crate::net::LOOKUP_POLL;
 use chinwag_node::{
-    config::Config,
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService},
-    session::{
+    client::{
         Acknowledged, CausalContext, ClientError, IdempotencyKey, Operation, Output, Route, Scope,
         Session, SessionKind,
     },
+    config::Config,
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService},
     transport::Clock,
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
 };
-use chinwag_proto::{ClientId, Order, ReplicaId, RequestId, Service, Timestamp};
+use chinwag_proto::{
+    causal::{ClientId, ReplicaId, RequestId, Timestamp},
+    service::{Order, Service},
+};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,

@@ -9,11 +9,11 @@ use super::{
     driver::{Driver, Signal},
 };
 use chinwag_node::{
+    client::{CausalContext, ClientError, ClientSetup, Operation, Route, Session, SessionKind},
     config::Config,
     protocol::ErasedOp,
-    session::{CausalContext, ClientError, ClientSetup, Operation, Route, Session, SessionKind},
 };
-use chinwag_proto::{RequestId, Serial};
+use chinwag_proto::causal::{RequestId, Serial};
 use std::{
     collections::VecDeque,
     io::{self, Write},

@@ -18,13 +18,16 @@ use super::{
     AsyncConnection, ClientBuilder, ClientClock, ConnectError, LeaseError, connection::WAIT_MIN,
 };
 use chinwag_node::{
+    client::{Acknowledged, ClientError, Route},
     config::Config,
     protocol::ServiceVTable,
-    session::{Acknowledged, ClientError, Route},
     wire::{Notification, SessionError, SessionToken, Since, Status, SubscribeError},
 };
-use chinwag_proto::{ReplicaId, RequestId, Service};
-use chinwag_services::{Condition, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_proto::{
+    causal::{ReplicaId, RequestId},
+    service::Service,
+};
+use chinwag_service::store::{Condition, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{fmt, sync::Arc, time::Duration};
 use tokio::time::timeout;
 

@@ -2,17 +2,19 @@
 
 use super::{AnyTransport, ClientClock, Connection, QuicConnection};
 use crate::{
-    net::{ClientOptions, InProcess, KeyFile, LOOKUP_POLL, LookupResult, Lookups},
+    net::{LOOKUP_POLL, LookupResult, Lookups},
+    quic::{ClientOptions, InProcess},
     settings::{self, MembersFile},
+    tls::KeyFile,
 };
 use chinwag_node::{
+    client::{ClientSetup, REQUEST_TIMEOUT, Session, SessionKind},
     config::Config,
     protocol::ServiceVTable,
-    session::{ClientSetup, REQUEST_TIMEOUT, Session, SessionKind},
     transport::Clock,
     wire::{SessionError, SessionToken},
 };
-use chinwag_proto::ClientId;
+use chinwag_proto::causal::ClientId;
 use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::Duration};
 
 /// Why a client could not be created. Nothing was sent.
@@ -115,7 +117,7 @@ impl<C> ClientBuilder<C> {
         Self { keys, ..self }
     }
 
-    /// Reaches this replica at the address [`IN_PROCESS`](crate::net::IN_PROCESS).
+    /// Reaches this replica at the address [`IN_PROCESS`](crate::quic::IN_PROCESS).
     #[cfg(feature = "http")]
     pub(crate) fn in_process(self, in_process: Option<InProcess>) -> Self {
         Self { in_process, ..self }

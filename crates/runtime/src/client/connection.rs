@@ -6,18 +6,22 @@ use crate::{
     settings::MembersFile,
 };
 use chinwag_node::{
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable},
-    session::{
+    client::{
         Acknowledged, ClientError, ClientSetup, Completion, KnownReplica, Operation, OperationId,
         Output, Route, Scope, Session, Transmit,
     },
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable},
     transport::{Clock, Transport},
     wire::{
         LinkError, Notification, SessionError, SessionToken, Since, Status, SubscribeError,
         WIRE_VERSION, description,
     },
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, Timestamp};
+use chinwag_proto::{
+    Refusal,
+    causal::{ReplicaId, Timestamp},
+    service::Order,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,

@@ -5,7 +5,7 @@
 
 use super::{QuicConnection, connection::OperationResult};
 use chinwag_node::{
-    session::{ClientError, Operation, OperationId},
+    client::{ClientError, Operation, OperationId},
     transport::Clock,
 };
 use std::{

@@ -1,12 +1,15 @@
 //! The clock and the transport of a client: those of the system, or those of a `testing::Cluster`.
 
 use super::random_client_id;
-use crate::net::{ClientOptions, ClientTransport, SystemClock, background_runtime};
+use crate::{
+    net::{SystemClock, background_runtime},
+    quic::{ClientOptions, ClientTransport},
+};
 use chinwag_node::{
     config::Config,
     transport::{Address, Clock, Link, Transport, VirtualNetwork},
 };
-use chinwag_proto::ClientId;
+use chinwag_proto::causal::ClientId;
 use std::{
     io,
     net::SocketAddr,

@@ -1,14 +1,18 @@
-//! [`Lease`]: a lock in the store that its holder renews. `chinwag_node::lease` makes the decisions.
+//! [`Lease`]: a lock in the store that its holder renews. `chinwag_node::client::lease` makes the decisions.
 
 use super::{Client, ClientClock, ConnectError};
 use chinwag_node::{
+    client::{
+        Acknowledged, ClientError, Scope, Session,
+        lease::{
+            Acquisition, AcquisitionStep, HeldLease, LeaseFailure, LeaseRequest, RETRY_BACKOFF,
+        },
+    },
     config::Config,
-    lease::{Acquisition, AcquisitionStep, HeldLease, LeaseFailure, LeaseRequest, RETRY_BACKOFF},
-    session::{Acknowledged, ClientError, Scope, Session},
     wire::{SessionError, Since},
 };
-use chinwag_proto::Order;
-use chinwag_services::{Condition, Store, StoreOp, StoreQuery};
+use chinwag_proto::service::Order;
+use chinwag_service::store::{Condition, Store, StoreOp, StoreQuery};
 use std::{fmt, io, sync::Arc, time::Duration};
 use tokio::{
     sync::oneshot::{self, Receiver, Sender},

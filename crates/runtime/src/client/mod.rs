@@ -1,5 +1,5 @@
 //! The client of a cluster. This module does the I/O and runs the timers for a
-//! [`Session`](chinwag_node::session::Session), which makes all protocol decisions.
+//! [`Session`](chinwag_node::client::Session), which makes all protocol decisions.
 //!
 //! Each layer wraps the next one:
 //!
@@ -32,13 +32,13 @@ pub use lease::{Lease, LeaseError};
 pub use session_file::{SessionFile, SessionFileError};
 
 use chinwag_node::{
+    client::{Acknowledged, ClientError, Route, Scope},
     config::Config,
     protocol::{ErasedOp, ErasedQuery, ServiceVTable},
-    session::{Acknowledged, ClientError, Route, Scope},
     wire::{Notification, SessionError, SessionToken, Since, SubscribeError},
 };
-use chinwag_proto::{RequestId, Service};
-use chinwag_services::{ReadContext, Store, StoreAnswer, StoreQuery};
+use chinwag_proto::{causal::RequestId, service::Service};
+use chinwag_service::store::{ReadContext, Store, StoreAnswer, StoreQuery};
 use std::{
     fmt,
     marker::PhantomData,
@@ -279,7 +279,7 @@ impl<S: Service> Client<S> {
 
 impl Client<Store> {
     /// Returns an answer with its context. An update with this context replaces only the values that the
-    /// answer reflects: see [`StoreOp::with_context`](chinwag_services::StoreOp::with_context).
+    /// answer reflects: see [`StoreOp::with_context`](chinwag_service::store::StoreOp::with_context).
     pub async fn query_with_context(
         &self,
         query: StoreQuery,

@@ -3,7 +3,7 @@
 //! The file stores a token but no client identifier, because a copy of the file would otherwise reuse request
 //! identifiers.
 
-use crate::files::{
+use crate::disk::{
     Locked,
     directory::{private_file, replace_file},
 };

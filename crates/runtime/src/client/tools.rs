@@ -2,12 +2,15 @@
 
 use super::Connection;
 use chinwag_node::{
-    session::ClientSetup,
+    client::ClientSetup,
     storage::{BackupError, BackupHeader, BackupWriter},
     transport::{Clock, Transport},
     wire::{IncomingSnapshot, Packet, ValueReport},
 };
-use chinwag_proto::{ReplicaId, Sender, Timestamp};
+use chinwag_proto::{
+    Sender,
+    causal::{ReplicaId, Timestamp},
+};
 use std::{collections::BTreeMap, io::Write, time::Duration};
 
 impl<T: Transport, C: Clock> Connection<T, C> {

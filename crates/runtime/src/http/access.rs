@@ -14,7 +14,7 @@ use chinwag_node::{
     config::{Origin, from_secret_toml, secret_file_name},
     protocol::{ErasedOp, ErasedService},
 };
-use chinwag_proto::{Keys, Service};
+use chinwag_proto::service::{Keys, Service};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, fmt, fs, io, net::IpAddr, path::Path, sync::Arc};
@@ -276,10 +276,10 @@ mod tests {
         let token = "name = 'a'\ntoken = '0123456789abcdef'\nread = ['']\nwrite = ['carts/']";
         let rights = Rights { token: Some(from_secret_toml(token).unwrap()) };
         let may_send =
-            |op| rights.check_update(&ErasedOp::new::<chinwag_services::Store>(op)).is_ok();
+            |op| rights.check_update(&ErasedOp::new::<chinwag_service::store::Store>(op)).is_ok();
         assert!(rights.check_read(&[Keys::ALL]).is_ok());
-        assert!(may_send(chinwag_services::StoreOp::Delete("carts/7".into())));
-        assert!(!may_send(chinwag_services::StoreOp::Delete("cart".into())));
-        assert!(!may_send(chinwag_services::StoreOp::DeletePrefix(String::new())));
+        assert!(may_send(chinwag_service::store::StoreOp::Delete("carts/7".into())));
+        assert!(!may_send(chinwag_service::store::StoreOp::Delete("cart".into())));
+        assert!(!may_send(chinwag_service::store::StoreOp::DeletePrefix(String::new())));
     }
 }

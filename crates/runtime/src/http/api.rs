@@ -9,16 +9,18 @@ use crate::{
         routes::routes,
         sessions::Sessions,
     },
-    net::{InProcess, Role, STOP_POLL},
+    net::STOP_POLL,
+    quic::InProcess,
     settings,
     telemetry::ApiMetrics,
+    tls::Role,
 };
 use axum::{
     Router,
     extract::{ConnectInfo, Request},
     routing::any_service,
 };
-use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceVTable};
+use chinwag_node::{config::Config, protocol::ServiceVTable, replica::Subscriptions};
 use hyper::server::conn::http1;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
@@ -241,7 +243,7 @@ mod tests {
         body::Body,
         http::{StatusCode, header::RETRY_AFTER},
     };
-    use chinwag_services::Store;
+    use chinwag_service::store::Store;
     use std::{fs, iter::from_fn};
 
     /// Returns an API without a cluster, and a request with a body of this size that needs none.

@@ -2,8 +2,8 @@
 //! `problem.rs` has the errors.
 
 use chinwag_node::wire::{self, NotificationKind};
-use chinwag_proto::RequestId;
-use chinwag_services::{Changes, Item, Store, StoreAnswer};
+use chinwag_proto::causal::RequestId;
+use chinwag_service::store::{Changes, Item, Store, StoreAnswer};
 use serde::{Deserialize, Serialize};
 
 /// The response to an update.

@@ -3,8 +3,8 @@
 
 use crate::{
     http::access::{Rights, Tokens},
-    net::KeyFile,
     telemetry::pages::Pages,
+    tls::KeyFile,
 };
 use chinwag_node::config::{Origin, secret_file_name};
 use std::{

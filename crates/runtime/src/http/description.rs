@@ -8,11 +8,11 @@ use crate::http::{
     versions,
 };
 use chinwag_node::wire::Schema;
-use chinwag_reflect::{
-    erased::ServiceVTable,
-    tracer::{JsonSchemas, body_schemas},
+use chinwag_service::{
+    dynamic::erased::ServiceVTable,
+    schema::{JsonSchemas, body_schemas},
+    store::Store,
 };
-use chinwag_services::Store;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

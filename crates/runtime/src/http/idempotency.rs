@@ -6,9 +6,8 @@ use axum::{
     http::{HeaderMap, HeaderName, StatusCode, request::Parts},
 };
 use chinwag_node::{
-    pool::parse_idempotency_key,
+    client::{IdempotencyKey, TokenReuse, pool::parse_idempotency_key},
     protocol::ErasedOp,
-    session::{IdempotencyKey, TokenReuse},
     wire::SessionToken,
 };
 use std::net::SocketAddr;
@@ -100,7 +99,7 @@ mod tests {
 
     #[test]
     fn key_has_an_owner_and_a_number() {
-        let op = ErasedOp::new::<chinwag_services::Counter>(1);
+        let op = ErasedOp::new::<chinwag_service::demos::Counter>(1);
         let of = |text: &str| {
             let headers = HeaderMap::from_iter([(KEY, text.parse().unwrap())]);
             key(&headers, "ann", &op, None).ok().flatten().map(|key| (key.name, key.number))

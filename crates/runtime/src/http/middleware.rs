@@ -6,7 +6,7 @@ use crate::http::{
     connections::Connection,
     listener::HttpService,
     problem::{ErrorCode, Problem, is_debug_enabled},
-    readiness, seen,
+    readiness, session_tokens,
     sessions::{Api, Sessions},
     store, strict,
     versions::{self, SERVICE_VERSION},
@@ -22,8 +22,8 @@ use axum::{
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
 };
-use chinwag_node::{config::Origin, pool::ANSWER_TIMEOUT};
-use chinwag_proto::RequestId;
+use chinwag_node::{client::pool::ANSWER_TIMEOUT, config::Origin};
+use chinwag_proto::causal::RequestId;
 use std::{
     net::SocketAddr,
     sync::Arc,
@@ -70,20 +70,20 @@ async fn finish_response(State(api): Api, request: Request, next: Next) -> Respo
     let (method, route) = labels(&request);
     // Our certificate implies TLS only on our own listener, not in a program that has mounted the router.
     let is_own_listener = request.extensions().get::<Arc<Connection>>().is_some();
-    let is_secure =
-        is_own_listener && api.credentials().tls().is_some() || seen::was_encrypted(&request);
-    let cookies = seen::cookies_in_use(request.headers());
+    let is_secure = is_own_listener && api.credentials().tls().is_some()
+        || session_tokens::was_encrypted(&request);
+    let cookies = session_tokens::cookies_in_use(request.headers());
 
     let mut response = next.run(request).await;
 
     if response.status() == StatusCode::GONE {
-        seen::delete_cookies(response.headers_mut(), &cookies, api.cluster());
+        session_tokens::delete_cookies(response.headers_mut(), &cookies, api.cluster());
     }
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.entry(SERVICE_VERSION).or_insert_with(|| versions::header(api.service()));
     if is_secure {
-        seen::secure_cookies(headers);
+        session_tokens::secure_cookies(headers);
     }
 
     api.metrics().record(method, route, response.status().as_u16(), began.elapsed());
@@ -103,7 +103,7 @@ fn cors(origins: &[Origin]) -> Option<CorsLayer> {
         .allow_methods([Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE])
         // Allow all headers, so that the route can refuse a wrong one with an error that the page can read.
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers([seen::SESSION, SERVICE_VERSION, context, ETAG, RETRY_AFTER])
+        .expose_headers([session_tokens::SESSION, SERVICE_VERSION, context, ETAG, RETRY_AFTER])
         .max_age(PREFLIGHT_MAX_AGE);
     Some(layer)
 }

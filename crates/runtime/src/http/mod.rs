@@ -22,7 +22,7 @@ mod problem;
 mod quota;
 mod readiness;
 mod routes;
-mod seen;
+mod session_tokens;
 mod sessions;
 mod store;
 mod strict;

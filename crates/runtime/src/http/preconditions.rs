@@ -11,7 +11,7 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use chinwag_services::{Condition, StoreOp, Version};
+use chinwag_service::store::{Condition, StoreOp, Version};
 
 /// The conditions in the headers of a request.
 pub struct Preconditions {

@@ -7,9 +7,9 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use chinwag_node::{protocol::ServiceVTable, session::ClientError, wire::SessionError};
+use chinwag_node::{client::ClientError, protocol::ServiceVTable, wire::SessionError};
 use chinwag_proto::Refusal;
-use chinwag_reflect::json;
+use chinwag_service::dynamic::json;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use tracing::{debug, level_filters::LevelFilter};

@@ -7,7 +7,7 @@ use crate::{
     telemetry::pages::{Pages, Response},
 };
 use axum::{Router, routing::get};
-use chinwag_node::session::Scope;
+use chinwag_node::client::Scope;
 use std::{
     sync::Arc,
     time::{Duration, Instant},

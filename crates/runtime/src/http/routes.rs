@@ -8,7 +8,7 @@ use crate::http::{
     middleware::BODY_TIMEOUT,
     preconditions::{self, has_preconditions},
     problem::Problem,
-    seen::SessionTokens,
+    session_tokens::SessionTokens,
     sessions::{Api, Session, Sessions},
     store, strict,
     versions::{self, ClientVersion, SERVICE_VERSION},
@@ -24,15 +24,20 @@ use axum::{
     routing::{get, post},
 };
 use chinwag_node::{
-    host::Subscriptions,
-    pool::{ApiRequest, TokenSource, reveals_data},
+    client::{
+        ClientError, IdempotencyKey, Output, Scope,
+        pool::{ApiRequest, TokenSource, reveals_data},
+    },
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable, validate},
-    session::{ClientError, IdempotencyKey, Output, Scope},
+    replica::Subscriptions,
     wire::SessionError,
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, Service};
-use chinwag_reflect::json;
-use chinwag_services::Store;
+use chinwag_proto::{
+    Refusal,
+    causal::ReplicaId,
+    service::{Order, Service},
+};
+use chinwag_service::{dynamic::json, store::Store};
 use futures_util::StreamExt;
 use std::{
     error::Error,
@@ -143,7 +148,7 @@ async fn query(
 
 /// Sends an update to the cluster. If the client sent JSON, `source` is this JSON and its version.
 ///
-/// After a success, the response has the [`RequestId`](chinwag_proto::RequestId) as an extension.
+/// After a success, the response has the [`RequestId`](chinwag_proto::causal::RequestId) as an extension.
 pub async fn run_update(
     api: &Arc<Sessions>,
     rights: &Rights,

@@ -1,7 +1,7 @@
 //! A pool of sessions with the cluster, from which each HTTP request borrows one.
 //!
 //! An HTTP request names the updates that its client has seen, in tokens, so any session can serve it.
-//! `chinwag_node::pool` makes the decisions, and this module does the waiting.
+//! `chinwag_node::client::pool` makes the decisions, and this module does the waiting.
 
 use crate::{
     client::{AsyncConnection, ClientBuilder, ConnectError},
@@ -12,18 +12,25 @@ use crate::{
         problem::Problem,
         quota::{Permit, Quota},
     },
-    net::{IN_PROCESS, InProcess},
+    quic::{IN_PROCESS, InProcess},
     telemetry::ApiMetrics,
 };
 use axum::{extract::State, http::StatusCode};
 use chinwag_node::{
+    client::{
+        ClientError, KnownConfiguration, Operation, Output, Scope, SessionKind,
+        pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
+    },
     config::Config,
-    pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
     protocol::ServiceVTable,
-    session::{ClientError, KnownConfiguration, Operation, Output, Scope, SessionKind},
     wire::VALUE_BYTES_DEFAULT,
 };
-use chinwag_proto::{Order, Refusal, ReplicaId, Timeline, Timestamp};
+use chinwag_proto::{
+    Refusal,
+    causal::{ReplicaId, Timestamp},
+    membership::Timeline,
+    service::Order,
+};
 use std::{
     ops::Deref,
     panic::resume_unwind,

@@ -18,14 +18,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use chinwag_node::protocol::ServiceVTable;
-use chinwag_proto::RequestId;
-use chinwag_reflect::{
-    erased::{Erased, Part},
-    json,
-};
-use chinwag_services::{
-    Blob, Cursor, ElementPage, Item, Page, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery,
-    StoreValue, Version,
+use chinwag_proto::causal::RequestId;
+use chinwag_service::{
+    dynamic::{
+        erased::{Erased, Part},
+        json,
+    },
+    store::{
+        Blob, Cursor, ElementPage, Item, Page, ReadContext, Store, StoreAnswer, StoreOp,
+        StoreQuery, StoreValue, Version,
+    },
 };
 use serde::Deserialize;
 

@@ -1,10 +1,10 @@
-//! Refuses the parameters, headers and bodies that a route would ignore. `chinwag-reflect` checks JSON
+//! Refuses the parameters, headers and bodies that a route would ignore. `chinwag-service` checks JSON
 //! fields.
 //!
 //! A route accepts only the input that `openapi.json` lists for it, and a path that is missing there accepts
 //! none. So a new route is strict without code of its own.
 
-use crate::http::{problem::Problem, seen::SESSION, versions::SERVICE_VERSION};
+use crate::http::{problem::Problem, session_tokens::SESSION, versions::SERVICE_VERSION};
 use axum::{
     body::{HttpBody, to_bytes},
     extract::Request,

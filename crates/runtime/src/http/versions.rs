@@ -1,4 +1,4 @@
-//! The version of the service in which a client writes requests and reads responses. `chinwag-reflect` has
+//! The version of the service in which a client writes requests and reads responses. `chinwag-service` has
 //! the migrations.
 
 use crate::http::{problem::Problem, routes::Result};
@@ -10,9 +10,8 @@ use chinwag_node::{
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable},
     wire::{Notification, NotificationKind},
 };
-use chinwag_proto::ServicePanic;
-use chinwag_reflect::erased::EarlierVersion;
-use chinwag_services::Store;
+use chinwag_proto::service::ServicePanic;
+use chinwag_service::{dynamic::erased::EarlierVersion, store::Store};
 use std::sync::Arc;
 
 /// The header with the version of a request or a response.

@@ -8,7 +8,7 @@ use crate::{
         middleware::BODY_BYTES_FREE,
         problem::Problem,
         quota::Permit,
-        seen::SessionTokens,
+        session_tokens::SessionTokens,
         sessions::{Api, Sessions},
         store::{downcast_store, erase_store},
         versions::{self, ClientVersion},
@@ -23,14 +23,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use chinwag_node::{
-    host::{Subscription, Subscriptions},
+    client::ClientError,
     protocol::{ErasedQuery, ErasedService, ServiceVTable},
-    session::ClientError,
+    replica::{Subscription, Subscriptions},
     wire::{Notification, NotificationKind, SeenUpdate, Since, SubscribeError},
 };
-use chinwag_proto::{Refusal, Service};
-use chinwag_reflect::json;
-use chinwag_services::StoreQuery;
+use chinwag_proto::{Refusal, service::Service};
+use chinwag_service::{dynamic::json, store::StoreQuery};
 use futures_util::{StreamExt, stream::unfold};
 use std::{
     convert::Infallible,

@@ -114,8 +114,8 @@ fn connect(to: SocketAddr) -> io::Result<UdpSocket> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::{ReplicaOptions, ReplicaTransport};
-    use chinwag_proto::ReplicaId;
+    use crate::quic::{ReplicaOptions, ReplicaTransport};
+    use chinwag_proto::causal::ReplicaId;
 
     #[test]
     fn replica_is_found_behind_a_closed_and_a_silent_address() {

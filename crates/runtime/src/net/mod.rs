@@ -5,22 +5,15 @@
 
 mod addresses;
 mod clock;
-mod keys;
 mod ports;
 mod process;
-mod quic;
 mod resolve;
-mod socket;
+pub(crate) mod socket;
 
 pub use addresses::{describe_with_addresses, locate, lookup};
 pub use clock::{STOP_POLL, SystemClock};
-pub use keys::{Key, KeyFile, KeyRing, NamedKey, Role};
 pub use ports::free_addresses;
 pub(crate) use process::Process;
-pub use quic::{
-    CLIENT_CONNECTIONS_MAX, ClientOptions, ClientTransport, IN_PROCESS, InProcess, ReplicaOptions,
-    ReplicaTransport, TransportDrop,
-};
 pub(crate) use resolve::{AddressBook, LOOKUP_POLL, LookupResult, Lookups, ProbeLookups};
 #[cfg(feature = "http")]
 pub(crate) use socket::listen;

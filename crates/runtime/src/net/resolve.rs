@@ -4,8 +4,8 @@
 //! no other name.
 
 use super::addresses::{choose, describe, lookup_all};
-use chinwag_node::{host::Host, wire::NameProbe};
-use chinwag_proto::{Configuration, ReplicaId};
+use chinwag_node::{replica::Host, wire::NameProbe};
+use chinwag_proto::{causal::ReplicaId, membership::Configuration};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,

@@ -41,7 +41,7 @@ const TCP_BACKLOG: i32 = 1_024;
 
 /// A non-blocking UDP socket. Waking it through [`Wake`] interrupts a thread in [`UdpSocket::wait`].
 #[derive(Debug)]
-pub(super) struct UdpSocket {
+pub(crate) struct UdpSocket {
     socket: net::UdpSocket,
     state: UdpSocketState,
     address: SocketAddr,
@@ -51,7 +51,7 @@ pub(super) struct UdpSocket {
 }
 
 /// The memory into which a [`UdpSocket`] reads.
-pub(super) struct ReadBuffer(Vec<u8>);
+pub(crate) struct ReadBuffer(Vec<u8>);
 
 impl Default for ReadBuffer {
     fn default() -> Self {

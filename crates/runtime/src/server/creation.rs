@@ -2,20 +2,20 @@
 
 use super::{ServerError, check_service, invalid, joining::Invitation};
 use crate::{
-    files::{self, DirectoryDisk, directory::random_number},
-    net::KeyRing,
+    disk::{self, DirectoryDisk, directory::random_number},
     settings::{self, FETCH_TIMEOUT, MembersFile},
+    tls::KeyRing,
 };
 use chinwag_node::{
+    admin::ClusterViewBuilder,
     config::{Config, ReplicaConfig},
-    host::HostError,
-    operator::ClusterViewBuilder,
     protocol::ServiceVTable,
+    replica::HostError,
     storage::{StorageError, create_on, directory_number},
     transport::KeyRole,
     wire::Description,
 };
-use chinwag_proto::{ClusterSecret, Configuration, Membership};
+use chinwag_proto::membership::{ClusterSecret, Configuration, Membership};
 
 /// Creates the data directories for these configurations, and returns the number of founding members.
 ///
@@ -36,8 +36,7 @@ pub fn create(service: &'static ServiceVTable, configs: &[Config]) -> Result<u16
     };
     let count = members.last().map_or(0, |last| last.id + 1);
     if count > 0 {
-        create_members(service, configs, &members, files::new_secret()?)
-            .map_err(HostError::from)?;
+        create_members(service, configs, &members, disk::new_secret()?).map_err(HostError::from)?;
     }
 
     for other in replicas.iter().filter(|replica| replica.id >= count) {
@@ -101,7 +100,7 @@ pub fn check_new_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, Ser
             return refuse("give each replica its own `id` and `data_dir`");
         }
 
-        files::check_empty(&replica.data_dir).map_err(HostError::from)?;
+        disk::check_empty(&replica.data_dir).map_err(HostError::from)?;
         replicas.push(replica);
     }
     Ok(replicas)

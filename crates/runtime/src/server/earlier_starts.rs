@@ -4,7 +4,7 @@
 use super::{ServerError, invalid};
 use crate::{net::lookup, settings};
 use chinwag_node::config::{Config, ReplicaConfig, advertise_problem};
-use chinwag_proto::Settings;
+use chinwag_proto::membership::Settings;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, io};
 use tracing::warn;

@@ -1,19 +1,25 @@
 //! The event loop of a replica, with its connections and the system clock.
 
 use crate::{
-    net::{AddressBook, ProbeLookups, ReplicaTransport, STOP_POLL, lookup},
+    net::{AddressBook, ProbeLookups, STOP_POLL, lookup},
+    quic::ReplicaTransport,
     settings::replica_options,
     telemetry::Warnings,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    host::{Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer},
     protocol::ServiceVTable,
+    replica::{
+        Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer,
+    },
     storage::{Background, Storage, StorageError},
     transport::{Address, Clock, Transport},
     wire::payload::is_read,
 };
-use chinwag_proto::{Configuration, KeyId, ReplicaId};
+use chinwag_proto::{
+    causal::ReplicaId,
+    membership::{Configuration, KeyId},
+};
 use std::{
     io::{self, ErrorKind},
     net::SocketAddr,

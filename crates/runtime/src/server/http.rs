@@ -2,13 +2,13 @@
 
 use crate::{
     http::{Api, Listening, Settings, pages},
-    net::InProcess,
+    quic::InProcess,
     telemetry::pages::Pages,
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    host::Subscriptions,
     protocol::ServiceVTable,
+    replica::Subscriptions,
 };
 use std::{
     io,

@@ -2,13 +2,13 @@
 //! directory then becomes that of the member. The host in `chinwag-node` asks the members.
 
 use super::{EarlierStarts, ErasedServer, ServerError, ServerOptions, invalid};
-use crate::{files, net::lookup, settings};
+use crate::{disk, net::lookup, settings};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    host::{Applicant, HostError, conversion::promote_in, replica_node},
     protocol::ServiceVTable,
+    replica::{Applicant, HostError, conversion::promote_in, replica_node},
 };
-use chinwag_proto::{MemberName, ReplicaId};
+use chinwag_proto::{causal::ReplicaId, membership::MemberName};
 use serde::{Deserialize, Serialize};
 use std::{
     io::{self, ErrorKind},
@@ -29,7 +29,7 @@ pub struct Invitation {
 impl Invitation {
     /// Writes the invitation into a data directory, which need not exist yet.
     pub fn store(&self, directory: &Path) -> io::Result<()> {
-        files::create_private_directory(directory)
+        disk::create_private_directory(directory)
             .map_err(|error| settings::file_error(directory, &error))?;
         settings::store(&directory.join(JOIN_FILE), self)
     }
@@ -49,7 +49,7 @@ pub(super) fn join(
     };
 
     // Read the identity before any other file, because only it can tell another storage format from damage.
-    let found = files::read_identity(&replica.data_dir).map_err(HostError::Storage)?;
+    let found = disk::read_identity(&replica.data_dir).map_err(HostError::Storage)?;
     let invitation = settings::read_stored::<Invitation>(&replica.data_dir.join(JOIN_FILE))?;
     let may_join = invitation.is_some() || replica.join.is_some();
 
@@ -115,7 +115,7 @@ fn serve_as_read_replica(
         };
 
     let read_replica_identity = config.identity(service, ReplicaId::READ_REPLICA);
-    let storage = files::open_storage(&replica.data_dir, &read_replica_identity, false)
+    let storage = disk::open_storage(&replica.data_dir, &read_replica_identity, false)
         .map_err(HostError::Storage)?;
     let node = replica_node(config, &read_replica);
     promote_in(service, storage, &node, name, &config.identity(service, name.id))?;

@@ -1,15 +1,15 @@
 //! Prepares a data directory that belongs to an earlier version of the service. The change is made once,
 //! durably, before the replica sends anything.
 
-use crate::files;
+use crate::disk;
 use chinwag_node::{
     config::Config,
-    host::{HostError, conversion::migrate_in, replica_node},
     protocol::ServiceVTable,
+    replica::{HostError, conversion::migrate_in, replica_node},
     storage::Identity,
 };
-use chinwag_proto::ReplicaId;
-use chinwag_reflect::erased::EarlierVersion;
+use chinwag_proto::causal::ReplicaId;
+use chinwag_service::dynamic::erased::EarlierVersion;
 use tracing::info;
 
 /// Migrates the replica's data directory to the current version of the service. Returns the previous version,
@@ -19,7 +19,7 @@ use tracing::info;
 pub fn migrate(service: &'static ServiceVTable, config: &Config) -> Result<Option<u32>, HostError> {
     let replica = config.replica.as_ref().expect("the caller read a replica's configuration");
     let id = ReplicaId(replica.id);
-    let Some(found) = files::read_identity(&replica.data_dir)? else { return Ok(None) };
+    let Some(found) = disk::read_identity(&replica.data_dir)? else { return Ok(None) };
 
     let next = config.identity(service, id);
     let version = found.types.types().version;
@@ -32,7 +32,7 @@ pub fn migrate(service: &'static ServiceVTable, config: &Config) -> Result<Optio
         "{id:?}: migrating its data from {} {version}; this reads all rows that change",
         service.name()
     );
-    let storage = files::open_storage(&replica.data_dir, &found, false)?;
+    let storage = disk::open_storage(&replica.data_dir, &found, false)?;
     migrate_in(service, storage, &replica_node(config, replica), &next)?;
     Ok(Some(version))
 }

@@ -11,7 +11,7 @@ pub(crate) mod event_loop;
 mod http;
 pub mod joining;
 pub mod migration;
-mod reader_directory;
+mod read_replica_directory;
 mod typed;
 
 use chinwag_node::protocol::ServiceVTable;
@@ -21,18 +21,19 @@ pub use typed::{Server, Subscription, Subscriptions};
 #[cfg(feature = "http")]
 use self::http::HttpServers;
 use crate::{
-    files,
-    net::{AddressBook, ReplicaTransport, SystemClock},
+    disk,
+    net::{AddressBook, SystemClock},
+    quic::ReplicaTransport,
     settings,
     telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    host::{self, Host, HostError},
+    replica::{self, Host, HostError},
     transport::KeyRole,
     wire::Names,
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 use earlier_starts::EarlierStarts;
 use std::{
     io,
@@ -50,7 +51,7 @@ pub struct ErasedServer {
     host: Host,
     transport: ReplicaTransport,
     clock: SystemClock,
-    subscriptions: host::Subscriptions,
+    subscriptions: replica::Subscriptions,
     stop: Arc<AtomicBool>,
     reload: Arc<AtomicBool>,
     book: AddressBook,
@@ -106,9 +107,9 @@ impl ErasedServer {
         let mut temporary = None;
         let mut is_new_read_replica = false;
         if config.replica.as_ref().is_some_and(|replica| replica.follow.is_some()) {
-            temporary = reader_directory::create_temporary(&mut config)?;
-            is_new_read_replica = reader_directory::is_new(&config)?;
-            reader_directory::learn_members(&mut config, is_new_read_replica, &start.stop)?;
+            temporary = read_replica_directory::create_temporary(&mut config)?;
+            is_new_read_replica = read_replica_directory::is_new(&config)?;
+            read_replica_directory::learn_members(&mut config, is_new_read_replica, &start.stop)?;
         }
 
         let Some(replica) = &config.replica.clone() else {
@@ -137,7 +138,7 @@ impl ErasedServer {
                 service.version
             );
         }
-        let storage = files::open_storage(
+        let storage = disk::open_storage(
             &replica.data_dir,
             &config.identity(service, id),
             is_new_read_replica,
@@ -205,12 +206,12 @@ impl ErasedServer {
     }
 
     /// See [`Server::subscriptions`].
-    pub fn subscriptions(&self) -> host::Subscriptions {
+    pub fn subscriptions(&self) -> replica::Subscriptions {
         self.subscriptions.clone()
     }
 
     #[cfg(all(test, feature = "http"))]
-    pub(crate) fn in_process(&self) -> crate::net::InProcess {
+    pub(crate) fn in_process(&self) -> crate::quic::InProcess {
         self.transport.in_process()
     }
 

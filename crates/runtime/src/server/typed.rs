@@ -5,11 +5,11 @@ use super::{ErasedServer, ServerError, ServerOptions, creation, invalid};
 use crate::settings::file_error;
 use chinwag_node::{
     config::Config,
-    host,
     protocol::{ErasedQuery, ServiceVTable},
+    replica,
     wire::{Notification, Since, SubscribeError},
 };
-use chinwag_proto::{Refusal, Service};
+use chinwag_proto::{Refusal, service::Service};
 use std::{
     fmt,
     future::poll_fn,
@@ -151,7 +151,7 @@ type LastNotification<S> = Mutex<Option<(Arc<Notification>, Arc<Notification<S>>
 /// Accepts subscribers inside the process of a replica. [`Server::subscriptions`] returns it.
 #[derive(Clone)]
 pub struct Subscriptions<S: Service> {
-    erased: host::Subscriptions,
+    erased: replica::Subscriptions,
     last: Arc<LastNotification<S>>,
 }
 
@@ -171,7 +171,7 @@ impl<S: Service> Subscriptions<S> {
 
 /// A subscriber's end of a subscription. Dropping it ends the subscription.
 pub struct Subscription<S: Service> {
-    erased: host::Subscription,
+    erased: replica::Subscription,
     last: Arc<LastNotification<S>>,
 }
 

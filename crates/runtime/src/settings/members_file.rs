@@ -1,12 +1,12 @@
 //! The file in which commands and gateways remember the members, so that they still find the cluster when all
 //! addresses in its configuration have gone. It is only a hint, so every error is ignored.
 
-use crate::files::{create_private_directory, replace_file};
+use crate::disk::{create_private_directory, replace_file};
 use chinwag_node::{
     config::{Config, address_problem},
     wire::{ClusterId, ENTRIES_MAX},
 };
-use chinwag_proto::Configuration;
+use chinwag_proto::membership::Configuration;
 use serde::{Deserialize, Serialize};
 use std::{
     env, fs,

@@ -9,18 +9,18 @@ pub(crate) use transport::lookups;
 pub use transport::{client_options, key_file, replica_options};
 
 use crate::{
-    files::directory::read_if_exists,
-    files::replace_file,
-    net::{ClientOptions, ClientTransport, SystemClock, describe_with_addresses, locate},
+    disk::{directory::read_if_exists, replace_file},
+    net::{SystemClock, describe_with_addresses, locate},
+    quic::{ClientOptions, ClientTransport},
 };
 use chinwag_node::{
+    admin::ClusterViewBuilder,
     config::{Config, ConfigError, address_problem, from_toml},
-    operator::ClusterViewBuilder,
     storage::{copy_name, read_original_or_copy, with_checksum, without_checksum},
     transport::{Clock, Transport},
     wire::{Description, LinkError, WIRE_VERSION, description},
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs,

@@ -1,8 +1,12 @@
 //! The settings of the transport that follow from a configuration.
 
-use crate::net::{ClientOptions, KeyFile, LookupResult, Lookups, ReplicaOptions, Role};
+use crate::{
+    net::{LookupResult, Lookups},
+    quic::{ClientOptions, ReplicaOptions},
+    tls::{KeyFile, Role},
+};
 use chinwag_node::config::Config;
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 use std::{io, path::Path};
 
 /// Reads the key ring of a configuration, if it has one.

@@ -1,13 +1,16 @@
 //! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/metrics.md.
 
-use crate::{net::ReplicaTransport, telemetry::ApiMetrics};
+use crate::{quic::ReplicaTransport, telemetry::ApiMetrics};
 use chinwag_node::{
-    host::lags,
     protocol::ReplicaState,
+    replica::lags,
     storage::EngineStats,
     wire::{LostPeer, Names, PeerLink, Readiness},
 };
-use chinwag_proto::{MemberName, Membership, ReplicaId};
+use chinwag_proto::{
+    causal::ReplicaId,
+    membership::{MemberName, Membership},
+};
 use prometheus_client::{
     collector::Collector,
     encoding::text,

@@ -5,13 +5,17 @@ use crate::telemetry::{
     live::{self, GossipCounts, Live},
 };
 use chinwag_node::{
-    host::{DropReason, Observer, recorded_by},
     protocol::{Change, Event, Message, ReplicaState},
+    replica::{DropReason, Observer, recorded_by},
     storage::SavedState,
     transport::Clock,
     wire::{Conflict, Divergence, LinkError, LostPeer, Names, PeerLink, Readiness},
 };
-use chinwag_proto::{Destination, Membership, ReplicaId, RequestId, Sender};
+use chinwag_proto::{
+    Destination, Sender,
+    causal::{ReplicaId, RequestId},
+    membership::Membership,
+};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,

@@ -5,7 +5,7 @@ use chinwag_node::{
     storage::{Checkpoint, Disk, SavedState, Storage, StorageError},
     transport::Clock,
 };
-use chinwag_proto::Rows;
+use chinwag_proto::storage::Rows;
 use std::{sync::Arc, time::Duration};
 
 /// A storage wrapper that measures the duration of disk operations.

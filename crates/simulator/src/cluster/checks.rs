@@ -1,7 +1,7 @@
 //! Reports the steps of a simulated cluster to its checker, and asks the checker for violations.
 
 use super::*;
-use crate::disk::SimStorage;
+use crate::machine::disk::SimStorage;
 
 impl<C: Checker> Cluster<C> {
     /// Shows the steps of a host to the checker. Returns how many messages could not be read.

@@ -1,8 +1,8 @@
 //! Runs the clients of a plan: starts their operations, delivers their messages and fires their timers.
 
 use super::*;
-use crate::mutations::SessionBug;
-use chinwag_node::session::{ClientSetup, Route};
+use crate::seeded_bugs::SessionBug;
+use chinwag_node::client::{ClientSetup, Route};
 
 /// How long a client waits for an answer before it asks another replica.
 pub const RETRY_AFTER: Duration = Duration::from_millis(200);

@@ -1,9 +1,12 @@
-//! Injects faults into a simulated cluster, and ends them. `fault.rs` describes each kind of fault.
+//! Injects faults into a simulated cluster, and ends them. `plan/fault.rs` describes each kind of fault.
 
 use super::*;
-use crate::{disk::SimStorage, mutations::SessionBug};
+use crate::{machine::disk::SimStorage, seeded_bugs::SessionBug};
 use chinwag_node::protocol::Update;
-use chinwag_proto::{Phase, RequestId, Serial};
+use chinwag_proto::{
+    causal::{RequestId, Serial},
+    ordered::Phase,
+};
 
 impl<C: Checker> Cluster<C> {
     /// Begins a fault now. A fault that does not fit the present state is counted as skipped.
@@ -200,7 +203,7 @@ impl<C: Checker> Cluster<C> {
     fn checkpoint(&mut self, id: ReplicaId) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.as_mut() else { return };
-        let result = crate::damage::as_host(|| host.checkpoint());
+        let result = crate::machine::damage::as_host(|| host.checkpoint());
 
         // A checkpoint is always written and synced.
         if result.is_ok() {

@@ -4,7 +4,7 @@
 //! yet. It must find out from its peers, and then refuse to serve.
 
 use super::*;
-use crate::disk::{SharedCell, SimStorage};
+use crate::machine::disk::{SharedCell, SimStorage};
 use chinwag_node::storage::FaultyDisk;
 
 impl<C: Checker> Cluster<C> {

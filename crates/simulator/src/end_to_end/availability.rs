@@ -4,12 +4,12 @@
 //! replicas and network delays the run has ended with.
 
 use super::{EndToEnd, connection::Connection};
-use crate::{ledger::First, outcome::Feature, random::Random};
+use crate::{end_to_end::ledger::First, outcome::Feature, random::Random};
 use chinwag_node::{
+    client::{ClientError, Operation, Output, Route, SessionKind, TIMEOUT_ROUND_TRIPS},
     protocol::ErasedQuery,
-    session::{ClientError, Operation, Output, Route, SessionKind, TIMEOUT_ROUND_TRIPS},
 };
-use chinwag_proto::ReplicaId;
+use chinwag_proto::causal::ReplicaId;
 
 /// How soon after a crash a client must be served again, in milliseconds, not counting network round trips.
 const SERVICE_WITHIN_MS: u64 = 5_000;

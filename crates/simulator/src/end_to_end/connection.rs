@@ -4,16 +4,22 @@
 use super::Replicas;
 use crate::{
     cluster::{clients::ClientProcess, node_address},
-    node::{ClusterConfig, Node},
+    machine::{ClusterConfig, Node},
     plan::STORE,
 };
-use chinwag_catalogue::model::ServiceKind;
+use chinwag_model_catalogue::model::ServiceKind;
 use chinwag_node::{
-    pool::{ANSWER_TIMEOUT, Reusable},
-    session::{ClientError, ClientSetup, Operation, OperationId, Output, Session},
+    client::{
+        ClientError, ClientSetup, Operation, OperationId, Output, Session,
+        pool::{ANSWER_TIMEOUT, Reusable},
+    },
     wire::{Codec, Packet},
 };
-use chinwag_proto::{ClientId, Membership, Message, ReplicaId, RequestId};
+use chinwag_proto::{
+    Message,
+    causal::{ClientId, ReplicaId, RequestId},
+    membership::Membership,
+};
 use std::{net::SocketAddr, time::Duration};
 
 /// The result of an operation of a session.

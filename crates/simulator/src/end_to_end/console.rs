@@ -2,15 +2,19 @@
 //! the simulator. Whenever a command waits, the rest of the simulation advances.
 
 use super::EndToEnd;
-use crate::{cluster::node_address, ledger::Second};
+use crate::{cluster::node_address, end_to_end::ledger::Second};
 use chinwag_node::{
+    admin::{ClusterView, ClusterViewBuilder, CommandError, Environment},
     config::Config,
-    operator::{ClusterView, ClusterViewBuilder, CommandError, Environment},
     protocol::ServiceVTable,
     storage::{Backup, BackupWriter},
     wire::{ConfigurationReply, ConfigurationRequest, IncomingSnapshot, Packet, description},
 };
-use chinwag_proto::{ClientId, MemberName, ReplicaId, Sender};
+use chinwag_proto::{
+    Sender,
+    causal::{ClientId, ReplicaId},
+    membership::MemberName,
+};
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, time::Duration};
 
 /// How long the operator waits for a backup.

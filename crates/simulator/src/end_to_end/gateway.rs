@@ -10,20 +10,26 @@ use super::{
     connection::{Completed, Connection},
 };
 use crate::{
-    ledger::{Entry, First},
+    end_to_end::ledger::{Entry, First},
     outcome::Feature,
     random::Random,
 };
 use chinwag_node::{
-    pool::{
-        ApiRequest, Pool, Preparation, SharedCatchUp, TokenSource, parse_idempotency_key,
-        reveals_data,
+    client::{
+        Operation, Output, Scope, SessionKind, TokenReuse,
+        pool::{
+            ApiRequest, Pool, Preparation, SharedCatchUp, TokenSource, parse_idempotency_key,
+            reveals_data,
+        },
     },
     protocol::ErasedQuery,
-    session::{Operation, Output, Scope, SessionKind, TokenReuse},
     wire::{SessionError, SessionToken},
 };
-use chinwag_proto::{MemberName, Order, ReplicaId, Timeline};
+use chinwag_proto::{
+    causal::ReplicaId,
+    membership::{MemberName, Timeline},
+    service::Order,
+};
 use std::time::Duration;
 
 /// An HTTP request.

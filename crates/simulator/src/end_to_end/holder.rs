@@ -6,19 +6,21 @@
 
 use super::{Replicas, connection::Connection, oracle::Oracle, worker::Worker};
 use crate::{
-    ledger::{Entry, Ledger},
+    end_to_end::ledger::{Entry, Ledger},
     outcome::Feature,
     plan::{GATEWAYS_MAX, Plan},
     random::Random,
 };
-use chinwag_catalogue::store::LOCK;
+use chinwag_model_catalogue::store::LOCK;
 use chinwag_node::{
-    lease::{Acquisition, AcquisitionStep, HeldLease, LeaseRequest},
+    client::{
+        Acknowledged, ClientError, Operation, Output,
+        lease::{Acquisition, AcquisitionStep, HeldLease, LeaseRequest},
+    },
     protocol::DurableState,
-    session::{Acknowledged, ClientError, Operation, Output},
 };
-use chinwag_proto::Service;
-use chinwag_services::{Condition, StoreOp, StoreQuery};
+use chinwag_proto::service::Service;
+use chinwag_service::store::{Condition, StoreOp, StoreQuery};
 use std::{
     sync::{Arc, LazyLock},
     time::{Duration, Instant},

@@ -13,30 +13,31 @@ use super::{
 };
 use crate::{
     cluster::{node_address, restarts::is_state_loss},
-    damage::Damage,
-    disk::SimDisk,
-    fault::{Fault, Kind},
-    ledger::{Entry, Ledger, Second, Tags, WRONG},
-    node::{EXTENT, Node},
+    end_to_end::ledger::{Entry, Ledger, Second, Tags, WRONG},
+    machine::{EXTENT, Node, damage::Damage, disk::SimDisk},
     outcome::Feature,
-    plan::Plan,
+    plan::{
+        Plan,
+        fault::{Fault, Kind},
+    },
     random::Random,
 };
-use chinwag_catalogue::application::Payload;
-use chinwag_node::storage::{Disk, journal_file::STOPPED, journal_number};
+use chinwag_model_catalogue::application::Payload;
 use chinwag_node::{
-    host::{Applicant, HostError, conversion},
-    operator::{ClusterView, CommandError, Configure, Environment, Remove, RestoreAdvice},
+    admin::{ClusterView, CommandError, Configure, Environment, Remove, RestoreAdvice},
     protocol::{ErasedOp, Message, ServiceVTable, Update},
+    replica::{Applicant, HostError, conversion},
     storage::{
-        Backup, BackupHeader, FileStorage, FirstMember, Identity, Storage, StorageError,
-        StoredReplica,
+        Backup, BackupHeader, Disk, FileStorage, FirstMember, Identity, Storage, StorageError,
+        StoredReplica, journal_file::STOPPED, journal_number,
     },
     wire::{Conflict, Packet},
 };
 use chinwag_proto::{
-    ClientId, KeyId, LogRecord, Member, MemberName, MemberState, ReplicaId, ReplicaNode, RequestId,
-    Sender, Serial, Setting, Timeline, Timestamp,
+    Sender,
+    causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp},
+    membership::{KeyId, Member, MemberName, MemberState, Setting, Timeline},
+    node::ReplicaNode,
 };
 use std::{
     collections::BTreeSet,

@@ -3,13 +3,13 @@
 
 use super::{Replicas, connection::Connection, oracle::Oracle};
 use crate::{
-    ledger::{First, Tags},
+    end_to_end::ledger::{First, Tags},
     outcome::Feature,
     plan::GATEWAYS_MAX,
 };
 use chinwag_node::{
+    client::{ClientError, Operation},
     protocol::ErasedQuery,
-    session::{ClientError, Operation},
     wire::{NotificationKind, Since, WatchCursor},
 };
 

@@ -8,17 +8,17 @@ use super::{
     oracle::{Before, LastRead, OWN_RESULT, Oracle, applied_everywhere},
 };
 use crate::{
-    ledger::{First, Tags},
+    end_to_end::ledger::{First, Tags},
     outcome::Feature,
     plan::{Action, Plan},
     random::Random,
 };
 use chinwag_node::{
-    session::{ClientError, Output, TokenReuse},
+    client::{ClientError, Output, TokenReuse},
     wire::{SessionError, SessionToken},
 };
 use chinwag_proto::Refusal;
-use chinwag_services::ReadContext;
+use chinwag_service::store::ReadContext;
 use std::collections::VecDeque;
 
 /// How often a user sends an update with an idempotency key before it gives up.

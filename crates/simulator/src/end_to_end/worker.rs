@@ -3,10 +3,10 @@
 //! the write long after the lock has passed to the next holder.
 
 use super::{Replicas, connection::Connection, oracle::Oracle};
-use crate::{ledger::Entry, outcome::Feature};
-use chinwag_catalogue::store::write;
-use chinwag_node::{lease::is_declined_by, session::Operation};
-use chinwag_services::Condition;
+use crate::{end_to_end::ledger::Entry, outcome::Feature};
+use chinwag_model_catalogue::store::write;
+use chinwag_node::client::{Operation, lease::is_declined_by};
+use chinwag_service::store::Condition;
 
 /// The key that the lock protects.
 const RESULT: &str = "result";

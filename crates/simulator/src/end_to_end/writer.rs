@@ -9,11 +9,11 @@ use super::{
     oracle::{Oracle, applied_everywhere},
 };
 use crate::{
-    ledger::{Entry, Tags},
+    end_to_end::ledger::{Entry, Tags},
     outcome::Feature,
     random::Random,
 };
-use chinwag_node::session::{Operation, SessionKind};
+use chinwag_node::client::{Operation, SessionKind};
 
 /// The possible pauses between two writes, in milliseconds. Only the longest lets the session become idle.
 const PAUSES_MS: [u64; 5] = [0, 0, 10, 60, 1_500];

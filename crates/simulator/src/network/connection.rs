@@ -1,7 +1,7 @@
-//! One simulated connection: its handshake, its streams, its delay and its rate. `network.rs` decides when it
+//! One simulated connection: its handshake, its streams, its delay and its rate. `mod.rs` decides when it
 //! is blocked, and when it breaks.
 //!
-//! The model follows `chinwag_runtime::net::quic`: short messages have priority, gossip arrives in order, and
+//! The model follows `chinwag_runtime::quic`: short messages have priority, gossip arrives in order, and
 //! long messages share the remaining bandwidth with gossip. Unlike QUIC, it has no slow start.
 
 use crate::random::Random;

@@ -1,16 +1,14 @@
-//! Reads and writes the text form of a plan. `plan.rs` checks that the lines fit together.
+//! Reads and writes the text form of a plan. `mod.rs` checks that the lines fit together.
 //!
 //! Each line is a setting such as `replicas 3`, an operation (`do TIME_MS CLIENT ACTION`) or a fault (`fault
 //! TIME_MS KIND TARGET AMOUNT DURATION_MS`). A `#` begins a comment.
 
-use crate::{
+use crate::plan::{
+    Action, BANK, CLIENTS_MAX, INTEREST, LINES_MAX, MILLISECONDS_MAX, Operation, PLAN_BEGINS, Plan,
+    STORE, Settings,
     fault::{Fault, KINDS},
-    plan::{
-        Action, BANK, CLIENTS_MAX, INTEREST, LINES_MAX, MILLISECONDS_MAX, Operation, PLAN_BEGINS,
-        Plan, STORE, Settings,
-    },
 };
-use chinwag_catalogue::model::ServiceKind;
+use chinwag_model_catalogue::model::ServiceKind;
 use std::fmt;
 
 const SERVICES: &[(ServiceKind, &str)] = &[

@@ -2,20 +2,24 @@
 //! time advances only while a client waits for a reply, or when the test lets it pass.
 
 use super::typed::TypedConnection;
-use chinwag_catalogue::model::ServiceKind;
+use chinwag_model_catalogue::model::ServiceKind;
 use chinwag_node::{
-    host::{Host, HostConfig},
+    client::{ClientSetup, Route},
     protocol::{ErasedOp, Message},
-    session::{ClientSetup, Route},
+    replica::{Host, HostConfig},
     transport::{Address, Clock, Link, Transport},
     wire::Packet,
 };
-use chinwag_proto::{ClientId, ReplicaId, RequestId, Sender, Serial, Service, Timestamp, Update};
+use chinwag_proto::{
+    Sender,
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp, Update},
+    service::Service,
+};
 use chinwag_simulator::{
     Plan,
     checker::Unchecked,
     cluster::{Cluster, clients::ClientProcess, node_address},
-    disk::{SimDisk, SimStorage},
+    machine::disk::{SimDisk, SimStorage},
     network::{Network, Parcel},
     plan::Settings,
 };

@@ -7,16 +7,15 @@ pub mod hosts;
 pub mod typed;
 pub mod world;
 
-use chinwag_models::mutants::Variant;
+use chinwag_models::seeded_bugs::Variant;
 use chinwag_simulator::{
-    End, Plan,
-    mutations::{self, SimulatedBug},
-    run,
+    End, Plan, run,
+    seeded_bugs::{self, SimulatedBug},
 };
 
 /// Returns the seeded bug with this name.
 pub fn seeded_bug(name: &str) -> SimulatedBug {
-    let found = mutations::all().into_iter().find(|(known, ..)| *known == name);
+    let found = seeded_bugs::all().into_iter().find(|(known, ..)| *known == name);
     found.map_or_else(
         || SimulatedBug::Protocol(Variant::with_bug(name)),
         |(_, mutation, _)| mutation,

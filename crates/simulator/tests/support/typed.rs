@@ -1,12 +1,12 @@
 //! A client connection for tests, which takes and returns a service's own types and works on any transport.
 
 use chinwag_node::{
+    client::{Acknowledged, ClientError, ClientSetup},
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery},
-    session::{Acknowledged, ClientError, ClientSetup},
     transport::{Clock, Transport},
     wire::{Notification, Since, SubscribeError},
 };
-use chinwag_proto::Service;
+use chinwag_proto::service::Service;
 use chinwag_runtime::client::Connection;
 use std::{
     marker::PhantomData,

@@ -1,13 +1,15 @@
 //! End-to-end simulations in which the test injects faults step by step, instead of listing them in a plan.
 
 use chinwag_node::protocol::DurableState;
-use chinwag_proto::Configuration;
+use chinwag_proto::membership::Configuration;
 use chinwag_simulator::{
     Feature, Plan,
     end_to_end::EndToEnd,
-    fault::{Fault, Kind},
-    node::Node,
-    plan::{Action, Operation},
+    machine::Node,
+    plan::{
+        Action, Operation,
+        fault::{Fault, Kind},
+    },
 };
 
 /// The limit for each wait, in milliseconds of virtual time.

@@ -1,9 +1,9 @@
 //! Runs the calls of `clients/scenarios.py` with the Rust client. Calls and results are lines of JSON on
 //! standard input and output, in the format that `clients/rig.py` describes.
 
-use chinwag_node::{config::Config, session::ClientError, wire::Since};
+use chinwag_node::{client::ClientError, config::Config, wire::Since};
 use chinwag_runtime::client::{Client, Lease, LeaseError};
-use chinwag_services::{Item, Store, StoreAnswer, StoreQuery};
+use chinwag_service::store::{Item, Store, StoreAnswer, StoreQuery};
 use serde_json::{Value, from_value, json};
 use std::{cell::RefCell, collections::BTreeMap, error::Error, io, rc::Rc, time::Duration};
 use tokio::task::{LocalSet, spawn_blocking, spawn_local};

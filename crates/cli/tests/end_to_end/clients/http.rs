@@ -5,7 +5,7 @@
 
 use super::{Client, Reply, Request};
 use crate::{end_to_end::deployment::PresentUrls, end_to_end::seeds::TestRng};
-use chinwag_services::StoreOp;
+use chinwag_service::store::StoreOp;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 use std::{

@@ -10,8 +10,8 @@ use super::{
     report::announce,
 };
 use crate::end_to_end::seeds::TestRng;
-use chinwag_proto::Service;
-use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_proto::service::Service;
+use chinwag_service::store::{Store, StoreAnswer, StoreOp, StoreQuery};
 use command_line::CommandLine;
 use http::Http;
 use script::{JAVASCRIPT, PYTHON, Script};

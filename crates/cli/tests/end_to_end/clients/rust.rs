@@ -2,10 +2,10 @@
 
 use super::{Client, Reply, Request};
 use crate::{common::processes::TIMEOUT, end_to_end::seeds::TestRng};
-use chinwag_node::{config::Config, session::ClientError};
+use chinwag_node::{client::ClientError, config::Config};
 use chinwag_proto::Refusal;
 use chinwag_runtime::client::{self, blocking};
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use rand::RngExt;
 use std::{path::Path, time::Duration};
 use tokio::runtime::{Builder, Runtime};

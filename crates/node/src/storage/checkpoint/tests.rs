@@ -6,7 +6,7 @@
 
 use super::*;
 use crate::storage::engine::MemoryRows;
-use chinwag_proto::{Encoding, Table};
+use chinwag_proto::{service::Encoding, storage::Table};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{collections::VecDeque, ops::Bound};
 

@@ -3,10 +3,10 @@
 
 use super::*;
 use crate::{
-    host::fixtures::{MEMBERS, PEER, STORE, config, store_change, update},
     protocol::{
         Change, DurableState, Effects, ErasedOp, ErasedQuery, Input, Message, Update, empty_replica,
     },
+    replica::fixtures::{MEMBERS, PEER, STORE, config, store_change, update},
     storage::{
         Checkpoint, Identity, SnapshotReader, encode_changes,
         engine::MemoryRows,
@@ -15,8 +15,13 @@ use crate::{
     },
     wire::{ClusterId, Schema},
 };
-use chinwag_proto::{ClusterSecret, Configuration, Refusal, Sender, Service, rules::STANDARD};
-use chinwag_services::{Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_proto::{
+    Refusal, Sender,
+    membership::{ClusterSecret, Configuration},
+    rules::STANDARD,
+    service::Service,
+};
+use chinwag_service::store::{Store, StoreAnswer, StoreOp, StoreQuery};
 
 /// The indexes of the rows that [`with_sets`] produces: one row for each of its two keys, then one for each
 /// element.

@@ -3,7 +3,7 @@
 use super::common::{Cluster, open_to_all};
 use crate::http::{Api, Settings};
 use chinwag_node::protocol::ServiceVTable;
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use serde_json::json;
 use std::{
     fs,

@@ -2,7 +2,7 @@
 
 use super::common::{Cluster, open_to_all, send};
 use crate::http::Settings;
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 
 const APP: &str = "https://app.example";
 

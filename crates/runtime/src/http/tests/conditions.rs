@@ -1,7 +1,7 @@
 //! Tests conditional requests with `ETag`, `If-Match` and `If-None-Match`.
 
 use super::common::{Cluster, open_to_all, send};
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use serde_json::json;
 use std::thread;
 

@@ -4,11 +4,11 @@
 use super::common::{Cluster, begin, open_to_all, read_until};
 use crate::{
     http::{Settings, credentials::Credentials},
-    net::KeyRing,
+    tls::KeyRing,
 };
 use chinwag_node::config::Config;
-use chinwag_proto::{AppliedUpdate, Keys, Order, Service};
-use chinwag_services::Store;
+use chinwag_proto::service::{AppliedUpdate, Keys, Order, Service};
+use chinwag_service::store::Store;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,

@@ -8,7 +8,7 @@ use axum::{
     extract::ConnectInfo,
     http::Request,
 };
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use std::{
     fs,
     net::{SocketAddr, TcpListener},

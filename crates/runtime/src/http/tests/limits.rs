@@ -5,8 +5,8 @@ use super::{
     credentials::{Files, bearer},
 };
 use crate::http::{connections::Connections, quota::Quota, sessions::SESSIONS_MAX};
-use chinwag_proto::ReplicaId;
-use chinwag_services::Store;
+use chinwag_proto::causal::ReplicaId;
+use chinwag_service::store::Store;
 use futures_util::FutureExt;
 use serde_json::json;
 use std::{iter::from_fn, pin::pin, time::Duration};

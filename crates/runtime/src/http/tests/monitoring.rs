@@ -7,7 +7,7 @@ use crate::{
     telemetry::{Metrics, pages::Pages},
 };
 use chinwag_node::protocol::ServiceVTable;
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use std::{net::Ipv4Addr, sync::Arc};
 
 fn readiness(cluster: &Cluster, at: usize) -> u16 {

@@ -1,7 +1,7 @@
 //! Tests what HTTP clients see when a service panics or refuses an operation.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
-use chinwag_proto::{AppliedUpdate, Order, Service};
+use chinwag_proto::service::{AppliedUpdate, Order, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use super::common::{Cluster, begin, open_to_all, read_until};
 use crate::http::Settings;
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use serde_json::{Value, json};
 use std::io::BufRead;
 

@@ -1,8 +1,11 @@
 //! Tests updates, queries, sessions and idempotency keys over HTTP, with a user-defined service.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
-use chinwag_proto::{AppliedUpdate, Order, RequestId, Service};
-use chinwag_services::Store;
+use chinwag_proto::{
+    causal::RequestId,
+    service::{AppliedUpdate, Order, Service},
+};
+use chinwag_service::store::Store;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{

@@ -2,9 +2,9 @@
 
 use super::common::{Cluster, open_to_all};
 use crate::{client::blocking::Client, http::description};
-use chinwag_node::{protocol::ServiceVTable, session::Route};
-use chinwag_proto::ReplicaId;
-use chinwag_services::{Store, StoreOp};
+use chinwag_node::{client::Route, protocol::ServiceVTable};
+use chinwag_proto::causal::ReplicaId;
+use chinwag_service::store::{Store, StoreOp};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,

@@ -2,7 +2,7 @@
 //! service.
 
 use super::common::{Cluster, open_to_all};
-use chinwag_proto::{AppliedUpdate, Service};
+use chinwag_proto::service::{AppliedUpdate, Service};
 use chrono::{DateTime, Utc};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Tests binary and raw values, expiry, and deletion by prefix over HTTP.
 
 use super::common::{Cluster, open_to_all, send, wait_until};
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use serde_json::json;
 
 #[test]

@@ -1,9 +1,8 @@
 //! Tests HTTP clients and servers that have different versions of a service.
 
 use super::common::{Cluster, Reply, begin, open_to_all, read_until};
-use chinwag_proto::{AppliedUpdate, MigrateFrom, Migrations, Order, Service};
-use chinwag_reflect::erased::migrations_from;
-use chinwag_services::Store;
+use chinwag_proto::service::{AppliedUpdate, MigrateFrom, Migrations, Order, Service};
+use chinwag_service::{dynamic::erased::migrations_from, store::Store};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

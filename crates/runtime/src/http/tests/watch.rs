@@ -1,7 +1,7 @@
 //! Tests watches, which deliver changes as server-sent events.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
-use chinwag_services::Store;
+use chinwag_service::store::Store;
 use serde_json::{Value, json};
 use std::{
     io::{BufRead, BufReader},

@@ -2,8 +2,13 @@
 
 use super::*;
 use chinwag_node::protocol::{ErasedOp, Input, Message, ServiceVTable, Update, empty_replica};
-use chinwag_proto::{ClientId, Membership, ReplicaNode, Sender, Serial};
-use chinwag_services::Counter;
+use chinwag_proto::{
+    Sender,
+    causal::{ClientId, Serial},
+    membership::Membership,
+    node::ReplicaNode,
+};
+use chinwag_service::demos::Counter;
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)

@@ -5,19 +5,25 @@
 use crate::{
     checker::Workload,
     driver::Driver,
-    node::ClusterConfig,
+    machine::ClusterConfig,
     plan::{Action, Plan},
     typed::{erased, typed},
 };
-use chinwag_catalogue::{
+use chinwag_model_catalogue::{
     application::{Application, Op, Operations, Payload, REGISTER, TAGS_MAX, Tag, Tags, name},
     model::ServiceKind,
     node::{ClientAction, ClientEvent, ModelClient, ModelClientState},
 };
-use chinwag_models::mutants::DriverBug;
-use chinwag_node::session::ClientSetup;
-use chinwag_proto::{ClientId, FrontEnd, Request, RequestId, Routing};
-use chinwag_services::{OrSetOp, Post, StoreOp};
+use chinwag_models::seeded_bugs::DriverBug;
+use chinwag_node::client::ClientSetup;
+use chinwag_proto::{
+    causal::{ClientId, FrontEnd, RequestId, Routing},
+    service::Request,
+};
+use chinwag_service::{
+    demos::{OrSetOp, Post},
+    store::StoreOp,
+};
 use std::{cell::Cell, collections::VecDeque, time::Duration};
 
 /// A production session, and the model client that mirrors it.

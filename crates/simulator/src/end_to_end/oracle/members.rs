@@ -8,15 +8,18 @@
 use super::updates_of;
 use crate::{
     cluster::{machine_of, node_address},
-    end_to_end::Replicas,
-    ledger::{Entry, FENCE, Ledger, Tags},
-    node::Node,
+    end_to_end::{
+        Replicas,
+        ledger::{Entry, FENCE, Ledger, Tags},
+    },
+    machine::Node,
     outcome::Feature,
 };
 use chinwag_node::protocol::{Change, DurableState};
 use chinwag_proto::{
-    Configuration, MemberName, MemberState, RecordKey, ReplicaId, RequestId, Timeline, Timestamp,
-    View,
+    causal::{RecordKey, ReplicaId, RequestId, Timestamp},
+    membership::{Configuration, MemberName, MemberState, Timeline},
+    ordered::View,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,11 +5,11 @@
 //! writes have survived, and the check needs no timestamps.
 
 use crate::{
-    ledger::Tags,
+    end_to_end::ledger::Tags,
     outcome::{Counts, Feature},
 };
-use chinwag_catalogue::store::{texts, write};
-use chinwag_services::{ReadContext, Store, StoreOp};
+use chinwag_model_catalogue::store::{texts, write};
+use chinwag_service::store::{ReadContext, Store, StoreOp};
 use std::collections::BTreeMap;
 
 /// The key of plain writes, which replace all values that their replica has.

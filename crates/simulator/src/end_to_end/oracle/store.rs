@@ -3,12 +3,12 @@
 //! timekeeping.
 
 use crate::{
-    ledger::Tags,
+    end_to_end::ledger::Tags,
     outcome::{Counts, Feature},
 };
-use chinwag_catalogue::store::{LOCK, PAIR, PRESENCE, SETTING, texts, write};
-use chinwag_proto::Service;
-use chinwag_services::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version};
+use chinwag_model_catalogue::store::{LOCK, PAIR, PRESENCE, SETTING, texts, write};
+use chinwag_proto::service::Service;
+use chinwag_service::store::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Remembers the updates of the store that have taken effect. Times are in microseconds of true time.

@@ -5,8 +5,8 @@ use crate::{
     net,
     server::{Server, ServerOptions, creation},
 };
-use chinwag_node::{config::Config, host::Subscriptions, protocol::ServiceVTable};
-use chinwag_proto::Service;
+use chinwag_node::{config::Config, protocol::ServiceVTable, replica::Subscriptions};
+use chinwag_proto::service::Service;
 use serde_json::Value;
 use std::{
     fs,
@@ -29,7 +29,7 @@ pub fn open_to_all() -> Settings {
 pub fn serve<S: Service>(
     config: &Config,
     settings: &Settings,
-    replica: Option<(net::InProcess, Subscriptions)>,
+    replica: Option<(crate::quic::InProcess, Subscriptions)>,
 ) -> String {
     let api =
         Api::new(ServiceVTable::for_service::<S>(), config.clone(), settings, replica).unwrap();

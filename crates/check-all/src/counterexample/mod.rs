@@ -1,0 +1,353 @@
+//! Turns a trace of the model checker into a [`Run`] that the renderer can draw: the nodes, the steps, their
+//! changes, and the reason for a violation.
+//!
+//! A trace is either a counterexample or a *witness*, which shows that a situation is reachable. A liveness
+//! counterexample ends with a *fair continuation*, in which no more faults occur and every message arrives.
+
+mod describe;
+mod field_names;
+mod state_view;
+mod steps;
+mod violation;
+
+pub use describe::{describe, describe_envelope, label};
+pub use state_view::state_view;
+pub use steps::{describe_action, describe_event};
+
+use chinwag_diagrams::{Lane, LaneKind, Run, RunOutcome, RunStep};
+use chinwag_model_catalogue::{
+    application::name,
+    model::{Links, Model, NetworkModel, ReplicaChoice, Restart},
+    model_checker::{self, Expectation, PropertyInfo, Stage, System as _, TERMINATION, Trace},
+    node::{ClientAction, NodeState, UNLIMITED},
+    properties::{PROPERTIES, Scope},
+    system::{NodeEvent, System},
+    view::View,
+};
+use chinwag_models::seeded_bugs::Mutant;
+use chinwag_proto::{Message, node::Limits};
+use field_names::with_readable_names;
+use steps::RunBuilder;
+
+/// An action of a model.
+pub type Action =
+    model_checker::Action<Message<chinwag_model_catalogue::application::Application>, NodeEvent>;
+
+/// A state of a model.
+pub type ModelState = model_checker::SystemState<System>;
+
+/// The circumstances of a trace, which determine the title and the verdict of its run.
+#[derive(Clone, Copy, Debug)]
+pub struct RunContext<'a> {
+    /// The seeded bug, if one is enabled.
+    pub mutant: Option<&'a Mutant>,
+    /// The property that the trace violates or witnesses, or `None` for a trace without a verdict.
+    pub property: Option<&'a PropertyInfo>,
+    /// The command that replays it.
+    pub replay: &'a str,
+}
+
+/// Converts a trace to a run that the renderers can draw.
+pub fn build_run(system: &System, trace: &Trace<System>, context: &RunContext<'_>) -> Run {
+    let mut builder = RunBuilder::start(system, &trace.start);
+    // For each step of the trace, the index of its first step in the run.
+    let mut first_run_step = Vec::new();
+    let mut found_after = is_found_in(system, context.property, &trace.start).then_some(0);
+    for step in &trace.steps {
+        first_run_step.push(builder.run.steps.len());
+        builder.add_step(system, step);
+        if found_after.is_none() && is_found_in(system, context.property, &step.after) {
+            found_after = Some(builder.run.steps.len());
+        }
+    }
+
+    let repeats_from =
+        if trace.is_endless { loop_start(trace).map(|index| first_run_step[index]) } else { None };
+    let mut run = Run {
+        title: title(system, context),
+        model: describe_model(&system.model, context.mutant),
+        claim: context.property.map_or_else(String::new, claim),
+        repeats_from,
+        notation: notation(system.model.replicas),
+        replay: context.replay.to_owned(),
+        ..builder.run
+    };
+    add_verdict(system, trace, context, found_after, &mut run);
+    run
+}
+
+/// Adds the verdict and its explanation to `run`. `found_after` is the number of the run's steps after which
+/// the property was first violated or witnessed. `None` stands for the end of the run.
+fn add_verdict(
+    system: &System,
+    trace: &Trace<System>,
+    context: &RunContext<'_>,
+    found_after: Option<usize>,
+    run: &mut Run,
+) {
+    let Some(property) = context.property else {
+        run.verdict =
+            format!("{} steps", run.steps.len().checked_sub(1).map_or(0, |i| run.step_number(i)));
+        return;
+    };
+
+    let found_after = found_after.unwrap_or(run.steps.len());
+    let at = found_after.checked_sub(1).map_or(0, |index| run.step_number(index));
+    let fair = trace.steps.last().is_some_and(|step| step.stage == Stage::Fair);
+    if property.expectation == Expectation::Sometimes {
+        run.outcome = RunOutcome::Witnessed;
+        run.verdict = format!("seen at step {at}");
+        return;
+    }
+
+    run.outcome = RunOutcome::Violated;
+    run.verdict = match (trace.is_endless, fair) {
+        (true, _) => "violated: the messages never end".to_owned(),
+        (_, true) => format!("violated at step {at}, after all faults have ended"),
+        _ => format!("violated at step {at}"),
+    };
+
+    let (before, after) = states_around_violation(trace, property, system);
+    let constants = system.model.constants();
+    let previous = View::new(&constants, before.locals.iter().enumerate());
+    let view = View::new(&constants, after.locals.iter().enumerate());
+    let find_busy_nodes = || busy_nodes(system, after);
+    let reasons = violation::explain_violation(property.name, &previous, &view, find_busy_nodes);
+
+    if let Some(step) = found_after.checked_sub(1).and_then(|index| run.steps.get_mut(index)) {
+        step.violates = Some(reasons.first().cloned().unwrap_or_else(|| property.name.to_owned()));
+    }
+    run.explain = reasons;
+    if let Some(mutant) = context.mutant {
+        let Mutant { name, assumption, .. } = mutant;
+        run.explain
+            .push(format!("The seeded bug \"{name}\" rests on a wrong assumption: {assumption}."));
+    }
+}
+
+/// Returns the names of the nodes that still have work to do in `state`, to explain why gossip never ends.
+fn busy_nodes(system: &System, state: &ModelState) -> Vec<String> {
+    let nodes = state.locals.iter().enumerate();
+    let busy = nodes.filter(|(node, local)| !system.fair(*node, local).is_empty());
+    busy.map(|(node, _)| system.node_name(node)).collect()
+}
+
+/// Returns the states before and after the first step that violates the property. If no single state violates
+/// it, as with liveness, returns those around the last step.
+fn states_around_violation<'t>(
+    trace: &'t Trace<System>,
+    property: &PropertyInfo,
+    system: &System,
+) -> (&'t ModelState, &'t ModelState) {
+    let violating =
+        trace.steps.iter().find(|step| is_found_in(system, Some(property), &step.after));
+    match violating.or(trace.steps.last()) {
+        Some(step) => (&step.before, &step.after),
+        None => (&trace.start, &trace.start),
+    }
+}
+
+/// Returns whether `state` alone violates or witnesses the property.
+fn is_found_in(system: &System, info: Option<&PropertyInfo>, state: &ModelState) -> bool {
+    let Some(info) = info.filter(|info| info.bit != TERMINATION) else { return false };
+    let Some(property) = PROPERTIES.iter().find(|property| property.name == info.name) else {
+        return false;
+    };
+    if matches!(property.scope, Scope::Idle | Scope::End) {
+        return false; // These properties apply only to the quiescent state at the end of the trace.
+    }
+
+    let constants = system.model.constants();
+    let holds = (property.holds)(&View::new(&constants, state.locals.iter().enumerate()));
+    holds == (info.expectation == Expectation::Sometimes)
+}
+
+/// Returns the index of the step with which the loop of an endless trace begins.
+fn loop_start(trace: &Trace<System>) -> Option<usize> {
+    let last = &trace.steps.last()?.after;
+    trace.steps.iter().position(|step| step.before == *last)
+}
+
+fn title(system: &System, context: &RunContext<'_>) -> String {
+    let name = system.model.name;
+    let purpose = system.model.purpose;
+    match (context.mutant, context.property) {
+        (Some(mutant), _) => format!("Seeded bug \"{}\" in model {name}", mutant.name),
+        (None, Some(p)) if p.expectation == Expectation::Sometimes => {
+            format!("An example of: {} (model {name})", p.name)
+        }
+        (None, Some(_)) => format!("A counterexample in model {name}"),
+        (None, None) => format!("A run of model {name}: {purpose}"),
+    }
+}
+
+fn claim(info: &PropertyInfo) -> String {
+    capitalised(info.name)
+}
+
+fn capitalised(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
+}
+
+/// Returns the lane of a node with this initial state.
+fn lane(name: String, local: &NodeState) -> Lane {
+    let kind = match local {
+        NodeState::Replica(_) => LaneKind::Manager,
+        NodeState::Client(_) => LaneKind::FrontEnd,
+    };
+    Lane { name, kind, start: describe(local) }
+}
+
+/// Returns the legend for the abbreviations in a run.
+fn notation(replicas: u16) -> String {
+    let counts: Vec<_> = (0..replicas).map(|rm| u16::from(rm == 0).to_string()).collect();
+    format!(
+        "rm0 is a replica and fe0 a client. [{}] is a timestamp: it counts the updates from each replica. \
+         rm0:1 is the first log record of rm0, fe0#0 the first request of fe0, and <a b> the updates that a \
+         replica has applied, in this order. Gossip shows the timestamp of its sender, and the number and \
+         names of its records, such as +1 [rm0:1]; (asks) requests gossip in return.",
+        counts.join(","),
+    )
+}
+
+/// Describes a model and its bounds in one line.
+pub fn describe_model(model: &Model, mutant: Option<&Mutant>) -> String {
+    format!("{}: {}", model.name, describe_bounds(model, mutant))
+}
+
+/// Returns the number of replicas with its noun.
+fn describe_replicas(model: &Model) -> String {
+    if model.replicas == 1 { "1 replica".into() } else { format!("{} replicas", model.replicas) }
+}
+
+/// Describes the bounds of a model, without its name.
+pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
+    let mut parts = vec![describe_replicas(model)];
+    if model.has_read_replica {
+        parts.push("a read replica".into());
+    }
+
+    parts.push(match model.replica_choice {
+        ReplicaChoice::Any => {
+            let ask = if model.scripts.len() == 1 { "asks" } else { "ask" };
+            format!("{} {ask} any replica", describe_clients(model, &[]))
+        }
+        ReplicaChoice::Home(homes) => {
+            let homes: Vec<_> = homes.iter().map(|home| format!("rm{home}")).collect();
+            describe_clients(model, &homes)
+        }
+        ReplicaChoice::Route(routes) => {
+            let route =
+                |route: &&[u16]| route.iter().map(|rm| format!("rm{rm}")).collect::<Vec<_>>();
+            let routes: Vec<_> = routes.iter().map(|r| route(r).join(" then ")).collect();
+            describe_clients(model, &routes)
+        }
+    });
+
+    let crashes: u32 = model.crashes.iter().map(|n| u32::from(*n)).sum();
+    let net = match model.network {
+        NetworkModel::Reorders => "delay and any order",
+        NetworkModel::Lossy => "delay, any order and loss",
+        NetworkModel::CountsCopies => "delay, any order, loss and two copies of each update",
+        NetworkModel::DuplicatesToSameReplica => {
+            "delay, any order, loss and retries at the same replica"
+        }
+        NetworkModel::DuplicatesRequests => "delay, any order, loss and retries",
+        NetworkModel::DuplicatesAll => "delay, any order, loss and duplicates",
+    };
+    parts.push(net.to_owned());
+
+    let mut add_if = |condition: bool, text: String| parts.extend(condition.then_some(text));
+    add_if(model.copies > 1, format!("each update to {} replicas", model.copies));
+    let retries = match model.retries {
+        1 => "once".to_owned(),
+        times => format!("{times} times"),
+    };
+    add_if(model.restarts > 0, "clients lose their state and start again".to_owned());
+    add_if(model.retries > 0, format!("clients retry a request at most {retries}"));
+    let times = model.crashes.iter().map(|times| match *times {
+        UNLIMITED => "any number".to_owned(),
+        times => times.to_string(),
+    });
+    let times = times.collect::<Vec<_>>().join(", ");
+    add_if(crashes > 0, format!("crashes: {times}"));
+
+    let Model { clock_steps, elapsed_ms, .. } = model;
+    let clocks = format!("steps of the clocks: {clock_steps:?}, each by one of {elapsed_ms:?} ms");
+    add_if(!elapsed_ms.is_empty(), clocks);
+
+    match model.links {
+        Links::Mesh => {}
+        Links::Ring => add_if(true, "gossip along a ring".to_owned()),
+        Links::Only([]) => add_if(true, "no gossip without a request".to_owned()),
+        Links::Only(links) => {
+            let links: Vec<_> = links.iter().map(|(a, b)| format!("rm{a} to rm{b}")).collect();
+            add_if(true, format!("gossip only from {}", links.join(", ")));
+        }
+    }
+
+    add_if(!model.changes.is_empty(), model.changes.to_string());
+    add_if(model.late_gossip, "timers send gossip only after the last fault".to_owned());
+    add_if(model.loses_forwards, "forwarded requests are lost".to_owned());
+    let down: Vec<_> = model.outage.iter().map(|id| format!("rm{id}")).collect();
+    add_if(!down.is_empty(), format!("{} stops forever", down.join(", ")));
+
+    add_if(model.ack_replicas > 1, format!("replies wait for {} replicas", model.ack_replicas));
+    add_if(model.checks_updates, "updates ask for a check".to_owned());
+    add_if(model.subscribers, "subscribers at every position".to_owned());
+    add_if(model.batch > 0, format!("gossip after {} updates", model.batch));
+    add_if(!model.pulls, "unlike servers, no pulls".to_owned());
+    add_if(!model.has_relays(), "unlike servers, no relayed tables".to_owned());
+    let fragments = model.records_per_gossip_max;
+    let records = if fragments == 1 { "one record" } else { "few records" };
+    add_if(fragments < usize::MAX, format!("{records} per message"));
+
+    add_if(model.restart != Restart::AtOnce, "a restarted replica asks its peers first".to_owned());
+    add_if(
+        model.restart == Restart::OldCopy,
+        "rm0 can start from an old copy of its disk".to_owned(),
+    );
+    add_if(model.eager, "expected replies arrive at once (a reduction)".to_owned());
+    let absent: Vec<_> = model.absent.iter().map(|old| format!("rm{old}")).collect();
+    add_if(!absent.is_empty(), format!("{} are not members", absent.join(", ")));
+    add_if(model.limits != Limits::STANDARD, "low limits".to_owned());
+    add_if(
+        model.forges_dependencies,
+        "the last client claims to have seen an update that does not exist".to_owned(),
+    );
+    add_if(mutant.is_some(), format!("seeded bug \"{}\"", mutant.map_or("", |m| m.name)));
+
+    parts.join("; ")
+}
+
+/// Describes the requests of each client and the replicas that it uses.
+fn describe_clients(model: &Model, targets: &[String]) -> String {
+    let each = model.client_scripts().into_iter().enumerate().map(|(i, script)| {
+        let at = targets.get(i).map_or_else(String::new, |at| format!(" at {at}"));
+        format!("fe{i} ({}){at}", describe_script(&script))
+    });
+    each.collect::<Vec<_>>().join(" and ")
+}
+
+/// Describes the script of a client: `updates a, queries`.
+fn describe_script(lines: &[ClientAction]) -> String {
+    let word = |line: &ClientAction| match line {
+        ClientAction::Update(tag) => format!("updates {}", name(*tag)),
+        ClientAction::Independent(tag) => format!("updates {} independently", name(*tag)),
+        ClientAction::Query => "queries".to_owned(),
+        ClientAction::AsyncQuery => "asks without waiting".to_owned(),
+        ClientAction::Tell(to) => format!("tells fe{to}"),
+        ClientAction::Wait => "waits for a message".to_owned(),
+    };
+    lines.iter().map(word).collect::<Vec<_>>().join(", ")
+}
+
+/// Adds the changes of a step.
+fn with_change(mut step: RunStep, before: &NodeState, after: &NodeState) -> RunStep {
+    if before != after {
+        step.state = describe(after);
+        step.changes = with_readable_names(chinwag_diagrams::diff(&describe(before), &step.state));
+    }
+    step
+}

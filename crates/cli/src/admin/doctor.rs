@@ -1,0 +1,383 @@
+//! `chinwag doctor`: finds the problems of a cluster, and prints their remedies.
+
+use crate::{
+    CliError,
+    admin::{
+        comparison, keys, restore_steps,
+        status::{self, StatusArgs},
+        terminal::Terminal,
+    },
+    config_with,
+    output::rename_program,
+};
+use chinwag_node::{
+    admin::{ClusterView, RestoreAdvice},
+    client::KnownReplica,
+    config::Config,
+    replica::Verdict,
+    storage::REMEDY,
+    transport::CongestionControl,
+    wire::{LinkError, LostPeer, Names, PanicReport, Readiness, Status},
+};
+use chinwag_proto::{causal::ReplicaId, membership::MemberName};
+use chinwag_runtime::{client::QuicConnection, net};
+use clap::Args;
+use serde_json::json;
+use std::time::{Duration, Instant};
+
+/// A link counts as lossy from this packet loss and this round-trip time on. On such a link, the congestion
+/// control Cubic reaches only a few Mbit/s.
+const LOSSY_PERMILLE_MIN: u16 = 10;
+const LOSSY_ROUND_TRIP_MIN: Duration = Duration::from_millis(20);
+
+/// The end of the report about different values.
+const CAUSES_AND_REMEDY: &str = "Likely causes are updates that do not commute, a clock, randomness or the \
+    order of a hash table in `apply`, a field with `serde(skip)`, or a wrong migration. Correct the \
+    service, and run `chinwag remove NAME` for each wrong member. Then start it, and each wrong read \
+    replica, with an empty directory. If no majority is right, stop all members, and `chinwag restore` a \
+    right directory. If the replicas only store the same answers in other ways, implement \
+    `Service::comparable` instead";
+
+/// Options of `chinwag doctor`.
+#[derive(Args)]
+pub struct DoctorArgs {
+    #[command(flatten)]
+    status: StatusArgs,
+    /// How long the comparison of values waits for a replica that is behind, in milliseconds.
+    ///
+    /// Each replica clones its value and reads all of it. 0 compares nothing.
+    #[arg(long, default_value_t = 2_000)]
+    compare_ms: u32,
+}
+
+/// Finds the problems of a cluster, and prints their remedies.
+pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<(), CliError> {
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let wait = Duration::from_millis(args.timeout_ms);
+    let json = args.json;
+    let mut client = status::client(&config, wait)?;
+
+    // Connect and measure the round trips first, so that this does not add to the first replica's latency.
+    status::ask_all(&mut client, wait / 2);
+    let known = client.known_replicas();
+    let names = status::names(&client);
+    let mut terminal = Terminal::open(args, false)?;
+    let view = ClusterView::fetch_from_all(&mut terminal);
+    let is_displaced = |name| view.as_ref().is_ok_and(|view| view.is_displaced(name));
+
+    let probes = known.iter().map(|KnownReplica { name, address, .. }| {
+        let start = Instant::now();
+        let status = client.status(name.id, wait).filter(|_| !is_displaced(*name));
+        Probe {
+            replica: name.id,
+            member: *name,
+            names,
+            address,
+            status,
+            took: start.elapsed(),
+            refusal: client.explain_refusal(name.id),
+        }
+    });
+    let probes: Vec<_> = probes.collect();
+
+    let mut problems = Vec::new();
+    for probe in &probes {
+        let name = probe.member;
+        let found = if is_displaced(name) {
+            vec![format!(
+                "another replica has its address. If its data are lost, run `chinwag remove {name}`"
+            )]
+        } else {
+            probe.problems(&probes, wait)
+        };
+        if !json && found.is_empty() {
+            println!("{:?} is healthy, and answers in {:.1?}", probe.member, probe.took);
+        }
+        probe.print_notes(&config, json);
+        problems.extend(found.into_iter().map(|problem| (Some(probe.replica), problem)));
+    }
+
+    let statuses = probes.iter().filter_map(|probe| Some((probe.replica, probe.status.as_ref()?)));
+    let statuses: Vec<_> = statuses.collect();
+    if let Ok(view) = view {
+        let found = cluster_problems(&config, &mut terminal, &view);
+        problems.extend(found.into_iter().map(|problem| (None, problem)));
+    }
+    problems
+        .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));
+
+    for (replica, problem) in &problems {
+        let probe = probes.iter().find(|probe| Some(probe.replica) == *replica);
+        let who = probe.map_or("all".into(), |probe| probe.member.to_string());
+        if json {
+            println!("{}", json!({ "of": who, "problem": problem }))
+        } else {
+            println!("{who}: {}", rename_program(problem))
+        }
+    }
+
+    let verdicts = compare(&mut client, &probes, Duration::from_millis((*compare_ms).into()));
+    for verdict in &verdicts {
+        print_verdict(verdict, &names, json);
+    }
+
+    let differences = verdicts.iter().filter(|verdict| matches!(verdict, Verdict::Different(..)));
+    match problems.len() + differences.count() {
+        0 => Ok(()),
+        1 => Err(CliError::failed("1 problem")),
+        n => Err(CliError::failed(format!("{n} problems"))),
+    }
+}
+
+/// Finds the problems that concern the whole cluster: missed revocations, a split, or a lost quorum.
+fn cluster_problems(config: &Config, terminal: &mut Terminal, view: &ClusterView) -> Vec<String> {
+    let mut found = missed_revocations(config, view);
+    if let Err(error) = view.check_one_cluster() {
+        found.push(error.message);
+        return found;
+    }
+
+    found.extend(view.split_brain_warnings());
+    if let Some(advice) = RestoreAdvice::find(terminal, view.clone()) {
+        found.push(restore_steps::explain(config, view, &advice));
+    }
+    found
+}
+
+/// Compares the values of the replicas that have answered.
+fn compare(client: &mut QuicConnection, probes: &[Probe<'_>], within: Duration) -> Vec<Verdict> {
+    let ids = |is_wanted: fn(&&Probe<'_>) -> bool| -> Vec<_> {
+        probes.iter().filter(is_wanted).map(|probe| probe.replica).collect()
+    };
+    if within.is_zero() {
+        return vec![Verdict::NotCompared(ids(|_| true), "--compare-ms is 0".into())];
+    }
+
+    let mut verdicts = comparison::compare(client, &ids(|probe| probe.status.is_some()), within);
+    let silent = ids(|probe| probe.status.is_none());
+    if !silent.is_empty() {
+        verdicts.push(Verdict::NotCompared(silent, "no answer".into()));
+    }
+    verdicts
+}
+
+fn print_verdict(verdict: &Verdict, names: &Names, json: bool) {
+    let numbers = |ids: &[ReplicaId]| ids.iter().map(|id| id.0).collect::<Vec<_>>();
+    let mut text = verdict.explain(names);
+    let object = match verdict {
+        Verdict::Equal(ids) => json!({ "values": "equal", "replicas": numbers(ids) }),
+        Verdict::NotCompared(ids, reason) => {
+            json!({ "values": "not compared", "replicas": numbers(ids), "reason": reason })
+        }
+        Verdict::Different(_, groups) => {
+            text = format!("{text}. {CAUSES_AND_REMEDY}");
+            json!({
+                "values": "different", "replicas": numbers(&groups.concat()),
+                "groups": groups.iter().map(|group| numbers(group)).collect::<Vec<_>>(),
+                "of": "all", "problem": text,
+            })
+        }
+    };
+
+    if json {
+        println!("{object}");
+    } else {
+        println!("values: {}", rename_program(&text));
+    }
+}
+
+/// The result of asking one replica for its status.
+struct Probe<'a> {
+    replica: ReplicaId,
+    member: MemberName,
+    names: Names,
+    address: &'a str,
+    /// `None` if the replica did not answer, or if another replica has taken over its address.
+    status: Option<Status>,
+    took: Duration,
+    refusal: Option<String>,
+}
+
+impl Probe<'_> {
+    /// Prints the observations that do not count as problems.
+    fn print_notes(&self, config: &Config, json: bool) {
+        let who = self.member.to_string();
+        for note in self.request_panic().into_iter().chain(self.lossy_link(config)) {
+            if json {
+                println!("{}", json!({ "of": who, "note": note }));
+            } else {
+                println!("{who}: note: {note}");
+            }
+        }
+    }
+
+    /// Describes the last panic if it only failed a request, which leaves the replica healthy.
+    fn request_panic(&self) -> Option<String> {
+        let report = self.status.as_ref()?.panic.as_deref()?;
+        matches!(report, PanicReport::Request(_)).then(|| report.to_string())
+    }
+
+    /// Suggests another congestion control if a distant link loses many packets.
+    fn lossy_link(&self, config: &Config) -> Option<String> {
+        let links = self.status.as_ref()?.links.iter();
+        let distant = links.filter(|link| link.round_trip() >= LOSSY_ROUND_TRIP_MIN);
+        let worst = distant.max_by_key(|link| link.loss_permille)?;
+        let is_lossy = worst.loss_permille >= LOSSY_PERMILLE_MIN;
+        (is_lossy && config.congestion_control != Some(CongestionControl::Bbr)).then(|| {
+            format!(
+                "{:.1} % of its packets to {:?} are lost, which slows down replication. If the link is not \
+                 simply full, set `congestion_control = \"bbr\"`",
+                f64::from(worst.loss_permille) / 10.0,
+                self.names.get(worst.peer)
+            )
+        })
+    }
+
+    /// Returns the problems of this replica with their remedies. `all` holds the probes of all replicas.
+    fn problems(&self, all: &[Self], wait: Duration) -> Vec<String> {
+        let Some(status) = &self.status else { return vec![self.explain_no_answer(all, wait)] };
+
+        let mut found = Vec::new();
+        if status.full || status.was_full {
+            let since = if status.full { "is full" } else { "was full within the last minute" };
+            found.push(format!(
+                "its disk {since}, and it refuses updates while there is no space. Free some space; a \
+                 restart is not necessary"
+            ));
+        }
+        if status.needs_snapshot {
+            found.push(format!("{}. {REMEDY}", Readiness::Behind));
+        }
+        if status.cannot_acknowledge {
+            found.push(Readiness::ReadOnly.to_string());
+        }
+        if status.has_wrong_clock {
+            found.push(format!(
+                "its clock differs by more than {} s from those of most of its reachable peers, so values \
+                 can expire late, or early while it is cut off. Synchronize the clocks, for example with \
+                 NTP",
+                chinwag_proto::node::CLOCK_TOLERANCE_MS / 1_000
+            ));
+        }
+
+        found.extend(status.data_problem.clone());
+        found.extend(status.divergence.as_ref().map(|found| found.explain(&self.names)));
+        let lasting =
+            status.panic.as_deref().filter(|report| !matches!(report, PanicReport::Request(_)));
+        found.extend(lasting.map(PanicReport::to_string));
+
+        // If all peers answer, recovering takes only a moment and is no problem.
+        if status.recovering && all.iter().any(|probe| probe.status.is_none()) {
+            found.push(
+                "it accepts no updates yet, because it is waiting for its peers to report which of its \
+                 updates they hold. Start the peers that are down"
+                    .into(),
+            );
+        }
+
+        // Skip peers that do not answer this command either, because `explain_no_answer` reports them.
+        let answers = |lost: &&LostPeer| {
+            all.iter().any(|probe| probe.replica == lost.peer && probe.status.is_some())
+        };
+        found.extend(status.lost.iter().filter(answers).map(|lost| {
+            match status.lag.get(lost.peer.index()) {
+                None | Some(0) => lost.to_string(),
+                Some(lag) => format!(
+                    "{lost}. Updates that wait here for {:?}: {lag}",
+                    self.names.get(lost.peer)
+                ),
+            }
+        }));
+        found.extend(
+            status.conflicts.iter().map(|(peer, conflict)| conflict.explain(self.names.get(*peer))),
+        );
+
+        if matches!(status.panic.as_deref(), Some(PanicReport::Blocked { .. })) {
+            return found;
+        }
+
+        // If all replicas answer and none has further records, gossip cannot supply what is missing.
+        let has_no_more = |probe: &Self| {
+            probe.status.as_ref().is_some_and(|theirs| status.replica_ts.covers(&theirs.replica_ts))
+        };
+        if status.pending > 0 && all.iter().all(has_no_more) {
+            found.push(format!(
+                "{} updates are blocked, and no replica has the updates that they depend on, for example \
+                 because these were lost with a removed member. Only the sessions of the blocked updates \
+                 are affected. The members apply them when they close the entry of that member: see \
+                 `chinwag members`",
+                status.pending
+            ));
+        } else if status.pending > 0 || status.waiting > 0 {
+            let Status { pending, waiting, .. } = status;
+            found.push(format!(
+                "{pending} updates and {waiting} queries wait for updates that have not arrived; if this \
+                 persists, check its connections to its peers"
+            ));
+        }
+        found
+    }
+
+    /// Explains why the replica does not answer, and for how long it has not answered its peers.
+    fn explain_no_answer(&self, all: &[Self], wait: Duration) -> String {
+        let name = self.address;
+        if net::lookup(name).is_none() {
+            return format!(
+                "its name {name:?} has no address here. Correct `replicas` or the name server"
+            );
+        }
+
+        let name = net::describe_with_addresses(name);
+        let statuses = all.iter().filter_map(|probe| Some((probe.member, probe.status.as_ref()?)));
+        let reports =
+            statuses.flat_map(|(by, status)| status.lost.iter().map(move |lost| (by, lost)));
+        let reports: Vec<_> = reports.filter(|(_, lost)| lost.peer == self.replica).collect();
+        // Prefer the report of a peer that has seen a specific error to one that has only seen silence.
+        let is_specific =
+            |(_, lost): &&(MemberName, &LostPeer)| lost.link_error != LinkError::Silent;
+        if let Some((by, lost)) = reports.iter().find(is_specific) {
+            return format!("does not answer at {name} within {wait:?}. {by:?} reports: {lost}");
+        }
+        if let Some(refusal) = &self.refusal {
+            return refusal.clone();
+        }
+
+        let since = reports.first().map_or(String::new(), |(by, lost)| {
+            format!(", and has not answered {by:?} for {} s", lost.seconds)
+        });
+        let remedy = if all.iter().any(|probe| probe.status.is_some()) {
+            "If a member is gone for good and a quorum is left, run `chinwag remove`"
+        } else {
+            "If all members are gone for good, run `chinwag restore` with a data directory or a backup"
+        };
+        format!(
+            "does not answer at {name} within {wait:?}{since}. Check that `chinwag serve` runs there, that \
+             this command uses the right key ring, and that no firewall drops UDP in between. A replica \
+             behind a NAT answers only at its own site. {remedy}"
+        )
+    }
+}
+
+/// Finds the keys that are revoked in the operator's ring, but not in the cluster.
+fn missed_revocations(config: &Config, view: &ClusterView) -> Vec<String> {
+    let mut missed = keys::revoked_in(config);
+    missed.retain(|key| !view.configuration.settings.revoked.contains(&key.id));
+    let report = |key: &chinwag_runtime::tls::NamedKey| {
+        format!("a revoked key still works. Run `chinwag keys revoke RING {} --again`", key.name)
+    };
+    missed.iter().map(report).collect()
+}
+
+/// Finds replicas that were not upgraded.
+fn outdated_replicas(all: &[(ReplicaId, &Status)]) -> impl Iterator<Item = (ReplicaId, String)> {
+    let version = |(_, status): &(_, &Status)| status.service_version;
+    let newest = all.iter().map(version).max().unwrap_or_default();
+    let older = all.iter().filter(move |(_, status)| status.service_version < newest);
+    older.map(move |(replica, status)| {
+        let version = status.service_version;
+        (
+            *replica,
+            format!("runs version {version} of the service, and others {newest}: upgrade it"),
+        )
+    })
+}

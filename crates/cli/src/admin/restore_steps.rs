@@ -1,0 +1,81 @@
+//! The commands that `chinwag doctor` prints for a cluster without a quorum.
+
+use chinwag_node::{
+    admin::{ClusterView, RestoreAdvice},
+    config::Config,
+};
+
+/// Describes the problem, the best data directory, and the steps that restore it.
+pub fn explain(config: &Config, view: &ClusterView, advice: &RestoreAdvice) -> String {
+    let members = view.members();
+    let answering = view.answering();
+    let mut lines = vec![format!(
+        "ordered updates, fresh reads and reconfigurations need {} of the {} members, and have only {}. \
+         Start the others. Only if they are lost for good, restore the cluster:",
+        members.len() / 2 + 1,
+        members.len(),
+        answering.len()
+    )];
+    let Some((source, best)) = &advice.best else {
+        let remedy = "No replica with intact data answers. Stop all, and run `chinwag restore` with a \
+                      backup, or with the result of `chinwag salvage`";
+        return format!("{}\n  {remedy}", lines[0]);
+    };
+
+    // The suffix includes the epoch, so that a later restore does not overwrite this old directory.
+    let suffix = format!("old{}", view.configuration.epoch);
+    let address = if let Some(name) = best.configuration.name_of(best.replica) {
+        lines.push(format!("The best data directory is that of {name} at {source}."));
+        source
+    } else {
+        lines.push(format!(
+            "The best data directory is that of the read replica at {source}. Stop it after the members, \
+             and restore a copy of it in the place of the directory .{suffix} below. If it has no \
+             --data-dir, first save it with `chinwag backup FILE --replica NUMBER`."
+        ));
+        view.address_of(*answering.first().unwrap_or(&members[0]))
+    };
+    if !advice.ahead.is_empty() {
+        lines.push(format!(
+            "It lacks updates of {}. To keep them, stop the clients, let the replicas reach each other, and \
+             run this command again.",
+            advice.ahead.join(", ")
+        ));
+    }
+
+    let place = config.replicas.iter().position(|listed| listed == address);
+    if place.is_none() {
+        lines.push(format!("First add {address} to the end of `replicas`."));
+    }
+    lines.push(on_machines(address, place.unwrap_or(config.replicas.len()), &suffix));
+    lines.push(in_kubernetes(address, &suffix));
+    lines.join("\n  ")
+}
+
+/// Returns the steps for replicas that run directly on their machines.
+fn on_machines(address: &str, id: usize, suffix: &str) -> String {
+    format!(
+        "Stop the clients and all members. At {address}, with its data directory DIR:
+    mv DIR DIR.{suffix}
+    chinwag restore DIR.{suffix} --config FILE --id {id} --data-dir DIR --keys OPERATOR_RING
+    chinwag serve --config FILE --id {id} --data-dir DIR --keys RING
+  On each other machine:
+    mv DIR DIR.{suffix}
+    chinwag serve --join {address} --listen HOST:PORT --data-dir DIR --keys RING"
+    )
+}
+
+/// Returns the steps for `packaging/kubernetes.yaml`, in which an address begins with the name of its pod.
+fn in_kubernetes(address: &str, suffix: &str) -> String {
+    let pod =
+        address.split('.').next().filter(|host| host.starts_with("chinwag-")).unwrap_or("POD");
+    format!(
+        "In Kubernetes:
+    pods=$(kubectl get pods -l app=chinwag -o name); volume=/var/lib/chinwag
+    for pod in $pods; do kubectl exec $pod -- touch $volume/paused; done
+    kubectl delete $pods  # and wait until they run again
+    for pod in $pods; do kubectl exec $pod -- mv $volume/data $volume/data.{suffix}; done
+    kubectl exec {pod} -- /usr/libexec/chinwag/start.sh restore $volume/data.{suffix}
+    for pod in $pods; do kubectl exec $pod -- rm $volume/paused; done"
+    )
+}

@@ -1,0 +1,208 @@
+//! Models the passing of time at a replica, to check that leases and values never expire early.
+//!
+//! A model has no global clock, because each step belongs to one node. It treats two kinds of time.
+//!
+//! A lease ends with a *tick*, an ordered update from the leader. Each replica tracks, as ghost state that
+//! only properties read, how much real time has passed since it logged each lease.
+//!
+//! A value with a time to live ends with an *expiry*, which depends on the wall clock. A replica can see any
+//! of the [`READINGS`] at any moment, so its wall clock also jumps back and forth.
+
+use super::{
+    MembershipEvent, ModelReplica, ModelReplicaState, Outgoing, consensus_step::open_proposal,
+};
+use crate::{
+    application::{Application, Op, Payload, TAGS_MAX, Tag, Tags},
+    properties::store::{is_lease, is_tick},
+    store::{FIRST_EXPIRY, TTL_MS},
+    view::Record,
+};
+use chinwag_proto::{
+    Message,
+    node::{Input, ReplicaNode, ReplicaState},
+    ordered::{ConsensusMessage, Phase, Proposal},
+    service::Service,
+};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
+
+/// How far the clock advances in each step after the last fault, in milliseconds.
+const FAIR_STEP_MS: u16 = 1_000;
+
+/// The wall-clock times that a replica sees locally and from its peers. All writes happen at time zero.
+pub struct Reading {
+    /// The replica's own clock, in milliseconds.
+    pub own_ms: u64,
+    /// The clocks of the peers that the replica can reach, in milliseconds.
+    pub peers_ms: &'static [u64],
+    /// Whether an expiry is acceptable: the deadlines have really passed, or the replica has no peer whose
+    /// clock could contradict its own.
+    permits_expiry: bool,
+}
+
+/// The readings that a replica can see. After the last fault it sees only the first one, in which its own
+/// clock is slow.
+pub const READINGS: [Reading; 7] = [
+    Reading { own_ms: 0, peers_ms: &[60_000, 60_000], permits_expiry: true },
+    Reading { own_ms: 60_000, peers_ms: &[], permits_expiry: true },
+    Reading { own_ms: 1_999, peers_ms: &[], permits_expiry: false },
+    Reading { own_ms: 60_000, peers_ms: &[1_000, 1_000], permits_expiry: false },
+    Reading { own_ms: 1_000, peers_ms: &[60_000, 1_000], permits_expiry: false },
+    Reading { own_ms: 60_000, peers_ms: &[1_000], permits_expiry: false },
+    Reading { own_ms: 1_000, peers_ms: &[60_000], permits_expiry: false },
+];
+
+/// For each lease: the milliseconds since a replica has logged it, up to [`TTL_MS`].
+pub type Ages = BTreeMap<Tag, u16>;
+
+/// Limits how a replica's clock advances, to keep the state space finite.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock {
+    /// How often the clock advances or causes an expiry before the faults end.
+    pub steps: u8,
+    /// The times by which it can advance in one step, in milliseconds.
+    pub elapsed_ms: &'static [u16],
+}
+
+/// The clock of a replica in a model.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct ClockState {
+    /// How many more clock events may happen before the faults end.
+    pub steps: u8,
+    /// Ghost: the real time that has passed since each lease was logged.
+    pub ages: Ages,
+    /// Ghost: the leases that were logged since the clock last advanced. They may have arrived at the very
+    /// end of the current interval, so the next advance adds nothing to their ages.
+    pub recent: Tags,
+    /// Ghost: the ticks that this replica has made, each with the ages at that moment.
+    pub ticks: Vec<(Record, Ages)>,
+    /// Ghost: whether the replica has made an expiry that its clocks did not permit.
+    pub has_expired_early: bool,
+}
+
+impl ModelReplica {
+    /// Returns the steps of the clock that the bounds allow.
+    pub(super) fn clock_events(&self, local: &ModelReplicaState) -> Vec<MembershipEvent> {
+        let (Some(bounds), Some(clock)) = (self.clock, &local.clock) else { return Vec::new() };
+        if !local.is_active() || clock.steps == 0 {
+            return Vec::new();
+        }
+
+        let mut events: Vec<_> =
+            bounds.elapsed_ms.iter().copied().map(MembershipEvent::TimePasses).collect();
+        if has_deadlines(local) {
+            events.extend((0..READINGS.len() as u8).map(MembershipEvent::ReadsClocks));
+        }
+        events
+    }
+
+    /// Returns the next clock event after the last fault, or `None` if nothing is left to expire.
+    pub fn fair_clock_event(&self, local: &ModelReplicaState) -> Option<MembershipEvent> {
+        if self.clock.is_none() || !local.is_active() {
+            return None;
+        }
+        if self.expiry(local, &READINGS[0]).is_some() {
+            return Some(MembershipEvent::ReadsClocks(0));
+        }
+
+        let has_timeouts = !local.state.durable.value().timeouts().is_empty();
+        has_timeouts.then_some(MembershipEvent::TimePasses(FAIR_STEP_MS))
+    }
+
+    /// Lets the replica remove the values that are overdue according to this reading.
+    pub(super) fn read_clocks(
+        &self,
+        local: &ModelReplicaState,
+        reading: &Reading,
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
+        let mut later = local.clone();
+        let Some(op) = self.expiry(local, reading) else { return (later, Vec::new()) };
+
+        let clock = later.clock.as_mut().expect("only a replica with a clock has this event");
+        clock.steps = clock.steps.saturating_sub(1);
+        clock.has_expired_early |= !reading.permits_expiry;
+        self.step(&later, Input::Expiry(op))
+    }
+
+    /// Returns the expiry operation that is due at this reading, if any. It gets an unused tag, and inherits
+    /// the seeded bug that the model's writes carry.
+    fn expiry(&self, local: &ModelReplicaState, reading: &Reading) -> Option<Op> {
+        let time = self.node.trusted_time(reading.own_ms, reading.peers_ms);
+        let mut op = ReplicaNode::next_expiry(&local.state.durable, time.earliest_ms).ok()??;
+
+        let mut tags = (FIRST_EXPIRY + self.node.id.0 as Tag..TAGS_MAX as Tag).step_by(2);
+        op.tag = tags.find(|tag| !local.order().contains(tag))?;
+        if let Payload::Store(own) = &mut op.payload
+            && let Payload::Store(write) = &local.records().next()?.update.op.payload
+        {
+            own.bug = write.bug;
+        }
+        Some(op)
+    }
+
+    /// Advances real time, and reports the elapsed time to the replica.
+    pub(super) fn pass_time(
+        &self,
+        local: &ModelReplicaState,
+        elapsed_ms: u16,
+    ) -> (ModelReplicaState, Vec<Outgoing>) {
+        let mut later = local.clone();
+        let clock = later.clock.as_mut().expect("only a replica with a clock has this event");
+        clock.steps = clock.steps.saturating_sub(1);
+
+        let recent = std::mem::take(&mut clock.recent);
+        for (_, age) in clock.ages.iter_mut().filter(|(tag, _)| !recent.contains(**tag)) {
+            *age = age.saturating_add(elapsed_ms).min(TTL_MS);
+        }
+
+        self.step(&later, Input::Clock(elapsed_ms.into()))
+    }
+}
+
+fn has_deadlines(local: &ModelReplicaState) -> bool {
+    local.state.durable.value().expiry(u64::MAX).is_some()
+}
+
+/// Updates the ghost state with the leases that a step has logged and the ticks that it has proposed.
+pub(super) fn observe_time(
+    before: &ModelReplicaState,
+    next: &mut ModelReplicaState,
+    input: &Input<Application>,
+) {
+    let Some(clock) = &mut next.clock else { return };
+    for record in next.received.values().filter(|r| is_lease(r)) {
+        let tag = record.update.op.tag;
+        if let Entry::Vacant(age) = clock.ages.entry(tag) {
+            age.insert(0);
+            clock.recent = clock.recent.with(tag);
+        }
+    }
+
+    let earlier = known_proposals(&before.state, input);
+    let proposed = open_proposal(&next.state).into_iter().flat_map(|proposal| &proposal.records);
+    for record in proposed.filter(|record| is_tick(record)) {
+        if earlier.iter().all(|proposal| !proposal.records.contains(record)) {
+            clock.ticks.push((Record::clone(record), clock.ages.clone()));
+        }
+    }
+}
+
+/// Returns the proposals that existed before a step, in the replica's state or in the input. A leader that
+/// proposes their records again completes earlier work and decides nothing new.
+pub(super) fn known_proposals<'a>(
+    before: &'a ReplicaState<Application>,
+    input: &'a Input<Application>,
+) -> Vec<&'a Arc<Proposal<Application>>> {
+    let mut earlier: Vec<_> = before.durable.acceptor().accepted.iter().collect();
+    earlier.extend(open_proposal(before));
+    if let Phase::Candidate { joined } = &before.consensus.phase {
+        earlier.extend(joined.values().flatten());
+    }
+    if let Input::Message(_, Message::Consensus(ConsensusMessage::Joined { accepted, .. })) = input
+    {
+        earlier.extend(accepted);
+    }
+    earlier
+}

@@ -1,0 +1,138 @@
+//! Properties of checked puts and deletions. A replica refuses a *checked* update that would miss one of its
+//! values, and the client then sends it again with newer dependencies: see `node/checked.rs`.
+//!
+//! Each put in a model writes its own name as the value, so the values of a key show which puts have
+//! survived.
+
+use super::store::{applied, operation, texts_at};
+use crate::{
+    application::{Op, Tag, Tags, name},
+    node::{CheckedCall, ModelReplicaState},
+    view::{Record, View},
+};
+use chinwag_service::store::StoreOp;
+use serde::{Deserialize, Serialize};
+
+/// The puts that a replica has applied to the key of an update, before this update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct EarlierPuts {
+    all: Tags,
+    /// The puts in `all` whose values no other update had replaced or deleted.
+    shown: Tags,
+}
+
+impl EarlierPuts {
+    pub(crate) fn at(node: &ModelReplicaState, op: &Op) -> Self {
+        let key = op.as_store_op().map(StoreOp::key);
+        let before: Tags = node.order().iter().copied().take_while(|tag| *tag != op.tag).collect();
+        let earlier =
+            || puts(node).filter(|put| key_of(put) == key && before.contains(tag_of(put)));
+
+        Self {
+            all: earlier().map(tag_of).collect(),
+            shown: earlier().filter(|put| shows(node, put)).map(tag_of).collect(),
+        }
+    }
+}
+
+/// Unless a checked update times out, it replaces all values that its key had at the replica that checked it.
+/// See `docs/properties.md#a-checked-update-replaces-the-values-of-its-replica`.
+pub fn replaces_values(view: &View<'_>) -> bool {
+    calls(view).all(|(tag, call)| call.has_timed_out || !leaves_a_value(view, tag, call))
+}
+
+/// After a checked update without a timeout, its client never reads, at any replica, a value that the
+/// checking replica had applied earlier. This includes values that another client had already deleted there.
+/// See `docs/properties.md#a-client-reads-no-value-from-before-its-checked-update`.
+pub fn reads_no_earlier_value(view: &View<'_>) -> bool {
+    view.clients.iter().all(|client| {
+        let Some(answer) = client.last_answer.as_ref().map(|last| &last.answer) else {
+            return true;
+        };
+        let is_shown = |put: &Tag| answer.shown.contains(&format!("{:?}", name(*put)));
+        let shows_any =
+            |puts: Tags| answer.order.iter().any(|put| puts.contains(*put) && is_shown(put));
+
+        let mut calls = answer.order.iter().filter_map(|tag| client.checked_calls.get(tag));
+        calls.all(|call| call.has_timed_out || call.earlier.is_none_or(|puts| !shows_any(puts.all)))
+    })
+}
+
+/// A deletion that has seen one record of a put removes its value for good, however often the put was sent.
+/// See `docs/properties.md#a-deleted-value-never-returns`.
+pub fn deleted_values_never_return(view: &View<'_>) -> bool {
+    view.replicas.iter().all(|(_, node)| {
+        let is_deleted = |put| deletions(node, put).any(|later| later.update.prev.covers(&put.ts));
+        puts(node).all(|put| !is_deleted(put) || !shows(node, put))
+    })
+}
+
+/// Puts never replace each other in a circle, so a key that nobody has deleted keeps a value.
+/// See `docs/properties.md#puts-leave-a-value`.
+pub fn puts_leave_a_value(view: &View<'_>) -> bool {
+    view.replicas.iter().all(|(_, node)| {
+        let kept = puts(node).filter(|put| deletions(node, put).next().is_none());
+        kept.filter_map(key_of).all(|key| !texts_at(node, key).is_empty())
+    })
+}
+
+// ---- witnesses ----
+
+/// An update has passed its check, although its key had been written before.
+pub fn takes_one_trip(view: &View<'_>) -> bool {
+    calls(view).any(|(_, call)| {
+        let is_overwrite = call.earlier.is_some_and(|puts| puts.all != Tags::default());
+        is_overwrite && !call.is_renewed && !call.has_timed_out
+    })
+}
+
+/// An update has failed its check, and is acknowledged with its new dependencies.
+pub fn takes_two_trips(view: &View<'_>) -> bool {
+    calls(view).any(|(tag, call)| {
+        call.is_renewed && view.clients.iter().any(|client| client.acknowledged.contains(tag))
+    })
+}
+
+/// A value survives a checked update that has timed out. This shows the limit of the guarantee: a retry keeps
+/// its dependencies, so it can miss a value.
+pub fn a_value_stays_after_a_timeout(view: &View<'_>) -> bool {
+    calls(view).any(|(tag, call)| call.has_timed_out && leaves_a_value(view, tag, call))
+}
+
+// ---- calls and records ----
+
+fn calls<'a>(view: &'a View<'_>) -> impl Iterator<Item = (Tag, &'a CheckedCall)> {
+    view.clients.iter().flat_map(|client| &client.checked_calls).map(|(tag, call)| (*tag, call))
+}
+
+/// Returns whether a replica has applied the update, but still shows a value that the checking replica had.
+fn leaves_a_value(view: &View<'_>, tag: Tag, call: &CheckedCall) -> bool {
+    let Some(earlier) = call.earlier else { return false };
+    view.replicas.iter().any(|(_, node)| {
+        node.applied().contains(tag)
+            && puts(node).any(|put| earlier.shown.contains(tag_of(put)) && shows(node, put))
+    })
+}
+
+fn puts(node: &ModelReplicaState) -> impl Iterator<Item = &Record> {
+    applied(node).filter(|record| matches!(operation(record), Some(StoreOp::Put { .. })))
+}
+
+/// Returns the applied deletions of the key of a put.
+fn deletions<'a>(node: &'a ModelReplicaState, put: &'a Record) -> impl Iterator<Item = &'a Record> {
+    applied(node).filter(move |record| {
+        matches!(operation(record), Some(StoreOp::Delete(_))) && key_of(record) == key_of(put)
+    })
+}
+
+fn shows(node: &ModelReplicaState, put: &Record) -> bool {
+    key_of(put).is_some_and(|key| texts_at(node, key).contains(&name(tag_of(put))))
+}
+
+fn key_of(record: &Record) -> Option<&str> {
+    operation(record).map(StoreOp::key)
+}
+
+fn tag_of(record: &Record) -> Tag {
+    record.update.op.tag
+}

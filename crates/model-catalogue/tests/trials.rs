@@ -1,0 +1,45 @@
+//! Runs the *trials* of `src/node/trials/`: extra inputs that are tried on a clone of a replica. These tests
+//! search small models, because each trial starts from a reachable state.
+
+use chinwag_model_catalogue::{
+    catalogue::{self, CATALOGUE},
+    model::{Model, Tier},
+    model_checker::{Options, Tables},
+    system::{System, search},
+};
+use chinwag_models::seeded_bugs::{Expected, MUTANTS, Variant};
+use std::sync::Arc;
+
+#[test]
+fn protocol_passes_all_trials() {
+    for model in CATALOGUE.iter().filter(|model| model.trials && model.tier() == Tier::Default) {
+        let violation = first_violation(model, Variant::CORRECT);
+
+        assert_eq!(violation, None, "in the model {}", model.name);
+    }
+}
+
+#[test]
+fn models_with_trials_find_their_seeded_bugs() {
+    for mutant in MUTANTS.iter() {
+        let Expected::Killed { model, .. } = mutant.expected else { continue };
+        let model = catalogue::find(model).unwrap().for_mutant(mutant);
+
+        if model.trials && model.step_properties {
+            assert!(
+                first_violation(&model, mutant.variant).is_some(),
+                "{:?} is not found",
+                mutant.name
+            );
+        }
+    }
+}
+
+fn first_violation(model: &Model, variant: Variant) -> Option<&'static str> {
+    let system = System::new(model, variant);
+    let rules = system.model_options();
+    let options = Options { threads: 1, liveness: true, ..Options::default() };
+
+    let report = search(&Tables::new(Arc::new(system), rules), &options, &mut |_| {});
+    report.violations().next().map(|found| found.property.name)
+}

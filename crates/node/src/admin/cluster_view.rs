@@ -1,0 +1,414 @@
+//! Discovers the current members of a cluster, starting from the address of any replica.
+//!
+//! Each replica answers with a [`Description`] of itself and of the cluster configuration, which can name
+//! further addresses to ask. The answers together form a [`ClusterView`]. They can come from different
+//! *timelines*: each restore from a backup begins a new one, and replicas of the old one may still be
+//! running.
+
+use super::{CommandError, EXIT_FAILED, EXIT_USAGE, Environment};
+use crate::{config::Config, wire::Description};
+use chinwag_proto::{
+    causal::{ReplicaId, Timestamp},
+    membership::{Configuration, MemberName, Timeline},
+};
+use std::{
+    collections::BTreeSet,
+    io::{self, ErrorKind},
+    path::Path,
+};
+use tracing::debug;
+
+/// The descriptions that the replicas of one cluster have given at about the same time.
+#[derive(Clone)]
+pub struct ClusterView {
+    /// The shared settings, with the key ring of the caller.
+    pub settings: Config,
+    /// The newest configuration that a replica knows.
+    pub configuration: Configuration,
+    /// The address and the description of each replica that has answered.
+    answers: Vec<(String, Description)>,
+}
+
+/// Collects the answers for a [`ClusterView`], and tells its caller which addresses to ask next.
+pub struct ClusterViewBuilder {
+    config: Config,
+    /// The addresses that are still to be asked, unless they were asked before.
+    unasked: Vec<String>,
+    asked: BTreeSet<String>,
+    /// Whether to wait for further addresses after all members have answered.
+    awaits_all: bool,
+    /// The number of requests that were answered or have failed.
+    finished_count: usize,
+    view: Option<ClusterView>,
+    /// The last error that was neither a timeout nor a refusal.
+    problem: Option<String>,
+    /// The last error which proves that a replica is running, such as a rejected key.
+    refusal: Option<String>,
+}
+
+impl ClusterView {
+    /// Asks the addresses in the config file, and the members that their answers name. Fails if no replica of
+    /// this cluster answers.
+    pub fn fetch(env: &mut dyn Environment) -> Result<Self, CommandError> {
+        ClusterViewBuilder::run(env, Vec::new(), false)
+    }
+
+    /// Works like [`ClusterView::fetch`], but also waits for addresses that do not belong to a current
+    /// member.
+    pub fn fetch_from_all(env: &mut dyn Environment) -> Result<Self, CommandError> {
+        ClusterViewBuilder::run(env, Vec::new(), true)
+    }
+
+    /// Returns a warning for each replica that acts as a member outside the newest configuration, for example
+    /// after a second restore. The operator must step in, because that replica may never learn of it from a
+    /// peer.
+    pub fn split_brain_warnings(&self) -> Vec<String> {
+        let is_foreign = |answer: &Description| {
+            let Some(name) = answer.configuration.name_of(answer.replica) else { return false };
+            let directory =
+                |configuration: &Configuration| configuration.entries[name.id.index()].directory;
+            let is_member = self.members().contains(&name)
+                && directory(&answer.configuration) == directory(&self.configuration);
+            !answer.is_leaving
+                && (answer.configuration.timeline() != self.configuration.timeline() || !is_member)
+        };
+
+        let report = |(address, _): &(String, _)| {
+            format!(
+                "the replica at {address} serves as a member of another cluster or timeline than {}. Stop \
+                 the side that you want to abandon, and let its replicas --join the other one with empty \
+                 directories",
+                self.describe_members()
+            )
+        };
+
+        self.answers.iter().filter(|(_, answer)| is_foreign(answer)).map(report).collect()
+    }
+
+    /// Fails if members of two clusters or timelines answer, because a command could change the wrong one.
+    pub fn check_one_cluster(&self) -> Result<(), CommandError> {
+        let mut members =
+            self.answers.iter().filter(|(_, answer)| answer.replica != ReplicaId::READ_REPLICA);
+        let Some((at, one)) = members.next() else { return Ok(()) };
+        let is_foreign = |other: &Description| {
+            other.cluster != one.cluster
+                || other.configuration.timeline() != one.configuration.timeline()
+        };
+        let Some((other_at, other)) = members.find(|(_, other)| is_foreign(other)) else {
+            return Ok(());
+        };
+
+        // Describe each side by its members. Update counts would mislead, because a restore makes them jump.
+        let describe = |side: &Description, rival: &Description| {
+            let members = side.configuration.members().count();
+            let is_later = side.configuration.timeline() > rival.configuration.timeline();
+            let origin = if is_later { ", begun by a later restore" } else { "" };
+            format!("{} of {members} members in contact{origin}", side.heard.len() + 1)
+        };
+        let reason = format!(
+            "{at} ({}) serves another cluster or timeline than {other_at} ({}). Stop the side that you want \
+             to abandon, and keep its data directories. Then replace its replicas with empty ones that \
+             --join",
+            describe(one, other),
+            describe(other, one)
+        );
+        Err(CommandError::new(EXIT_FAILED, reason))
+    }
+
+    /// Returns whether a read replica or a new replica has answered at the address of a silent member.
+    pub fn is_displaced(&self, name: MemberName) -> bool {
+        self.members().contains(&name)
+            && self.answers.iter().any(|(at, answer)| {
+                at == self.address_of(name) && answer.replica == ReplicaId::READ_REPLICA
+            })
+    }
+
+    /// Fetches the view again, and keeps the old one if that fails. It also asks the members found so far, so
+    /// it works after those in the config file have left.
+    pub(super) fn refresh(&mut self, env: &mut dyn Environment) {
+        // The replicas that answer now can be behind those that answered before.
+        if let Ok(next) = ClusterViewBuilder::run(env, self.addresses(), false)
+            && !self.configuration.is_after(&next.configuration)
+        {
+            *self = next;
+        }
+    }
+
+    /// Returns the members of the newest configuration.
+    pub fn members(&self) -> Vec<MemberName> {
+        self.configuration.members().map(|(name, _)| name).collect()
+    }
+
+    /// Returns the members that have answered.
+    pub fn answering(&self) -> Vec<MemberName> {
+        self.members().into_iter().filter(|name| self.answer_of(*name).is_some()).collect()
+    }
+
+    /// Returns whether the members that have answered form a quorum. A replica that has lost its data does
+    /// not count.
+    pub(super) fn has_quorum(&self) -> bool {
+        2 * self.member_answers().count() > self.configuration.members().count()
+    }
+
+    /// Returns whether any member that has answered has contact with a quorum.
+    pub(super) fn hears_quorum(&self) -> bool {
+        self.member_answers().any(|answer| {
+            answer.configuration.changes == self.configuration.changes
+                && 2 * (answer.heard.len() + 1) > self.members().len()
+        })
+    }
+
+    /// Returns the error for a command that needs consensus but finds no quorum. `outcome` begins the
+    /// message, for example "nothing has changed".
+    pub(super) fn no_quorum_error(&self, outcome: &str) -> CommandError {
+        let reason = format!(
+            "{outcome}: no quorum is available. The members are {}. Start them. If they are gone for good, \
+             `chinwag doctor` shows the steps of `chinwag restore`",
+            self.describe_members()
+        );
+        CommandError { advises_restore: true, ..CommandError::new(EXIT_FAILED, reason) }
+    }
+
+    /// Returns whether a member has answered this command, or is in contact with a peer that has.
+    pub(super) fn is_heard(&self, name: MemberName) -> bool {
+        self.answer_of(name).is_some()
+            || self.member_answers().any(|peer| peer.heard.contains(&name.id))
+    }
+
+    /// Returns the timestamp of all updates that at least one answering member has.
+    pub(super) fn kept_records(&self) -> Timestamp {
+        let mut kept = Timestamp::zero(1);
+        for answer in self.member_answers() {
+            kept.merge(&answer.replica_ts);
+        }
+        kept
+    }
+
+    /// Asks the read replicas that the config file or a member names. Returns their addresses and answers,
+    /// and warns the operator about those that do not answer.
+    pub(super) fn fetch_read_replicas(
+        &self,
+        env: &mut dyn Environment,
+    ) -> Vec<(String, Description)> {
+        let known =
+            self.member_answers().flat_map(|answer| &answer.read_replicas).map(ToString::to_string);
+        let mut addresses: BTreeSet<_> = known.chain(env.config().read_replicas.clone()).collect();
+        let answering =
+            self.answers.iter().filter(|(_, answer)| answer.replica == ReplicaId::READ_REPLICA);
+        addresses.extend(answering.map(|(address, _)| address.clone()));
+        if addresses.is_empty() {
+            return Vec::new();
+        }
+
+        let mut answers = ClusterViewBuilder::run(env, addresses.iter().cloned().collect(), true)
+            .map_or(Vec::new(), |all| all.answers);
+        addresses.retain(|asked| {
+            answers.iter().all(|(at, _)| at != asked) && self.configuration.find(asked).is_none()
+        });
+        for silent in addresses {
+            env.tell(&format!(
+                "The read replica at {silent} does not answer, and may have further updates."
+            ));
+        }
+
+        answers.retain(|(_, answer)| {
+            answer.replica == ReplicaId::READ_REPLICA
+                && answer.configuration.timeline() == self.configuration.timeline()
+        });
+        answers
+    }
+
+    /// Returns the descriptions that members have given.
+    pub(super) fn member_answers(&self) -> impl Iterator<Item = &Description> {
+        self.configuration.members().filter_map(|(name, _)| self.answer_of(name))
+    }
+
+    /// Returns the description that a member has given.
+    pub fn answer_of(&self, name: MemberName) -> Option<&Description> {
+        self.address_and_answer(name).map(|(_, description)| description)
+    }
+
+    /// Returns the address at which a member has answered, or else its address in the configuration.
+    pub fn address_of(&self, name: MemberName) -> &str {
+        self.address_and_answer(name)
+            .map_or(&self.configuration.entries[name.id.index()].address, |(at, _)| at)
+    }
+
+    /// Returns the members that are not known to have the newest configuration.
+    pub fn unconfirmed(&self) -> Vec<MemberName> {
+        let has_confirmed = |id: ReplicaId| {
+            self.member_answers().any(|by| {
+                by.configuration.epoch == self.configuration.epoch && !by.unconfirmed.contains(&id)
+            })
+        };
+        self.configuration
+            .members()
+            .map(|(name, _)| name)
+            .filter(|name| !has_confirmed(name.id))
+            .collect()
+    }
+
+    /// Returns the current or former member with this name or address.
+    pub fn find(&self, text: &str) -> Result<MemberName, CommandError> {
+        let configuration = &self.configuration;
+        let answers_there = self.members().into_iter().find(|name| self.address_of(*name) == text);
+        let named = text.parse().ok().filter(|name| configuration.was_ever_member(*name));
+        let former = configuration.entries_by_id().find(|(_, member)| member.address == text);
+        let former = former.map(|(id, member)| MemberName { id, generation: member.generation });
+
+        configuration.find(text).or(answers_there).or(named).or(former).ok_or_else(|| {
+            let reason =
+                format!("{text}: no such member. The members are {}", self.describe_members());
+            CommandError::new(EXIT_USAGE, reason)
+        })
+    }
+
+    /// Lists the members for a message, for example `rm0 at a:7400, rm1 at b:7400 (does not answer)`.
+    pub(super) fn describe_members(&self) -> String {
+        let entry = |name: MemberName| {
+            let silence = if self.answer_of(name).is_some() { "" } else { " (does not answer)" };
+            format!("{name} at {}{silence}", self.address_of(name))
+        };
+        self.members().into_iter().map(entry).collect::<Vec<_>>().join(", ")
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        self.members().into_iter().map(|name| self.address_of(name).into()).collect()
+    }
+
+    /// Returns a member's description, together with the address at which it has answered.
+    pub(super) fn address_and_answer(&self, name: MemberName) -> Option<&(String, Description)> {
+        self.answers.iter().find(|(_, answer)| {
+            answer.configuration.timeline() == self.configuration.timeline()
+                && answer.configuration.name_of(answer.replica) == Some(name)
+        })
+    }
+}
+
+impl ClusterViewBuilder {
+    /// Starts from the addresses in a config file. With `awaits_all`, the builder also waits for addresses
+    /// that do not belong to a current member.
+    pub fn new(config: Config, awaits_all: bool) -> Self {
+        Self {
+            unasked: config.addresses(),
+            config,
+            awaits_all,
+            asked: BTreeSet::new(),
+            finished_count: 0,
+            view: None,
+            problem: None,
+            refusal: None,
+        }
+    }
+
+    /// Returns the reason not to create or restore a cluster, if a member may still be running. Going ahead
+    /// would leave two clusters.
+    pub fn reason_not_to_create(&self) -> Option<String> {
+        for (address, answer) in self.answers() {
+            if let Some(name) = answer.configuration.name_of(answer.replica) {
+                return Some(format!(
+                    "{name} still runs at {address}. To keep its data, start this replica with --join \
+                     {address}. If the quorum is lost, follow `chinwag doctor`. To give these data up, stop \
+                     all members"
+                ));
+            }
+        }
+        self.refusal.as_ref().map(|refusal| format!("a replica runs at {refusal}"))
+    }
+
+    /// Returns the address and the description of each replica that has answered so far.
+    pub fn answers(&self) -> &[(String, Description)] {
+        self.view.as_ref().map_or(&[], |view| &view.answers)
+    }
+
+    /// Returns the addresses to ask now. Each answer can name further ones.
+    pub fn take_addresses(&mut self) -> Vec<String> {
+        self.unasked.drain(..).filter(|address| self.asked.insert(address.clone())).collect()
+    }
+
+    /// Returns the newest configuration in the answers so far.
+    pub fn configuration(&self) -> Option<&Configuration> {
+        self.view.as_ref().map(|view| &view.configuration)
+    }
+
+    /// Returns whether all members have answered, or no request is outstanding.
+    pub fn is_done(&self) -> bool {
+        let is_complete = |view: &ClusterView| {
+            // The members from before a restore can still run at the other addresses.
+            let is_just_restored =
+                view.configuration.timeline() != Timeline::FIRST && view.members().len() == 1;
+            !self.awaits_all && !is_just_restored && view.answering() == view.members()
+        };
+        self.finished_count == self.asked.len() || self.view.as_ref().is_some_and(is_complete)
+    }
+
+    /// Handles the description that an address has returned, or the failure to get one.
+    pub fn on_answer(&mut self, address: String, answer: io::Result<Description>) {
+        debug!(peer = %address, error = ?answer.as_ref().err(), "asked a replica for its description");
+        self.finished_count += 1;
+
+        match answer {
+            Ok(answer) => match parse_settings(&answer, &self.config) {
+                Ok(settings) => self.add(settings, address, answer),
+                Err(reason) => self.refusal = Some(format!("{address}: {reason}")),
+            },
+            Err(error) if error.kind() == ErrorKind::TimedOut => {}
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                self.refusal = Some(format!("{address}: {error}"))
+            }
+            Err(error) => self.problem = Some(format!("{address}: {error}")),
+        }
+    }
+
+    fn run(
+        env: &mut dyn Environment,
+        unasked: Vec<String>,
+        awaits_all: bool,
+    ) -> Result<ClusterView, CommandError> {
+        let mut builder = Self::new(env.config().clone(), awaits_all);
+        builder.unasked.splice(..0, unasked);
+        env.describe(&mut builder);
+
+        let Self { asked, view, problem, refusal, .. } = builder;
+        view.ok_or_else(|| {
+            let silence = format!(
+                "no replica answers at {}. Check that `replicas` names a current member, and that this \
+                 command has the right key ring and version. For slow replicas or links, raise \
+                 --timeout-ms. If all members are lost, use `chinwag restore`",
+                Vec::from_iter(asked).join(", ")
+            );
+            match refusal.or(problem) {
+                Some(reason) => CommandError::new(EXIT_FAILED, reason),
+                None => CommandError { advises_restore: true, ..CommandError::new(EXIT_FAILED, silence) },
+            }
+        })
+    }
+
+    /// Records an answer, keeps the newest configuration, and queues the addresses of its members.
+    fn add(&mut self, settings: Config, address: String, answer: Description) {
+        let configuration = answer.configuration.clone();
+        let mut newest = match self.view.take() {
+            Some(known) if !configuration.is_after(&known.configuration) => known,
+            Some(known) => ClusterView { settings, configuration, answers: known.answers },
+            None => ClusterView { settings, configuration, answers: Vec::new() },
+        };
+
+        newest.answers.push((address, answer));
+        self.unasked.extend(newest.addresses());
+        self.view = Some(newest);
+    }
+}
+
+/// Parses the shared settings in a description. Fails if they are invalid, or name another cluster or service
+/// than `config`.
+fn parse_settings(description: &Description, config: &Config) -> Result<Config, String> {
+    let settings = Config::parse(Path::new("its settings"), &description.settings)
+        .map_err(|error| error.to_string())?;
+    if (&settings.cluster, &settings.service) != (&config.cluster, &config.service) {
+        return Err(format!(
+            "belongs to the cluster {:?} with the service {:?}, not to {:?} with {:?}",
+            settings.cluster, settings.service, config.cluster, config.service
+        ));
+    }
+    Ok(Config { key_file: config.key_file.clone(), ..settings })
+}

@@ -1,0 +1,543 @@
+//! The client's side of a distributed lock, without I/O. The runtime's `Lease` and the simulator send the
+//! requests, wait, and read the clock.
+//!
+//! A lock is a key of the store whose values form a queue. Each client has a *place* in the queue, which
+//! expires unless the client renews it. The client in the first place holds the lock, as a *lease*.
+//! [`Acquisition`] waits for that place, and [`HeldLease`] keeps it. Each holder has a higher fencing token
+//! than the ones before it.
+
+use crate::client::{Acknowledged, ClientError, REQUEST_TIMEOUT};
+use chinwag_proto::{Refusal, service::Service};
+use chinwag_service::store::{Condition, Store, StoreAnswer, StoreOp, StoreValue};
+use std::{
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+use tracing::debug;
+
+/// The holder renews this many times within the time to live.
+const RENEWALS_PER_TTL: u32 = 3;
+
+/// The backoff after a request that was neither confirmed nor declined.
+pub const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+
+/// The backoff after the store has declined a client because the queue is full.
+const FULL_QUEUE_BACKOFF: Duration = Duration::from_secs(1);
+
+/// The maximum time to live of a waiting client's place, in milliseconds. This bounds how long a crashed
+/// waiter delays those behind it.
+const WAITING_TTL_MS_MAX: u64 = 10_000;
+
+/// The minimum timeout of an attempt, even if the caller wants to wait less. It leaves time for a leader
+/// election.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(4);
+
+/// How many confirmations in a row may arrive after the place that they confirm has expired, before the
+/// client gives up.
+const LATE_REPLIES_MAX: u32 = 3;
+
+/// The reason why a lock was not acquired, or did not last until its release. Each `String` is the lock's
+/// key.
+#[derive(Debug)]
+pub enum LeaseFailure {
+    /// Another client was first in the queue during the whole wait.
+    Taken(String),
+    /// The lease has ended before its release.
+    Lost(String),
+    /// The time to live is too short: the lease keeps expiring before its confirmation arrives.
+    TooShort(String),
+    /// A replica with a later version of the store could not tell the fencing token.
+    OtherVersion(String),
+    /// The wait is over, and the last attempt was neither confirmed in time nor declined.
+    NoQuorum(String),
+    /// No quorum has confirmed the release, for this reason.
+    Unconfirmed(String, Box<ClientError>),
+    /// A request has failed.
+    Request(ClientError),
+}
+
+/// The wait for a lock. The client joins the queue, watches it, and renews its place until it is first.
+pub struct Acquisition {
+    params: LeaseParams,
+    deadline: Option<Instant>,
+    /// When the last attempt was sent.
+    sent: Instant,
+    stage: Stage,
+    /// Whether an attempt before the last one may have joined the queue.
+    may_have_joined: bool,
+    late_replies: u32,
+    /// Whether the client has made its one extra renewal, because it reached the first place with less than
+    /// half of its time to live left.
+    has_refreshed: bool,
+}
+
+/// The result of the last attempt.
+#[derive(Clone, Copy)]
+enum Stage {
+    New,
+    Undecided,
+    Declined { retry_at: Instant },
+    Queued { fence: u64, renew_at: Instant },
+}
+
+/// The next task of a client that wants a lock.
+pub enum AcquisitionStep {
+    /// The lock is acquired. Keep renewing this lease.
+    Hold(Arc<HeldLease>),
+    /// Make the next attempt.
+    Retry,
+    /// Watch the lock's key, and pass the next answer to [`Acquisition::on_queue`]. If none arrives by this
+    /// time, make the next attempt.
+    ///
+    /// The answer must reflect the last attempt, because an older one could show the client first in a place
+    /// that has since expired.
+    Watch(Instant),
+}
+
+/// An update that the caller must send to acquire, renew or release a lock.
+pub struct LeaseRequest {
+    /// The update.
+    pub op: StoreOp,
+    /// The time after which a reply is of no use.
+    pub timeout: Duration,
+}
+
+impl Acquisition {
+    /// Begins to acquire the lock `key`. `holder` must be unique among all leases. `ttl` is how long the
+    /// lease lasts without a renewal. `wait` limits the wait for the lock, and `None` means forever.
+    pub fn new(
+        now: Instant,
+        key: &str,
+        holder: String,
+        ttl: Duration,
+        wait: Option<Duration>,
+    ) -> Self {
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let params = LeaseParams { key: key.into(), holder, ttl_ms };
+        let deadline = wait.and_then(|wait| now.checked_add(wait));
+
+        Self {
+            params,
+            deadline,
+            sent: now,
+            stage: Stage::New,
+            may_have_joined: false,
+            late_replies: 0,
+            has_refreshed: false,
+        }
+    }
+
+    /// Returns the update that joins the queue or renews the place, unless the wait is over.
+    pub fn attempt(&mut self, now: Instant) -> Result<LeaseRequest, LeaseFailure> {
+        let remaining =
+            self.deadline.map_or(Duration::MAX, |end| end.saturating_duration_since(now));
+        let key = self.params.key.clone();
+
+        match self.stage {
+            Stage::Undecided if remaining.is_zero() => Err(LeaseFailure::NoQuorum(key)),
+            Stage::Declined { .. } | Stage::Queued { .. } if remaining.is_zero() => {
+                Err(LeaseFailure::Taken(key))
+            }
+            Stage::New | Stage::Undecided | Stage::Declined { .. } | Stage::Queued { .. } => {
+                self.sent = now;
+                self.stage = Stage::Undecided;
+                let timeout = remaining.clamp(ATTEMPT_TIMEOUT_MIN, REQUEST_TIMEOUT);
+                Ok(LeaseRequest { op: self.params.lock(None), timeout })
+            }
+        }
+    }
+
+    /// Handles the result of the last attempt.
+    pub fn on_reply(
+        &mut self,
+        now: Instant,
+        result: Result<Acknowledged<StoreOp>, ClientError>,
+    ) -> Result<AcquisitionStep, LeaseFailure> {
+        let remaining = self.end().saturating_duration_since(now);
+        let may_have_joined = std::mem::replace(&mut self.may_have_joined, true);
+
+        match result {
+            Ok(Acknowledged { ts, outcome, .. }) if !remaining.is_zero() => {
+                let fence = match outcome {
+                    Some(StoreOp::Lock { fence: Some(fence), .. }) => fence,
+                    // The fencing token is the position of the joining update in the total order. This update
+                    // may be a renewal, whose position would exceed the tokens of the clients behind us.
+                    None if may_have_joined => {
+                        return Err(LeaseFailure::OtherVersion(self.params.key.clone()));
+                    }
+                    _ => ts.ordered(),
+                };
+
+                let renew_at = now + remaining / RENEWALS_PER_TTL;
+                self.stage = Stage::Queued { fence, renew_at };
+                self.late_replies = 0;
+                // Even a client that does not want to wait must see the queue once.
+                Ok(AcquisitionStep::Watch(renew_at))
+            }
+            Ok(_) if self.late_replies == LATE_REPLIES_MAX => {
+                Err(LeaseFailure::TooShort(self.params.key.clone()))
+            }
+            Ok(_) => {
+                self.late_replies += 1;
+                Ok(AcquisitionStep::Retry)
+            }
+            Err(ClientError::Declined(_)) => {
+                let retry_at = now + FULL_QUEUE_BACKOFF;
+                self.stage = Stage::Declined { retry_at };
+                Ok(self.watch_until(retry_at))
+            }
+            Err(
+                ClientError::OutcomeUnknown { .. }
+                | ClientError::EarlierUpdatePending
+                | ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly)
+                | ClientError::TimedOut { .. },
+            ) => Ok(AcquisitionStep::Retry),
+            Err(error) => Err(LeaseFailure::Request(error)),
+        }
+    }
+
+    /// Handles the current queue, which is the answer to a query for the lock's key.
+    pub fn on_queue(&mut self, now: Instant, answer: &StoreAnswer) -> AcquisitionStep {
+        let StoreAnswer::Values(values) = answer else { return AcquisitionStep::Retry };
+        let own = StoreValue::from(&self.params.holder);
+        let is_half_over =
+            now + Duration::from_millis(self.params.waiting_ttl_ms() / 2) > self.end();
+        let place = values.iter().position(|value| *value == own);
+
+        match (self.stage, place) {
+            // The confirmation was late, so the lease could end before its first renewal. One further attempt
+            // is allowed even after the wait.
+            (Stage::Queued { .. }, Some(0)) if is_half_over && !self.has_refreshed => {
+                self.has_refreshed = true;
+                self.stage = Stage::New;
+                AcquisitionStep::Retry
+            }
+            (Stage::Queued { fence, .. }, Some(0)) if now < self.end() => {
+                debug!(position = fence, "acquired a lock");
+                AcquisitionStep::Hold(Arc::new(HeldLease::new(
+                    self.params.clone(),
+                    fence,
+                    self.end(),
+                )))
+            }
+            (Stage::Queued { renew_at, .. }, Some(_)) => self.watch_until(renew_at),
+            (Stage::Declined { retry_at }, _) => self.watch_until(retry_at),
+            (Stage::Queued { .. }, None) | (Stage::New | Stage::Undecided, _) => {
+                AcquisitionStep::Retry
+            }
+        }
+    }
+
+    /// Returns the update that leaves the queue, for a client that gives up. Returns `None` if the last
+    /// attempt has not confirmed a place. If the client has one anyway, it expires by itself.
+    pub fn leave(&self) -> Option<LeaseRequest> {
+        let request = LeaseRequest { op: self.params.unlock(), timeout: ATTEMPT_TIMEOUT_MIN };
+        matches!(self.stage, Stage::Queued { .. }).then_some(request)
+    }
+
+    /// Returns the time until which the place of the last attempt is certain to last.
+    fn end(&self) -> Instant {
+        self.sent + Duration::from_millis(self.params.waiting_ttl_ms())
+    }
+
+    fn watch_until(&self, time: Instant) -> AcquisitionStep {
+        AcquisitionStep::Watch(self.deadline.map_or(time, |deadline| deadline.min(time)))
+    }
+}
+
+/// A lock that was taken. Its holder shares this value with the thread or task that renews the lease.
+pub struct HeldLease {
+    params: LeaseParams,
+    fence: u64,
+    validity: Mutex<Validity>,
+}
+
+struct Validity {
+    /// The end of the lease by this process's clock, or `None` once it is lost.
+    ///
+    /// The time to live counts from when the request was sent. The store starts counting later, so the holder
+    /// considers the lease lost before the store does.
+    end: Option<Instant>,
+    /// The minimum time until the next renewal, which is non-zero after a failed one.
+    backoff: Duration,
+}
+
+impl HeldLease {
+    fn new(params: LeaseParams, fence: u64, end: Instant) -> Self {
+        let validity = Validity { end: Some(end), backoff: Duration::ZERO };
+        Self { params, fence, validity: Mutex::new(validity) }
+    }
+
+    /// Returns the fencing token: the position, among all ordered updates, of the update with which the
+    /// holder joined the queue.
+    pub fn fencing_token(&self) -> u64 {
+        self.fence
+    }
+
+    /// Returns whether the lease is certainly still valid at `now`. Once this is false, it stays false.
+    pub fn is_held(&self, now: Instant) -> bool {
+        self.validity(now).end.is_some()
+    }
+
+    /// Returns how long the lease is certain to last, or `None` if it is lost.
+    pub fn remaining(&self, now: Instant) -> Option<Duration> {
+        Some(self.validity(now).end?.saturating_duration_since(now))
+    }
+
+    /// Returns the time until the next renewal, or `None` if the lease is lost.
+    pub fn time_until_renewal(&self, now: Instant) -> Option<Duration> {
+        let Validity { end, backoff } = *self.validity(now);
+        let margin = self.params.ttl() - self.params.ttl() / RENEWALS_PER_TTL;
+        Some(end?.saturating_duration_since(now).saturating_sub(margin).max(backoff))
+    }
+
+    /// Returns the renewal to send now, or `None` if the lease is lost.
+    pub fn renewal(&self, now: Instant) -> Option<LeaseRequest> {
+        Some(LeaseRequest { op: self.params.lock(Some(self.fence)), timeout: self.remaining(now)? })
+    }
+
+    /// Handles the result of the renewal that was sent at `sent`.
+    pub fn on_renewal(&self, now: Instant, sent: Instant, result: Result<(), ClientError>) {
+        let mut validity = self.validity(now);
+        validity.backoff = if result.is_ok() { Duration::ZERO } else { RETRY_BACKOFF };
+
+        match result {
+            Ok(()) => validity.end = validity.end.and(Some(sent + self.params.ttl())),
+            Err(ClientError::Declined(_)) => {
+                debug!(position = self.fence, "lost a lease, because its renewal was declined");
+                validity.end = None;
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Ends the lease, because its holder may no longer see the writes of earlier holders.
+    pub(crate) fn on_session_lost(&self) {
+        self.validity.lock().unwrap_or_else(PoisonError::into_inner).end = None;
+    }
+
+    /// Returns the condition that this client holds the lock. A write with this condition is a *guarded*
+    /// write.
+    pub fn guard(&self) -> Condition {
+        Condition::Holder { key: self.params.key.clone(), holder: self.params.holder.clone() }
+    }
+
+    /// Wraps `op` so that it takes effect only while the lock is held. Fails if the lease is already lost.
+    pub fn guarded(&self, now: Instant, op: StoreOp) -> Result<StoreOp, LeaseFailure> {
+        if !self.is_held(now) {
+            return Err(LeaseFailure::Lost(self.params.key.clone()));
+        }
+        Ok(op.only_if(self.guard()))
+    }
+
+    /// Converts the error of a guarded write, and ends the lease if the store says that we no longer hold the
+    /// lock.
+    pub fn on_guarded_error(&self, now: Instant, error: ClientError) -> LeaseFailure {
+        if !is_declined_by(&error, &self.guard()) {
+            return LeaseFailure::Request(error);
+        }
+
+        debug!(position = self.fence, "lost a lease, because a guarded write was declined");
+        self.validity(now).end = None;
+        LeaseFailure::Lost(self.params.key.clone())
+    }
+
+    /// Returns the update that frees the lock.
+    pub fn release(&self) -> LeaseRequest {
+        LeaseRequest { op: self.params.unlock(), timeout: self.params.ttl().min(REQUEST_TIMEOUT) }
+    }
+
+    /// Handles the result of the release. `was_held` is [`Holding::is_held`] at the end of the holder's work.
+    pub fn on_release(
+        &self,
+        was_held: bool,
+        result: Result<(), ClientError>,
+    ) -> Result<(), LeaseFailure> {
+        if !was_held || matches!(result, Err(ClientError::Declined(_))) {
+            return Err(LeaseFailure::Lost(self.params.key.clone()));
+        }
+        result.map_err(|cause| LeaseFailure::Unconfirmed(self.params.key.clone(), cause.into()))
+    }
+
+    /// Finishes the `Debug` output of a type that wraps this one.
+    pub fn describe(&self, mut fields: fmt::DebugStruct<'_, '_>) -> fmt::Result {
+        fields.field("key", &self.params.key).field("fence", &self.fence).finish_non_exhaustive()
+    }
+
+    /// Locks the validity, and marks the lease as lost if it has expired.
+    fn validity(&self, now: Instant) -> MutexGuard<'_, Validity> {
+        let mut validity = self.validity.lock().unwrap_or_else(PoisonError::into_inner);
+        if validity.end.take_if(|end| now >= *end).is_some() {
+            debug!(position = self.fence, "a lease expired");
+        }
+        validity
+    }
+}
+
+/// Returns whether this condition is the reason for the error of an update.
+pub fn is_declined_by(error: &ClientError, condition: &Condition) -> bool {
+    let expected = Store::refusal(&StoreOp::Unexpected(condition.key().into()));
+    matches!(error, ClientError::Declined(reason) if Some(reason) == expected.as_ref())
+}
+
+/// The parameters that all updates of one lease share.
+#[derive(Clone)]
+struct LeaseParams {
+    key: String,
+    /// The unique value that represents this client in the queue.
+    holder: String,
+    ttl_ms: u64,
+}
+
+impl LeaseParams {
+    fn ttl(&self) -> Duration {
+        Duration::from_millis(self.ttl_ms)
+    }
+
+    fn waiting_ttl_ms(&self) -> u64 {
+        self.ttl_ms.min(WAITING_TTL_MS_MAX)
+    }
+
+    /// Returns the update that joins the queue or renews a place. Only the holder passes its fencing token,
+    /// and gets the full time to live.
+    fn lock(&self, fence: Option<u64>) -> StoreOp {
+        let Self { key, holder, ttl_ms } = self.clone();
+        let ttl_ms = if fence.is_some() { ttl_ms } else { self.waiting_ttl_ms() };
+        StoreOp::Lock { key, holder, ttl_ms, fence }
+    }
+
+    fn unlock(&self) -> StoreOp {
+        StoreOp::Unlock { key: self.key.clone(), holder: self.holder.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use chinwag_proto::causal::{RequestId, Timestamp};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Returns a queued client and the time of its request. Its place lasts ten seconds, and was confirmed
+    /// after one.
+    fn queued(outcome: Option<StoreOp>) -> (Acquisition, Instant) {
+        let start = Instant::now();
+        let mut acquisition = Acquisition::new(start, "k", "ann".into(), 10 * SECOND, None);
+        acquisition.on_reply(start + SECOND, Ok(confirmation(outcome))).unwrap();
+        (acquisition, start)
+    }
+
+    fn confirmation(outcome: Option<StoreOp>) -> Acknowledged<StoreOp> {
+        Acknowledged { id: RequestId::in_model(0, 0), ts: Timestamp::zero(1), outcome }
+    }
+
+    fn queue(holders: &[&str]) -> StoreAnswer {
+        StoreAnswer::Values(holders.iter().map(|holder| (*holder).into()).collect())
+    }
+
+    fn holding() -> (Arc<HeldLease>, Instant) {
+        let renewal =
+            StoreOp::Lock { key: "k".into(), holder: "ann".into(), ttl_ms: 1, fence: Some(7) };
+        let (mut acquisition, start) = queued(Some(renewal));
+        let AcquisitionStep::Hold(holding) =
+            acquisition.on_queue(start + SECOND, &queue(&["ann", "bob"]))
+        else {
+            panic!("not held")
+        };
+        assert_eq!(holding.fencing_token(), 7);
+        (holding, start)
+    }
+
+    #[test]
+    fn only_the_first_place_holds_and_only_while_it_lasts() {
+        let (mut acquisition, start) = queued(None);
+        acquisition.has_refreshed = true;
+
+        let next =
+            [(2, &["bob", "ann"][..]), (2, &["bob"]), (10, &["ann"])].map(|(seconds, holders)| {
+                acquisition.on_queue(start + seconds * SECOND, &queue(holders))
+            });
+
+        assert!(matches!(
+            next,
+            [AcquisitionStep::Watch(_), AcquisitionStep::Retry, AcquisitionStep::Watch(_)]
+        ));
+    }
+
+    #[test]
+    fn late_confirmation_is_renewed_once_before_the_work_begins() {
+        let mut now = Instant::now();
+        let mut acquisition = Acquisition::new(now, "k", "ann".into(), 10 * SECOND, Some(SECOND));
+
+        let next = [(); 2].map(|()| {
+            let request = acquisition.attempt(now).unwrap();
+            now += 6 * SECOND;
+            acquisition.on_reply(now, Ok(confirmation(Some(request.op)))).unwrap();
+            acquisition.on_queue(now, &queue(&["ann"]))
+        });
+
+        assert!(matches!(next, [AcquisitionStep::Retry, AcquisitionStep::Hold(_)]));
+    }
+
+    #[test]
+    fn renewal_without_its_outcome_gives_no_fencing_token() {
+        let (mut acquisition, start) = queued(None);
+        acquisition.attempt(start + 4 * SECOND).unwrap();
+
+        let next = acquisition.on_reply(start + 5 * SECOND, Ok(confirmation(None)));
+
+        assert!(matches!(next, Err(LeaseFailure::OtherVersion(_))));
+    }
+
+    #[test]
+    fn long_lease_begins_with_the_short_time_of_a_waiter() {
+        let start = Instant::now();
+        let mut acquisition = Acquisition::new(start, "k", "ann".into(), 3_600 * SECOND, None);
+
+        let join = acquisition.attempt(start).unwrap().op;
+
+        assert!(matches!(join, StoreOp::Lock { ttl_ms: 10_000, .. }), "{join:?}");
+        assert_eq!(acquisition.end(), start + 10 * SECOND);
+    }
+
+    #[test]
+    fn first_lease_counts_from_its_sending() {
+        let (holding, start) = holding();
+
+        assert_eq!([9, 10].map(|seconds| holding.is_held(start + seconds * SECOND)), [true, false]);
+    }
+
+    #[test]
+    fn renewal_counts_from_its_sending() {
+        let (holding, start) = holding();
+        let sent = start + 5 * SECOND;
+
+        holding.on_renewal(sent + SECOND, sent, Ok(()));
+
+        assert_eq!([9, 10].map(|seconds| holding.is_held(sent + seconds * SECOND)), [true, false]);
+    }
+
+    #[test]
+    fn late_renewal_does_not_revive_a_lease() {
+        let (holding, start) = holding();
+        let end = start + 10 * SECOND;
+
+        holding.on_renewal(end, end - SECOND, Ok(()));
+
+        assert!(!holding.is_held(end));
+    }
+
+    #[test]
+    fn only_its_own_condition_ends_the_lease_of_a_guarded_write() {
+        let (holding, start) = holding();
+
+        let is_held = ["other", "k"].map(|key| {
+            let reason = Store::refusal(&StoreOp::Unexpected(key.into())).unwrap();
+            holding.on_guarded_error(start, ClientError::Declined(reason));
+            holding.guarded(start, StoreOp::DeleteAll).is_ok()
+        });
+
+        assert_eq!(is_held, [true, false]);
+    }
+}

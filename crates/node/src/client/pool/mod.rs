@@ -1,0 +1,206 @@
+//! The session pool of the HTTP server, without I/O, so that the simulator can run it too.
+//!
+//! An HTTP client keeps its session in a *token*, a signed timestamp of the updates that it has seen. For
+//! each request, the server borrows a session from the pool and merges the token into it. Without a token,
+//! the session first *catches up*: it adopts the timestamp of the nearby members (its *site*).
+//!
+//! The HTTP API in `chinwag-runtime` adds the waiting, and the limits for each client.
+
+mod idempotency;
+
+use crate::protocol::{ErasedOp, ErasedQuery, ErasedService};
+pub use idempotency::{KEY_LENGTH_MAX, parse_idempotency_key};
+
+use crate::client::{
+    CausalContext, ClientError, IdempotencyKey, Operation, REQUEST_TIMEOUT, TokenReuse,
+};
+use chinwag_proto::{
+    Refusal,
+    causal::Timestamp,
+    service::{Order, Service},
+};
+use std::time::Duration;
+
+/// A connection that can be reset for another user.
+pub trait Reusable {
+    /// Begins a new session that has seen nothing, and ignores all replies to earlier sessions.
+    fn restart(&mut self);
+}
+
+/// The idle sessions of a server. They are reused because every replica keeps state for each client
+/// identifier.
+#[derive(Debug)]
+pub struct Pool<C> {
+    idle: Vec<C>,
+    /// The merged timestamps of all successful requests.
+    served: Timestamp,
+}
+
+impl<C: Reusable> Pool<C> {
+    /// Creates an empty pool for a cluster with this zero timestamp.
+    pub fn new(zero: Timestamp) -> Self {
+        Self { idle: Vec::new(), served: zero }
+    }
+
+    /// Returns an idle session, reset so that nothing of its earlier users remains. If there is none, the
+    /// caller must open a new one.
+    pub fn lend(&mut self) -> Option<C> {
+        let mut connection = self.idle.pop()?;
+        connection.restart();
+        Some(connection)
+    }
+
+    /// Takes a session back, however its request has ended.
+    pub fn give_back(&mut self, connection: C) {
+        self.idle.push(connection);
+    }
+
+    /// Notes that the cluster has answered a session that has seen these updates.
+    pub fn record_served(&mut self, seen: &Timestamp) {
+        self.served.merge(seen);
+    }
+
+    /// Returns whether earlier responses covered these dependencies, in which case a request is unlikely to
+    /// block on them.
+    pub fn has_served(&self, seen: &Timestamp) -> bool {
+        self.served.covers(seen)
+    }
+}
+
+/// The start time and the result of a server's latest catch-up for one kind of request. Only one catch-up
+/// runs at a time, and the requests that have waited for it share its result.
+#[derive(Debug, Default)]
+pub struct SharedCatchUp(Option<(Duration, Result<CausalContext, ClientError>)>);
+
+impl SharedCatchUp {
+    /// The number of kinds: queries, and the updates of each order.
+    pub const KINDS: usize = 4;
+
+    /// Returns the index, below [`Self::KINDS`], for an update of this order. `None` stands for a query.
+    pub fn index(order: Option<Order>) -> usize {
+        order.map_or(0, |order| 1 + order as usize)
+    }
+
+    /// Returns the stored result, if its catch-up began after the request `arrived`. An earlier catch-up
+    /// could miss an update that was acknowledged before the request.
+    pub fn result_for(&self, arrived: Duration) -> Option<Result<CausalContext, ClientError>> {
+        self.0.as_ref().filter(|(begun, _)| *begun > arrived).map(|(_, result)| result.clone())
+    }
+
+    /// Keeps the result of a catch-up that began at this time.
+    pub fn record(&mut self, begun: Duration, result: Result<CausalContext, ClientError>) {
+        self.0 = Some((begun, result));
+    }
+}
+
+/// The part of an HTTP request that carries its session tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TokenSource {
+    /// The request has no token.
+    None,
+    /// The tokens are in cookies, which a browser may change between retries.
+    Cookie,
+    /// The tokens are in a header, which is the same in every retry.
+    Header,
+}
+
+/// An update or a query of the API, whose session has merged its tokens.
+#[derive(Debug)]
+pub enum ApiRequest {
+    /// Changes the value.
+    Update {
+        /// The operation of the service.
+        op: ErasedOp,
+        /// The key under which the client can retry the update.
+        key: Option<IdempotencyKey>,
+        /// `Some` if the update has a key, and the client reuses the token of its last response instead of
+        /// fetching a new one.
+        reuse: Option<TokenReuse>,
+        /// Where the request carries its session tokens.
+        tokens: TokenSource,
+    },
+    /// Reads the value.
+    Query {
+        /// The query of the service.
+        query: ErasedQuery,
+        /// Whether the answer must reflect every ordered update that was acknowledged before.
+        is_fresh: bool,
+        /// Where the request carries its session tokens.
+        tokens: TokenSource,
+    },
+}
+
+/// The step that a session must complete before it sends a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preparation {
+    /// [`Operation::CatchUp`] with the site, or the result of a [`SharedCatchUp`].
+    CatchUp(Option<Order>),
+    /// [`Operation::Synchronize`].
+    Synchronize,
+}
+
+impl ApiRequest {
+    /// Returns the step that must succeed before the request is sent, if any.
+    ///
+    /// A request without a token first catches up with the nearby members. Otherwise, an update would replace
+    /// nothing, and a query directly after an update could miss it.
+    pub fn preparation(&self) -> Option<Preparation> {
+        match self {
+            Self::Query { is_fresh: true, .. } => Some(Preparation::Synchronize),
+            Self::Query { tokens: TokenSource::None, .. } => Some(Preparation::CatchUp(None)),
+            Self::Update { op, tokens: TokenSource::None, .. } => {
+                Some(Preparation::CatchUp(Some(ErasedService::order(op))))
+            }
+            Self::Query { .. } | Self::Update { .. } => None,
+        }
+    }
+
+    /// Returns the operation for the prepared session.
+    ///
+    /// Returns `None` if an update has an idempotency key but no token in the header. The token fixes the
+    /// update's dependencies. If each server chose them, a retry would count as a different update.
+    pub fn into_operation(self) -> Option<Operation> {
+        match self {
+            Self::Query { query, .. } => Some(Operation::Query(query)),
+            Self::Update { op, key: None, .. } => Some(Operation::Update(op)),
+            Self::Update { op, key: Some(key), reuse, tokens } => {
+                let is_retryable = tokens == TokenSource::Header;
+                #[cfg(feature = "mutants")]
+                let is_retryable =
+                    is_retryable || crate::seeded_bugs::SeededBug::KeyOmitsDependencies.is_active();
+                let reuse = reuse.unwrap_or_default();
+                is_retryable.then_some(Operation::Keyed { key, op, reuse })
+            }
+        }
+    }
+}
+
+/// Returns whether a result tells the client about the data, so that the response needs the session's token.
+/// This includes an update that was declined or refused as outdated, because both depend on the stored
+/// values.
+pub fn reveals_data<T>(result: &Result<T, ClientError>) -> bool {
+    matches!(
+        result,
+        Ok(_) | Err(ClientError::Declined(_) | ClientError::Refused(Refusal::Outdated))
+    )
+}
+
+/// How long an HTTP request may wait for a session, and then again for the cluster's reply. An allowance for
+/// round trips is added.
+pub const ANSWER_TIMEOUT: Duration = REQUEST_TIMEOUT;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catch_up_serves_only_requests_that_arrived_before_it() {
+        let mut shared = SharedCatchUp::default();
+
+        shared.record(Duration::from_secs(2), Err(ClientError::TimedOut { tried: Vec::new() }));
+
+        let is_served =
+            [1, 2, 3].map(|arrived| shared.result_for(Duration::from_secs(arrived)).is_some());
+        assert_eq!(is_served, [true, false, false]);
+    }
+}

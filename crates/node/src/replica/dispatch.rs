@@ -1,0 +1,478 @@
+//! Decodes each incoming packet, checks its sender, and routes it to the part of the host that handles it.
+//!
+//! The protocol's own messages continue in `requests.rs`. All other packets, such as heartbeats, snapshot
+//! chunks and status requests, are handled outside the protocol. An *entry* is a member's index in the vector
+//! timestamps, and a *timeline* is one history of the cluster: each restore from a backup begins a new one.
+
+use super::{
+    BATCH_INPUTS_MAX, DropReason, Envelope, Handled, Host, HostError, Observer, authorization,
+    peers,
+    role::{ReadReplicaOutcome, Role},
+    snapshot::sender::Receiver,
+};
+use crate::{
+    protocol::Message,
+    transport::Address,
+    wire::{
+        AuditMessage, Chunk, ConfigurationReply, DecodeError, Header, LinkError, Losses, Packet,
+        Relay, Requester, Schema, description, payload,
+    },
+};
+use chinwag_proto::{
+    Refusal, Sender, Timer,
+    causal::{ReplicaId, Timestamp},
+    membership::{ChangeRefusal, Relation},
+};
+use tracing::debug;
+
+/// The maximum size of one batch of deferred messages, in bytes. It is small because queries must wait until
+/// the batch has been handled.
+const DEFERRED_BATCH_BYTES: usize = 32 << 10;
+
+impl Host {
+    /// Decodes a packet, checks that the sender's key permits it, and handles or defers it.
+    ///
+    /// `would_overtake` is true if earlier messages are still deferred. Updates and gossip then queue up
+    /// behind them.
+    pub(super) fn on_bytes(
+        &mut self,
+        from: Address,
+        bytes: &[u8],
+        would_overtake: bool,
+    ) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let dropped = match self.cx.outbox.codec().decode_with_header(bytes) {
+            decoded if self.configuration.settings.revoked.contains(&from.key.id) => {
+                if let Ok((header, packet)) = &decoded {
+                    self.notify_revoked(Envelope { now, header, from, bytes }, packet)?;
+                }
+                Some(DropReason::NotPermitted)
+            }
+            Ok((header, packet)) if !authorization::permits(from.key, header.sender, &packet) => {
+                self.on_forbidden(Envelope { now, header: &header, from, bytes }, &packet)
+            }
+            Ok((_, Packet::Message(Message::Update(_) | Message::Gossip(_))))
+                if would_overtake || self.cx.journal.is_behind() =>
+            {
+                if self.deferred.push(from, bytes) { None } else { Some(DropReason::Overloaded) }
+            }
+            Ok((header, packet)) => {
+                self.on_packet(Envelope { now, header: &header, from, bytes }, packet)?
+            }
+            Err(error) => self.on_undecodable(from, bytes, error),
+        };
+
+        if let Some(reason) = dropped {
+            self.cx.observer.dropped(reason);
+        }
+        Ok(())
+    }
+
+    /// Tells a replica whose key is revoked to shut down. A removed member is told of its removal, and any
+    /// other replica is told of the revocation.
+    fn notify_revoked(&mut self, envelope: Envelope<'_>, packet: &Packet) -> Result<(), HostError> {
+        let Sender::Replica(peer) = envelope.header.sender else { return Ok(()) };
+        let arrival = peers::Arrival::new(envelope, peer, packet);
+        let claim = envelope.header.member_epoch();
+
+        if peer != ReplicaId::READ_REPLICA
+            && self.cx.machine.node().relation(self.cx.machine.durable(), peer, claim)
+                == Relation::Removed
+        {
+            self.peers.verify_membership(&mut self.cx, &arrival, &self.configuration)?;
+        } else if self.role.is_member() && envelope.header.kind != payload::Kind::Notice {
+            let notice =
+                Packet::KeyRevoked { to: envelope.header.instance, key: envelope.from.key.id };
+            self.cx.outbox.queue_addressed(envelope.from, &notice);
+        }
+        Ok(())
+    }
+
+    /// Refuses a packet that the key of its sender does not permit.
+    fn on_forbidden(&mut self, envelope: Envelope<'_>, packet: &Packet) -> Option<DropReason> {
+        let reply = match packet {
+            Packet::Message(Message::Update(update)) => {
+                debug!(id = ?update.id, reason = ?Refusal::NotPermitted, "request refused");
+                Packet::Message(Message::Refused { id: update.id, reason: Refusal::NotPermitted })
+            }
+            Packet::ConfigurationRequest(_) => {
+                Packet::ConfigurationReply(ConfigurationReply::Refused(ChangeRefusal::NotPermitted))
+            }
+            _ => return Some(DropReason::NotPermitted),
+        };
+
+        self.cx.outbox.queue_addressed(envelope.from, &reply);
+        Some(DropReason::NotPermitted)
+    }
+
+    /// Handles one batch of the messages that have waited for a checkpoint.
+    pub(super) fn handle_deferred(&mut self) -> Result<(), HostError> {
+        let mut handled_bytes = 0;
+        for _ in 0..BATCH_INPUTS_MAX {
+            let is_full = self.cx.journal.has_full_batch() || handled_bytes >= DEFERRED_BATCH_BYTES;
+            if self.cx.journal.is_behind() || is_full {
+                break;
+            }
+
+            let Some((from, bytes)) = self.deferred.pop() else { break };
+            handled_bytes += bytes.len();
+            self.on_bytes(from, &bytes, false)?;
+        }
+        Ok(())
+    }
+
+    /// Handles bytes that the codec rejects. They may be a request for the replica's description, which has a
+    /// format of its own, or a client's request that is readable enough to be refused.
+    fn on_undecodable(
+        &mut self,
+        from: Address,
+        bytes: &[u8],
+        error: DecodeError,
+    ) -> Option<DropReason> {
+        let now = self.cx.now;
+        if description::is_request(bytes) {
+            self.cx.outbox.queue_bytes(
+                from,
+                "description",
+                description::reply(&self.description()),
+            );
+            return None;
+        }
+
+        if error == DecodeError::Data
+            && let Some(packet) = self.cx.outbox.codec().unreadable(bytes)
+        {
+            match (packet.header.sender, packet.request) {
+                (Sender::Replica(peer), None) => {
+                    self.peers.on_unreadable(now, peer, &packet.problem)
+                }
+                (Sender::FrontEnd(_), Some(id)) => {
+                    self.clients.on_message(Envelope { now, header: &packet.header, from, bytes });
+                    self.refuse(id, Refusal::Encoding.into(), None);
+                    return None;
+                }
+                (Sender::Replica(_), Some(_)) | (Sender::FrontEnd(_), None) => {}
+            }
+        }
+
+        if from.channel == 0
+            && let Some(error) = LinkError::from_decode_error(error)
+        {
+            self.record_link_error(now, from.socket, error);
+        }
+        Some(DropReason::Undecodable(error))
+    }
+
+    /// Verifies the sender of a packet, and passes the packet to the part that handles it.
+    fn on_packet(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
+        let Envelope { header, bytes, .. } = envelope;
+        let sender = header.sender;
+
+        if let Sender::Replica(peer) = sender {
+            if let Packet::KeyRevoked { to, key } = packet
+                && to == self.cx.outbox.codec().instance
+                && self.key == Some(key)
+            {
+                return Err(HostError::KeyRevoked);
+            }
+
+            // This comes before the membership checks, because the sender may have taken over the entry of
+            // this replica, and would then appear to be this replica itself.
+            if let Packet::Removed { to, members, kept, changes } = packet {
+                let codec = self.cx.outbox.codec();
+                if let Role::Member(member) = &mut self.role
+                    && to == codec.instance
+                    && codec.has_same_history(header)
+                {
+                    member.departure.on_notice(peer, members, kept, changes, &self.cx.machine)?;
+                    return Ok(None);
+                }
+                return Ok(Some(DropReason::Unexpected));
+            }
+
+            let arrival = peers::Arrival::new(envelope, peer, &packet);
+            if let Packet::Superseded { to, configuration } = &packet {
+                let codec = self.cx.outbox.codec();
+                let is_for_this_replica = self.role.is_member()
+                    && peer != ReplicaId::READ_REPLICA
+                    && *to == codec.instance
+                    && !codec.names_other_cluster(header);
+                if is_for_this_replica && configuration.timeline() > codec.timeline {
+                    return self
+                        .peers
+                        .on_later_timeline(
+                            &mut self.cx,
+                            &arrival,
+                            configuration,
+                            &mut self.lifecycle,
+                        )
+                        .map(Some);
+                }
+                return Ok(Some(DropReason::Unexpected));
+            }
+
+            if let Some(reason) =
+                self.peers.verify_membership(&mut self.cx, &arrival, &self.configuration)?
+            {
+                return Ok(Some(reason));
+            }
+            if peer == self.cx.machine.node().id {
+                return Ok(Some(DropReason::OwnMessage));
+            }
+        }
+
+        self.cx.observer.packet_received(payload::name(&packet), bytes.len());
+        match (&mut self.role, sender) {
+            (Role::ReadReplica(read_replica), Sender::Replica(member)) => {
+                match read_replica.on_packet(
+                    &mut self.cx,
+                    &mut self.installer,
+                    envelope,
+                    member,
+                    packet,
+                )? {
+                    ReadReplicaOutcome::Done => Ok(None),
+                    ReadReplicaOutcome::Gossip(gossip) => self.on_followed_gossip(envelope, gossip),
+                    ReadReplicaOutcome::Snapshot(progress) => {
+                        self.on_snapshot_progress(progress);
+                        Ok(None)
+                    }
+                    ReadReplicaOutcome::Unexpected => Ok(Some(DropReason::Unexpected)),
+                }
+            }
+            (Role::Member(_), Sender::Replica(ReplicaId::READ_REPLICA)) => {
+                self.on_read_replica_packet(envelope, packet)
+            }
+            (Role::Member(member), Sender::Replica(_)) => {
+                member.read_replicas.on_member(envelope.from.socket);
+                self.on_peer_or_client_packet(envelope, packet)
+            }
+            (_, Sender::FrontEnd(_)) => self.on_peer_or_client_packet(envelope, packet),
+        }
+    }
+
+    /// Routes a packet that a member has received from a peer, or that any replica has received from a
+    /// client.
+    fn on_peer_or_client_packet(&mut self, envelope: Envelope<'_>, packet: Packet) -> Handled {
+        let Envelope { now, from, .. } = envelope;
+        let sender = envelope.header.sender;
+        if let Sender::Replica(peer) = sender
+            && let Some(reason) = self.verify_peer(envelope, peer, &packet)?
+        {
+            return Ok(Some(reason));
+        }
+
+        match (sender, packet) {
+            (_, Packet::Message(message)) => return self.on_message(envelope, message),
+            (Sender::Replica(peer), Packet::Heartbeat { replica_ts, sent_at }) => {
+                let clock = self.expiry.reading(now, sent_at);
+                self.peers.on_heartbeat(&mut self.cx, peer, &replica_ts, clock);
+            }
+            (Sender::Replica(peer), Packet::HeartbeatReply(report)) => {
+                self.peers.on_heartbeat_reply(now, peer, &report);
+                self.lifecycle.on_report(peer);
+                if let Some(reading) = report.clock {
+                    self.expiry.on_reading(now, peer, reading);
+                }
+            }
+            (Sender::Replica(peer), Packet::Stopped) => self.peers.on_stopped(now, peer),
+            (_, Packet::Relay(relay)) => return Ok(self.on_relay(envelope, relay)),
+            (_, Packet::LossesRequest) => {
+                let replica = self.cx.machine.durable();
+                let losses = Losses {
+                    timelines: replica
+                        .configuration()
+                        .map(|configuration| configuration.timelines.clone())
+                        .unwrap_or_default(),
+                    gaps: replica.gaps().to_vec(),
+                    known: replica.replica_ts().counts().collect(),
+                };
+                self.cx.outbox.queue_addressed(from, &Packet::Losses(losses));
+            }
+            (Sender::FrontEnd(client), Packet::BackupRequest(request)) => {
+                if !self.lifecycle.accepts_updates(now) {
+                    // The data may be old or incomplete.
+                    return Ok(Some(DropReason::Starting));
+                }
+                return Ok(self.snapshots.on_request(
+                    &mut self.cx,
+                    Receiver::Client(client, from),
+                    request,
+                ));
+            }
+            (Sender::Replica(peer), Packet::SnapshotRequest(request)) if self.awaits_data() => {
+                // This replica has no data to send. Say so, so that the peer can ask another member at once.
+                self.cx.outbox.queue_packet(peer, Packet::SnapshotChunk(Chunk::gone(request)));
+            }
+            (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {
+                if !self.lifecycle.is_serving() || self.installer.is_installing() {
+                    return Ok(Some(DropReason::Starting));
+                }
+                if self.audits.is_outvoted() {
+                    return Ok(Some(DropReason::Diverged));
+                }
+
+                let replica_ts = self.cx.machine.durable().replica_ts();
+                self.retention.on_snapshot_request(now, peer, request.transfer, replica_ts);
+                return Ok(self.snapshots.on_request(
+                    &mut self.cx,
+                    Receiver::Member(from),
+                    request,
+                ));
+            }
+            (Sender::Replica(peer), Packet::SnapshotChunk(chunk)) => {
+                let progress =
+                    self.installer.on_chunk(&mut self.cx, peer, &chunk, |packet, outbox| {
+                        outbox.queue_packet(peer, packet)
+                    })?;
+                self.on_snapshot_progress(progress);
+            }
+            (_, Packet::OtherVersion { id, types: client }) => {
+                // Remember the client's version of the service, so that the answers to its other queries are
+                // not encoded in the replica's version.
+                self.clients.set_address(id.client, from, client.version);
+                let reason = Refusal::OtherVersion {
+                    client,
+                    replica: Schema::from_vtable(self.service()).types(),
+                };
+                self.refuse(id, reason.into(), None);
+            }
+            (_, Packet::Poll(poll)) => {
+                let replica = self.cx.machine.durable();
+                return Ok(self.subscribers.on_poll(
+                    envelope,
+                    &poll,
+                    self.cx.outbox.codec(),
+                    replica,
+                    &self.lifecycle,
+                ));
+            }
+            (_, Packet::StatusRequest { round, hurries_gossip }) => {
+                self.clients.on_status_request(from, round);
+                if hurries_gossip {
+                    let replica_ts = self.cx.machine.durable().replica_ts();
+                    let peers = self.peers.due_for_early_gossip(now, replica_ts);
+                    self.timers.start_due(now, peers.into_iter().map(|to| Timer::Gossip { to }));
+                }
+            }
+            (_, Packet::ValueRequest { round, at }) => {
+                self.pull_audit_target(at.as_ref());
+                self.audits.on_client_request(from, round, at);
+            }
+            (Sender::Replica(peer), Packet::Audit(message)) => {
+                if let AuditMessage::Request(_, at) = &message {
+                    self.pull_audit_target(at.as_ref());
+                }
+                self.audits.on_message(peer, message);
+            }
+            (
+                _,
+                Packet::Heartbeat { .. }
+                | Packet::HeartbeatReply(_)
+                | Packet::Stopped
+                | Packet::ReadReplicaPoll(_)
+                | Packet::ReadReplicaAnswer(_)
+                | Packet::SnapshotRequest(_)
+                | Packet::SnapshotChunk(_)
+                | Packet::Superseded { .. }
+                | Packet::Losses(_)
+                | Packet::KeyRevoked { .. }
+                | Packet::ConfigurationRequest(_)
+                | Packet::ConfigurationReply(_)
+                | Packet::Removed { .. }
+                | Packet::Rejected { .. }
+                | Packet::BackupRequest(_)
+                | Packet::BackupChunk(_)
+                | Packet::AnswerTooLarge { .. }
+                | Packet::Declined { .. }
+                | Packet::Status(..)
+                | Packet::ValueReport(..)
+                | Packet::Audit(_)
+                | Packet::PollReply { .. },
+            ) => return Ok(Some(DropReason::Unexpected)),
+        }
+        Ok(None)
+    }
+
+    /// Drops the packet unless its sender is the known process of this peer, with the same history.
+    fn verify_peer(&mut self, envelope: Envelope<'_>, peer: ReplicaId, packet: &Packet) -> Handled {
+        if matches!(packet, Packet::Rejected { to, .. } if *to != self.cx.outbox.codec().instance) {
+            return Ok(Some(DropReason::Unexpected));
+        }
+
+        // This member may be listening at another member's former address. It must not act on reports and
+        // votes meant for that member. Heartbeats pass, because the reply tells the peer of the move.
+        let Header { receiver, flow, .. } = envelope.header;
+        let is_for_this_replica = receiver.is_none_or(|id| id == self.cx.machine.node().id);
+        if !is_for_this_replica && !matches!(packet, Packet::Heartbeat { .. }) {
+            return Ok(Some(DropReason::Unexpected));
+        }
+
+        let arrival = peers::Arrival::new(envelope, peer, packet);
+        if let Some(reason) =
+            self.peers.verify_identity(&mut self.cx, &arrival, &mut self.lifecycle)?
+        {
+            return Ok(Some(reason));
+        }
+        if let Some(reason) = self.peers.verify_history(&mut self.cx, &arrival)? {
+            return Ok(Some(reason));
+        }
+
+        self.peers.on_verified(
+            &arrival,
+            flow.clone().filter(|_| is_for_this_replica),
+            &self.lifecycle,
+        );
+        Ok(None)
+    }
+
+    /// Relays a status request for a client that cannot reach a peer directly. The request travels from the
+    /// client through a member to the peer, and the status returns the same way.
+    fn on_relay(&mut self, envelope: Envelope<'_>, relay: Relay) -> Option<DropReason> {
+        let Envelope { now, from, header, .. } = envelope;
+        let node = self.cx.machine.node();
+        let is_peer =
+            |id| !node.is_read_replica() && id != node.id && node.membership.is_member(id);
+
+        match (header.sender, relay) {
+            (Sender::FrontEnd(_), Relay::FromClient { peer, round }) if is_peer(peer) => {
+                let requester = Requester { socket: from.socket, channel: from.channel, round };
+                self.cx.outbox.queue_packet(peer, Packet::Relay(Relay::ToPeer(requester)));
+            }
+            (Sender::Replica(peer), Relay::ToPeer(requester)) => {
+                // The client cannot read here, so gossip the updates that this status counts to the relaying
+                // member at once.
+                if self.peers.has_unsent(peer, self.cx.machine.durable().replica_ts()) {
+                    self.timers.bring_forward(Timer::Gossip { to: peer }, now);
+                }
+                let status = Box::new(self.status());
+                self.cx
+                    .outbox
+                    .queue_packet(peer, Packet::Relay(Relay::FromPeer(requester, status)));
+            }
+            (
+                Sender::Replica(peer),
+                Relay::FromPeer(Requester { socket, channel, round }, status),
+            ) => {
+                let client = Address { channel, ..socket.into() };
+                self.cx.outbox.queue_addressed(
+                    client,
+                    &Packet::Relay(Relay::ToClient { peer, round, status }),
+                );
+                // The peer's gossip has usually arrived by now. Send this member's new status too, which
+                // saves the client a request.
+                self.clients.on_status_request(client, round);
+            }
+            _ => return Some(DropReason::Unexpected),
+        }
+        None
+    }
+
+    /// Pulls the missing updates up to `target`, the timestamp at which an audit compares the replicas'
+    /// values. Regular gossip might not bring them before the audit times out.
+    fn pull_audit_target(&mut self, target: Option<&Timestamp>) {
+        if let Some(target) = target {
+            self.peers.on_dependencies(target, self.cx.machine.durable().replica_ts());
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Schedules the *sweeps* in which a member removes *overdue* values, whose time to live has passed.
+//!
+//! A wrong clock could remove values too early, so the member also tracks the clocks of its peers. The
+//! protocol decides which time to trust, and makes the update that removes the values.
+
+use super::{parts::HostParts, peers::Peers};
+use crate::{transport::TimeOfDay, wire::ClockReading};
+use chinwag_proto::{
+    causal::ReplicaId,
+    node::{CLOCK_TOLERANCE_MS, TrustedTime},
+};
+use std::{collections::BTreeMap, time::Duration};
+
+/// How often a member looks for overdue values. Each removal costs a write to the journal.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The pause between sweeps while overdue values remain, during which clients are served.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
+
+/// A member delays its removals by this time plus a round trip for each reachable member with a lower id, so
+/// that usually only one member removes a value.
+const STAGGER: Duration = Duration::from_millis(400);
+
+/// How long a starting member waits for a peer's clock reading before it trusts its own clock alone.
+const COMPARISON_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The longest time for which a starting member ignores clients, while it removes the values that expired
+/// when it was down.
+const FIRST_SWEEP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The clocks that a member knows, and the schedule of its removals.
+#[derive(Default)]
+pub(super) struct Expiry {
+    /// `None` until the driver tells the time of day.
+    own_clock: Option<TimeOfDay>,
+    peer_clocks: BTreeMap<ReplicaId, TimeOfDay>,
+    started_at: Duration,
+    sweep_at: Duration,
+    has_backlog: bool,
+    /// True once a sweep since the start has left no overdue values.
+    has_swept: bool,
+}
+
+impl Expiry {
+    pub fn set_clock(&mut self, now: Duration, time_ms: u64) {
+        if self.own_clock.replace(TimeOfDay::new(now, time_ms)).is_none() {
+            self.started_at = now;
+        }
+    }
+
+    /// Reads this member's clock, for the reply to a heartbeat.
+    pub fn reading(&self, now: Duration, asked_at: Duration) -> Option<ClockReading> {
+        Some(ClockReading { asked_at, time_ms: self.own_clock?.at(now) })
+    }
+
+    /// Notes the clock of a peer, unless the reply is so late that a correct clock would seem wrong.
+    pub fn on_reading(&mut self, now: Duration, peer: ReplicaId, reading: ClockReading) {
+        if let Some(round_trip) = now.checked_sub(reading.asked_at)
+            && round_trip <= Duration::from_millis(CLOCK_TOLERANCE_MS)
+        {
+            self.peer_clocks.insert(peer, TimeOfDay::new(now - round_trip / 2, reading.time_ms));
+        }
+    }
+
+    /// Returns the time to trust, given this member's clock and those of the reachable peers.
+    pub fn time(&self, cx: &HostParts, peers: &Peers) -> Option<TrustedTime> {
+        let own_ms = self.own_clock?.at(cx.now);
+        let clocks = reachable_peers(cx, peers).filter_map(|peer| self.peer_clocks.get(&peer));
+        let peers_ms: Vec<_> = clocks.map(|clock| clock.at(cx.now)).collect();
+        Some(cx.machine.node().trusted_time(own_ms, &peers_ms))
+    }
+
+    /// Returns whether the member has just started, and a peer may still contradict its clock.
+    pub fn awaits_comparison(&self, cx: &HostParts) -> bool {
+        self.peer_clocks.is_empty()
+            && cx.machine.node().membership.members().count() > 1
+            && cx.now < self.started_at + COMPARISON_TIMEOUT
+    }
+
+    /// Begins a sweep if one is due, and returns its cutoff in milliseconds since 1970. This member should
+    /// remove the values that have expired by then.
+    pub fn begin_sweep(&mut self, cx: &HostParts, peers: &Peers) -> Option<u64> {
+        if cx.now < self.sweep_at {
+            return None;
+        }
+
+        self.has_backlog = false;
+        self.sweep_at =
+            cx.now + if self.delays_clients(cx.now) { BACKLOG_PAUSE } else { SWEEP_INTERVAL };
+
+        // Wait one more millisecond, because the time of an update is rounded down.
+        let mut delay = Duration::from_millis(1);
+        for _ in reachable_peers(cx, peers).filter(|peer| *peer < cx.machine.node().id) {
+            delay += STAGGER + peers.longest_round_trip();
+        }
+        let delay_ms: u64 = delay.as_millis().try_into().ok()?;
+        Some(self.time(cx, peers)?.earliest_ms.saturating_sub(delay_ms))
+    }
+
+    /// Notes that a removal has left overdue values.
+    pub fn on_backlog(&mut self, now: Duration) {
+        self.has_backlog = true;
+        self.sweep_at = now + BACKLOG_PAUSE;
+    }
+
+    /// Notes that no value is overdue.
+    pub fn on_swept(&mut self) {
+        self.has_swept = true;
+    }
+
+    /// Returns whether clients must wait, because they could read values that expired while the member was
+    /// down.
+    pub fn delays_clients(&self, now: Duration) -> bool {
+        self.own_clock.is_some() && !self.has_swept && now < self.started_at + FIRST_SWEEP_TIMEOUT
+    }
+
+    /// Returns when to continue with a backlog. For other sweeps, the driver must tick regularly.
+    pub fn deadline(&self) -> Option<Duration> {
+        self.has_backlog.then_some(self.sweep_at)
+    }
+}
+
+/// Returns the other members that this one is in contact with.
+fn reachable_peers(cx: &HostParts, peers: &Peers) -> impl Iterator<Item = ReplicaId> {
+    let node = cx.machine.node();
+    node.membership.members().filter(|peer| *peer != node.id && peers.is_responsive(*peer, cx.now))
+}

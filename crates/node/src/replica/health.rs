@@ -1,0 +1,134 @@
+//! Reports the condition of a replica to operators and clients: its status, its description and its
+//! readiness. `statistics.rs` collects the counters that the status includes.
+
+use super::{Host, role::Role};
+use crate::{
+    storage::REMEDY,
+    wire::{DATA_PROBLEM_BYTES_MAX, Description, LAGS_MAX, Readiness, Status},
+};
+use chinwag_proto::causal::ReplicaId;
+
+impl Host {
+    /// Returns the status of the replica, for operators and clients. Its field `recovering` reflects the last
+    /// commit.
+    pub fn status(&self) -> Status {
+        // The size of a status is limited, so strip the advice on how to repair the damage. `chinwag doctor`
+        // adds it back.
+        let damage =
+            self.damage.as_deref().map(|text| text.trim_end_matches(REMEDY).trim_end_matches(". "));
+        let problem =
+            damage.or(self.peers.unreadable_data()).or(self.cx.journal.snapshot_failure());
+
+        let membership = self.cx.machine.node().membership;
+        let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
+        let time = self.expiry.time(&self.cx, &self.peers);
+
+        Status {
+            time_ms: time.map(|time| time.latest_ms),
+            has_wrong_clock: time.is_some_and(|time| time.is_own_clock_wrong),
+            ack_replicas: self.cx.machine.settings().ack_replicas(),
+            full: self.cx.journal.is_disk_full(),
+            was_full: self.cx.journal.was_disk_full(),
+            recovering: !self.lifecycle.is_serving() || self.role.is_joining(),
+            needs_snapshot: self.needs_snapshot(),
+            cannot_acknowledge: self.cannot_acknowledge(),
+            data_problem: problem
+                .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
+            conflicts: self.peers.conflicts(),
+            unreachable: self.unreachable_origins(),
+            links: match &self.role {
+                Role::Member(_) => self.peers.links().take(LAGS_MAX.into()).collect(),
+                Role::ReadReplica(read_replica) => {
+                    read_replica.following.links().take(LAGS_MAX.into()).collect()
+                }
+            },
+            divergence: self.audits.divergence(),
+            ..status
+        }
+    }
+
+    /// Returns this replica's view of the cluster, for commands and joining replicas.
+    pub(super) fn description(&self) -> Description {
+        let node = self.cx.machine.node();
+        let replica = self.cx.machine.durable();
+        let is_heard =
+            |peer: &ReplicaId| *peer != node.id && self.peers.is_responsive(*peer, self.cx.now);
+
+        Description {
+            replica: node.id,
+            cluster: self.cx.machine.secret().map(|secret| secret.identity),
+            settings: self.settings.clone(),
+            configuration: self.configuration.clone(),
+            unconfirmed: if node.is_read_replica() {
+                Default::default()
+            } else {
+                node.unconfirmed(self.cx.machine.state()).collect()
+            },
+            is_leaving: replica.leave_request().is_some(),
+            replica_ts: replica.replica_ts().clone(),
+            heard: node.membership.members().filter(is_heard).collect(),
+            is_outvoted: self.audits.is_outvoted(),
+            awaits_data: self.awaits_data(),
+            is_damaged: self.damage.is_some(),
+            read_replicas: match &self.role {
+                Role::Member(member) => member.read_replicas.addresses(self.cx.now),
+                Role::ReadReplica(_) => Vec::new(),
+            },
+        }
+    }
+
+    pub(super) fn readiness(&self) -> Readiness {
+        Readiness::from_conditions([
+            (!self.lifecycle.is_serving() || self.role.is_joining(), Readiness::Recovering),
+            (self.audits.is_outvoted(), Readiness::Diverged),
+            (self.cx.journal.is_disk_full(), Readiness::Full),
+            (self.needs_snapshot(), Readiness::Behind),
+            (self.cannot_acknowledge(), Readiness::ReadOnly),
+        ])
+    }
+
+    /// Returns whether this replica is cut off: a member from a quorum, or a read replica from all members.
+    pub(super) fn is_isolated(&self) -> bool {
+        if let Role::ReadReplica(read_replica) = &self.role {
+            return read_replica.following.is_lost();
+        }
+        2 * self.answering_members() <= self.cx.machine.node().membership.members().count()
+    }
+
+    /// Returns how many members have answered in the last seconds, including this one.
+    fn answering_members(&self) -> usize {
+        let node = self.cx.machine.node();
+        let answers = |id: &ReplicaId| *id == node.id || self.peers.is_responsive(*id, self.cx.now);
+        node.membership.members().filter(answers).count()
+    }
+
+    /// Returns the origins whose new updates cannot reach this replica at present. The *origin* of an update
+    /// is the member that accepted it, or the sequencer for an ordered update.
+    pub(super) fn unreachable_origins(&self) -> Vec<ReplicaId> {
+        match &self.role {
+            Role::Member(_) => {
+                self.peers.unreachable(self.cx.now, self.cx.machine.durable().replica_ts())
+            }
+            Role::ReadReplica(read_replica) if read_replica.following.is_lost() => {
+                let members = self.cx.machine.node().membership.members();
+                members.chain([ReplicaId::SEQUENCER]).collect()
+            }
+            Role::ReadReplica(_) => Vec::new(),
+        }
+    }
+
+    /// Returns whether gossip cannot bring this replica up to date, because its data are corrupt or its peers
+    /// have trimmed records that it lacks.
+    fn needs_snapshot(&self) -> bool {
+        self.damage.is_some()
+            || self.peers.have_trimmed_beyond(self.cx.machine.durable().replica_ts())
+    }
+
+    fn cannot_acknowledge(&self) -> bool {
+        let needed = usize::from(self.cx.machine.settings().ack_replicas());
+        let lacks_peers = needed > 1 && self.answering_members() < needed;
+        let is_ending =
+            self.handover.is_some() || self.cx.machine.durable().leave_request().is_some();
+        self.role.is_member() && (lacks_peers || is_ending)
+    }
+}

@@ -1,0 +1,278 @@
+//! The work that time triggers: the protocol's timers, heartbeats, garbage collection, leases, and the
+//! removal of expired values.
+//!
+//! Each part of the host keeps its own schedule. This file calls the parts in order on each `Input::Tick`,
+//! and computes when the next call is due.
+
+use super::{Host, HostError, HostParts, Observer, membership::handover::Handover, role::Role};
+use crate::protocol::{ConsensusMessage, ErasedOp, ErasedService, Input as NodeInput};
+use chinwag_proto::{Event, Timer, node::ReplicaNode, storage::encoding};
+use std::time::Duration;
+
+/// How often the host checks whether a background task has finished.
+const BACKGROUND_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// An upper bound on the size of a record that removes expired values, excluding its operation, in bytes.
+const EXPIRY_BYTES_EXTRA: usize = 512;
+
+impl Host {
+    /// Does all work that is due at the current time.
+    pub(super) fn on_tick(&mut self) -> Result<(), HostError> {
+        let now = self.cx.now;
+        if !self.role.is_member() {
+            self.install_snapshot()?;
+        }
+        self.handle_spooled()?;
+        self.handle_deferred()?;
+        self.replay_early_gossip()?;
+        if let Some(handover) = &mut self.handover {
+            handover.advance(&mut self.cx, &mut self.peers, &mut self.timers, &self.lifecycle);
+        }
+
+        // A replica that has just started may be running on an old copy of its data directory. Its timers
+        // pause, because its messages would claim that it still has all of its records.
+        let is_paused = !self.lifecycle.accepts_updates(now) || self.installer.suspends_timers();
+        self.end_linger(is_paused)?;
+        self.fire_timers(is_paused)?;
+        if now >= self.timers.clock_deadline() {
+            self.measure_timeouts(is_paused)?;
+        }
+        self.remove_overdue()?;
+
+        if is_paused || self.cx.journal.is_behind() {
+            self.retention.pause();
+        } else {
+            self.maintain_log_and_membership()?;
+        }
+        self.collect_garbage()?;
+
+        self.clients.expire_blocked(&mut self.cx);
+        self.peers.expire_problems(now);
+        self.cx.journal.retry_full_disk(now)?;
+        self.snapshots.expire(now);
+        self.send_heartbeats();
+        Ok(())
+    }
+
+    /// Lets the leader propose again, if it has waited long enough for further ordered updates.
+    fn end_linger(&mut self, is_paused: bool) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let state = self.cx.machine.state();
+        if let Some(linger) = self.linger.take_if(|linger| linger.deadline(now, state) <= now) {
+            if !is_paused && self.cx.journal.reserve_for_step(now, state, 0)? {
+                self.submit(linger.end())?;
+            } else {
+                // Try again later, because a leader without a proposal has no timer that would wake it.
+                self.linger = Some(linger.postponed(now + self.timers.gossip_interval()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the protocol's expired timers, and postpones those that cannot run now.
+    fn fire_timers(&mut self, is_paused: bool) -> Result<(), HostError> {
+        let now = self.cx.now;
+        for timer in self.timers.due(now) {
+            self.timers.cancel(timer);
+            let machine = &self.cx.machine;
+            let is_throttled = match timer {
+                Timer::Gossip { to } if !machine.node().has_records_to_discard(machine.state()) => {
+                    self.peers.is_throttled(to, now, self.cx.machine.durable().replica_ts())
+                }
+                // These steps write to the journal.
+                Timer::Gossip { .. } | Timer::Order | Timer::Retry { .. } => {
+                    !self.cx.journal.reserve_for_step(now, self.cx.machine.state(), 0)?
+                }
+            };
+
+            if is_paused || is_throttled {
+                self.timers.postpone(now, timer);
+            } else {
+                self.step(NodeInput::Timer(timer))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Trims or discards one portion of a long log, and requests a new cluster configuration if this member
+    /// is leaving, has moved, or needs a renewal. `durability/retention.rs` explains trimming and renewals.
+    ///
+    /// All three are planned first, so that one reservation of disk space covers them.
+    fn maintain_log_and_membership(&mut self) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let is_present =
+            |peer| self.peers.is_responsive(peer, now) && !self.peers.is_silent(peer, now);
+        let trim = self.retention.next_trim(now, &self.cx.machine, &is_present);
+        let discard = self.retention.next_discard(now, &self.cx.machine);
+        let command = match &mut self.role {
+            Role::Member(member) => member
+                .departure
+                .next_request(now, &self.cx.machine)
+                .or_else(|| {
+                    member.relocation.next_request(
+                        now,
+                        &self.cx.machine,
+                        &self.configuration,
+                        is_present,
+                    )
+                })
+                .or_else(|| self.retention.next_renewal(now, &self.cx.machine, &is_present)),
+            Role::ReadReplica(_) => None,
+        };
+        if trim.is_none() && discard.is_none() && command.is_none() {
+            return Ok(());
+        }
+
+        if !self.reserve_for_reconfiguration()? {
+            self.retention.pause();
+            return Ok(());
+        }
+
+        if let Some(target) = trim {
+            self.step(NodeInput::Trim(target))?;
+        }
+        if let Some(to) = discard {
+            self.step(NodeInput::Timer(Timer::Gossip { to }))?;
+        }
+        if let Some(command) = command {
+            self.submit(ConsensusMessage::Command(command))?;
+        }
+        Ok(())
+    }
+
+    /// Lets the service free some deleted rows. This is not journalled, because the service simply frees them
+    /// again after a crash.
+    fn collect_garbage(&mut self) -> Result<(), HostError> {
+        self.has_garbage = false;
+        if !self.may_store() || !self.cx.journal.has_room_for_garbage() {
+            return Ok(());
+        }
+
+        match self.cx.machine.collect_garbage(&mut self.cx.observer)? {
+            Ok(has_found) => self.has_garbage = has_found,
+            Err(interrupted) => return self.roll_back(interrupted),
+        }
+        if self.has_garbage {
+            self.cx.journal.on_garbage(self.cx.now);
+        }
+        Ok(())
+    }
+
+    /// Reports the elapsed time to the service's timeouts, such as leases. It is safe to skip an interval,
+    /// because that only makes a lease last longer.
+    fn measure_timeouts(&mut self, is_paused: bool) -> Result<(), HostError> {
+        let HostParts { now, machine, journal, .. } = &mut self.cx;
+        let elapsed_ms = self.timers.read_clock(*now);
+        if is_paused
+            || !machine.node().needs_clock(machine.state())
+            || !journal.reserve_for_step(*now, machine.state(), 0)?
+        {
+            return Ok(());
+        }
+
+        // The clock stands still without a quorum, because no client could renew its lease.
+        self.step(NodeInput::Clock(if self.is_isolated() { 0 } else { elapsed_ms }))
+    }
+
+    /// Makes an update that removes some expired values, if a sweep is due.
+    pub(super) fn remove_overdue(&mut self) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let Some(time_ms) = self.expiry.begin_sweep(&self.cx, &self.peers) else { return Ok(()) };
+        let Some(op) = self.next_expiry(time_ms) else { return Ok(()) };
+        let bytes = encoding::size::<ErasedService, _>(&op).unwrap_or(0) + EXPIRY_BYTES_EXTRA;
+        if !self.may_remove_overdue()
+            || !self.cx.journal.reserve_for_step(now, self.cx.machine.state(), bytes)?
+        {
+            return Ok(());
+        }
+
+        let queued = self.cx.journal.queued().len();
+        self.step(NodeInput::Expiry(op))?;
+        if self.cx.journal.queued().len() == queued {
+            return Ok(());
+        }
+
+        // Every session that reads here will depend on the removal. Gossip it at once, so that these sessions
+        // can continue elsewhere if this replica fails.
+        for to in self.cx.machine.node().membership.members() {
+            self.timers.bring_forward(Timer::Gossip { to }, now);
+        }
+        if self.next_expiry(time_ms).is_some() {
+            self.expiry.on_backlog(now);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the member may make an update of its own now.
+    fn may_remove_overdue(&self) -> bool {
+        self.lifecycle.accepts_updates(self.cx.now)
+            && self.handover.is_none()
+            && !self.installer.is_installing()
+            && !self.installer.suspends_timers()
+            && !self.cx.journal.is_behind()
+            && !self.expiry.awaits_comparison(&self.cx)
+    }
+
+    /// Returns the operation that removes the next expired values. If there are none, marks the sweep as
+    /// complete.
+    fn next_expiry(&mut self, time_ms: u64) -> Option<ErasedOp> {
+        match ReplicaNode::next_expiry(self.cx.machine.durable(), time_ms) {
+            Ok(Some(op)) => return Some(op),
+            Ok(None) => {}
+            Err(panic) => self.cx.observer.event(&Event::Panicked(panic)),
+        }
+        self.expiry.on_swept();
+        None
+    }
+
+    /// Queues the regular heartbeats that are due, and those of the startup handshake.
+    pub(super) fn send_heartbeats(&mut self) {
+        let now = self.cx.now;
+        let unconfirmed = self.lifecycle.ask(now);
+        self.peers.send_heartbeats(
+            now,
+            &unconfirmed,
+            self.cx.machine.durable().replica_ts(),
+            &mut self.cx.outbox,
+        );
+    }
+
+    /// Requests missing updates from all peers, so that the replica catches up sooner.
+    pub(super) fn pull_from_all(&mut self) {
+        if !self.lifecycle.awaits_data() {
+            self.peers.pull_from_all(
+                self.cx.machine.durable().replica_ts(),
+                self.cx.outbox.messages_mut(),
+            );
+        }
+    }
+
+    /// Returns the earliest time at which any part has work to do.
+    pub(super) fn next_deadline(&self) -> Duration {
+        let now = self.cx.now;
+        let is_busy = self.cx.journal.is_checkpoint_running()
+            || self.snapshots.is_busy()
+            || self.audits.is_busy();
+        let has_timeouts = self.state().consensus.stopwatch.is_some();
+
+        let deadlines = [
+            is_busy.then_some(now + BACKGROUND_POLL_INTERVAL),
+            (!self.deferred.is_empty() && !self.cx.journal.is_behind()).then_some(now),
+            self.has_garbage.then_some(now),
+            self.retention.deadline().map(|at| at.max(now)),
+            self.installer.deadline(),
+            self.timers.deadline(),
+            self.linger.map(|linger| linger.deadline(now, self.cx.machine.state())),
+            has_timeouts.then(|| self.timers.clock_deadline().max(now)),
+            self.expiry.deadline(),
+            self.peers.deadline(),
+            self.role.deadline(&self.cx, &self.installer),
+            self.lifecycle.deadline(),
+            self.handover.as_ref().and_then(Handover::deadline),
+            if self.may_publish() { self.subscribers.deadline(now) } else { None },
+            self.audits.deadline(),
+        ];
+
+        deadlines.into_iter().flatten().min().unwrap_or(now + self.timers.gossip_interval())
+    }
+}

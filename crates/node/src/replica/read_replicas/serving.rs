@@ -1,0 +1,203 @@
+//! Answers the polls of read replicas at a member. `replica/snapshot/sender.rs` sends their snapshots.
+//!
+//! A member holds each poll until it has news, and never waits for a read replica. It answers the polls
+//! together in *rounds*, so that most read replicas have the same records and can share one encoded answer.
+
+use crate::{
+    protocol::{Change, RecentRecords},
+    replica::{DropReason, HostConfig, HostParts, state_machine::StateMachine},
+    wire::{Pace, Packet, ReadReplicaAnswer, ReadReplicaPoll},
+};
+use chinwag_proto::membership::ReadReplicaProgress;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    time::Duration,
+};
+
+/// Maximum number of read replicas whose polls one member holds. Further ones turn to another member.
+pub const READ_REPLICAS_MAX: usize = 1_000;
+
+/// The memory for the latest records, which all read replicas of a member share, in bytes.
+pub const RECENT_BYTES_MAX: usize = 32 << 20;
+
+/// How long a member holds a poll without news. The answer then shows that the member still runs.
+pub const READ_REPLICA_POLL_HELD_FOR: Duration = Duration::from_secs(2);
+
+/// How long after the last poll a member keeps its latest records.
+const RECENT_KEPT_FOR: Duration = Duration::from_secs(60);
+
+/// The minimum time between two scans for polls to answer, so that one answer carries several batches.
+const SCAN_INTERVAL: Duration = Duration::from_millis(5);
+
+/// After encoding this many bytes in one commit, the member postpones the other polls to serve its clients.
+const ENCODED_BYTES_MAX: usize = 64 << 10;
+/// The corresponding limit on the bytes sent in one commit. It is higher because answers are shared.
+const SENT_BYTES_MAX: usize = 1 << 20;
+
+/// The read replicas of a member.
+#[derive(Debug)]
+pub(in crate::replica) struct ReadReplicas {
+    gossip_interval: Duration,
+    recent_bytes_max: usize,
+    /// The latest records and the time of the last poll, while there are read replicas.
+    recent: Option<(RecentRecords, Duration)>,
+    /// The latest poll of each read replica, with its arrival.
+    held: BTreeMap<SocketAddr, (ReadReplicaPoll, Duration)>,
+    /// The read replicas in `held` that get their answers next.
+    due: VecDeque<SocketAddr>,
+    /// The earliest times for the next search in `held`, and for the next round.
+    scan_from: Duration,
+    round_from: Duration,
+    wake_at: Option<Duration>,
+    /// The time of the last poll of each read replica, so that an operator can find them.
+    seen: BTreeMap<SocketAddr, Duration>,
+}
+
+impl ReadReplicas {
+    pub fn new(config: &HostConfig) -> Self {
+        Self {
+            gossip_interval: config.gossip_interval,
+            recent_bytes_max: config.recent_bytes_max,
+            recent: None,
+            held: BTreeMap::new(),
+            due: VecDeque::new(),
+            scan_from: Duration::ZERO,
+            round_from: Duration::ZERO,
+            wake_at: None,
+            seen: BTreeMap::new(),
+        }
+    }
+
+    /// Keeps the records among the changes of a step, while there are read replicas.
+    pub fn on_changes(&mut self, changes: &[Change]) {
+        if let Some((recent, _)) = &mut self.recent {
+            recent.append(changes, self.recent_bytes_max);
+        }
+    }
+
+    /// Holds a poll, replacing any earlier one from the same read replica. Returns the reason to drop it if
+    /// too many polls are held.
+    pub fn on_poll(
+        &mut self,
+        now: Duration,
+        from: SocketAddr,
+        poll: ReadReplicaPoll,
+    ) -> Option<DropReason> {
+        if self.held.len() >= READ_REPLICAS_MAX && !self.held.contains_key(&from) {
+            return Some(DropReason::Overloaded);
+        }
+
+        self.recent.get_or_insert_default().1 = now;
+        self.held.insert(from, (poll, now));
+
+        if self.seen.insert(from, now).is_none() {
+            self.seen.retain(|_, at| now < *at + RECENT_KEPT_FOR);
+            if self.seen.len() > READ_REPLICAS_MAX {
+                self.seen.remove(&from);
+            }
+        }
+        None
+    }
+
+    /// Stops listing this address as a read replica, because the replica there has become a member.
+    pub fn on_member(&mut self, address: SocketAddr) {
+        self.seen.remove(&address);
+    }
+
+    /// Returns the read replicas that have polled lately.
+    pub fn addresses(&self, now: Duration) -> Vec<SocketAddr> {
+        let recent = self.seen.iter().filter(|(_, at)| now < **at + RECENT_KEPT_FOR);
+        recent.map(|(address, _)| *address).collect()
+    }
+
+    /// Queues the answers that are due.
+    pub fn answer(&mut self, cx: &mut HostParts) {
+        let now = cx.now;
+        if self.held.is_empty() {
+            self.recent.take_if(|(_, polled_at)| now >= *polled_at + RECENT_KEPT_FOR);
+            self.wake_at = None;
+            return;
+        }
+
+        if self.due.is_empty() {
+            self.scan(now, &cx.machine);
+        }
+
+        let Some((recent, _)) = &self.recent else { return };
+        let mut encoded = Vec::<(ReadReplicaPoll, Vec<u8>)>::new();
+        let mut sent_bytes = 0;
+        while sent_bytes < SENT_BYTES_MAX
+            && encoded.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() < ENCODED_BYTES_MAX
+            && let Some((to, (poll, _))) =
+                self.due.pop_front().and_then(|address| self.held.remove_entry(&address))
+        {
+            if encoded.iter().all(|(encoded_poll, _)| *encoded_poll != poll) {
+                let answer =
+                    Packet::ReadReplicaAnswer(answer_to(&poll, recent, &cx.machine).into());
+                encoded.extend(cx.outbox.encode(&answer).map(|bytes| (poll.clone(), bytes)));
+            }
+
+            if let Some((_, bytes)) = encoded.iter().find(|(encoded_poll, _)| *encoded_poll == poll)
+            {
+                sent_bytes += bytes.len();
+                cx.outbox.queue_bytes(to.into(), "read replica answer", bytes.clone());
+            }
+        }
+    }
+
+    /// Returns when to call [`ReadReplicas::answer`] again.
+    pub fn deadline(&self, now: Duration) -> Option<Duration> {
+        if self.due.is_empty() { self.wake_at } else { Some(now) }
+    }
+
+    /// Queues the held polls that are due, and computes when the next one will be.
+    fn scan(&mut self, now: Duration, machine: &StateMachine) {
+        if now < self.scan_from {
+            self.wake_at = Some(self.scan_from);
+            return;
+        }
+        self.scan_from = now + SCAN_INTERVAL;
+
+        let round_from = self.round_from;
+        let mut later = Vec::new();
+        for (address, (poll, since)) in &self.held {
+            let has_news = machine.node().has_news_for(machine.state(), &poll.progress);
+            let expiry = *since + READ_REPLICA_POLL_HELD_FOR;
+            let due_at = match poll.pace {
+                Pace::Probe => now,
+                Pace::Urgent if has_news => now,
+                Pace::Round if has_news => round_from.min(expiry),
+                Pace::Urgent | Pace::Round => expiry,
+            };
+            if due_at > now {
+                later.push(due_at);
+                continue;
+            }
+
+            if has_news && poll.pace == Pace::Round {
+                self.round_from = now + self.gossip_interval;
+            }
+            self.due.push_back(*address);
+        }
+
+        self.wake_at = later.into_iter().min();
+    }
+}
+
+fn answer_to(
+    poll: &ReadReplicaPoll,
+    recent: &RecentRecords,
+    machine: &StateMachine,
+) -> ReadReplicaAnswer {
+    let replica = machine.durable();
+    let asked = poll.progress.replica_ts.clone();
+    let reply = || machine.node().reply_to_read_replica(machine.state(), recent, &poll.progress);
+    ReadReplicaAnswer {
+        reply: (poll.pace != Pace::Probe).then(reply),
+        asked,
+        secret: machine.secret(),
+        member: ReadReplicaProgress::new(replica),
+        digests: machine.digests().shared_with(replica.replica_ts()),
+    }
+}

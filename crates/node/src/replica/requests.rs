@@ -1,0 +1,174 @@
+//! Takes a client's request, or a peer's protocol message, through admission control.
+//!
+//! `admission/mod.rs` decides whether the message is accepted, refused or dropped, and this file carries the
+//! decision out. An accepted message continues in `step.rs`.
+
+use super::{
+    DropReason, Envelope, Handled, Host, HostError, Observer,
+    admission::{self, Decision, Denial},
+    membership::commands,
+    peers,
+};
+use crate::{
+    protocol::{Effects, Gossip, Input as NodeInput, Message, Update},
+    wire::{Header, Packet},
+};
+use chinwag_proto::{Destination, Refusal, Sender, Timer, causal::RequestId};
+use tracing::debug;
+
+impl Host {
+    /// Passes a message to the protocol if it is admitted.
+    pub(super) fn on_message(&mut self, envelope: Envelope<'_>, message: Message) -> Handled {
+        let Some(id) = admission::request_id(&message) else {
+            return self.admit(envelope, message);
+        };
+
+        debug!(?id, kind = message.kind(), from = %envelope.from.socket, "request received");
+        let dropped = self.admit(envelope, message)?;
+        if let Some(reason) = dropped {
+            debug!(?id, ?reason, "request dropped without a reply");
+        }
+        Ok(dropped)
+    }
+
+    fn admit(&mut self, envelope: Envelope<'_>, message: Message) -> Handled {
+        let header = envelope.header;
+        let sender = header.sender;
+        if self.installer.is_repairing() && matches!(sender, Sender::Replica(_)) {
+            return Ok(Some(DropReason::Repairing));
+        }
+        if let Message::Gossip(gossip) = &message
+            && commands::may_be_for_successor(gossip, &self.cx.machine)
+        {
+            return Ok(Some(DropReason::NoMember));
+        }
+        if matches!(sender, Sender::FrontEnd(_)) && self.expiry.delays_clients(envelope.now) {
+            // No tick may have run since the start, so try to remove the expired values right now.
+            self.remove_overdue()?;
+            if self.expiry.delays_clients(envelope.now) {
+                return Ok(Some(DropReason::Starting));
+            }
+        }
+
+        self.clients.on_message(envelope);
+        let is_foreign = matches!(sender, Sender::FrontEnd(_))
+            && self.cx.outbox.codec().names_other_cluster(header);
+        let is_installing = self.role.is_member() && self.installer.is_installing();
+        let candidate = admission::Candidate {
+            envelope,
+            message: &message,
+            is_foreign,
+            is_installing,
+            has_unreachable_dependency: self.has_unreachable_dependency(&message),
+            is_stopping: self.handover.is_some(),
+            can_order: self.peers.can_order(envelope.now),
+        };
+
+        match self.admission.check(&mut self.cx, &candidate, &self.lifecycle)? {
+            Decision::Accept => self.accept(envelope, message)?,
+            Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
+            Decision::Drop(reason) => return Ok(Some(reason)),
+        }
+        Ok(None)
+    }
+
+    /// Passes an admitted message to the protocol, and notes which records it shows to be missing.
+    fn accept(&mut self, envelope: Envelope<'_>, message: Message) -> Result<(), HostError> {
+        let now = envelope.now;
+        let sender = envelope.header.sender;
+        let replica_ts = self.cx.machine.durable().replica_ts();
+
+        // The step consumes the message, so first save the parts of gossip that are needed afterwards.
+        let mut gossip = None;
+        let mut report = None;
+        match (sender, &message) {
+            (
+                Sender::Replica(peer),
+                Message::Gossip(Gossip { ts, complete, configuration, .. }),
+            ) if self.role.is_member() => {
+                gossip = Some((peer, complete.then(|| ts.clone()), replica_ts.clone()));
+                report = (*complete && configuration.trimmed.is_some())
+                    .then(|| (ts.clone(), configuration.clone()));
+            }
+            (_, Message::Query { prev, .. } | Message::Update(Update { prev, .. })) => {
+                self.peers.on_dependencies(prev, replica_ts);
+            }
+            _ => {}
+        }
+
+        self.step(NodeInput::Message(sender, message))?;
+
+        if let Some((peer, claim, before)) = gossip {
+            if let Some((peer_ts, report)) = report {
+                self.peers.on_trimmed(peer, report.trimmed.as_ref());
+                let round_trip = self.peers.longest_round_trip();
+                self.installer.on_gossip(
+                    now,
+                    round_trip,
+                    peer,
+                    &peer_ts,
+                    &report,
+                    &self.cx.machine,
+                );
+            }
+
+            let replica_ts = self.cx.machine.durable().replica_ts();
+            self.peers.on_gossip(peer, envelope, claim, &before, replica_ts);
+            if let Some(at) = self.peers.report_at(peer, replica_ts) {
+                self.timers.bring_forward(Timer::Gossip { to: peer }, at.max(now));
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles gossip for a second time if it had overtaken records that its timestamp counts, and these
+    /// records have now arrived. To the protocol, this is a delayed duplicate.
+    pub(super) fn replay_early_gossip(&mut self) -> Result<(), HostError> {
+        let now = self.cx.now;
+        while let Some(early) = self.peers.take_early(self.cx.machine.durable().replica_ts()) {
+            let Ok((header @ Header { sender: Sender::Replica(peer), .. }, packet)) =
+                self.cx.outbox.codec().decode_with_header(&early.bytes)
+            else {
+                continue;
+            };
+            let envelope =
+                Envelope { now, header: &header, from: early.from.into(), bytes: &early.bytes };
+
+            // The digests of these records could not be compared before.
+            let arrival = peers::Arrival::new(envelope, peer, &packet);
+            if self.peers.verify_history(&mut self.cx, &arrival)?.is_none()
+                && let Packet::Message(message) = packet
+            {
+                self.on_message(envelope, message)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues the refusal of a request, and counts it. `request` is `None` if the decoded request is not
+    /// available.
+    pub(super) fn refuse(&mut self, id: RequestId, denial: Denial, request: Option<&Message>) {
+        let Denial { reason, counted_as } = denial;
+        let mut fx = Effects::default();
+        fx.sends.push((Destination::FrontEnd(id.client), Message::Refused { id, reason }));
+        // Pull the update's missing dependencies, so that the client's retry can be accepted.
+        if let (Some(Message::Update(update)), Refusal::Overloaded) = (request, reason) {
+            self.cx.machine.node().pull_for(self.cx.machine.state(), &update.prev, &mut fx);
+        }
+        self.cx.outbox.messages_mut().append(&mut fx.sends);
+
+        // `Outdated` is part of normal operation: the client catches up and retries without its caller
+        // noticing. So it does not count as a dropped message.
+        if reason != Refusal::Outdated {
+            self.cx.observer.dropped(counted_as);
+        }
+    }
+
+    /// Returns whether a message is an update with dependencies that this replica lacks and cannot get.
+    fn has_unreachable_dependency(&self, message: &Message) -> bool {
+        let Message::Update(Update { prev, .. }) = message else { return false };
+        let replica_ts = self.cx.machine.durable().replica_ts();
+        let is_missing = |origin| prev.get(origin) > replica_ts.get(origin);
+        !replica_ts.covers(prev) && self.unreachable_origins().into_iter().any(is_missing)
+    }
+}

@@ -1,0 +1,48 @@
+//! Brings the parts of the host up to date after a peer's snapshot has replaced the replica's state.
+//! `installer/mod.rs` downloads the snapshot and makes it durable.
+
+use super::installer::SnapshotProgress;
+use crate::replica::{Host, HostError, role::Role};
+
+impl Host {
+    pub(crate) fn install_snapshot(&mut self) -> Result<(), HostError> {
+        let progress = self.installer.install(&mut self.cx)?;
+        self.on_snapshot_progress(progress);
+        Ok(())
+    }
+
+    pub(crate) fn on_snapshot_progress(&mut self, progress: SnapshotProgress) {
+        let now = self.cx.now;
+        match progress {
+            SnapshotProgress::Pending => {}
+            SnapshotProgress::Unreadable(peer, error) => {
+                self.peers.on_unreadable(now, peer, &error)
+            }
+            SnapshotProgress::Installed { timers } => {
+                if let Role::ReadReplica(read_replica) = &mut self.role {
+                    read_replica.following.on_installed(now);
+                }
+                if self.audits.divergence().is_some() {
+                    self.audits.on_repair(now);
+                }
+
+                self.damage = None;
+                self.lifecycle.on_snapshot_installed();
+                self.adopt_configuration(true);
+                self.subscribers
+                    .on_state_replaced(self.cx.machine.node().rules(), self.cx.machine.durable());
+                self.update_issuer();
+
+                self.timers.cancel_all();
+                self.timers.start_due(now, timers);
+            }
+        }
+    }
+
+    /// Makes future replies and watch cursors use the cluster secret and the timeline that are now stored.
+    /// Both identify the history to which a client's timestamps belong.
+    pub(crate) fn update_issuer(&mut self) {
+        self.cx.outbox.set_issuer(self.cx.machine.secret(), self.cx.machine.durable().timeline());
+        self.subscribers.set_issuer(self.cx.machine.durable());
+    }
+}

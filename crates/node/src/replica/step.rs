@@ -1,0 +1,146 @@
+//! Runs one *step*, which is one call of a protocol handler, and hands its effects to the parts of the host.
+//!
+//! A step only queues its changes and messages. `durability/commit.rs` writes and sends them later.
+
+use super::{
+    COMMAND_KEPT_FOR, Host, HostError,
+    linger::Linger,
+    role::Role,
+    state_machine::{InterruptedStep, StepLimits},
+};
+use crate::protocol::{Change, ConsensusMessage, Effects, Input as NodeInput, Message};
+use chinwag_proto::{
+    Destination, Refusal, Sender, Timer,
+    causal::{GossipWindow, ReplicaId},
+    node::ReplicaNode,
+};
+use std::mem;
+use tracing::debug;
+
+impl Host {
+    /// Runs a handler of the protocol, and queues its effects.
+    pub(super) fn step(&mut self, input: NodeInput) -> Result<(), HostError> {
+        let now = self.cx.now;
+        if self.awaits_data() {
+            return Ok(());
+        }
+
+        let mut fx = mem::take(&mut self.spare_effects);
+        // A pending reconfiguration command expires unless it is sent again. A renewal, which members request
+        // routinely, must not keep a pending change of the members alive.
+        if now >= self.drop_command_at {
+            self.cx.machine.drop_command();
+        }
+        if let NodeInput::Message(_, Message::Consensus(ConsensusMessage::Command(command))) =
+            &input
+            && !(command.action.is_renewal()
+                && ReplicaNode::has_pending_reconfiguration(self.cx.machine.state()))
+        {
+            self.drop_command_at = now + COMMAND_KEPT_FOR;
+        }
+
+        let window = self.window_for(&input);
+        let discard_records_max = match input {
+            // Trimming has its own backoff, and must keep up with the rate of new updates.
+            NodeInput::Trim(_) => usize::MAX,
+            _ => self.retention.discard_limit(now, &self.cx.machine),
+        };
+        let linger = self.linger.or_else(|| self.linger_after(&input));
+        let limits = StepLimits { window, discard_records_max, holds_proposals: linger.is_some() };
+
+        if let Some(interrupted) =
+            self.cx.machine.step(input, limits, &mut fx, &mut self.cx.observer)?
+        {
+            return self.roll_back(interrupted);
+        }
+
+        self.linger = linger.filter(|_| Linger::is_possible(self.cx.machine.state()));
+        self.timers.on_step(now, self.cx.machine.state(), &mut fx);
+        self.send_dependencies(&fx);
+        if let Role::Member(member) = &mut self.role {
+            member.read_replicas.on_changes(&fx.journal);
+        }
+        self.on_configuration_changes(&fx.journal);
+        self.log_recorded(&fx.journal);
+        self.cx.journal.queue(&mut fx.journal);
+        self.audits.on_processed(&fx.processed);
+        self.subscribers.on_processed(&mut fx.processed);
+        self.cx.outbox.messages_mut().append(&mut fx.sends);
+        self.spare_effects = fx;
+        Ok(())
+    }
+
+    /// Logs each update that a step has recorded, and whether it is still blocked on its dependencies.
+    fn log_recorded(&self, changes: &[Change]) {
+        let value_ts = self.cx.machine.durable().value_ts();
+        for change in changes {
+            let Change::Log { records, .. } = change else { continue };
+            for update in records.iter().map(|record| &record.update) {
+                debug!(id = ?update.id, blocked = !value_ts.covers(&update.prev), "update recorded");
+            }
+        }
+    }
+
+    /// Delivers a consensus message from this replica to itself.
+    pub(super) fn submit(&mut self, message: ConsensusMessage) -> Result<(), HostError> {
+        let me = Sender::Replica(self.cx.machine.node().id);
+        self.step(NodeInput::Message(me, Message::Consensus(message)))
+    }
+
+    /// Returns how the leader should linger before its next proposal, in case this input completes a
+    /// consensus round.
+    fn linger_after(&self, input: &NodeInput) -> Option<Linger> {
+        let NodeInput::Message(
+            Sender::Replica(voter),
+            Message::Consensus(ConsensusMessage::Accepted { .. }),
+        ) = input
+        else {
+            return None;
+        };
+        Linger::after_vote(self.cx.now, self.cx.machine.state(), self.peers.link(*voter).round_trip)
+    }
+
+    /// Returns the flow-control window of the peer to which this input makes the replica gossip, if any.
+    fn window_for(&self, input: &NodeInput) -> Option<GossipWindow> {
+        let (NodeInput::Timer(Timer::Gossip { to })
+        | NodeInput::Message(Sender::Replica(to), Message::Pull { .. })) = input
+        else {
+            return None;
+        };
+        let replica_ts = self.cx.machine.durable().replica_ts();
+        Some(self.peers.window(*to, self.cx.now, replica_ts))
+    }
+
+    /// Schedules gossip right behind each proposal and each forwarded update, because the receiver needs the
+    /// causal records on which they depend.
+    fn send_dependencies(&mut self, fx: &Effects) {
+        for (to, message) in &fx.sends {
+            if let (
+                &Destination::Replica(to),
+                Message::Consensus(ConsensusMessage::Propose(_) | ConsensusMessage::Forward(_)),
+            ) = (to, message)
+            {
+                // Only causal records count, because consensus brings the peer the earlier ordered updates.
+                let causal = self.cx.machine.durable().replica_ts().with(ReplicaId::SEQUENCER, 0);
+                if self.peers.has_unsent(to, &causal) {
+                    self.timers.start_due(self.cx.now, [Timer::Gossip { to }]);
+                }
+            }
+        }
+    }
+
+    /// Returns to the state before a step in which the service has panicked.
+    pub(super) fn roll_back(&mut self, interrupted: InterruptedStep) -> Result<(), HostError> {
+        let now = self.cx.now;
+        let rollback = self.cx.machine.roll_back(interrupted, &mut self.cx.journal)?;
+
+        if let Some(id) = rollback.failed_update {
+            self.refuse(id, Refusal::ServiceFailed.into(), None);
+        }
+        if let Some(timers) = rollback.restart_timers {
+            self.timers.start_due(now, timers);
+            self.pull_from_all();
+        }
+        Ok(())
+    }
+}

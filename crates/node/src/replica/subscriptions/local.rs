@@ -1,0 +1,468 @@
+//! Delivers notifications to subscribers inside the replica's process, such as the connections of the HTTP
+//! API. `polls.rs` serves the subscribers in other processes.
+//!
+//! Each subscriber has a bounded [`Mailbox`], which the replica's thread fills without waiting for room. A
+//! subscriber that falls behind registers again with its *cursor*, which says which updates it has seen. It
+//! then catches up from the *feed*, the replica's buffer of recently applied updates.
+
+use crate::{
+    protocol::{DurableState, ErasedQuery, ErasedService},
+    wire::{
+        Claim, Codec, Cursor, Notification, SUBSCRIBERS_MAX, SessionError, Signer, Since,
+        SubscribeError, WatchCursor,
+    },
+};
+use chinwag_proto::{
+    Refusal,
+    causal::Timestamp,
+    membership::{ClusterSecret, Configuration, Gap},
+    service::Service,
+};
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    task::{Context, Poll, Waker},
+};
+
+/// Maximum number of notifications that wait for one subscriber. Later updates are combined into one
+/// notification when there is room again.
+pub const MAILBOX_MAX: usize = 8;
+
+/// Maximum encoded size of all unread notifications, in bytes. Beyond it, the oldest are dropped, and their
+/// subscribers catch up from the feed when they read again.
+const UNREAD_BYTES_MAX: usize = 16 << 20;
+
+/// Departed subscribers are swept only when there are more than this many.
+const DEPARTED_MAX: usize = 256;
+
+/// Accepts subscribers inside the process of a replica.
+#[derive(Clone)]
+pub struct Subscriptions {
+    pub(super) queue: Arc<SubscriberQueue>,
+    /// Wakes the thread of the replica.
+    pub(super) waker: Waker,
+}
+
+/// A subscriber's end of a subscription. Dropping it ends the subscription.
+pub struct Subscription {
+    query: ErasedQuery,
+    mailbox: Arc<Mailbox>,
+    source: Subscriptions,
+    /// The cursor of the last notification, or the one from which the subscriber has resumed.
+    position: Option<WatchCursor>,
+    /// Whether the subscriber was last told that the replica is isolated.
+    is_isolated: bool,
+}
+
+/// The queue in which new subscribers wait for the thread of the replica.
+pub(super) struct SubscriberQueue {
+    codec: Codec,
+    issuer: Mutex<Issuer>,
+    /// `None` after the replica has stopped.
+    arrived: Mutex<Option<Vec<PendingSubscriber>>>,
+    unread: Mutex<Unread>,
+    count: AtomicUsize,
+    /// The number of departed subscribers that the replica has not removed yet.
+    departed: AtomicUsize,
+    /// Whether the replica lacks contact with a quorum.
+    is_isolated: AtomicBool,
+}
+
+/// Owns the notifications to which mailboxes refer, so that a slow subscriber holds no memory.
+struct Unread {
+    /// The notifications with their sizes, oldest first.
+    queue: VecDeque<(Arc<Notification>, usize)>,
+    bytes: usize,
+}
+
+/// A subscriber that is new, or that continues after it fell behind.
+pub(super) struct PendingSubscriber {
+    pub query: ErasedQuery,
+    pub from: Cursor,
+    pub mailbox: Arc<Mailbox>,
+}
+
+impl SubscriberQueue {
+    pub fn new(codec: Codec) -> Self {
+        let arrived = Mutex::new(Some(Vec::new()));
+        Self {
+            codec,
+            issuer: Mutex::default(),
+            arrived,
+            unread: Mutex::new(Unread { queue: VecDeque::new(), bytes: 0 }),
+            count: AtomicUsize::new(0),
+            departed: AtomicUsize::new(0),
+            is_isolated: AtomicBool::new(false),
+        }
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.is_isolated.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the replica lacks a quorum. Returns true if that has changed, in which case the caller
+    /// must wake all mailboxes.
+    pub fn set_isolated(&self, is_isolated: bool) -> bool {
+        self.is_isolated.swap(is_isolated, Ordering::Relaxed) != is_isolated
+    }
+
+    /// Refreshes the cluster secret and the lost updates against which tokens and cursors are validated.
+    pub fn set_issuer(&self, replica: &DurableState) {
+        *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::from_replica(replica);
+    }
+
+    /// Returns whether a timestamp counts an update that a restore or the loss of a member has removed.
+    pub fn has_lost(&self, ts: &Timestamp) -> bool {
+        self.issuer.lock().unwrap_or_else(PoisonError::into_inner).check_kept(ts).is_err()
+    }
+
+    fn arrived(&self) -> MutexGuard<'_, Option<Vec<PendingSubscriber>>> {
+        self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the subscribers that have arrived since the last call.
+    pub fn take(&self) -> Vec<PendingSubscriber> {
+        self.arrived().as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Accepts no further subscribers, and returns those that have arrived since the last call.
+    pub fn close(&self) -> Vec<PendingSubscriber> {
+        self.arrived().take().unwrap_or_default()
+    }
+
+    /// Returns whether enough subscribers have left to make a sweep worthwhile, and if so, resets their
+    /// count.
+    pub fn must_sweep(&self) -> bool {
+        let threshold = DEPARTED_MAX.max(self.count.load(Ordering::Relaxed) / 4);
+        let is_due = self.departed.load(Ordering::Relaxed) > threshold;
+        if is_due {
+            self.departed.store(0, Ordering::Relaxed);
+        }
+        is_due
+    }
+
+    /// Keeps a notification that was offered to mailboxes, and frees those that were read or are too old.
+    pub fn keep(&self, notification: Arc<Notification>, bytes: usize) {
+        let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
+        unread.queue.push_back((notification, bytes));
+        unread.bytes += bytes;
+
+        // The oldest one does not count, so that a notification of any size can be delivered.
+        while let Some(&(ref oldest, bytes)) = unread.queue.front()
+            && (Arc::weak_count(oldest) == 0 || unread.bytes - bytes > UNREAD_BYTES_MAX)
+        {
+            unread.queue.pop_front();
+            unread.bytes -= bytes;
+        }
+    }
+
+    /// Asks the replica for the notifications after `from`, and returns their mailbox.
+    fn register(&self, query: ErasedQuery, from: Cursor) -> Arc<Mailbox> {
+        let mailbox = Arc::new(Mailbox::default());
+        let subscriber = PendingSubscriber { query, from, mailbox: Arc::clone(&mailbox) };
+        match self.arrived().as_mut() {
+            Some(arrived) => arrived.push(subscriber),
+            None => mailbox.close(),
+        }
+        mailbox
+    }
+
+    fn deregister(&self, mailbox: &Mailbox) {
+        let mut inner = mailbox.lock();
+        inner.is_closed = true;
+        inner.entries.clear();
+        inner.waker = None;
+        self.departed.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Subscriptions {
+    /// Subscribes to the answer of a query.
+    ///
+    /// The first notification comes as soon as the replica has applied everything that `since` refers to.
+    /// Fails if the query or `since` is invalid, or if the replica has too many subscribers.
+    pub fn subscribe(
+        &self,
+        query: ErasedQuery,
+        since: Since,
+    ) -> Result<Subscription, SubscribeError> {
+        ErasedService::validate_subscription(&query).map_err(SubscribeError::Invalid)?;
+        // The replica groups its subscribers by their encoded queries.
+        query.encode_checked().map_err(SubscribeError::Encoding)?;
+
+        let SubscriberQueue { codec, issuer, .. } = &*self.queue;
+        let from = issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec);
+        let from = from.map_err(SubscribeError::Token)?;
+
+        if self.queue.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
+            self.queue.count.fetch_sub(1, Ordering::Relaxed);
+            tracing::debug!("refused a subscription, because there are too many subscribers");
+            return Err(SubscribeError::TooMany);
+        }
+
+        let mailbox = self.register(query.clone(), from);
+        let position = match since {
+            Since::Now | Since::Session(_) => None,
+            Since::Position(position) => Some(position),
+        };
+        Ok(Subscription { query, mailbox, source: self.clone(), position, is_isolated: false })
+    }
+
+    fn register(&self, query: ErasedQuery, from: Cursor) -> Arc<Mailbox> {
+        let mailbox = self.queue.register(query, from);
+        self.waker.wake_by_ref();
+        mailbox
+    }
+}
+
+impl Subscription {
+    /// Waits for the next notification. Returns `None` when the replica has stopped or the subscription
+    /// [has failed](Subscription::failure). Works with every asynchronous runtime.
+    pub async fn next(&mut self) -> Option<Arc<Notification>> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// Returns the next notification if there is one, without waiting.
+    pub fn try_next(&mut self) -> Option<Arc<Notification>> {
+        match self.poll_next(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(next) => next,
+            Poll::Pending => None,
+        }
+    }
+
+    /// Returns the reason if the replica has ended the subscription: [`Refusal::ServiceFailed`] after a panic
+    /// of the service on its query, or [`Refusal::Restored`] if its session has waited for a lost update.
+    pub fn failure(&self) -> Option<Refusal> {
+        self.mailbox.lock().failure
+    }
+
+    /// Returns the next notification, or arranges that the task is woken when there is one.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Arc<Notification>>> {
+        loop {
+            let mut inner = self.mailbox.lock();
+
+            // Check for isolation under the lock, so that no wake-up is lost before the waker is stored.
+            if let Some(position) = &self.position
+                && self.is_isolated != self.source.queue.is_isolated()
+            {
+                self.is_isolated = !self.is_isolated;
+                let notification =
+                    Notification::contact_changed(self.is_isolated, position.clone());
+                return Poll::Ready(Some(Arc::new(notification)));
+            }
+
+            let Some(Entry { notification, from }) = inner.entries.pop_front() else {
+                if inner.is_closed {
+                    return Poll::Ready(None);
+                }
+                inner.waker = Some(context.waker().clone());
+                return Poll::Pending;
+            };
+            drop(inner);
+
+            if let Some(notification) = notification.upgrade() {
+                self.position = Some(notification.position.clone());
+                return Poll::Ready(Some(notification));
+            }
+
+            // This notification was dropped. Delivering later ones would skip updates, so the subscriber
+            // registers again with an empty mailbox.
+            self.source.queue.deregister(&self.mailbox);
+            self.mailbox = self.source.register(self.query.clone(), Arc::unwrap_or_clone(from));
+        }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.source.queue.deregister(&self.mailbox);
+        self.source.queue.count.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The notifications that a subscriber has not taken yet.
+#[derive(Default)]
+pub(super) struct Mailbox(Mutex<MailboxState>);
+
+struct Entry {
+    /// The notification. It cannot be upgraded if the mailbox was full or paused, or if
+    /// [`SubscriberQueue::keep`] has dropped it to free memory.
+    notification: Weak<Notification>,
+    /// The cursor of the subscriber before this notification.
+    from: Arc<Cursor>,
+}
+
+#[derive(Default)]
+struct MailboxState {
+    entries: VecDeque<Entry>,
+    waker: Option<Waker>,
+    /// The subscriber or the replica is gone.
+    is_closed: bool,
+    failure: Option<Refusal>,
+}
+
+impl Mailbox {
+    fn lock(&self) -> MutexGuard<'_, MailboxState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the subscription has ended.
+    pub fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
+    /// Delivers the notification that follows `from`. Returns false if the replica must forget the mailbox:
+    /// its subscriber has left, or is too slow and registers again when it has read the rest.
+    pub fn offer(&self, notification: &Arc<Notification>, from: &Arc<Cursor>) -> bool {
+        self.push(Arc::downgrade(notification), from)
+    }
+
+    /// Makes the subscriber register again at `from` once it has emptied its mailbox. This lets it fetch the
+    /// pages of a large local copy at its own pace.
+    pub fn pause(&self, from: &Arc<Cursor>) {
+        self.push(Weak::new(), from);
+    }
+
+    fn push(&self, notification: Weak<Notification>, from: &Arc<Cursor>) -> bool {
+        let mut inner = self.lock();
+        if inner.is_closed {
+            return false;
+        }
+
+        let has_room = inner.entries.len() < MAILBOX_MAX;
+        let notification = if has_room { notification } else { Weak::new() };
+        inner.entries.push_back(Entry { notification, from: Arc::clone(from) });
+        let waker = inner.waker.take();
+
+        // Release the lock before waking, because the woken thread needs it at once.
+        drop(inner);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        has_room
+    }
+
+    /// Makes a waiting subscriber look for a notification again.
+    pub fn wake(&self) {
+        let waker = self.lock().waker.take();
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Ends the subscription for this reason.
+    pub fn fail(&self, reason: Refusal) {
+        tracing::debug!(?reason, "ended a subscription");
+        self.lock().failure = Some(reason);
+        self.close();
+    }
+
+    /// Tells the subscriber that the replica has stopped.
+    pub fn close(&self) {
+        let mut inner = self.lock();
+        inner.is_closed = true;
+        if let Some(waker) = inner.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+/// The parts of a replica that decide whether a token or cursor is valid.
+#[derive(Default)]
+struct Issuer {
+    secret: Option<ClusterSecret>,
+    gaps: Vec<Gap>,
+    configuration: Option<Arc<Configuration>>,
+}
+
+impl Issuer {
+    fn from_replica(replica: &DurableState) -> Self {
+        Self {
+            secret: replica.history.secret,
+            gaps: replica.gaps().to_vec(),
+            configuration: replica.configuration().cloned(),
+        }
+    }
+
+    /// Converts `since` to a cursor. Fails unless this cluster has issued it and still has all its updates.
+    fn open(&self, since: &Since, codec: Codec) -> Result<Cursor, SessionError> {
+        match since {
+            Since::Now => Ok(Cursor::Session(codec.membership.zero())),
+            Since::Session(token) => {
+                let claims = token.claims(codec)?;
+                for claim in &claims {
+                    let secret = self.secret.ok_or(SessionError::Unverified)?;
+                    claim.verify(&Signer::default(), secret)?;
+                    self.check_claim(claim)?;
+                }
+                Ok(Cursor::Session(Claim::merged(&claims, codec.membership.replicas.into())))
+            }
+            Since::Position(position) => {
+                let (point, proof) = position.open(codec)?;
+                if !point.is_issued_with(self.secret, proof) {
+                    return Err(match self.secret {
+                        Some(_) => SessionError::NotIssued,
+                        None => SessionError::Unverified,
+                    });
+                }
+
+                for claim in position.session().claims(codec)? {
+                    self.check_claim(&claim)?;
+                }
+                Ok(Cursor::ResumePoint(point))
+            }
+        }
+    }
+
+    fn check_claim(&self, claim: &Claim) -> Result<(), SessionError> {
+        let timelines = self
+            .configuration
+            .as_ref()
+            .map(|configuration| configuration.timelines.clone())
+            .unwrap_or_default();
+        if !timelines.keeps(claim.timeline(), claim.ts()) {
+            return Err(SessionError::Lost);
+        }
+        self.check_kept(claim.ts())
+    }
+
+    fn check_kept(&self, ts: &Timestamp) -> Result<(), SessionError> {
+        if self.gaps.iter().any(|gap| gap.has_lost(ts))
+            || self
+                .configuration
+                .as_ref()
+                .is_some_and(|configuration| configuration.has_lost_entry(ts))
+        {
+            Err(SessionError::Lost)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        replica::fixtures::COUNTER,
+        wire::{ClusterId, SessionToken},
+    };
+    use chinwag_proto::membership::Membership;
+
+    #[test]
+    fn newer_claim_does_not_hide_a_lost_one() {
+        let codec = Codec::new(ClusterId(7), Membership::new(1), COUNTER);
+        let secret = Some(ClusterSecret::new([1; 24]));
+        let gaps = vec![Gap { origin: chinwag_proto::causal::ReplicaId(0), last: 5, end: 1_000 }];
+        let claims = [6, 1_001].map(|count| Claim::new(secret, &Timestamp::from_iter([count])));
+        let since = Since::Session(SessionToken::from_claims(codec.cluster, &claims));
+
+        let opened = Issuer { secret, gaps, ..Issuer::default() }.open(&since, codec);
+
+        assert!(matches!(opened, Err(SessionError::Lost)));
+    }
+}

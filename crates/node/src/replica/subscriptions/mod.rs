@@ -1,0 +1,721 @@
+//! Decides which subscribers get a notification, and when.
+//!
+//! The *feed* is a bounded buffer of the updates that the replica has applied recently. A subscriber has a
+//! query, a mailbox, and a *cursor* that says which updates it has seen. Subscribers with the same query form
+//! a *group*, for which each notification is built only once.
+//!
+//! The replica forgets a subscriber whose mailbox is full. That subscriber resumes from its cursor when it
+//! has room, and gets all later updates in one notification. If the feed has dropped some of them by then, it
+//! gets the current answer instead.
+//!
+//! `builder.rs` builds the notifications, and `schedule.rs` finds the subscribers that an update can affect.
+
+mod builder;
+mod local;
+mod polls;
+mod schedule;
+
+use crate::protocol::{ErasedQuery, ErasedService};
+pub use local::{MAILBOX_MAX, Subscription, Subscriptions};
+pub use polls::POLLS_MAX;
+
+use super::{
+    DropReason, Envelope, Observer, durability::outbox::Outbox, membership::startup::Lifecycle,
+};
+use crate::{
+    protocol::{DurableState, Event, Feed, ProcessedRecord},
+    wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll},
+};
+use builder::{Due, NotificationBuilder};
+use chinwag_proto::{Rules, causal::Timestamp, membership::Gap, service::ServicePanic};
+use local::{Mailbox, PendingSubscriber, SubscriberQueue};
+use polls::Polls;
+use schedule::{Prefix, Schedule, WaitState, changed_keys};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    task::Waker,
+    time::Duration,
+};
+
+/// The replica sends on average at most one progress notification per this many updates, so that the cost of
+/// an update does not grow with the number of subscribers.
+const UPDATES_PER_PROGRESS: u64 = 4;
+
+/// The subscribers of a replica.
+pub(super) struct Subscribers {
+    feed: Feed,
+    /// Processed records that are not durable yet. Subscribers must not see them, because after a crash the
+    /// replica could reuse their sequence numbers for other updates.
+    unsynced: Vec<ProcessedRecord>,
+    /// The number of updates that were ever added to the feed.
+    applied: u64,
+    queue: Arc<SubscriberQueue>,
+    /// The subscribers of each query. They have got all earlier notifications, so they get the next ones
+    /// together.
+    groups: Schedule<GroupId, QueryGroup>,
+    /// The identifier of each group in `groups`. The key is the encoded query, because queries need not be
+    /// `Ord`.
+    group_ids: BTreeMap<Arc<[u8]>, GroupId>,
+    last_group_id: GroupId,
+    /// The group that was last considered for a progress notification.
+    progress_after: GroupId,
+    /// The value of `applied` from which the next group is considered for a progress notification.
+    progress_at: u64,
+    /// Subscribers that wait for their first notification, in the order in which they are served.
+    pending: VecDeque<PendingSubscriber>,
+    /// The subscribers in other processes.
+    polls: Polls,
+    /// The panics of the service since [`Subscribers::release`].
+    panics: Vec<ServicePanic>,
+    /// Whether the last call of [`Subscribers::publish`] has left notifications that are due.
+    has_backlog: bool,
+    /// The value timestamp and the list of gaps from [`Subscribers::on_gap`], until they are passed to the
+    /// feed.
+    after_gap: Option<(Timestamp, Vec<Gap>)>,
+}
+
+type GroupId = u64;
+
+struct QueryGroup {
+    query: ErasedQuery,
+    encoded_query: Arc<[u8]>,
+    /// [`Subscribers::applied`] at the last notification.
+    notified_at: u64,
+    /// Whether the group gets its cursor in its next turn, even if no update concerns it.
+    needs_progress: bool,
+    mailboxes: Vec<Arc<Mailbox>>,
+}
+
+impl std::fmt::Debug for Subscribers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "subscribers of {} queries, and {} pending",
+            self.groups.len(),
+            self.pending.len()
+        )
+    }
+}
+
+impl Subscribers {
+    /// Creates the state for a replica without subscribers. `codec` is used to decode tokens and cursors.
+    pub fn new(feed: Feed, replica: &DurableState, codec: Codec) -> Self {
+        let queue = SubscriberQueue::new(codec);
+        queue.set_issuer(replica);
+        Self {
+            feed,
+            unsynced: Vec::new(),
+            applied: 0,
+            queue: Arc::new(queue),
+            groups: Schedule::new(),
+            group_ids: BTreeMap::new(),
+            last_group_id: 0,
+            progress_after: 0,
+            progress_at: 0,
+            pending: VecDeque::new(),
+            polls: Polls::new(),
+            panics: Vec::new(),
+            has_backlog: false,
+            after_gap: None,
+        }
+    }
+
+    /// Returns a handle for subscribers in this process.
+    pub fn handle(&self, waker: Waker) -> Subscriptions {
+        Subscriptions { queue: Arc::clone(&self.queue), waker }
+    }
+
+    /// Refreshes the cluster secret and the lost updates against which tokens and cursors are validated.
+    pub fn set_issuer(&self, replica: &DurableState) {
+        self.queue.set_issuer(replica);
+    }
+
+    /// Starts an empty feed after the replica's state was replaced, for example by a snapshot, which does not
+    /// list its individual updates.
+    pub fn on_state_replaced(&mut self, rules: &Rules, replica: &DurableState) {
+        self.replace_feed(Feed::starting_at(rules, replica.value_ts()));
+        self.set_issuer(replica);
+    }
+
+    /// Notes that the value timestamp has jumped over a *gap*: a range of sequence numbers that the cluster
+    /// skips because their updates may be lost. The feed must be told, because no record marks the jump.
+    pub fn on_gap(&mut self, replica: &DurableState) {
+        self.after_gap = Some((replica.value_ts().clone(), replica.gaps().to_vec()));
+        self.set_issuer(replica);
+    }
+
+    /// Answers all held polls, so that remote subscribers learn of a new cluster configuration. This replica
+    /// may be the only member that they know, and may leave before their polls expire.
+    pub fn on_epoch(&mut self, now: Duration) {
+        self.polls.answer_all(now, self.feed.reached());
+    }
+
+    /// Sets whether the replica lacks contact with a quorum. Subscribers in this process learn of a change at
+    /// once, and the others with the next reply to their poll.
+    pub fn set_isolated(&mut self, is_isolated: bool) {
+        if !self.queue.set_isolated(is_isolated) {
+            return;
+        }
+
+        tracing::debug!(is_isolated, "contact with a quorum has changed for subscribers");
+        for subscriber in &self.pending {
+            subscriber.mailbox.wake();
+        }
+        self.groups.retain(|group| {
+            for mailbox in &group.mailboxes {
+                mailbox.wake();
+            }
+            true
+        });
+    }
+
+    /// Takes the records that a step has processed.
+    pub fn on_processed(&mut self, processed: &mut Vec<ProcessedRecord>) {
+        self.unsynced.append(processed);
+    }
+
+    /// Handles the poll of a subscriber in another process. Returns the reason if the poll is not held.
+    pub fn on_poll(
+        &mut self,
+        envelope: Envelope<'_>,
+        poll: &Poll,
+        codec: &Codec,
+        replica: &DurableState,
+        lifecycle: &Lifecycle,
+    ) -> Option<DropReason> {
+        self.polls.on_poll(envelope, poll, codec, replica, lifecycle, &mut self.panics)
+    }
+
+    /// Returns when to call [`Subscribers::publish`] again.
+    pub fn deadline(&self, now: Duration) -> Option<Duration> {
+        if self.has_backlog { Some(now) } else { self.polls.deadline(now) }
+    }
+
+    /// Adds the processed records to the feed, because they are durable now, and sends notifications.
+    pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &ErasedService) {
+        self.extend_feed(rules);
+        if let Some((value_ts, gaps)) = self.after_gap.take() {
+            self.groups.wake_all(self.feed.reached());
+            self.polls.wake_all(self.feed.reached());
+            self.feed.pass_gaps(&value_ts, gaps);
+        }
+
+        let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
+        self.polls.reply(now, self.queue.is_isolated(), &mut builder);
+        self.panics.append(&mut builder.panics);
+
+        self.pending.extend(self.queue.take());
+        if self.queue.must_sweep() {
+            self.sweep();
+        }
+
+        self.schedule_progress();
+        self.serve_groups(rules, codec, value);
+        self.has_backlog = self.groups.has_queued();
+        self.serve_pending(rules, codec, value);
+    }
+
+    /// Releases the replies to polls, and reports the panics of the service.
+    pub fn release(&mut self, outbox: &mut Outbox, observer: &mut dyn Observer) {
+        for panic in self.panics.drain(..) {
+            observer.event(&Event::Panicked(panic));
+        }
+        self.polls.release(outbox, observer);
+    }
+
+    /// Continues with another feed. All subscribers are queued, because any key can have changed.
+    fn replace_feed(&mut self, feed: Feed) {
+        self.groups.wake_all(self.feed.reached());
+        self.polls.wake_all(self.feed.reached());
+        self.feed = feed;
+        self.unsynced.clear();
+        self.after_gap = None;
+    }
+
+    /// Adds the processed records to the feed, and queues the subscribers that they can concern.
+    fn extend_feed(&mut self, rules: &Rules) {
+        let processed = std::mem::take(&mut self.unsynced);
+        if processed.is_empty() {
+            return;
+        }
+
+        if !self.groups.is_empty() || !self.polls.is_empty() {
+            let keys = changed_keys(&processed, &mut self.panics);
+            self.groups.wake_for(&keys, self.feed.reached());
+            self.polls.wake_for(&keys, self.feed.reached());
+        }
+
+        self.applied += processed.iter().filter(|record| record.is_first).count() as u64;
+        self.feed.append_within_limit(rules, &processed);
+    }
+
+    /// Schedules progress notifications, round-robin, for groups that have not been notified recently.
+    /// Otherwise their cursors would fall out of the feed, and their subscribers could not resume from them.
+    fn schedule_progress(&mut self) {
+        let interval = PROGRESS_INTERVAL_MIN.max(self.feed.len() as u64 / 4);
+        // Cap the saved-up budget, so that a long time without subscribers does not allow an unbounded burst.
+        self.progress_at = self.progress_at.max(self.applied.saturating_sub(interval));
+
+        for _ in 0..self.groups.len() {
+            if self.progress_at >= self.applied {
+                return;
+            }
+
+            let (id, group) = self.groups.next_after(self.progress_after).expect("a group exists");
+            self.progress_after = id;
+            if self.applied - group.notified_at < interval {
+                self.progress_at += UPDATES_PER_PROGRESS;
+                continue;
+            }
+
+            self.progress_at += UPDATES_PER_PROGRESS * group.mailboxes.len() as u64;
+            group.needs_progress = true;
+            self.groups.wake(id, self.feed.reached());
+        }
+    }
+
+    /// Serves the queued groups, until the replica must handle requests.
+    fn serve_groups(&mut self, rules: &Rules, codec: Codec, value: &ErasedService) {
+        let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
+        while self.groups.has_queued() && !builder.must_pause() {
+            self.groups.serve_next(|group, from| {
+                let state = group.notify(from, &mut builder, &self.queue, self.applied);
+                if group.mailboxes.is_empty() {
+                    self.group_ids.remove(&group.encoded_query);
+                    return None;
+                }
+                Some(state)
+            });
+        }
+
+        self.panics.append(&mut builder.panics);
+    }
+
+    /// Sends new subscribers their first notification, and adds them to their groups. They have their own
+    /// allowance of work, because busy groups would starve them.
+    fn serve_pending(&mut self, rules: &Rules, codec: Codec, value: &ErasedService) {
+        let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
+        for _ in 0..self.pending.len() {
+            if builder.must_pause() {
+                self.has_backlog = true;
+                break;
+            }
+            let Some(subscriber) =
+                self.pending.pop_front().filter(|subscriber| !subscriber.mailbox.is_closed())
+            else {
+                continue;
+            };
+
+            let point = match builder.due(&subscriber.query, &subscriber.from) {
+                Due::Wait => {
+                    self.pending.push_back(subscriber);
+                    continue;
+                }
+                Due::Failed(reason) => {
+                    subscriber.mailbox.fail(reason);
+                    continue;
+                }
+                Due::Nothing(point) => point,
+                Due::Notify(built, point) => {
+                    subscriber.mailbox.offer(&built.notification, &Arc::new(subscriber.from));
+                    self.queue.keep(built.notification, built.bytes);
+                    if point.last_key.is_some() {
+                        subscriber.mailbox.pause(&Arc::new(Cursor::ResumePoint(point)));
+                        continue;
+                    }
+                    point
+                }
+            };
+
+            let PendingSubscriber { query, mailbox, .. } = subscriber;
+            // Encoding cannot fail here, because `subscribe` has already checked the query.
+            let encoded: Arc<[u8]> = query.encode().unwrap_or_default().into();
+            let id = *self.group_ids.entry(Arc::clone(&encoded)).or_insert_with(|| {
+                self.last_group_id += 1;
+                let prefix = Prefix::from_query(&query, &mut self.panics);
+                let group = QueryGroup::new(query, encoded, self.applied);
+                self.groups.insert_idle(
+                    self.last_group_id,
+                    group,
+                    Cursor::ResumePoint(point),
+                    prefix,
+                );
+                self.last_group_id
+            });
+
+            let (group, queued) = self.groups.get_mut(id).expect("every identifier has a group");
+            // Bring the group up to date first, or the new subscriber would get updates that it already has.
+            if let Some(from) = queued {
+                group.notify(from, &mut builder, &self.queue, self.applied);
+            }
+            group.mailboxes.push(mailbox);
+        }
+
+        self.panics.append(&mut builder.panics);
+    }
+
+    /// Removes the subscribers that have left.
+    fn sweep(&mut self) {
+        self.pending.retain(|subscriber| !subscriber.mailbox.is_closed());
+        self.groups.retain(|group| {
+            group.mailboxes.retain(|mailbox| !mailbox.is_closed());
+            if group.mailboxes.is_empty() {
+                self.group_ids.remove(&group.encoded_query);
+            }
+            !group.mailboxes.is_empty()
+        });
+    }
+}
+
+impl QueryGroup {
+    fn new(query: ErasedQuery, encoded_query: Arc<[u8]>, notified_at: u64) -> Self {
+        Self { query, encoded_query, notified_at, needs_progress: false, mailboxes: Vec::new() }
+    }
+
+    /// Sends the group the notification that follows the cursor `from`, and advances the cursor. Forgets the
+    /// subscribers whose mailboxes are full. Returns what the group waits for next.
+    fn notify(
+        &mut self,
+        from: &mut Cursor,
+        builder: &mut NotificationBuilder<'_>,
+        queue: &SubscriberQueue,
+        applied: u64,
+    ) -> WaitState {
+        let (built, mut point) = match builder.due(&self.query, from) {
+            Due::Wait => return WaitState::Ahead,
+            Due::Failed(reason) => {
+                for mailbox in self.mailboxes.drain(..) {
+                    mailbox.fail(reason);
+                }
+                return WaitState::Queued;
+            }
+            Due::Nothing(point) if !self.needs_progress => {
+                *from = Cursor::ResumePoint(point);
+                return WaitState::Idle;
+            }
+            Due::Nothing(point) => (builder.progress(&point), point),
+            Due::Notify(built, point) => (built, point),
+        };
+
+        self.notified_at = applied;
+        self.needs_progress = false;
+
+        // All subscribers in a group must have a complete local copy. If further pages follow, they leave the
+        // group and fetch those individually.
+        let next_page =
+            point.last_key.is_some().then(|| Arc::new(Cursor::ResumePoint(point.clone())));
+        point.last_key = None;
+
+        let before = Arc::new(std::mem::replace(from, Cursor::ResumePoint(point)));
+        self.mailboxes.retain(|mailbox| mailbox.offer(&built.notification, &before));
+        queue.keep(built.notification, built.bytes);
+
+        if let Some(next_page) = next_page {
+            self.mailboxes.drain(..).for_each(|mailbox| mailbox.pause(&next_page));
+        }
+        WaitState::Idle
+    }
+}
+
+impl Drop for Subscribers {
+    fn drop(&mut self) {
+        let arrived = self.queue.close();
+        for subscriber in self.pending.drain(..).chain(arrived) {
+            subscriber.mailbox.close();
+        }
+        self.groups.retain(|group| {
+            for mailbox in &group.mailboxes {
+                mailbox.close();
+            }
+            false
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        protocol::{Change, ErasedOp, LogRecord, ServiceVTable, Update, empty_replica},
+        replica::fixtures::total,
+        wire::{Claim, ClusterId, NotificationKind, SessionToken, Since},
+    };
+    use chinwag_proto::{
+        Refusal,
+        causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
+        membership::ClusterSecret,
+        rules::STANDARD,
+        service::AppliedUpdate,
+    };
+    use chinwag_service::store::StoreOp;
+    use serde::{Deserialize, Serialize};
+    use std::cell::Cell;
+
+    thread_local! {
+        /// The number of calls of `concerns` and `answer`.
+        pub(super) static CALLS: Cell<usize> = const { Cell::new(0) };
+    }
+
+    /// The service panics when it is asked for this key or prefix.
+    const PANICS: &str = "666";
+
+    /// A service without data, in which a query watches all keys with a prefix.
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    pub(super) struct Counted;
+
+    impl chinwag_proto::service::Service for Counted {
+        type Op = StoreOp;
+        type Query = String;
+        type Answer = ();
+
+        fn apply(&mut self, _: AppliedUpdate<'_, StoreOp>) {}
+
+        fn answer(&self, _: &String) {
+            CALLS.set(CALLS.get() + 1);
+        }
+
+        fn concerns(op: &StoreOp, prefix: &String) -> Option<bool> {
+            CALLS.set(CALLS.get() + 1);
+            Some(op.key().is_empty() || op.key().starts_with(prefix))
+        }
+
+        fn keys_of_update(op: &StoreOp) -> Vec<chinwag_proto::service::Keys<'_>> {
+            assert_ne!(op.key(), PANICS);
+            vec![if op.key().is_empty() {
+                chinwag_proto::service::Keys::ALL
+            } else {
+                chinwag_proto::service::Keys::One(op.key())
+            }]
+        }
+
+        fn keys_of_query(prefix: &String) -> Vec<chinwag_proto::service::Keys<'_>> {
+            assert_ne!(prefix, PANICS);
+            vec![chinwag_proto::service::Keys::Prefix(prefix)]
+        }
+    }
+
+    /// A test harness that plays the replica's part towards its subscribers.
+    pub(super) struct Replica {
+        pub subscribers: Subscribers,
+        queue: Subscriptions,
+        pub codec: Codec,
+        pub now: Duration,
+    }
+
+    impl Replica {
+        pub fn new() -> Self {
+            let codec = Codec::new(
+                ClusterId(7),
+                chinwag_proto::membership::Membership::new(1),
+                ServiceVTable::for_service::<Counted>(),
+            );
+            let feed = Feed::starting_at(&STANDARD, &codec.membership.zero());
+            let subscribers = Subscribers::new(feed, &empty_replica(codec.service, 1), codec);
+            let queue = subscribers.handle(std::task::Waker::noop().clone());
+            Self { subscribers, queue, codec, now: Duration::ZERO }
+        }
+
+        pub fn publish(&mut self) {
+            self.subscribers.has_backlog = true;
+            while self.subscribers.has_backlog {
+                let value = ErasedService::new::<Counted>(Counted);
+                self.codec
+                    .service
+                    .scope(|| self.subscribers.publish(self.now, &STANDARD, self.codec, &value));
+            }
+        }
+
+        fn subscribe(&mut self, key: impl ToString) -> Subscription {
+            let mut subscription = self
+                .queue
+                .subscribe(ErasedQuery::new::<Counted>(key.to_string()), Since::Now)
+                .unwrap();
+            self.publish();
+            subscription.try_next().unwrap();
+            subscription
+        }
+
+        pub fn put(&mut self, key: impl ToString, bytes: usize) {
+            let number = self.subscribers.applied + 1;
+            let serial = Serial { incarnation: 0, number };
+            let id = RequestId { client: ClientId(0), serial };
+            let op = StoreOp::Put { key: key.to_string(), value: "v".repeat(bytes) };
+            let update = Update {
+                id,
+                period: 0,
+                acknowledged: serial,
+                prev: self.codec.membership.zero(),
+                op: ErasedOp::new::<Counted>(op),
+                time_ms: 0,
+            };
+            let record =
+                Arc::new(LogRecord::new(ReplicaId(0), Timestamp::from_iter([number]), update));
+
+            self.subscribers.on_processed(&mut vec![ProcessedRecord { record, is_first: true }]);
+            self.publish();
+        }
+    }
+
+    /// Returns the numbers of the updates that a subscriber gets without a further step of the replica.
+    fn read(subscription: &mut Subscription) -> Vec<u64> {
+        let all = std::iter::from_fn(|| subscription.try_next());
+        all.flat_map(|built| built.updates.clone()).map(|update| update.id.serial.number).collect()
+    }
+
+    #[test]
+    fn replica_forgets_a_subscriber_until_it_reads() {
+        let mut replica = Replica::new();
+        let mut slow = replica.subscribe(0);
+
+        for _ in 0..MAILBOX_MAX + 2 {
+            replica.put(0, 1);
+        }
+
+        assert!(replica.subscribers.groups.is_empty() && replica.subscribers.pending.is_empty());
+        assert_eq!(read(&mut slow), [1, 2, 3, 4, 5, 6, 7, 8]);
+        replica.publish();
+        assert_eq!(read(&mut slow), [9, 10]);
+    }
+
+    #[test]
+    fn unread_notifications_are_dropped_without_a_loss() {
+        let mut replica = Replica::new();
+        let mut slow: Vec<_> = (0..10).map(|key| replica.subscribe(key)).collect();
+
+        for key in (0..10).chain([0]) {
+            replica.put(key, 1_900_000);
+        }
+
+        assert!(read(&mut slow[0]).is_empty());
+        replica.publish();
+        assert_eq!(read(&mut slow[0]), [1, 11]);
+    }
+
+    fn kinds(subscription: &mut Subscription) -> Vec<NotificationKind> {
+        std::iter::from_fn(|| subscription.try_next()).map(|built| built.kind).collect()
+    }
+
+    #[test]
+    fn update_skips_subscribers_of_other_keys() {
+        let mut replica = Replica::new();
+        let mut all: Vec<_> = (100..200).map(|key| replica.subscribe(key)).collect();
+        CALLS.set(0);
+
+        for key in [200, 1, 300, 150] {
+            replica.put(key, 1);
+        }
+
+        assert_eq!(CALLS.get(), 2, "one call of `concerns` and one of `answer`");
+        assert_eq!(read(&mut all[50]), [4]);
+    }
+
+    #[test]
+    fn update_reaches_every_prefix_of_its_key() {
+        let long = "ä".repeat(200);
+        let mut replica = Replica::new();
+        let mut all = ["", "a", "ab", "abc", "b", &long].map(|prefix| replica.subscribe(prefix));
+
+        for key in ["ab", "", "abcd", &long] {
+            replica.put(key, 1);
+        }
+
+        let expected: [&[u64]; 6] = [&[1, 2, 3, 4], &[1, 2, 3], &[1, 2, 3], &[2, 3], &[2], &[2, 4]];
+        assert_eq!(all.each_mut().map(read), expected);
+    }
+
+    #[test]
+    fn idle_subscriber_outlasts_the_feed() {
+        let mut replica = Replica::new();
+        let mut idle = replica.subscribe(0);
+        replica.put(1, 1);
+        replica.subscribers.feed.evict_while(&STANDARD, |_| true);
+
+        replica.put(0, 1);
+
+        assert_eq!(read(&mut idle), [2]);
+    }
+
+    #[test]
+    fn idle_subscriber_learns_of_a_replaced_state() {
+        let mut replica = Replica::new();
+        let mut idle = replica.subscribe(0);
+        let feed = Feed::starting_at(&STANDARD, &Timestamp::from_iter([5]));
+
+        replica.subscribers.replace_feed(feed);
+        replica.publish();
+
+        assert_eq!(kinds(&mut idle), [NotificationKind::TooOld]);
+    }
+
+    #[test]
+    fn session_that_waits_for_a_lost_update_fails() {
+        for is_snapshot in [false, true] {
+            let mut replica = Replica::new();
+            let mut state = empty_replica(ServiceVTable::for_service::<Counted>(), 1);
+            state.history.secret = Some(ClusterSecret::new([1; 24]));
+            replica.subscribers.set_issuer(&state);
+            let claim = Claim::new(state.history.secret, &Timestamp::from_iter([1]));
+            let since = Since::Session(SessionToken::from_claims(replica.codec.cluster, &[claim]));
+            let mut waiting = replica.queue.subscribe(total(), since).unwrap();
+            replica.publish();
+
+            let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };
+            state.commit(&STANDARD, &Change::PassGap { gap });
+            if is_snapshot {
+                replica.subscribers.on_state_replaced(&STANDARD, &state);
+            } else {
+                replica.subscribers.on_gap(&state);
+            }
+            replica.publish();
+
+            assert_eq!((kinds(&mut waiting), waiting.failure()), (vec![], Some(Refusal::Restored)));
+        }
+    }
+
+    #[test]
+    fn panic_for_a_key_loses_no_update() {
+        let mut replica = Replica::new();
+        let mut all = ["6", PANICS].map(|prefix| replica.subscribe(prefix));
+
+        replica.put(PANICS, 1);
+        replica.put(6667, 1);
+
+        assert_eq!(all.each_mut().map(read), [[1, 2], [1, 2]]);
+        let methods: Vec<_> =
+            replica.subscribers.panics.iter().map(|panic| &panic.method).collect();
+        assert_eq!(methods, ["keys_of_query", "keys_of_update"]);
+    }
+
+    #[test]
+    fn progress_reaches_all_at_a_limited_rate() {
+        let mut replica = Replica::new();
+        let mut all: Vec<_> = (0..300).map(|key| replica.subscribe(key)).collect();
+        let mut sent_during = |updates| {
+            for _ in 0..updates {
+                replica.put("other", 1);
+            }
+            all.iter_mut().map(kinds).collect::<Vec<_>>()
+        };
+
+        let early = sent_during(PROGRESS_INTERVAL_MIN - 1);
+        let round = sent_during(300 * UPDATES_PER_PROGRESS);
+        let next = sent_during(10 * UPDATES_PER_PROGRESS);
+
+        assert_eq!(early.concat(), []);
+        assert_eq!(round, vec![[NotificationKind::Progress]; 300]);
+        assert_eq!(next.concat().len(), 10);
+    }
+
+    #[test]
+    fn departed_subscribers_leave_the_index() {
+        let mut replica = Replica::new();
+        drop((0..300).map(|key| replica.subscribe(key)).collect::<Vec<_>>());
+        let mut again = replica.subscribe(7);
+
+        replica.put(77, 1);
+
+        assert_eq!(read(&mut again), [1]);
+        assert_eq!([replica.subscribers.groups.len(), replica.subscribers.group_ids.len()], [1, 1]);
+    }
+}

@@ -1,0 +1,229 @@
+//! Tests of a whole host that need its private state. Each part has its own tests beside its code.
+
+use super::{
+    BATCH_INPUTS_MAX, CHECKPOINT_WHEN_IDLE_FOR, Counters, DropReason, Host, HostConfig, HostError,
+    Input, Output, READ_BATCH_REPLIES_MAX,
+    fixtures::{MEMBERS, MS, PEER, SECOND, TestStorage, address, config, total, update},
+    peers::Peers,
+};
+use crate::{
+    protocol::{Message, Update},
+    storage::Storage,
+    wire::{InstanceId, Pace, Packet, ReadReplicaPoll, Rejection},
+};
+use chinwag_proto::{
+    Refusal, Sender,
+    causal::{ClientId, ReplicaId, RequestId},
+    membership::Configuration,
+};
+use std::time::Duration;
+
+#[test]
+fn refusal_has_a_reply_and_a_metric() {
+    let codec = config().codec;
+    let observer = Counters::default();
+    let mut host: Host =
+        Host::open(config(), TestStorage::default(), observer, Duration::ZERO).unwrap();
+    host.storage_mut::<TestStorage>().is_full = true;
+    let id = update(1, 1).id;
+    let bytes =
+        codec.encode(Sender::FrontEnd(id.client), &Packet::Message(Message::Update(update(1, 1))));
+
+    let output = host
+        .handle(MS, Input::Message { from: address(9).into(), bytes: &bytes.unwrap() })
+        .unwrap();
+
+    let reply = Packet::Message(Message::Refused { id, reason: Refusal::DiskFull });
+    assert_eq!(codec.decode(&output.messages[0].1).unwrap().1, reply);
+    assert_eq!(host.observer::<Counters>().dropped[&DropReason::DiskFull], 1);
+}
+
+fn open(config: HostConfig, storage: TestStorage) -> Host {
+    Host::open(config, storage, (), Duration::ZERO).unwrap()
+}
+
+fn deliver(host: &mut Host, sender: Sender, packet: &Packet) -> Result<Output, HostError> {
+    let bytes = config().codec.encode(sender, packet).unwrap();
+    host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
+}
+
+#[test]
+fn updates_wait_for_a_slow_checkpoint_but_queries_do_not() {
+    let mut host = open(HostConfig { checkpoint_bytes_min: 1, ..config() }, TestStorage::default());
+    host.storage_mut::<TestStorage>().is_slow = true;
+    let mut replies = |message| {
+        deliver(&mut host, Sender::FrontEnd(ClientId(1)), &Packet::Message(message))
+            .unwrap()
+            .messages
+            .len()
+    };
+    let id = |number| RequestId::in_model(1, number);
+    let updates = (0..3).map(|number| Message::Update(Update { id: id(number), ..update(1, 0) }));
+
+    let update_replies: Vec<_> = updates.map(&mut replies).collect();
+    let query_replies = replies(Message::Query { id: id(3), prev: MEMBERS.zero(), query: total() });
+    host.handle(Duration::ZERO, Input::Tick).unwrap();
+    host.storage_mut::<TestStorage>().is_slow = false;
+    let wake_at = host.commit(MS).unwrap().wake_at;
+    let later = host.handle(MS, Input::Tick).unwrap().messages;
+
+    assert_eq!((update_replies, query_replies, wake_at), (vec![1, 1, 0], 1, MS));
+    assert!(later.iter().any(|(to, _)| *to == address(1).into()));
+    assert_eq!(host.status().value_ts.get(ReplicaId(0)), 3);
+}
+
+#[test]
+fn only_a_batch_with_changes_collects_many_replies() {
+    let mut host = open(config(), TestStorage::default());
+    host.commit(MS).unwrap();
+    let mut is_full_after = |packet: &Packet| {
+        let bytes = config().codec.encode(Sender::FrontEnd(ClientId(1)), packet).unwrap();
+        host.handle_input(MS, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap();
+        host.has_full_batch()
+    };
+    let query = Message::Query { id: update(1, 0).id, prev: MEMBERS.zero(), query: total() };
+    let reads = [Packet::Message(query), Packet::StatusRequest { round: 0, hurries_gossip: false }];
+
+    let replies = (1..BATCH_INPUTS_MAX).find(|count| is_full_after(&reads[count % 2]));
+    let is_full_with_update = is_full_after(&Packet::Message(Message::Update(update(1, 0))));
+
+    assert_eq!((replies, is_full_with_update), (Some(READ_BATCH_REPLIES_MAX), false));
+}
+
+#[test]
+fn new_member_stops_counting_as_read_replica() {
+    let mut host = open(config(), TestStorage::default());
+    host.commit(MS).unwrap();
+    let progress = chinwag_proto::membership::ReadReplicaProgress {
+        replica_ts: MEMBERS.zero(),
+        discarded: MEMBERS.zero(),
+        epoch: 0,
+        timeline: Default::default(),
+    };
+    let poll = Packet::ReadReplicaPoll(ReadReplicaPoll { progress, pace: Pace::Round });
+    let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero(), sent_at: Duration::ZERO };
+
+    let read_replicas =
+        [(ReplicaId::READ_REPLICA, poll), (PEER, heartbeat)].map(|(sender, packet)| {
+            deliver(&mut host, Sender::Replica(sender), &packet).unwrap();
+            host.description().read_replicas
+        });
+
+    assert_eq!(read_replicas, [vec![address(1)], vec![]]);
+}
+
+#[test]
+fn idle_replica_writes_its_changed_rows_once() {
+    let mut host = open(config(), TestStorage::default());
+    let update = Packet::Message(Message::Update(update(1, 0)));
+    deliver(&mut host, Sender::FrontEnd(ClientId(1)), &update).unwrap();
+
+    let batches = [CHECKPOINT_WHEN_IDLE_FOR, CHECKPOINT_WHEN_IDLE_FOR + MS].map(|now| {
+        host.commit(now).unwrap();
+        host.storage_mut::<TestStorage>().load().unwrap().batches.len()
+    });
+
+    assert_eq!(batches, [1, 0]);
+}
+
+/// Notifies the process `to` that a restore has begun a timeline at `start`. Returns whether the host stops.
+fn ends_for_timeline(host: &mut Host, now: Duration, to: InstanceId, start: u64) -> bool {
+    let mut configuration = Box::new(Configuration::founding(MEMBERS, &[]));
+    configuration.timelines.current.start = start;
+    let bytes = config()
+        .codec
+        .encode(Sender::Replica(PEER), &Packet::Superseded { to, configuration: configuration });
+    host.handle(now, Input::Message { from: address(2).into(), bytes: &bytes.unwrap() }).is_err()
+}
+
+/// Lets time pass until the peer counts as lost, and returns this time.
+fn lose_peer(host: &mut Host) -> Duration {
+    while !host.is_isolated() {
+        host.handle(host.cx.now + SECOND, Input::Tick).unwrap();
+    }
+    host.cx.now
+}
+
+/// A delayed notice can come from a restore that the operator has since abandoned.
+#[test]
+fn later_timeline_stops_only_the_named_process() {
+    let mut host = open(config(), TestStorage::default());
+    let own = host.cx.outbox.codec().instance;
+    let earlier = InstanceId { directory: 7, process: 1 };
+    let now = lose_peer(&mut host);
+
+    let stops = [(earlier, 1_000), (own, 0), (own, 1_000)]
+        .map(|(to, start)| ends_for_timeline(&mut host, now, to, start));
+
+    assert_eq!(stops, [false, false, true]);
+}
+
+#[test]
+fn timeline_that_a_quorum_outlived_stays_refused() {
+    let mut host = open(config(), TestStorage::default());
+    let own = host.cx.outbox.codec().instance;
+    assert!(!ends_for_timeline(&mut host, Duration::ZERO, own, 1_000));
+    let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero(), sent_at: Duration::ZERO };
+    let bytes = config().codec.encode(Sender::Replica(PEER), &heartbeat).unwrap();
+    host.handle(6 * SECOND, Input::Message { from: address(1).into(), bytes: &bytes }).unwrap();
+    let now = lose_peer(&mut host);
+
+    let stops = [1_000, 2_000].map(|start| ends_for_timeline(&mut host, now, own, start));
+
+    assert_eq!(stops, [false, true]);
+    assert_eq!(host.status().conflicts, [(PEER, crate::wire::Conflict::OtherTimeline)]);
+}
+
+#[test]
+fn last_packet_of_stopped_peer_proves_no_quorum() {
+    let mut host = open(config(), TestStorage::default());
+    let own = host.cx.outbox.codec().instance;
+    assert!(!ends_for_timeline(&mut host, Duration::ZERO, own, 1_000));
+    let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero(), sent_at: Duration::ZERO };
+    deliver(&mut host, Sender::Replica(PEER), &heartbeat).unwrap();
+
+    let now = lose_peer(&mut host);
+
+    assert!(ends_for_timeline(&mut host, now, own, 1_000));
+}
+
+#[test]
+fn report_for_another_member_stops_nobody() {
+    let secret = chinwag_proto::membership::ClusterSecret::new([7; 24]);
+    let codec = crate::wire::Codec { secret: Some(secret), ..config().codec };
+    let mut host = open(config(), TestStorage::default());
+    host.cx.outbox.set_issuer(Some(secret), codec.timeline);
+    let report = Packet::HeartbeatReply(crate::wire::PeerReport {
+        clock: None,
+        has_quorum: true,
+        replica_ts: MEMBERS.zero().with(PEER, 1),
+        digests: Vec::new(),
+        promises: Default::default(),
+        moved: Vec::new(),
+        overdue: Vec::new(),
+    });
+    let flow = host.peers.flow(PEER, &MEMBERS.zero());
+
+    let stops = [2, 0].map(|to| {
+        let bytes =
+            codec.encode_for_peer(PEER, ReplicaId(to), &report, || flow.clone(), Vec::new());
+        host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes.unwrap() }).is_err()
+    });
+
+    assert_eq!(stops, [false, true]);
+}
+
+#[test]
+fn rejection_counts_only_for_the_process_that_it_names() {
+    let mut host = open(config(), TestStorage::default());
+    host.peers = Peers::new(&config(), 1, Duration::ZERO);
+    let earlier = InstanceId { directory: 7, process: 1 };
+    let reason = Rejection::SecondProcess;
+
+    let stops = [earlier, host.cx.outbox.codec().instance].map(|to| {
+        let rejected = Packet::Rejected { to, reason, other: None };
+        deliver(&mut host, Sender::Replica(PEER), &rejected).is_err()
+    });
+
+    assert_eq!(stops, [false, true]);
+}

@@ -1,0 +1,56 @@
+//! The messages with which an operator or a new replica asks for a reconfiguration. The host handles them.
+
+use chinwag_proto::membership::{
+    ADDRESS_BYTES_MAX, ChangeRefusal, Configuration, ConfigurationCommand, EARLIER_TIMELINES_MAX,
+    MEMBERS_MAX, Timeline,
+};
+use serde::{Deserialize, Serialize};
+use std::{net::SocketAddr, sync::Arc};
+
+/// Returns an upper bound on the encoded size of this configuration, in bytes. The bound also holds for its
+/// successor.
+pub fn configuration_bytes_max(configuration: Option<&Arc<Configuration>>) -> usize {
+    let revoked = configuration.map_or(0, |configuration| configuration.settings.revoked.len());
+    usize::from(MEMBERS_MAX) * (ADDRESS_BYTES_MAX + 112 + 12 * EARLIER_TIMELINES_MAX) + 5 * revoked
+}
+
+/// A request to a member about a reconfiguration. The sender is not a member, so it uses the replica id that
+/// is reserved for read replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ConfigurationRequest {
+    /// Asks for [`ConfigurationReply::Reached`] at the address that a new replica wants to have.
+    Probe {
+        /// The address.
+        at: SocketAddr,
+        /// The random number of the data directory of the new replica.
+        directory: u32,
+    },
+    /// Asks the member to submit a command to consensus. The timeline guards against a restore from a backup
+    /// since the command was made. The request is safe to retry.
+    Submit(Timeline, ConfigurationCommand),
+    /// Asks for [`ConfigurationReply::Reached`] at the address that the member itself finds for a host name.
+    ProbeName(NameProbe),
+}
+
+/// The request to reach a new replica by the host name that it wants to have.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct NameProbe {
+    /// The name, as `host:port`.
+    pub name: String,
+    /// The random number of the data directory of the new replica.
+    pub directory: u32,
+}
+
+/// The reply to a [`ConfigurationRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ConfigurationReply {
+    /// The member has reached the address in a probe.
+    Reached {
+        /// The `directory` from the probe request.
+        directory: u32,
+    },
+    /// The member has submitted the command. A later configuration shows whether it has taken effect.
+    Submitted,
+    /// The member has not submitted the command.
+    Refused(ChangeRefusal),
+}

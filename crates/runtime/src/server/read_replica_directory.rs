@@ -1,0 +1,60 @@
+//! Prepares the data directory of a read replica. Unlike a member, a read replica may create its own, because
+//! it only holds a copy of the members' data.
+
+use crate::{disk, settings};
+use chinwag_node::{config::Config, replica::HostError};
+use std::{io, slice, sync::atomic::AtomicBool, time::Duration};
+use tempfile::TempDir;
+
+/// How long a read replica waits for the current membership before it starts with the members that it knows.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Gives a read replica without a data directory a temporary one, which is deleted when the result is
+/// dropped.
+pub(super) fn create_temporary(config: &mut Config) -> io::Result<Option<TempDir>> {
+    let without_directory =
+        config.replica.as_mut().filter(|replica| replica.data_dir.as_os_str().is_empty());
+    let Some(replica) = without_directory else { return Ok(None) };
+
+    let directory = TempDir::with_prefix("chinwag-read-replica-").map_err(|error| {
+        let reason =
+            format!("cannot create a temporary directory: {error}. Name one with --data-dir");
+        io::Error::new(error.kind(), reason)
+    })?;
+    replica.data_dir = directory.path().into();
+    Ok(Some(directory))
+}
+
+/// Fetches the current membership from the followed member, unless `config` already has it.
+///
+/// A new read replica that follows an address outside `replicas` retries until it gets an answer. Any other
+/// read replica already knows some members, so it tries only once.
+pub(super) fn learn_members(
+    config: &mut Config,
+    is_new: bool,
+    stop: &AtomicBool,
+) -> io::Result<()> {
+    let follow = config.replica.as_ref().and_then(|replica| replica.follow.clone());
+    let Some(address) = follow else { return Ok(()) };
+    if config.configuration.is_some() {
+        return Ok(());
+    }
+
+    let keys = config.key_file.as_deref();
+    let fetched = if is_new && config.followed_member().is_none() {
+        settings::fetch_config_until(slice::from_ref(&address), keys, stop)?
+            .map(|(_, settings)| settings)
+    } else {
+        settings::fetch_config(&address, keys, MEMBERS_TIMEOUT).ok()
+    };
+
+    config.described_by = fetched.as_ref().and_then(|settings| settings.described_by);
+    config.configuration = fetched.and_then(|settings| settings.configuration);
+    Ok(())
+}
+
+/// Returns whether the directory of a read replica holds no replica yet.
+pub(super) fn is_new(config: &Config) -> Result<bool, HostError> {
+    let directory = &config.replica.as_ref().expect("a read replica has these settings").data_dir;
+    Ok(disk::read_identity(directory)?.is_none())
+}

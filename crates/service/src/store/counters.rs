@@ -1,0 +1,233 @@
+//! Compacts counters. Each addition has its own row, so that a deletion can undo exactly the additions that
+//! its client had seen. To keep these rows from piling up, a [`Fold`] replaces old additions by their sum. A
+//! counter with enough rows to need this is *long*, and a *pass* folds all long counters in key order.
+//!
+//! A deletion removes a folded sum only if its client had seen every addition in it. Replicas must therefore
+//! agree on which additions are folded, so the consensus leader issues each fold as a *tick*: an ordered
+//! update that a timeout triggers.
+//!
+//! A fold must also commute with a concurrent deletion, which leaves no trace once it is applied. The sum is
+//! therefore attached to a few of the folded additions, its *witnesses*: the latest addition in each
+//! timestamp entry. A deletion that has seen the witnesses has seen all other folded additions. It removes
+//! the witnesses, and with them the sum, whether it is applied before or after the fold.
+
+use super::{CollectionStats, Store, StoreOp, ValueKind, collection::Name};
+use crate::crdt::{Data, Register};
+use chinwag_proto::{
+    causal::{RequestId, Timestamp},
+    service::Timeout,
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, num::Wrapping, ops::Bound};
+
+/// An addition is folded only after all members have had it for this time, in milliseconds. Until then, a
+/// client that has read the counter can delete exactly the sum that it has read.
+pub const FOLD_AFTER_MS: u64 = 10_000;
+
+/// Maximum number of witnesses of a counter. Only retried additions, which have several timestamps, can need
+/// so many. A fold that would exceed the limit leaves its additions in their rows.
+const WITNESSES_MAX: usize = 256;
+
+/// The name of an addition's row: its time to live in milliseconds, and its update. The time is zero for the
+/// additions that never expire, and only these are folded.
+pub(super) type AdditionName = (u64, RequestId);
+
+/// The update that replaces old additions to a counter by their sum. Only the consensus leader issues it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Fold {
+    key: String,
+    /// The additions from `first` to `last` that `old` covers are folded.
+    first: RequestId,
+    last: RequestId,
+    old: Timestamp,
+    /// The new sum, which includes the sum of all earlier folds.
+    sum: FoldedSum,
+    witnesses: BTreeSet<RequestId>,
+}
+
+/// The sum of the folded additions to a counter. Each witness has a copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(super) struct FoldedSum {
+    pub total: i128,
+    /// The sum of the additions' versions, so that a fold does not change the version of the key.
+    pub version: Wrapping<u64>,
+}
+
+/// Tracks which additions a leader should fold next. This state is local to a replica and lost in a restart.
+#[derive(Clone, Default)]
+pub(super) struct FoldProgress {
+    /// The updates that all members have.
+    settled: Option<Timestamp>,
+    /// The value of `settled` at the last [`StoreOp::BeginFolds`].
+    aging: Option<Timestamp>,
+    /// The value of `settled` at least [`FOLD_AFTER_MS`] ago. The additions that it covers may be folded.
+    old: Option<Timestamp>,
+    /// Where the running pass resumes: a key, and the last addition that the pass has read there.
+    pass: Option<(String, Option<RequestId>)>,
+    /// The position of the last [`StoreOp::BeginFolds`] among the ordered updates.
+    position: u64,
+}
+
+impl Fold {
+    /// Returns the key of the counter.
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+}
+
+impl FoldProgress {
+    pub fn on_settled(&mut self, settled: &Timestamp) {
+        self.settled = Some(settled.clone());
+    }
+}
+
+impl Store {
+    /// Returns the timeout that starts the next pass and, during a pass, an immediate one for its next fold.
+    pub(super) fn fold_timeouts(&self) -> Vec<Timeout> {
+        if self.long_counters.is_empty() {
+            return Vec::new();
+        }
+
+        let position = self.folding.position;
+        let mut timeouts = vec![Timeout { position, after_ms: FOLD_AFTER_MS }];
+        if self.next_to_fold().is_some() {
+            timeouts.push(Timeout { position, after_ms: 0 });
+        }
+        timeouts
+    }
+
+    /// Returns the update for the first of the [`Store::fold_timeouts`] that is due.
+    pub(super) fn fold_tick(&self, due: &[Timeout]) -> Option<StoreOp> {
+        let timeout = self.fold_timeouts().into_iter().find(|timeout| due.contains(timeout))?;
+        if timeout.after_ms > 0 {
+            return Some(StoreOp::BeginFolds);
+        }
+        Some(StoreOp::Fold(Box::new(self.next_fold()?)))
+    }
+
+    /// Applies a [`StoreOp::BeginFolds`], which starts a pass if more updates have become old enough to fold.
+    pub(super) fn begin_folds(&mut self, position: u64) {
+        self.end_finished_pass();
+
+        let folding = &mut self.folding;
+        if folding.aging != folding.old {
+            folding.pass.get_or_insert_default();
+        }
+        folding.old = std::mem::replace(&mut folding.aging, folding.settled.clone());
+        folding.position = position;
+    }
+
+    /// Returns the next long counter of the running pass, and the last addition that the pass has read there.
+    fn next_to_fold(&self) -> Option<(String, Option<RequestId>)> {
+        let (key, last) = self.folding.pass.as_ref()?;
+        let next = self.long_counters.range_keys(key..).next()?.into_owned();
+        let last = last.filter(|_| next == *key);
+        Some((next, last))
+    }
+
+    /// Returns the next fold of the running pass.
+    fn next_fold(&self) -> Option<Fold> {
+        let (key, after) = self.next_to_fold()?;
+        let old = self.folding.old.clone()?;
+        let tallies = self.keys.rows.get(&key)?.tallies.clone()?;
+
+        // Start from the sum of the earlier folds, unless a tombstone hides it.
+        let hidden = self.marks.hiding(&key, ValueKind::Counter);
+        let mut additions = tallies.folded;
+        hidden.iter().for_each(|seen| additions.forget(seen));
+        let earlier = additions.latest().cloned().unwrap_or_default();
+        let earlier_witnesses = additions.ids().collect();
+        let mut stats = CollectionStats {
+            total: earlier.total,
+            version: earlier.version,
+            ..CollectionStats::default()
+        };
+
+        let first = after.unwrap_or(AdditionName::least().1);
+        let mut last = LAST_ID;
+        // Rows that a tombstone hides count towards the limit of a step, because the fold removes them too.
+        let start = Bound::Included((0, first));
+        let rows = self.collections.counters.rows(&key, &tallies.counter, start, Vec::new());
+        for (number, (name, row)) in rows.take_while(|((ttl_ms, _), _)| *ttl_ms == 0).enumerate() {
+            let is_deleted = hidden.iter().any(|seen| row.has_change_seen_by(seen));
+            if row.has_change_seen_by(&old) && !is_deleted {
+                stats.add_row(&name, &row);
+                additions.append(row.into_owned().map(|_| FoldedSum::default()));
+            }
+
+            // Read beyond the limit to ensure progress, because the first row can be the previous fold's last
+            // one.
+            if number > self.limits.step_rows {
+                last = name.1;
+                break;
+            }
+        }
+
+        let sum = FoldedSum { total: stats.total, version: stats.version };
+        let fold = Fold { key, first, last, old, sum, witnesses: additions.witnesses() };
+        if fold.witnesses.len() > WITNESSES_MAX {
+            // A zero timestamp covers no addition, so this fold only moves the pass forward.
+            return Some(Fold {
+                old: Timestamp::zero(1),
+                sum: earlier,
+                witnesses: earlier_witnesses,
+                ..fold
+            });
+        }
+        Some(fold)
+    }
+
+    pub(super) fn apply_fold(&mut self, fold: &Fold) {
+        let Fold { key, first, last, old, sum, witnesses } = fold;
+        let hidden: Vec<_> =
+            self.marks.hiding(key, ValueKind::Counter).into_iter().cloned().collect();
+
+        self.change(key, |content, collections| {
+            let Some(tallies) = &mut content.tallies else { return };
+            let mut additions: Register<FoldedSum> = std::mem::take(&mut tallies.folded);
+            let names = (0, *first)..=(0, *last);
+            for row in collections.counters.take(key, &mut tallies.counter, names, old) {
+                additions.append(row.map(|_| FoldedSum::default()));
+            }
+
+            // Reads do not apply a key's tombstones to its folded sum, so drop the deleted additions now.
+            hidden.iter().for_each(|seen| additions.forget(seen));
+            additions.retain(|id| witnesses.contains(&id));
+            tallies.folded = additions.map(|_| sum.clone());
+        });
+
+        self.folding.pass = Some(match *last {
+            LAST_ID => (format!("{key}\0"), None),
+            last => (key.clone(), Some(last)),
+        });
+        self.end_finished_pass();
+    }
+
+    /// Ends the pass if no long counter is left, so that the next pass starts at the first one.
+    fn end_finished_pass(&mut self) {
+        if self.next_to_fold().is_none() {
+            self.folding.pass = None;
+        }
+    }
+}
+
+/// The greatest possible identifier, as the upper bound of a range of additions.
+pub(super) const LAST_ID: RequestId = RequestId {
+    client: chinwag_proto::causal::ClientId(u64::MAX),
+    serial: chinwag_proto::causal::Serial { incarnation: u128::MAX, number: u64::MAX },
+};
+
+/// An arbitrary total order, for sorting only.
+impl Ord for Fold {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        let [own, others] = [self, other]
+            .map(|fold| (&fold.key, fold.first, fold.last, &fold.sum, &fold.witnesses));
+        own.cmp(&others).then_with(|| self.old.total_cmp(&other.old))
+    }
+}
+
+impl PartialOrd for Fold {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}

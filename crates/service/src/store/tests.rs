@@ -1,0 +1,612 @@
+//! Tests of the store's rows, pages and limits. `crates/service/tests/laws.rs` checks that its updates
+//! commute.
+
+use super::*;
+use chinwag_proto::{
+    causal::{ClientId, Serial},
+    storage::{EncodedRows, Rows},
+};
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+#[test]
+fn long_list_of_keys_comes_in_pages() {
+    let mut store = Store::default();
+    let nothing = Timestamp::zero(1);
+    let key = |number| format!("{}{number:05}", if number < 9_000 { "a" } else { "b" });
+    for number in 0..10_000 {
+        let serial = Serial { incarnation: 0, number };
+        let id = RequestId { client: ClientId(0), serial };
+        let op = StoreOp::Put { key: key(number), value: String::new() };
+        let ts = Timestamp::from_iter([number + 1]);
+        store.apply(AppliedUpdate { op: &op, id, prev: &nothing, ts: &ts, time_ms: 0 });
+    }
+
+    let pages = |query: fn(Page) -> StoreQuery, limit| {
+        let mut next = Some(query(Page { prefix: "a".into(), after: None, limit }));
+        std::iter::from_fn(|| {
+            let query = next.take()?;
+            let answer = store.answer(&query);
+            next = query.next_page(&answer);
+            Some(match answer {
+                StoreAnswer::Keys(keys) => keys,
+                StoreAnswer::Entries(entries) => entries.into_iter().map(|(key, _)| key).collect(),
+                _ => panic!("{answer:?}"),
+            })
+        })
+        .collect::<Vec<_>>()
+    };
+
+    for query in [StoreQuery::Keys, StoreQuery::Entries] {
+        for (limit, pages_needed, count) in
+            [(None, 2, 9_000), (Some(7_000), 2, 7_000), (Some(3), 1, 3)]
+        {
+            let found = pages(query, limit);
+            assert_eq!(found.len(), pages_needed);
+            assert_eq!(found.concat(), (0..count).map(key).collect::<Vec<_>>());
+        }
+    }
+}
+
+#[test]
+fn operations_read_few_rows_of_a_large_collection() {
+    let place = Box::new(with_update(5, 4, &push(0), Place::end));
+    let between = StoreOp::PushBetween {
+        key: key(),
+        value: key(),
+        after: Some(place.clone()),
+        before: None,
+        ttl_ms: None,
+    };
+    let cases: [(Fill, _); 5] = [
+        (add, add(0)),
+        (insert, StoreOp::Remove { key: key(), element: name(5) }),
+        (set_field, StoreOp::DeleteField { key: key(), field: name(5) }),
+        (push, StoreOp::Pull { key: key(), place }),
+        (push, between),
+    ];
+
+    for (fill, other) in cases {
+        let mut in_memory = filled(200, fill);
+        let (mut on_disk, disk) = on_disk(&in_memory);
+        let swap = StoreOp::CompareAndSet { key: key(), expected: None, value: None };
+        let page = ElementPage { key: key(), after: None, limit: Some(1) };
+
+        for store in [&mut in_memory, &mut on_disk] {
+            with_update(201, 200, &fill(201), |update| store.apply(update));
+            with_update(202, 201, &other, |update| store.apply(update));
+            with_update(9, 8, &fill(9), |update| {
+                store
+                    .merge_duplicate(AppliedUpdate { ts: &Timestamp::from_iter([8, 1]), ..update });
+            });
+            assert_eq!(store.decide(&[], &swap), StoreOp::Unexpected(key()));
+            store.answer(&StoreQuery::Elements(page.clone()));
+        }
+
+        let reads = disk.reads.load(Relaxed);
+        assert!((1..=12).contains(&reads), "{reads} reads with {other:?}");
+        assert_eq!(on_disk, in_memory);
+    }
+}
+
+#[test]
+fn batch_reads_an_unseen_collection_once() {
+    for changes in [[StoreOp::Delete(key()), add(1)], [add(1), push(1)], [add(1), add(2)]] {
+        let (mut store, disk) = on_disk(&filled(200, insert));
+        let changes = changes.iter().cycle().take(100).cloned().collect();
+
+        with_update(201, 0, &StoreOp::Batch { conditions: Vec::new(), changes }, |update| {
+            store.apply(update)
+        });
+
+        while store.collect_garbage() {}
+
+        assert!((200..400).contains(&disk.reads.load(Relaxed)));
+    }
+}
+
+#[test]
+fn large_deletion_reads_few_rows_and_frees_the_rest_in_steps() {
+    let put = |number| StoreOp::Put { key: format!("{}{}", key(), name(number)), value: key() };
+    let cases: [(Fill, _); 3] = [
+        (put, StoreOp::DeletePrefix(key())),
+        (insert, StoreOp::DeletePrefix(key())),
+        (insert, StoreOp::Delete(key())),
+    ];
+
+    for (fill, deletion) in cases {
+        let mut store = filled(10_000, fill);
+        let mut expected = Store::default();
+        for store in [&mut store, &mut expected] {
+            with_update(10_001, 0, &fill(7_000), |update| store.apply(update));
+        }
+        let (mut store, disk) = on_disk(&store);
+        let list = |store: &Store| store.answer(&StoreQuery::Scan(Page::default()));
+
+        with_update(10_002, 10_000, &deletion, |update| store.apply(update));
+
+        let mut reads = vec![disk.reads.swap(0, Relaxed)];
+        while {
+            assert_eq!(list(&store), list(&expected));
+            reads.push(disk.reads.swap(0, Relaxed));
+            store.collect_garbage()
+        } {
+            reads.push(disk.reads.swap(0, Relaxed));
+        }
+        assert!(reads.iter().all(|reads| *reads < 4_200), "{reads:?}");
+        assert_eq!((store, reads.last() < Some(&30)), (expected, true), "{reads:?}");
+    }
+}
+
+#[test]
+fn prefix_tombstone_hides_only_its_own_keys() {
+    let keys = ["a", "aa", "ab", "aba", "ac", "aé", "aê", "b"];
+    for first in keys {
+        for second in keys {
+            let mut store = Store::with_smallest_steps();
+            let put = |key: &str| StoreOp::Put { key: key.into(), value: key.into() };
+            let deletions = [first, second].map(|prefix| StoreOp::DeletePrefix(prefix.into()));
+
+            // A search must not jump from a deleted key to the zone of the later write.
+            let ops = keys.map(put).into_iter().chain(deletions).chain([put("c")]);
+            for (number, op) in (1..).zip(ops) {
+                with_update(number, number - 1, &op, |update| store.apply(update));
+            }
+
+            let kept =
+                keys.iter().filter(|key| !key.starts_with(first) && !key.starts_with(second));
+            let expected =
+                StoreAnswer::Keys(kept.chain(&["c"]).map(|key| key.to_string()).collect());
+            assert_eq!(store.answer(&StoreQuery::Keys(Page::default())), expected);
+        }
+    }
+}
+
+#[test]
+fn deletion_beyond_the_tombstone_limit_frees_rows_at_once() {
+    let count = deletions::TOMBSTONES_MAX as u64 + 1;
+    let mut store = filled(count, |number| StoreOp::Put { key: name(number), value: key() });
+    store.limits.step_rows = 0;
+
+    for number in 1..=count {
+        let deletion = StoreOp::DeletePrefix(name(number));
+        with_update(count + number, count, &deletion, |update| store.apply(update));
+    }
+
+    assert_eq!(store.keys.rows.len(), deletions::TOMBSTONES_MAX);
+}
+
+#[test]
+fn reading_the_first_key_skips_removed_rows() {
+    let put = |number| StoreOp::Put { key: name(number), value: key() };
+    let (mut store, disk) = on_disk(&filled(500, put));
+
+    for number in 1..400 {
+        with_update(500 + number, 500, &StoreOp::Delete(name(number)), |update| {
+            store.apply(update)
+        });
+        disk.reads.store(0, Relaxed);
+        let head = store.answer(&StoreQuery::Keys(Page { limit: Some(1), ..Page::default() }));
+
+        assert_eq!(head, StoreAnswer::Keys(vec![name(number + 1)]));
+        assert!(disk.reads.load(Relaxed) < 20);
+    }
+}
+
+/// Reports the first `additions` updates as settled, and applies ticks until they are old enough to fold.
+/// Returns the first fold without applying it.
+fn first_fold(store: &mut Store, additions: u64) -> StoreOp {
+    store.settled(&Timestamp::from_iter([additions, additions]));
+    for _ in 0..2 {
+        assert_eq!(next_fold(store), None, "the additions are young");
+        let tick = store.tick(&store.timeouts()).unwrap();
+        with_update(0, 0, &tick, |update| store.apply(update));
+    }
+    next_fold(store).unwrap()
+}
+
+fn next_fold(store: &Store) -> Option<StoreOp> {
+    store.tick(&[Timeout { position: 0, after_ms: 0 }])
+}
+
+#[test]
+fn counter_keeps_only_its_recent_additions() {
+    let mut store = filled(3_000, add);
+    let read = |store: &Store| store.answer(&StoreQuery::Read(vec![key()]));
+    let before = read(&store);
+
+    let mut next = Some(first_fold(&mut store, 2_990));
+    while let Some(fold) = next {
+        with_update(0, 0, &fold, |update| store.apply(update));
+        next = next_fold(&store);
+    }
+
+    let rows = store.keys.rows.get(&key()).unwrap().tallies.as_ref().unwrap().counter.rows;
+    assert_eq!((read(&store), rows), (before, 10));
+}
+
+#[test]
+fn deletion_commutes_with_a_fold_and_removes_nothing_unseen() {
+    let mut start = filled(200, add);
+    let other = Timestamp::from_iter([0, 1]);
+    with_update(201, 0, &add(0), |update| start.apply(AppliedUpdate { ts: &other, ..update }));
+    let fold = first_fold(&mut start, 200);
+
+    let sums = [[200, 1], [200, 0], [199, 1]].map(|seen| {
+        let prev = &Timestamp::from_iter(seen);
+        let [one, other] = [[&fold, &StoreOp::Delete(key())], [&StoreOp::Delete(key()), &fold]]
+            .map(|ops| {
+                let mut store = start.clone();
+                for op in ops {
+                    with_update(202, 0, op, |update| store.apply(AppliedUpdate { prev, ..update }));
+                }
+                store
+            });
+        assert_eq!(one, other);
+        one.answer(&StoreQuery::Lookup(key()))
+    });
+
+    let whole = StoreAnswer::Values(vec![StoreValue::Counter(201)]);
+    assert_eq!(sums, [StoreAnswer::Values(Vec::new()), whole.clone(), whole]);
+}
+
+/// Addition 201 has the timestamps `[201,0]` and `[0,1]`. Addition 200 gets a duplicate with `[0,2]` after
+/// the fold.
+#[test]
+fn folded_addition_with_two_records_needs_one_of_them_seen() {
+    let mut store = filled(200, add);
+    let add_duplicate = |store: &mut Store, number, count| {
+        let ts = &Timestamp::from_iter([0, count]);
+        with_update(number, 0, &add(0), |update| {
+            store.merge_duplicate(AppliedUpdate { ts, ..update })
+        });
+    };
+
+    with_update(201, 0, &add(0), |update| store.apply(update));
+    add_duplicate(&mut store, 201, 1);
+    let fold = first_fold(&mut store, 201);
+    with_update(300, 0, &fold, |update| store.apply(update));
+    add_duplicate(&mut store, 200, 2);
+
+    let are_deleted = [[200, 0], [200, 1], [0, 2]].map(|seen| {
+        let mut store = store.clone();
+        let prev = &Timestamp::from_iter(seen);
+        with_update(301, 0, &StoreOp::Delete(key()), |update| {
+            store.apply(AppliedUpdate { prev, ..update })
+        });
+        store.keys.rows.is_empty()
+    });
+
+    assert_eq!(are_deleted, [false, true, true]);
+}
+
+#[test]
+fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
+    for (is_fold_first, deleted, sum) in [(true, 4_000, 1), (false, 4_000, 1), (false, 500, 3_501)]
+    {
+        let mut store = filled(4_000, add);
+        let early = first_fold(&mut store, 4_000);
+        let rows = |store: &Store| {
+            store.keys.rows.get(&key()).unwrap().tallies.as_ref().unwrap().counter.rows
+        };
+
+        with_update(4_001, 0, &add(0), |update| store.apply(update));
+        let deletion = StoreOp::Delete(key());
+        store.limits.step_rows = 0;
+        with_update(4_002, deleted, &deletion, |update| store.apply(update));
+        store.limits = Limits::default();
+        let fold = if is_fold_first { early } else { next_fold(&store).unwrap() };
+
+        with_update(4_003, 0, &fold, |update| store.apply(update));
+
+        assert_eq!(
+            store.answer(&StoreQuery::Lookup(key())),
+            StoreAnswer::Values(vec![StoreValue::Counter(sum)])
+        );
+        assert!(rows(&store) > 2_900);
+    }
+}
+
+#[test]
+fn pass_of_folds_delays_no_eviction() {
+    let mut store = filled(200, add);
+    first_fold(&mut store, 200);
+    let lease = StoreOp::Lock { key: name(0), holder: key(), ttl_ms: 25, fence: None };
+    with_update(201, 0, &lease, |update| store.apply(update));
+
+    assert!(matches!(store.tick(&store.timeouts()), Some(StoreOp::Evict(_))));
+}
+
+#[test]
+fn expiring_additions_need_no_consensus() {
+    let store = filled(200, |_| StoreOp::Add { key: key(), amount: 1, ttl_ms: Some(1) });
+
+    assert_eq!(store.timeouts(), []);
+}
+
+#[test]
+fn store_is_consistent_after_a_loss_of_rows() {
+    let mut store = filled(300, add);
+    let lease = StoreOp::Write { key: name(0), value: Blob::Text(key()), ttl_ms: Some(1) };
+    with_update(301, 0, &lease, |update| store.apply(update));
+    with_update(302, 0, &insert(0), |update| store.apply(update));
+    let whole = store.clone();
+
+    store.keys.rows.remove(&key());
+    store.deadlines.clear();
+    store.long_counters.clear();
+    store.reindex();
+
+    assert_eq!(store, whole);
+}
+
+#[test]
+fn expiry_does_not_rescan_removed_rows() {
+    let write = |number| StoreOp::Write {
+        key: name(number),
+        value: Blob::Text(key()),
+        ttl_ms: Some(number),
+    };
+    let (mut store, disk) = on_disk(&filled(2_600, write));
+    for number in 2_601..=2_610 {
+        let expiry = store.expiry(3_000).unwrap();
+        with_update(number, number - 1, &expiry, |update| store.apply(update));
+    }
+    disk.reads.store(0, Relaxed);
+
+    let expiry = store.expiry(3_000).unwrap();
+
+    assert_eq!(Store::keys_of_update(&expiry)[0], Keys::One(&name(2_001)));
+    assert!((199..500).contains(&disk.reads.load(Relaxed)), "{:?}", disk.reads);
+}
+
+#[test]
+fn removal_sees_an_element_through_its_duplicate() {
+    for fill in KINDS {
+        let mut store = filled(1, fill);
+        let duplicate = Timestamp::from_iter([0, 1]);
+
+        with_update(1, 0, &fill(1), |update| {
+            store.merge_duplicate(AppliedUpdate { ts: &duplicate, ..update })
+        });
+        with_update(2, 0, &StoreOp::Delete(key()), |update| {
+            store.apply(AppliedUpdate { prev: &duplicate, ..update })
+        });
+
+        assert_eq!(store, Store::default());
+    }
+}
+
+#[test]
+fn pages_have_each_element_of_concurrent_kinds_once() {
+    let mut store = Store::default();
+    for number in 1..=4_000 {
+        let op = KINDS[number as usize % 4](number);
+        with_update(number, 0, &op, |update| store.apply(update));
+    }
+    let StoreAnswer::Values(whole) = store.answer(&StoreQuery::Lookup(key())) else { panic!() };
+    let all = element_texts(&whole);
+
+    for (limit, count) in [(None, 3_000), (Some(2_500), 2_500), (Some(0), 0)] {
+        let mut found = Vec::new();
+        let mut next = Some(StoreQuery::Elements(ElementPage { key: key(), after: None, limit }));
+        while let Some(query) = next {
+            let answer = store.answer(&query);
+            let StoreAnswer::Elements(page) = &answer else { panic!("{answer:?}") };
+            assert!(page.total == 3_000 && page.count() < 1_000);
+            found.extend(element_texts(&page.values));
+            next = serde_json::from_value(serde_json::json!(query.next_page(&answer))).unwrap();
+        }
+
+        assert_eq!(found, all[..count]);
+    }
+}
+
+#[test]
+fn large_collection_is_not_read_whole() {
+    let (store, disk) = on_disk(&filled(WHOLE_ELEMENTS_MAX + 1, insert));
+
+    let get = store.answer(&StoreQuery::Lookup(key()));
+    let [present, absent] =
+        [name(7), key()].map(|name| store.answer(&StoreQuery::Element { key: key(), name }));
+
+    assert_eq!(get, StoreAnswer::Values(vec![StoreValue::TooLarge(65_537 * 40)]));
+    assert_eq!(present, StoreAnswer::Values(vec![StoreValue::Set(vec![name(7)])]));
+    assert_eq!(absent, StoreAnswer::Values(Vec::new()));
+    assert_eq!(disk.reads.load(Relaxed), 3);
+}
+
+#[test]
+fn long_names_and_deep_places_are_refused() {
+    let ops = |excess: usize| {
+        let long = || "n".repeat(NAME_BYTES_MAX + excess);
+        let place = format!("0{}", "/4294967295.1.0.1".repeat(PLACE_DEPTH_MAX - 1 + excess));
+        let after = Some(Box::new(place.parse().unwrap()));
+        [
+            StoreOp::Put { key: long(), value: key() },
+            StoreOp::Insert { key: key(), element: long(), ttl_ms: None },
+            StoreOp::SetField { key: key(), field: long(), value: key(), ttl_ms: None },
+            StoreOp::PushBetween {
+                key: "n".repeat(NAME_BYTES_MAX),
+                value: key(),
+                after,
+                before: None,
+                ttl_ms: None,
+            },
+        ]
+    };
+
+    for op in ops(0) {
+        assert_eq!(Store::validate(&op), Ok(()));
+        with_update(1, 0, &op, |update| Store::default().apply(update));
+    }
+    assert!(ops(1).iter().all(|op| Store::validate(op).is_err()));
+}
+
+#[test]
+fn removal_of_an_overlong_name_changes_nothing() {
+    let before = filled(1, insert);
+    let (mut store, _) = on_disk(&before);
+    let long = || "n".repeat(2 * KEY_BYTES_MAX);
+
+    for op in [
+        StoreOp::Delete(long()),
+        StoreOp::Remove { key: key(), element: long() },
+        StoreOp::DeleteField { key: long(), field: long() },
+    ] {
+        assert_eq!(Store::validate(&op), Ok(()));
+        with_update(2, 1, &op, |update| store.apply(update));
+    }
+
+    assert_eq!(store, before);
+}
+
+#[test]
+fn store_with_collections_can_be_json() {
+    for store in KINDS.map(|fill| filled(2, fill)) {
+        let json = serde_json::to_string(&store).unwrap();
+
+        assert_eq!(serde_json::from_str::<Store>(&json).unwrap(), store);
+    }
+}
+
+/// Returns the operation with this number, for filling a store.
+type Fill = fn(u64) -> StoreOp;
+
+const KINDS: [Fill; 4] = [add, insert, set_field, push];
+
+fn key() -> String {
+    "key".into()
+}
+
+fn name(number: u64) -> String {
+    format!("{number:040}")
+}
+
+fn add(_: u64) -> StoreOp {
+    StoreOp::Add { key: key(), amount: 1, ttl_ms: None }
+}
+
+fn insert(number: u64) -> StoreOp {
+    StoreOp::Insert { key: key(), element: name(number), ttl_ms: None }
+}
+
+fn set_field(number: u64) -> StoreOp {
+    StoreOp::SetField { key: key(), field: name(number), value: key(), ttl_ms: None }
+}
+
+fn push(number: u64) -> StoreOp {
+    StoreOp::Push { key: key(), value: name(number), ttl_ms: None }
+}
+
+/// Calls `run` with an update of rm0 whose client had seen the first `seen` updates.
+fn with_update<T>(
+    number: u64,
+    seen: u64,
+    op: &StoreOp,
+    run: impl FnOnce(AppliedUpdate<'_, StoreOp>) -> T,
+) -> T {
+    let [prev, ts] = [[seen, 0], [number, 0]].map(Timestamp::from_iter);
+    run(AppliedUpdate { op, id: RequestId::in_model(0, number), prev: &prev, ts: &ts, time_ms: 0 })
+}
+
+/// Returns a store after `count` updates, each of which has seen all earlier ones.
+fn filled(count: u64, fill: fn(u64) -> StoreOp) -> Store {
+    let mut store = Store::default();
+    for number in 1..=count {
+        with_update(number, number - 1, &fill(number), |update| store.apply(update));
+    }
+    store
+}
+
+/// Returns each element of these values as a text.
+fn element_texts(values: &[StoreValue]) -> Vec<String> {
+    let texts_in = |value: &StoreValue| match value {
+        StoreValue::Set(elements) => elements.clone(),
+        StoreValue::Map(fields) => fields.iter().map(|field| format!("{field:?}")).collect(),
+        StoreValue::List(items) => items.iter().map(|item| format!("{item:?}")).collect(),
+        StoreValue::Text(_)
+        | StoreValue::Bytes(_)
+        | StoreValue::Counter(_)
+        | StoreValue::TooLarge(_) => Vec::new(),
+    };
+    values.iter().flat_map(texts_in).collect()
+}
+
+/// A fake disk that counts one read for each lookup and for each row of a scan.
+#[derive(Default)]
+struct CountingDisk {
+    rows: BTreeMap<Vec<u8>, Vec<u8>>,
+    reads: AtomicUsize,
+}
+
+impl Rows for CountingDisk {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.reads.fetch_add(1, Relaxed);
+        self.rows.get(key).cloned()
+    }
+
+    fn bytes(&self) -> u64 {
+        0
+    }
+
+    fn range(&self, keys: Range<Vec<u8>>) -> EncodedRows<'_> {
+        Box::new(self.rows.range(keys).map(|(key, row)| {
+            self.reads.fetch_add(1, Relaxed);
+            (key.clone(), row.clone())
+        }))
+    }
+}
+
+/// Returns a copy of the store that has no rows in memory.
+fn on_disk(store: &Store) -> (Store, Arc<CountingDisk>) {
+    let prefix = |name: &str| [name.as_bytes(), &[0]].concat();
+    let encoding = Store::ENCODING;
+    let mut store = store.clone();
+    let mut disk = CountingDisk::default();
+    let mut lengths = BTreeMap::new();
+
+    store.tables(&mut Tables {
+        scope: None,
+        encoding,
+        visit: &mut |name, table| {
+            let table = table.detach();
+            lengths.insert(name.to_owned(), table.len());
+            disk.rows.extend(
+                table.changes(&prefix(name)).map(|(key, row)| (key, row.unwrap().unwrap())),
+            );
+        },
+    });
+    assert_eq!(store, Store::default(), "`tables` names every table");
+
+    let disk = Arc::new(disk);
+    let rows: Arc<dyn Rows> = disk.clone();
+    store.tables(&mut Tables {
+        scope: None,
+        encoding,
+        visit: &mut |name, table| table.attach(&rows, &prefix(name), lengths[name]),
+    });
+    (store, disk)
+}
+
+#[test]
+fn only_removals_of_storable_names_free_space() {
+    let removals = |name: String| {
+        let key = || "k".to_owned();
+        [
+            StoreOp::Delete(name.clone()),
+            StoreOp::Remove { key: key(), element: name.clone() },
+            StoreOp::DeleteField { key: key(), field: name },
+        ]
+    };
+
+    assert!(removals("n".repeat(NAME_BYTES_MAX)).iter().all(Store::frees_space));
+    assert!(!removals("n".repeat(NAME_BYTES_MAX + 1)).iter().any(Store::frees_space));
+    assert!(!Store::frees_space(&StoreOp::Put { key: "k".into(), value: "v".into() }));
+}

@@ -1,0 +1,202 @@
+//! Generates the plans of end-to-end runs: their settings, the operations of users, and the faults.
+//! `operator.rs` adds the tasks of the operator. All probabilities are in thousandths.
+
+use super::{BANK, FAULT_PHASE_MS, faults, late_ms, operator::Schedule};
+use crate::{
+    plan::{
+        Action, GATEWAYS_MAX, Operation, Plan, STORE, Settings,
+        fault::{Fault, Kind},
+    },
+    random::Random,
+};
+use chinwag_model_catalogue::model::ServiceKind;
+
+pub(super) fn plan(seed: u64) -> Plan {
+    let random = &mut Random::from_seeds(&[seed, 0xe2e]);
+    let replicas = random.pick(&[1, 2, 2, 3, 3, 3, 3, 4, 5, 5]);
+    let mut settings = Settings {
+        replicas,
+        clients: random.between(2, 5),
+        copies: random.pick(&[1, 1, 1, 2]),
+        batch: random.pick(&[0, 0, 0, 1, 4]),
+        ack_replicas: if random.chance(200) {
+            replicas.min(random.pick(&[2, 2, 2, 3, 5]))
+        } else {
+            1
+        },
+        faults_end_ms: FAULT_PHASE_MS,
+        loss: random.pick(&[0, 0, 20, 100, 300]),
+        duplicate: random.pick(&[0, 0, 50, 300]),
+        late: random.pick(&[0, 0, 0, 5]),
+        late_ms: late_ms(random),
+        outlier: random.pick(&[0, 0, 20, 200]),
+        delay_ms: random.pick(&[1, 5, 20, 20, 100, 100, 400, 1_000]),
+        gateways: random.between(1, GATEWAYS_MAX.into()),
+        member_apis: Random::from_seeds(&[seed, 0xa91]).pick(&[0, 0, 1, 3]),
+        subscribers: random.below(3),
+        fragment: random.pick(&[0, 0, 0, 0, 1, 3]),
+        backlog: random.pick(&[0, 0, 0, 5, 15]),
+        audit_s: random.chance(200).into(),
+        ordered: random.chance(400).into(),
+        ..Settings::default()
+    };
+    if settings.backlog > 0 {
+        // With a backlog limit, replicas forget request identifiers within seconds. Delay some requests
+        // beyond that.
+        settings.late = 20;
+    }
+    let operator_tasks = Schedule::generate(random, &mut settings);
+
+    // Registers and sets are good tests, because wrong dependencies change their values.
+    let serves = random.pick(&[
+        ServiceKind::Registers,
+        ServiceKind::Registers,
+        ServiceKind::Set,
+        ServiceKind::Counter,
+        BANK,
+        STORE,
+        STORE,
+        STORE,
+    ]);
+    if serves == STORE {
+        settings.lease_ms = random.pick(&[300, 1_000, 2_500, 2_500, 6_000]);
+        settings.holders = random.between(1, 3);
+        settings.writers = Random::from_seeds(&[seed, 0xc4ec]).pick(&[0, 2]);
+    }
+
+    let operations = operations(random, &settings);
+    let mut faults = faults(random, &settings, settings.faults_end_ms);
+    faults.retain(|fault| !fault.kind.needs_checker() && fault.kind != Kind::CopyDisk);
+    if serves == STORE {
+        // Leases assume that the clock of the leader does not run fast.
+        faults.retain(|fault| ![Kind::Jump, Kind::Drift].contains(&fault.kind));
+    }
+    for fault in faults.iter_mut().filter(|fault| fault.kind == Kind::Kill).step_by(2) {
+        fault.kind = Kind::Stop;
+    }
+
+    faults.extend(operator_tasks);
+    add_faults(random, &settings, &mut faults);
+    add_damage(&mut Random::from_seeds(&[seed, 0xda3a]), &settings, &mut faults);
+    faults.sort_by_key(|fault| fault.at_ms);
+
+    Plan { seed, settings, service: serves, operations, faults }
+}
+
+/// Returns the operations of all users. As with faults, each run first chooses which kinds it has.
+fn operations(random: &mut Random, settings: &Settings) -> Vec<Operation> {
+    let mut actions = vec![Action::Update, Action::KeyedUpdate, Action::KeyedUpdate, Action::Query];
+    for action in [Action::FreshQuery, Action::ReusedKey, Action::ForgedUpdate, Action::Tell(0)] {
+        if random.chance(400) {
+            actions.push(action);
+        }
+    }
+
+    // Some programs keep their session, and others make a new client for each request.
+    let new_session_permille = random.pick(&[0, 100, 900]);
+    let mut operations = Vec::new();
+    for _ in 0..random.between(20, 100) * settings.faults_end_ms / FAULT_PHASE_MS {
+        let at_ms = random.below(settings.faults_end_ms);
+        let client = random.below(settings.clients) as u16;
+        let action = match random.pick(&actions) {
+            Action::Tell(_) => Action::Tell((client + 1) % settings.clients as u16),
+            action => action,
+        };
+        if random.chance(new_session_permille) {
+            operations.push(Operation { at_ms, client, action: Action::NewSession });
+        }
+        operations.push(Operation { at_ms, client, action });
+    }
+
+    operations.sort_by_key(|operation| operation.at_ms);
+    operations
+}
+
+fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
+    let random_fault = |random: &mut Random, kind| Fault {
+        at_ms: random.between(1_000, settings.faults_end_ms),
+        kind,
+        target: random.below(settings.replicas) as u16,
+        amount: 0,
+        duration_ms: random.pick(&[10, 300, 2_000, 4_000]),
+    };
+
+    for (kind, permille) in [
+        (Kind::KillGateway, 400),
+        (Kind::Resubscribe, 600),
+        (Kind::BlockedUpdate, 200),
+        (Kind::CrashStart, 150),
+        (Kind::Upgrade, 200),
+        (Kind::Poison, 150),
+        (Kind::CrashLeader, 300),
+        (Kind::PauseLeader, 300),
+        (Kind::IsolateLeader, 300),
+    ] {
+        let count = if random.chance(permille) { random.between(1, 4) } else { 0 };
+        for _ in 0..count {
+            let amount = if kind == Kind::CrashStart { random.between(1, 12) } else { 0 };
+            faults.push(Fault { amount, ..random_fault(random, kind) });
+        }
+    }
+
+    if random.chance(400) {
+        // Partition the gateways too, so that a retry at another gateway reaches other replicas.
+        let fault = random_fault(random, Kind::Partition);
+        let amount = partition_side(fault.target, settings);
+        faults.push(Fault { amount, duration_ms: random.between(1_000, 5_000), ..fault });
+    }
+
+    // Start a replica from an old copy of its directory only in runs without reconfigurations and leases,
+    // because their checks rely on guarantees that an old copy breaks.
+    if settings.spares + settings.backlog + settings.lease_ms == 0 && random.chance(700) {
+        let saved = Fault {
+            at_ms: random.between(1_000, FAULT_PHASE_MS / 2),
+            ..random_fault(random, Kind::CopyDisk)
+        };
+        let at_ms = saved.at_ms + random.between(200, FAULT_PHASE_MS / 3);
+        faults.extend([saved, Fault { at_ms, kind: Kind::OldCopy, ..saved }]);
+        if random.chance(600) {
+            // Isolate the old copy, so that it accepts updates before a peer can tell it that it is outdated.
+            let amount = partition_side(saved.target, settings);
+            let duration_ms = random.between(1_000, 5_000);
+            faults.push(Fault {
+                at_ms: at_ms - 1,
+                kind: Kind::Partition,
+                amount,
+                duration_ms,
+                ..saved
+            });
+        }
+    }
+}
+
+/// Adds disk corruption on any machine except one, although other faults can still remove that one.
+///
+/// Plans that migrate, edit or copy a data directory get no corruption. The first two fail on a damaged
+/// directory, and the copies of a simulated disk share their damage.
+fn add_damage(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
+    let excluded = [Kind::OldCopy, Kind::Poison, Kind::Upgrade, Kind::WrongValue];
+    if faults.iter().any(|fault| excluded.contains(&fault.kind)) {
+        return;
+    }
+
+    let intact = random.below(settings.replicas) as u16;
+    for _ in 0..random.pick(&[0, 3, 8]) {
+        let fault = Fault {
+            at_ms: random.between(1_000, settings.faults_end_ms),
+            kind: random.pick(&[Kind::Damage, Kind::Damage, Kind::Damage, Kind::LoseJournal]),
+            target: random.below(settings.machines()) as u16,
+            amount: random.pick(&[30, 200, 1_000]),
+            duration_ms: random.pick(&[0, 300]),
+        };
+        if fault.target != intact {
+            faults.push(fault);
+        }
+    }
+}
+
+/// Returns one side of a partition as a bit set: this replica and every second machine outside the cluster.
+fn partition_side(replica: u16, settings: &Settings) -> u64 {
+    let every_second_external = (0x5555 << settings.machines()) & 0xffff;
+    (1 << replica) | every_second_external
+}

@@ -1,0 +1,286 @@
+//! Compares a step of a Rust replica with the proved step, for a service with forced updates, which consensus
+//! orders. This file compares the state and the messages of consensus, and leaves the causal part to
+//! `oracle.rs`.
+//!
+//! Timestamps have an extra entry that counts ordered updates. Coq represents it as one more replica that
+//! never runs, so the translation adds an empty row for it to each per-replica table.
+
+use crate::{
+    coq_consensus_types::{
+        Ballot, Given, Note, OrderedWork, Orderer, PendingRequests, Promise, Proposal, Role, Seat,
+        View,
+    },
+    coq_types::{Manager, Record, Ts},
+    error::{Error, Mismatch},
+    oracle::{ComparedStep, Oracle, compare_state, ensure_equal},
+    translate::{self, Translator, replay, ts},
+    value::{CoqValue, Value},
+};
+use chinwag_proto::{
+    Destination, Effects, Message, Sender, Timer,
+    membership::Membership,
+    node::{Change, DurableState, Input, ReplicaNode, ReplicaState, Steps},
+    ordered::{ConsensusMessage, Phase},
+    service::{Hashable, Order},
+};
+use std::{rc::Rc, sync::Arc};
+
+const NO_IMMEDIATE_UPDATES: &str = "the comparison has no immediate updates";
+
+impl Oracle {
+    /// Starts a replica that orders updates from its durable state, and compares the result with the proved
+    /// function.
+    ///
+    /// # Errors
+    ///
+    /// If the two states differ, or the proved function cannot be evaluated.
+    pub fn start_ordered<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        saved: DurableState<S>,
+    ) -> Result<ReplicaState<S>, Mismatch> {
+        let after = node.start(saved, &mut Effects::default());
+        let names = Rc::new(Translator::from_ordered_step(&after, None, &after, &[]));
+        let rust = translate_state(&names, node.id.0.into(), &after);
+
+        let mut before = rust.clone();
+        before.causal.replica.table.clear();
+        let proved =
+            self.handle(node, &names, after.durable.value(), &before, &Given::Restarts())?;
+
+        compare_consensus(&rust, &proved)?;
+        compare_state(&rust.causal, proved.base.manager)?;
+        Ok(after)
+    }
+
+    /// Passes an input to a replica that orders updates, and compares the step with the proved one. Returns
+    /// the state after the step and its effects.
+    ///
+    /// # Panics
+    ///
+    /// If the cluster has immediate updates, because the proofs do not cover them.
+    ///
+    /// # Errors
+    ///
+    /// If the states, messages or journal entries differ, or the proved function cannot be evaluated.
+    pub fn step_ordered<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        before: &ReplicaState<S>,
+        input: &Input<S>,
+    ) -> Result<(ReplicaState<S>, Effects<S>), Mismatch> {
+        let mut after = before.clone();
+        let fx = self.driver.get().replica(node, &mut after, input.clone());
+
+        let names =
+            Rc::new(Translator::from_ordered_step(before, Some(input), &after, &fx.journal));
+        let me = node.id.0.into();
+        let state = translate_state(&names, me, before);
+        let given = translate_input(&names, me, input)?;
+        let proved = self.handle(node, &names, before.durable.value(), &state, &given)?;
+
+        let rust = translate_state(&names, me, &after);
+        compare_consensus(&rust, &proved)?;
+
+        // Coq lists the effects of consensus separately from those of the causal protocol.
+        let mut causal = Effects { events: fx.events.clone(), ..Effects::default() };
+        let mut consensus_messages = Vec::new();
+        let mut promises = Vec::new();
+        for (to, message) in &fx.sends {
+            match (to, message) {
+                (Destination::Replica(to), Message::Consensus(message)) => {
+                    consensus_messages.push((u64::from(to.0), translate_message(&names, message)));
+                }
+                // Coq's timestamp table has an extra row for ordered updates, which must stay empty.
+                (_, Message::Gossip(gossip)) if !gossip.table.is_empty() => {
+                    let mut gossip = gossip.clone();
+                    gossip.table.push(node.membership.zero());
+                    causal.sends.push((*to, Message::Gossip(gossip)));
+                }
+                _ => causal.sends.push((*to, message.clone())),
+            }
+        }
+
+        for change in &fx.journal {
+            match change {
+                Change::JoinView { view } => promises.push(Promise::Join(translate_view(*view))),
+                Change::Accept { proposal } => {
+                    promises.push(Promise::Accept(translate_proposal(&names, proposal)));
+                }
+                Change::RaiseBarrier { .. } => unreachable!("{NO_IMMEDIATE_UPDATES}"),
+                Change::PassGap { .. }
+                | Change::Trim { .. }
+                | Change::EnterEpoch { .. }
+                | Change::Leave { .. } => {
+                    unreachable!("{}", translate::NO_RECONFIGURATION)
+                }
+                Change::Log { .. } | Change::Discard { .. } => causal.journal.push(change.clone()),
+            }
+        }
+
+        ensure_equal("consensus messages", &consensus_messages, &proved.notes)?;
+        ensure_equal("promises in the journal", &promises, &proved.promises)?;
+        let step = ComparedStep { node, names: &names, before, input };
+        step.compare(&after, rust.causal, &causal, proved.base)?;
+        Ok((after, fx))
+    }
+
+    /// Evaluates the proved handler.
+    fn handle<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        names: &Rc<Translator<S>>,
+        value: &S,
+        state: &Orderer,
+        given: &Given,
+    ) -> Result<OrderedWork, Error> {
+        // Coq represents the timestamp entry of ordered updates as one more replica, which is absent.
+        let entry = u64::from(node.membership.replicas);
+        let params = self.params(Membership::new(node.membership.replicas + 1));
+        let mut config = translate::config(node);
+        config.absent.push(entry);
+
+        let decide = decide_callback(Rc::clone(names), node.membership, value.clone());
+        let batch = (node.limits.ordered_batch as u64).encode();
+        let constants = [params, entry.encode(), decide, batch, config.encode()];
+        let arguments = constants.into_iter().chain([state.encode(), given.encode()]).collect();
+        OrderedWork::decode(&self.program.call(self.handle, arguments, self.depth_max)?)
+    }
+}
+
+/// Makes `decide` of the service callable for the proved functions, which know a value as the history of its
+/// calls.
+fn decide_callback<S: Hashable>(
+    names: Rc<Translator<S>>,
+    membership: Membership,
+    value: S,
+) -> Value {
+    Value::Native(Rc::new(move |arguments| {
+        let [history, so_far, op] = arguments else {
+            let found = format!("{} arguments", arguments.len());
+            return Err(Error::Shape { expected: "a value, operations, and an operation", found });
+        };
+        let find_op = |number: u64| {
+            let unknown =
+                || Error::Shape { expected: "a known operation", found: number.to_string() };
+            names.op(number).cloned().ok_or_else(unknown)
+        };
+
+        let value = replay(&names, membership, value.clone(), &Vec::<Record>::decode(history)?)?;
+        let so_far =
+            Vec::decode(so_far)?.into_iter().map(find_op).collect::<Result<Vec<_>, _>>()?;
+        let decided = value.decide(&so_far, &find_op(u64::decode(op)?)?);
+        Ok(names.op_number(&decided).encode())
+    }))
+}
+
+/// Translates an input of replica `me` to Coq's type.
+fn translate_input<S: Hashable>(
+    names: &Translator<S>,
+    me: u64,
+    input: &Input<S>,
+) -> Result<Given, Error> {
+    Ok(match input {
+        Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
+            let request = names.request(update);
+            match S::order(&update.op) {
+                Order::Causal => Given::Updates(request),
+                Order::Forced => Given::Orders(request),
+                Order::Immediate => unreachable!("{NO_IMMEDIATE_UPDATES}"),
+            }
+        }
+        Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
+            Given::Queries(names.id(*id), ts(prev))
+        }
+        Input::Message(Sender::Replica(from), Message::Consensus(message)) => {
+            Given::Says(from.0.into(), translate_message(names, message))
+        }
+        Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
+            Given::Hears(gossip.configuration.sender.epoch, names.gossip(from.0.into(), me, gossip))
+        }
+        Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
+            Given::Pulls(from.0.into(), ts(replica_ts))
+        }
+        Input::Timer(Timer::Order) => Given::Clock(),
+        Input::Timer(Timer::Gossip { to }) => Given::Ticks(to.0.into()),
+        other => {
+            let found = format!("{other:?}");
+            return Err(Error::Shape { expected: "an input of a replica", found });
+        }
+    })
+}
+
+fn compare_consensus(rust: &Orderer, proved: &OrderedWork) -> Result<(), Mismatch> {
+    ensure_equal("consensus state", &rust.seat, &proved.seat)?;
+    ensure_equal("wanted positions", &rust.wanted, &proved.wanted)?;
+    ensure_equal("offered proposal", &rust.offered, &proved.offered)
+}
+
+fn translate_state<S: Hashable>(
+    names: &Translator<S>,
+    me: u64,
+    state: &ReplicaState<S>,
+) -> Orderer {
+    let mut causal: Manager = names.manager(me, state);
+    causal.replica.table.push(Ts::new(Vec::new()));
+    causal.owed.push(false);
+
+    let proposals = |all: &Option<Arc<chinwag_proto::ordered::Proposal<S>>>| {
+        all.as_ref().map(|one| translate_proposal(names, one))
+    };
+    let role = match &state.consensus.phase {
+        Phase::Follower => Role::Follower(),
+        Phase::Candidate { joined } => Role::Candidate(
+            joined.iter().map(|(id, last)| (id.0.into(), proposals(last))).collect(),
+        ),
+        Phase::Leader { barrier: Some(_), .. } => unreachable!("{NO_IMMEDIATE_UPDATES}"),
+        Phase::Leader { count, proposal, accepted_by, barrier: None } => {
+            let accepted_by = accepted_by.iter().map(|id| id.0.into()).collect();
+            Role::Leader(*count, proposals(proposal), accepted_by)
+        }
+    };
+
+    let votes = state.durable.acceptor();
+    let seat =
+        Seat { view: translate_view(votes.view), accepted: proposals(&votes.accepted), role };
+
+    let requests = state.consensus.requests.iter();
+    let wanted: PendingRequests = requests
+        .map(|(id, request)| (names.id(*id), (names.request(&request.update), request.replies)))
+        .collect();
+
+    Orderer { causal, seat, wanted, offered: proposals(&state.consensus.deferred_proposal) }
+}
+
+fn translate_view(view: chinwag_proto::ordered::View) -> View {
+    (view.round, view.leader.0.into())
+}
+
+fn translate_ballot(ballot: chinwag_proto::ordered::Ballot) -> Ballot {
+    (translate_view(ballot.view), ballot.count)
+}
+
+fn translate_proposal<S: Hashable>(
+    names: &Translator<S>,
+    proposal: &chinwag_proto::ordered::Proposal<S>,
+) -> Proposal {
+    (translate_ballot(proposal.ballot), names.records(proposal.records.iter()))
+}
+
+fn translate_message<S: Hashable>(names: &Translator<S>, message: &ConsensusMessage<S>) -> Note {
+    match message {
+        ConsensusMessage::Forward(update) => Note::Forward(names.request(update)),
+        ConsensusMessage::NewView { view } => Note::NewView(translate_view(*view)),
+        ConsensusMessage::Joined { view, accepted, .. } => {
+            let accepted = accepted.as_ref().map(|proposal| translate_proposal(names, proposal));
+            Note::Joined(translate_view(*view), accepted)
+        }
+        ConsensusMessage::Propose(proposal) => Note::Propose(translate_proposal(names, proposal)),
+        ConsensusMessage::Accepted { ballot } => Note::Accepted(translate_ballot(*ballot)),
+        ConsensusMessage::Chosen { ballot } => Note::Chosen(translate_ballot(*ballot)),
+        ConsensusMessage::Command(_) => unreachable!("{}", translate::NO_RECONFIGURATION),
+        ConsensusMessage::RaiseBarrier { .. } | ConsensusMessage::BarrierRaised { .. } => {
+            unreachable!("{NO_IMMEDIATE_UPDATES}")
+        }
+    }
+}

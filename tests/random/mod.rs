@@ -1,0 +1,5 @@
+//! Property-based tests, whose inputs come from proptest and quickcheck.
+
+mod inductive;
+mod schedules;
+mod timestamps;
