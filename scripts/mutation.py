@@ -48,7 +48,7 @@ pub fn condition(id: usize, value: bool) -> bool { value != on(id + usize::from(
 JUDGE = """//! Searches the models on standard input, each with its bound, up to the first violation.
 use chinwag_model_catalogue::{catalogue::CATALOGUE, engine::{Options, Tables}, model::{ExpectedVerdict, Tier}};
 use chinwag_model_catalogue::{pairs::PAIRS, store::sequences, system::{System, search}};
-use chinwag_models::{mutants::Variant};
+use chinwag_models::{seeded_bugs::Variant};
 use chinwag_proto::mistake::{ACTIVE, REACHED};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 const SEQUENCES: &str = "store-sequences";

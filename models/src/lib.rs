@@ -7,7 +7,7 @@
 //! 2. [`model`] turns a cluster into stateright's states and actions.
 //! 3. [`properties`] says what must always hold, and [`witnesses`] what must sometimes happen.
 //! 4. [`search`] runs the checker, and prints a counterexample if there is one.
-//! 5. [`mutants`] has deliberate bugs, which show that the properties can fail.
+//! 5. [`seeded_bugs`] has deliberate bugs, which show that the properties can fail.
 //!
 //! The models of consensus, reconfiguration and the store are in `crates/model-catalogue`.
 

@@ -123,7 +123,7 @@ def a_fair_continuation_is_walked_through(page, explorer):
 
 
 def files_are_saved(explorer):
-    found = explorer.post("/api/find", {"model": "sent-twice", "mutant": "applies duplicates",
+    found = explorer.post("/api/find", {"model": "sent-twice", "seeded_bug": "applies duplicates",
                                         "until": "an update is applied at most once"})
     begins = {"svg": "<svg", "txt": "Seeded bug", "json": "{"}
     for form, start in begins.items():
@@ -133,16 +133,16 @@ def files_are_saved(explorer):
 
 def every_example_run_leads_where_it_says(explorer):
     examples = json.loads(explorer.ask("GET", "/api/catalogue")[1])
-    for mutant in examples["mutants"]:
-        if mutant["by"]:
-            place = {"model": mutant["model"], "mutant": mutant["name"], "until": mutant["by"]}
+    for seeded_bug in examples["seeded_bugs"]:
+        if seeded_bug["by"]:
+            place = {"model": seeded_bug["model"], "seeded_bug": seeded_bug["name"], "until": seeded_bug["by"]}
             state = explorer.post("/api/state", explorer.post("/api/find", place)["place"])
-            assert mutant["by"] in state["violated"] and state["found"] == mutant["by"], mutant
+            assert seeded_bug["by"] in state["violated"] and state["found"] == seeded_bug["by"], seeded_bug
     for witness in examples["witnesses"]:
         place = {"model": witness["model"], "until": witness["name"]}
         state = explorer.post("/api/state", explorer.post("/api/find", place)["place"])
         assert witness["name"] in state["seen"] and not state["violated"], witness
-    assert len(examples["mutants"]) > 50 and len(examples["witnesses"]) >= 10, examples
+    assert len(examples["seeded_bugs"]) > 50 and len(examples["witnesses"]) >= 10, examples
 
 
 def strangers_are_turned_away(explorer):
@@ -176,7 +176,7 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures):
 
 
 def stateright_shows_a_counterexample(page, program, pictures):
-    explorer = Explorer(program, "--mutant", "answers too early", addresses=1)
+    explorer = Explorer(program, "--seeded-bug", "answers too early", addresses=1)
     try:
         page.look(1280, 960)
         page.open(explorer.stateright)

@@ -18,7 +18,7 @@
 //! 2. **Replicas converge.** In the end, each one applies every update, in causal order. Until then, a client
 //!    can read stale data.
 //!
-//! Both rest on vector [timestamps](crate::causal::Timestamp), which count the updates that each replica
+//! Both rest on vector [timestamps], which count the updates that each replica
 //! manager has accepted. `a <= b` compares them entry by entry, and `a.merge(&b)` takes the maximum of each
 //! entry.
 //!
@@ -39,9 +39,9 @@
 //!
 //! | Textbook | Type | Fields |
 //! |---|---|---|
-//! | update `u` | [`Update`](crate::causal::Update) | `op`; `prev`, all that the client has seen; a unique `id` |
+//! | update `u` | [`Update`] | `op`; `prev`, all that the client has seen; a unique `id` |
 //! | query `q` | [`Message::Query`](crate::Message::Query) | `query`, `prev`, `id` |
-//! | log record | [`LogRecord`](crate::causal::LogRecord) | `origin`, the `i` that accepted it; `ts`; `update` |
+//! | log record | [`LogRecord`] | `origin`, the `i` that accepted it; `ts`; `update` |
 //! | gossip `m` | [`Gossip`](crate::Gossip) | `log`; `ts`, the replica timestamp of the sender |
 //!
 //! A handler gets the constants (`self`), the variables and one input. It writes its outgoing messages and

@@ -15,7 +15,7 @@ use chinwag_model_catalogue::{
     model_checker::{InternedModel, Report, Tables},
     system::System,
 };
-use chinwag_models::seeded_bugs::Mutant;
+use chinwag_models::seeded_bugs::SeededBug;
 use stateright::{Checker, Model as _};
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -25,7 +25,7 @@ const STATES_MAX: u64 = 20_000;
 /// Verifies models with both checkers. Any difference between them is a violation.
 pub fn verify(
     models: &[&'static Model],
-    mutant: Option<&'static Mutant>,
+    seeded_bug: Option<&'static SeededBug>,
     runner: &SearchRunner,
     cli: &Cli,
     console: &Console,
@@ -46,8 +46,9 @@ pub fn verify(
         // Disable eager delivery, because stateright counts the intermediate states that our checker skips.
         let model = Model { eager: false, final_invariants: false, ..(*model).clone() };
         // A seeded bug can make the state space infinite.
-        let limits = SearchLimits { keep_going: true, states_max: mutant.map(|_| 10 * STATES_MAX) };
-        let tables = runner::tables(&model, mutant);
+        let limits =
+            SearchLimits { keep_going: true, states_max: seeded_bug.map(|_| 10 * STATES_MAX) };
+        let tables = runner::tables(&model, seeded_bug);
         let report = runner.search(&tables, model.name, limits);
 
         let (exit, style, text) = match &report {

@@ -104,14 +104,14 @@ fn dispatch(cli: &Cli, console: &Console) -> CommandResult {
     match &cli.command {
         None if cli.list => list::list(cli, console),
         None => verify::verify(cli, console),
-        Some(Command::Mutants { name: None, states_max }) => {
+        Some(Command::SeededBugs { name: None, states_max }) => {
             seeded_bugs::check_all(*states_max, common, console)
         }
-        Some(Command::Mutants { name: Some(name), .. }) => {
+        Some(Command::SeededBugs { name: Some(name), .. }) => {
             seeded_bugs::check_one(name, common, console)
         }
-        Some(Command::Show { model, property, mutant }) => {
-            show::show(model, property.as_deref(), mutant.as_deref(), common, console)
+        Some(Command::Show { model, property, seeded_bug }) => {
+            show::show(model, property.as_deref(), seeded_bug.as_deref(), common, console)
         }
         Some(Command::Explore(args)) => explore::explore(args, common, console),
     }

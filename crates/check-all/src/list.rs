@@ -13,7 +13,7 @@ use chinwag_model_catalogue::{
     properties::{Kind, PROPERTIES, invariants},
     reachability::required_witnesses,
 };
-use chinwag_models::seeded_bugs::{BUGS, Bug, Expected, Mutant};
+use chinwag_models::seeded_bugs::{BUGS, Bug, Expected, SeededBug};
 
 /// Lists the names of the models and the features. `--verbose` adds all details.
 pub fn list(cli: &Cli, console: &Console) -> CommandResult {
@@ -103,7 +103,7 @@ fn print_seeded_bugs(console: &Console) {
     console.print_line(&console.style(Style::Bold, "Seeded bugs"));
     for bug in BUGS {
         let (title, expected) = match *bug {
-            Bug::Model(Mutant { name, assumption, expected, .. }) => {
+            Bug::Model(SeededBug { name, assumption, expected, .. }) => {
                 let expected = match expected {
                     Expected::Killed { model, by } => format!("found in {model} by: {by}"),
                     Expected::Equivalent(argument) => format!("harmless: {argument}"),

@@ -10,7 +10,7 @@ use chinwag_model_catalogue::{
     node::is_panic_judged,
     system::{System, search, shortest},
 };
-use chinwag_models::seeded_bugs::{Mutant, Variant};
+use chinwag_models::seeded_bugs::{SeededBug, Variant};
 use std::{
     collections::BTreeMap,
     fs,
@@ -246,9 +246,10 @@ fn default_memory_limit() -> u64 {
 }
 
 /// Creates the tables in which the model checker caches a model's transitions, with an optional seeded bug.
-pub fn tables(model: &Model, mutant: Option<&Mutant>) -> Arc<Tables<System>> {
-    let variant = mutant.map_or(Variant::CORRECT, |mutant| mutant.variant);
-    let model = mutant.map_or_else(|| model.clone(), |mutant| model.for_mutant(mutant));
+pub fn tables(model: &Model, seeded_bug: Option<&SeededBug>) -> Arc<Tables<System>> {
+    let variant = seeded_bug.map_or(Variant::CORRECT, |seeded_bug| seeded_bug.variant);
+    let model =
+        seeded_bug.map_or_else(|| model.clone(), |seeded_bug| model.for_seeded_bug(seeded_bug));
     let system = System::new(&model, variant);
     let rules = system.model_options();
     Arc::new(Tables::new(Arc::new(system), rules))

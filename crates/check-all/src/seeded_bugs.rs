@@ -20,14 +20,14 @@ use chinwag_model_catalogue::{
     model_checker::{Finding, Report, SearchEnd},
     properties,
 };
-use chinwag_models::seeded_bugs::{Expected, MUTANTS, Mutant};
+use chinwag_models::seeded_bugs::{Expected, SEEDED_BUGS, SeededBug};
 use std::time::Instant;
 
 /// The result for one seeded bug.
 #[derive(Debug)]
-pub struct MutantResult {
+pub struct SeededBugResult {
     /// The seeded bug.
-    pub mutant: &'static Mutant,
+    pub seeded_bug: &'static SeededBug,
     /// The name of the searched model, or "every model" for a harmless change.
     pub model: &'static str,
     /// The property that should find the bug, or `None` if it should survive.
@@ -44,7 +44,7 @@ pub struct MutantResult {
     pub seconds: f64,
 }
 
-impl MutantResult {
+impl SeededBugResult {
     /// Returns the exit code for this result.
     pub fn exit(&self) -> Exit {
         match (&self.problem, self.is_cut_off) {
@@ -75,10 +75,10 @@ pub fn check_all(states_max: u64, common: &Common, console: &Console) -> Command
 
     let mut results = Vec::new();
     let mut traces = Vec::new();
-    let mutants: Vec<_> = MUTANTS.iter().collect();
+    let seeded_bugs: Vec<_> = SEEDED_BUGS.iter().collect();
     runner.run_parallel(
-        &mutants,
-        |runner, mutant| run_mutant(runner, mutant, limits),
+        &seeded_bugs,
+        |runner, seeded_bug| run_seeded_bug(runner, seeded_bug, limits),
         |result| {
             print_result(console, &result);
             if common.trace_dir.is_some() {
@@ -96,17 +96,17 @@ pub fn check_all(states_max: u64, common: &Common, console: &Console) -> Command
     let (exit, verdict) = verdict(&runner, &results);
     console.print_line("");
     verdict.print(console);
-    json::write(common, || json::mutant_results(&runner, &results, exit))?;
+    json::write(common, || json::seeded_bug_results(&runner, &results, exit))?;
     Ok(exit)
 }
 
-fn print_result(console: &Console, result: &MutantResult) {
+fn print_result(console: &Console, result: &SeededBugResult) {
     let outcome = match &result.problem {
         Some(problem) => console.style(Style::Bad, problem),
         None if result.is_cut_off => console.style(Style::Warn, "CUT OFF"),
         None => console.style(Style::Good, result.expected_property.unwrap_or("nothing: harmless")),
     };
-    console.print_line(&row(result.mutant.name, result.model, &outcome));
+    console.print_line(&row(result.seeded_bug.name, result.model, &outcome));
 }
 
 fn row(name: &str, model: &str, outcome: &str) -> String {
@@ -114,7 +114,7 @@ fn row(name: &str, model: &str, outcome: &str) -> String {
 }
 
 /// Demands that every bug is found, and that every property finds a bug, which shows that it can fail.
-fn verdict(runner: &SearchRunner, results: &[MutantResult]) -> (Exit, Conclusion) {
+fn verdict(runner: &SearchRunner, results: &[SeededBugResult]) -> (Exit, Conclusion) {
     let unexpected = results.iter().filter(|result| result.problem.is_some()).count();
     let cut_off = results.iter().filter(|result| result.is_cut_off).count();
     let violated: Vec<_> =
@@ -135,7 +135,7 @@ fn verdict(runner: &SearchRunner, results: &[MutantResult]) -> (Exit, Conclusion
         let found = results.iter().filter(|result| result.expected_property.is_some()).count();
         let text = format!(
             "{found} seeded bugs were found by the expected property, and {} are harmless. Every property \
-             finds at least one bug ({}). `check-all mutants NAME` shows a counterexample.",
+             finds at least one bug ({}). `check-all seeded-bugs NAME` shows a counterexample.",
             results.len() - found,
             seconds(runner.seconds())
         );
@@ -147,7 +147,7 @@ fn verdict(runner: &SearchRunner, results: &[MutantResult]) -> (Exit, Conclusion
 /// Writes the counterexample for the property that finds a seeded bug. Returns the number of files.
 fn write_counterexample(
     runner: &SearchRunner,
-    result: &MutantResult,
+    result: &SeededBugResult,
     common: &Common,
 ) -> Result<usize, CliError> {
     let violation = result
@@ -159,9 +159,9 @@ fn write_counterexample(
         return Ok(0);
     };
 
-    let tables = runner::tables(model, Some(result.mutant));
+    let tables = runner::tables(model, Some(result.seeded_bug));
     let property = lookup::property(tables.system(), property_name)?;
-    match show::counterexample(runner, &tables, Some(result.mutant), &property)? {
+    match show::counterexample(runner, &tables, Some(result.seeded_bug), &property)? {
         PathResult::Found(shown) => Ok(shown.write(common)?.1.len()),
         PathResult::None | PathResult::CutOff(_) => Ok(0),
     }
@@ -169,10 +169,10 @@ fn write_counterexample(
 
 /// Shows how one seeded bug is found, or that it survives.
 pub fn check_one(name: &str, common: &Common, console: &Console) -> CommandResult {
-    let mutant = lookup::mutant(name)?;
-    match mutant.expected {
+    let seeded_bug = lookup::seeded_bug(name)?;
+    match seeded_bug.expected {
         Expected::Killed { model, by } => {
-            let shown = show::show(model, Some(by), Some(mutant.name), common, console)?;
+            let shown = show::show(model, Some(by), Some(seeded_bug.name), common, console)?;
             Ok(match shown {
                 Exit::Violation => Exit::Passed, // The bug is expected to be found.
                 Exit::Passed => Exit::Violation,
@@ -181,9 +181,9 @@ pub fn check_one(name: &str, common: &Common, console: &Console) -> CommandResul
         }
         Expected::Equivalent(argument) => {
             let runner = SearchRunner::new(common);
-            let result = run_mutant(&runner, mutant, SearchLimits::default());
+            let result = run_seeded_bug(&runner, seeded_bug, SearchLimits::default());
 
-            console.paragraph(&format!("\"{}\" ({})", mutant.name, mutant.assumption));
+            console.paragraph(&format!("\"{}\" ({})", seeded_bug.name, seeded_bug.assumption));
             console.paragraph(&format!("This change is harmless: {argument}"));
 
             let found = format!("{} states in {}", count(result.states), seconds(result.seconds));
@@ -202,14 +202,14 @@ pub fn check_one(name: &str, common: &Common, console: &Console) -> CommandResul
     }
 }
 
-fn run_mutant(
+fn run_seeded_bug(
     runner: &SearchRunner,
-    mutant: &'static Mutant,
+    seeded_bug: &'static SeededBug,
     limits: SearchLimits,
-) -> MutantResult {
+) -> SeededBugResult {
     let started = Instant::now();
-    let blank = MutantResult {
-        mutant,
+    let blank = SeededBugResult {
+        seeded_bug,
         model: "every model",
         expected_property: None,
         violations: Vec::new(),
@@ -219,13 +219,13 @@ fn run_mutant(
         seconds: 0.0,
     };
 
-    let mut result = match mutant.expected {
+    let mut result = match seeded_bug.expected {
         _ if blank.is_cut_off => blank,
         Expected::Killed { model, by } => {
-            let result = MutantResult { model, expected_property: Some(by), ..blank };
+            let result = SeededBugResult { model, expected_property: Some(by), ..blank };
             match catalogue::find(model) {
                 Some(model) => expect_found(runner, result, model, by, limits),
-                None => MutantResult {
+                None => SeededBugResult {
                     problem: Some(format!("there is no model \"{model}\"")),
                     ..result
                 },
@@ -241,13 +241,13 @@ fn run_mutant(
 /// Checks that the property named `by` finds the bug in `model`.
 fn expect_found(
     runner: &SearchRunner,
-    mut result: MutantResult,
+    mut result: SeededBugResult,
     model: &Model,
     by: &str,
     limits: SearchLimits,
-) -> MutantResult {
-    let tables = runner::tables(model, Some(result.mutant));
-    match runner.search(&tables, result.mutant.name, limits) {
+) -> SeededBugResult {
+    let tables = runner::tables(model, Some(result.seeded_bug));
+    match runner.search(&tables, result.seeded_bug.name, limits) {
         Ok(report) => {
             result.add_report(&report);
             if result.is_cut_off
@@ -256,12 +256,15 @@ fn expect_found(
                 return result;
             }
         }
-        Err(Panicked(text)) => return MutantResult { problem: Some(text), ..result },
+        Err(Panicked(text)) => return SeededBugResult { problem: Some(text), ..result },
     }
 
     // Another property was violated first. The expected one may be violated at a greater depth.
     let Ok(property) = lookup::property(tables.system(), by) else {
-        return MutantResult { problem: Some(format!("there is no property \"{by}\"")), ..result };
+        return SeededBugResult {
+            problem: Some(format!("there is no property \"{by}\"")),
+            ..result
+        };
     };
     match runner.shortest(&tables, &property, limits.states_max) {
         Ok(PathResult::Found(trace)) => result.violations.push((property.name, trace.depth())),
@@ -277,24 +280,24 @@ fn expect_found(
 }
 
 /// Checks that no property finds the bug in any small model that is expected to hold.
-fn expect_survival(runner: &SearchRunner, mut result: MutantResult) -> MutantResult {
+fn expect_survival(runner: &SearchRunner, mut result: SeededBugResult) -> SeededBugResult {
     let small = |m: &&Model| m.expected_size.0 <= SURVIVAL_STATES_MAX;
     for model in CATALOGUE.iter().filter(small).filter(|m| m.expected == ExpectedVerdict::Holds) {
-        let tables = runner::tables(model, Some(result.mutant));
+        let tables = runner::tables(model, Some(result.seeded_bug));
         let limits = SearchLimits { keep_going: false, states_max: Some(2 * SURVIVAL_STATES_MAX) };
-        match runner.search(&tables, result.mutant.name, limits) {
+        match runner.search(&tables, result.seeded_bug.name, limits) {
             Ok(report) => {
                 result.add_report(&report);
                 if let Some((property_name, depth)) = result.violations.first() {
                     let problem =
                         format!("DIES by \"{property_name}\" in {}, {depth} steps", model.name);
-                    return MutantResult { problem: Some(problem), ..result };
+                    return SeededBugResult { problem: Some(problem), ..result };
                 }
                 if result.is_cut_off {
                     return result;
                 }
             }
-            Err(Panicked(text)) => return MutantResult { problem: Some(text), ..result },
+            Err(Panicked(text)) => return SeededBugResult { problem: Some(text), ..result },
         }
     }
     result

@@ -16,7 +16,7 @@ use chinwag_model_catalogue::{
     model_checker::{Expectation, PropertyInfo, SearchEnd, Tables, Trace},
     system::System,
 };
-use chinwag_models::seeded_bugs::Mutant;
+use chinwag_models::seeded_bugs::SeededBug;
 use std::path::PathBuf;
 
 /// A run that is ready to be drawn or exported.
@@ -33,7 +33,7 @@ impl Counterexample {
     pub fn new(
         system: &System,
         trace: &Trace<System>,
-        mutant: Option<&'static Mutant>,
+        seeded_bug: Option<&'static SeededBug>,
         property: Option<&PropertyInfo>,
         command: &str,
     ) -> Self {
@@ -41,9 +41,9 @@ impl Counterexample {
         let run = counterexample::build_run(
             system,
             trace,
-            &RunContext { mutant, property, replay: command },
+            &RunContext { seeded_bug, property, replay: command },
         );
-        let parts = [Some(model.name), mutant.map(|m| m.name), property.map(|p| p.name)];
+        let parts = [Some(model.name), seeded_bug.map(|m| m.name), property.map(|p| p.name)];
         let stem = slug(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "));
         Counterexample { run, stem }
     }
@@ -66,10 +66,14 @@ impl Counterexample {
 }
 
 /// Returns the shell command that reproduces a counterexample.
-fn replay_command(model: &Model, mutant: Option<&Mutant>, property: &PropertyInfo) -> String {
+fn replay_command(
+    model: &Model,
+    seeded_bug: Option<&SeededBug>,
+    property: &PropertyInfo,
+) -> String {
     let mut command = format!("{COMMAND} show {} {}", model.name, shell_quote(property.name));
-    if let Some(mutant) = mutant {
-        command += &format!(" --mutant {}", shell_quote(mutant.name));
+    if let Some(seeded_bug) = seeded_bug {
+        command += &format!(" --seeded-bug {}", shell_quote(seeded_bug.name));
     }
     command
 }
@@ -96,14 +100,14 @@ fn slug(text: &str) -> String {
 pub fn counterexample(
     runner: &SearchRunner,
     tables: &Tables<System>,
-    mutant: Option<&'static Mutant>,
+    seeded_bug: Option<&'static SeededBug>,
     property: &PropertyInfo,
 ) -> Result<PathResult<Counterexample>, CliError> {
     let found = runner.shortest(tables, property, None);
     let trace = found.unwrap_or_else(|Panicked(text)| panic!("{text}"));
-    let command = replay_command(&tables.system().model, mutant, property);
+    let command = replay_command(&tables.system().model, seeded_bug, property);
     Ok(trace.map(|trace| {
-        Counterexample::new(tables.system(), &trace, mutant, Some(property), &command)
+        Counterexample::new(tables.system(), &trace, seeded_bug, Some(property), &command)
     }))
 }
 
@@ -112,14 +116,14 @@ pub fn counterexample(
 pub fn show(
     model: &str,
     property_name: Option<&str>,
-    mutant: Option<&str>,
+    seeded_bug: Option<&str>,
     common: &Common,
     console: &Console,
 ) -> CommandResult {
     let model = lookup::model(model)?;
-    let mutant = lookup::optional_mutant(mutant)?;
+    let seeded_bug = lookup::optional_seeded_bug(seeded_bug)?;
     let runner = SearchRunner::new(common);
-    let tables = runner::tables(model, mutant);
+    let tables = runner::tables(model, seeded_bug);
 
     let property = match (property_name, model.expected) {
         (Some(property_name), _) => {
@@ -128,7 +132,7 @@ pub fn show(
         (None, ExpectedVerdict::Violated(property_name)) => {
             PathResult::Found(lookup::property(tables.system(), property_name)?)
         }
-        (None, ExpectedVerdict::Holds) => first_violated(&runner, model, mutant)?,
+        (None, ExpectedVerdict::Holds) => first_violated(&runner, model, seeded_bug)?,
     };
     let property = match property {
         PathResult::Found(property) => property,
@@ -143,7 +147,7 @@ pub fn show(
         Expectation::Sometimes => "seen",
         Expectation::Always | Expectation::Finally => "violated",
     };
-    let shown = match counterexample(&runner, &tables, mutant, &property)? {
+    let shown = match counterexample(&runner, &tables, seeded_bug, &property)? {
         PathResult::Found(shown) => shown,
         PathResult::None => {
             console.print_line(&format!(
@@ -193,9 +197,9 @@ fn exit_code(run: &Run, model: &Model, property: &PropertyInfo) -> Exit {
 fn first_violated(
     runner: &SearchRunner,
     model: &Model,
-    mutant: Option<&Mutant>,
+    seeded_bug: Option<&SeededBug>,
 ) -> Result<PathResult<PropertyInfo>, CliError> {
-    let tables = runner::tables(model, mutant);
+    let tables = runner::tables(model, seeded_bug);
     let report = runner.search(&tables, model.name, SearchLimits::default());
     let report = report.unwrap_or_else(|Panicked(text)| panic!("{text}"));
 

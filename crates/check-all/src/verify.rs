@@ -19,7 +19,7 @@ use chinwag_model_catalogue::{
     reachability::required_witnesses,
     shard::Shard,
 };
-use chinwag_models::seeded_bugs::Mutant;
+use chinwag_models::seeded_bugs::SeededBug;
 
 /// The result for one model.
 #[derive(Debug)]
@@ -63,18 +63,18 @@ impl ModelResult {
 /// Verifies the models that the command line selects.
 pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     let selected = selected_models(cli)?;
-    let mutant = lookup::optional_mutant(cli.mutant.as_deref())?;
+    let seeded_bug = lookup::optional_seeded_bug(cli.seeded_bug.as_deref())?;
     let runner = SearchRunner::new(&cli.common);
     let shard = cli.shard.unwrap_or(Shard::ALL);
     let models = (0..).zip(selected).filter(|(index, _)| shard.contains(*index));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
     if cli.engine == Some(Engine::Stateright) {
-        return cross_check::verify(&models, mutant, &runner, cli, console);
+        return cross_check::verify(&models, seeded_bug, &runner, cli, console);
     }
 
     let is_full_run = cli.tier().is_some();
     let is_brief = is_full_run && !cli.verbose;
-    table::print_heading(console, &models, mutant, runner.threads(), is_brief);
+    table::print_heading(console, &models, seeded_bug, runner.threads(), is_brief);
 
     let mut all: Vec<ModelResult> = Vec::new();
     let mut family_start = 0;
@@ -95,7 +95,7 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     for batch in models.chunk_by(|a, b| a.is_small() && b.is_small()) {
         runner.run_parallel(
             batch,
-            |runner, model| verify_model(runner, model, mutant),
+            |runner, model| verify_model(runner, model, seeded_bug),
             &mut on_result,
         );
     }
@@ -106,20 +106,20 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     let failed_pairs = all.iter().filter(is_pair).filter(|result| !result.problems.is_empty());
     let pairs = failed_pairs.take(if is_full_run { 1 } else { usize::MAX });
     for result in all.iter().filter(|result| !is_pair(result)).chain(pairs) {
-        report_counterexamples(cli, console, &runner, result, mutant)?;
+        report_counterexamples(cli, console, &runner, result, seeded_bug)?;
     }
 
     // Some situations occur only in large models. So a vacuous property is a failure only if all of these
     // models ran, without a seeded bug.
     let has_large_models = matches!(cli.tier(), Some(Tier::Deep | Tier::All));
-    let must_reach = has_large_models && mutant.is_none();
+    let must_reach = has_large_models && seeded_bug.is_none();
     let vacuous =
         if must_reach && shard == Shard::ALL { Vacuous::find(&all) } else { Vacuous::default() };
     let exit = overall_exit(&all, &vacuous);
 
-    let mut verdict = summary::verdict(&all, &vacuous, mutant, exit);
+    let mut verdict = summary::verdict(&all, &vacuous, seeded_bug, exit);
     if exit == Exit::Passed {
-        if cli.tier() == Some(Tier::Default) && shard == Shard::ALL && mutant.is_none() {
+        if cli.tier() == Some(Tier::Default) && shard == Shard::ALL && seeded_bug.is_none() {
             verdict.paragraphs.extend(summary::not_exercised(&all));
         }
         if is_brief {
@@ -167,7 +167,7 @@ fn overall_exit(all: &[ModelResult], vacuous: &Vacuous) -> Exit {
 fn verify_model(
     runner: &SearchRunner,
     model: &'static Model,
-    mutant: Option<&'static Mutant>,
+    seeded_bug: Option<&'static SeededBug>,
 ) -> ModelResult {
     let problems = Vec::new();
     let panicked = false;
@@ -177,10 +177,10 @@ fn verify_model(
 
     // Continue after an expected violation, because the number of states is compared for such models too.
     let keep_going = model.expected != ExpectedVerdict::Holds;
-    let tables = runner::tables(model, mutant);
+    let tables = runner::tables(model, seeded_bug);
     match runner.search(&tables, model.name, SearchLimits { keep_going, states_max: None }) {
         Ok(report) => {
-            let problems = match mutant {
+            let problems = match seeded_bug {
                 None => find_problems(model, &report),
                 Some(_) => violations(model, &report), // Counts apply only without a bug.
             };
@@ -276,7 +276,7 @@ fn report_counterexamples(
     console: &Console,
     runner: &SearchRunner,
     result: &ModelResult,
-    mutant: Option<&'static Mutant>,
+    seeded_bug: Option<&'static SeededBug>,
 ) -> Result<(), CliError> {
     let Some(report) = &result.report else { return Ok(()) };
     let refutes = expected_violation(result.model);
@@ -288,8 +288,8 @@ fn report_counterexamples(
             continue;
         }
 
-        let tables = runner::tables(result.model, mutant);
-        let shown = match show::counterexample(runner, &tables, mutant, &found.property)? {
+        let tables = runner::tables(result.model, seeded_bug);
+        let shown = match show::counterexample(runner, &tables, seeded_bug, &found.property)? {
             PathResult::Found(shown) => shown,
             PathResult::None => {
                 console.warn(&format!("no counterexample was found for: {}", found.property.name));

@@ -10,7 +10,7 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-const MUTANT: &str = "answers too early";
+const SEEDED_BUG: &str = "answers too early";
 
 pub fn check(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
@@ -207,14 +207,14 @@ fn explorer_prints_its_address() {
 #[test]
 fn options_without_an_effect_are_rejected() {
     for args in [
-        &["--model", "two-clients", "mutants"][..],
+        &["--model", "two-clients", "seeded-bugs"][..],
         &["--deep", "show", "bank-naive"],
         &["--list", "--model", "two-clients"],
         &["--list", "--timeout", "1"],
         &["explore", "two-clients", "--json", "it.json"],
         &["explore", "two-clients", "--trace-dir", "out"],
         &["--model", "two-clients", "--trace-dir", "-"],
-        &["--all", "mutants"],
+        &["--all", "seeded-bugs"],
     ] {
         assert_exit(&check(args), 2);
     }
@@ -248,10 +248,10 @@ fn help_lists_the_accepted_options_only() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn mutants_write_their_counterexamples_when_asked() {
-    let dir = directory("mutants-traces");
+fn seeded_bugs_write_their_counterexamples_when_asked() {
+    let dir = directory("seeded-bugs-traces");
     // This time is enough for some of the seeded bugs.
-    let output = check(&["mutants", "--timeout", "4", "--trace-dir", &dir.to_string_lossy()]);
+    let output = check(&["seeded-bugs", "--timeout", "4", "--trace-dir", &dir.to_string_lossy()]);
 
     assert!(stdout(&output).contains(" files to "), "{}", stdout(&output));
     let files = fs::read_dir(&dir).expect("the directory was made");
@@ -278,7 +278,7 @@ fn json_on_stdout_is_not_mixed_with_text() {
 fn closed_pipe_does_not_change_the_exit_code() {
     for (args, code) in [
         (&["--model", "monotonic-reads"][..], 0),
-        (&["--model", "two-clients", "--mutant", "answers too early"], 1),
+        (&["--model", "two-clients", "--seeded-bug", "answers too early"], 1),
         (&["--model", "mesh", "--timeout", "0"], 3),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
@@ -294,7 +294,7 @@ fn closed_pipe_does_not_change_the_exit_code() {
 fn failure_to_write_output_is_an_error() {
     for (args, code) in [
         (&["--model", "monotonic-reads"][..], 4),
-        (&["--model", "two-clients", "--mutant", "answers too early"], 1),
+        (&["--model", "two-clients", "--seeded-bug", "answers too early"], 1),
     ] {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").expect("Linux has it");
         let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
@@ -328,7 +328,7 @@ fn unknown_name_gets_a_suggestion() {
         assert_exit(&output, 2);
         assert!(stderr(&output).contains("\"two-clients\""), "{}", stderr(&output));
     }
-    assert_exit(&check(&["mutants", "no such mutant"]), 2);
+    assert_exit(&check(&["seeded-bugs", "no such bug"]), 2);
     assert_exit(&check(&["show", "two-clients", "no such property"]), 2);
     assert_exit(&check(&["--no-such-option"]), 2);
 }
@@ -345,7 +345,7 @@ fn verbose_list_has_everything() {
     let output = check(&["--list", "--verbose"]);
 
     assert_exit(&output, 0);
-    let bugs = [MUTANT, "blocks every query", "storage: never syncs"];
+    let bugs = [SEEDED_BUG, "blocks every query", "storage: never syncs"];
     let others = [
         "two-clients",
         "updates are applied in causal order",
@@ -374,7 +374,7 @@ fn json_report_matches_the_table() {
 
 #[test]
 fn counterexample_matches_the_golden_file() {
-    let output = check(&["mutants", MUTANT]);
+    let output = check(&["seeded-bugs", SEEDED_BUG]);
 
     assert_exit(&output, 0);
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/answers-too-early.txt");
@@ -389,7 +389,8 @@ fn counterexample_matches_the_golden_file() {
 fn a_counterexample_is_written_in_every_format() {
     let dir = directory("formats");
 
-    let output = check(&["mutants", MUTANT, "--quiet", "--trace-dir", &dir.to_string_lossy()]);
+    let output =
+        check(&["seeded-bugs", SEEDED_BUG, "--quiet", "--trace-dir", &dir.to_string_lossy()]);
 
     assert_exit(&output, 0);
     let names = fs::read_dir(dir).expect("it was just written");
@@ -419,11 +420,11 @@ fn help_lists_examples_and_exit_codes() {
 fn pictures_of_the_tutorial_are_current() {
     let pictures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/pictures");
     for (picture, command) in [
-        ("1-timestamps.svg", ["mutants", "does not wait for timestamps"]),
-        ("2-waiting.svg", ["mutants", "answers too early"]),
-        ("3-gossip.svg", ["mutants", "counts records that gossip omitted"]),
-        ("4-once.svg", ["mutants", "drops an identifier with its record"]),
-        ("5-crash.svg", ["mutants", "sends before it is durable"]),
+        ("1-timestamps.svg", ["seeded-bugs", "does not wait for timestamps"]),
+        ("2-waiting.svg", ["seeded-bugs", "answers too early"]),
+        ("3-gossip.svg", ["seeded-bugs", "counts records that gossip omitted"]),
+        ("4-once.svg", ["seeded-bugs", "drops an identifier with its record"]),
+        ("5-crash.svg", ["seeded-bugs", "sends before it is durable"]),
         ("6-bank.svg", ["show", "bank-naive"]),
     ] {
         let dir = directory(picture);

@@ -1,7 +1,7 @@
 //! Stateright's checker and explorer on the models of the catalogue.
 
 use super::check_cli::{assert_exit, check, stdout};
-use chinwag_models::seeded_bugs::{self, Expected, MUTANTS, Mutant};
+use chinwag_models::seeded_bugs::{self, Expected, SEEDED_BUGS, SeededBug};
 use serde_json::Value;
 use std::{
     io::{BufRead, BufReader, Lines, Read, Write},
@@ -45,7 +45,7 @@ impl Drop for Process {
 fn stateright_checks_liveness() {
     for bug in ["never discards records", "never acknowledges gossip"] {
         let output =
-            check(&["--engine", "stateright", "--model", "monotonic-reads", "--mutant", bug]);
+            check(&["--engine", "stateright", "--model", "monotonic-reads", "--seeded-bug", bug]);
 
         // If the two checkers disagreed, the output would say DIFFERENT instead.
         assert_exit(&output, 1);
@@ -124,17 +124,17 @@ impl Explorer {
     }
 }
 
-fn has_counterexample(mutant: &Mutant) -> bool {
-    let Expected::Killed { model, by } = mutant.expected else { return true };
-    Explorer::open(&[model, "--mutant", mutant.name]).finds(by)
+fn has_counterexample(seeded_bug: &SeededBug) -> bool {
+    let Expected::Killed { model, by } = seeded_bug.expected else { return true };
+    Explorer::open(&[model, "--seeded-bug", seeded_bug.name]).finds(by)
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn explorer_has_a_counterexample_for_every_seeded_bug() {
-    let missed = MUTANTS.iter().filter(|mutant| !has_counterexample(mutant));
+    let missed = SEEDED_BUGS.iter().filter(|seeded_bug| !has_counterexample(seeded_bug));
 
-    assert_eq!(missed.map(|mutant| mutant.name).collect::<Vec<_>>(), [""; 0]);
+    assert_eq!(missed.map(|seeded_bug| seeded_bug.name).collect::<Vec<_>>(), [""; 0]);
 }
 
 /// These bugs violate the last properties in the catalogue, so they show that the list is not truncated.

@@ -75,7 +75,7 @@ pub use chinwag_service::dynamic::erased::migrations_from;
 #[doc(inline)]
 pub use chinwag_service::{crdt, data_fields, impl_data};
 
-/// The ready-made services that come with chinwag, and the CRDTs in [`data`] for building your own. A
+/// The ready-made services that come with chinwag, and the CRDTs in [`crdt`] for building your own. A
 /// *service* is the replicated state machine that a cluster runs.
 ///
 /// | service | value | concurrent updates |

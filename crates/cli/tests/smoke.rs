@@ -33,7 +33,10 @@ fn session_continues_in_another_process_at_another_replica() {
 fn program_has_no_models_or_seeded_bugs() {
     // Cargo unifies features, so any package of the workspace could switch on the seeded bugs of the node.
     let workspace = cargo_tree(&["--workspace"]);
-    assert!(workspace.contains("chinwag-node") && !workspace.contains("mutants]"), "{workspace}");
+    assert!(
+        workspace.contains("chinwag-node") && !workspace.contains("seeded-bugs]"),
+        "{workspace}"
+    );
 
     let program = cargo_tree(&["--package", "chinwag-cli", "--edges", "normal"]);
     assert!(!program.contains("chinwag-models") && !program.contains("stateright"), "{program}");

@@ -12,7 +12,7 @@ use crate::{
     reconfiguration::{Changes, ConfigurationChange},
     view::Constants,
 };
-use chinwag_models::seeded_bugs::{DriverBug, Expected, Mutant, Variant};
+use chinwag_models::seeded_bugs::{DriverBug, Expected, SeededBug, Variant};
 use chinwag_proto::{
     causal::{ClientId, FrontEnd, ReplicaId, Routing, Timestamp},
     membership::Membership,
@@ -310,8 +310,8 @@ pub const DEFAULTS: Model = Model {
 impl Model {
     /// Adapts the model to the search for a seeded bug. Step properties stay on only if one of them is
     /// expected to find the bug, because they would end the search before its consequences show.
-    pub fn for_mutant(&self, mutant: &Mutant) -> Model {
-        let step_properties = match mutant.expected {
+    pub fn for_seeded_bug(&self, seeded_bug: &SeededBug) -> Model {
+        let step_properties = match seeded_bug.expected {
             Expected::Killed { by, .. } => crate::properties::is_step_property(by),
             Expected::Equivalent(_) => false,
         };

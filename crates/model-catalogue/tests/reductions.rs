@@ -40,7 +40,7 @@ fn compare(model: &Model, bug: Bug, eager: bool) -> Option<[BTreeSet<&'static st
 }
 
 /// Bugs with which a node forgets state. The reduction of dead messages assumes that nodes do not do this, so
-/// it may find fewer violations of these bugs. It still finds each bug (`check-all mutants`).
+/// it may find fewer violations of these bugs. It still finds each bug (`check-all seeded-bugs`).
 const WITHOUT_MONOTONICITY: &[&str] = &["overwrites its timestamp with a reply's"];
 
 #[test]

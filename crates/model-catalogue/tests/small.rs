@@ -7,7 +7,7 @@ use chinwag_model_catalogue::{
     model_checker::{self, Options, Report, Tables, search},
     system::System,
 };
-use chinwag_models::seeded_bugs::{self, Expected, MUTANTS, Mutant, Variant};
+use chinwag_models::seeded_bugs::{self, Expected, SEEDED_BUGS, SeededBug, Variant};
 use std::{
     collections::{BTreeMap, HashSet},
     hash::Hash,
@@ -58,14 +58,14 @@ pub type Bug = (&'static str, Variant);
 
 /// Returns the correct protocol, under the name "no bug", and all seeded bugs.
 pub fn bugs() -> Vec<Bug> {
-    let mutants = MUTANTS.iter().map(|mutant| (mutant.name, mutant.variant));
-    [("no bug", Variant::CORRECT)].into_iter().chain(mutants).collect()
+    let seeded_bugs = SEEDED_BUGS.iter().map(|seeded_bug| (seeded_bug.name, seeded_bug.variant));
+    [("no bug", Variant::CORRECT)].into_iter().chain(seeded_bugs).collect()
 }
 
 /// Returns the correct protocol and the seeded bugs that can show in a model: consensus bugs if it has
 /// ordered updates, and otherwise bugs of the causal protocol.
 pub fn bugs_for(small: &Model) -> impl Iterator<Item = Bug> {
-    let can_show = |mutant: &Mutant| match mutant.expected {
+    let can_show = |seeded_bug: &SeededBug| match seeded_bug.expected {
         Expected::Killed { model, .. } => catalogue::find(model).is_some_and(|model| {
             model.service.has_ordered_updates() == small.service.has_ordered_updates()
                 && !matches!(

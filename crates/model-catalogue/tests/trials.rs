@@ -7,7 +7,7 @@ use chinwag_model_catalogue::{
     model_checker::{Options, Tables},
     system::{System, search},
 };
-use chinwag_models::seeded_bugs::{Expected, MUTANTS, Variant};
+use chinwag_models::seeded_bugs::{Expected, SEEDED_BUGS, Variant};
 use std::sync::Arc;
 
 #[test]
@@ -21,15 +21,15 @@ fn protocol_passes_all_trials() {
 
 #[test]
 fn models_with_trials_find_their_seeded_bugs() {
-    for mutant in MUTANTS.iter() {
-        let Expected::Killed { model, .. } = mutant.expected else { continue };
-        let model = catalogue::find(model).unwrap().for_mutant(mutant);
+    for seeded_bug in SEEDED_BUGS.iter() {
+        let Expected::Killed { model, .. } = seeded_bug.expected else { continue };
+        let model = catalogue::find(model).unwrap().for_seeded_bug(seeded_bug);
 
         if model.trials && model.step_properties {
             assert!(
-                first_violation(&model, mutant.variant).is_some(),
+                first_violation(&model, seeded_bug.variant).is_some(),
                 "{:?} is not found",
-                mutant.name
+                seeded_bug.name
             );
         }
     }

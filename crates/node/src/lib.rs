@@ -8,7 +8,7 @@ pub mod client;
 pub mod config;
 pub mod protocol;
 pub mod replica;
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 pub mod seeded_bugs;
 pub mod storage;
 pub mod transport;

@@ -13,7 +13,7 @@ use std::{
 
 /// A bug that the runtime once had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SeededBug {
+pub enum RuntimeSwitch {
     /// A pooled session advances its request number by one each time it is borrowed, although the borrower
     /// can make several requests.
     CountsLoans,
@@ -33,7 +33,7 @@ pub enum SeededBug {
 }
 
 thread_local! {
-    static ACTIVE: Cell<Option<SeededBug>> = const { Cell::new(None) };
+    static ACTIVE: Cell<Option<RuntimeSwitch>> = const { Cell::new(None) };
     static STEPS: RefCell<Option<Rc<dyn Steps<ErasedService>>>> = const { RefCell::new(None) };
 }
 
@@ -41,7 +41,7 @@ thread_local! {
 #[derive(Debug)]
 pub struct Guard(());
 
-impl SeededBug {
+impl RuntimeSwitch {
     /// Switches this bug on for the current thread.
     pub fn activate(self) -> Guard {
         ACTIVE.set(Some(self));

@@ -36,13 +36,13 @@ const AFTER_HELP: &str = "Examples:
   simulate --seeds 20 --large            runs of thousands of requests
   simulate --seeds 20 --end-to-end       only runs with users, an operator and a mix of features
   simulate --plan FILE                   repeat the plan that a failing run printed
-  simulate --mutants                     how soon the seeded bugs are found
-  simulate --mutant \"scans blocked\" --seeds 100
+  simulate --seeded-bugs                     how soon the seeded bugs are found
+  simulate --seeded-bug \"scans blocked\" --seeds 100
                                          the smallest plan that finds one
 
 Exit codes:
-  0  no violation; with --mutants, all harmful bugs were found
-  1  a violation; with --mutants, a bug was missed or a harmless one was reported
+  0  no violation; with --seeded-bugs, all harmful bugs were found
+  1  a violation; with --seeded-bugs, a bug was missed or a harmless one was reported
   2  error in the command line or in a file that it names
   3  cut off: the timeout expired before all seeds were run
   4  internal error, or the output could not be written";
@@ -58,7 +58,7 @@ struct Cli {
     #[arg(long, default_value_t = 1)]
     seeds: u64,
     /// Run only a share of the seeds, to split the work over machines.
-    #[arg(long, value_name = "I/N", requires = "seed", conflicts_with_all = ["plan", "mutants"])]
+    #[arg(long, value_name = "I/N", requires = "seed", conflicts_with_all = ["plan", "seeded_bugs"])]
     shard: Option<Shard>,
     /// Make every run end-to-end, with thousands of requests.
     #[arg(long, conflicts_with = "kill_leaders")]
@@ -81,12 +81,12 @@ struct Cli {
     /// Print the plan and each event, and for a failing run also its causes.
     #[arg(long)]
     story: bool,
-    /// Simulate this seeded bug: its name, or a unique part of the name. Many need the feature `mutants`.
-    #[arg(long, value_name = "NAME")]
-    mutant: Option<String>,
-    /// Search for each seeded bug, with at most --seeds runs each. Needs the feature `mutants`.
-    #[arg(long, conflicts_with_all = ["mutant", "plan"])]
-    mutants: bool,
+    /// Simulate this seeded bug: its name, or a unique part of the name. Many need the feature `seeded-bugs`.
+    #[arg(long, alias = "mutant", value_name = "NAME")]
+    seeded_bug: Option<String>,
+    /// Search for each seeded bug, with at most --seeds runs each. Needs the feature `seeded-bugs`.
+    #[arg(long, conflicts_with_all = ["seeded_bug", "plan"])]
+    seeded_bugs: bool,
     /// Do not reduce a failing run.
     #[arg(long)]
     no_shrink: bool,
@@ -136,7 +136,7 @@ type Failure = (u8, String);
 
 /// Does what the options ask for, and returns the exit code.
 fn perform(cli: &Cli) -> Result<u8, Failure> {
-    let bug = cli.mutant.as_deref().map(find_seeded_bug).transpose()?;
+    let bug = cli.seeded_bug.as_deref().map(find_seeded_bug).transpose()?;
     let first = cli.seed.unwrap_or_else(seed_from_clock);
     let last = cli.seeds.checked_sub(1).and_then(|others| first.checked_add(others));
     let last = last.ok_or_else(|| {
@@ -144,7 +144,7 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
     })?;
     let seeds = first..=last;
 
-    let lacks_some_bugs = cli.mutants && !cfg!(feature = "mutants");
+    let lacks_some_bugs = cli.seeded_bugs && !cfg!(feature = "seeded-bugs");
     if lacks_some_bugs || bug.is_some_and(|bug| !seeded_bugs::is_available(bug)) {
         return Err((EXIT_USAGE, seeded_bugs::NEEDS_FEATURE.into()));
     }
@@ -162,8 +162,8 @@ fn perform(cli: &Cli) -> Result<u8, Failure> {
             plan.map_err(|reason| (EXIT_USAGE, format!("--plan {}: {reason}", path.display())))?;
         return run_one(&plan, bug, cli);
     }
-    if cli.mutants {
-        return Ok(mutants(cli, seeds));
+    if cli.seeded_bugs {
+        return Ok(seeded_bugs(cli, seeds));
     }
 
     println!("seed {first}, {} in all", cli.seeds);
@@ -234,7 +234,7 @@ fn run_one(plan: &Plan, bug: Option<SimulatedBug>, cli: &Cli) -> Result<u8, Fail
 
     if !cli.no_shrink {
         let (small, runs) = shrink::shrink(plan, bug);
-        let with = cli.mutant.as_ref().map(|name| format!(" --mutant \"{name}\""));
+        let with = cli.seeded_bug.as_ref().map(|name| format!(" --seeded-bug \"{name}\""));
         println!("\n# the smallest plan found in {runs} runs; again by");
         println!("{PLAN_BEGINS}: simulate --plan FILE{}", with.unwrap_or_default());
         print!("{small}");
@@ -336,7 +336,7 @@ fn report_pairs(summary: &Summary) {
 }
 
 /// Searches for every seeded bug, prints a row for each, and returns the exit code.
-fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
+fn seeded_bugs(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
     println!("seeds from {}, at most {} for each", seeds.start(), cli.seeds);
     let all = seeded_bugs::all();
     let next = AtomicUsize::new(0);
@@ -345,9 +345,9 @@ fn mutants(cli: &Cli, seeds: std::ops::RangeInclusive<u64>) -> u8 {
     std::thread::scope(|scope| {
         for _ in 0..cli.threads.max(1) {
             scope.spawn(|| {
-                while let Some(mutant) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
+                while let Some(seeded_bug) = all.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let search =
-                        campaign::search(*mutant, seeds.clone(), |seed| cli.generate(seed));
+                        campaign::search(*seeded_bug, seeds.clone(), |seed| cli.generate(seed));
                     if let Ok(mut found) = found.lock() {
                         print_search(&search);
                         found.push(search);

@@ -78,7 +78,7 @@ impl<C: Checker> Simulation for Cluster<C> {
 /// If the bug is not [available](seeded_bugs::is_available) in this build.
 pub fn run(plan: &Plan, bug: Option<SimulatedBug>, logs_events: bool) -> RunResult {
     assert!(bug.is_none_or(seeded_bugs::is_available), "{}", seeded_bugs::NEEDS_FEATURE);
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     let _switch = bug.and_then(seeded_bugs::switch_on);
 
     if plan.is_end_to_end() {

@@ -9,7 +9,7 @@ pub use chinwag_models::seeded_bugs::runtime::{
 };
 
 use chinwag_model_catalogue::properties::is_step_property;
-use chinwag_models::seeded_bugs::{DriverBug, Expected, MUTANTS, Mutant, simulated};
+use chinwag_models::seeded_bugs::{DriverBug, Expected, SEEDED_BUGS, SeededBug, simulated};
 use chinwag_node::{
     protocol::Message,
     wire::{Codec, Packet},
@@ -24,13 +24,13 @@ pub fn all() -> Vec<(&'static str, SimulatedBug, Option<&'static str>)> {
     // Leave out the bugs that only a property of a single step reveals. The models find those, whereas the
     // simulator checks the consequences of steps.
     let is_observable =
-        |m: &&Mutant| !matches!(m.expected, Expected::Killed { by, .. } if is_step_property(by));
-    let from_catalogue = MUTANTS.iter().filter(is_observable).filter_map(|mutant| {
-        let simulated_bug = match mutant.variant.driver {
+        |m: &&SeededBug| !matches!(m.expected, Expected::Killed { by, .. } if is_step_property(by));
+    let from_catalogue = SEEDED_BUGS.iter().filter(is_observable).filter_map(|seeded_bug| {
+        let simulated_bug = match seeded_bug.variant.driver {
             DriverBug::None
             | DriverBug::Client(_)
             | DriverBug::Replica(_)
-            | DriverBug::Commit(_) => SimulatedBug::Protocol(mutant.variant),
+            | DriverBug::Commit(_) => SimulatedBug::Protocol(seeded_bug.variant),
             DriverBug::SendsBeforeSync => SimulatedBug::Storage(StorageBug::WritesLater),
             DriverBug::LosesSyncedWrites => SimulatedBug::Storage(StorageBug::NeverSyncs),
             DriverBug::SkipsGossipRecords => SimulatedBug::Storage(StorageBug::SkipsGossipRecords),
@@ -43,12 +43,14 @@ pub fn all() -> Vec<(&'static str, SimulatedBug, Option<&'static str>)> {
             | DriverBug::RepliesBeforeChosen => return None,
         };
 
-        let reason = match mutant.expected {
+        let reason = match seeded_bug.expected {
             Expected::Equivalent(reason) => Some(reason),
-            _ if mutant.name == "drops queries that must wait" => Some("every client asks again"),
+            _ if seeded_bug.name == "drops queries that must wait" => {
+                Some("every client asks again")
+            }
             Expected::Killed { .. } => None,
         };
-        Some((mutant.name, simulated_bug, reason))
+        Some((seeded_bug.name, simulated_bug, reason))
     });
 
     from_catalogue.chain(simulated().map(|(name, bug)| (name, bug, None))).collect()
@@ -56,10 +58,10 @@ pub fn all() -> Vec<(&'static str, SimulatedBug, Option<&'static str>)> {
 
 /// The error for a seeded bug that is not [available](is_available).
 pub const NEEDS_FEATURE: &str = "this build has no switches for seeded bugs in replicas and clients. \
-    Build the simulator with `--features chinwag-simulator/mutants`";
+    Build the simulator with `--features chinwag-simulator/seeded-bugs`";
 
 /// Returns whether this build can simulate a bug. Some need a switch in the production code, which only the
-/// feature `mutants` adds.
+/// feature `seeded-bugs` adds.
 pub fn is_available(bug: SimulatedBug) -> bool {
     let needs_switch = match bug {
         SimulatedBug::Protocol(variant) => variant.driver != DriverBug::None,
@@ -70,15 +72,15 @@ pub fn is_available(bug: SimulatedBug) -> bool {
         | SimulatedBug::Disk(_)
         | SimulatedBug::Client(_) => false,
     };
-    cfg!(feature = "mutants") || !needs_switch
+    cfg!(feature = "seeded-bugs") || !needs_switch
 }
 
 /// Sets the switch of a bug, if it has one, for all hosts and sessions of this thread until the result is
 /// dropped.
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 pub fn switch_on(bug: SimulatedBug) -> Option<chinwag_node::seeded_bugs::Guard> {
     use chinwag_models::seeded_bugs::runtime::RuntimeBug;
-    use chinwag_node::seeded_bugs::{self, SeededBug};
+    use chinwag_node::seeded_bugs::{self, RuntimeSwitch};
 
     if let SimulatedBug::Protocol(variant) = bug
         && variant.driver != DriverBug::None
@@ -88,10 +90,10 @@ pub fn switch_on(bug: SimulatedBug) -> Option<chinwag_node::seeded_bugs::Guard> 
 
     let SimulatedBug::Runtime(bug) = bug else { return None };
     let switch = match bug {
-        RuntimeBug::CountsLoans => SeededBug::CountsLoans,
-        RuntimeBug::KeyOmitsDependencies => SeededBug::KeyOmitsDependencies,
-        RuntimeBug::TrustsTokens => SeededBug::TrustsTokens,
-        RuntimeBug::ComparesOnlyCounts => SeededBug::ComparesOnlyCounts,
+        RuntimeBug::CountsLoans => RuntimeSwitch::CountsLoans,
+        RuntimeBug::KeyOmitsDependencies => RuntimeSwitch::KeyOmitsDependencies,
+        RuntimeBug::TrustsTokens => RuntimeSwitch::TrustsTokens,
+        RuntimeBug::ComparesOnlyCounts => RuntimeSwitch::ComparesOnlyCounts,
     };
     Some(switch.activate())
 }

@@ -5,7 +5,7 @@
 //! fault is written as `fault TIME_MS KIND TARGET AMOUNT DURATION_MS`. Many tests run their plan again with a
 //! seeded bug, to show that the simulator would notice it.
 
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 use crate::support::{find_in, seeded_bug, violation};
 use chinwag_model_catalogue::shard::Shard;
 use chinwag_simulator::{End, Feature, Plan, campaign, plan::generate, run};
@@ -18,7 +18,7 @@ fn plan(rest: &str) -> Plan {
     Plan::parse(&text).unwrap()
 }
 
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 #[track_caller]
 fn assert_violates(plan: &Plan, bug: &str, property: &str) {
     let found = violation(plan, bug);
@@ -70,7 +70,7 @@ fn seeds_that_once_failed_pass() {
 }
 
 /// Each seeded bug, with the seed at which the search for it begins, and the property that it violates.
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 const BUGS: &[(&str, u64, &str)] = &[
     ("pool: numbers requests by loans", 30, "a client gets the result of its own request"),
     ("pool: key omits the dependencies", 3, "the cluster accepts updates again"),
@@ -88,7 +88,7 @@ const BUGS: &[(&str, u64, &str)] = &[
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 fn random_runs_find_the_seeded_bugs() {
     for (name, hint, property) in BUGS {
         find_in(generate::end_to_end, name, *hint, property);
@@ -97,7 +97,7 @@ fn random_runs_find_the_seeded_bugs() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 fn failing_run_is_reduced_and_replayed_from_its_text() {
     let (name, _, property) = BUGS[2];
     // The plan is written by hand, because shrinking a random one can take many minutes.
@@ -121,7 +121,7 @@ fn forged_token_is_refused() {
         &plan,
         &[Feature::SessionRequired, Feature::ForgedToken, Feature::Notification],
     );
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     assert_violates(
         &plan,
         "session: trusts every token",
@@ -135,9 +135,9 @@ fn checked_writes_replace_the_values_of_other_sessions() {
 
     assert_passes_with(&plan, &[Feature::CheckedWrite]);
 
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     {
-        let _bug = chinwag_node::seeded_bugs::SeededBug::SkipsCheck.activate();
+        let _bug = chinwag_node::seeded_bugs::RuntimeSwitch::SkipsCheck.activate();
         let end = run(&plan, None, false).end;
         assert!(
             matches!(&end, End::Violated(what) if what.starts_with("a write replaces all")),
@@ -157,7 +157,7 @@ fn writes_replace_the_latest_values_or_those_of_their_context() {
 
     assert_passes_with(&plan, &[Feature::ReplacingWrite, Feature::ContextWrite]);
 
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     {
         assert_violates(
             &plan,
@@ -165,7 +165,7 @@ fn writes_replace_the_latest_values_or_those_of_their_context() {
             "a write with a context keeps",
         );
 
-        let _bug = chinwag_node::seeded_bugs::SeededBug::SkipsCatchUp.activate();
+        let _bug = chinwag_node::seeded_bugs::RuntimeSwitch::SkipsCatchUp.activate();
         let end = run(&plan, None, false).end;
         assert!(
             matches!(&end, End::Violated(what) if what.starts_with("a write replaces all")),
@@ -179,7 +179,7 @@ fn guarded_write_takes_effect_only_during_its_lease() {
     let plan = plan("service store\nlease_ms 1000\nholders 3");
 
     assert_passes_with(&plan, &[Feature::GuardedWrite, Feature::LateGuardedWrite]);
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     assert_violates(&plan, "takes the guarded write of a waiter", "every later holder sees");
 }
 
@@ -199,9 +199,9 @@ fn crash_costs_a_client_one_error() {
 
     assert_passes_with(&plan, &[Feature::SessionBegunAgain]);
 
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     {
-        let _bug = chinwag_node::seeded_bugs::SeededBug::AwaitsUnreachableUpdates.activate();
+        let _bug = chinwag_node::seeded_bugs::RuntimeSwitch::AwaitsUnreachableUpdates.activate();
         let end = run(&plan, None, false).end;
         assert_eq!(end, End::Violated("a crash costs one error, and no outage".into()));
     }
@@ -226,7 +226,7 @@ fn only_digests_reveal_an_old_copy_with_equal_counts() {
     );
 
     assert_passes_with(&plan, &[Feature::RefusedOldCopy]);
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     assert_violates(
         &plan,
         "host: compares only counts of records",
@@ -261,7 +261,7 @@ fn query_that_waits_for_an_update_is_refused_when_that_is_lost() {
     );
 
     assert_passes_with(&plan, &[Feature::LostUpdate]);
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     assert_violates(
         &plan,
         "serves sessions with lost updates",

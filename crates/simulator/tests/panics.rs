@@ -656,7 +656,7 @@ fn log_drains_after_a_corrected_program_applies_failed_records() {
 }
 
 #[test]
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 fn random_schedules_find_a_covered_failed_record() {
     use chinwag_simulator::seeded_bugs::switch_on;
     use proptest::test_runner::TestError;

@@ -15,7 +15,7 @@ fn seeds_that_do_not_exist_are_rejected() {
     for args in [
         &["--seeds", "0"][..],
         &["--seed", "18446744073709551615", "--seeds", "2"],
-        &["--mutants", "--seeds", "0"],
+        &["--seeded-bugs", "--seeds", "0"],
     ] {
         let output = simulate(args);
 
@@ -27,19 +27,22 @@ fn seeds_that_do_not_exist_are_rejected() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 fn failing_run_is_printed_as_a_failing_plan() {
     let bug = "answers too early";
-    let output = simulate(&["--seed", "0", "--seeds", "30", "--mutant", bug]);
+    let output = simulate(&["--seed", "0", "--seeds", "30", "--seeded-bug", bug]);
 
     let printed = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{printed}");
-    assert!(printed.contains("simulate --plan FILE --mutant \"answers too early\""), "{printed}");
+    assert!(
+        printed.contains("simulate --plan FILE --seeded-bug \"answers too early\""),
+        "{printed}"
+    );
 
     let file = std::env::temp_dir().join(format!("chinwag-plan-{}", std::process::id()));
     fs::write(&file, &output.stdout).expect("it can be written");
     let name = file.to_str().expect("a plain name");
-    let again = simulate(&["--plan", name, "--mutant", bug, "--no-shrink"]);
+    let again = simulate(&["--plan", name, "--seeded-bug", bug, "--no-shrink"]);
     let without = simulate(&["--plan", name]);
     fs::remove_file(&file).expect("it is there");
 
@@ -48,18 +51,18 @@ fn failing_run_is_printed_as_a_failing_plan() {
 }
 
 #[test]
-#[cfg(not(feature = "mutants"))]
+#[cfg(not(feature = "seeded-bugs"))]
 fn bugs_without_their_switches_are_refused() {
     for args in [
-        &["--mutants"][..],
-        &["--mutant", "answers too early"],
-        &["--mutant", "trusts every token"],
+        &["--seeded-bugs"][..],
+        &["--seeded-bug", "answers too early"],
+        &["--seeded-bug", "trusts every token"],
     ] {
         let output = simulate(args);
 
         let printed = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{args:?}: {printed}");
-        assert!(printed.contains("--features chinwag-simulator/mutants"), "{printed}");
+        assert!(printed.contains("--features chinwag-simulator/seeded-bugs"), "{printed}");
     }
 }
 

@@ -49,10 +49,10 @@ fn a_run_of_thousands_of_requests_is_sound() {
     assert_eq!(run(&plan, None, false).end, End::Passed);
 }
 
-/// Covers a selection of the seeded bugs. `simulate --mutants` searches for all of them.
+/// Covers a selection of the seeded bugs. `simulate --seeded-bugs` searches for all of them.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 fn seeded_bugs_of_every_layer_are_found() {
     for (name, hint, property) in FINDS {
         find(name, *hint, property);
@@ -60,7 +60,7 @@ fn seeded_bugs_of_every_layer_are_found() {
 }
 
 /// The bug, the seed at which the search begins, and the violated property.
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 const FINDS: &[(&str, u64, &str)] = &[
     ("retries with a new request number", 1, "an update is applied at most once"),
     ("assumes that sent messages arrive", 1, "a replica never overestimates the data of a peer"),
@@ -112,7 +112,7 @@ fn each_special_fault_finds_a_bug_of_its_own() {
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-#[cfg(feature = "mutants")]
+#[cfg(feature = "seeded-bugs")]
 fn a_failing_run_is_shrunk() {
     use chinwag_simulator::plan::shrink::shrink;
     use support::seeded_bug;
@@ -192,7 +192,7 @@ fn updates_find_their_way_around_a_severed_link() {
     assert!(outcome.stats.cut > 0, "nothing was lost there");
     assert!(outcome.event_log.iter().any(|line| line.ends_with("severed links are restored")));
 
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     for (bug, property) in [
         ("sends only its own records", "idle replicas are equal"),
         ("never discards records", "logs are eventually empty"),

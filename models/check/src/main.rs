@@ -24,8 +24,8 @@ use std::{
 
 const EXAMPLES: &str = "\
 Examples:
-  check --mutant \"answers too early\"            see a counterexample
-  check explore --mutant \"answers too early\"    open it in a browser
+  check --seeded-bug \"answers too early\"            see a counterexample
+  check explore --seeded-bug \"answers too early\"    open it in a browser
 
 Exit codes: 0 passed, 1 failed, 2 wrong command or file, 3 unknown outcome";
 
@@ -65,8 +65,8 @@ struct ModelOptions {
     #[arg(long)]
     model: Vec<String>,
     /// Put this seeded bug into the protocol; a part of its name is enough
-    #[arg(long, value_name = "BUG")]
-    mutant: Option<String>,
+    #[arg(long, alias = "mutant", value_name = "BUG")]
+    seeded_bug: Option<String>,
     /// Let gossip timers fire until N gossip messages are in flight, instead of each model's own bound
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     in_flight: Option<u8>,
@@ -117,7 +117,7 @@ fn list() -> Result<Exit> {
         writeln!(out, "\n{cluster}")?;
     }
 
-    writeln!(out, "\nSeeded bugs, for --mutant:\n")?;
+    writeln!(out, "\nSeeded bugs, for --seeded-bug:\n")?;
     for (name, effect) in causal::BUGS {
         match effect {
             Effect::FailsIn(model) => writeln!(out, "  {name:<46} fails in `{model}`")?,
@@ -132,7 +132,7 @@ fn list() -> Result<Exit> {
 impl ModelOptions {
     /// Returns the selected models.
     fn models(&self) -> Result<Vec<ClusterModel>> {
-        let variant = match &self.mutant {
+        let variant = match &self.seeded_bug {
             Some(bug) => find_bug(bug)?,
             None => Variant::CORRECT,
         };
@@ -156,8 +156,8 @@ impl ModelOptions {
     /// Formats the selected seeded bug and gossip bound as arguments, to append to a suggested command.
     fn to_arguments(&self) -> String {
         let mut arguments = String::new();
-        if let Some(bug) = &self.mutant {
-            arguments += &format!(" --mutant \"{bug}\"");
+        if let Some(bug) = &self.seeded_bug {
+            arguments += &format!(" --seeded-bug \"{bug}\"");
         }
         if let Some(bound) = self.in_flight {
             arguments += &format!(" --in-flight {bound}");

@@ -48,7 +48,7 @@ fn each_bug_that_breaks_a_guarantee_fails() {
     for (bug, effect) in BUGS {
         let Effect::FailsIn(model) = effect else { continue };
 
-        let text = check(&["--model", model, "--mutant", bug], 1);
+        let text = check(&["--model", model, "--seeded-bug", bug], 1);
 
         assert!(text.contains("\n  FAILS ") && !text.contains("panics"), "{bug}: {text}");
     }
@@ -90,13 +90,16 @@ fn each_bug_of_a_handler_is_classified() {
 
 #[test]
 fn failure_shows_its_shortest_run() {
-    assert_eq!(check(&["--mutant", "lexicographically"], 1), include_str!("expected/failed.txt"));
+    assert_eq!(
+        check(&["--seeded-bug", "lexicographically"], 1),
+        include_str!("expected/failed.txt")
+    );
 }
 
 #[test]
 fn run_ends_with_the_wrong_step() {
     for (model, bug) in [("overtaking", "applies in key order"), ("one-way", "from a fragment")] {
-        let text = check(&["--model", model, "--mutant", bug], 1);
+        let text = check(&["--model", model, "--seeded-bug", bug], 1);
 
         assert!(text.contains("Violated: replicas apply each update once"), "{text}");
     }
@@ -104,15 +107,17 @@ fn run_ends_with_the_wrong_step() {
 
 #[test]
 fn model_that_misses_its_situation_fails() {
-    let text =
-        check(&["--model=collection", "--model=session", "--mutant", "never drops identifiers"], 1);
+    let text = check(
+        &["--model=collection", "--model=session", "--seeded-bug", "never drops identifiers"],
+        1,
+    );
 
     assert!(text.contains("never reaches its situation") && !text.contains("HOLDS"), "{text}");
 }
 
 #[test]
 fn endless_gossip_is_not_called_divergence() {
-    let text = check(&["--mutant", "never acknowledges gossip"], 1);
+    let text = check(&["--seeded-bug", "never acknowledges gossip"], 1);
 
     assert!(
         text.contains("never stop gossiping") && text.contains("UNKNOWN replicas converge"),
@@ -127,7 +132,7 @@ fn higher_bound_searches_further_states() {
 
 #[test]
 fn infinite_model_gets_no_verdict() {
-    let text = check(&["--model", "forged", "--mutant", "records known updates again"], 3);
+    let text = check(&["--model", "forged", "--seeded-bug", "records known updates again"], 3);
 
     assert!(text.contains("given up") && !text.contains("HOLDS"), "{text}");
 }
@@ -141,7 +146,7 @@ fn search_that_meets_its_limit_gets_no_verdict() {
 
 #[test]
 fn bug_that_the_models_would_not_run_is_refused() {
-    assert!(check(&["--mutant", "counts one vote as a quorum"], 2).contains("check-all"));
+    assert!(check(&["--seeded-bug", "counts one vote as a quorum"], 2).contains("check-all"));
 }
 
 /// Replicas that reply to every request but store nothing are always equal, so equality alone must not count

@@ -53,7 +53,7 @@ impl Variant {
 
 /// A seeded bug.
 #[derive(Clone, Copy, Debug)]
-pub struct Mutant {
+pub struct SeededBug {
     /// The name of the bug, which describes the wrong behaviour.
     pub name: &'static str,
     /// The wrong assumption behind the bug.
@@ -82,7 +82,7 @@ pub enum Expected {
 #[derive(Clone, Copy, Debug)]
 pub enum Bug {
     /// A bug that is checked with a model.
-    Model(Mutant),
+    Model(SeededBug),
     /// The name of a bug that a test finds, and the protocol with it.
     Test(&'static str, Variant),
     /// A bug that the simulator finds, with its name.
@@ -99,7 +99,7 @@ macro_rules! bugs {
         Bug::Test($name, bugs!(@variant $rules $($driver)?))
     };
     (@row $outcome:ident $args:tt, $name:literal, $assumption:literal, $rules:tt $($driver:expr)?) => {
-        Bug::Model(Mutant {
+        Bug::Model(SeededBug {
             name: $name,
             assumption: $assumption,
             variant: bugs!(@variant $rules $($driver)?),
@@ -634,9 +634,9 @@ pub const BUGS: &[Bug] = bugs! {
 };
 
 /// The seeded bugs that are checked with models, in the order of [`BUGS`].
-pub static MUTANTS: LazyLock<Vec<Mutant>> = LazyLock::new(|| {
+pub static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
     let studied = BUGS.iter().filter_map(|bug| match *bug {
-        Bug::Model(mutant) => Some(mutant),
+        Bug::Model(seeded_bug) => Some(seeded_bug),
         Bug::Test(..) | Bug::Simulator(..) => None,
     });
     studied.collect()
@@ -653,7 +653,7 @@ pub fn simulated() -> impl Iterator<Item = (&'static str, SimulatedBug)> {
 /// Returns the seeded bugs of the protocol and the store, with their names.
 pub fn variants() -> impl Iterator<Item = (&'static str, Variant)> {
     BUGS.iter().filter_map(|bug| match *bug {
-        Bug::Model(Mutant { name, variant, .. }) | Bug::Test(name, variant) => {
+        Bug::Model(SeededBug { name, variant, .. }) | Bug::Test(name, variant) => {
             Some((name, variant))
         }
         Bug::Simulator(..) => None,
@@ -661,10 +661,10 @@ pub fn variants() -> impl Iterator<Item = (&'static str, Variant)> {
 }
 
 /// Returns the seeded bug with this name, or else the only one whose name contains this text.
-pub fn find(name: &str) -> Option<&'static Mutant> {
-    let mut found = MUTANTS.iter().filter(|mutant| mutant.name.contains(name));
+pub fn find(name: &str) -> Option<&'static SeededBug> {
+    let mut found = SEEDED_BUGS.iter().filter(|seeded_bug| seeded_bug.name.contains(name));
     let first = found.next()?;
-    let exact = MUTANTS.iter().find(|mutant| mutant.name == name);
+    let exact = SEEDED_BUGS.iter().find(|seeded_bug| seeded_bug.name == name);
     exact.or(if found.next().is_none() { Some(first) } else { None })
 }
 

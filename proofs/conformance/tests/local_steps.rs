@@ -7,7 +7,7 @@ use chinwag_model_catalogue::{
     catalogue::{self, CATALOGUE},
     model::{Family, Model, Tier},
 };
-use chinwag_models::seeded_bugs::{DriverBug, Expected, MUTANTS, Mutant, Variant};
+use chinwag_models::seeded_bugs::{DriverBug, Expected, SEEDED_BUGS, SeededBug, Variant};
 use chinwag_proto::node::Limits;
 use std::{
     collections::BTreeSet,
@@ -126,9 +126,9 @@ const BUG_SEARCH_MODELS: [&str; 9] = [
 const BUG_SEARCH_STATES_MAX: u64 = 5_000;
 
 /// Returns the model that reveals a seeded bug, and the part that differs there.
-fn find_bug(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static str)> {
+fn find_bug(oracle: &Oracle, seeded_bug: &SeededBug) -> Option<(&'static str, &'static str)> {
     // Some consensus bugs show only after many steps.
-    let own = match mutant.expected {
+    let own = match seeded_bug.expected {
         Expected::Killed { model, .. } => Some((model, 100 * BUG_SEARCH_STATES_MAX)),
         Expected::Equivalent(_) => None,
     };
@@ -144,11 +144,11 @@ fn find_bug(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static 
         .chain(own)
         .find_map(|(name, states)| {
             let model = catalogue::find(name).expect("it is in the catalogue");
-            let (_, compared) = compare(oracle, model, mutant.variant, Some(states));
+            let (_, compared) = compare(oracle, model, seeded_bug.variant, Some(states));
             match compared {
                 Ok(_) => None,
                 Err((_, Mismatch::Differs { part, .. })) => Some((name, part)),
-                Err((_, Mismatch::Failed(error))) => panic!("{}: {error}", mutant.name),
+                Err((_, Mismatch::Failed(error))) => panic!("{}: {error}", seeded_bug.name),
             }
         })
 }
@@ -157,30 +157,30 @@ fn find_bug(oracle: &Oracle, mutant: &Mutant) -> Option<(&'static str, &'static 
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_observable_seeded_bug_of_a_replica_is_found() {
     let oracle = oracle();
-    let is_unproved = |mutant: &Mutant| match mutant.expected {
+    let is_unproved = |seeded_bug: &SeededBug| match seeded_bug.expected {
         Expected::Killed { model, .. } => catalogue::find(model).is_some_and(is_beyond_proofs),
         Expected::Equivalent(_) => false,
     };
-    let is_replica_bug = |mutant: &&Mutant| {
+    let is_replica_bug = |seeded_bug: &&SeededBug| {
         matches!(
-            mutant.variant.driver,
+            seeded_bug.variant.driver,
             DriverBug::None | DriverBug::Replica(_) | DriverBug::Commit(_)
-        ) && !is_unproved(mutant)
+        ) && !is_unproved(seeded_bug)
     };
 
     let mut found = 0;
     let mut missed = BTreeSet::new();
-    for mutant in MUTANTS.iter().filter(is_replica_bug) {
-        match find_bug(&oracle, mutant) {
+    for seeded_bug in SEEDED_BUGS.iter().filter(is_replica_bug) {
+        match find_bug(&oracle, seeded_bug) {
             Some((model, part)) => {
-                println!("{:44} {model}: {part}", mutant.name);
+                println!("{:44} {model}: {part}", seeded_bug.name);
                 found += 1;
             }
-            None => drop(missed.insert(mutant.name)),
+            None => drop(missed.insert(seeded_bug.name)),
         }
     }
 
-    let equivalent = MUTANTS.iter().filter(|m| matches!(m.expected, Expected::Equivalent(_)));
+    let equivalent = SEEDED_BUGS.iter().filter(|m| matches!(m.expected, Expected::Equivalent(_)));
     assert_eq!(missed, equivalent.map(|m| m.name).collect());
     assert_eq!(found, 67);
 }

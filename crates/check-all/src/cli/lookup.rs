@@ -9,7 +9,7 @@ use chinwag_model_catalogue::{
     properties,
     system::System,
 };
-use chinwag_models::seeded_bugs::{self, MUTANTS, Mutant};
+use chinwag_models::seeded_bugs::{self, SEEDED_BUGS, SeededBug};
 
 /// Returns all models: those of the catalogue, and then the pairs of features.
 pub fn models() -> impl Iterator<Item = &'static Model> {
@@ -26,15 +26,15 @@ pub fn model(name: &str) -> Result<&'static Model, CliError> {
 }
 
 /// Finds a seeded bug by its name or by a part of it.
-pub fn mutant(name: &str) -> Result<&'static Mutant, CliError> {
+pub fn seeded_bug(name: &str) -> Result<&'static SeededBug, CliError> {
     seeded_bugs::find(name).ok_or_else(|| {
-        unknown_name_error("seeded bug", name, MUTANTS.iter().map(|m| m.name).collect())
+        unknown_name_error("seeded bug", name, SEEDED_BUGS.iter().map(|m| m.name).collect())
     })
 }
 
 /// Finds a seeded bug, if the user has named one.
-pub fn optional_mutant(name: Option<&str>) -> Result<Option<&'static Mutant>, CliError> {
-    name.map(mutant).transpose()
+pub fn optional_seeded_bug(name: Option<&str>) -> Result<Option<&'static SeededBug>, CliError> {
+    name.map(seeded_bug).transpose()
 }
 
 /// Returns all properties of a system, including termination, which the model checker tests itself.

@@ -22,7 +22,7 @@ const EXAMPLES: &str = "\
 Examples:
   check-all
       verify the small models
-  check-all --model MODEL --mutant \"answers too early\"
+  check-all --model MODEL --seeded-bug \"answers too early\"
       one model with a seeded bug
   check-all explore MODEL
       click through the states in a browser";
@@ -63,8 +63,8 @@ pub struct Cli {
     #[arg(long, value_name = "NAME", hide_possible_values = true)]
     pub engine: Option<Engine>,
     /// Verify with this seeded bug
-    #[arg(long, value_name = "BUG", conflicts_with_all = ["list", "print_expected"])]
-    pub mutant: Option<String>,
+    #[arg(long, alias = "mutant", value_name = "BUG", conflicts_with_all = ["list", "print_expected"])]
+    pub seeded_bug: Option<String>,
     /// Verify only a share of the models, to split the work over machines
     #[arg(long, value_name = "I/N")]
     pub shard: Option<Shard>,
@@ -155,8 +155,8 @@ impl Common {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Check that the properties find each seeded bug
-    #[command(allow_negative_numbers = true)]
-    Mutants {
+    #[command(allow_negative_numbers = true, alias = "mutants")]
+    SeededBugs {
         /// Show how this one is found; a part of its name is enough
         name: Option<String>,
         /// Stop the search for a bug after this number of states
@@ -172,8 +172,8 @@ pub enum Command {
         /// The property or reachability check, or a part of its name; otherwise the first violation
         property: Option<String>,
         /// Enable this seeded bug
-        #[arg(long, value_name = "BUG")]
-        mutant: Option<String>,
+        #[arg(long, alias = "mutant", value_name = "BUG")]
+        seeded_bug: Option<String>,
     },
     /// Click through the states of a model in a browser
     #[command(allow_negative_numbers = true)]
@@ -184,7 +184,7 @@ impl Command {
     /// Returns the subcommand's name, as the user types it.
     pub fn name(&self) -> &'static str {
         match self {
-            Command::Mutants { .. } => "mutants",
+            Command::SeededBugs { .. } => "seeded-bugs",
             Command::Show { .. } => "show",
             Command::Explore(_) => "explore",
         }
@@ -198,8 +198,8 @@ pub struct ExploreArgs {
     #[arg(default_value = FIRST_MODEL)]
     pub model: String,
     /// Enable this seeded bug
-    #[arg(long, value_name = "BUG")]
-    pub mutant: Option<String>,
+    #[arg(long, alias = "mutant", value_name = "BUG")]
+    pub seeded_bug: Option<String>,
     /// The port on 127.0.0.1; 0: any
     #[arg(long, default_value_t = 3000, value_parser = parse_number::<u16>)]
     pub port: u16,
@@ -265,7 +265,7 @@ impl Cli {
             ("an option that defines a model", self.custom != Custom::default()),
             ("--shard", self.shard.is_some()),
             ("--print-expected", self.print_expected),
-            ("--mutant before a command", self.mutant.is_some()),
+            ("--seeded-bug before a command", self.seeded_bug.is_some()),
         ];
         if self.command.is_some()
             && let Some((option, _)) = options.into_iter().find(|(_, is_given)| *is_given)

@@ -24,7 +24,7 @@ use chinwag_model_catalogue::{
     system::{NodeEvent, System},
     view::View,
 };
-use chinwag_models::seeded_bugs::Mutant;
+use chinwag_models::seeded_bugs::SeededBug;
 use chinwag_proto::{Message, node::Limits};
 use field_names::with_readable_names;
 use steps::RunBuilder;
@@ -40,7 +40,7 @@ pub type ModelState = model_checker::SystemState<System>;
 #[derive(Clone, Copy, Debug)]
 pub struct RunContext<'a> {
     /// The seeded bug, if one is enabled.
-    pub mutant: Option<&'a Mutant>,
+    pub seeded_bug: Option<&'a SeededBug>,
     /// The property that the trace violates or witnesses, or `None` for a trace without a verdict.
     pub property: Option<&'a PropertyInfo>,
     /// The command that replays it.
@@ -65,7 +65,7 @@ pub fn build_run(system: &System, trace: &Trace<System>, context: &RunContext<'_
         if trace.is_endless { loop_start(trace).map(|index| first_run_step[index]) } else { None };
     let mut run = Run {
         title: title(system, context),
-        model: describe_model(&system.model, context.mutant),
+        model: describe_model(&system.model, context.seeded_bug),
         claim: context.property.map_or_else(String::new, claim),
         repeats_from,
         notation: notation(system.model.replicas),
@@ -118,8 +118,8 @@ fn add_verdict(
         step.violates = Some(reasons.first().cloned().unwrap_or_else(|| property.name.to_owned()));
     }
     run.explain = reasons;
-    if let Some(mutant) = context.mutant {
-        let Mutant { name, assumption, .. } = mutant;
+    if let Some(seeded_bug) = context.seeded_bug {
+        let SeededBug { name, assumption, .. } = seeded_bug;
         run.explain
             .push(format!("The seeded bug \"{name}\" rests on a wrong assumption: {assumption}."));
     }
@@ -171,8 +171,8 @@ fn loop_start(trace: &Trace<System>) -> Option<usize> {
 fn title(system: &System, context: &RunContext<'_>) -> String {
     let name = system.model.name;
     let purpose = system.model.purpose;
-    match (context.mutant, context.property) {
-        (Some(mutant), _) => format!("Seeded bug \"{}\" in model {name}", mutant.name),
+    match (context.seeded_bug, context.property) {
+        (Some(seeded_bug), _) => format!("Seeded bug \"{}\" in model {name}", seeded_bug.name),
         (None, Some(p)) if p.expectation == Expectation::Sometimes => {
             format!("An example of: {} (model {name})", p.name)
         }
@@ -212,8 +212,8 @@ fn notation(replicas: u16) -> String {
 }
 
 /// Describes a model and its bounds in one line.
-pub fn describe_model(model: &Model, mutant: Option<&Mutant>) -> String {
-    format!("{}: {}", model.name, describe_bounds(model, mutant))
+pub fn describe_model(model: &Model, seeded_bug: Option<&SeededBug>) -> String {
+    format!("{}: {}", model.name, describe_bounds(model, seeded_bug))
 }
 
 /// Returns the number of replicas with its noun.
@@ -222,7 +222,7 @@ fn describe_replicas(model: &Model) -> String {
 }
 
 /// Describes the bounds of a model, without its name.
-pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
+pub fn describe_bounds(model: &Model, seeded_bug: Option<&SeededBug>) -> String {
     let mut parts = vec![describe_replicas(model)];
     if model.has_read_replica {
         parts.push("a read replica".into());
@@ -316,7 +316,7 @@ pub fn describe_bounds(model: &Model, mutant: Option<&Mutant>) -> String {
         model.forges_dependencies,
         "the last client claims to have seen an update that does not exist".to_owned(),
     );
-    add_if(mutant.is_some(), format!("seeded bug \"{}\"", mutant.map_or("", |m| m.name)));
+    add_if(seeded_bug.is_some(), format!("seeded bug \"{}\"", seeded_bug.map_or("", |m| m.name)));
 
     parts.join("; ")
 }

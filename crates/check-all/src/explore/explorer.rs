@@ -22,7 +22,7 @@ use chinwag_model_catalogue::{
     },
     system::System,
 };
-use chinwag_models::seeded_bugs::Mutant;
+use chinwag_models::seeded_bugs::SeededBug;
 use serde_json::{Value, json};
 use std::{
     collections::VecDeque,
@@ -44,7 +44,7 @@ const SEARCH_MEMORY_MAX: u64 = 4 << 30;
 /// A model with an optional seeded bug, and the transitions that were cached while exploring it.
 struct ExploredModel {
     name: (&'static str, Option<&'static str>),
-    mutant: Option<&'static Mutant>,
+    seeded_bug: Option<&'static SeededBug>,
     model: InternedModel<System>,
 }
 
@@ -73,7 +73,7 @@ impl Explorer {
     pub fn state(&self, location: &Location) -> Result<Value, CliError> {
         let explored = self.load_model(location)?;
         let view = replay_location(&explored, location)?;
-        Ok(view::to_json(&explored.model, explored.mutant, &view))
+        Ok(view::to_json(&explored.model, explored.seeded_bug, &view))
     }
 
     /// Renders the run up to a location in `format`, and returns the file's name and content.
@@ -81,8 +81,13 @@ impl Explorer {
         let explored = self.load_model(location)?;
         let view = replay_location(&explored, location)?;
         let system = explored.model.tables().system();
-        let shown =
-            Counterexample::new(system, &view.trace, explored.mutant, view.property.as_ref(), "");
+        let shown = Counterexample::new(
+            system,
+            &view.trace,
+            explored.seeded_bug,
+            view.property.as_ref(),
+            "",
+        );
         let (name, text) = shown.export(format)?;
         Ok(json!({ "name": name, "text": text }))
     }
@@ -112,8 +117,8 @@ impl Explorer {
 
         // Use separate tables, because those of a search are large and are not needed afterwards.
         let model = lookup::model(&location.model)?;
-        let mutant = explored.mutant;
-        let tables = runner::tables(model, mutant);
+        let seeded_bug = explored.seeded_bug;
+        let tables = runner::tables(model, seeded_bug);
         let options = Options {
             threads: self.threads,
             liveness: property.expectation == Expectation::Finally,
@@ -194,16 +199,16 @@ impl Explorer {
             return Err(CliError(format!("a path has at most {PATH_MAX} steps")));
         }
         let model = lookup::model(&location.model)?;
-        let mutant = lookup::optional_mutant(location.mutant.as_deref())?;
-        let name = (model.name, mutant.map(|mutant| mutant.name));
+        let seeded_bug = lookup::optional_seeded_bug(location.seeded_bug.as_deref())?;
+        let name = (model.name, seeded_bug.map(|seeded_bug| seeded_bug.name));
 
         let mut models = locked(&self.models);
         if let Some(known) = models.iter().find(|explored| explored.name == name) {
             return Ok(Arc::clone(known));
         }
 
-        let model = InternedModel::from_tables(runner::tables(model, mutant));
-        let explored = Arc::new(ExploredModel { name, mutant, model });
+        let model = InternedModel::from_tables(runner::tables(model, seeded_bug));
+        let explored = Arc::new(ExploredModel { name, seeded_bug, model });
         models.push_back(Arc::clone(&explored));
         if models.len() > CACHED_MODELS_MAX {
             models.pop_front();

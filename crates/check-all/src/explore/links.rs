@@ -6,7 +6,7 @@ use chinwag_model_catalogue::{
     model::{ExpectedVerdict, Family, Model, Tier},
     properties::{Kind, PROPERTIES},
 };
-use chinwag_models::seeded_bugs::{Expected, MUTANTS};
+use chinwag_models::seeded_bugs::{Expected, SEEDED_BUGS};
 use serde_json::{Value, json};
 
 /// Returns the index as JSON. It omits the largest models and the generated pairs of features.
@@ -20,13 +20,13 @@ pub fn catalogue() -> Value {
         json!({ "name": model.name, "purpose": model.purpose, "refutes": refutes })
     });
 
-    let mutants = MUTANTS.iter().map(|mutant| {
-        let (model, by, reason) = match mutant.expected {
+    let seeded_bugs = SEEDED_BUGS.iter().map(|seeded_bug| {
+        let (model, by, reason) = match seeded_bug.expected {
             Expected::Killed { model, by } => (model, Some(by), None),
             Expected::Equivalent(reason) => ("two-clients", None, Some(reason)),
         };
         json!({
-            "name": mutant.name, "assumption": mutant.assumption, "model": model, "by": by,
+            "name": seeded_bug.name, "assumption": seeded_bug.assumption, "model": model, "by": by,
             "why": reason,
         })
     });
@@ -38,7 +38,7 @@ pub fn catalogue() -> Value {
     });
     json!({
         "models": models.collect::<Vec<_>>(),
-        "mutants": mutants.collect::<Vec<_>>(),
+        "seeded_bugs": seeded_bugs.collect::<Vec<_>>(),
         "witnesses": witnesses.collect::<Vec<_>>(),
     })
 }

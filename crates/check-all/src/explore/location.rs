@@ -1,7 +1,7 @@
 //! Identifies what the explorer shows. Every URL and API request contains a [`Location`].
 
 use chinwag_model_catalogue::model::Model;
-use chinwag_models::seeded_bugs::Mutant;
+use chinwag_models::seeded_bugs::SeededBug;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of steps in a path.
@@ -15,7 +15,7 @@ pub struct Location {
     pub model: String,
     /// The name of the enabled seeded bug.
     #[serde(default)]
-    pub mutant: Option<String>,
+    pub seeded_bug: Option<String>,
     /// For each step, its index among the steps that were possible at that point (see `path.rs`).
     #[serde(default)]
     pub path: Vec<usize>,
@@ -36,8 +36,8 @@ impl Location {
 }
 
 /// Returns the URL fragment for the start of a model, in the form that the page's script reads.
-pub fn start_fragment(model: &Model, mutant: Option<&Mutant>) -> String {
-    let bug = mutant.map(|mutant| format!("&bug={}", mutant.name.replace(' ', "+")));
+pub fn start_fragment(model: &Model, seeded_bug: Option<&SeededBug>) -> String {
+    let bug = seeded_bug.map(|seeded_bug| format!("&bug={}", seeded_bug.name.replace(' ', "+")));
     format!("#model={}{}", model.name.replace('+', "%2B"), bug.unwrap_or_default())
 }
 

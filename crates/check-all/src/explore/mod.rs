@@ -42,8 +42,8 @@ pub const FIRST_MODEL: &str = "two-clients";
 /// Serves both explorers until interrupted.
 pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> CommandResult {
     let model = lookup::model(&args.model)?;
-    let mutant = lookup::optional_mutant(args.mutant.as_deref())?;
-    let start_page = location::start_fragment(model, mutant);
+    let seeded_bug = lookup::optional_seeded_bug(args.seeded_bug.as_deref())?;
+    let start_page = location::start_fragment(model, seeded_bug);
 
     let port_error = |error: io::Error| {
         CliError(format!("port {} cannot be used: {error}; try --port", args.port))
@@ -57,7 +57,7 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     let reserved = reserve_port_after(args.port).map_err(no_port)?;
     let stateright_port = reserved.local_addr().map_err(no_port)?.port();
 
-    console.print_line(&counterexample::describe_model(model, mutant));
+    console.print_line(&counterexample::describe_model(model, seeded_bug));
     console.print_line(&format!("http://127.0.0.1:{port}/{start_page}  (Ctrl-C to stop)"));
     let threads = common.threads.max(1);
     let name = model.name;
@@ -68,7 +68,7 @@ pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> Comman
     progress::exit_on_interrupt();
     let settings = page::PageSettings { stateright_port, start_page, model };
     page::serve(listener, settings, explorer).map_err(port_error)?;
-    stateright::serve(model, mutant, reserved, threads).map_err(no_port)?;
+    stateright::serve(model, seeded_bug, reserved, threads).map_err(no_port)?;
     Ok(Exit::Passed)
 }
 

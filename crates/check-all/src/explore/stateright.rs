@@ -16,7 +16,7 @@ use chinwag_model_catalogue::{
     properties::is_step_property,
     system::{self, System},
 };
-use chinwag_models::seeded_bugs::{Expected, Mutant};
+use chinwag_models::seeded_bugs::{Expected, SeededBug};
 use serde_json::Value;
 use stateright::{Model as _, Path, Property};
 use std::{
@@ -33,13 +33,13 @@ const STATES_MAX: u64 = 2_000_000;
 /// Serves the explorer at the address of this socket until the process ends.
 pub fn serve(
     model: &Model,
-    mutant: Option<&'static Mutant>,
+    seeded_bug: Option<&'static SeededBug>,
     reserved: TcpListener,
     threads: usize,
 ) -> io::Result<()> {
     // Stateright binds the port itself. Building the model takes seconds, so we hold the port until the last
     // moment to keep other programs from taking it.
-    let checker = ExplorerModel::new(model, mutant).checker().threads(threads);
+    let checker = ExplorerModel::new(model, seeded_bug).checker().threads(threads);
     let address = reserved.local_addr()?;
     drop(reserved);
     checker.serve(address);
@@ -50,7 +50,7 @@ pub fn serve(
 /// that the seeded bug violates. For a model that is too large to search here, returns all properties.
 fn applicable_properties(
     model: &Model,
-    mutant: Option<&Mutant>,
+    seeded_bug: Option<&SeededBug>,
     tables: &Tables<System>,
 ) -> Vec<PropertyInfo> {
     let mut properties = lookup::properties(tables.system());
@@ -71,13 +71,13 @@ fn applicable_properties(
     if !reports[0].is_exhaustive() {
         return properties;
     }
-    if mutant.is_some() {
+    if seeded_bug.is_some() {
         // A seeded bug can make the state space infinite, so this search needs a limit.
         reports.push(search(tables, (2 * reports[0].unique).max(50_000)));
     }
 
     // With a seeded bug, checks of single transitions may be disabled, and then they cannot fail.
-    let checks_steps = mutant.is_none() || tables.system().model.step_properties;
+    let checks_steps = seeded_bug.is_none() || tables.system().model.step_properties;
     properties.retain(|property| {
         reports.iter().any(|report| {
             report.finding(property.name).is_some_and(|finding| finding.depth.is_some())
@@ -89,8 +89,8 @@ fn applicable_properties(
 }
 
 /// Returns the steps of the shortest counterexample of a seeded bug, if the tables are those of its model.
-fn shortest_counterexample(tables: &Tables<System>, mutant: &Mutant) -> Option<Vec<Action>> {
-    let Expected::Killed { model, by } = mutant.expected else { return None };
+fn shortest_counterexample(tables: &Tables<System>, seeded_bug: &SeededBug) -> Option<Vec<Action>> {
+    let Expected::Killed { model, by } = seeded_bug.expected else { return None };
     if model != tables.system().model.name {
         return None;
     }
@@ -106,7 +106,7 @@ fn shortest_counterexample(tables: &Tables<System>, mutant: &Mutant) -> Option<V
 #[derive(Clone)]
 struct ExplorerModel {
     inner: InternedModel<System>,
-    mutant: Option<&'static Mutant>,
+    seeded_bug: Option<&'static SeededBug>,
     /// The shortest counterexample, whose steps stateright tries first. Its explorer searches depth-first,
     /// and could otherwise miss it in a large model. The hint changes only the order of the search.
     hint: Vec<Action>,
@@ -153,16 +153,17 @@ fn is_empty(value: &Value) -> bool {
 }
 
 impl ExplorerModel {
-    fn new(model: &Model, mutant: Option<&'static Mutant>) -> Self {
-        let tables = runner::tables(model, mutant);
-        let hint =
-            mutant.and_then(|mutant| shortest_counterexample(&tables, mutant)).unwrap_or_default();
-        let properties = applicable_properties(model, mutant, &tables);
+    fn new(model: &Model, seeded_bug: Option<&'static SeededBug>) -> Self {
+        let tables = runner::tables(model, seeded_bug);
+        let hint = seeded_bug
+            .and_then(|seeded_bug| shortest_counterexample(&tables, seeded_bug))
+            .unwrap_or_default();
+        let properties = applicable_properties(model, seeded_bug, &tables);
 
         let inner = InternedModel::from_tables(tables).with_properties(properties);
         let system = inner.tables().system();
         let names = (0..system.nodes()).map(|node| system.node_name(node)).collect();
-        Self { inner, mutant, hint, names }
+        Self { inner, seeded_bug, hint, names }
     }
 
     fn system(&self) -> &System {
@@ -249,7 +250,7 @@ impl stateright::Model for ExplorerModel {
 
     fn as_svg(&self, path: Path<ReadableState, Self::Action>) -> Option<String> {
         let trace = self.trace(path)?;
-        let context = RunContext { mutant: self.mutant, property: None, replay: "" };
+        let context = RunContext { seeded_bug: self.seeded_bug, property: None, replay: "" };
         Some(render::svg(&counterexample::build_run(self.system(), &trace, &context)))
     }
 

@@ -15,7 +15,7 @@ use chinwag_model_catalogue::{
     node::NodeState,
     system::System,
 };
-use chinwag_models::seeded_bugs::Mutant;
+use chinwag_models::seeded_bugs::SeededBug;
 use chinwag_proto::Message;
 use serde_json::{Value, json};
 
@@ -42,13 +42,13 @@ pub struct View {
 /// Converts a view to the JSON that the page's script expects.
 pub fn to_json(
     model: &InternedModel<System>,
-    mutant: Option<&'static Mutant>,
+    seeded_bug: Option<&'static SeededBug>,
     view: &View,
 ) -> Value {
     let system = model.tables().system();
     let names: Vec<_> = (0..system.nodes()).map(|node| system.node_name(node)).collect();
     let trace = &view.trace;
-    let context = RunContext { mutant, property: view.property.as_ref(), replay: "" };
+    let context = RunContext { seeded_bug, property: view.property.as_ref(), replay: "" };
     let run = counterexample::build_run(system, trace, &context);
 
     let last = last_position_start(view);
@@ -66,9 +66,9 @@ pub fn to_json(
 
     let choices = view.choices.iter().enumerate();
     json!({
-        "about": counterexample::describe_model(&system.model, mutant),
+        "about": counterexample::describe_model(&system.model, seeded_bug),
         "purpose": system.model.purpose,
-        "assumption": mutant.map(|mutant| mutant.assumption),
+        "assumption": seeded_bug.map(|seeded_bug| seeded_bug.assumption),
         "at": view.at,
         "length": view.length,
         "texts": view.texts,

@@ -8,7 +8,7 @@ use crate::{
         summary,
     },
     runner::SearchRunner,
-    seeded_bugs::MutantResult,
+    seeded_bugs::SeededBugResult,
     vacuity,
     verify::ModelResult,
 };
@@ -148,13 +148,13 @@ fn finding(found: &Finding) -> Value {
 }
 
 /// Returns the JSON result of checking all seeded bugs.
-pub fn mutant_results(runner: &SearchRunner, results: &[MutantResult], exit: Exit) -> Value {
-    let mutants = results.iter().map(|result| {
+pub fn seeded_bug_results(runner: &SearchRunner, results: &[SeededBugResult], exit: Exit) -> Value {
+    let seeded_bugs = results.iter().map(|result| {
         let violations = result.violations.iter();
         let violations = violations.map(|(p, depth)| json!({ "property": p, "depth": depth }));
         json!({
-            "name": result.mutant.name,
-            "assumption": result.mutant.assumption,
+            "name": result.seeded_bug.name,
+            "assumption": result.seeded_bug.assumption,
             "model": result.model,
             "expected": result.expected_property.unwrap_or("survives"),
             "problem": result.problem,
@@ -165,10 +165,10 @@ pub fn mutant_results(runner: &SearchRunner, results: &[MutantResult], exit: Exi
     });
     json!({
         "format": FORMAT,
-        "command": "mutants",
+        "command": "seeded-bugs",
         "exit": exit as u8,
         "seconds": runner.seconds(),
-        "mutants": mutants.collect::<Vec<_>>(),
+        "seeded_bugs": seeded_bugs.collect::<Vec<_>>(),
     })
 }
 

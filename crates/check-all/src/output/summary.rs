@@ -19,7 +19,7 @@ use chinwag_model_catalogue::{
     model_checker::{Expectation, Report},
     properties::{Kind, PROPERTIES},
 };
-use chinwag_models::seeded_bugs::Mutant;
+use chinwag_models::seeded_bugs::SeededBug;
 
 /// Returns the first model that reached a situation, and the depth at which that was.
 pub fn first_seen<'a>(
@@ -227,7 +227,7 @@ impl Conclusion {
 pub fn verdict(
     results: &[ModelResult],
     vacuous: &Vacuous,
-    mutant: Option<&Mutant>,
+    seeded_bug: Option<&SeededBug>,
     exit: Exit,
 ) -> Conclusion {
     let paragraphs = match exit {
@@ -237,7 +237,7 @@ pub fn verdict(
     };
     let mut verdict = Conclusion::new(exit, paragraphs);
 
-    if let Some(Mutant { name, assumption, .. }) = mutant {
+    if let Some(SeededBug { name, assumption, .. }) = seeded_bug {
         verdict.head = match exit {
             Exit::Passed => "NOT FOUND.",
             Exit::Violation => "FOUND.",

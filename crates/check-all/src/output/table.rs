@@ -12,13 +12,13 @@ use chinwag_model_catalogue::{
     model::{ExpectedVerdict, Model},
     model_checker::{Report, SearchEnd},
 };
-use chinwag_models::seeded_bugs::Mutant;
+use chinwag_models::seeded_bugs::SeededBug;
 
 /// Prints the names of the columns.
 pub fn print_heading(
     console: &Console,
     models: &[&'static Model],
-    mutant: Option<&Mutant>,
+    seeded_bug: Option<&SeededBug>,
     threads: usize,
     is_brief: bool,
 ) {
@@ -27,7 +27,7 @@ pub fn print_heading(
         env!("CARGO_PKG_VERSION"),
         plural(models.len(), "model"),
         plural(threads, "thread"),
-        mutant.map_or_else(String::new, |m| format!(", with the seeded bug \"{}\"", m.name)),
+        seeded_bug.map_or_else(String::new, |m| format!(", with the seeded bug \"{}\"", m.name)),
     ));
     console.print_line("");
 

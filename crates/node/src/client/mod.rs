@@ -585,9 +585,9 @@ impl Session {
     /// true if they are unreachable, so that the session must start over.
     fn check_dependencies(&mut self, now: Duration) -> bool {
         let keeps_waiting = self.kind() == SessionKind::Named;
-        #[cfg(feature = "mutants")]
-        let keeps_waiting =
-            keeps_waiting || crate::seeded_bugs::SeededBug::AwaitsUnreachableUpdates.is_active();
+        #[cfg(feature = "seeded-bugs")]
+        let keeps_waiting = keeps_waiting
+            || crate::seeded_bugs::RuntimeSwitch::AwaitsUnreachableUpdates.is_active();
 
         if self.replicas.take_dependency_check() {
             if keeps_waiting || !self.can_report_loss() {

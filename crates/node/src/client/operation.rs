@@ -202,8 +202,8 @@ impl IdempotencyKey {
         let mut digest = Sha256::new().chain_update(name).chain_update(self.operation);
         digest.update(self.number.to_be_bytes());
         digest.update(version.to_be_bytes());
-        #[cfg(feature = "mutants")]
-        if crate::seeded_bugs::SeededBug::KeyOmitsDependencies.is_active() {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::RuntimeSwitch::KeyOmitsDependencies.is_active() {
             return RequestId::from_key(client, self.number, digest.finalize().into());
         }
 

@@ -90,8 +90,8 @@ impl TokenVerifier {
     /// Fails without changing anything if a claim is forged or from another cluster, or if too many claims
     /// are waiting.
     pub fn admit(&mut self, claims: &[Claim], seen: &Timestamp) -> Result<(), SessionError> {
-        #[cfg(feature = "mutants")]
-        if crate::seeded_bugs::SeededBug::TrustsTokens.is_active() {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::RuntimeSwitch::TrustsTokens.is_active() {
             return Ok(());
         }
 

@@ -14,7 +14,7 @@
 //! | decode, authorize and route | `dispatch.rs` | `authorization.rs`, `peers/`, `durability/deferred.rs` |
 //! | admit or refuse | `requests.rs` | `admission/`, `clients.rs` |
 //! | run the protocol's handler | `step.rs` | `state_machine.rs`, `linger.rs` |
-//! | make durable, then reply | `durability/commit.rs` | `durability/journal.rs`, `durability/outbox.rs`, `subscriptions/` |
+//! | make durable, then reply | `durability/commit.rs` | `durability/`, `subscriptions/` |
 //!
 //! The other subjects are:
 //!
@@ -23,7 +23,7 @@
 //! | timers and garbage collection | `maintenance.rs` | `timers.rs`, `durability/retention.rs`, `expiry.rs` |
 //! | membership | `membership/reconfiguration.rs` | `membership/commands.rs`, `conversion.rs` |
 //! | startup and shutdown | this file | `membership/startup/`, `membership/handover.rs` |
-//! | snapshots and repair | `snapshot/activation.rs`, `snapshot/damage.rs` | `snapshot/sender.rs`, `snapshot/installer/` |
+//! | snapshots and repair | `snapshot/activation.rs`, `snapshot/damage.rs` | `snapshot/` |
 //! | read replicas | `read_replicas/routing.rs` | `read_replicas/` |
 //! | monitoring | `health.rs` | `statistics.rs`, `observer.rs`, `audit/` |
 //! | addresses, links and clocks | `environment.rs` | `peers/`, `expiry.rs` |

@@ -296,7 +296,7 @@ impl StateMachine {
 }
 
 fn step(node: &ReplicaNode, state: &mut ReplicaState, input: Input, fx: &mut Effects) {
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     if let Some(steps) = crate::seeded_bugs::steps() {
         return fx.append(steps.replica(node, state, input));
     }

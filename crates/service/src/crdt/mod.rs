@@ -547,7 +547,11 @@ macro_rules! impl_data {
                 $($crate::crdt::Data::is_empty(&self.$field))&&+
             }
 
-            fn merge_duplicate(&mut self, id: $crate::proto::causal::RequestId, ts: &$crate::proto::causal::Timestamp) {
+            fn merge_duplicate(
+                &mut self,
+                id: $crate::proto::causal::RequestId,
+                ts: &$crate::proto::causal::Timestamp,
+            ) {
                 $($crate::crdt::Data::merge_duplicate(&mut self.$field, id, ts);)+
             }
 

@@ -4,7 +4,6 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | [`erased`] | one type for all services, so that the runtime is compiled once; migrations |
-//! | [`tracer`] | the structure of a service's types, for fingerprints and JSON Schema |
 //! | [`ValueDigest`] | compares the values of replicas |
 //! | [`json`], [`view`] | the data of a service, and the tables of a replica, as JSON |
 

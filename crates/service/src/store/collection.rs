@@ -1,5 +1,5 @@
 //! Stores counters, sets, maps and lists with one row per addition or element, so that changing one element
-//! does not read the others. Each row is a `data::Register`, which merges concurrent writes.
+//! does not read the others. Each row is a `crdt::Register`, which merges concurrent writes.
 
 use super::{
     Expired, StoreOp, Version,

@@ -19,7 +19,7 @@ function placeOf(hash) {
   return {
     place: {
       model: said.get('model') ?? 'two-clients',
-      mutant: said.get('bug'),
+      seeded_bug: said.get('bug'),
       path: numbers,
       until: said.get('until'),
       at: said.has('at') ? Number(said.get('at')) : null,
@@ -30,7 +30,7 @@ function placeOf(hash) {
 
 function hashOf(place, find) {
   const said = new URLSearchParams({ model: place.model });
-  if (place.mutant) said.set('bug', place.mutant);
+  if (place.seeded_bug) said.set('bug', place.seeded_bug);
   if (find) said.set('find', find);
   else {
     if (place.path.length) said.set('path', place.path.join('.'));
@@ -40,7 +40,7 @@ function hashOf(place, find) {
   return `#${said}`;
 }
 
-const start = (model, mutant) => ({ model, mutant, path: [], until: null, at: null });
+const start = (model, seeded_bug) => ({ model, seeded_bug, path: [], until: null, at: null });
 
 /** Goes to a place; the browser's own Back comes back from it. */
 function go(place) {
@@ -114,7 +114,7 @@ function draw() {
   $('diagram').replaceChildren(document.importNode(picture, true));
   showLastStep();
   document.body.dataset.at = shown.at;
-  document.title = `${here.mutant ?? here.model}, step ${shown.at} · chinwag explorer`;
+  document.title = `${here.seeded_bug ?? here.model}, step ${shown.at} · chinwag explorer`;
 }
 
 /** Scrolls the diagram to the last event, which may be out of view. */
@@ -127,9 +127,9 @@ function showLastStep() {
 
 function drawHead() {
   $('model').value = here.model;
-  $('bug').value = here.mutant ?? '';
+  $('bug').value = here.seeded_bug ?? '';
   const about = [`${shown.about}. Purpose: ${shown.purpose}.`];
-  if (shown.assumption) about.push(el('br'), `The bug: “${here.mutant}” — ${shown.assumption}.`);
+  if (shown.assumption) about.push(el('br'), `The bug: “${here.seeded_bug}” — ${shown.assumption}.`);
   $('about').replaceChildren(...about);
   $('position').textContent = `step ${shown.at} of ${shown.length}`;
   for (const id of ['first', 'back']) $(id).disabled = shown.at === 0;
@@ -246,10 +246,10 @@ function drawExamples() {
   const link = (hash, name, about) =>
     line(name, about, el('a', { href: hash, onclick: () => $('examples').close() }, name));
   const lists = [
-    ['Seeded bugs and their counterexamples', catalogue.mutants.filter((m) => m.by).map((m) =>
+    ['Seeded bugs and their counterexamples', catalogue.seeded_bugs.filter((m) => m.by).map((m) =>
       link(hashOf(start(m.model, m.name), m.by), m.name, `${m.assumption}; “${m.by}” in ${m.model}`))],
     ['Harmless seeded bugs: they have no counterexample',
-      catalogue.mutants.filter((m) => !m.by).map((m) => line(m.name, `${m.assumption}; ${m.why}`))],
+      catalogue.seeded_bugs.filter((m) => !m.by).map((m) => line(m.name, `${m.assumption}; ${m.why}`))],
     ['Corner cases: runs in which …', catalogue.witnesses.map((w) =>
       w.model && link(hashOf(start(w.model, null), w.name), w.name, `in ${w.model}`))],
     ['Models', catalogue.models.map((m) =>
@@ -314,7 +314,7 @@ function listen() {
   $('search').addEventListener('input', drawSteps);
   $('group').addEventListener('change', drawSteps);
   $('examples-search').addEventListener('input', drawExamples);
-  $('model').addEventListener('change', () => go(start($('model').value, here?.mutant ?? null)));
+  $('model').addEventListener('change', () => go(start($('model').value, here?.seeded_bug ?? null)));
   $('bug').addEventListener('change', () => go(start($('model').value, $('bug').value || null)));
   addEventListener('keydown', onKey);
   addEventListener('hashchange', load);
@@ -324,7 +324,7 @@ async function begin() {
   catalogue = await (await fetch('/api/catalogue')).json();
   $('model').append(...catalogue.models.map((m) => el('option', { value: m.name }, m.name)));
   $('bug').append(el('option', { value: '' }, 'none'),
-    ...catalogue.mutants.map((m) => el('option', { value: m.name }, m.name)));
+    ...catalogue.seeded_bugs.map((m) => el('option', { value: m.name }, m.name)));
   $('keys').append(...KEYS.map(([keys, what]) => el('tr', {}, el('th', {}, el('kbd', {}, keys)), el('td', {}, what))));
   $('footer').append('See also: ', el('a', { href: catalogue.stateright },
     `stateright's own explorer`), ` of the model ${catalogue.stateright_model}.`);

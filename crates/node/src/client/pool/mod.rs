@@ -165,9 +165,9 @@ impl ApiRequest {
             Self::Update { op, key: None, .. } => Some(Operation::Update(op)),
             Self::Update { op, key: Some(key), reuse, tokens } => {
                 let is_retryable = tokens == TokenSource::Header;
-                #[cfg(feature = "mutants")]
-                let is_retryable =
-                    is_retryable || crate::seeded_bugs::SeededBug::KeyOmitsDependencies.is_active();
+                #[cfg(feature = "seeded-bugs")]
+                let is_retryable = is_retryable
+                    || crate::seeded_bugs::RuntimeSwitch::KeyOmitsDependencies.is_active();
                 let reuse = reuse.unwrap_or_default();
                 is_retryable.then_some(Operation::Keyed { key, op, reuse })
             }

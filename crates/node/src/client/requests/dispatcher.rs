@@ -623,7 +623,7 @@ impl Dispatcher {
     // ---- the protocol's effects ----
 
     fn handle(&mut self, input: Input) -> Effects {
-        #[cfg(feature = "mutants")]
+        #[cfg(feature = "seeded-bugs")]
         if let Some(steps) = crate::seeded_bugs::steps() {
             return steps.client(&self.front_end, &mut self.state, input);
         }

@@ -85,7 +85,7 @@ pub(super) struct Requests {
     token_time: TokenTime,
     completions: VecDeque<Completion>,
     /// The number of restarts, which only a seeded bug needs.
-    #[cfg(feature = "mutants")]
+    #[cfg(feature = "seeded-bugs")]
     restart_count: u64,
 }
 
@@ -130,7 +130,7 @@ enum Task {
 impl Requests {
     pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
         Self {
-            #[cfg(feature = "mutants")]
+            #[cfg(feature = "seeded-bugs")]
             restart_count: 0,
             dispatcher: Dispatcher::new(setup, seen),
             open: BTreeMap::new(),
@@ -658,8 +658,8 @@ impl Requests {
         let order = ErasedService::order(op);
         let shares_catch_up = self.has_caught_up && Some(id) <= self.catch_up_serves;
         let replaces = self.replaces_latest && self.open[&id].kind != Kind::Fence;
-        #[cfg(feature = "mutants")]
-        let replaces = replaces && !crate::seeded_bugs::SeededBug::SkipsCatchUp.is_active();
+        #[cfg(feature = "seeded-bugs")]
+        let replaces = replaces && !crate::seeded_bugs::RuntimeSwitch::SkipsCatchUp.is_active();
 
         let needs_site =
             self.catch_up.as_ref().map_or(self.needs_catch_up(), CatchUp::has_site_scope);
@@ -804,8 +804,8 @@ impl Requests {
         let mut next = self.next_id();
         next.client = client;
         next.serial.incarnation += 1;
-        #[cfg(feature = "mutants")]
-        if crate::seeded_bugs::SeededBug::CountsLoans.is_active() {
+        #[cfg(feature = "seeded-bugs")]
+        if crate::seeded_bugs::RuntimeSwitch::CountsLoans.is_active() {
             self.restart_count += 1;
             next.serial =
                 chinwag_proto::causal::Serial { incarnation: 0, number: self.restart_count };

@@ -227,8 +227,8 @@ impl Admission {
         }
 
         let is_checked = candidate.envelope.header.is_checked;
-        #[cfg(feature = "mutants")]
-        let is_checked = is_checked && !crate::seeded_bugs::SeededBug::SkipsCheck.is_active();
+        #[cfg(feature = "seeded-bugs")]
+        let is_checked = is_checked && !crate::seeded_bugs::RuntimeSwitch::SkipsCheck.is_active();
         if is_checked && machine.node().is_outdated(replica, update) {
             return Some(Refusal::Outdated.into());
         }

@@ -56,8 +56,8 @@ impl History {
             }
             _ => Vec::new(),
         };
-        #[cfg(feature = "mutants")]
-        let differences = if crate::seeded_bugs::SeededBug::ComparesOnlyCounts.is_active() {
+        #[cfg(feature = "seeded-bugs")]
+        let differences = if crate::seeded_bugs::RuntimeSwitch::ComparesOnlyCounts.is_active() {
             Vec::new()
         } else {
             differences
