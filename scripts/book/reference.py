@@ -22,9 +22,9 @@ import urllib.request
 from run import PROGRAMS, ROOT
 
 # Seconds for the start of a cluster.
-PATIENCE = 60
+TIMEOUT = 60
 
-# The sections of a configuration file, and the structures that define them.
+# The sections of a config file, and the structures that define them.
 SECTIONS = {"": "Config", "replica": "ReplicaConfig", "replica.durability": "DurabilityConfig",
             "client": "ClientConfig"}
 
@@ -38,14 +38,14 @@ LATE_METRICS = ["api_requests", "api_request_seconds", "dropped", "peer_in_fligh
 # The files in crates/model-catalogue/src/properties, and their headings.
 TOPICS = {"sessions": "Sessions", "causality": "Causal order", "convergence": "Convergence",
           "bookkeeping": "Timestamps and logs", "fields": "Durable state", "ordered": "Ordered updates",
-          "changes": "Changes of the members", "absences": "Long absences", "store": "The store",
+          "reconfiguration": "Reconfiguration", "absences": "Long absences", "store": "The store",
           "checked": "Checked updates", "subscriptions": "Subscriptions", "step_properties": "Single steps"}
 
 # The properties without a predicate in these files.
 OF_RUNS = {
     "gossip terminates": "After the last fault, every run reaches a state in which no replica has anything to send.",
     "client histories are causally consistent":
-        "The requests and answers of all clients have a causal explanation, judged without timestamps.",
+        "The requests and answers of all clients fit one causal order. This check uses no timestamps.",
 }
 
 
@@ -92,9 +92,9 @@ def complete_metrics(config):
     def get(address, path):
         address = address if ":" in address else f"127.0.0.1:{address}"
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        return direct.open(f"http://{address}{path}", timeout=PATIENCE).read().decode()
+        return direct.open(f"http://{address}{path}", timeout=TIMEOUT).read().decode()
 
-    for _ in range(PATIENCE * 5):
+    for _ in range(TIMEOUT * 5):
         try:
             get(config["replica"]["api"], "/v1/kv")
             # A datagram that the replica drops.
@@ -107,7 +107,7 @@ def complete_metrics(config):
         except OSError:
             pass
         time.sleep(0.2)
-    sys.exit(f"the replica has not shown all of {LATE_METRICS} within {PATIENCE} s")
+    sys.exit(f"the replica has not shown all of {LATE_METRICS} within {TIMEOUT} s")
 
 
 def sample_of(name, text):
@@ -116,7 +116,10 @@ def sample_of(name, text):
 
 def commands():
     yield "# Commands"
-    yield "Each command lists its options with `--help`."
+    yield paragraph("Use this page to find the command for a task, or the meaning of an exit code. `chinwag` runs and "
+                    "uses a cluster, `check` model-checks the gossip protocol with stateright, and `check-all` "
+                    "covers the rest of the protocol and the store. To see the options of a command, add `--help`, "
+                    "as in `chinwag serve --help`.")
     for program in ("chinwag", "check", "check-all"):
         blocks = output(program, "--help").strip().split("\n\n")
         yield f"## `{program}`"
@@ -134,10 +137,13 @@ def settings(config):
     source = text_of("crates/node/src/config/*.rs")
     numbers = {name: f"{int(number):,}" for name, number in re.findall(r"const (\w+): \w+ = ([\d_]+);", source)}
     yield "# Settings"
-    yield paragraph("Replicas and clients read the same TOML format. [Deployment](operations.md#create-a-cluster) has an "
-                    "example. Unknown keys are errors. All processes need the same `cluster`, `service` and "
-                    "`value_bytes_max`. For the [shared settings](members.md#shared-settings), the file gives only "
-                    "the first value.")
+    yield paragraph("To change how a replica or a client behaves, edit its config file. For example, `data_dir` in the "
+                    "section `[replica]` says where a replica keeps its data. Both read the same TOML format, and "
+                    "[Deployment](operations.md#create-a-cluster) shows an example. An unknown key is an error, so a "
+                    "misspelled setting cannot go unnoticed.")
+    yield paragraph("Give all processes the same `cluster`, `service` and `value_bytes_max`. For the "
+                    "[shared settings](members.md#shared-settings), on which the members agree by consensus, the file "
+                    "gives only the initial value. Change them later with `chinwag set`.")
     for section, structure in SECTIONS.items():
         defaults = config
         for name in filter(None, section.split(".")):
@@ -162,8 +168,11 @@ def metrics(text):
         name = name.removeprefix("chinwag_") + ("_total" if kind == "counter" else "")
         rows.append((f"`{name}{{{labels}}}`" if labels else f"`{name}`", kind, meaning))
     yield "# Metrics"
-    yield paragraph("A replica serves these metrics in the OpenMetrics format, each with the prefix `chinwag_`. A gateway "
-                    "has those of the API. [Monitoring](monitoring.md#alerts) recommends alerts.")
+    yield paragraph("Use this page when you build a dashboard or investigate an alert. For example, if you suspect a "
+                    "partition, `chinwag_peer_silent_seconds` shows how long each peer has been silent. "
+                    "[Monitoring](monitoring.md#alerts) recommends the alerts to begin with.")
+    yield paragraph("A replica serves these metrics at `/metrics`, in the OpenMetrics format. A gateway serves only those "
+                    "of the HTTP API. Each name has the prefix `chinwag_`, which the table omits.")
     yield table(("Metric", "Type", "Meaning"), rows)
 
 
@@ -174,9 +183,14 @@ def part(listing, title):
 
 def models(listing):
     yield "# Models"
-    yield paragraph("`check-all` searches every state of these models, and of generated models for pairs of features. "
-                    "`check-all --list --verbose` adds their requests and bounds. [Verification](verified.md#model-checking) states "
-                    "the limits of the method.")
+    yield paragraph("Has the situation that worries you been checked? Look for it in the tables below. A *model* is a "
+                    "small cluster whose clients send a few fixed requests, and the model checker visits every state "
+                    "that it can reach. For example, `check --model crash` covers a replica that crashes with the "
+                    "only copy of an update.")
+    yield paragraph("`check` searches the models of the first table with stateright. `check-all` searches the others, "
+                    "and also generated models for pairs of features. `check-all --list --verbose` shows their "
+                    "requests and bounds, and [Verification](verified.md#model-checking) explains the limits of the "
+                    "method.")
     yield "## Searched by stateright"
     actors = re.findall(r"^Model (\S+): (.*)\n  replicas: (\d+).*\n((?:  fe.*\n)+)", output("check", "--list"), re.M)
     yield table(("Model", "Situation", "Replicas", "Clients"),
@@ -199,8 +213,13 @@ def properties(listing):
 
     names = {anchor(name): name for name in map(str.strip, part(listing, "Properties").splitlines())}
     yield "# Properties"
-    yield paragraph("The model checker judges these properties in every reachable state, or at the end of a run without "
-                    "further faults. `check-all --list --verbose` names the seeded bugs that violate each one.")
+    yield paragraph("When `check-all` reports a violation, it names a property, and this page tells you what the name "
+                    "means. For example, *read your writes* fails if a client gets an answer that lacks one of its "
+                    "own earlier updates.")
+    yield paragraph("A safety property must hold in every reachable state. A liveness property, such as convergence, "
+                    "must hold at the end of a run in which we have stopped injecting faults. To show that each "
+                    "property can fail, we also run the models with deliberate mistakes, the *seeded bugs*. "
+                    "`check-all --list --verbose` names the ones that violate each property.")
     for file, topic in TOPICS.items():
         yield f"## {topic}"
         for comment in re.findall(r"(?: *///.*\n)+", text_of(f"crates/model-catalogue/src/properties/{file}.rs")):
