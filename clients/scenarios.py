@@ -7,9 +7,8 @@ A scenario gets a cluster and a key of its own, which also serves as a prefix.
 import asyncio
 import json
 import sys
-from contextlib import suppress
 
-from rig import Failure, fails, is_checked, main, until
+from rig import fails, is_checked, main, until
 
 SCENARIOS = []
 
@@ -602,22 +601,6 @@ async def idle_session_sends_no_checked_write(site, key):
     await client.put(key, "after a pause")
 
     assert client.doors[0].checked_updates == 0
-
-
-@http_scenario
-async def checked_write_falls_back_at_an_older_server(site, key):
-    client = await site.client(0)
-    door = client.doors[0]
-    refusal = {"code": "invalid_request", "message": "unknown: chinwag-checked", "may_take_effect": False}
-
-    # Under load, the write can be too late for a check. Then the refusal is final.
-    while await client.get(key) is None:
-        door.responses["update"] = [(400, json.dumps(refusal))]
-        with suppress(Failure):
-            await client.add(key, 1)
-    await client.add(key, 1)
-
-    assert await client.values(key) == [2] and door.checked_updates == 0
 
 
 @http_scenario

@@ -21,7 +21,7 @@ except ModuleNotFoundError as missing:
 
 T = TypeVar("T")
 
-#: The request that the present task sends.
+#: The request that the current task sends.
 _sending: ContextVar[Request] = ContextVar("sending")
 
 
@@ -42,6 +42,7 @@ class Aiohttp(Transport):
         if not self._closer:
             self._closer = self._close_with_loop()
             await anext(self._closer)
+
         return await self.within(limit, lambda: self._exchange(request))
 
     async def wait(self, flag: Flag, timeout: float = math.inf) -> None:
@@ -60,7 +61,7 @@ class Aiohttp(Transport):
             timer.cancel()
 
     def call_soon(self, call: Callable[[], object]) -> None:
-        """Passes a call from any thread to the loop, unless that has ended or belongs to the parent."""
+        """Schedules a call from any thread, unless the loop is closed or was inherited through a fork."""
         if self.process is process():
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(call)
@@ -115,7 +116,10 @@ class Aiohttp(Transport):
         return Response(reply.status, reply.headers, await reply.read())
 
     async def _close_with_loop(self) -> AsyncIterator[None]:
-        """A loop has no hook for its end, but `asyncio.run` closes the generators that it has started."""
+        """Closes the connections when the event loop shuts down.
+
+        A loop has no shutdown hook, but `asyncio.run` closes all unfinished async generators, such as this.
+        """
         try:
             yield
         finally:
@@ -124,11 +128,13 @@ class Aiohttp(Transport):
                 await self.http.close()
 
 
-#: The child of a fork keeps the entries of its parent, because closing them would affect the parent's loop.
+#: The transport of each event loop. A forked child keeps the entries of its parent, because closing them
+#: would affect the parent's loop.
 _transports: dict[asyncio.AbstractEventLoop, Aiohttp] = {}
 
 
-def of_running_loop() -> Aiohttp:
+def loop_transport() -> Aiohttp:
+    """Returns the transport of the running event loop, and creates it on first use."""
     loop = asyncio.get_running_loop()
     if loop not in _transports:
         for other in list(_transports):

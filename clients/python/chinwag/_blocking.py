@@ -25,6 +25,8 @@ def _direct(method: Method[P, T]) -> Method[P, T]:
 
 
 def _forward(method: Method[P, Any], complete: Callable[[Any], Any]) -> Method[P, Any]:
+    """Wraps a method so that it runs on `self._inner`, and passes its result through `complete`."""
+
     @wraps(method)
     def forward(self: Any, /, *arguments: P.args, **options: P.kwargs) -> Any:
         return complete(method(self._inner, *arguments, **options))
@@ -132,7 +134,10 @@ class Client(_Writes):
 
     @property
     def session(self) -> str:
-        """Stands for everything that this session has seen. Another client can continue with it."""
+        """The session token, which covers everything that this session has seen.
+
+        Pass it to another client to continue the session there.
+        """
         return self._inner.session
 
     def with_session(self, token: str, *, timeout: float | None = None, fail_fast: bool = False) -> Self:

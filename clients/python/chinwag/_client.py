@@ -1,4 +1,4 @@
-"""The methods of a client. `_blocking` offers them to threads, and `_requests` sends their requests."""
+"""The public methods of a client. `_blocking` wraps them for threads, and `_requests` does the sending."""
 
 import copy
 import os
@@ -20,11 +20,11 @@ from ._types import (
     Replica,
     TooLarge,
     checked,
-    item_of,
+    decode_item,
+    decode_values,
     list_of,
     texts,
     to_json,
-    values_of,
 )
 from ._update import Update
 from ._watch import Subscription, Watch
@@ -52,7 +52,7 @@ class AsyncClient(AsyncWrites):
     ) -> None:
         """Uses the first of these servers that can serve the session.
 
-        `token` is the secret of the client, if the server wants one. `session` continues another session:
+        `token` is the access token, if the server requires one. `session` continues another session:
         see `with_session`. After `timeout`, a request fails. `ca` names a file with the
         certificates that the client trusts in place of those of the system. Every service but the store
         needs `service_version`: the `Service::VERSION` for which this program was written.
@@ -62,30 +62,38 @@ class AsyncClient(AsyncWrites):
 
     @staticmethod
     def _choose_transport() -> Callable[[], Transport]:
-        from ._aiohttp import of_running_loop
+        from ._aiohttp import loop_transport
 
-        return of_running_loop
+        return loop_transport
 
     def _requests(self, pool: Pool = CALLS) -> Requests:
         return Requests(self._session, self._transport(), pool)
 
     @property
     def _session(self) -> Session:
-        """The present session. A call of several requests keeps it, and checks it between them."""
+        """The current session, which changes after a loss.
+
+        A method that sends several requests holds on to one session, and checks between them that it is not
+        lost.
+        """
         self._last_session = session = self._last_session.latest()
         return session
 
     @property
     def session(self) -> str:
-        """Stands for everything that this session has seen. Another client can continue with it."""
+        """The session token, which covers everything that this session has seen.
+
+        Pass it to another client to continue the session there.
+        """
         return ",".join(self._session.seen)
 
     def with_session(self, token: str, *, timeout: float | None = None, fail_fast: bool = False) -> Self:
-        """Returns a client that continues another session: `token` is that one's attribute `session`, or "".
+        """Returns a client that continues the session `token`: the `session` of another client, or "".
 
-        The client never gives up such a named session. It is cheap, because it shares the connections of
-        this one, and its knowledge of which server works. With `fail_fast`, a read or write fails as soon as
-        no reachable server can get the updates of the session, with the code `dependency_unreachable`.
+        This is cheap, because the new client shares this one's connections and its knowledge of which servers
+        work. It never replaces its session with a new one. If no reachable server can get the updates that
+        the session has seen, a request waits until its timeout. With `fail_fast`, it fails as soon as that is
+        known, with the code `dependency_unreachable`.
         """
         other = copy.copy(self)
         other._last_session = self._session.sibling(checked("token", token, str), timeout)
@@ -120,19 +128,22 @@ class AsyncClient(AsyncWrites):
     async def get(self, key: str, *, fresh: bool = False) -> Any:
         """Returns the value of a key, or `None`. Of concurrent values, all replicas choose the same one."""
         value = (await self.query({"get": checked("key", key, str)}, fresh=fresh))["value"]
-        return None if value is None else values_of([value])[0]
+        return None if value is None else decode_values([value])[0]
 
     async def lookup(self, key: str, *, fresh: bool = False) -> Entry:
-        """Returns all values of a key with their version and a context for a write, also if it is absent."""
+        """Returns all concurrent values of a key, with their version and a context for a later write.
+
+        For an absent key, the entry has a context, but no values and no version.
+        """
         reply = await self._query({"read": [checked("key", key, str)]}, fresh)
-        for item in map(item_of, reply["answer"]["items"]):
+        for item in map(decode_item, reply["answer"]["items"]):
             return Entry(item.values, item.version, item.ttl, reply["context"])
         return Entry([], None, None, reply["context"])
 
     async def read(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, Item]:
         """Returns these keys with their versions, from one state of a replica. Absent keys are left out."""
         answer = await self.query({"read": list_of("keys", keys, str)}, fresh=fresh)
-        return {item["key"]: item_of(item) for item in answer["items"]}
+        return {item["key"]: decode_item(item) for item in answer["items"]}
 
     async def get_counter(self, key: str, *, fresh: bool = False) -> int:
         """Returns a counter, or 0 for an absent key."""
@@ -155,7 +166,7 @@ class AsyncClient(AsyncWrites):
         session, selection = self._session, texts(prefix=prefix)
         while page := (await self.query({"scan": selection}))["items"]:
             for item in page:
-                yield item_of(item)
+                yield decode_item(item)
             session.check()
             selection["after"] = page[-1]["key"]
 
@@ -169,8 +180,9 @@ class AsyncClient(AsyncWrites):
         session, selection = self._session, texts(key=key)
         while True:
             page = (await self.query({"elements": selection}))["elements"]
-            for part in values_of(page["values"]):
+            for part in decode_values(page["values"]):
                 yield part
+
             if page["next"] is None:
                 return
             session.check()
@@ -187,37 +199,42 @@ class AsyncClient(AsyncWrites):
         """
         given = {name: text for name, text in [("expected", expected), ("value", value)] if text is not None}
         body = to_json({"compare_and_set": texts(key=key, **given)})
+
         try:
             return await Update(self._requests(ORDERED), body).apply()
         except Declined:
             return None
 
     async def resolve(self, key: str, merge: Callable[[list[Any]], V]) -> V | None:
-        """Returns the only value of a key, or `None`. It first replaces several values by `merge(values)`.
+        """Returns the value of a key, or `None`. Concurrent values are first replaced by `merge(values)`.
 
-        Values that arrive in the meantime stay, and the time to live begins again. This needs no quorum.
+        Values that arrive in the meantime are kept, and the time to live restarts. This needs no quorum.
         """
         checked("merge", merge, Callable)  # type: ignore[arg-type]
+
         session = self._session
-        entry = await self._whole(key)
+        entry = await self._lookup_whole(key)
         if len(entry.values) < 2:
             return entry.values[0] if entry.values else None
+
         value = merge(entry.values)
         session.check()
         await self.put(key, value, ttl=entry.ttl, context=entry.context)
         return value
 
     async def modify(self, key: str, change: Callable[[list[Any]], V], *, ttl: float | None = None) -> V:
-        """Writes and returns `change(values)`, and begins again if the key has changed in the meantime.
+        """Writes and returns `change(values)`, and retries if the key has changed since it was read.
 
-        This needs a quorum. If other clients are faster for the whole timeout, it raises `Declined`.
+        This needs a quorum. If other clients keep winning the race until the timeout, it raises `Declined`.
         """
         session = self._session
         end = monotonic() + session.timeout
+
         while True:
-            entry = await self._whole(key)
+            entry = await self._lookup_whole(key)
             value = change(entry.values)
             session.check()
+
             version = entry.version or UNSET
             try:
                 await self.put(key, value, ttl=ttl, if_version=version, if_absent=not entry.version)
@@ -225,6 +242,7 @@ class AsyncClient(AsyncWrites):
             except Declined:
                 if monotonic() >= end:
                     raise
+
             await self._transport().sleep(random.uniform(0, PAUSE))
 
     def lock(
@@ -256,6 +274,7 @@ class AsyncClient(AsyncWrites):
         """
         if sum(choice is not None for choice in (prefix, key, keys)) != 1:
             raise TypeError("`watch` takes exactly one of `prefix`, `key` and `keys`")
+
         if prefix is not None:
             return Watch(self._session, texts(prefix=prefix), on_isolated)
         query = {"read": [checked("key", key, str)] if keys is None else list_of("keys", keys, str)}
@@ -282,8 +301,11 @@ class AsyncClient(AsyncWrites):
         requests = self._requests(ORDERED if checked("fresh", fresh, bool) else CALLS)
         return await requests.query(to_json(query), fresh)
 
-    async def _whole(self, key: str) -> Entry:
-        """Looks up a key for a write that replaces its values, which must not discard unread ones."""
+    async def _lookup_whole(self, key: str) -> Entry:
+        """Looks up a key whose values the caller is about to replace.
+
+        Fails if they do not fit into one answer, because the write would discard values that nobody has read.
+        """
         entry = await self.lookup(key)
         if any(isinstance(value, TooLarge) for value in entry.values):
             remedy = "read the key with `get` or `elements`, and replace its values with `put`"
@@ -291,10 +313,13 @@ class AsyncClient(AsyncWrites):
         return entry
 
     async def _parts(self, key: str, kind: type, fresh: bool) -> list[Any]:
-        """Returns the values of one type. A collection that exceeds one answer comes in several."""
-        values = values_of((await self.query({"lookup": checked("key", key, str)}, fresh=fresh))["values"])
+        """Returns a key's values of one type. A collection that exceeds one answer is returned in parts."""
+        values = decode_values(
+            (await self.query({"lookup": checked("key", key, str)}, fresh=fresh))["values"]
+        )
         if kind is not int and any(isinstance(value, TooLarge) for value in values):
             values = [part async for part in self.elements(key)]
+
         parts = [value for value in values if isinstance(value, kind)]
         if values and not parts:
             found = type(values[0]).__name__

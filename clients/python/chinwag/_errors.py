@@ -8,11 +8,11 @@ from typing import Any
 #: Errors of a server that may only need more time.
 BUSY = {"outcome_unknown", "overloaded", "timeout"}
 
-#: Errors that another server, or the same one later, may not have.
-PASSING = BUSY | {"no_answer", "no_cluster", "no_address"}
-PASSING |= {"dependency_unavailable", "dependency_unreachable", "no_quorum", "other_timeline", "read_only"}
+#: Error codes after which a retry may succeed, at another server or later at the same one.
+TRANSIENT = BUSY | {"no_answer", "no_cluster", "no_address"}
+TRANSIENT |= {"dependency_unavailable", "dependency_unreachable", "no_quorum", "other_timeline", "read_only"}
 
-#: Errors that another server may not have, but that this one has until an operator acts.
+#: Error codes that persist at one server until an operator acts. Another server may succeed.
 LOCAL = {"damaged", "dependency_failed", "disk_full", "other_version"}
 
 
@@ -50,7 +50,8 @@ class OutcomeUnknown(Error):
 class SessionLost(Error):
     """The session depends on updates that are lost, or that no reachable replica can get.
 
-    The next request begins a new session, which can read older data. A named session never begins again.
+    The next request starts a new session, which can read older data. A session that you started from a token
+    is never replaced in this way.
     """
 
 
@@ -71,15 +72,16 @@ class ReleaseUnconfirmed(Error):
 
 
 class NotSent(Error):
-    """The server has accepted no connection."""
+    """No connection could be opened, so the request was certainly not sent."""
 
 
 def failure(url: str, status: int, content: bytes) -> Error:
-    """Returns the error in a response of the API, or of a proxy before it."""
+    """Parses an error response, which can come from the API or from a proxy in front of it."""
     with suppress(ValueError, AttributeError, KeyError):
         problem = json.loads(content)
         status = problem.get("status", status)
         return Error(problem["code"], problem["message"], status, problem["may_take_effect"])
+
     message = f"{url} answers with status {status}, but not as chinwag does: check the URL and the proxy"
     if status >= 500 or status in (408, 429):
         return Error("no_answer", message, status, True)
@@ -101,10 +103,12 @@ def classified(error: Error, may_take_effect: bool) -> Error:
     """Returns the error with the class that tells a caller how to continue."""
     kind = {"declined": Declined, "session_lost": SessionLost}.get(error.code, Error)
     message = str(error)
+
     if may_take_effect:
-        # A server that refuses one attempt knows nothing of the others.
+        # The server's claim that the request had no effect covers only this attempt, so remove it.
         message = re.sub(", (without effect|and the request has no effect)", "", message)
         kind = _SessionLostInDoubt if kind is SessionLost else OutcomeUnknown
-    elif error.code in PASSING:
+    elif error.code in TRANSIENT:
         kind = Unavailable
+
     return kind(error.code, message, error.status, may_take_effect)

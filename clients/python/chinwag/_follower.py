@@ -1,4 +1,8 @@
-"""The connection of a watch, and its way from server to server. `_watch` turns its news into events."""
+"""Keeps a watch connected, and fails over between servers without missing a change.
+
+A notification carries a position, from which another server can resume the watch. A server is isolated if it
+has no contact with a quorum, so its data may be stale. `_watch` turns the notifications into events.
+"""
 
 import math
 from collections import deque
@@ -6,16 +10,16 @@ from time import monotonic
 from typing import Any
 from urllib.parse import urlencode
 
-from ._errors import LOCAL, PASSING, Error, classified, failure, from_json
+from ._errors import LOCAL, TRANSIENT, Error, classified, failure, from_json
 from ._requests import CHECK_TIME, PAUSE, Attempt, Requests
 from ._servers import Failures, Server
 from ._session import Tokens
 from ._transport import Expired, Stream
 
-#: Seconds without any sign of a server that follows changes. It gives one every 15 seconds.
+#: Seconds of silence after which a watch gives up its connection. A server sends a heartbeat every 15.
 _IDLE_TIMEOUT = 25.0
 
-#: Seconds without any response after which a watch with several servers pings its own.
+#: Seconds of silence after which a watch pings its server, if it has another one to fail over to.
 _STALL_TIMEOUT = 2.0
 
 #: Seconds within which an idle watch notices that it was closed, or that its session has ended.
@@ -28,7 +32,7 @@ _ISOLATED_STAY = 10.0
 class Follower:
     """Continues at the next server if the connection ends, or if the server reports that it is isolated.
 
-    This is no generator, because a generator would end with an interrupted call, or with its event loop.
+    This is a class, because a generator would end with an interrupted call, or with its event loop.
     """
 
     def __init__(self, requests: Requests, selection: dict[str, str], since: str | None = None) -> None:
@@ -45,7 +49,7 @@ class Follower:
         self._moves = 0
         self._resume_at = -math.inf
         self._stays_until: dict[Server, float] = {}
-        #: The state that the caller was told last.
+        #: The connection state that was last reported to the caller.
         self._is_connected = True
 
     async def next(self) -> Any:
@@ -71,6 +75,7 @@ class Follower:
 
     async def _choose_server(self) -> Server:
         await self.requests.sleep(self._resume_at - monotonic())
+
         self._server = self._server or self._session.current
         while self._failures.retry_at(self._server) > monotonic() and not self._session.loss:
             await self.requests.sleep(PAUSE)
@@ -78,7 +83,7 @@ class Follower:
         return self._server
 
     async def _receive(self, server: Server) -> Any:
-        """Handles one event of the server, and returns the news for the caller, if there is any."""
+        """Handles one server-sent event. Returns what `next` should return, or `None` to keep waiting."""
         if self._events:
             name, data = await self._events.next()
         else:
@@ -92,7 +97,7 @@ class Follower:
         elif name == "failed":
             error = failure(server.url, 500, data)
             if error.code == "session_lost":
-                await self.requests.keep_timeline(server)
+                await self.requests.check_timeline(server)
             raise error
         elif name in ("isolated", "connected"):
             self._failures.last.pop(server, None)
@@ -109,10 +114,11 @@ class Follower:
         parameters = {**self._selection, "since": self.since} if self.since else self._selection
         request = server.request("watch?" + urlencode(parameters))
         request.is_watch = True
+
         share = min(self._session.timeout / len(self._servers.all), _IDLE_TIMEOUT)
         attempt = Attempt(self.requests, server, share, self._failures.stall_timeout(server))
 
-        # A position takes the place of the session.
+        # When a watch resumes, its position already says what it has seen, so it sends no tokens.
         sent = Tokens() if self.since else await attempt.tokens()
         response = await attempt.send(request, sent)
         attempt.accept(response, sent)
@@ -122,19 +128,22 @@ class Follower:
 
     async def _on_notification(self, server: Server, position: str | None) -> None:
         if position:
-            await self.requests.keep_timeline(server, position)
+            await self.requests.check_timeline(server, position)
             earlier = (self.since or "").partition("-")[0]
             self._session.adopt(position.partition("-")[0], Tokens([earlier]))
+
         self._moves, self._failures = 0, Failures(self._servers)
         self.since = position
 
     async def _on_failure(self, server: Server, error: Error) -> Any:
         self._failures.add(server, error)
-        if witness := server if error.code == "session_lost" else self._failures.witness_of_loss():
+        witness = server if error.code == "session_lost" else self._failures.witness_of_loss()
+        if witness:
             await self.requests.end_if_refused(witness, CHECK_TIME)
         self._session.check()
 
-        if final := self._failures.final_refusal() if error.code in PASSING | LOCAL else error:
+        final = self._failures.final_refusal() if error.code in TRANSIENT | LOCAL else error
+        if final:
             raise classified(final, False) from None
         return self._report(str(error))
 
@@ -159,13 +168,14 @@ class _Events:
         self.stream = stream
         self._requests = requests
         self._server = server
-        #: A replica that lacks updates of the session sends only comments, and never the first event.
+        #: The deadline for the first notification. A replica that lacks updates of the session sends only
+        #: heartbeats, which would otherwise keep the watch waiting forever.
         self._first_by = monotonic() + first_within
         self._lines: deque[bytes] = deque()
         self._rest = bytearray()
 
     async def next(self) -> tuple[str, bytes]:
-        """Returns the name and the data of an event. A comment has the empty name."""
+        """Returns the name and the data of the next event. A heartbeat (a comment) has an empty name."""
         name = "message"
         while True:
             while not self._lines:

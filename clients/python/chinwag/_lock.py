@@ -1,4 +1,9 @@
-"""Locks. The values of a lock's key are its queue, and the first one names the holder."""
+"""Distributed locks with leases.
+
+A lock is a key whose values form a queue, and the first value names the holder. Each place in the queue
+expires unless it is renewed, so a crashed client cannot block the others forever. Joining, renewing and
+leaving are ordered updates, which need a quorum.
+"""
 
 import math
 import os
@@ -9,7 +14,7 @@ from contextlib import closing, suppress
 from time import monotonic
 from typing import Any, Self
 
-from ._errors import PASSING, Declined, Error, LockHeld, LockLost, ReleaseUnconfirmed, Unavailable
+from ._errors import TRANSIENT, Declined, Error, LockHeld, LockLost, ReleaseUnconfirmed, Unavailable
 from ._follower import Follower
 from ._process import process
 from ._requests import PAUSE, Cancelled, Requests
@@ -17,20 +22,20 @@ from ._servers import LOCK_QUEUES, ORDERED, RENEWALS
 from ._session import Session
 from ._sockets import sockets
 from ._transport import Flag, Job, Transport, finish
-from ._types import Receipt, checked, seconds, to_json, ttl_ms, values_of
+from ._types import Receipt, checked, decode_values, seconds, to_json, ttl_ms
 from ._update import Update
 from ._writes import UNSET, AsyncWrites, operation
 
 #: Seconds that a request gets even if the wait or the lease ends earlier.
-_ATTEMPT = 2.0
+_REQUEST_TIMEOUT_MIN = 2.0
 
 #: The longest time to live of a place in the queue, in seconds, because a dead waiter blocks all behind it.
 _WAITER_TTL_MAX = 10.0
 
-#: The number of waiters of one transport that watch their queue, each with a connection. The others poll.
+#: How many waiters of one transport may watch their queue, which takes a connection each. The others poll.
 _WATCHERS_MAX = 32
 
-#: A waiter with more places than this before it polls too, because most changes do not concern it.
+#: A waiter further back in the queue than this polls too, because most changes do not concern it.
 _WATCHED_PLACES = 8
 
 
@@ -50,27 +55,33 @@ class AsyncLock(AsyncWrites):
         on_lost: Callable[[], object] | None,
     ) -> None:
         self.key = checked("key", key, str)
-        #: The text of this object in the queue.
+        #: The value that identifies this object in the queue.
         self.holder = f"{socket.gethostname()}:{os.getpid()}:{uuid.uuid4().hex}"
         #: The fencing token. It is greater than that of every earlier holder.
         self.fence = 0
+
         self._session = session
         self._transport = transport
-        #: The session of the renewals: a fork, so that they depend on no writes that only an isolated
-        #: replica has. The holder's updates begin at its server, which had a quorum last.
+        #: The session that sends the renewals. It is split off from the holder's session, so that renewals do
+        #: not depend on later writes that only an isolated replica has. The holder's guarded writes try its
+        #: server first, because that one most recently reached a quorum.
         self._renewer = session
+
         self._holder_ttl, self._holder_ttl_ms = ttl, ttl_ms(ttl)
-        #: The time to live in the last confirmed request. The holder's first renewal raises it.
+        #: The time to live of the last confirmed request. A waiter's is capped, so the first renewal as the
+        #: holder raises it to the full value.
         self._ttl = min(ttl, _WAITER_TTL_MAX)
         self._wait = math.inf if wait is None else seconds("wait", wait, may_be_zero=True)
         self._on_lost = on_lost if on_lost is None else checked("on_lost", on_lost, Callable)  # type: ignore
         self._place = {"key": key, "holder": self.holder}
         self._process = process()
+
         #: When the last confirmed request was sent. The cluster starts the lease later than that.
         self._sent_at = -math.inf
         self._is_used = self._is_acquired = self._is_entered = self._is_lost = False
-        #: How often a request to join or renew was sent.
+        #: How many requests to join the queue or to renew were sent, including retries.
         self._copies = 0
+
         self._renewals: Requests | None = None
         #: Wakes the thread of the renewals after a release or a loss.
         self._has_ended = Flag()
@@ -94,10 +105,11 @@ class AsyncLock(AsyncWrites):
         if not self._is_acquired or self._process is not process():
             raise self._loss()
 
-        # In the background, so that a cancelled or interrupted caller still frees the lock.
+        # Unlock in the background, so that a cancelled or interrupted caller still frees the lock.
         with self._process.mutex:
             was_lost = self.lost
             self._release = self._release or Job(lambda: self._unlock(was_lost))
+
         self._end_renewals()
         self._release.start()
         await self._release.result(self._transport())
@@ -112,6 +124,7 @@ class AsyncLock(AsyncWrites):
             raise RuntimeError(f"the lock {self.key!r} is not reentrant: enter it only once")
         else:
             self.check()
+
         self._is_entered = True
         return self
 
@@ -127,12 +140,15 @@ class AsyncLock(AsyncWrites):
     ) -> Receipt:
         body = to_json(operation(changes, [{"holder": self._place}, *conditions], context, is_batch))
         self.check()
+
         requests = Requests(self._session, self._transport(), ORDERED)
         try:
             return await Update(requests, body).apply(near=self._renewer)
         except Declined:
+            # If we still hold the lock, the false condition was one of the caller's.
             if conditions and (await self._queue(requests))[:1] == [self.holder]:
                 raise
+
             self._is_lost = True
             self._end_renewals()
             raise self._loss() from None
@@ -145,10 +161,11 @@ class AsyncLock(AsyncWrites):
         requests = Requests(self._session, self._transport(), LOCK_QUEUES)
         try:
             await self._wait_for_turn(requests, monotonic() + self._wait)
+
             self._renewer = self._session.fork()
             self._renewals = renewals = Requests(self._renewer, sockets(), RENEWALS)
             self._is_acquired = True
-            # Also for asyncio, because a holder that computes blocks its event loop.
+            # Renew in a thread even under asyncio, because a holder that computes blocks its event loop.
             self._process.start_thread(lambda: self._hold(renewals))
         except GeneratorExit:
             raise  # The garbage collector ends an abandoned task, perhaps while Python exits.
@@ -156,8 +173,9 @@ class AsyncLock(AsyncWrites):
             self._is_acquired = False
             self._end_renewals()
 
-            # If this fails, the place expires. Only a cluster that has just answered is worth waiting for.
-            leaving = Job(lambda: self._leave(sockets(), _ATTEMPT))
+            # Leave the queue in the background. If that fails, the place expires by itself. We wait for the
+            # result only after `LockHeld`, which shows that the cluster is answering.
+            leaving = Job(lambda: self._leave(sockets(), _REQUEST_TIMEOUT_MIN))
             leaving.start()
             if isinstance(error, LockHeld):
                 await requests.transport.wait(leaving.done)
@@ -172,11 +190,12 @@ class AsyncLock(AsyncWrites):
                 reason = "the lease ended before the reply"
             except Error as error:
                 is_unreachable = error.code == "no_answer" and not error.may_take_effect
-                if is_unreachable or error.code not in PASSING | {"declined"}:
+                if is_unreachable or error.code not in TRANSIENT | {"declined"}:
                     raise
                 if isinstance(error, Declined) and monotonic() >= end:
                     raise LockHeld("lock_held", f"the queue of the lock {self.key!r} is full") from None
                 reason = str(error)
+
             if monotonic() >= end:
                 raise Unavailable("no_quorum", f"no quorum confirmed the lock {self.key!r}: {reason}")
             await requests.sleep(PAUSE)
@@ -185,23 +204,26 @@ class AsyncLock(AsyncWrites):
         """Returns `True` when this object is first in the queue, and `False` if it has lost its place."""
         renew_at = -math.inf
         has_refreshed = False
+
         with closing(_QueueWatch(requests, self.key)) as watch:
             while True:
-                timeout = max(min(end - monotonic(), self._ttl), _ATTEMPT)
+                timeout = max(min(end - monotonic(), self._ttl), _REQUEST_TIMEOUT_MIN)
                 if (now := monotonic()) >= renew_at:
                     joined = await self._lock(requests, None, timeout)
                     fence: Any = joined.outcome["lock"]["fence"] if joined.outcome else joined.position
                     self.fence = int(fence)
                     self._sent_at, renew_at = now, now + self._ttl / 3
 
-                # An event can be older than the last renewal, so only a read decides.
+                # Read the queue, because an event of the watch can be older than our last renewal.
                 queue = await self._queue(requests, timeout)
                 if self.holder not in queue or self._remaining() <= 0:
                     return False
+
                 if queue[0] == self.holder:
                     if self._remaining() >= self._ttl / 2 or has_refreshed:
                         is_certain = bool(joined.outcome) or self._copies == 1
                         return is_certain or await self._confirm_fence(requests, timeout)
+
                     # The confirmation was late, so the lease could end before its first renewal.
                     has_refreshed = True
                     continue
@@ -211,10 +233,12 @@ class AsyncLock(AsyncWrites):
                 await watch.wait(queue.index(self.holder), min(renew_at, end))
 
     async def _confirm_fence(self, requests: Requests, timeout: float) -> bool:
-        """Checks a fencing token that is the position of a request, and leaves the queue if it is wrong.
+        """Verifies a fencing token that was taken from an update's position, and leaves the queue if it is
+        wrong.
 
-        Only the request that has joined has the right position. A server of an older version also omits the
-        outcome of a renewal, whose position exceeds the numbers of the waiters behind this one.
+        The right token is the position of the update that joined the queue. The reply to a renewal normally
+        names it in its outcome, but an older server omits the outcome. The renewal's own position must not be
+        used, because it exceeds the fencing tokens of the waiters behind this one.
         """
         sent_at = monotonic()
         try:
@@ -223,6 +247,7 @@ class AsyncLock(AsyncWrites):
             with suppress(Declined):
                 await self._leave(requests.transport, timeout)
             return False
+
         self._sent_at = sent_at
         return self._remaining() > 0
 
@@ -247,6 +272,7 @@ class AsyncLock(AsyncWrites):
                 await requests.transport.wait(self._has_ended, self._remaining() - self._ttl * 2 / 3)
             if self.lost:
                 break
+
             sent_at = monotonic()
             try:
                 await self._lock(requests, str(self.fence), self._remaining())
@@ -260,14 +286,15 @@ class AsyncLock(AsyncWrites):
     async def _unlock(self, was_lost: bool) -> None:
         was_lost |= self._session.loss is not None
         try:
-            # In the holder's session, so that the next holder sees the writes of this one.
-            await self._leave(sockets(), max(self._remaining(), _ATTEMPT))
+            # Unlock in the holder's session, so that the next holder sees this one's writes.
+            await self._leave(sockets(), max(self._remaining(), _REQUEST_TIMEOUT_MIN))
         except Error as error:
             if not was_lost and not isinstance(error, Declined):
                 message = f"the release of the lock {self.key!r} is not confirmed, so the next holder"
                 message += f" can miss the writes that were not guarded: {error}"
                 raise ReleaseUnconfirmed("release_unconfirmed", message, error.status, True) from None
             was_lost = True
+
         if was_lost:
             raise self._loss()
 
@@ -288,7 +315,7 @@ class AsyncLock(AsyncWrites):
 
     async def _queue(self, requests: Requests, timeout: float = math.inf) -> list[Any]:
         reply = await requests.query(to_json({"lookup": self.key}), timeout=timeout)
-        return values_of(reply["answer"]["values"])
+        return decode_values(reply["answer"]["values"])
 
     def _remaining(self) -> float:
         return self._sent_at + self._ttl - monotonic()

@@ -9,10 +9,11 @@ from typing import Any
 
 
 class Process:
-    """Stands for one process. An object notices a fork by comparing its own with `process()`."""
+    """The identity of a process. To detect a fork, an object stores it and compares it with `process()`."""
 
     def __init__(self) -> None:
-        #: Guards all state that threads share. Its holder never waits, so it suits tasks and greenlets too.
+        #: Guards all state that threads share. Nobody waits for I/O while holding it, so tasks and greenlets
+        #: can take it too.
         self.mutex = _thread.RLock()
         self._background_hub: Any = None
 
@@ -36,7 +37,7 @@ if hasattr(os, "register_at_fork"):
 
 
 def process() -> Process:
-    """Returns this process. Its number reveals a fork in C, which skips Python's hooks."""
+    """Returns the current process. It goes by process id, because a fork from C skips Python's hooks."""
     return _processes.get(os.getpid()) or _processes.setdefault(os.getpid(), Process())
 
 

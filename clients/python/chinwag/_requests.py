@@ -1,6 +1,7 @@
-"""The requests of a session: the choice of a server, and the retry after a failure.
+"""Sends the requests of a session: chooses a server, and retries or fails over after an error.
 
-`_update` adds the rules for updates, and `_follower` those for watches.
+`_session` explains tokens and named sessions, and `_servers` explains timelines. `_update` adds the rules for
+updates, and `_follower` those for watches.
 """
 
 import math
@@ -10,9 +11,9 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any, TypeVar
 
-from ._errors import LOCAL, PASSING, Error, NotSent, classified, failure, from_json
+from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json
 from ._process import process
-from ._servers import CALLS, PROBES, RESTART_TIME, Failures, Pool, Server, Watchdog, timeline_of
+from ._servers import CALLS, PROBES, RESTART_TIME, Failures, Pool, Server, Watchdog, parse_timeline
 from ._session import Session, Tokens
 from ._sockets import sockets
 from ._transport import Expired, Limit, Request, Response, Transport, finish
@@ -22,13 +23,14 @@ T = TypeVar("T")
 #: Seconds between two attempts.
 PAUSE = 0.1
 
-#: Seconds in which a server must show that it can serve the session, or its timeline.
+#: The timeout, in seconds, for asking a server whether it can serve the session, or for its timeline.
 CHECK_TIME = 2.0
 
 #: The greatest number of tokens in one request.
 TOKENS_MAX = 32
 
-#: A server gets this many tries in a row after broken connections, because each can be a stale one.
+#: The maximum number of consecutive tries at one server after broken connections. Pooled connections can be
+#: stale, so a broken one does not mean that the server is down.
 _STALE_MAX = 16
 
 #: A query of the store that reads nothing, but needs everything that the session has seen.
@@ -45,7 +47,7 @@ class Requests:
     def __init__(self, session: Session, transport: Transport, pool: Pool = CALLS) -> None:
         self.session = session
         self.transport = transport
-        #: The time at which the caller loses interest. Any thread can lower it.
+        #: The deadline after which waits raise `Cancelled`. Any thread can lower it to cancel them.
         self.until = math.inf
         self._pool = pool
 
@@ -64,11 +66,16 @@ class Requests:
         near: Session | None = None,
         may_end: bool = True,
     ) -> T:
-        """Tries the servers in turn, until one completes the request or waiting is of no use."""
+        """Tries the servers in turn, until one completes the request or further retries are pointless.
+
+        `is_in_doubt` tells whether an earlier attempt may have taken effect. If `near` is given, the first
+        attempt goes to that session's server. `may_end` allows this call to declare the session lost.
+        """
         session, servers = self.session, self.session.servers
         timeout = min(timeout, session.timeout)
         reached_at = monotonic()
         end = reached_at + timeout
+
         first = server = (near or session).current
         failures = Failures(servers)
         rounds = 0
@@ -89,13 +96,15 @@ class Requests:
             except Error as error:
                 if error.code == "session_lost" and may_end:
                     session.end(server, error)
-                if session.loss or error.code not in PASSING | LOCAL:
+                if session.loss or error.code not in TRANSIENT | LOCAL:
                     self._move(first, server, failures)
                     raise classified(session.loss or error, is_in_doubt()) from None
+
                 if not isinstance(error, NotSent):
                     reached_at = monotonic()
                 failures.add(server, error)
 
+            # Give up early if the failures of all servers together show that no retry can succeed.
             if not session.waits and (witness := failures.witness_of_loss()):
                 self._move(first, witness, failures)
                 if may_end and is_in_doubt():
@@ -109,18 +118,20 @@ class Requests:
             server = servers.after(server)
             rounds += server is first
             pause = PAUSE * min(rounds, 3) if server is first else 0
+
             retry_times = [failures.retry_at(one) for one in servers.all]
             is_too_late = max(monotonic() + pause, min(retry_times)) >= end
             do_all_refuse = server is first and all(isinstance(e, NotSent) for e in failures.last.values())
             are_all_gone = do_all_refuse and monotonic() > reached_at + RESTART_TIME
             if failures.reported and (is_too_late or (are_all_gone and not is_in_doubt())):
                 raise classified(failures.reported, is_in_doubt())
+
             await self.sleep(pause)
 
     async def attempt(
         self, send: Callable[["Attempt"], Awaitable[T]], server: Server, timeout: float, stall_timeout: float
     ) -> T:
-        """Waits for a place in the pool, and sends a request. It sends it again if its connection breaks."""
+        """Waits for a free connection, and sends a request. Retries on broken connections."""
         attempt = Attempt(self, server, timeout, stall_timeout)
         slots = server.slots(self.transport, self._pool)
         try:
@@ -128,8 +139,9 @@ class Requests:
                 if not await slots.acquire(attempt, attempt.end):
                     raise Error("overloaded", f"all of this client's connections to {server.url} are busy")
                 self.session.check()
-                # Otherwise each group of waiters would spend its own stall timeout, one after the other.
-                if server.is_silent and self.session.servers.has_other_than(server):
+                # Skip a server that went silent while we were queued. Otherwise each batch of queued requests
+                # would wait for its own stall timeout, one after the other.
+                if server.is_silent and self.session.servers.another_answers(server):
                     raise server.explain(Expired(), is_sent=False)
 
             for _ in range(_STALE_MAX - 1):
@@ -151,8 +163,11 @@ class Requests:
             await self.transport.sleep(min(end - now, self.until - now, 3 * PAUSE))
 
     async def end_if_refused(self, witness: Server, timeout: float) -> None:
-        """Ends the session if a server also refuses its tokens. The position of a watch and the token of an
-        update can depend on more than the session does."""
+        """Ends the session if `witness` also refuses a request that carries only the session's own tokens.
+
+        A refused watch or update does not prove that the session is lost, because the watch's position or the
+        update's token can depend on updates that the session has never seen.
+        """
 
         async def present_tokens(attempt: Attempt) -> None:
             await attempt.fetch_token(await attempt.tokens())
@@ -165,15 +180,18 @@ class Requests:
             if error.code in ("dependency_unreachable", "session_lost"):
                 self.session.end(witness, error)
 
-    async def keep_timeline(
+    async def check_timeline(
         self, server: Server, token: str | None = None, may_take_effect: bool = False
     ) -> None:
-        """Refuses a server that runs beside the cluster of the session. `token` comes from that server."""
+        """Raises `other_timeline` if the session must not use this server's timeline.
+
+        `token` is one that the server has issued. Without it, the server is asked for its timeline.
+        """
         session, servers = self.session, self.session.servers
         if len(servers.all) == 1:
             return
 
-        found = timeline_of(token) if token else await server.ask_timeline().result(self.transport)
+        found = parse_timeline(token) if token else await server.ask_timeline().result(self.transport)
         timeout = min(CHECK_TIME, session.timeout / len(servers.all) / 3)
         if not await servers.may_use(server, found, session.seen, self.transport, timeout):
             remedy = "run `chinwag doctor`, and make a new client if the restore was intended"
@@ -187,9 +205,9 @@ class Requests:
 
 
 class Attempt(Limit):
-    """The requests to one server. They end after a time, if the server is silent, or if the session ends."""
+    """One try of a call at one server. It ends on a timeout, a silent server, or the session's loss."""
 
-    #: Seconds between two looks at the session and at the silence of the server.
+    #: Seconds between checks of whether the session is lost or the server has gone silent.
     interval = 0.05
 
     def __init__(self, requests: Requests, server: Server, timeout: float, stall_timeout: float) -> None:
@@ -224,12 +242,12 @@ class Attempt(Limit):
         return from_json(self.server.url, response.body)
 
     async def tokens(self) -> Tokens:
-        """Returns few tokens that cover the session. The server merges them if there are too many."""
+        """Returns at most `TOKENS_MAX` tokens that cover the session. The server merges any excess."""
         session = self._session
         if len(seen := session.seen) <= TOKENS_MAX:
             return seen
 
-        # One caller merges for all who wait.
+        # Only one caller merges at a time, and those that wait for it profit from its result.
         turn = self._requests.transport.slots((id(session), self.server), 1)
         try:
             if not await turn.acquire(self, self.end):
@@ -237,9 +255,10 @@ class Attempt(Limit):
 
             tokens = list(session.seen)
             while len(tokens) > TOKENS_MAX:
-                if self.server.is_silent and session.servers.has_other_than(self.server):
+                if self.server.is_silent and session.servers.another_answers(self.server):
                     self.server.ping()
                     raise self.server.explain(Expired(), is_sent=False)
+
                 part = Tokens(tokens[:TOKENS_MAX])
                 merged = await self.fetch_token(part)
                 session.adopt(merged, part)
@@ -264,7 +283,7 @@ class Attempt(Limit):
         response = await self.server.send(self._requests.transport, request, self)
         try:
             if response.token or response.status == 410:
-                await self._requests.keep_timeline(self.server, response.token, request.method == "POST")
+                await self._requests.check_timeline(self.server, response.token, request.method == "POST")
         except BaseException:
             if response.stream:
                 response.stream.close()
@@ -272,7 +291,10 @@ class Attempt(Limit):
         return response
 
     def accept(self, response: Response, covered: Tokens) -> None:
-        """Adopts the token of a response, because even a refusal reveals data. Then raises its error."""
+        """Adds a response's token to the session, and then raises the response's error, if it has one.
+
+        The token of a refusal counts too, because a false condition reveals data just as a read does.
+        """
         self._session.adopt(response.token, covered)
         if response.status != 200:
             raise self.error_in(response)
@@ -290,7 +312,7 @@ class Attempt(Limit):
 
 
 def _probe_later(session: Session) -> None:
-    """Probes the preferred servers beside the requests, for as long as the session is in use."""
+    """After a failover, probes the preferred servers in the background, so that the session can return."""
     # Most named sessions serve one web request, and are not worth a thread.
     if session.is_named and monotonic() < session.began_at + session.probe_pause:
         return
@@ -316,9 +338,10 @@ async def _probe(alive: weakref.ref[Session], pause: float) -> None:
             requests = Requests(session.fork(), sockets(), PROBES)
             await requests.attempt(lambda one: one.ask("query", _EMPTY_QUERY), server, CHECK_TIME, math.inf)
         except Error as error:
-            # Another service than the store refuses the query, which shows that its server answers.
+            # Only the store knows this query, but another service's refusal also shows that the server is up.
             if error.code != "invalid_request":
                 continue
+
         session.return_to(server)
         break
 

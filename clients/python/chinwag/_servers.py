@@ -1,4 +1,8 @@
-"""The servers of a client: which of them answer, and which timeline they serve.
+"""Tracks which servers of a client answer, and which timeline they serve.
+
+A timeline is one history of a cluster, and each restore from a backup starts a new one. A client must follow
+when its whole cluster is restored, but must avoid a machine that was restored while the original cluster
+keeps running.
 
 All sessions of a client share this knowledge. `_requests` sends their requests.
 """
@@ -62,7 +66,7 @@ _PINGS = Pool("pings, of which each client has at most one", 64)
 
 
 class Server:
-    """One URL of the API, with its signs of life."""
+    """One server of the HTTP API, and what the client knows about its health."""
 
     def __init__(self, url: str, headers: dict[str, str], tls: Tls | None) -> None:
         self.url = url
@@ -71,20 +75,24 @@ class Server:
             self._origin = Origin(parts.hostname or "", parts.port or 443, tls or _trusting_the_system())
         else:
             self._origin = Origin(parts.hostname or "", parts.port or 80, None)
+
         self._prefix = quote(parts.path, safe="/%:@!$&'()*+,;=") + "/v1/"
         self._headers = {"Host": parts.netloc.encode("idna").decode(), **headers}
 
-        #: False once the server has refused a checked write because of a proxy, a NAT or its version.
+        #: False once the server has refused a checked write (see `_update`) because of a proxy or a NAT.
         self.takes_checked = True
         self.heard_at = self._failed_at = -math.inf
-        #: The first failure and the first ping since the last response.
+        #: The times of the first failure and of the first ping since the last response.
         self._failing_since = self._pinged_since = math.inf
         self._pings: SharedJob[None] = SharedJob()
         self._timelines: SharedJob[int | None] = SharedJob()
 
     @property
     def is_silent(self) -> bool:
-        """Whether a request would probably wait in vain. A refused connection costs no time."""
+        """Whether a ping has gone unanswered, so that a request would probably hang too.
+
+        A server that refuses connections is not silent, because trying it costs no time.
+        """
         return monotonic() >= self._pinged_since + _STALL_TIMEOUT
 
     @property
@@ -116,7 +124,7 @@ class Server:
         except (OSError, Expired) as problem:
             raise self.explain(problem, request.is_sent) from None
 
-        # The error page of a proxy is no sign of the server behind it.
+        # A proxy's error page does not show that the server behind it is alive.
         if response.status < 500 or "chinwag-service-version" in response.headers:
             self.on_response()
         return response
@@ -158,7 +166,9 @@ class Server:
 
     async def _timeline(self) -> int | None:
         response = await self._send_in_background(self.request("session"), _TIMELINES, _TIMELINE_TIMEOUT)
-        return timeline_of(response.token) if response and response.status == 200 and response.token else None
+        return (
+            parse_timeline(response.token) if response and response.status == 200 and response.token else None
+        )
 
     async def _send_in_background(self, request: Request, pool: Pool, timeout: float) -> Response | None:
         limit, slots = Limit(timeout), self.slots(sockets(), pool)
@@ -184,24 +194,31 @@ class Servers:
             raise ValueError("`token` is empty or has a line break: pass the secret alone, or None")
 
         headers = {"Authorization": f"Bearer {token}"} if token else {}
-        # The version never comes from a server, because an upgraded one would give requests a new meaning.
+        # The caller states the service version. If we took it from a server, an upgrade could silently change
+        # the meaning of this program's requests.
         version = "kv" if service_version is None else checked("service_version", service_version, int)
         headers["Chinwag-Service-Version"] = str(version)
+
         tls = None if ca is None else _trusting(os.fspath(ca))
         self.all = [Server(url, headers, tls) for url in dict.fromkeys(urls)]
 
         #: The name and the last number of each series of idempotency keys that no update uses now.
         self._idle_series: list[tuple[str, int]] = []
         self._process = process()
+
         #: The timeline in which new sessions begin.
         self._timeline: int | None = None
-        #: A later timeline that has run beside that one, and so is not its replacement.
+        #: A newer timeline that was seen while the current one was still served, and so does not replace it.
         self._rival: int | None = None
-        #: Since when only servers of other timelines answer.
+        #: The time since which only servers of other timelines have answered.
         self._missed_since = math.inf
 
     def take_series(self) -> tuple[str, int]:
-        """A key acknowledges the lower numbers of its series, so each update in progress needs its own."""
+        """Reserves a series of idempotency keys, and returns its name and its last number.
+
+        An idempotency key consists of the name of a series and a number. Replicas ignore numbers below the
+        highest one of a series, so each update in progress needs a series of its own.
+        """
         own = process()
         with own.mutex:
             if self._process is not own:  # The parent of a fork continues to use its keys.
@@ -227,7 +244,7 @@ class Servers:
     def others(self, server: Server) -> list[Server]:
         return [other for other in self.all if other is not server]
 
-    def has_other_than(self, server: Server) -> bool:
+    def another_answers(self, server: Server) -> bool:
         """Tells whether another server has answered just now."""
         return any(other.heard_at > monotonic() - 2 * _STALL_TIMEOUT for other in self.others(server))
 
@@ -236,11 +253,12 @@ class Servers:
     ) -> bool:
         """Decides whether a session with the tokens `seen` may use a server with the timeline `found`.
 
-        It follows a restore of the cluster, but not a machine that was restored beside the cluster.
+        The session may switch to another timeline only if no other server still serves its own.
         """
         if found is not None and found == self._timeline:
             self._missed_since = math.inf
-        own: set[int | None] = set(map(timeline_of, seen))
+
+        own: set[int | None] = set(map(parse_timeline, seen))
         if self._timeline is None and (not own or found in own):
             self._timeline = found
         own = own or {self._timeline}
@@ -264,14 +282,18 @@ class Servers:
             is_rival = found == self._rival and found not in others
             if found is None or is_rival or monotonic() < self._missed_since + RESTART_TIME:
                 return False
+
         if found is not None and self._timeline in (None, *own):
             self._timeline = found
         return True
 
 
 class Watchdog:
-    """Finds out during a wait whether a server answers nothing although another one does. Otherwise, the
-    cause can be the client's own machine or network, and leaving would gain nothing."""
+    """Decides when a waiting request should fail over from a server that has gone silent.
+
+    It does so only if another server answers. If none does, the cause can be the client's own machine or
+    network, and a failover would gain nothing.
+    """
 
     def __init__(self, servers: Servers, server: Server, stall_timeout: float) -> None:
         self._servers = servers
@@ -300,7 +322,7 @@ class Watchdog:
 
         if now < self._pong_due_at:
             return False
-        if self._servers.has_other_than(server):
+        if self._servers.another_answers(server):
             return True
 
         if not self._pings_of_others:
@@ -324,7 +346,7 @@ class Failures:
     def add(self, server: Server, error: Error) -> None:
         self.last[server] = error
         self._retry_at[server] = monotonic() + error.retry_after
-        if not self.reported or _weight(error) >= _weight(self.reported):
+        if not self.reported or _rank(error) >= _rank(self.reported):
             self.reported = error
 
         if error.code == "no_answer" or server.is_silent:
@@ -345,12 +367,14 @@ class Failures:
 
     def final_refusal(self, is_in_doubt: bool = False) -> Error | None:
         """Returns an error if all servers were tried, and waiting would only hold up the caller."""
-        # A busy server may have a quorum. An unknown outcome is worth a longer wait than a refusal.
+        # Keep trying while a server is merely busy, because it may have a quorum. If the update is in doubt,
+        # also wait for a silent server until it counts as gone, to learn the outcome if we can.
         present = [one for one in self.last if not (one.is_gone if is_in_doubt else one.is_silent)]
         if len(self.last) == len(self._servers) and not any(self.last[one].code in BUSY for one in present):
             for error in self.last.values():
                 if error.code == "no_quorum":
                     return error
+
         server = self._unanimous(LOCAL)
         return self.last[server] if server else None
 
@@ -358,19 +382,23 @@ class Failures:
         """Returns the first reachable server, if all of them have answered with one of these codes."""
         if len(self.last) < len(self._servers):
             return None
+
         usable = [one for one in self._servers if not one.is_gone and self.last[one].code != "other_timeline"]
         return usable[0] if usable and all(self.last[one].code in codes for one in usable) else None
 
 
-def _weight(error: Error) -> tuple[bool, ...]:
-    """The words of a server tell more than those of a proxy, a timeout, and at last a refused connection."""
-    is_of_server = error.status > 0 and error.code != "no_answer"
+def _rank(error: Error) -> tuple[bool, ...]:
+    """Ranks an error by how much it tells the caller.
+
+    A server's own error ranks highest, followed by a proxy's error, a timeout, and a failed connection.
+    """
+    is_from_server = error.status > 0 and error.code != "no_answer"
     was_sent = not isinstance(error, NotSent)
-    return error.code == "dependency_unreachable", is_of_server, error.status > 0, was_sent
+    return error.code == "dependency_unreachable", is_from_server, error.status > 0, was_sent
 
 
-def timeline_of(token: str) -> int:
-    """Returns the varint that follows the signature of a token. The first timeline has none."""
+def parse_timeline(token: str) -> int:
+    """Returns the timeline of a token: the varint after its signature, or 0 if there is none."""
     found = _TIMELINE.match(token)
     return sum((byte & 0x7F) << 7 * at for at, byte in enumerate(bytes.fromhex(found[1]))) if found else 0
 

@@ -1,4 +1,10 @@
-"""The state of a session with any service: its tokens and its server. `_requests` sends its requests."""
+"""The state of a session: its tokens and its current server. `_requests` sends its requests.
+
+A session token is a signed timestamp of the updates that the session has seen. Each request carries the
+session's tokens, so that no replica answers with older data. If no reachable replica can get those updates
+any more, the session is lost, and a new one replaces it. The exception is a named session, which the caller
+has started from a token: it is never replaced.
+"""
 
 import math
 from collections.abc import Callable
@@ -11,7 +17,7 @@ from ._types import checked, seconds
 
 Tokens = frozenset[str]
 
-#: Seconds between two probes of the preferred servers, and the limit if they hang again after each return.
+#: Seconds between two probes of the preferred servers: at first, and after the longest backoff.
 _PROBE_PAUSE, _PROBE_PAUSE_MAX = 1.0, 60.0
 
 
@@ -28,7 +34,7 @@ class Session:
         self.is_named = token is not None
         #: Whether a request waits until its timeout for updates that no reachable server can get.
         self.waits = self.is_named
-        #: Responses that arrive at the same time bring different tokens.
+        #: The session's tokens. There can be several, because concurrent requests each return their own.
         self.seen = Tokens((token or "").split(",")) - {""}
         #: The server and the time of the last successful query or update. `seen` covers its token.
         self.last_success: tuple[Server | None, float] = (None, -math.inf)
@@ -69,16 +75,21 @@ class Session:
             raise classified(self.loss, False)
 
     def adopt(self, token: str | None, covered: Tokens) -> None:
+        """Adds a token, if there is one, in place of the tokens that it covers."""
         if token:
             with process().mutex:
                 self.seen = (self.seen - covered) | {token}
 
     def end(self, witness: Server, cause: Error) -> None:
-        """Ends a session that is not named, and tells all its users. The next one begins at `witness`."""
+        """Marks the session as lost and notifies its listeners, unless it is a named session.
+
+        Its successor starts at `witness`, the server that reported the loss.
+        """
         message = f"the session has ended, and the next request begins a new one. {witness.url} says: {cause}"
         with process().mutex:
             if self.is_named or self.loss:
                 return
+
             successor = self.sibling(None)
             successor.current = witness
             self._successor, self.loss = successor, SessionLost("session_lost", message, cause.status)
@@ -87,13 +98,18 @@ class Session:
             tell()
 
     def move(self, old: Server, new: Server, failures: Failures) -> None:
-        """Lets later requests begin at a server that has done better. A failure alone is no reason to move,
-        because a server without a quorum can be the only one that has the updates of the session."""
+        """Makes later requests start at `new`, which has answered after `old` failed.
+
+        A failure alone is no reason to move, because a server without a quorum can be the only one that has
+        the session's updates.
+        """
         if old is not new and old is self.current:
-            # An early return is costly only if the server answers probes, but lets requests wait.
+            # Back off if the server keeps answering probes while its requests hang, because each return to it
+            # then costs a timeout.
             has_hung = failures.last[old].code in ("timeout", "outcome_unknown") and not old.is_silent
             has_relapsed = has_hung and monotonic() < self._returned_at + _PROBE_PAUSE_MAX
             self.probe_pause = min(2 * self.probe_pause, _PROBE_PAUSE_MAX) if has_relapsed else _PROBE_PAUSE
+
             self.current = new
 
     def return_to(self, server: Server) -> None:

@@ -33,11 +33,14 @@ _HEADERS_MAX, _LINE_BYTES_MAX = 128, 1 << 16
 
 
 class Sockets(Transport):
-    """Opens a connection only if none is idle, so the `Slots` of its callers limit their number."""
+    """The connection pool of a process.
+
+    It opens a connection only if none is idle, so the `Slots` of its callers limit the number of connections.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        #: The connection that was used last is at the right.
+        #: The idle connections to each origin, with the most recently used one last.
         self._idle: dict[Origin, deque[_Connection]] = defaultdict(deque)
         self._lookups: dict[Origin, SharedJob[list[Any]]] = defaultdict(SharedJob)
 
@@ -69,7 +72,7 @@ class Sockets(Transport):
         flag.wakers.append(wake)
         try:
             if not flag.is_set and timeout > 0:
-                # Without any timeout, gevent would take the wait for another thread to be a deadlock.
+                # Always pass a timeout, or gevent would mistake a wait for another thread for a deadlock.
                 block(timeout=min(timeout, threading.TIMEOUT_MAX / 2))
         except queue.Empty:
             pass
@@ -94,7 +97,8 @@ class Sockets(Transport):
                     return None
                 connection = self._idle[origin].pop()
 
-            # An update on a connection that the server has closed would needlessly be in doubt.
+            # Skip a connection that the server has closed. An update that failed on it would have an unknown
+            # outcome.
             if connection.is_quiet():
                 return connection
             connection.close()
@@ -106,10 +110,11 @@ class Sockets(Transport):
             reply = _Reply(connection, request.method)
             if request.is_watch and reply.status == 200:
                 return Response(reply.status, reply.fields, stream=_Stream(connection, reply))
+
             body = reply.read()
             reply.close()  # Not in its finalizer, where Python would drop a Ctrl-C.
         except BaseException as problem:
-            # Also after Ctrl-C, because the next request would get the response to this one.
+            # Close it even after Ctrl-C, or the next request would read the response to this one.
             connection.close()
             if isinstance(problem, http.client.HTTPException):
                 raise ConnectionError(repr(problem)) from None
@@ -157,7 +162,7 @@ atexit.register(lambda: _sockets.close_idle())
 
 
 class _Connection(io.RawIOBase):
-    """A socket whose waits obey the `limit` of the present request."""
+    """A socket whose waits obey the `limit` of the current request."""
 
     def __init__(self, connected: socket.socket, origin: Origin, limit: Limit) -> None:
         self.limit = limit
@@ -176,10 +181,11 @@ class _Connection(io.RawIOBase):
             raise
 
     def write_request(self, request: Request) -> bool:
-        """Waits for the response. Returns `False` if the server has not taken all of the request."""
+        """Writes a request, and waits for the response. Returns `False` if the server stopped reading it."""
         headers = request.headers | request.on_connection(*self._addresses)
         if request.body is not None:
             headers["Content-Length"] = str(len(request.body))
+
         fields = "\r\n".join(map(": ".join, headers.items()))
         head = f"{request.method} {request.target} HTTP/1.1\r\n{fields}\r\n\r\n"
 
@@ -188,12 +194,13 @@ class _Connection(io.RawIOBase):
             while rest := rest[self._retry(self._socket.send, rest, is_write=True) :]:
                 self._wait(is_write=True)
         except (ConnectionError, ssl.SSLError):
-            return False  # A server refuses a body that is too large before its end, and tells why.
+            return False  # The server may have refused a large body early, so read its response.
 
         self._wait(is_write=False)
         return True
 
     def is_quiet(self) -> bool:
+        """Returns whether there is nothing to read. A connection that the server closed is readable."""
         return not self._is_ready(is_write=False, timeout=0)
 
     def makefile(self, mode: str) -> io.BufferedReader:
@@ -277,6 +284,7 @@ class _Reply(http.client.HTTPResponse):
                 return version
             if line[-1:] != "\n":
                 break
+
             name, _colon, value = line.partition(":")
             self.fields[name.lower()] = value.strip()
         raise ConnectionError("the head of the response is incomplete or too long")

@@ -1,7 +1,7 @@
-"""The boundary between the logic of a client and its I/O.
+"""The boundary between the logic of a client and its I/O, which lets threads and asyncio share the logic.
 
-The logic consists of coroutines that await only a `Transport`. That of `_aiohttp` suspends them in the
-caller's event loop. That of `_sockets` blocks instead, so that `finish` can run them without any loop.
+The logic consists of coroutines that await only a `Transport`. The transport in `_aiohttp` suspends them in
+the caller's event loop. The one in `_sockets` blocks instead, so `finish` can run them without a loop.
 """
 
 import math
@@ -67,7 +67,11 @@ class Request:
     is_sent: bool = False
 
     def on_connection(self, local: Any, remote: Any) -> dict[str, str]:
-        """Takes the addresses of the socket just before the request is written. Returns further headers."""
+        """Marks the request as sent, just before it is written, and returns additional headers.
+
+        A checked write (see `_update`) names the addresses of its socket, so that the server can detect a
+        proxy, which might duplicate the request.
+        """
         self.is_sent = True
         return {"Chinwag-Checked": f"{_address(*local)} {_address(*remote)}"} if self.is_checked else {}
 
@@ -92,7 +96,7 @@ class Limit:
 
 class Stream(Protocol):
     async def read(self, limit: Limit) -> bytes:
-        """Returns the next bytes of a body, and none at its end."""
+        """Returns the next bytes of the body, or empty bytes at its end."""
 
     def close(self) -> None:
         """Closes the connection. Any thread can call this, but not during `read`."""
@@ -121,7 +125,7 @@ class Transport(ABC):
 
     @abstractmethod
     async def send(self, request: Request, limit: Limit) -> Response:
-        """Raises `OSError` if the connection fails. It never sends a POST twice."""
+        """Sends a request, and raises `OSError` if the connection fails. Never sends a POST twice."""
 
     @abstractmethod
     async def wait(self, flag: "Flag", timeout: float = math.inf) -> None:
@@ -158,7 +162,7 @@ class Flag:
 
 
 class Slots:
-    """A fair semaphore. It knows its owners, so `release` is right wherever `acquire` was interrupted."""
+    """A fair semaphore. It tracks its owners, so `release` is safe even after an interrupted `acquire`."""
 
     def __init__(self, transport: Transport, size: int) -> None:
         self._transport = transport
@@ -189,13 +193,17 @@ class Slots:
             self._owners.discard(owner)
             if not self._queue or len(self._owners) == self._size:
                 return
+
             successor, turn = self._queue.popitem(last=False)
             self._owners.add(successor)
         turn.set()
 
 
 class Job(Generic[T]):
-    """Work with the blocking transport in a background thread. It continues if its caller is interrupted."""
+    """A coroutine that runs in a background thread, and so continues if its caller is interrupted.
+
+    It must use the blocking transport.
+    """
 
     def __init__(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
         self.done = Flag()

@@ -66,14 +66,14 @@ class Changed(TypedDict):
 
 
 class Absent(TypedDict):
-    """A key of the copy has no value any more."""
+    """A watched key no longer has a value."""
 
     kind: Literal["absent"]
     key: str
 
 
 class Complete(TypedDict):
-    """The events so far describe all keys. This follows the first load, and each later one."""
+    """The watch's local copy is complete. This event follows the initial load and each reload."""
 
     kind: Literal["complete"]
 
@@ -112,7 +112,7 @@ class Item:
     key: str
     #: The values: several after concurrent writes, the latest one last.
     values: list[Any]
-    #: Changes with the values. `if_version` takes it.
+    #: Changes whenever the values do. Pass it as `if_version` for a conditional write.
     version: str
     #: The time to live with which the key was written, in seconds. This is not the remaining time.
     ttl: float | None
@@ -141,9 +141,9 @@ class Replica:
 
 @dataclass(frozen=True)
 class TooLarge:
-    """Stands for `size` bytes that exceed one answer: earlier concurrent values, or a collection.
+    """A placeholder for `size` bytes that do not fit into one answer.
 
-    `elements` reads a collection in pages.
+    They are either older concurrent values or a collection, which `elements` can read in pages.
     """
 
     size: int
@@ -160,12 +160,12 @@ _DECODERS: dict[str, Callable[[Any], Any]] = {
 }
 
 
-def item_of(item: dict[str, Any]) -> Item:
+def decode_item(item: dict[str, Any]) -> Item:
     ttl = None if item["ttl_ms"] is None else int(item["ttl_ms"]) / 1000
-    return Item(item["key"], values_of(item["values"]), item["version"], ttl)
+    return Item(item["key"], decode_values(item["values"]), item["version"], ttl)
 
 
-def values_of(values: list[dict[str, Any]]) -> list[Any]:
+def decode_values(values: list[dict[str, Any]]) -> list[Any]:
     """Returns values as `str`, `bytes`, `int`, `set` and `dict`, and lists as pairs of place and text."""
     return [
         _DECODERS[kind](value) if kind in _DECODERS else value
@@ -181,6 +181,7 @@ def to_json(data: object) -> bytes:
 def _encodable(data: object, field: object = None) -> object:
     if isinstance(data, str):
         return data
+
     if isinstance(data, Mapping):
         fields = {}
         for name, value in data.items():
@@ -188,8 +189,10 @@ def _encodable(data: object, field: object = None) -> object:
                 raise TypeError(f"the names of fields must be `str`, and found {list(data)!r}")
             fields[name] = _encodable(value, name)
         return fields
+
     if isinstance(data, list | tuple):
         return [_encodable(value) for value in data]
+
     if not isinstance(data, bytes | bytearray):
         return data
     if field != "bytes":
@@ -211,7 +214,7 @@ def texts(**arguments: str) -> Any:
 
 
 def several(name: str, values: T) -> T:
-    """Returns an argument unless it is a single value that Python would iterate over."""
+    """Returns an iterable argument. Refuses a single value that happens to be iterable, such as a `str`."""
     if values is None or isinstance(values, str | bytes | bytearray | Mapping):
         raise TypeError(f"`{name}` must be a list or another iterable, not `{type(values).__name__}`")
     return values
@@ -228,5 +231,8 @@ def seconds(name: str, value: float, *, may_be_zero: bool = False) -> float:
 
 
 def ttl_ms(ttl: float) -> int:
-    """Rounds up, because nothing may expire early. The inner rounding removes the error of a float."""
+    """Converts seconds to milliseconds, rounding up because nothing may expire early.
+
+    The inner `round` keeps a floating-point error from adding a millisecond.
+    """
     return math.ceil(round(seconds("ttl", ttl) * 1000, 6))

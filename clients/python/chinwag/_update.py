@@ -1,7 +1,14 @@
-"""The attempts of one update, which together apply it at most once. `_requests` chooses their servers."""
+"""Sends an update so that it takes effect at most once. `_requests` chooses the servers.
+
+A write replaces the values that its session token covers, so the client normally asks the server for a
+current token first. A checked write saves this round trip: it carries the tokens that the session already
+has, and the server refuses it if they miss a value that it should replace.
+
+An update is in doubt if an attempt may have taken effect without a reply saying so. Its retries must then
+carry the same idempotency key, tokens and token age, because these identify the update.
+"""
 
 import math
-import re
 from time import monotonic
 from typing import Any
 
@@ -10,16 +17,12 @@ from ._requests import TOKENS_MAX, Attempt, Requests
 from ._session import Session, Tokens
 from ._types import Receipt
 
-#: Seconds after a response for which its token serves for a checked write.
+#: The maximum age, in seconds, of a token that a checked write may use.
 _TOKEN_AGE_MAX = 0.1
 
 
 class Update:
-    """An update is identified by its key, its tokens and their age. While it is in doubt, they stay the same.
-
-    Usually it asks the server for a token first. A checked write goes out at once with the tokens of the
-    session, and the server refuses it if they do not cover the values that it should replace.
-    """
+    """The state that one update keeps between its attempts."""
 
     def __init__(
         self, requests: Requests, body: bytes, *, may_be_checked: bool = False, is_idempotent: bool = False
@@ -35,15 +38,15 @@ class Update:
 
         self._series, self._number = self._session.servers.take_series()
         self._headers: dict[str, str] = {}
-        #: The tokens of the update, and those of the session for which they stand.
+        #: The tokens that are sent with the update, and the session's tokens that they cover.
         self._sent = self._covered = Tokens()
 
     async def apply(
         self, timeout: float = math.inf, near: Session | None = None, may_end: bool = True
     ) -> Receipt:
-        """Sends the update, first to the server of `near`.
+        """Sends the update until it succeeds or fails for good, starting at the server of `near`.
 
-        A caller that would not pass on `SessionLost` clears `may_end`, so that the next request reports it.
+        If you would swallow `SessionLost`, pass `may_end=False`, so that the next request reports the loss.
         """
         try:
             reply = await self._requests.send_with_retries(
@@ -58,7 +61,8 @@ class Update:
         return Receipt(reply["id"], None if position is None else int(position), reply.get("outcome"))
 
     async def _try(self, attempt: Attempt) -> Any:
-        # An idempotent update begins again, because only a server that is cut off may satisfy its token.
+        # Retry an update that is in doubt unchanged. An idempotent one is sent as a new update instead,
+        # because its old token may depend on a server that is now cut off.
         if self._is_in_doubt and not self._is_idempotent:
             await attempt.fetch_token(self._covered)  # It must not reach a server of another timeline.
             return await self._send(attempt)
@@ -79,7 +83,8 @@ class Update:
     def _begin_checked(self, attempt: Attempt) -> bool:
         """Prepares a checked write if this is the first attempt, and its server has just answered."""
         is_allowed, self._may_be_checked = self._may_be_checked, False
-        # In this order, so that the tokens cover that response even if another thread gets a later one.
+        # Read `last_success` before `seen`, so that the tokens cover that response even if another thread
+        # receives a later one in between.
         server, arrived_at = self._session.last_success
         tokens = self._session.seen
         age = monotonic() - arrived_at
@@ -118,7 +123,8 @@ class Update:
             attempt.on_success(response)
             return from_json(attempt.server.url, response.body)
         except Error as error:
-            # All attempts of an ordered update have one outcome, so a refusal decides the earlier ones.
+            # All attempts of an ordered update share one outcome. So if this one was declined, the earlier
+            # ones have no effect either.
             self._is_in_doubt = error.may_take_effect or (was_in_doubt and error.code != "declined")
             if error.code == "token_expired" and not self._is_in_doubt:
                 raise Error("timeout", str(error), error.status) from None
@@ -140,8 +146,3 @@ def _raise_failed_check(attempt: Attempt, error: Error, token: str | None) -> No
     if error.code == "indirect_connection":
         attempt.server.takes_checked = False
         raise _CheckFailed(error, token)
-
-    # A server of an older version names the header that it does not know.
-    if error.code == "invalid_request" and re.search("(?i)chinwag-(checked|token-age)", str(error)):
-        attempt.server.takes_checked = False
-        raise _CheckFailed(error, None)

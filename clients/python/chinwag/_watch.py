@@ -15,12 +15,14 @@ from ._requests import Cancelled, Requests
 from ._session import Session
 from ._sockets import sockets
 from ._transport import Transport, finish
-from ._types import Changed, Event, Item, checked, item_of
+from ._types import Changed, Event, Item, checked, decode_item
 
 E = TypeVar("E")
 
 
 class _Stream(Generic[E]):
+    """The iteration that watches and subscriptions share. Subclasses turn notifications into events."""
+
     def __init__(
         self,
         session: Session,
@@ -32,17 +34,21 @@ class _Stream(Generic[E]):
         self._selection = selection
         #: The position after the events that were delivered, or are in `_ready`.
         self._since = since
+
         if on_isolated is not None:
             checked("on_isolated", on_isolated, Callable)  # type: ignore[arg-type]
         self._on_isolated = on_isolated
+
         self._ready: deque[E] = deque()
         self._is_closed = False
         self._error: Error | None = None
+
         self._requests = Requests(session, sockets())
         self._follower = Follower(self._requests, selection, since)
-        #: The transport of the call that reads now.
+        #: The transport of the call that is currently reading, if there is one.
         self._reader: Transport | None = None
-        #: Outlasts a cancelled call, so that polling with a timeout keeps the connection.
+        #: The task that reads for `async for`. It survives a cancelled call, so that polling with a timeout
+        #: keeps the connection open.
         self._task: asyncio.Task[None] | None = None
 
     def close(self) -> None:
@@ -67,15 +73,17 @@ class _Stream(Generic[E]):
         return self
 
     async def __anext__(self) -> E:
-        from ._aiohttp import of_running_loop
+        from ._aiohttp import loop_transport
 
         while self._must_read():
             if not self._task or self._task.done() or self._task.get_loop() is not asyncio.get_running_loop():
-                self._task = asyncio.create_task(self._read(of_running_loop()))
+                self._task = asyncio.create_task(self._read(loop_transport()))
+
             task = self._task
             await asyncio.wait([task])
             if not task.cancelled():
                 task.result()
+
         if self._is_closed:
             raise StopAsyncIteration
         return self._deliver()
@@ -97,6 +105,7 @@ class _Stream(Generic[E]):
     def _must_read(self) -> bool:
         if self._is_closed:
             return False
+
         if self._session.loss and not self._reader:
             self._follower.disconnect()
         self._session.check()
@@ -112,7 +121,7 @@ class _Stream(Generic[E]):
         return event
 
     async def _read(self, transport: Transport) -> None:
-        """Waits for the next news of the follower, and puts its events into `_ready`."""
+        """Waits for the next notification or change of connectivity, and queues its events in `_ready`."""
         with process().mutex:
             if self._reader and self._reader.process is process():
                 raise RuntimeError("another thread already waits for this watch: give each one its own")
@@ -134,7 +143,7 @@ class _Stream(Generic[E]):
         finally:
             with process().mutex:
                 self._reader = None
-                # After Ctrl-C, a new connection repeats what the old one has left half read.
+                # After Ctrl-C, a notification may be half read, so reconnect from the last position.
                 if self._is_closed or not is_intact:
                     self._follower.disconnect()
                     self._follower.since = self._since
@@ -155,11 +164,12 @@ class Watch(_Stream[Event]):
     ) -> None:
         super().__init__(session, selection, None, on_isolated)
         self._items: dict[str, Item] = {}
-        #: The changes of the pages so far. They wait for the last page, because a cleared key can return.
+        #: The changes in the pages received so far. They are applied only with the last page, because a later
+        #: page can bring back a key that an earlier one has cleared.
         self._staged: dict[str, Item | None] = {}
         self._is_loading = True
-        #: The copy. It takes in all keys of a batch or a load before the first of their events. Other threads
-        #: must iterate over `items.copy()`, because it changes.
+        #: The local copy of the watched keys. A batch or a load is applied to it as a whole, before the first
+        #: of its events is yielded. Other threads must iterate over `items.copy()`, because it changes.
         self.items = MappingProxyType(self._items)
 
     def _events(self, page: Any) -> Iterator[Event]:
@@ -167,12 +177,16 @@ class Watch(_Stream[Event]):
             page = {**page, **page["answer"], "cleared": [""], "absent": []}
         elif self._selection["prefix"].startswith(tuple(page["cleared"])):
             self._is_loading = True
+
         if cleared := tuple(page["cleared"]):
             self._staged |= {key: None for key in [*self._items, *self._staged] if key.startswith(cleared)}
         self._staged |= dict.fromkeys(page["absent"])
-        self._staged |= {item["key"]: item_of(item) for item in page["items"]}
+        self._staged |= {item["key"]: decode_item(item) for item in page["items"]}
+
+        # Only the last page has a position.
         if page["position"] is None:
             return
+
         staged, self._staged = self._staged, {}
         for key, item in staged.items():
             if item is None:
@@ -181,6 +195,7 @@ class Watch(_Stream[Event]):
             elif item != self._items.get(key):
                 self._items[key] = item
                 yield cast(Changed, {"kind": "changed", **deepcopy(vars(item))})
+
         if self._is_loading:
             self._is_loading = False
             yield {"kind": "complete"}

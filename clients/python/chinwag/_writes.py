@@ -6,12 +6,15 @@ from typing import Any
 from ._types import Change, Condition, Receipt, checked, list_of, texts, ttl_ms
 
 #: The default of `if_version` and `context`. It is not `None`, because a missing version or context must not
-#: turn a careful write into a plain one.
+#: turn a conditional write into an unconditional one.
 UNSET = "(not given)"
 
 
 class AsyncWrites:
-    """A write replaces all values that the answering replica has. Through a lock, it is guarded."""
+    """The write methods. By default, a write replaces all values that the answering replica has.
+
+    If you call them on a lock, they are guarded: they take effect only while you hold it.
+    """
 
     async def put(
         self,
@@ -25,13 +28,14 @@ class AsyncWrites:
     ) -> Receipt:
         """Writes a text or bytes. With `ttl`, the value expires after so many seconds.
 
-        `if_version` and `if_absent` are conditions. `batch` describes them, and `context`.
+        `if_version` and `if_absent` are conditions. See `batch` for conditions and for `context`.
         """
         is_text = isinstance(checked("value", value, str, bytes, bytearray), str)
         change = {"put": {**texts(key=key), "value": value}}
         if ttl is not None or not is_text:
             blob = {"text" if is_text else "bytes": value}
             change = {"write": {"key": key, "value": blob, "ttl_ms": None if ttl is None else ttl_ms(ttl)}}
+
         return await self._write([change], _conditions(key, if_version, if_absent), context)
 
     async def delete(self, key: str, *, if_version: str = UNSET, context: str = UNSET) -> Receipt:
@@ -46,7 +50,7 @@ class AsyncWrites:
         return await self._write([{"delete_prefix": prefix}])
 
     async def add(self, key: str, amount: int = 1, *, ttl: float | None = None) -> Receipt:
-        """Adds to a counter. The amount can be negative. It leaves the sum after `ttl` seconds."""
+        """Adds to a counter. The amount can be negative. With `ttl`, it counts only for so many seconds."""
         addition = {**texts(key=key), "amount": checked("amount", amount, int)}
         return await self._write([{"add": addition | _expiry(ttl)}])
 
@@ -96,6 +100,7 @@ def operation(changes: list[Any], conditions: Sequence[Any], context: str, is_ba
     if context is UNSET:
         batch = {"conditions": conditions, "changes": changes}
         return {"batch": batch} if conditions or is_batch else changes[0]
+
     if conditions:
         raise ValueError("a write with `context` can have no condition and no lock: leave out one of them")
     return {"with_context": {**texts(context=context), "changes": changes}}

@@ -33,7 +33,10 @@ declare const OPTIONS: {
         test: (value: unknown) => boolean;
     };
 };
-/** Returns the options. Refuses other names, and `undefined`, because a condition would be ignored. */
+/**
+ * Validates and returns the options. It refuses unknown names and `undefined` values, because either could
+ * silently turn a conditional write into an unconditional one.
+ */
 export declare function checkOptions<T extends object>(options: T, ...names: (keyof typeof OPTIONS)[]): T;
 export declare function checkText(value: unknown, name: string): string;
 export declare function checkTexts<T extends Record<string, string>>(fields: T): T;

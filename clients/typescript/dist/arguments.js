@@ -1,4 +1,4 @@
-// Checks arguments at run time, so that none gets a silent meaning in a program without a type checker.
+// Validates arguments at run time, so that a mistake in plain JavaScript throws instead of being misread.
 const COUNT = {
     expected: "an integer from 1",
     test: (value) => Number.isSafeInteger(value) && Number(value) > 0,
@@ -27,7 +27,10 @@ const OPTIONS = {
     ttlMs: COUNT,
     waitMs: { expected: "a number from 0", test: (value) => typeof value === "number" && value >= 0 },
 };
-/** Returns the options. Refuses other names, and `undefined`, because a condition would be ignored. */
+/**
+ * Validates and returns the options. It refuses unknown names and `undefined` values, because either could
+ * silently turn a conditional write into an unconditional one.
+ */
 export function checkOptions(options, ...names) {
     const allowed = () => (names.length ? `an object with ${names.join(", ")}` : "left out");
     if (!isPlainObject(options))

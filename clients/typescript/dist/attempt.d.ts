@@ -4,8 +4,8 @@ import type { Server } from "./server.js";
 import type { Session } from "./session.js";
 import { Scope } from "./time.js";
 import { type HttpRequest, type HttpResponse } from "./transport.js";
-/** A running server gets this time for a vote, even if its share of the timeout is less. */
-export declare const VOTE_TIMEOUT_MS = 2000;
+/** A running server gets this time for a consensus round, even if its share of the timeout is less. */
+export declare const CONSENSUS_TIMEOUT_MS = 2000;
 /** The response of a server. It has an `error` unless its status is a success. */
 export interface Reply {
     response: HttpResponse;
@@ -14,7 +14,7 @@ export interface Reply {
 }
 interface Limits {
     timeoutMs: number;
-    /** The end of the whole call, which no extension of the timeout passes. */
+    /** The deadline of the whole call. The timeout is never extended beyond it. */
     deadline?: number;
     signal?: AbortSignal;
 }
@@ -28,14 +28,14 @@ export declare class Attempt {
     mayTakeEffect: boolean;
     /** Whether a request has failed before it had a connection. */
     couldNotConnect: boolean;
-    /** The time before which the server wants no retry. */
+    /** The earliest time for a retry, from the server's header `Retry-After`. */
     retryAt: number | undefined;
     constructor(session: Session, server: Server, { timeoutMs, deadline, signal }: Limits);
     /** Reserves a connection for the whole attempt, so that no token grows old in the queue. */
     reserveConnection(purpose: Purpose): Promise<void>;
     /** Extends the timeout, after the server has shown that it runs. */
-    allowTimeForVote(): void;
-    /** Sends a GET request with these tokens, and leaves the token of a success out of the session. */
+    allowTimeForConsensus(): void;
+    /** Sends a GET request with these tokens. If it succeeds, the session does not adopt the reply's token. */
     get(path: string, tokens: string[], options?: {
         isStreamed: boolean;
     }): Promise<Reply>;
@@ -43,7 +43,10 @@ export declare class Attempt {
     send(request: HttpRequest): Promise<Reply>;
     /** Returns the JSON of a reply or throws its error. Its token replaces the session's tokens `sent`. */
     accept<T>(reply: Reply, sent: string[]): T;
-    /** Refuses a server that runs beside the cluster of the session. Without a token, this asks for one. */
+    /**
+     * Throws `other_timeline` if the session must not use this server's timeline. `token` is one that the
+     * server has issued. Without it, the server is asked for its timeline.
+     */
     checkTimeline(token: string | undefined): Promise<void>;
     /** Explains an error of the transport. */
     connectionError(error: unknown): ChinwagError;

@@ -1,10 +1,12 @@
-// The requests of one call at one server, and whether they can have an effect. failover.ts picks the server.
+// One try of a call at one server. An attempt can take several HTTP requests, and tracks whether its update
+// may have taken effect. failover.ts picks the server, session.ts explains tokens, and timelines.ts explains
+// timelines.
 import { parseJson } from "./json.js";
 import { errorOf, foreignProblem } from "./problems.js";
 import { now, Scope } from "./time.js";
 import { isSuccess, NotSentError } from "./transport.js";
-/** A running server gets this time for a vote, even if its share of the timeout is less. */
-export const VOTE_TIMEOUT_MS = 2_000;
+/** A running server gets this time for a consensus round, even if its share of the timeout is less. */
+export const CONSENSUS_TIMEOUT_MS = 2_000;
 export class Attempt {
     session;
     server;
@@ -14,7 +16,7 @@ export class Attempt {
     mayTakeEffect = false;
     /** Whether a request has failed before it had a connection. */
     couldNotConnect = false;
-    /** The time before which the server wants no retry. */
+    /** The earliest time for a retry, from the server's header `Retry-After`. */
     retryAt;
     #timeoutMs;
     #deadline;
@@ -41,10 +43,10 @@ export class Attempt {
         this.#restartTimeout(this.#timeoutMs);
     }
     /** Extends the timeout, after the server has shown that it runs. */
-    allowTimeForVote() {
-        this.#restartTimeout(Math.max(this.#timeoutMs, VOTE_TIMEOUT_MS));
+    allowTimeForConsensus() {
+        this.#restartTimeout(Math.max(this.#timeoutMs, CONSENSUS_TIMEOUT_MS));
     }
-    /** Sends a GET request with these tokens, and leaves the token of a success out of the session. */
+    /** Sends a GET request with these tokens. If it succeeds, the session does not adopt the reply's token. */
     async get(path, tokens, options) {
         const headers = sessionHeaders(tokens);
         const reply = await this.send({ method: "GET", path, headers, isStreamed: options?.isStreamed });
@@ -79,7 +81,8 @@ export class Attempt {
         if (typeof problem?.may_take_effect !== "boolean") {
             problem = { ...foreignProblem(this.server.url, status), may_take_effect: isUpdate && status >= 500 };
         }
-        // All attempts of an ordered update have one outcome, so a false condition also decides the earlier ones.
+        // All attempts of an ordered update share one outcome. So if this one was declined, the earlier ones have
+        // no effect either.
         this.mayTakeEffect = problem.may_take_effect || (wasInDoubt && problem.code !== "declined");
         return { response, token, error: errorOf({ ...problem, status }, this.mayTakeEffect) };
     }
@@ -92,7 +95,10 @@ export class Attempt {
         this.session.adopt(reply.token, sent);
         return result;
     }
-    /** Refuses a server that runs beside the cluster of the session. Without a token, this asks for one. */
+    /**
+     * Throws `other_timeline` if the session must not use this server's timeline. `token` is one that the
+     * server has issued. Without it, the server is asked for its timeline.
+     */
     async checkTimeline(token) {
         const { cluster, seen, timeoutPerServerMs } = this.session;
         if (cluster.servers.length === 1)
@@ -122,7 +128,7 @@ export class Attempt {
             const cause = `this client's ${this.#fullPool.description} were all busy`;
             return this.#error("overloaded", `${late}, and ${cause}: start fewer at once`);
         }
-        return this.#error("timeout", `${late}: it may hang, or lack a majority or the updates of this session`);
+        return this.#error("timeout", `${late}: it may hang, or lack a quorum or the updates of this session`);
     }
     #error(code, complaint, status = 0) {
         return errorOf({ code, message: `${this.server.url} ${complaint}`, status }, this.mayTakeEffect);

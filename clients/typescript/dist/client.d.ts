@@ -9,7 +9,11 @@ export declare class Client {
     #private;
     /** @param urls Servers of the API, the preferred one first. */
     constructor(urls: string | string[], options?: ClientOptions);
-    /** Stands for everything that this session has seen. */
+    /**
+     * The session token, which covers everything that this session has seen.
+     *
+     * Pass it to another client to continue the session there.
+     */
     get session(): string;
     /**
      * Returns a client that continues another session, and never gives it up. It is cheap, because it shares
@@ -43,23 +47,23 @@ export declare class Client {
     deletePrefix(prefix: string, options?: WriteOptions): Promise<Receipt>;
     /** Deletes all keys of the store. */
     deleteAll(...none: never[]): Promise<Receipt>;
-    /** Applies all of these changes, or none. With conditions, the batch is ordered and needs a majority. */
+    /** Applies all of these changes, or none. With conditions, the batch is ordered and needs a quorum. */
     batch(changes: Change[], options?: {
         conditions?: Condition[];
     } & WriteOptions): Promise<Receipt>;
     /**
      * Writes `value` if the key has only the text `expected`, and otherwise returns null. Null as an argument
-     * stands for an absent key. The update is ordered, so it needs a majority.
+     * stands for an absent key. The update is ordered, so it needs a quorum.
      */
     compareAndSet(key: string, expected: string | null, value: string | null, options?: Record<string, never>): Promise<Receipt | null>;
     /**
-     * Returns the value of a key, if it has one. If it has several, `merge` makes one of them, and this value
-     * replaces only the merged ones. It keeps the time to live of the last one. One replica is enough.
+     * Returns the value of a key, if it has one. Concurrent values are first replaced by `merge(values)`, with
+     * the time to live of the last one. Values that arrive in the meantime are kept. This needs no quorum.
      */
     resolve(key: string, merge: (values: Value[]) => string | Uint8Array | Promise<string | Uint8Array>): Promise<Value | undefined>;
     /**
-     * Writes `change(values)` if the key is unchanged since the read, and otherwise begins again until the
-     * timeout. Returns the written value. This needs a majority.
+     * Writes and returns `change(values)`. If the key has changed since it was read, this retries until the
+     * timeout. It needs a quorum.
      */
     modify<T extends string | Uint8Array>(key: string, change: (values: Value[]) => T | Promise<T>, options?: ExpiryOptions): Promise<T>;
     /** Adds an integer to a counter. */
@@ -89,8 +93,8 @@ export declare class Client {
     /** Runs `work` while it holds a lock, and then releases the lock. Rejects if `work` or `release` does. */
     withLock<T>(key: string, options: LockOptions, work: (lock: Lock) => T | Promise<T>): Promise<T>;
     /**
-     * Keeps a copy of some keys in `items` while a loop reads the events, and yields each difference. The copy
-     * takes in all keys of a batch or a load before the first of their events.
+     * Keeps a local copy of some keys in `items` while you iterate over the events, and yields each change. A
+     * batch or a load is applied to the copy as a whole, before the first of its events is yielded.
      */
     watch(what: WatchSelection, options?: {
         signal?: AbortSignal;

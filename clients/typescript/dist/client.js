@@ -14,7 +14,7 @@ import { startWatch } from "./watch.js";
 import { Writer } from "./writer.js";
 const DEFAULT_TIMEOUT_MS = 30_000;
 const DEFAULT_LOCK_TTL_MS = 10_000;
-/** The pause of `modify` after a conflict doubles between these times. */
+/** The bounds of the exponential backoff of `modify` after a conflict. */
 const CONFLICT_PAUSE_MS_MIN = 10;
 const CONFLICT_PAUSE_MS_MAX = 1_000;
 /**
@@ -29,7 +29,11 @@ export class Client {
     constructor(target, options = {}) {
         this.#lastSession = target instanceof Session ? target : firstSession(target, options);
     }
-    /** Stands for everything that this session has seen. */
+    /**
+     * The session token, which covers everything that this session has seen.
+     *
+     * Pass it to another client to continue the session there.
+     */
     get session() {
         return this.#session.token;
     }
@@ -122,14 +126,14 @@ export class Client {
             throw invalid("the argument of deleteAll", none[0], "left out, or use deletePrefix");
         return this.update("delete_all");
     }
-    /** Applies all of these changes, or none. With conditions, the batch is ordered and needs a majority. */
+    /** Applies all of these changes, or none. With conditions, the batch is ordered and needs a quorum. */
     async batch(changes, options = {}) {
         const { conditions = [], context } = checkOptions(options, "conditions", "context");
         return this.update(batchOf(checkArray(changes, "changes"), conditions, context));
     }
     /**
      * Writes `value` if the key has only the text `expected`, and otherwise returns null. Null as an argument
-     * stands for an absent key. The update is ordered, so it needs a majority.
+     * stands for an absent key. The update is ordered, so it needs a quorum.
      */
     async compareAndSet(key, expected, value, options) {
         checkText(key, "key");
@@ -140,8 +144,8 @@ export class Client {
         return this.update({ compare_and_set: { key, expected, value } }, options).catch(nullIfDeclined);
     }
     /**
-     * Returns the value of a key, if it has one. If it has several, `merge` makes one of them, and this value
-     * replaces only the merged ones. It keeps the time to live of the last one. One replica is enough.
+     * Returns the value of a key, if it has one. Concurrent values are first replaced by `merge(values)`, with
+     * the time to live of the last one. Values that arrive in the meantime are kept. This needs no quorum.
      */
     async resolve(key, merge) {
         if (typeof merge !== "function")
@@ -156,8 +160,8 @@ export class Client {
         return blobOf(merged);
     }
     /**
-     * Writes `change(values)` if the key is unchanged since the read, and otherwise begins again until the
-     * timeout. Returns the written value. This needs a majority.
+     * Writes and returns `change(values)`. If the key has changed since it was read, this retries until the
+     * timeout. It needs a quorum.
      */
     async modify(key, change, options = {}) {
         checkOptions(options, "ttlMs");
@@ -267,8 +271,8 @@ export class Client {
         return result;
     }
     /**
-     * Keeps a copy of some keys in `items` while a loop reads the events, and yields each difference. The copy
-     * takes in all keys of a batch or a load before the first of their events.
+     * Keeps a local copy of some keys in `items` while you iterate over the events, and yields each change. A
+     * batch or a load is applied to the copy as a whole, before the first of its events is yielded.
      */
     watch(what, options = {}) {
         const { signal } = checkOptions(options, "signal");
@@ -285,7 +289,12 @@ export class Client {
     async replicas() {
         return askReplicas(this.#session);
     }
-    /** The present session. A call of several requests keeps it, and checks it between them. */
+    /**
+     * The current session, which changes after a loss.
+     *
+     * A method that sends several requests holds on to one session, and checks between them that it is not
+     * lost.
+     */
     get #session() {
         this.#lastSession = this.#lastSession.latest();
         return this.#lastSession;
@@ -299,7 +308,11 @@ export class Client {
         const needsBatch = conditions.length > 0 || context !== undefined;
         return this.#writer.write(this.#session, needsBatch ? batchOf([change], conditions, context) : change);
     }
-    /** Looks up a key for a write that replaces its values, which must not discard unread ones. */
+    /**
+     * Looks up a key whose values the caller is about to replace.
+     *
+     * Fails if they do not fit into one answer, because the write would discard values that nobody has read.
+     */
     async #lookupWhole(key) {
         const entry = await this.lookup(key);
         if (!entry.values.some((value) => value.too_large))

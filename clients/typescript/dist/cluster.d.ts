@@ -19,9 +19,9 @@ export declare class Cluster {
     /** Pings the silent servers that rank above this one, so that new sessions learn of their return. */
     pingSilentBefore(current: Server): void;
     /**
-     * Closes the scope when a server answers nothing although another one does. If none answers, the cause can
-     * be the client's own machine or network, and leaving would gain nothing. Returns a function that stops
-     * the monitoring early.
+     * Closes the scope if the server goes silent while another one answers, so that the call fails over. If
+     * none answers, the cause can be the client's own machine or network, and a failover would gain nothing.
+     * Returns a function that stops the monitoring early.
      */
-    closeOnSilence(server: Server, patienceMs: number, scope: Scope): () => void;
+    closeOnSilence(server: Server, stallTimeoutMs: number, scope: Scope): () => void;
 }

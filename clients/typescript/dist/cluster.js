@@ -1,6 +1,6 @@
-// The servers of a client, and all else that its sessions share.
+// The state that all sessions of a client share: its servers, their health, and the idempotency keys.
 import { IdempotencyKeys } from "./idempotency.js";
-import { PATIENCE_MS, Server } from "./server.js";
+import { Server, STALL_TIMEOUT_MS } from "./server.js";
 import { now } from "./time.js";
 import { Timelines } from "./timelines.js";
 /** A timer can fire a little early. */
@@ -14,7 +14,8 @@ export class Cluster {
     /** The number of requests and watches in progress. */
     activeCalls = 0;
     constructor(urls, secret, serviceVersion) {
-        // The version never comes from a server, because an upgraded one would give requests a new meaning.
+        // The caller states the service version. If we took it from a server, an upgrade could silently change
+        // the meaning of this program's requests.
         const headers = { "Chinwag-Service-Version": String(serviceVersion ?? "kv") };
         if (secret)
             headers.Authorization = `Bearer ${secret}`;
@@ -42,32 +43,33 @@ export class Cluster {
         }
     }
     /**
-     * Closes the scope when a server answers nothing although another one does. If none answers, the cause can
-     * be the client's own machine or network, and leaving would gain nothing. Returns a function that stops
-     * the monitoring early.
+     * Closes the scope if the server goes silent while another one answers, so that the call fails over. If
+     * none answers, the cause can be the client's own machine or network, and a failover would gain nothing.
+     * Returns a function that stops the monitoring early.
      */
-    closeOnSilence(server, patienceMs, scope) {
+    closeOnSilence(server, stallTimeoutMs, scope) {
         if (this.servers.length === 1)
             return () => { };
         let since = now();
         let isStopped = false;
         let timer;
         const pingIfQuiet = () => {
-            const remainingMs = Math.max(since, server.heardAt) + patienceMs - now();
+            const remainingMs = Math.max(since, server.heardAt) + stallTimeoutMs - now();
             if (remainingMs > 0 && !server.isSilent) {
                 timer = setTimeout(pingIfQuiet, remainingMs);
                 return;
             }
-            timer = setTimeout(judge, (server.isSilent ? PATIENCE_MS : patienceMs) + TIMER_SLACK_MS);
+            timer = setTimeout(closeIfSilent, (server.isSilent ? STALL_TIMEOUT_MS : stallTimeoutMs) + TIMER_SLACK_MS);
             since = now();
             void server.ping();
         };
-        const judge = async () => {
+        const closeIfSilent = async () => {
             const hasAlternative = server.heardAt < since && (await this.#anotherAnswers(server));
             if (isStopped)
                 return;
             if (hasAlternative && server.heardAt < since) {
-                // Queued attempts do not monitor the server, because the timers of a burst would be too many.
+                // Fail the queued attempts over too. They do not monitor the server themselves, because a burst of
+                // calls would need too many timers.
                 server.clearQueues();
                 scope.close();
             }

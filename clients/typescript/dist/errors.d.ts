@@ -21,8 +21,10 @@ export declare class UnavailableError extends ChinwagError {
 export declare class OutcomeUnknownError extends ChinwagError {
 }
 /**
- * The session depends on updates that are lost, or that no reachable replica can get. The next request begins
- * a new session, which can read older data. A named session never begins again.
+ * The session depends on updates that are lost, or that no reachable replica can get.
+ *
+ * The next request starts a new session, which can read older data. A session that you started from a token
+ * is never replaced in this way.
  */
 export declare class SessionLostError extends ChinwagError {
     /** Includes the `OutcomeUnknownError` of an update during which the session has ended. */
@@ -31,9 +33,9 @@ export declare class SessionLostError extends ChinwagError {
 /** Another client still held the lock at the end of the wait. */
 export declare class LockHeldError extends ChinwagError {
 }
-/** The object holds its lock no more, so another client can hold it. */
+/** The object no longer holds its lock, so another client may hold it. */
 export declare class LockLostError extends ChinwagError {
 }
-/** No majority confirmed the release of a lock, so the next holder can miss writes without a guard. */
+/** No quorum confirmed the release of a lock, so the next holder can miss writes without a guard. */
 export declare class ReleaseUnconfirmedError extends ChinwagError {
 }

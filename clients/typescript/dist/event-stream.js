@@ -1,5 +1,5 @@
 // Reads the server-sent events of one connection. subscription.ts continues them at other servers.
-import { SILENCE_MS_MAX } from "./server.js";
+import { IDLE_TIMEOUT_MS } from "./server.js";
 export async function* eventsOf(response, attempt) {
     let name = "message";
     for await (const line of linesOf(response, attempt)) {
@@ -20,15 +20,15 @@ async function* linesOf(response, attempt) {
     const { scope } = attempt;
     let unfinished = "";
     try {
-        scope.closeAfter(SILENCE_MS_MAX);
+        scope.closeAfter(IDLE_TIMEOUT_MS);
         for await (const chunk of response.stream ?? []) {
             const lines = chunk.split("\n");
             lines[0] = unfinished + lines[0];
             unfinished = lines.pop() ?? "";
-            // The time that the reader takes is no silence of the server.
+            // The time that the consumer takes does not count towards the idle timeout.
             scope.closeAfter(Infinity);
             yield* lines;
-            scope.closeAfter(SILENCE_MS_MAX);
+            scope.closeAfter(IDLE_TIMEOUT_MS);
         }
     }
     catch (error) {

@@ -13,14 +13,19 @@ export interface CallOptions {
     signal?: AbortSignal;
     /** The first server to try. The default is that of the session. */
     server?: Server;
-    /** Set by a caller that would not pass on `SessionLostError`, so that the next request reports it. */
+    /**
+     * Keeps this call from declaring the session lost. Set it if you would swallow `SessionLostError`, so that
+     * the next request reports the loss.
+     */
     keepsSession?: boolean;
 }
 type Request<T> = (attempt: Attempt) => Promise<T>;
 export declare function withFailover<T>(session: Session, options: CallOptions, request: Request<T>): Promise<T>;
 /**
- * Ends the session if a server also refuses its own tokens. The position of a watch and the token of an
- * update can depend on more than the session does.
+ * Ends the session if `witness` also refuses a request that carries only the session's own tokens.
+ *
+ * A refused watch or update does not prove that the session is lost, because the watch's position or the
+ * update's token can depend on updates that the session has never seen.
  */
 export declare function endSessionIfRefused(session: Session, witness: Server, limits: {
     deadline?: number;

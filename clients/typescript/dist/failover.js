@@ -1,4 +1,5 @@
-// Tries a request at the servers in turn, until one completes it or waiting is of no use.
+// Tries a request at the servers in turn, until one completes it or further retries are pointless. attempt.ts
+// handles a single server, and session.ts explains how a session can be lost.
 import { Attempt } from "./attempt.js";
 import { ChinwagError } from "./errors.js";
 import { Failures } from "./failures.js";
@@ -9,15 +10,20 @@ import { now, sleep } from "./time.js";
 export const RETRY_PAUSE_MS = 100;
 /** The longest pause between two rounds over all servers. */
 const ROUND_PAUSE_MS_MAX = 300;
-/** A server gets this many tries in a row after broken connections, because each can be a stale one. */
+/**
+ * The maximum number of consecutive tries at one server after broken connections. Pooled connections can be
+ * stale, so a broken one does not mean that the server is down.
+ */
 const STALE_CONNECTIONS_MAX = 16;
 const NOT_SENT = { code: "no_answer", message: "the time ran out before the request could be sent" };
 export function withFailover(session, options, request) {
     return new Call(session, options).run(request);
 }
 /**
- * Ends the session if a server also refuses its own tokens. The position of a watch and the token of an
- * update can depend on more than the session does.
+ * Ends the session if `witness` also refuses a request that carries only the session's own tokens.
+ *
+ * A refused watch or update does not prove that the session is lost, because the watch's position or the
+ * update's token can depend on updates that the session has never seen.
  */
 export async function endSessionIfRefused(session, witness, limits) {
     if (session.isNamed)
@@ -38,7 +44,7 @@ class Call {
     #options;
     #first;
     #deadline;
-    /** The time for each attempt, because a server that hangs must leave time for the others. */
+    /** Each attempt's share of the timeout, so that a server that hangs leaves time for the others. */
     #shareMs;
     #failures;
     #mayTakeEffect = false;
@@ -72,9 +78,9 @@ class Call {
         while (now() < this.#deadline && !this.#session.loss) {
             if (now() >= this.#failures.retryAt(server)) {
                 const attempt = this.#beginAttempt(server);
-                const patienceMs = this.#failures.patienceMs(server);
+                const stallTimeoutMs = this.#failures.stallTimeoutMs(server);
                 try {
-                    const result = await runAttempt(attempt, this.#options.purpose, patienceMs, request);
+                    const result = await runAttempt(attempt, this.#options.purpose, stallTimeoutMs, request);
                     this.#onAnswer(server);
                     return result;
                 }
@@ -103,7 +109,7 @@ class Call {
         if (server !== this.#first)
             this.#session.moveTo(server, this.#failures);
     }
-    /** Records an error that another server may not have, and throws all others. */
+    /** Records the error if another server may succeed, and otherwise throws it. */
     #onFailure(attempt, error) {
         this.#options.signal?.throwIfAborted();
         if (!(error instanceof ChinwagError))
@@ -153,11 +159,11 @@ class Call {
         return errorOf(this.#session.loss ?? problem, this.#mayTakeEffect);
     }
 }
-/** Runs a request at one server, and repeats it at once after errors that say nothing about this server. */
-async function runAttempt(attempt, purpose, patienceMs, request) {
+/** Runs a request at one server, and retries it at once after errors that say nothing about this server. */
+async function runAttempt(attempt, purpose, stallTimeoutMs, request) {
     try {
         await attempt.reserveConnection(purpose);
-        attempt.session.cluster.closeOnSilence(attempt.server, patienceMs, attempt.scope);
+        attempt.session.cluster.closeOnSilence(attempt.server, stallTimeoutMs, attempt.scope);
         for (let tries = 1;; tries++) {
             try {
                 return await request(attempt);

@@ -6,7 +6,7 @@ export interface Failure {
     error: ChinwagError;
     retryAt: number;
     /** How long the next attempt at this server tolerates silence. */
-    patienceMs: number;
+    stallTimeoutMs: number;
 }
 export declare class Failures {
     #private;
@@ -15,7 +15,7 @@ export declare class Failures {
     add({ server, retryAt }: Attempt, error: ChinwagError): void;
     forget(server: Server): void;
     lastError(server: Server): ChinwagError | undefined;
-    patienceMs(server: Server): number;
+    stallTimeoutMs(server: Server): number;
     retryAt(server: Server): number;
     /** Returns the failure of a server that cannot get the request's dependencies, if no other one can help. */
     witnessOfLoss(): Failure | undefined;

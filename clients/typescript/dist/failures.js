@@ -1,6 +1,6 @@
 // Collects the failures of one request or watch at all servers, and decides when to give up.
 import { BUSY_CODES, LOCAL_CODES } from "./problems.js";
-import { PATIENCE_MS, SILENCE_MS_MAX } from "./server.js";
+import { IDLE_TIMEOUT_MS, STALL_TIMEOUT_MS } from "./server.js";
 export class Failures {
     #servers;
     #last = new Map();
@@ -13,8 +13,8 @@ export class Failures {
     }
     add({ server, retryAt = 0 }, error) {
         // If a silent server turns out to be only slow, a later attempt must get enough time.
-        const patienceMs = Math.min(this.patienceMs(server) * (server.isSilent ? 2 : 1), SILENCE_MS_MAX);
-        this.#last.set(server, { server, error, retryAt, patienceMs });
+        const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * (server.isSilent ? 2 : 1), IDLE_TIMEOUT_MS);
+        this.#last.set(server, { server, error, retryAt, stallTimeoutMs });
         if (!this.#mostInformative || rankOf(error) >= rankOf(this.#mostInformative)) {
             this.#mostInformative = error;
         }
@@ -27,8 +27,8 @@ export class Failures {
     lastError(server) {
         return this.#last.get(server)?.error;
     }
-    patienceMs(server) {
-        return this.#last.get(server)?.patienceMs ?? PATIENCE_MS;
+    stallTimeoutMs(server) {
+        return this.#last.get(server)?.stallTimeoutMs ?? STALL_TIMEOUT_MS;
     }
     retryAt(server) {
         return this.#last.get(server)?.retryAt ?? 0;
@@ -39,27 +39,32 @@ export class Failures {
     }
     /** Returns an error if all servers were tried, and waiting would only hold up the caller. */
     finalRefusal(isInDoubt = false) {
-        const failures = this.#ofAllServers();
-        // A busy server may have a majority. An unknown outcome is worth a longer wait than a refusal.
+        const failures = this.#lastPerServer();
+        // Keep trying while a server is merely busy, because it may have a quorum. If the update is in doubt,
+        // also wait for a silent server until it counts as gone, to learn the outcome if we can.
         const present = failures.filter(({ server }) => (isInDoubt ? !server.isGone : !server.isSilent));
         if (present.some(({ error }) => BUSY_CODES.includes(error.code)))
             return undefined;
-        const refusal = failures.find(({ error }) => error.code === "no_majority") ?? this.#unanimous(LOCAL_CODES);
+        const refusal = failures.find(({ error }) => error.code === "no_quorum") ?? this.#unanimous(LOCAL_CODES);
         return refusal?.error;
     }
     /** Returns the failure of the first reachable server, if all of them have answered with such a code. */
     #unanimous(codes) {
-        const usable = this.#ofAllServers().filter(({ server, error }) => !server.isGone && error.code !== "other_timeline");
+        const usable = this.#lastPerServer().filter(({ server, error }) => !server.isGone && error.code !== "other_timeline");
         return usable.every(({ error }) => codes.includes(error.code)) ? usable.at(0) : undefined;
     }
     /** Returns the last failure of each server in the order of preference, or none until all have failed. */
-    #ofAllServers() {
+    #lastPerServer() {
         if (this.#last.size < this.#servers.length)
             return [];
         return this.#servers.flatMap((server) => this.#last.get(server) ?? []);
     }
 }
-/** The words of a server tell more than those of a proxy, a timeout, and at last a broken connection. */
+/**
+ * Ranks an error by how much it tells the caller.
+ *
+ * A server's own error ranks highest, followed by a proxy's error, a timeout, and a failed connection.
+ */
 function rankOf({ code, status }) {
     if (code === "dependency_unreachable")
         return 4;

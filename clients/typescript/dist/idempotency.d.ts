@@ -1,10 +1,15 @@
-/** Keys with one name. One update at a time uses them, because a number acknowledges the lower ones. */
+/**
+ * A series of idempotency keys.
+ *
+ * An idempotency key consists of the name of a series and a number. Replicas ignore numbers below the highest
+ * one of a series, so each update in progress needs a series of its own.
+ */
 export declare class KeySeries {
     #private;
     get isExhausted(): boolean;
     next(): string;
 }
-/** The series that no update uses now. Reusing them keeps the server's deduplication table small. */
+/** The series that no update uses now. Reusing them keeps the server's executed operation table small. */
 export declare class IdempotencyKeys {
     #private;
     take(): KeySeries;

@@ -1,7 +1,12 @@
-// Makes the idempotency keys by which a server recognises a repeated update.
+// Makes the idempotency keys by which a server recognises a retried update.
 /** A series is retired at half of the server's greatest number, which leaves room for its last update. */
 const REUSED_NUMBER_MAX = 2 ** 29;
-/** Keys with one name. One update at a time uses them, because a number acknowledges the lower ones. */
+/**
+ * A series of idempotency keys.
+ *
+ * An idempotency key consists of the name of a series and a number. Replicas ignore numbers below the highest
+ * one of a series, so each update in progress needs a series of its own.
+ */
 export class KeySeries {
     #name = randomName();
     #number = 0;
@@ -13,7 +18,7 @@ export class KeySeries {
         return `${this.#name};n=${this.#number}`;
     }
 }
-/** The series that no update uses now. Reusing them keeps the server's deduplication table small. */
+/** The series that no update uses now. Reusing them keeps the server's executed operation table small. */
 export class IdempotencyKeys {
     #idle = [];
     take() {

@@ -1,6 +1,10 @@
-// A place in the queue of a lock, and then its lease.
+// Distributed locks with leases.
+//
+// A lock is a key whose values form a queue, and the first value names the holder. Each place in the queue
+// expires unless it is renewed, so a crashed client cannot block the others forever. Joining, renewing and
+// leaving are ordered updates, which need a quorum.
 import { checkArray, checkOptions, checkText } from "./arguments.js";
-import { VOTE_TIMEOUT_MS } from "./attempt.js";
+import { CONSENSUS_TIMEOUT_MS } from "./attempt.js";
 import { ChinwagError, DeclinedError, LockHeldError, LockLostError, ReleaseUnconfirmedError, UnavailableError, } from "./errors.js";
 import { RETRY_PAUSE_MS } from "./failover.js";
 import { randomName } from "./idempotency.js";
@@ -13,7 +17,7 @@ import { now, sleep, within } from "./time.js";
 import { sendUpdate } from "./update.js";
 /** The longest time to live of a place in the queue, because a dead waiter blocks all behind it. */
 const WAITER_TTL_MS_MAX = 10_000;
-/** The longest delay of a waiter's error while it leaves the queue. A place that stays expires by itself. */
+/** How long a failed waiter tries to leave the queue before it throws. Its place expires in any case. */
 const LEAVE_WAIT_MS = 500;
 export class Lease {
     holder = `${globalThis.location?.host ?? `pid ${globalThis.process?.pid}`} ${randomName()}`;
@@ -25,13 +29,20 @@ export class Lease {
     #name;
     #holderTtlMs;
     #end = new AbortController();
-    /** The session of the renewals. The holder's updates begin at its server, which had a majority last. */
+    /**
+     * The session that sends the renewals. It is split off from the holder's session, so that renewals do not
+     * depend on later writes that only an isolated replica has. The holder's guarded writes try its server
+     * first, because that one most recently reached a quorum.
+     */
     #renewer;
-    /** The time to live in the last confirmed update of the lock. The holder's first renewal raises it. */
+    /**
+     * The time to live of the last confirmed request. A waiter's is capped, so the first renewal as the holder
+     * raises it to the full value.
+     */
     #ttlMs;
     /** When the last confirmed update of the lock was sent. The lease lasts at least `ttlMs` from here. */
     #sentAt = -Infinity;
-    /** How often an update to join or renew was sent. */
+    /** How many requests to join the queue or to renew were sent, including retries. */
     #requests = 0;
     #isFenceCertain = false;
     #wasConfirmedLate = false;
@@ -95,7 +106,7 @@ export class Lease {
             this.#session.throwIfLost();
         }
         catch (error) {
-            const leaving = this.#unlock({ purpose: "ordered requests", timeoutMs: VOTE_TIMEOUT_MS });
+            const leaving = this.#unlock({ purpose: "ordered requests", timeoutMs: CONSENSUS_TIMEOUT_MS });
             await within(LEAVE_WAIT_MS, leaving).catch(() => { });
             throw error;
         }
@@ -105,7 +116,7 @@ export class Lease {
         void this.#keepRenewing().then(stopListening);
     }
     async #waitForTurn(deadline, signal) {
-        // The events only wake the waiter, because an event can be older than the last update of the lock.
+        // An event can be older than our last renewal, so it only prompts us to read the queue again.
         const selection = { key: this.#key };
         const events = closable((closed) => follow(this.#session, selection, "lock waiters", closed), signal);
         let nextEvent;
@@ -137,7 +148,7 @@ export class Lease {
     async #tryToAcquire(deadline, signal) {
         const options = () => ({
             purpose: "ordered requests",
-            timeoutMs: this.#voteTimeoutMs(deadline - now()),
+            timeoutMs: this.#consensusTimeoutMs(deadline - now()),
             signal,
         });
         if (now() >= this.#renewalAt())
@@ -169,7 +180,7 @@ export class Lease {
         if (error.code === "no_answer")
             throw new UnavailableError(error.code, error.message);
         if (now() >= deadline) {
-            throw new UnavailableError("no_majority", `no majority confirmed ${this.#name}: ${error.message}`);
+            throw new UnavailableError("no_quorum", `no quorum confirmed ${this.#name}: ${error.message}`);
         }
     }
     /** Joins the queue, or renews the place in it. */
@@ -181,10 +192,11 @@ export class Lease {
         this.#sentAt = sentAt;
     }
     /**
-     * Checks a fencing number that is the position of an update, and leaves the queue if it is wrong.
+     * Verifies a fencing token that was taken from an update's position, and leaves the queue if it is wrong.
      *
-     * Only the update that has joined has the right position. A server of an older version also omits the
-     * outcome of a renewal, whose position exceeds the numbers of the waiters behind this one.
+     * The right token is the position of the update that joined the queue. The reply to a renewal normally
+     * names it in its outcome, but an older server omits the outcome. The renewal's own position must not be
+     * used, because it exceeds the fencing tokens of the waiters behind this one.
      */
     async #confirmFence(options) {
         const sentAt = now();
@@ -225,7 +237,7 @@ export class Lease {
         const wasLost = this.lost;
         this.#end.abort(new LockLostError("lock_lost", `${this.#name} was released: take it again`));
         try {
-            await this.#unlock({ purpose: "leases", timeoutMs: this.#voteTimeoutMs(this.#remainingMs()) });
+            await this.#unlock({ purpose: "leases", timeoutMs: this.#consensusTimeoutMs(this.#remainingMs()) });
         }
         catch (error) {
             if (wasLost || error instanceof DeclinedError)
@@ -255,9 +267,9 @@ export class Lease {
         const { answer } = await sendQuery(this.#session, query, options);
         return answer.values.findIndex((value) => value.text === this.holder);
     }
-    /** Returns a timeout that allows a vote, even if the wait for the lock or its lease ends earlier. */
-    #voteTimeoutMs(remainingMs) {
-        return Math.min(Math.max(remainingMs, VOTE_TIMEOUT_MS), this.#session.timeoutMs);
+    /** Returns a timeout that allows a consensus round, even if the wait or the lease ends earlier. */
+    #consensusTimeoutMs(remainingMs) {
+        return Math.min(Math.max(remainingMs, CONSENSUS_TIMEOUT_MS), this.#session.timeoutMs);
     }
     #remainingMs() {
         return this.#sentAt + this.#ttlMs - now();

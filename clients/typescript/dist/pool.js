@@ -17,7 +17,7 @@ const CONNECTIONS_MAX = {
 /** A semaphore whose permits belong to scopes, and which serves its queue in order. */
 export class Pool {
     description;
-    /** Positive only while the queue is empty. */
+    /** The number of free connections. It is positive only while the queue is empty. */
     #free;
     #queue = new Map();
     constructor(purpose) {

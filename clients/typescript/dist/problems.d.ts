@@ -1,7 +1,7 @@
 import { ChinwagError } from "./errors.js";
 /** Errors of a server that may only need more time. */
 export declare const BUSY_CODES: string[];
-/** Errors that another server may not have, but that this one has until an operator acts. */
+/** Error codes that persist at one server until an operator acts. Another server may succeed. */
 export declare const LOCAL_CODES: string[];
 /** An error in the JSON of the API. */
 export interface Problem {

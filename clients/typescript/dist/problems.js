@@ -2,9 +2,9 @@
 import { ChinwagError, DeclinedError, OutcomeUnknownError, SessionLostError, UnavailableError, } from "./errors.js";
 /** Errors of a server that may only need more time. */
 export const BUSY_CODES = ["outcome_unknown", "overloaded", "timeout"];
-/** Errors that another server may not have, but that this one has until an operator acts. */
+/** Error codes that persist at one server until an operator acts. Another server may succeed. */
 export const LOCAL_CODES = ["damaged", "dependency_failed", "disk_full", "other_version"];
-/** Errors that another server, or the same one later, may not have. */
+/** Error codes after which a retry may succeed, at another server or later at the same one. */
 const TRANSIENT_CODES = [
     ...BUSY_CODES,
     "dependency_unavailable",
@@ -12,7 +12,7 @@ const TRANSIENT_CODES = [
     "no_address",
     "no_answer",
     "no_cluster",
-    "no_majority",
+    "no_quorum",
     "other_timeline",
     "read_only",
 ];
@@ -20,7 +20,7 @@ const TRANSIENT_CODES = [
 export function errorOf({ code, message, status }, mayTakeEffect) {
     const details = { status, mayTakeEffect };
     if (mayTakeEffect) {
-        // A server that refuses one attempt knows nothing of the others.
+        // The server's claim that the request had no effect covers only this attempt, so remove it.
         const corrected = message.replace(/, (without effect|and the request has no effect)/, "");
         return new OutcomeUnknownError(code, corrected, details);
     }

@@ -1,4 +1,4 @@
-// Sends the requests that change nothing, and so can be repeated freely.
+// Sends the requests that change nothing, and so can be retried freely.
 import { sessionHeaders } from "./attempt.js";
 import { withFailover } from "./failover.js";
 import { toJson } from "./json.js";

@@ -2,23 +2,30 @@ import { Pool, type Purpose } from "./pool.js";
 import { Scope } from "./time.js";
 import type { HttpRequest, HttpResponse } from "./transport.js";
 /** After this time without any response, a server gets a ping. It has the same time to answer that. */
-export declare const PATIENCE_MS = 400;
-/** The longest silence of a working server, which sends something on each watch every 15 seconds. */
-export declare const SILENCE_MS_MAX = 25000;
+export declare const STALL_TIMEOUT_MS = 400;
+/** The longest silence of a working server, which sends a heartbeat on each watch every 15 seconds. */
+export declare const IDLE_TIMEOUT_MS = 25000;
 /** A server that refuses connections for less than this time may only be restarting. */
 export declare const RESTART_MS = 5000;
-/** The time in which a server must show that it can serve a session, or tell its timeline. */
+/** The timeout for asking a server whether it can serve a session, or for its timeline (timelines.ts). */
 export declare const CHECK_TIMEOUT_MS = 2000;
 export declare class Server {
     #private;
     readonly url: string;
-    /** False if the transport cannot name its socket, or if the server is too old or behind a proxy. */
+    /**
+     * Whether to try checked writes (see update.ts). False if the transport does not know the addresses of its
+     * socket, or if the server is behind a proxy or a NAT.
+     */
     acceptsCheckedUpdates: boolean;
     constructor(url: string, commonHeaders: Record<string, string>, isClientBusy: () => boolean);
     /** The time of the last response. */
     get heardAt(): number;
     get hasJustAnswered(): boolean;
-    /** Whether a request would probably wait in vain. A refused connection costs no time. */
+    /**
+     * Whether a ping has gone unanswered, so that a request would probably hang too.
+     *
+     * A server that refuses connections is not silent, because trying it costs no time.
+     */
     get isSilent(): boolean;
     /** Whether the server has been unreachable for longer than a short pause or restart. */
     get isGone(): boolean;

@@ -1,31 +1,34 @@
-// One URL of the API, with its connections and its signs of life.
+// One server of the HTTP API, with its connection pools and what the client knows about its health.
 import { Pool } from "./pool.js";
 import { now, Scope } from "./time.js";
 import { FetchTransport } from "./transport-fetch.js";
 import { NodeTransport } from "./transport-node.js";
 /** After this time without any response, a server gets a ping. It has the same time to answer that. */
-export const PATIENCE_MS = 400;
-/** The longest silence of a working server, which sends something on each watch every 15 seconds. */
-export const SILENCE_MS_MAX = 25_000;
+export const STALL_TIMEOUT_MS = 400;
+/** The longest silence of a working server, which sends a heartbeat on each watch every 15 seconds. */
+export const IDLE_TIMEOUT_MS = 25_000;
 /** A server that refuses connections for less than this time may only be restarting. */
 export const RESTART_MS = 5_000;
-/** The time in which a server must show that it can serve a session, or tell its timeline. */
+/** The timeout for asking a server whether it can serve a session, or for its timeline (timelines.ts). */
 export const CHECK_TIMEOUT_MS = 2_000;
 const PING_TIMEOUT_MS = 4_000;
 /** A server must be unreachable for this time before a session gives up the updates that only it has. */
 const GONE_AFTER_MS = 3_000;
 export class Server {
     url;
-    /** False if the transport cannot name its socket, or if the server is too old or behind a proxy. */
+    /**
+     * Whether to try checked writes (see update.ts). False if the transport does not know the addresses of its
+     * socket, or if the server is behind a proxy or a NAT.
+     */
     acceptsCheckedUpdates;
     #transport;
     #pools = {};
     #isClientBusy;
     #heardAt = -Infinity;
     #failedAt = -Infinity;
-    /** The first failure since the last response. */
+    /** The time of the first failure since the last response. */
     #failingSince = Infinity;
-    /** The first ping since the last response. */
+    /** The time of the first ping since the last response. */
     #pingedSince = Infinity;
     #pendingPing;
     constructor(url, commonHeaders, isClientBusy) {
@@ -41,11 +44,15 @@ export class Server {
         return this.#heardAt;
     }
     get hasJustAnswered() {
-        return this.#heardAt > now() - 2 * PATIENCE_MS;
+        return this.#heardAt > now() - 2 * STALL_TIMEOUT_MS;
     }
-    /** Whether a request would probably wait in vain. A refused connection costs no time. */
+    /**
+     * Whether a ping has gone unanswered, so that a request would probably hang too.
+     *
+     * A server that refuses connections is not silent, because trying it costs no time.
+     */
     get isSilent() {
-        return now() >= this.#pingedSince + PATIENCE_MS;
+        return now() >= this.#pingedSince + STALL_TIMEOUT_MS;
     }
     /** Whether the server has been unreachable for longer than a short pause or restart. */
     get isGone() {
@@ -63,7 +70,7 @@ export class Server {
     }
     async send(request, scope) {
         const response = await this.#transport.send(request, scope);
-        // The error page of a proxy is no sign of the server behind it.
+        // A proxy's error page does not show that the server behind it is alive.
         if (response.status < 500 || "chinwag-service-version" in response.headers) {
             this.#heardAt = now();
             this.#failingSince = Infinity;
@@ -88,14 +95,14 @@ export class Server {
         const idleCheck = setInterval(() => {
             if (!this.#isClientBusy())
                 scope.close();
-        }, 2 * PATIENCE_MS);
+        }, 2 * STALL_TIMEOUT_MS);
         await this.send({ method: "HEAD", path: "/v1/openapi.json" }, scope).catch(() => { });
         clearInterval(idleCheck);
         scope.close();
         this.#pendingPing = undefined;
         if (this.#heardAt < began)
             this.onFailure();
-        if (now() < began + PATIENCE_MS)
+        if (now() < began + STALL_TIMEOUT_MS)
             this.#pingedSince = Infinity;
     }
 }

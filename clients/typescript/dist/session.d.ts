@@ -42,7 +42,11 @@ export declare class Session {
     throwIfLost(): void;
     /** Calls `listener` when the session ends, or at once if it has. Returns a function that removes it. */
     onLoss(listener: () => void): () => void;
-    /** Ends a session that is not named, and tells all its users. The next one begins at `witness`. */
+    /**
+     * Marks the session as lost and notifies its listeners, unless it is a named session.
+     *
+     * Its successor starts at `witness`, the server that reported the loss.
+     */
     end(witness: Server, { message, status }: ChinwagError): void;
     /** Makes later requests begin at another server, after these failures. */
     moveTo(server: Server, failures: Failures): void;

@@ -1,4 +1,9 @@
-// The tokens of a session, its server, and its end. query.ts and update.ts send its requests.
+// The state of a session: its tokens and its current server. query.ts and update.ts send its requests.
+//
+// A session token is a signed timestamp of the updates that the session has seen. Each request carries the
+// session's tokens, so that no replica answers with older data. If no reachable replica can get those updates
+// any more, the session is lost, and a new one replaces it. The exception is a named session, which the
+// caller has started from a token: it is never replaced.
 import { Attempt, sessionHeaders } from "./attempt.js";
 import { SessionLostError } from "./errors.js";
 import { errorOf, hasCode } from "./problems.js";
@@ -18,7 +23,10 @@ export class Session {
     isNamed;
     /** Whether a request waits until its timeout for updates that no reachable server can get. */
     waitsForLostUpdates;
-    /** Concurrent requests get different tokens. Each response replaces the tokens of its request. */
+    /**
+     * The session's tokens. Each response replaces the tokens that its request carried, so concurrent requests
+     * leave several.
+     */
     #seen;
     #merges = new Map();
     #lastSuccess;
@@ -103,7 +111,11 @@ export class Session {
             this.#lossListeners.add(listener);
         return () => this.#lossListeners.delete(listener);
     }
-    /** Ends a session that is not named, and tells all its users. The next one begins at `witness`. */
+    /**
+     * Marks the session as lost and notifies its listeners, unless it is a named session.
+     *
+     * Its successor starts at `witness`, the server that reported the loss.
+     */
     end(witness, { message, status }) {
         if (this.isNamed || this.#loss)
             return;
@@ -119,7 +131,8 @@ export class Session {
         this.#server = server;
         if (old !== this.cluster.preferred || old === server)
             return;
-        // An early return is costly only if the server answers probes, but lets requests wait.
+        // Back off if the server keeps answering probes while its requests hang, because each return to it then
+        // costs a timeout.
         const hasHung = hasCode(failures.lastError(old), "timeout", "outcome_unknown") && !old.isSilent;
         const hasRelapsed = hasHung && now() < this.#returnedAt + PROBE_PAUSE_MS_MAX;
         this.#probePauseMs = hasRelapsed ? Math.min(2 * this.#probePauseMs, PROBE_PAUSE_MS_MAX) : PROBE_MS;
@@ -153,7 +166,10 @@ export class Session {
         this.#server = server;
         this.#returnedAt = now();
     }
-    /** Reserves no connections, because the attempts that wait for the merge can hold all of them. */
+    /**
+     * Asks the server to merge the session's tokens into fewer. This bypasses the pools, because the attempts
+     * that wait for the merge may hold all their connections.
+     */
     async #mergeTokens(server) {
         const attempt = new Attempt(this, server, { timeoutMs: this.timeoutPerServerMs });
         const merge = async (tokens) => attempt.accept(await attempt.get("/v1/session", tokens), tokens);

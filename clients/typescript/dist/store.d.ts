@@ -20,12 +20,14 @@ export interface Target {
 export interface Summary {
     targets: Target[];
     deletedPrefixes: string[];
-    /** Whether the operation is known to need no majority. */
+    /** Whether the operation is known to need no quorum. */
     isCausal: boolean;
-    /** Whether the operation is a write without time to live, condition, lock or context. */
+    /**
+     * Whether it can be a checked write (see update.ts): it has no time to live, condition, lock or context.
+     */
     isCheckable: boolean;
 }
-/** Summarises any JSON, because only the server decides whether an operation is valid. */
+/** Summarises an operation. Accepts any JSON, because only the server decides what is valid. */
 export declare function summarise(operation: unknown): Summary;
 export declare function putOf(key: string, value: string | Uint8Array, options: ExpiryOptions): Change;
 export declare function withExpiry<Fields extends object>(fields: Fields, { ttlMs }: ExpiryOptions): Fields;

@@ -17,12 +17,12 @@ const CAUSAL_KINDS = new Set([
     "set_field",
     "write",
 ]);
-/** Summarises any JSON, because only the server decides whether an operation is valid. */
+/** Summarises an operation. Accepts any JSON, because only the server decides what is valid. */
 export function summarise(operation) {
     const outer = variantOf(operation);
     const { changes, conditions } = outer.fields;
-    const isGroup = outer.kind === "batch" || outer.kind === "with_context";
-    const variants = isGroup && Array.isArray(changes) ? changes.map(variantOf) : [outer];
+    const isBatch = outer.kind === "batch" || outer.kind === "with_context";
+    const variants = isBatch && Array.isArray(changes) ? changes.map(variantOf) : [outer];
     const targets = [];
     const deletedPrefixes = [];
     for (const { kind, content, fields } of variants) {
@@ -31,7 +31,7 @@ export function summarise(operation) {
         if (kind === "delete_prefix" && typeof content === "string")
             deletedPrefixes.push(content);
         const key = kind === "delete" ? content : fields.key;
-        // Additions commute, so each one is a part of its own.
+        // Additions commute and need not wait for each other, so each one gets a unique part.
         const part = kind === "add" ? Symbol() : (fields.element ?? fields.field ?? null);
         if (typeof key === "string")
             targets.push({ key, part });

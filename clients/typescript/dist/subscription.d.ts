@@ -3,11 +3,11 @@ import type { Session } from "./session.js";
 import type { Contact, Events } from "./types.js";
 /** The parameters of `/v1/watch`. */
 export type Selection = Record<string, string>;
-/** A message of the server. All pages of a load but the last one have no position. */
+/** A message from the server. If a load takes several pages, only the last one has a position. */
 export interface Message {
     position: string | null;
 }
-/** Yields the messages of a selection and each change of the contact, until the signal aborts. */
+/** Yields the messages of a selection, and `connected` and `disconnected`, until the signal aborts. */
 export declare function follow<M extends Message>(session: Session, selection: Selection, purpose: Purpose, signal: AbortSignal): AsyncIterable<M | Contact>;
 /** Returns events with a method `close`, which also ends a wait for the next event. */
 export declare function closable<T>(start: (closed: AbortSignal) => AsyncIterable<T>, signal?: AbortSignal): Events<T>;

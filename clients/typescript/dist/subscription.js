@@ -1,19 +1,22 @@
-// Follows `/v1/watch` from one server to the next, without gaps. watch.ts interprets the messages.
+// Keeps a subscription to `/v1/watch` connected, and fails over between servers without missing a change.
+//
+// A message carries a position, from which another server can resume. A server is isolated if it has no
+// contact with a quorum, so its data may be stale. watch.ts interprets the messages.
 import { Attempt } from "./attempt.js";
 import { ChinwagError, UnavailableError } from "./errors.js";
 import { eventsOf } from "./event-stream.js";
 import { endSessionIfRefused, RETRY_PAUSE_MS } from "./failover.js";
 import { Failures } from "./failures.js";
 import { errorOf, maySucceedElsewhere } from "./problems.js";
-import { SILENCE_MS_MAX } from "./server.js";
+import { IDLE_TIMEOUT_MS } from "./server.js";
 import { now, Scope, sleep } from "./time.js";
-/** After this time without any response, an open watch with several servers pings its own. */
-const WATCH_PATIENCE_MS = 2_000;
+/** After this much silence, a watch pings its server, if it has another one to fail over to. */
+const WATCH_STALL_TIMEOUT_MS = 2_000;
 /** The longest pause between two connections. */
 const RECONNECT_PAUSE_MS_MAX = 2_000;
 /** A watch stays at an isolated server for this time, after it has found no better one. */
 const ISOLATED_STAY_MS = 10_000;
-/** Yields the messages of a selection and each change of the contact, until the signal aborts. */
+/** Yields the messages of a selection, and `connected` and `disconnected`, until the signal aborts. */
 export function follow(session, selection, purpose, signal) {
     return new Subscription(session, selection, purpose, signal).run();
 }
@@ -48,18 +51,18 @@ class Subscription {
     #position;
     /** The token in the last position, which the next one replaces in the session. */
     #token = "";
-    /** The state of the contact, as the reader knows it. */
+    /** The connection state that was last reported to the consumer. */
     #isConnected = true;
     /** The failures since the last message. */
     #failures;
-    /** The changes of the server since the last message. */
+    /** The number of failovers since the last message. */
     #moves = 0;
     constructor(session, { since, ...selection }, purpose, signal) {
         this.#session = session;
         this.#selection = selection;
         this.#purpose = purpose;
         this.#signal = signal;
-        this.#timeoutMs = Math.min(session.timeoutPerServerMs, SILENCE_MS_MAX);
+        this.#timeoutMs = Math.min(session.timeoutPerServerMs, IDLE_TIMEOUT_MS);
         this.#position = since ?? null;
         this.#failures = new Failures(session.cluster.servers);
     }
@@ -97,7 +100,7 @@ class Subscription {
                 yield* this.#report({ kind: "connected" });
             }
             else if (name === "isolated") {
-                yield* this.#report({ kind: "disconnected", reason: `${server.url} has no contact with a majority` });
+                yield* this.#report({ kind: "disconnected", reason: `${server.url} has no contact with a quorum` });
             }
             else if (name === "failed") {
                 const problem = data;
@@ -114,21 +117,22 @@ class Subscription {
         const { server, scope } = attempt;
         const { cluster } = this.#session;
         const since = this.#position;
-        // The reader of a closed watch may never resume this generator, so the scope does all cleaning up.
+        // The consumer of a closed watch may never resume this generator, so the scope does all cleaning up.
         cluster.activeCalls++;
         scope.onClose(() => cluster.activeCalls--);
         try {
             await attempt.reserveConnection(this.#purpose);
-            const stopMonitoring = cluster.closeOnSilence(server, this.#failures.patienceMs(server), scope);
-            // A position takes the place of the session.
+            const stopMonitoring = cluster.closeOnSilence(server, this.#failures.stallTimeoutMs(server), scope);
+            // When a watch resumes, its position already says what it has seen, so it sends no tokens.
             const tokens = since ? [] : await this.#session.tokensFor(attempt);
             const parameters = new URLSearchParams(since ? { ...this.#selection, since } : this.#selection);
             const { response } = await attempt.get(`/v1/watch?${parameters}`, tokens, { isStreamed: true });
             scope.closeAfter(Infinity);
             stopMonitoring();
-            cluster.closeOnSilence(server, WATCH_PATIENCE_MS, scope);
+            cluster.closeOnSilence(server, WATCH_STALL_TIMEOUT_MS, scope);
             yield { name: "connected" };
-            // A replica that lacks updates of the session sends only comments, and never the first message.
+            // A replica that lacks updates of the session sends only heartbeats, so the first message has a
+            // deadline.
             let firstMessageBy = since ? Infinity : now() + this.#timeoutMs;
             for await (const event of eventsOf(response, attempt)) {
                 if (event.name === "comment" && now() > firstMessageBy)
@@ -147,7 +151,8 @@ class Subscription {
         const { position } = message;
         if (position)
             await attempt.checkTimeline(position);
-        // The session will depend on this message, which the previous server may never get.
+        // Move the session to this server too, because it will depend on the updates in this message, which the
+        // previous server may never get.
         if (this.#moves > 0)
             this.#session.moveTo(attempt.server, this.#failures);
         this.#moves = 0;
@@ -171,7 +176,7 @@ class Subscription {
         if (refusal)
             throw refusal;
     }
-    /** Yields the state of the contact if it has changed. */
+    /** Yields the connection state if it has changed. */
     *#report(contact) {
         const wasConnected = this.#isConnected;
         this.#isConnected = contact.kind === "connected";

@@ -1,4 +1,8 @@
-// Lets a client follow a restore of its cluster, but not a machine that was restored beside the cluster.
+// Decides which servers a session may use after a restore.
+//
+// A timeline is one history of a cluster, and each restore from a backup starts a new one. A client must
+// follow when its whole cluster is restored, but must avoid a machine that was restored while the original
+// cluster keeps running.
 import { CHECK_TIMEOUT_MS, RESTART_MS } from "./server.js";
 import { now, Scope } from "./time.js";
 import { isSuccess } from "./transport.js";
@@ -6,19 +10,19 @@ export class Timelines {
     #servers;
     /** The timeline in which new sessions begin. */
     #current = null;
-    /** A later timeline that has run beside the current one, and so is not its replacement. */
+    /** A newer timeline that was seen while the current one was still served, and so does not replace it. */
     #rival = null;
-    /** Since when only servers of other timelines answer. */
+    /** The time since which only servers of other timelines have answered. */
     #missedSince = Infinity;
     constructor(servers) {
         this.#servers = servers;
     }
     /** Decides whether a session with the tokens `seen` may use a server that has answered with `token`. */
     async mayUse(server, token, seen, timeoutMs) {
-        const found = token ? timelineOf(token) : await askTimeline(server, timeoutMs);
+        const found = token ? parseTimeline(token) : await askTimeline(server, timeoutMs);
         if (this.#isCurrent(found))
             this.#missedSince = Infinity;
-        const own = seen.size ? [...seen].map(timelineOf) : [this.#current ?? found];
+        const own = seen.size ? [...seen].map(parseTimeline) : [this.#current ?? found];
         if (own.includes(found)) {
             this.#current ??= found;
             return true;
@@ -56,7 +60,7 @@ async function askTimeline(server, timeoutMs) {
     try {
         const { status, headers } = await server.send({ method: "GET", path: "/v1/session" }, scope);
         const token = headers["chinwag-session"];
-        return isSuccess(status) && token ? timelineOf(token) : null;
+        return isSuccess(status) && token ? parseTimeline(token) : null;
     }
     catch {
         return null;
@@ -65,8 +69,8 @@ async function askTimeline(server, timeoutMs) {
         scope.close();
     }
 }
-/** Returns the varint that follows the signature of a token. The first timeline has none. */
-function timelineOf(token) {
+/** Returns the timeline of a token: the varint after its signature, or 0 if there is none. */
+function parseTimeline(token) {
     const digits = /^cw[13579bdf].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])/.exec(token)?.[1] ?? "";
     let timeline = 0n;
     for (let end = digits.length; end > 0; end -= 2) {

@@ -9,7 +9,7 @@ export class FetchTransport {
         this.#headers = commonHeaders;
     }
     async send(request, scope) {
-        // Later on, a browser does not tell whether a failed request was sent.
+        // This is the last moment at which we know that nothing was sent, because `fetch` does not tell.
         if (scope.isClosed)
             throw new NotSentError();
         const controller = new AbortController();

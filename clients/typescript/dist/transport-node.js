@@ -7,8 +7,8 @@ const IDLE_TIMEOUT_MS = 4_000;
 /** The most idle connections of this process to one server. pool.ts limits the busy ones. */
 const IDLE_CONNECTIONS_MAX = 128;
 /**
- * The idle connections of each protocol, which keep no program running. All clients share them, so a client
- * needs no `close`.
+ * The connection pools for HTTP and HTTPS. All clients share them, and idle connections do not keep the
+ * program running, so a client needs no `close`.
  */
 const agents = {};
 export class NodeTransport {

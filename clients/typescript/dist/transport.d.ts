@@ -3,7 +3,10 @@ import type { Scope } from "./time.js";
 export interface Transport {
     /** Whether a request can have an `addressHeader`. */
     readonly knowsAddresses: boolean;
-    /** Sends a request, and aborts it when the scope closes. Rejects with `NotSentError` if that is certain. */
+    /**
+     * Sends a request, and aborts it when the scope closes. Rejects with `NotSentError` only if it is certain
+     * that nothing was sent.
+     */
     send(request: HttpRequest, scope: Scope): Promise<HttpResponse>;
 }
 export interface HttpRequest {

@@ -1,5 +1,5 @@
 export type ClientOptions = {
-    /** The secret of this client, if the server wants one. */
+    /** The access token, if the server requires one. */
     token?: string;
     /** Continues another session, as `withSession` does. */
     session?: string;
@@ -26,7 +26,7 @@ export type Value = {
     set?: string[];
     map?: Record<string, string>;
     list?: [place: string, value: string][];
-    /** The bytes of a collection, or of earlier values, that exceed one answer. */
+    /** The size in bytes of a collection, or of older concurrent values, that did not fit into the answer. */
     too_large?: string;
 };
 /** A key of the store. `ttlMs` is the written time to live, not the remaining time. */
@@ -151,7 +151,7 @@ export type Condition = {
 export type ReadOptions = {
     /**
      * Makes the read reflect all updates of the reachable replicas, and every ordered update that was
-     * acknowledged before. This needs a majority.
+     * acknowledged before. This needs a quorum.
      */
     fresh?: boolean;
 };
@@ -166,7 +166,7 @@ export type ExpiryOptions = {
     /** The time after which this write expires. */
     ttlMs?: number;
 };
-/** A write with `ifVersion` or `ifAbsent` is ordered, and needs a majority. */
+/** A write with `ifVersion` or `ifAbsent` is ordered, and needs a quorum. */
 export type PutOptions = ExpiryOptions & {
     ifVersion?: string;
     ifAbsent?: boolean;
@@ -186,7 +186,7 @@ export type LockOptions = {
 export type Lock = {
     /** The first value of the lock's key while this object holds the lock. */
     readonly holder: string;
-    /** The fencing number. It is greater than that of every earlier holder. */
+    /** The fencing token. It is greater than that of every earlier holder. */
     readonly fence: number;
     /** Whether this object no longer holds the lock, after a loss or a release. */
     readonly lost: boolean;
@@ -209,7 +209,7 @@ export type Lock = {
 };
 /**
  * After `disconnected`, the data can be out of date, because the server is gone or has no contact with a
- * majority. The client connects again by itself.
+ * quorum. The client connects again by itself.
  */
 export type Contact = {
     kind: "disconnected";

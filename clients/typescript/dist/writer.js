@@ -17,7 +17,8 @@ export class Writer {
         const isCheckable = summary.isCheckable && session.cluster.isStore;
         const calledAt = now();
         const result = Promise.all(this.#predecessors(summary)).then((outages) => {
-            // The wait counts towards the timeout only behind a failure. So a long queue ends soon in an outage.
+            // Time in the queue counts towards the timeout only if an earlier write failed in an outage. So a long
+            // queue does not time out while it makes progress, but fails quickly when the cluster is down.
             const began = outages.includes(true) ? calledAt : now();
             return sendUpdate(session, body, { purpose, began, server, isCheckable });
         });

@@ -1,4 +1,4 @@
-// Checks arguments at run time, so that none gets a silent meaning in a program without a type checker.
+// Validates arguments at run time, so that a mistake in plain JavaScript throws instead of being misread.
 
 interface Rule {
   expected: string;
@@ -35,7 +35,10 @@ const OPTIONS = {
   waitMs: { expected: "a number from 0", test: (value) => typeof value === "number" && value >= 0 },
 } satisfies Record<string, Rule>;
 
-/** Returns the options. Refuses other names, and `undefined`, because a condition would be ignored. */
+/**
+ * Validates and returns the options. It refuses unknown names and `undefined` values, because either could
+ * silently turn a conditional write into an unconditional one.
+ */
 export function checkOptions<T extends object>(options: T, ...names: (keyof typeof OPTIONS)[]): T {
   const allowed = () => (names.length ? `an object with ${names.join(", ")}` : "left out");
   if (!isPlainObject(options)) throw invalid("the last argument", options, allowed());
@@ -46,6 +49,7 @@ export function checkOptions<T extends object>(options: T, ...names: (keyof type
 
     const { expected, test } = OPTIONS[name];
     if (test(value)) continue;
+
     // The message must not show a secret.
     if (name === "token" && value) throw new TypeError(`the option token must be ${expected}`);
     throw invalid(`the option ${name}`, value, expected);

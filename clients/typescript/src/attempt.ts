@@ -1,4 +1,6 @@
-// The requests of one call at one server, and whether they can have an effect. failover.ts picks the server.
+// One try of a call at one server. An attempt can take several HTTP requests, and tracks whether its update
+// may have taken effect. failover.ts picks the server, session.ts explains tokens, and timelines.ts explains
+// timelines.
 
 import type { ChinwagError } from "./errors.js";
 import { parseJson } from "./json.js";
@@ -21,7 +23,7 @@ export interface Reply {
 
 interface Limits {
   timeoutMs: number;
-  /** The end of the whole call, which no extension of the timeout passes. */
+  /** The deadline of the whole call. The timeout is never extended beyond it. */
   deadline?: number;
   signal?: AbortSignal;
 }
@@ -35,7 +37,7 @@ export class Attempt {
   mayTakeEffect = false;
   /** Whether a request has failed before it had a connection. */
   couldNotConnect = false;
-  /** The time before which the server wants no retry. */
+  /** The earliest time for a retry, from the server's header `Retry-After`. */
   retryAt: number | undefined;
 
   readonly #timeoutMs: number;
@@ -66,11 +68,11 @@ export class Attempt {
   }
 
   /** Extends the timeout, after the server has shown that it runs. */
-  allowTimeForVote(): void {
+  allowTimeForConsensus(): void {
     this.#restartTimeout(Math.max(this.#timeoutMs, CONSENSUS_TIMEOUT_MS));
   }
 
-  /** Sends a GET request with these tokens, and leaves the token of a success out of the session. */
+  /** Sends a GET request with these tokens. If it succeeds, the session does not adopt the reply's token. */
   async get(path: string, tokens: string[], options?: { isStreamed: boolean }): Promise<Reply> {
     const headers = sessionHeaders(tokens);
     const reply = await this.send({ method: "GET", path, headers, isStreamed: options?.isStreamed });
@@ -105,7 +107,9 @@ export class Attempt {
     if (typeof problem?.may_take_effect !== "boolean") {
       problem = { ...foreignProblem(this.server.url, status), may_take_effect: isUpdate && status >= 500 };
     }
-    // All attempts of an ordered update have one outcome, so a false condition also decides the earlier ones.
+
+    // All attempts of an ordered update share one outcome. So if this one was declined, the earlier ones have
+    // no effect either.
     this.mayTakeEffect = problem.may_take_effect || (wasInDoubt && problem.code !== "declined");
     return { response, token, error: errorOf({ ...problem, status }, this.mayTakeEffect) };
   }
@@ -116,11 +120,15 @@ export class Attempt {
 
     const result = parseJson<T>(reply.response.body);
     if (!result) throw this.foreignResponseError(reply.response);
+
     this.session.adopt(reply.token, sent);
     return result;
   }
 
-  /** Refuses a server that runs beside the cluster of the session. Without a token, this asks for one. */
+  /**
+   * Throws `other_timeline` if the session must not use this server's timeline. `token` is one that the
+   * server has issued. Without it, the server is asked for its timeline.
+   */
   async checkTimeline(token: string | undefined): Promise<void> {
     const { cluster, seen, timeoutPerServerMs } = this.session;
     if (cluster.servers.length === 1) return;

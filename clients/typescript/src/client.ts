@@ -48,7 +48,7 @@ import { Writer } from "./writer.js";
 const DEFAULT_TIMEOUT_MS = 30_000;
 const DEFAULT_LOCK_TTL_MS = 10_000;
 
-/** The pause of `modify` after a conflict doubles between these times. */
+/** The bounds of the exponential backoff of `modify` after a conflict. */
 const CONFLICT_PAUSE_MS_MIN = 10;
 const CONFLICT_PAUSE_MS_MAX = 1_000;
 
@@ -73,7 +73,11 @@ export class Client {
     this.#lastSession = target instanceof Session ? target : firstSession(target, options);
   }
 
-  /** Stands for everything that this session has seen. */
+  /**
+   * The session token, which covers everything that this session has seen.
+   *
+   * Pass it to another client to continue the session there.
+   */
   get session(): string {
     return this.#session.token;
   }
@@ -210,8 +214,8 @@ export class Client {
   }
 
   /**
-   * Returns the value of a key, if it has one. If it has several, `merge` makes one of them, and this value
-   * replaces only the merged ones. It keeps the time to live of the last one. One replica is enough.
+   * Returns the value of a key, if it has one. Concurrent values are first replaced by `merge(values)`, with
+   * the time to live of the last one. Values that arrive in the meantime are kept. This needs no quorum.
    */
   async resolve(
     key: string,
@@ -230,8 +234,8 @@ export class Client {
   }
 
   /**
-   * Writes `change(values)` if the key is unchanged since the read, and otherwise begins again until the
-   * timeout. Returns the written value. This needs a quorum.
+   * Writes and returns `change(values)`. If the key has changed since it was read, this retries until the
+   * timeout. It needs a quorum.
    */
   async modify<T extends string | Uint8Array>(
     key: string,
@@ -272,6 +276,7 @@ export class Client {
     if (!Number.isSafeInteger(amount) && typeof amount !== "bigint") {
       throw invalid("amount", amount, "a safe integer or a BigInt");
     }
+
     return this.#change({ add: withExpiry({ key: checkText(key, "key"), amount }, options) }, options);
   }
 
@@ -372,8 +377,8 @@ export class Client {
   }
 
   /**
-   * Keeps a copy of some keys in `items` while a loop reads the events, and yields each difference. The copy
-   * takes in all keys of a batch or a load before the first of their events.
+   * Keeps a local copy of some keys in `items` while you iterate over the events, and yields each change. A
+   * batch or a load is applied to the copy as a whole, before the first of its events is yielded.
    */
   watch(what: WatchSelection, options: { signal?: AbortSignal } = {}): Watch {
     const { signal } = checkOptions(options, "signal");
@@ -396,7 +401,12 @@ export class Client {
     return askReplicas(this.#session);
   }
 
-  /** The present session. A call of several requests keeps it, and checks it between them. */
+  /**
+   * The current session, which changes after a loss.
+   *
+   * A method that sends several requests holds on to one session, and checks between them that it is not
+   * lost.
+   */
   get #session(): Session {
     this.#lastSession = this.#lastSession.latest();
     return this.#lastSession;
@@ -413,7 +423,11 @@ export class Client {
     return this.#writer.write(this.#session, needsBatch ? batchOf([change], conditions, context) : change);
   }
 
-  /** Looks up a key for a write that replaces its values, which must not discard unread ones. */
+  /**
+   * Looks up a key whose values the caller is about to replace.
+   *
+   * Fails if they do not fit into one answer, because the write would discard values that nobody has read.
+   */
   async #lookupWhole(key: string): Promise<Entry> {
     const entry = await this.lookup(key);
     if (!entry.values.some((value) => value.too_large)) return entry;

@@ -1,4 +1,4 @@
-// The servers of a client, and all else that its sessions share.
+// The state that all sessions of a client share: its servers, their health, and the idempotency keys.
 
 import { IdempotencyKeys } from "./idempotency.js";
 import { Server, STALL_TIMEOUT_MS } from "./server.js";
@@ -18,7 +18,8 @@ export class Cluster {
   activeCalls = 0;
 
   constructor(urls: string[], secret: string | undefined, serviceVersion: number | undefined) {
-    // The version never comes from a server, because an upgraded one would give requests a new meaning.
+    // The caller states the service version. If we took it from a server, an upgrade could silently change
+    // the meaning of this program's requests.
     const headers: Record<string, string> = { "Chinwag-Service-Version": String(serviceVersion ?? "kv") };
     if (secret) headers.Authorization = `Bearer ${secret}`;
 
@@ -49,9 +50,9 @@ export class Cluster {
   }
 
   /**
-   * Closes the scope when a server answers nothing although another one does. If none answers, the cause can
-   * be the client's own machine or network, and leaving would gain nothing. Returns a function that stops
-   * the monitoring early.
+   * Closes the scope if the server goes silent while another one answers, so that the call fails over. If
+   * none answers, the cause can be the client's own machine or network, and a failover would gain nothing.
+   * Returns a function that stops the monitoring early.
    */
   closeOnSilence(server: Server, stallTimeoutMs: number, scope: Scope): () => void {
     if (this.servers.length === 1) return () => {};
@@ -67,17 +68,21 @@ export class Cluster {
         return;
       }
 
-      timer = setTimeout(judge, (server.isSilent ? STALL_TIMEOUT_MS : stallTimeoutMs) + TIMER_SLACK_MS);
+      timer = setTimeout(
+        closeIfSilent,
+        (server.isSilent ? STALL_TIMEOUT_MS : stallTimeoutMs) + TIMER_SLACK_MS,
+      );
       since = now();
       void server.ping();
     };
 
-    const judge = async () => {
+    const closeIfSilent = async () => {
       const hasAlternative = server.heardAt < since && (await this.#anotherAnswers(server));
       if (isStopped) return;
 
       if (hasAlternative && server.heardAt < since) {
-        // Queued attempts do not monitor the server, because the timers of a burst would be too many.
+        // Fail the queued attempts over too. They do not monitor the server themselves, because a burst of
+        // calls would need too many timers.
         server.clearQueues();
         scope.close();
       } else {

@@ -5,7 +5,7 @@ import { IDLE_TIMEOUT_MS } from "./server.js";
 import type { HttpResponse } from "./transport.js";
 
 export interface ServerEvent {
-  /** The name that the server has given, `message` by default, or `comment` for a sign of life. */
+  /** The name that the server has given, `message` by default, or `comment` for a heartbeat. */
   name: string;
   data?: unknown;
 }

@@ -1,4 +1,5 @@
-// Tries a request at the servers in turn, until one completes it or waiting is of no use.
+// Tries a request at the servers in turn, until one completes it or further retries are pointless. attempt.ts
+// handles a single server, and session.ts explains how a session can be lost.
 
 import { Attempt } from "./attempt.js";
 import { ChinwagError } from "./errors.js";
@@ -15,7 +16,10 @@ export const RETRY_PAUSE_MS = 100;
 /** The longest pause between two rounds over all servers. */
 const ROUND_PAUSE_MS_MAX = 300;
 
-/** A server gets this many tries in a row after broken connections, because each can be a stale one. */
+/**
+ * The maximum number of consecutive tries at one server after broken connections. Pooled connections can be
+ * stale, so a broken one does not mean that the server is down.
+ */
 const STALE_CONNECTIONS_MAX = 16;
 
 const NOT_SENT: Problem = { code: "no_answer", message: "the time ran out before the request could be sent" };
@@ -29,7 +33,10 @@ export interface CallOptions {
   signal?: AbortSignal;
   /** The first server to try. The default is that of the session. */
   server?: Server;
-  /** Set by a caller that would not pass on `SessionLostError`, so that the next request reports it. */
+  /**
+   * Keeps this call from declaring the session lost. Set it if you would swallow `SessionLostError`, so that
+   * the next request reports the loss.
+   */
   keepsSession?: boolean;
 }
 
@@ -40,8 +47,10 @@ export function withFailover<T>(session: Session, options: CallOptions, request:
 }
 
 /**
- * Ends the session if a server also refuses its own tokens. The position of a watch and the token of an
- * update can depend on more than the session does.
+ * Ends the session if `witness` also refuses a request that carries only the session's own tokens.
+ *
+ * A refused watch or update does not prove that the session is lost, because the watch's position or the
+ * update's token can depend on updates that the session has never seen.
  */
 export async function endSessionIfRefused(
   session: Session,
@@ -65,7 +74,7 @@ class Call {
   readonly #options: CallOptions;
   readonly #first: Server;
   readonly #deadline: number;
-  /** The time for each attempt, because a server that hangs must leave time for the others. */
+  /** Each attempt's share of the timeout, so that a server that hangs leaves time for the others. */
   readonly #shareMs: number;
   readonly #failures: Failures;
   #mayTakeEffect = false;
@@ -137,7 +146,7 @@ class Call {
     if (server !== this.#first) this.#session.moveTo(server, this.#failures);
   }
 
-  /** Records an error that another server may not have, and throws all others. */
+  /** Records the error if another server may succeed, and otherwise throws it. */
   #onFailure(attempt: Attempt, error: unknown): void {
     this.#options.signal?.throwIfAborted();
     if (!(error instanceof ChinwagError)) throw error;

@@ -60,9 +60,10 @@ export class Failures {
 
   /** Returns an error if all servers were tried, and waiting would only hold up the caller. */
   finalRefusal(isInDoubt = false): ChinwagError | undefined {
-    const failures = this.#ofAllServers();
+    const failures = this.#lastPerServer();
 
-    // A busy server may have a quorum. An unknown outcome is worth a longer wait than a refusal.
+    // Keep trying while a server is merely busy, because it may have a quorum. If the update is in doubt,
+    // also wait for a silent server until it counts as gone, to learn the outcome if we can.
     const present = failures.filter(({ server }) => (isInDoubt ? !server.isGone : !server.isSilent));
     if (present.some(({ error }) => BUSY_CODES.includes(error.code))) return undefined;
 
@@ -72,20 +73,24 @@ export class Failures {
 
   /** Returns the failure of the first reachable server, if all of them have answered with such a code. */
   #unanimous(codes: string[]): Failure | undefined {
-    const usable = this.#ofAllServers().filter(
+    const usable = this.#lastPerServer().filter(
       ({ server, error }) => !server.isGone && error.code !== "other_timeline",
     );
     return usable.every(({ error }) => codes.includes(error.code)) ? usable.at(0) : undefined;
   }
 
   /** Returns the last failure of each server in the order of preference, or none until all have failed. */
-  #ofAllServers(): Failure[] {
+  #lastPerServer(): Failure[] {
     if (this.#last.size < this.#servers.length) return [];
     return this.#servers.flatMap((server) => this.#last.get(server) ?? []);
   }
 }
 
-/** The words of a server tell more than those of a proxy, a timeout, and at last a broken connection. */
+/**
+ * Ranks an error by how much it tells the caller.
+ *
+ * A server's own error ranks highest, followed by a proxy's error, a timeout, and a failed connection.
+ */
 function rankOf({ code, status }: ChinwagError): number {
   if (code === "dependency_unreachable") return 4;
   if (status) return code === "no_answer" ? 2 : 3;

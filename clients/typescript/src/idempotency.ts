@@ -3,7 +3,12 @@
 /** A series is retired at half of the server's greatest number, which leaves room for its last update. */
 const REUSED_NUMBER_MAX = 2 ** 29;
 
-/** Keys with one name. One update at a time uses them, because a number acknowledges the lower ones. */
+/**
+ * A series of idempotency keys.
+ *
+ * An idempotency key consists of the name of a series and a number. Replicas ignore numbers below the highest
+ * one of a series, so each update in progress needs a series of its own.
+ */
 export class KeySeries {
   readonly #name = randomName();
   #number = 0;

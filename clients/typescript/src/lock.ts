@@ -1,4 +1,8 @@
-// A place in the queue of a lock, and then its lease.
+// Distributed locks with leases.
+//
+// A lock is a key whose values form a queue, and the first value names the holder. Each place in the queue
+// expires unless it is renewed, so a crashed client cannot block the others forever. Joining, renewing and
+// leaving are ordered updates, which need a quorum.
 
 import { checkArray, checkOptions, checkText } from "./arguments.js";
 import { CONSENSUS_TIMEOUT_MS } from "./attempt.js";
@@ -26,7 +30,7 @@ import type { Writer } from "./writer.js";
 /** The longest time to live of a place in the queue, because a dead waiter blocks all behind it. */
 const WAITER_TTL_MS_MAX = 10_000;
 
-/** The longest delay of a waiter's error while it leaves the queue. A place that stays expires by itself. */
+/** How long a failed waiter tries to leave the queue before it throws. Its place expires in any case. */
 const LEAVE_WAIT_MS = 500;
 
 type LockOutcome = { lock?: { fence: string } } | undefined;
@@ -42,13 +46,21 @@ export class Lease implements Lock {
   readonly #name: string;
   readonly #holderTtlMs: number;
   readonly #end = new AbortController();
-  /** The session of the renewals. The holder's updates begin at its server, which had a quorum last. */
+  /**
+   * The session that sends the renewals. It is split off from the holder's session, so that renewals do not
+   * depend on later writes that only an isolated replica has. The holder's guarded writes try its server
+   * first, because that one most recently reached a quorum.
+   */
+
   #renewer: Session;
-  /** The time to live in the last confirmed update of the lock. The holder's first renewal raises it. */
+  /**
+   * The time to live of the last confirmed request. A waiter's is capped, so the first renewal as the holder
+   * raises it to the full value.
+   */
   #ttlMs: number;
   /** When the last confirmed update of the lock was sent. The lease lasts at least `ttlMs` from here. */
   #sentAt = -Infinity;
-  /** How often an update to join or renew was sent. */
+  /** How many requests to join the queue or to renew were sent, including retries. */
   #requests = 0;
   #isFenceCertain = false;
   #wasConfirmedLate = false;
@@ -129,7 +141,7 @@ export class Lease implements Lock {
   }
 
   async #waitForTurn(deadline: number, signal?: AbortSignal): Promise<void> {
-    // The events only wake the waiter, because an event can be older than the last update of the lock.
+    // An event can be older than our last renewal, so it only prompts us to read the queue again.
     const selection = { key: this.#key };
     const events = closable((closed) => follow(this.#session, selection, "lock waiters", closed), signal);
     let nextEvent: Promise<unknown> | undefined;
@@ -205,10 +217,11 @@ export class Lease implements Lock {
   }
 
   /**
-   * Checks a fencing token that is the position of an update, and leaves the queue if it is wrong.
+   * Verifies a fencing token that was taken from an update's position, and leaves the queue if it is wrong.
    *
-   * Only the update that has joined has the right position. A server of an older version also omits the
-   * outcome of a renewal, whose position exceeds the numbers of the waiters behind this one.
+   * The right token is the position of the update that joined the queue. The reply to a renewal normally
+   * names it in its outcome, but an older server omits the outcome. The renewal's own position must not be
+   * used, because it exceeds the fencing tokens of the waiters behind this one.
    */
   async #confirmFence(options: CallOptions): Promise<boolean> {
     const sentAt = now();
@@ -259,6 +272,7 @@ export class Lease implements Lock {
       const message = `the release of ${this.#name} is not confirmed, so ${risk}: ${cause}`;
       throw new ReleaseUnconfirmedError("release_unconfirmed", message, { mayTakeEffect: true });
     }
+
     if (wasLost) throw this.#lossError();
   }
 

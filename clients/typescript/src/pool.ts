@@ -23,7 +23,7 @@ export type Purpose = keyof typeof CONNECTIONS_MAX;
 /** A semaphore whose permits belong to scopes, and which serves its queue in order. */
 export class Pool {
   readonly description: string;
-  /** Positive only while the queue is empty. */
+  /** The number of free connections. It is positive only while the queue is empty. */
   #free: number;
   readonly #queue = new Map<Scope, () => void>();
 

@@ -40,16 +40,18 @@ export interface Summary {
   deletedPrefixes: string[];
   /** Whether the operation is known to need no quorum. */
   isCausal: boolean;
-  /** Whether the operation is a write without time to live, condition, lock or context. */
+  /**
+   * Whether it can be a checked write (see update.ts): it has no time to live, condition, lock or context.
+   */
   isCheckable: boolean;
 }
 
-/** Summarises any JSON, because only the server decides whether an operation is valid. */
+/** Summarises an operation. Accepts any JSON, because only the server decides what is valid. */
 export function summarise(operation: unknown): Summary {
   const outer = variantOf(operation);
   const { changes, conditions } = outer.fields;
-  const isGroup = outer.kind === "batch" || outer.kind === "with_context";
-  const variants = isGroup && Array.isArray(changes) ? changes.map(variantOf) : [outer];
+  const isBatch = outer.kind === "batch" || outer.kind === "with_context";
+  const variants = isBatch && Array.isArray(changes) ? changes.map(variantOf) : [outer];
 
   const targets: Target[] = [];
   const deletedPrefixes: string[] = [];
@@ -58,7 +60,7 @@ export function summarise(operation: unknown): Summary {
     if (kind === "delete_prefix" && typeof content === "string") deletedPrefixes.push(content);
 
     const key = kind === "delete" ? content : fields.key;
-    // Additions commute, so each one is a part of its own.
+    // Additions commute and need not wait for each other, so each one gets a unique part.
     const part = kind === "add" ? Symbol() : (fields.element ?? fields.field ?? null);
     if (typeof key === "string") targets.push({ key, part });
   }

@@ -1,4 +1,7 @@
-// Follows `/v1/watch` from one server to the next, without gaps. watch.ts interprets the messages.
+// Keeps a subscription to `/v1/watch` connected, and fails over between servers without missing a change.
+//
+// A message carries a position, from which another server can resume. A server is isolated if it has no
+// contact with a quorum, so its data may be stale. watch.ts interprets the messages.
 
 import { Attempt } from "./attempt.js";
 import { ChinwagError, UnavailableError } from "./errors.js";
@@ -12,7 +15,7 @@ import type { Session } from "./session.js";
 import { now, Scope, sleep } from "./time.js";
 import type { Contact, Events } from "./types.js";
 
-/** After this time without any response, an open watch with several servers pings its own. */
+/** After this much silence, a watch pings its server, if it has another one to fail over to. */
 const WATCH_STALL_TIMEOUT_MS = 2_000;
 
 /** The longest pause between two connections. */
@@ -24,12 +27,12 @@ const ISOLATED_STAY_MS = 10_000;
 /** The parameters of `/v1/watch`. */
 export type Selection = Record<string, string>;
 
-/** A message of the server. All pages of a load but the last one have no position. */
+/** A message from the server. If a load takes several pages, only the last one has a position. */
 export interface Message {
   position: string | null;
 }
 
-/** Yields the messages of a selection and each change of the contact, until the signal aborts. */
+/** Yields the messages of a selection, and `connected` and `disconnected`, until the signal aborts. */
 export function follow<M extends Message>(
   session: Session,
   selection: Selection,
@@ -73,11 +76,11 @@ class Subscription<M extends Message> {
   #position: string | null;
   /** The token in the last position, which the next one replaces in the session. */
   #token = "";
-  /** The state of the contact, as the consumer knows it. */
+  /** The connection state that was last reported to the consumer. */
   #isConnected = true;
   /** The failures since the last message. */
   #failures: Failures;
-  /** The changes of the server since the last message. */
+  /** The number of failovers since the last message. */
   #moves = 0;
 
   constructor(session: Session, { since, ...selection }: Selection, purpose: Purpose, signal: AbortSignal) {
@@ -150,7 +153,7 @@ class Subscription<M extends Message> {
       await attempt.reserveConnection(this.#purpose);
       const stopMonitoring = cluster.closeOnSilence(server, this.#failures.stallTimeoutMs(server), scope);
 
-      // A position takes the place of the session.
+      // When a watch resumes, its position already says what it has seen, so it sends no tokens.
       const tokens = since ? [] : await this.#session.tokensFor(attempt);
       const parameters = new URLSearchParams(since ? { ...this.#selection, since } : this.#selection);
       const { response } = await attempt.get(`/v1/watch?${parameters}`, tokens, { isStreamed: true });
@@ -160,7 +163,8 @@ class Subscription<M extends Message> {
       cluster.closeOnSilence(server, WATCH_STALL_TIMEOUT_MS, scope);
       yield { name: "connected" };
 
-      // A replica that lacks updates of the session sends only comments, and never the first message.
+      // A replica that lacks updates of the session sends only heartbeats, so the first message has a
+      // deadline.
       let firstMessageBy = since ? Infinity : now() + this.#timeoutMs;
       for await (const event of eventsOf(response, attempt)) {
         if (event.name === "comment" && now() > firstMessageBy) break;
@@ -177,7 +181,8 @@ class Subscription<M extends Message> {
     const { position } = message;
     if (position) await attempt.checkTimeline(position);
 
-    // The session will depend on this message, which the previous server may never get.
+    // Move the session to this server too, because it will depend on the updates in this message, which the
+    // previous server may never get.
     if (this.#moves > 0) this.#session.moveTo(attempt.server, this.#failures);
     this.#moves = 0;
     this.#failures = new Failures(this.#session.cluster.servers);
@@ -203,7 +208,7 @@ class Subscription<M extends Message> {
     if (refusal) throw refusal;
   }
 
-  /** Yields the state of the contact if it has changed. */
+  /** Yields the connection state if it has changed. */
   *#report(contact: Contact): Generator<Contact> {
     const wasConnected = this.#isConnected;
     this.#isConnected = contact.kind === "connected";

@@ -1,4 +1,8 @@
-// Lets a client follow a restore of its cluster, but not a machine that was restored beside the cluster.
+// Decides which servers a session may use after a restore.
+//
+// A timeline is one history of a cluster, and each restore from a backup starts a new one. A client must
+// follow when its whole cluster is restored, but must avoid a machine that was restored while the original
+// cluster keeps running.
 
 import { CHECK_TIMEOUT_MS, RESTART_MS, type Server } from "./server.js";
 import { now, Scope } from "./time.js";
@@ -11,9 +15,9 @@ export class Timelines {
   readonly #servers: readonly Server[];
   /** The timeline in which new sessions begin. */
   #current: Timeline = null;
-  /** A later timeline that has run beside the current one, and so is not its replacement. */
+  /** A newer timeline that was seen while the current one was still served, and so does not replace it. */
   #rival: Timeline = null;
-  /** Since when only servers of other timelines answer. */
+  /** The time since which only servers of other timelines have answered. */
   #missedSince = Infinity;
 
   constructor(servers: readonly Server[]) {
@@ -27,10 +31,10 @@ export class Timelines {
     seen: ReadonlySet<string>,
     timeoutMs: number,
   ): Promise<boolean> {
-    const found = token ? timelineOf(token) : await askTimeline(server, timeoutMs);
+    const found = token ? parseTimeline(token) : await askTimeline(server, timeoutMs);
     if (this.#isCurrent(found)) this.#missedSince = Infinity;
 
-    const own = seen.size ? [...seen].map(timelineOf) : [this.#current ?? found];
+    const own = seen.size ? [...seen].map(parseTimeline) : [this.#current ?? found];
     if (own.includes(found)) {
       this.#current ??= found;
       return true;
@@ -71,7 +75,7 @@ async function askTimeline(server: Server, timeoutMs: number): Promise<Timeline>
   try {
     const { status, headers } = await server.send({ method: "GET", path: "/v1/session" }, scope);
     const token = headers["chinwag-session"];
-    return isSuccess(status) && token ? timelineOf(token) : null;
+    return isSuccess(status) && token ? parseTimeline(token) : null;
   } catch {
     return null;
   } finally {
@@ -79,8 +83,8 @@ async function askTimeline(server: Server, timeoutMs: number): Promise<Timeline>
   }
 }
 
-/** Returns the varint that follows the signature of a token. The first timeline has none. */
-function timelineOf(token: string): bigint {
+/** Returns the timeline of a token: the varint after its signature, or 0 if there is none. */
+function parseTimeline(token: string): bigint {
   const digits = /^cw[13579bdf].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])/.exec(token)?.[1] ?? "";
 
   let timeline = 0n;

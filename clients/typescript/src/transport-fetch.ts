@@ -14,7 +14,7 @@ export class FetchTransport implements Transport {
   }
 
   async send(request: HttpRequest, scope: Scope): Promise<HttpResponse> {
-    // Later on, a browser does not tell whether a failed request was sent.
+    // This is the last moment at which we know that nothing was sent, because `fetch` does not tell.
     if (scope.isClosed) throw new NotSentError();
 
     const controller = new AbortController();

@@ -1,7 +1,7 @@
 // The public types of arguments and results.
 
 export type ClientOptions = {
-  /** The secret of this client, if the server wants one. */
+  /** The access token, if the server requires one. */
   token?: string;
   /** Continues another session, as `withSession` does. */
   session?: string;
@@ -30,7 +30,7 @@ export type Value = {
   set?: string[];
   map?: Record<string, string>;
   list?: [place: string, value: string][];
-  /** The bytes of a collection, or of earlier values, that exceed one answer. */
+  /** The size in bytes of a collection, or of older concurrent values, that did not fit into the answer. */
   too_large?: string;
 };
 

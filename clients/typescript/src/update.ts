@@ -1,8 +1,11 @@
 // Sends an update so that it takes effect at most once.
 //
-// A write replaces the values that its token covers, so the client normally asks for a current token first.
-// A checked update saves this round trip: it has the session's tokens, and the server refuses it if they
-// are out of date.
+// A write replaces the values that its session token covers, so the client normally asks the server for a
+// current token first. A checked write saves this round trip: it carries the tokens that the session already
+// has, and the server refuses it if they miss a value that it should replace.
+//
+// An update is in doubt if an attempt may have taken effect without a reply saying so. Its retries must then
+// carry the same idempotency key, tokens and token age, because these identify the update.
 
 import { type Attempt, type Reply, sessionHeaders } from "./attempt.js";
 import { DeclinedError } from "./errors.js";
@@ -12,16 +15,16 @@ import type { Session } from "./session.js";
 import type { Receipt } from "./types.js";
 
 /**
- * A checked update needs a token younger than this. Its retry is not checked, so it can leave the values
- * that others have written since that token.
+ * The maximum age of a token that a checked write may use. It is short because a retry is not checked, and so
+ * does not replace the values that others have written since the token was issued.
  */
 const TOKEN_AGE_MS_MAX = 100;
 
-/** The refusals of a checked update. They have no effect, and bring a token for a new update. */
+/** The codes with which a server refuses a checked write. The reply has a token for sending it anew. */
 const REFUSAL_CODES = ["indirect_connection", "session_required", "token_outdated"];
 
 export interface UpdateOptions extends CallOptions {
-  /** Whether the operation may be sent as a checked update. */
+  /** Whether the operation may be sent as a checked write. */
   isCheckable?: boolean;
   /** Whether it does no harm if several attempts take effect. */
   isIdempotent?: boolean;
@@ -50,7 +53,10 @@ class Update {
   #isFirstTry = true;
   /** The tokens of the session that the update depends on. */
   #tokens: string[] = [];
-  /** With other headers, a request is a second update. So they change only if the first has no effect. */
+  /**
+   * The headers that identify the update. With different ones, a retry would be a second update, so they
+   * change only if the earlier attempts had no effect or the update is idempotent.
+   */
   #identity: Record<string, string> = {};
 
   constructor(session: Session, body: string, options: UpdateOptions) {
@@ -64,7 +70,8 @@ class Update {
     const mustRetry = attempt.mayTakeEffect && !isIdempotent;
     const reply = await (mustRetry ? this.#retry(attempt) : this.#sendNew(attempt));
 
-    // With the token of this error, the next attempt would depend on a server that may be cut off.
+    // Throw without adopting the error's token, or the next attempt would depend on a server that may be cut
+    // off.
     if (reply.error && isIdempotent) throw reply.error;
 
     const receipt = attempt.accept<Receipt>(reply, this.#tokens);
@@ -89,8 +96,10 @@ class Update {
   }
 
   /**
-   * The server records a checked update only if it sees the socket's addresses too. Otherwise a proxy could
-   * send two copies, and pass on the refusal of one although the other has taken effect.
+   * Sends a checked write, and falls back to an ordinary one if the check fails.
+   *
+   * The request names the addresses of its socket, and the server accepts it only if it sees the same ones.
+   * Otherwise a proxy could send two copies, and return the refusal of one although the other took effect.
    */
   async #sendChecked(attempt: Attempt, ageMs: number): Promise<Reply> {
     this.#renewIdentity(this.#tokens);
@@ -99,22 +108,19 @@ class Update {
     const reply = await this.#post(attempt, "Chinwag-Checked");
     if (!reply.error || attempt.mayTakeEffect) return reply;
 
-    // A server of an older version names the header that it does not know.
-    if (reply.error.code === "invalid_request" && /chinwag-(checked|token-age)/i.test(reply.error.message)) {
-      attempt.server.acceptsCheckedUpdates = false;
-      return await this.#sendNew(attempt);
-    }
-
     if (!REFUSAL_CODES.includes(reply.error.code)) return reply;
     if (reply.error.code === "indirect_connection") attempt.server.acceptsCheckedUpdates = false;
     return await this.#sendWithTokenOf(attempt, reply);
   }
 
-  /** The token stays out of the session, which would otherwise depend on each server that was tried. */
+  /**
+   * Sends a new update with the token of a reply. The session does not adopt this token, because it would
+   * then depend on every server that was tried.
+   */
   #sendWithTokenOf(attempt: Attempt, { token, response }: Reply): Promise<Reply> {
     if (!token) throw attempt.foreignResponseError(response);
 
-    attempt.allowTimeForVote();
+    attempt.allowTimeForConsensus();
     this.#renewIdentity([token]);
     return this.#post(attempt);
   }

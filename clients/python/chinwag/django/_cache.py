@@ -1,7 +1,7 @@
-"""The cache backend. It uses no condition, because a condition needs a quorum and waits for other sites.
+"""Django's cache backend. It avoids conditional writes, which need a quorum and wait for other sites.
 
-An entry has up to three keys: its value, a counter with the increments since the value was written, and a
-set with the claims of the calls of `add` that are in progress.
+A cache entry uses up to three keys: its value, a counter of the increments since the value was written, and a
+set of claims. A claim is a random name by which a call of `add` announces itself to concurrent calls.
 """
 
 import functools
@@ -19,7 +19,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from .._blocking import Client
 from .._errors import Error, SessionLost
 from .._transport import finish
-from .._types import Change, ttl_ms, values_of
+from .._types import Change, decode_values, ttl_ms
 
 T = TypeVar("T")
 
@@ -37,13 +37,14 @@ _TTL_MAX = 10 * 365 * 86400
 
 
 class _Record(NamedTuple):
-    """A stored value. Of concurrent records, the greatest counts."""
+    """A stored value. Concurrent records are compared as tuples, and the greatest one wins."""
 
     #: The time of `set` or `add`. `touch` keeps it, so that it never hides a concurrent `set`.
     written: float
     #: The increments that `touch` has moved here from the counter.
     increments: int
-    #: Readers check the deadline, because the store deletes a little later, and `incr` passes it on.
+    #: When the value expires. Reads check this themselves, because the store deletes a little later. `incr`
+    #: gives its increments the same deadline.
     deadline: float
     pickled: bytes
 
@@ -113,7 +114,8 @@ class Cache(BaseCache):
             if entry.record:
                 return False
             if entry.claims == {claim}:
-                # The context keeps the increments that follow a concurrent `add` at another site.
+                # With the context, this write replaces only what we have read. So it keeps increments that
+                # follow a concurrent `add` at another site.
                 return self._write(key, record, context=entry.context)
             if entry.claims:
                 time.sleep(_CLAIM_PAUSE)
@@ -166,7 +168,7 @@ class Cache(BaseCache):
     def _read(self, key: str) -> _Entry:
         keys = [_VALUE + key, _INCREMENTS + key, _CLAIMS + key]
         reply = _across_sessions(lambda: finish(self.client._inner._query({"read": keys}, False)))
-        found = {item["key"]: values_of(item["values"]) for item in reply["answer"]["items"]}
+        found = {item["key"]: decode_values(item["values"]) for item in reply["answer"]["items"]}
         values, increments, claims = (found.get(key, []) for key in keys)
 
         records = [_Record(*pickle.loads(value)) for value in values if isinstance(value, bytes)]
@@ -195,12 +197,19 @@ class Cache(BaseCache):
 
 @functools.cache
 def _shared_client(*urls: str, timeout: float = 10.0, **options: Any) -> Client:
-    """Django makes a backend for each thread or task, but all should learn at once which server works."""
+    """Returns one client for the whole process.
+
+    Django creates a backend for each thread or task, but they should share the knowledge of which servers
+    work.
+    """
     return Client(urls, timeout=timeout, **options)
 
 
 def _across_sessions(call: Callable[[], T]) -> T:
-    """Retries a call in the client's new session, because a cache may lose its latest writes in a crash."""
+    """Makes a call, and retries it in a new session if the old one is lost.
+
+    The new session can miss the latest writes, which is acceptable for a cache.
+    """
     try:
         return call()
     except SessionLost as error:

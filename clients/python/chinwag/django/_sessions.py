@@ -1,6 +1,9 @@
-"""The session backend, and the middleware that keeps the user's token in the session cookie.
+"""Django's session backend, and the middleware that keeps chinwag's session token in the cookie.
 
-A logout writes a marker under a key of its own. A concurrent save would survive a mere deletion.
+The token covers the user's last save, so that no site reads an older state of the session.
+
+A logout writes a tombstone under a separate key. Deleting the session's data would not be enough, because a
+concurrent save at another site would survive the deletion.
 """
 
 import json
@@ -30,23 +33,25 @@ T = TypeVar("T")
 _DATA, _ENDED = "django/sessions/data/", "django/sessions/ended/"
 _SALT = "chinwag.django.token"
 
-#: Seconds for which a session lives at most after a save, and for which a marker lives. The marker outlives
-#: each save of a site that has not heard of the logout, unless this site is cut off for more than 35 days.
-_SESSION_TTL_MAX, _MARKER_TTL = 365 * 86400, 400 * 86400
+#: The longest life of a session after a save, and the life of a tombstone, in seconds. A site that has not
+#: heard of a logout can keep saving the session. The tombstone outlives these saves, unless that site is cut
+#: off for more than 35 days.
+_SESSION_TTL_MAX, _TOMBSTONE_TTL = 365 * 86400, 400 * 86400
 
 #: The errors for a token that the servers refuse, or cannot serve in time.
 _TOKEN_ERRORS = {"dependency_unavailable", "dependency_unreachable", "invalid_request", "session_lost"}
 _TOKEN_ERRORS |= {"timeout"}
 
-#: The lengths of the keys that are made in a request, and elsewhere. Only the latter are valid as a cookie
-#: without a token, because their maker sets the cookie itself, as `force_login` of Django's test client does.
+#: The lengths of session keys that are created during a request, and outside of one. A cookie without a token
+#: is valid only for the second kind, whose creator sets the cookie without our middleware, as `force_login`
+#: of Django's test client does.
 _KEY_LENGTH, _BARE_KEY_LENGTH = 32, 40
 
 _log = logging.getLogger("chinwag.django")
 
 
 class _Record(NamedTuple):
-    """A stored session. Of concurrent records, the greatest counts."""
+    """A stored session. Concurrent records are compared as tuples, and the greatest one wins."""
 
     revision: int
     deadline: float
@@ -63,7 +68,8 @@ class SessionStore(SessionBase):
         """Takes the key of a session, or the value of its cookie."""
         self._client = _configured_client()
         self._key_length = _BARE_KEY_LENGTH
-        #: Covers the last save. Reads do not advance it, so that a crash ends as few logins as possible.
+        #: The session token of the last save. Reads do not advance it, so that a login depends on as few
+        #: updates as possible that a crash could lose.
         self._token = ""
 
         if session_key and ":" in session_key:
@@ -106,14 +112,14 @@ class SessionStore(SessionBase):
         if key is None:
             return
 
-        lifetime = ttl_ms(_MARKER_TTL)
-        marker: Change = {"write": {"key": _ENDED + key, "value": {"text": ""}, "ttl_ms": lifetime}}
+        lifetime = ttl_ms(_TOMBSTONE_TTL)
+        tombstone: Change = {"write": {"key": _ENDED + key, "value": {"text": ""}, "ttl_ms": lifetime}}
 
         def mark(client: Client) -> str:
-            client.batch([marker, {"delete": _DATA + key}])
+            client.batch([tombstone, {"delete": _DATA + key}])
             return client.session
 
-        # The marker wins without having seen the data, so a logout does not need the user's token.
+        # The tombstone hides the data whether or not it has seen them, so a logout needs no token.
         self._token = ",".join(filter(None, [self._token, self._call("", mark)]))
 
     def cycle_key(self) -> None:
@@ -153,7 +159,10 @@ class SessionStore(SessionBase):
         self._token = self._with_token(put)
 
     def _with_token(self, call: Callable[[Client], T]) -> T:
-        """Makes a call for the user. If no server serves the token, ends the login with `UpdateError`."""
+        """Makes a call with the user's token.
+
+        If no server can serve the token, this logs the user out and raises `UpdateError`.
+        """
         try:
             return self._call(self._token, call)
         except Error as error:

@@ -14,7 +14,7 @@ export function beforeHeaders(
   let owesDrain = false;
 
   async function release() {
-    // Express must not take the request for unanswered in the meantime.
+    // Pretend that the headers are sent, so that Express does not start a second response meanwhile.
     Object.defineProperty(response, "headersSent", { value: true, configurable: true });
     try {
       await work();

@@ -1,7 +1,10 @@
 // Reads and writes the sessions of one request.
 //
-// A logout writes a marker under a key of its own. A concurrent save would survive a mere deletion.
-// A second cookie has the token of the last save, so that no site reads an older state of the session.
+// A logout writes a tombstone under a separate key. Deleting the session's data would not be enough, because
+// a concurrent save at another site would survive the deletion.
+//
+// A second cookie holds chinwag's session token of the last save, so that no site reads an older state of the
+// session.
 
 import { createHmac, timingSafeEqual } from "node:crypto";
 import type { ServerResponse } from "node:http";
@@ -15,10 +18,10 @@ const DATA = "express/sessions/data/";
 const ENDED = "express/sessions/ended/";
 const DAY_MS = 86_400_000;
 
-// A marker outlives each save of a site that has not heard of the logout, unless this site is cut off for
-// more than 35 days.
+// A site that has not heard of a logout can keep saving the session. The tombstone outlives these saves,
+// unless that site is cut off for more than 35 days.
 const SESSION_TTL_MS_MAX = 365 * DAY_MS;
-const MARKER_TTL_MS = 400 * DAY_MS;
+const TOMBSTONE_TTL_MS = 400 * DAY_MS;
 
 /** The time for each call of the store. */
 const TIMEOUT_MS = 10_000;
@@ -32,7 +35,7 @@ const TOKEN_ERRORS = [
   "timeout",
 ];
 
-/** A renewal must gain this share of the session's lifetime, so that most requests write nothing. */
+/** A session is renewed only if its deadline moves by this share of its lifetime, to save most writes. */
 const RENEWAL_GAIN_MIN = 0.01;
 
 interface StoredSession {
@@ -48,7 +51,10 @@ export class Visit {
   readonly #request: SessionRequest;
   readonly #response: ServerResponse;
   readonly #cookieName: string;
-  /** Covers the last save. Reads do not advance it, so that a crash ends as few logins as possible. */
+  /**
+   * The session token of the last save. Reads do not advance it, so that a login depends on as few updates as
+   * possible that a crash could lose.
+   */
   #token = "";
   #receivedToken = "";
   /** The session with which the application has begun, and its content before any change. */
@@ -68,7 +74,7 @@ export class Visit {
   /** Runs `work` after the earlier calls, because an application need not wait for `save` or `destroy`. */
   inTurn(work: () => Promise<unknown>): Promise<unknown> {
     const result = this.#last.then(work).catch((cause) => {
-      // Express would send the `status` of the cluster's response to the browser.
+      // Wrap the error, or Express would send the `status` of the cluster's response to the browser.
       throw new Error(`the session store has failed: ${cause.message}`, { cause });
     });
     this.#last = result.catch(() => {});
@@ -102,6 +108,7 @@ export class Visit {
 
     const record = await this.#read(id);
     if (!record) return null;
+
     this.#known.set(id, { deadline: record.deadline, content: contentOf(record.data) });
     return record.data;
   }
@@ -115,6 +122,7 @@ export class Visit {
     const ttlMs = lifetimeOf(data);
     const record = { revision: 0, deadline: Date.now() + ttlMs, data };
     this.#known.set(id, { deadline: record.deadline, content });
+
     if (known) {
       const stored = await this.#read(id);
       if (!stored) return;
@@ -140,6 +148,7 @@ export class Visit {
       const { values, context } = await client.lookup(DATA + id);
       const stored = latest(values);
       if (!stored) return;
+
       const record = { ...stored, deadline, data: { ...stored.data, cookie: data.cookie } };
       await client.put(DATA + id, JSON.stringify(record), { ttlMs, context });
     });
@@ -148,10 +157,12 @@ export class Visit {
   async destroy(id: string): Promise<void> {
     if (this.#wasNeverSaved(id)) return;
 
-    // The marker wins without having seen the data, so a logout does not need the user's token.
-    const marker = { key: ENDED + id, value: { text: "" }, ttl_ms: MARKER_TTL_MS };
-    await this.#call("", (client) => client.batch([{ write: marker }, { delete: DATA + id }]));
-    // The browser keeps the identifier. Without a token it is of no use, even at a site that is cut off.
+    // The tombstone hides the data whether or not it has seen them, so a logout needs no token.
+    const tombstone = { key: ENDED + id, value: { text: "" }, ttl_ms: TOMBSTONE_TTL_MS };
+    await this.#call("", (client) => client.batch([{ write: tombstone }, { delete: DATA + id }]));
+
+    // Clear the token. The browser keeps the session's identifier, but without a token even a site that has
+    // not heard of the logout refuses it.
     if (id === this.#request.sessionID) this.#token = "";
   }
 
@@ -164,13 +175,13 @@ export class Visit {
     return items?.has(ENDED + id) ? undefined : latest(items?.get(DATA + id)?.values ?? []);
   }
 
-  /** Makes a call for the user. If no server serves the token, this ends the login and returns nothing. */
+  /** Makes a call with the user's token. If no server can serve it, logs the user out and returns nothing. */
   async #withToken<T>(id: string, call: (client: Client) => Promise<T>): Promise<T | undefined> {
     try {
       return await this.#call(this.#token, call);
     } catch (error) {
-      const isOfToken = this.#token && hasCode(error, ...TOKEN_ERRORS);
-      if (!isOfToken || id !== this.#request.sessionID) throw error;
+      const isTokenError = this.#token && hasCode(error, ...TOKEN_ERRORS);
+      if (!isTokenError || id !== this.#request.sessionID) throw error;
 
       // If no server works at all, this fails too, and the login stays.
       await this.destroy(id);
@@ -213,14 +224,15 @@ export class Visit {
 
     const cookie = Object.assign(Object.create(Object.getPrototypeOf(own)), own);
     // express-session can prolong its cookie without a save.
-    if (!this.#token || own.expires) cookie.maxAge = this.#token ? MARKER_TTL_MS : -DAY_MS;
+    if (!this.#token || own.expires) cookie.maxAge = this.#token ? TOMBSTONE_TTL_MS : -DAY_MS;
+
     const value = this.#token && signed(sessionID, this.#token, [this.#options.secret].flat()[0]);
     const others = this.#response.getHeader("Set-Cookie") ?? [];
     this.#response.setHeader("Set-Cookie", [others, cookie.serialize(this.#cookieName, value)].flat());
   }
 }
 
-/** Returns the record that counts among concurrent ones, unless it has expired. */
+/** Returns the winner among concurrent records, the highest revision, unless it has expired. */
 function latest(values: Value[]): StoredSession | undefined {
   const records: StoredSession[] = values.flatMap(({ text }) => (text ? [JSON.parse(text)] : []));
   const [record] = records.sort((a, b) => b.revision - a.revision || b.deadline - a.deadline);
