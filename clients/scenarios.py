@@ -559,7 +559,7 @@ async def subscription_continues_at_another_server(site, key):
     assert [update["op"] for update in news["updates"]] == [{"put": {"key": key, "value": "missed"}}]
 
 
-# ---- checked writes ----
+# ---- checked updates ----
 
 
 async def write_until_checked(client, write):
@@ -643,7 +643,7 @@ async def checked_write_without_a_response_is_applied_once(site, key):
 
 @http_scenario
 async def proxy_that_retries_requests_applies_no_write_twice(site, key):
-    """If one replica recorded a checked write and the other refused it, the client would write again."""
+    """If one replica recorded a checked update and the other refused it, the client would write again."""
     client = await site.client(0)
     door, statuses = client.doors[0], []
 

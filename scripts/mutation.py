@@ -22,13 +22,15 @@ import tree_sitter_rust
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 WORK = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "mutation").resolve()
 EXCEPTIONS = "crates/model-catalogue/one_sided.txt"
-MEASURED = re.compile(r"src/.*\.rs|crates/service/src/(store/.*|data/expiring|stamps)\.rs")
+MEASURED = re.compile(r"src/.*\.rs|crates/service/src/(store/.*|crdt/expiring|crdt/stamps)\.rs")
 # Tests, constants, printing and sorting decide nothing in a run.
 SKIPPED = re.compile(rb"mod tests|(pub\S* )?(const |static |fn \w*_cmp\b)|impl\b[^{]*\b(Debug|Display) for")
 COMPARISONS = {b"==", b"!=", b"<", b"<=", b">", b">="}
 STEPS = {"call_expression", "assignment_expression", "compound_assignment_expr"}
 # The code does not compile without these steps.
 NEEDED = re.compile(r"resume_unwind|^drop\(")
+# The start of the macro call in each rules.rs, such as `rules! { node: NodeRules;`.
+RULES_HEADER = re.compile(rb"^rules! \{\s*\w+: \w+;", re.M)
 # The switches of a patch have the numbers below this one.
 FIRST_SWITCH = 1_000
 # A first pass stops each search after this number of states, because most mistakes show early.
@@ -46,9 +48,9 @@ pub fn condition(id: usize, value: bool) -> bool { value != on(id + usize::from(
 """
 
 JUDGE = """//! Searches the models on standard input, each with its bound, up to the first violation.
-use chinwag_model_catalogue::{catalogue::CATALOGUE, engine::{Options, Tables}, model::{ExpectedVerdict, Tier}};
+use chinwag_model_catalogue::{catalogue::CATALOGUE, model::{ExpectedVerdict, Tier}, model_checker::{Options, Tables}};
 use chinwag_model_catalogue::{pairs::PAIRS, store::sequences, system::{System, search}};
-use chinwag_models::{seeded_bugs::Variant};
+use chinwag_models::seeded_bugs::Variant;
 use chinwag_proto::mistake::{ACTIVE, REACHED};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 const SEQUENCES: &str = "store-sequences";
@@ -69,15 +71,15 @@ fn main() {
         if name == SEQUENCES {
             let started = std::time::Instant::now();
             if sequences::check(None).is_err() {
-                return println!("found by {name}: the store differs from the plain store");
+                return println!("found by {name}: the store differs from the reference store");
             }
             print_search(started.elapsed().as_secs_f64(), name, 0);
             continue;
         }
         let system = System::new(models.iter().find(|m| m.name == name).unwrap(), Variant::CORRECT);
-        let rules = system.rules();
+        let model_options = system.model_options();
         let options = Options { threads: 1, liveness: true, states_max: states.parse().ok(), ..Options::default() };
-        let report = search(&Tables::new(Arc::new(system), rules), &options, &mut |_| {});
+        let report = search(&Tables::new(Arc::new(system), model_options), &options, &mut |_| {});
         if let Some(found) = report.violations().next() {
             return println!("found by {name}: {}", found.property.name);
         }
@@ -133,14 +135,16 @@ def with_switches(path, source, switches):
             return f"if !{module}::on({number}) {{ {text} }};"
         return text
 
-    # The parser does not look into macros. The table of rules has the syntax of an `impl` block.
+    # The parser does not look into macros. After its header, a table of rules has the syntax of an `impl` block, so
+    # we show it to the parser as one. The padding keeps the byte offsets, with which `rewrite` reads the real source.
+    parsable = RULES_HEADER.sub(lambda header: b"impl R {".ljust(len(header[0])), source)
     parser = tree_sitter.Parser(tree_sitter.Language(tree_sitter_rust.language()))
-    return rewrite(parser.parse(source.replace(b"\nrules! {", b"\nimpl R {")).root_node, None).encode()
+    return rewrite(parser.parse(parsable).root_node, None).encode()
 
 
 def build(patch):
     """Builds the judge, and returns the switches. Writes only changed files, so that cargo can reuse its work."""
-    listed = "git ls-files --cached --others --exclude-standard Cargo.* README.md src models crates tests"
+    listed = "git ls-files --cached --others --exclude-standard Cargo.* README.md src models crates tests proofs/conformance"
     paths = subprocess.check_output(listed.split(), cwd=ROOT, text=True).split()
     files = {path: (ROOT / path).read_bytes() for path in sorted(paths) if (ROOT / path).is_file()}
     for diff in re.split(r"^(?=diff --git)", patch, flags=re.M)[1:]:

@@ -5,7 +5,7 @@
 //! in `models/` does all three.
 //!
 //! ```
-//! # mod chinwag { pub use chinwag_proto as testing; }
+//! # mod chinwag { pub mod testing { pub use chinwag_proto::{actor, service::Request}; } }
 //! # use chinwag_models::Transcript as Numbers;
 //! use chinwag::testing::{Request, actor::{GossipActor, Line}};
 //! use stateright::actor::{ActorModel, LossyNetwork, Network};
@@ -43,8 +43,8 @@ use serde::{Deserialize, Serialize};
 use stateright::actor::{Actor, Id, Out};
 use std::{borrow::Cow, cmp::Ordering, fmt, ops::Range, sync::Arc, time::Duration};
 
-/// The durations of the timers of spawned actors. They vary, so that replicas do not all try to lead at once.
-/// The checker ignores them, and fires a timer at any moment.
+/// The durations of the timers of spawned actors. They vary, so that replicas do not all try to lead at the
+/// same time. The checker ignores them, and fires a timer at any moment.
 const TIMEOUT: Range<Duration> = Duration::from_millis(500)..Duration::from_millis(1000);
 
 /// The default of [`GossipActor::fragment_records`]. This many small records fit into a datagram.
@@ -72,7 +72,7 @@ pub enum Role<S: Service> {
     Replica {
         /// The settings of the replica manager.
         node: ReplicaNode,
-        /// The data with which it starts, unless stateright's storage has some.
+        /// The initial state, which is used unless stateright's storage holds a saved one.
         initial: Arc<DurableState<S>>,
     },
     /// A client with its front end.
@@ -161,11 +161,12 @@ impl<S: Hashable> GossipActor<S> {
 
     fn replica_count(&self) -> usize {
         match &self.role {
-            Role::Replica { node: manager, .. } => manager.membership.replicas.into(),
+            Role::Replica { node, .. } => node.membership.replicas.into(),
             Role::Client { front_end, .. } => front_end.membership.replicas.into(),
         }
     }
 
+    // ANCHOR: step
     /// Runs one handler, and passes its effects to stateright.
     fn step(&self, state: &mut Cow<'_, ActorState<S>>, input: Input<S>, o: &mut Out<Self>) {
         let mut next = ActorState::clone(state);
@@ -174,19 +175,18 @@ impl<S: Hashable> GossipActor<S> {
             ActorState::Client(client) => self.step_client(client, input, o),
         }
 
-        // Stateright recognises a step without an effect by an untouched `Cow`.
+        // Leave the `Cow` borrowed if the state is the same, so that stateright knows nothing has changed.
         if next != **state {
             *state = Cow::Owned(next);
         }
     }
+    // ANCHOR_END: step
 
     fn step_replica(&self, state: &mut ReplicaState<S>, input: Input<S>, o: &mut Out<Self>) {
-        let Role::Replica { node: manager, .. } = &self.role else {
-            unreachable!("this is a replica")
-        };
+        let Role::Replica { node, .. } = &self.role else { unreachable!("this is a replica") };
         let stored = self.uses_storage.then(|| state.durable.clone());
 
-        let fx = self.steps.replica(manager, state, input);
+        let fx = self.steps.replica(node, state, input);
         fx.assert_no_panic();
 
         // As on a server, the disk gets only the changes that the step has journaled, and it gets them before
@@ -195,7 +195,7 @@ impl<S: Hashable> GossipActor<S> {
             && !fx.journal.is_empty()
         {
             for change in &fx.journal {
-                stored.commit(manager.rules(), change);
+                stored.commit(node.rules(), change);
             }
             o.save(Stored(Arc::new(stored)));
         }
@@ -297,6 +297,7 @@ fn first_choice<S: Service>(script: &[Line<S>], number: u64) -> Option<ReplicaId
     numbered.nth(number as usize)?
 }
 
+// ANCHOR: actor_types
 impl<S: Hashable> Actor for GossipActor<S> {
     type Msg = Sortable<S>;
     type Timer = Timer;
@@ -304,13 +305,14 @@ impl<S: Hashable> Actor for GossipActor<S> {
     type Storage = Stored<S>;
     /// The index of a replica, and a request for it.
     type Random = (usize, Sortable<S>);
+    // ANCHOR_END: actor_types
 
     fn on_start(&self, _: Id, stored: &Option<Stored<S>>, o: &mut Out<Self>) -> ActorState<S> {
         match &self.role {
-            Role::Replica { node: manager, initial } => {
+            Role::Replica { node, initial } => {
                 let replica = stored.as_ref().map_or(initial, |stored| &stored.0);
                 let mut fx = Effects::default();
-                let state = self.steps.start(manager, DurableState::clone(replica), &mut fx);
+                let state = self.steps.start(node, DurableState::clone(replica), &mut fx);
                 self.emit(fx, o);
                 ActorState::Replica(state)
             }
@@ -323,6 +325,7 @@ impl<S: Hashable> Actor for GossipActor<S> {
         }
     }
 
+    // ANCHOR: on_msg
     fn on_msg(
         &self,
         _: Id,
@@ -335,6 +338,7 @@ impl<S: Hashable> Actor for GossipActor<S> {
             self.step(state, Input::Message(sender, message.0), o);
         }
     }
+    // ANCHOR_END: on_msg
 
     fn on_timeout(
         &self,
@@ -358,7 +362,7 @@ impl<S: Hashable> Actor for GossipActor<S> {
 
     fn name(&self) -> String {
         match &self.role {
-            Role::Replica { node: manager, .. } => format!("{:?}", manager.id),
+            Role::Replica { node, .. } => format!("{:?}", node.id),
             Role::Client { front_end, .. } => format!("{:?}", front_end.id),
         }
     }

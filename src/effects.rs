@@ -43,7 +43,7 @@ pub enum Timer {
         to: ReplicaId,
     },
     /// Time to retransmit consensus messages, or to replace an unresponsive leader. The runtime uses
-    /// different durations on different replicas, so that they do not all try to lead at once.
+    /// different durations on different replicas, so that they do not all try to lead at the same time.
     Order,
     /// The reply to a request is overdue.
     Retry {
@@ -52,7 +52,7 @@ pub enum Timer {
     },
 }
 
-/// Prints `gossip to rm1`, `vote` or `retry #3`.
+/// Prints `gossip to rm1`, `consensus` or `retry #3`.
 impl fmt::Debug for Timer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -73,7 +73,7 @@ pub enum Event<S: Service> {
         id: RequestId,
         /// The timestamp that the replica gave the update.
         ts: Timestamp,
-        /// The decided operation, if the update is an ordered one.
+        /// For an ordered update, the operation that consensus has chosen: see [`Service::decide`].
         decided: Option<S::Op>,
     },
     /// A query is answered.
@@ -93,9 +93,9 @@ pub enum Event<S: Service> {
     /// A peer or a client has seen updates that this replica once accepted but no longer has. The replica has
     /// lost data, and must not continue under its old identity.
     StateLost {
-        /// The number of updates that others know.
+        /// How many updates this replica has accepted, according to the peer or client.
         known: u64,
-        /// The number of updates that this replica has.
+        /// How many updates this replica remembers having accepted.
         remembered: u64,
     },
     /// A method of the service has panicked, and the replica continues.
@@ -108,9 +108,10 @@ pub enum Event<S: Service> {
 /// leaves.** A replica can then never forget anything that it has told others.
 #[derive(Debug, PartialEq)]
 pub struct Effects<S: Service> {
-    /// Changes of the durable replica, in order.
+    /// Changes to the replica's durable state, in order.
     pub journal: Vec<Change<S>>,
-    /// The records that these changes processed, in the order in which the value reflects them.
+    /// The records that these changes applied or recognized as duplicates, in the order in which the value
+    /// reflects them.
     pub processed: Vec<ProcessedRecord<S>>,
     /// Messages to send once the journal is durable.
     pub sends: Vec<(Destination, Message<S>)>,

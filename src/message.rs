@@ -6,6 +6,8 @@
 //! | `UpdateReply`, `QueryReply`, `Refused` | replica | client |
 //! | `Gossip`, `Pull`, `Consensus` | replica | replica |
 //! | `Tell` | client | client |
+//!
+//! `causal/mod.rs` explains gossip and timestamps, and `causal/executed.rs` explains periods.
 
 use crate::{
     causal::{LogRecord, RequestId, Timestamp, Update, records_cmp, update_cmp},
@@ -140,7 +142,7 @@ pub enum Refusal {
         /// The period of the replica.
         period: Period,
     },
-    /// The key of the client is unknown or revoked, or its role does not permit the request.
+    /// The client's authentication key is unknown or revoked, or its role does not permit the request.
     NotPermitted,
     /// The update needs consensus, and the replica cannot reach a quorum of the members.
     NoQuorum,
@@ -155,8 +157,8 @@ impl Refusal {
         matches!(self, Self::Restored | Self::UnknownSession)
     }
 
-    /// Returns whether the service has refused the request or panicked on it. A client does not try other
-    /// replicas then, because they run the same service.
+    /// Returns whether the service has refused the request or panicked on it. In that case, the client does
+    /// not try other replicas, because they run the same service.
     pub fn is_from_service(self) -> bool {
         matches!(self, Self::Invalid | Self::ServiceFailed | Self::DecisionFailed)
     }

@@ -2,7 +2,7 @@
 //!
 //! A check that cannot fail proves nothing, so the models also run deliberately broken protocols. For
 //! example, a handler asks `rules.is_quorum(votes, voters)` instead of comparing the numbers itself, and one
-//! seeded bug replaces this function by one that is content with too few votes. That is the only purpose of
+//! seeded bug replaces this function by one that accepts too few votes. That is the only purpose of
 //! the table: a deployed replica always follows [`STANDARD`].
 //!
 //! Each subject defines its decisions in its own `rules.rs`. [`causal`](crate::causal) has none, so that it

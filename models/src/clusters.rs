@@ -1,5 +1,8 @@
 //! The clusters that stateright searches. Each is just large enough for one hard situation, because the
 //! number of states grows exponentially with replicas, requests and faults.
+//!
+//! `witnesses.rs` defines these situations, and `script.rs` the notation for requests. `rm0` is replica 0,
+//! and `fe0` is client (*front end*) 0.
 
 use crate::{
     Transcript, script,
@@ -25,7 +28,7 @@ pub struct Cluster {
     /// The [script] of each client. If a request names no replica, stateright tries every replica.
     ///
     /// The properties identify an update by its number, so write each number only once. A client that uses
-    /// `listen` must be told by exactly one client, which comes earlier in this list.
+    /// `listen` must get a `tell` from exactly one client, which comes earlier in this list.
     pub clients: &'static [&'static str],
     /// A gossip timer fires only while fewer gossip messages than this are in flight.
     pub gossip_in_flight: usize,
@@ -63,6 +66,7 @@ pub enum Feature {
 
 /// The models of the program `check`.
 pub const CLUSTERS: &[Cluster] = &[
+    // ANCHOR: session
     Cluster {
         name: "session",
         witness: witnesses::WAITING_QUERY,
@@ -72,6 +76,7 @@ pub const CLUSTERS: &[Cluster] = &[
         retries: 0,
         features: &[Feature::Pulls, Feature::Relays],
     },
+    // ANCHOR_END: session
     Cluster {
         name: "reply",
         witness: witnesses::EFFECT_BEFORE_CAUSE,

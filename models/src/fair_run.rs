@@ -2,7 +2,8 @@
 //!
 //! Stateright's `Expectation::Eventually` has no notion of fairness, so a run in which the network loses
 //! every message would refute any liveness property. We instead check an ordinary invariant: if the faults
-//! stop in this state, then this one fair continuation ends well.
+//! stop in this state, then this one fair continuation ends with all requests answered and all replicas up to
+//! date.
 
 use crate::model::{Action, ClusterModel, State};
 use stateright::Model;
@@ -42,7 +43,8 @@ impl FairRun {
         model.system.actions(&self.end, &mut actions);
 
         for action in actions {
-            // In a model with retries, ignore their bound from here on, so that no request stays lost.
+            // In a model with retries, ignore the limit on their number from here on, so that no request
+            // stays lost.
             if let Action::Timeout(id, _) = action
                 && (model.is_replica(id) || model.cluster.retries > 0)
                 && !self.must_stop()
@@ -64,6 +66,7 @@ impl FairRun {
         }
     }
 
+    /// Performs an action, and adds it to the run unless it has no effect.
     fn take(&mut self, model: &ClusterModel, action: Action) {
         if let Some(next) = model.next_state(&self.end, action.clone()) {
             self.actions.push(action);
@@ -78,8 +81,8 @@ impl FairRun {
 
 /// Returns whether all replicas are up, and no message is in flight.
 ///
-/// Only such states need a continuation. From any other state, the search itself reaches them, by delivering
-/// or losing the messages in every order.
+/// Only such states need a continuation. From any other state, the search itself reaches a quiet one, by
+/// delivering or losing the messages in every order.
 pub fn is_quiet(state: &State) -> bool {
     state.network.len() == 0
         && state.random_choices.iter().all(|choices| choices.map.is_empty())

@@ -9,7 +9,11 @@
 //! 4. [`search`] runs the checker, and prints a counterexample if there is one.
 //! 5. [`seeded_bugs`] has deliberate bugs, which show that the properties can fail.
 //!
-//! The models of consensus, reconfiguration and the store are in `crates/model-catalogue`.
+//! [`script`] parses the requests of the clients, [`Transcript`] is the service that the models replicate,
+//! and `fair_run.rs` checks liveness. [`test_cluster`] serves tests that deliver messages by hand.
+//!
+//! The models of consensus, reconfiguration and the store are in `crates/model-catalogue`, and their
+//! properties are listed in its `src/properties/mod.rs`.
 
 pub mod clusters;
 mod fair_run;

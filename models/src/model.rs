@@ -71,11 +71,13 @@ impl ClusterModel {
     /// Creates the model of a cluster that runs this variant of the protocol.
     pub fn new(cluster: Cluster, variant: Variant) -> Self {
         let history = History { retries_left: cluster.retries, panic: None };
+        // ANCHOR: actor_model
         let system = ActorModel::new((), history)
             .actors(cluster.actors(variant))
             .init_network(Network::new_unordered_nonduplicating([]))
             .lossy_network(LossyNetwork::Yes)
             .max_crashes(cluster.has(Feature::Crashes).into());
+        // ANCHOR_END: actor_model
         Self { cluster, system, steps_max: STEPS_MAX, progress: Arc::default() }
     }
 
@@ -110,7 +112,7 @@ impl ClusterModel {
     }
 
     /// Returns whether an action is all that its actor can do next. Postponing such an action only delays
-    /// messages, which the network does anyway, so the search takes it at once (partial-order reduction).
+    /// messages, which the network does anyway, so the search takes it immediately (partial-order reduction).
     fn is_urgent(&self, action: &Action) -> bool {
         match action {
             Action::Recover(_) | Action::SelectRandom { .. } => true,

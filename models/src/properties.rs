@@ -5,6 +5,9 @@
 //!
 //! Safety properties look at the state itself. Liveness properties look at what follows if all faults stop in
 //! that state: see `fair_run.rs`.
+//!
+//! The properties of consensus, reconfiguration and the store are in
+//! `crates/model-catalogue/src/properties/`.
 
 use crate::{
     Transcript,
@@ -81,9 +84,11 @@ pub static PROPERTIES: [Property; 5] = [
 /// Stateright takes function pointers, which cannot capture variables, so the index is a const parameter.
 pub(crate) fn for_stateright() -> Vec<stateright::Property<ClusterModel>> {
     fn always<const INDEX: usize>() -> stateright::Property<ClusterModel> {
+        // ANCHOR: always
         stateright::Property::always(PROPERTIES[INDEX].name, |model, state| {
             (PROPERTIES[INDEX].check)(model, state).is_ok()
         })
+        // ANCHOR_END: always
     }
 
     let all: [_; PROPERTIES.len()] =
@@ -100,6 +105,7 @@ fn no_handler_panics(_: &ClusterModel, state: &State) -> Result<(), Violation> {
     }
 }
 
+// ANCHOR: consistency
 /// Checks that each answer contains every update that its client had seen before it asked.
 fn answers_are_consistent(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     for Read { client, seen, answer } in Causality::new(model, state).reads {
@@ -112,6 +118,7 @@ fn answers_are_consistent(model: &ClusterModel, state: &State) -> Result<(), Vio
     }
     Ok(())
 }
+// ANCHOR_END: consistency
 
 /// Checks that no replica has applied an update twice, or before one of its causes.
 fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(), Violation> {
@@ -244,7 +251,7 @@ fn waiting_client(model: &ClusterModel, state: &State) -> Option<ClientId> {
 /// had a message from a client that had seen it.
 #[derive(Default)]
 struct Causality<'a> {
-    /// For each update of the scripts, those that its client had seen before.
+    /// For each update of the scripts, the updates that its client had seen before.
     causes: BTreeMap<u8, Vec<u8>>,
     /// The queries that have their answers.
     reads: Vec<Read<'a>>,

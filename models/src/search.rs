@@ -2,6 +2,9 @@
 //!
 //! Stateright reports a *discovery* for a property: a path to a state that violates an `always` property, or
 //! that satisfies a `sometimes` property.
+//!
+//! A model's *witness* is the hard situation that it must reach (`witnesses.rs`). A *continuation* is the
+//! rest of a run after all faults have stopped (`fair_run.rs`).
 
 use crate::{
     fair_run::FairRun,
@@ -77,6 +80,7 @@ pub fn explore(model: ClusterModel, address: SocketAddr) {
     model.checker().target_state_count(steps_max).serve(address);
 }
 
+// ANCHOR: checker
 /// Searches the runs that have fewer steps than `length`.
 fn run_checker(model: &ClusterModel, length: usize) -> impl Checker<ClusterModel> + use<> {
     model
@@ -88,6 +92,7 @@ fn run_checker(model: &ClusterModel, length: usize) -> impl Checker<ClusterModel
         .spawn_bfs()
         .join()
 }
+// ANCHOR_END: checker
 
 impl Counterexample {
     fn from_checker(checker: &impl Checker<ClusterModel>) -> Option<Self> {
@@ -114,7 +119,7 @@ impl Counterexample {
     }
 
     /// Truncates the continuation at the first step that violates a safety property, and reports that
-    /// property instead. The steps after it would only distract the read replica.
+    /// property instead. The steps after it would only distract the reader.
     fn end_at_first_mistake(&mut self) {
         let mut state = self.model.init_states().remove(0);
         for action in &self.actions {

@@ -26,7 +26,7 @@ const GOSSIP_ROUNDS_MAX: usize = 100;
 pub struct TestCluster<S: Service, H: Hook<S>> {
     /// The current members.
     pub membership: Membership,
-    /// The replicas by their numbers, also replaced ones.
+    /// The replicas by their numbers, including those that have been replaced.
     pub replicas: Vec<TestReplica<S>>,
     /// The clients by their numbers, which are also their identifiers.
     pub clients: Vec<TestClient<S>>,
@@ -41,7 +41,8 @@ pub struct TestCluster<S: Service, H: Hook<S>> {
     /// The observer of each step.
     pub hook: H,
     variant: Variant,
-    /// The initial count of every replica, and the initial serial number of every client.
+    /// The number of updates that each replica starts out having accepted, and the initial serial number of
+    /// every client.
     first_count: u64,
     /// The number of messages sent so far, by kind.
     sent: BTreeMap<&'static str, usize>,
@@ -82,7 +83,7 @@ pub struct TestClient<S: Service> {
 /// A message in flight.
 #[derive(Clone, Debug)]
 pub struct Packet<S: Service> {
-    /// The number of earlier messages. Duplicates and fragments keep it.
+    /// The sequence number of the message in this run. Duplicates and fragments have that of their original.
     pub number: usize,
     /// The sender.
     pub from: Sender,
@@ -139,7 +140,7 @@ pub trait Hook<S: Service> {
     /// A client is about to make a request, which will have this identifier.
     fn before_request(&mut self, client: usize, id: RequestId, request: &Request<S>) {}
 
-    /// A client has handled an input. Until then, its timestamp was `before`.
+    /// A client has handled an input. `before` is its timestamp before that step.
     fn after_client_step(
         &mut self,
         client: usize,
@@ -173,7 +174,8 @@ pub struct Setting {
     pub ring: bool,
     /// See [`ReplicaNode::relays`].
     pub relays: bool,
-    /// The initial count of every replica, and the initial serial number of every client.
+    /// The number of updates that each replica starts out having accepted, and the initial serial number of
+    /// every client.
     pub first_count: u64,
 }
 
@@ -215,7 +217,7 @@ pub enum Step {
     Crash(u16),
     /// A replica starts if it is down.
     Recover(u16),
-    /// A replica crashes and starts at once.
+    /// A replica crashes and restarts immediately.
     Restart(u16),
     /// A replica receives an update, and its client receives the reply.
     Post(usize, u16),
@@ -344,6 +346,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
             configure(&mut node);
             TestReplica::new(node, replica_at(membership, first_count))
         };
+
         let mut cluster = Self {
             membership,
             replicas: membership.members().map(replica).collect(),
@@ -429,7 +432,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         self.acknowledged_ts(id).unwrap_or_else(|| panic!("{id:?} got no timestamp"))
     }
 
-    /// Sends a query to the client's replica. Returns the answer if it comes at once.
+    /// Sends a query to the client's replica. Returns the answer if it comes immediately.
     pub fn ask(&mut self, client: usize) -> Option<S::Answer>
     where
         S: Service<Query = ()>,
@@ -630,9 +633,10 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         self.perform(id, fx);
     }
 
+    /// Carries out the effects of a step of a replica.
     fn perform(&mut self, id: ReplicaId, mut fx: Effects<S>) {
         let replica = &mut self.replicas[id.index()];
-        // As in every driver, journal entries are written before messages are sent.
+        // As in a real replica, journal entries are written before messages are sent.
         replica.journal.append(&mut fx.journal);
         replica.timers.extend(&fx.start_timers);
         self.send(Sender::Replica(id), id, fx);
@@ -657,6 +661,7 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
         self.send(from, contact, fx);
     }
 
+    /// Records the events of a step, and sends its messages. Those addressed to any replica go to `contact`.
     fn send(&mut self, from: Sender, contact: ReplicaId, fx: Effects<S>) {
         self.events.extend(fx.events.into_iter().map(|event| (from, event)));
 

@@ -26,10 +26,12 @@ pub struct Witness {
 
 // ---- hard cases for a consistent service ----
 
+// ANCHOR: witness
 pub(crate) const WAITING_QUERY: Witness = Witness {
     name: "a query reaches a replica that is behind its client",
     occurs: |_, state| waiting_queries(state).next().is_some(),
 };
+// ANCHOR_END: witness
 
 pub(crate) const TWO_WAITING_QUERIES: Witness = Witness {
     name: "the queries of two clients wait at one replica",

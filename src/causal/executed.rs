@@ -6,12 +6,16 @@
 //! session would stay forever, and so would all identifiers while a member is absent.
 //!
 //! Time is therefore divided into numbered *periods*, which the cluster configuration advances
-//! (`membership/configuration.rs`). Each update carries a period, and a member accepts it only if that
-//! differs from its own period by at most one. Identifiers are stored by period, and dropped once no member
-//! accepts that period any more.
+//! (`membership/configuration.rs`). Each update carries a period, and a member accepts the update only if
+//! that period differs from its own by at most one. Identifiers are stored by period, and dropped once no
+//! member accepts that period any more.
 //!
-//! For example, rm2 has been absent since period 7, and the others are in period 40. They keep the tables 6
-//! to 8 for the records that rm2 may bring, and the tables from 39 on. The tables 9 to 38 are gone.
+//! For example, rm2 has been absent since period 7, and the others are in period 40. They keep the
+//! identifiers of periods 6 to 8 for the records that rm2 may bring, and those from period 39 on. Those of
+//! periods 9 to 38 are gone.
+//!
+//! An update *acknowledges* the earlier requests that its client will never retry. Those requests are
+//! *finished*.
 
 use crate::{
     causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
@@ -24,8 +28,8 @@ use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, collections::BTreeMap, ops::RangeInclusive};
 
 /// Maximum number of identifiers that one step removes, in addition to one for each discarded record. Many
-/// can be due at once, because trimming the log for an absent member leaves the identifiers behind. The rest
-/// are removed in later steps, or when their period expires.
+/// can be due at the same time, because trimming the log for an absent member leaves the identifiers behind.
+/// The rest are removed in later steps, or when their period expires.
 const EXTRA_IDS_MAX: usize = 4_096;
 
 /// The executed operation table: the identifiers of the applied updates, grouped by period.
@@ -181,7 +185,7 @@ impl<S: Service> ExecutedOperations<S> {
         self.0.keys().copied()
     }
 
-    /// Drops the tables of a period, except for the rows of these updates.
+    /// Drops the tables of a period, except for the rows of the updates in `kept`.
     pub fn expire(&mut self, period: Period, kept: impl Iterator<Item = RequestId>) {
         let Some(old) = self.0.remove(&period) else { return };
         for id in kept {

@@ -1,5 +1,8 @@
 //! The front end, through which a client makes its requests. It keeps the timestamp of everything that the
 //! client has seen, sends it with each request as `prev`, and merges the timestamp of each response.
+//!
+//! A request is *open*, or *in flight*, from its first transmission until its reply. `label.rs` handles
+//! refusals, and the runtime chooses the retry timeout.
 
 use crate::{
     Destination, Effects, Event, Message, Timer,
@@ -47,7 +50,7 @@ pub struct FrontEnd {
     pub membership: Membership,
     /// How the client selects replicas.
     pub routing: Routing,
-    /// Number of replicas to which each update is sent at once, with the same identifier.
+    /// Number of replicas to which each update is sent concurrently, with the same identifier.
     pub copies: u16,
     /// Whether several threads share this front end. Each thread waits for its own replies, so requests that
     /// are in flight together never depend on each other.
@@ -113,7 +116,7 @@ impl FrontEnd {
         FrontEndState { ts, next, outbox, in_flight, contact, label: UpdateLabel::default() }
     }
 
-    /// Phase 1, request: queues an update or a query, and returns at once. A client can continue after an
+    /// Phase 1, request: queues an update or a query, and returns immediately. A client can continue after an
     /// update. After a query, it usually waits for [`Event::Answered`].
     pub fn on_request<S: Service>(
         &self,
@@ -214,7 +217,7 @@ impl FrontEnd {
     }
 
     /// Returns the message of an open request. A retry sends the same message, because replicas recognise
-    /// it by its identifier (`docs/corner-cases.md#c21-repeating-a-request`).
+    /// it by its identifier (`docs/corner-cases.md#c21-retrying-a-request`).
     pub(crate) fn message<S: Service>(&self, state: &FrontEndState<S>, number: u64) -> Message<S> {
         let InFlight { request, prev, acknowledged, label } = state.in_flight[&number].clone();
         let id = RequestId { client: self.id, serial: self.serial(number) };
@@ -305,8 +308,8 @@ impl FrontEnd {
         }
     }
 
-    /// Handles the refusal of an update by a read-only replica, and retries at the next replica at once. The
-    /// retry is a single copy, because the copies would otherwise multiply with each refusal.
+    /// Handles the refusal of an update by a read-only replica, and retries at the next replica immediately.
+    /// The retry is a single copy, because the copies would otherwise multiply with each refusal.
     pub fn on_read_only<S: Service>(
         &self,
         state: &mut FrontEndState<S>,

@@ -5,6 +5,10 @@
 //! unasked, have all of its records.
 //!
 //! The *origin* of a record is the replica manager that accepted the update from a front end.
+//!
+//! The *timestamp table* has one row for each replica manager, which counts the records that it is known to
+//! have. `pacing.rs` limits the size of a message, and `node/gossip.rs` wraps these handlers for a cluster
+//! whose members change.
 
 use super::{Replica, ReplicaManager, VolatileState};
 use crate::{
@@ -29,10 +33,12 @@ impl ReplicaManager<'_> {
         gossip: &Gossip<S>,
         fx: &mut Effects<S>,
     ) {
+        // ANCHOR: on_gossip
         Self::merge_log(replica, gossip, fx);
         Self::update_timestamp_table(replica, state, from, gossip);
         self.collect(replica, state, fx);
         Self::answer_waiting(replica, state, fx);
+        // ANCHOR_END: on_gossip
     }
 
     /// Adds the records that this replica manager does not have yet, and counts them in its replica
@@ -130,7 +136,7 @@ impl ReplicaManager<'_> {
 
     /// Counts an accepted update, and sends gossip to all partners once the batch is full.
     ///
-    /// Updates from gossip do not count, because passing them on at once would multiply the messages.
+    /// Updates from gossip do not count, because passing them on immediately would multiply the messages.
     pub(super) fn count_for_batch<S: Service>(
         &self,
         replica: &Replica<S>,

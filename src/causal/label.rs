@@ -61,7 +61,7 @@ impl FrontEnd {
         }
     }
 
-    /// Moves a request in flight to the present period of the client. Returns its new message.
+    /// Relabels a request in flight with the client's current period, and returns the message to send.
     ///
     /// Call this only if every earlier transmission was refused. Otherwise the update can take effect once in
     /// each period.

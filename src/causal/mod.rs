@@ -1,8 +1,7 @@
-//! The gossip architecture, as the textbook has it (Coulouris et al., *Distributed Systems*, §18.4.1).
+//! The gossip architecture, as the textbook describes it (Coulouris et al., *Distributed Systems*, §18.4.1).
 //!
-//! This is the code that the model checker explores and that servers run. The rest of the crate, which
-//! comments here call the *wrapping modules*, adds limits, consensus for totally ordered updates, and
-//! reconfiguration. You can read this folder without them.
+//! This is the code that the model checker explores and that servers run. The rest of the crate adds limits,
+//! consensus for totally ordered updates, and reconfiguration. You can read this folder without them.
 //!
 //! The aim is a highly available service. Its data are replicated close to the clients, and one reachable
 //! replica is enough for a client to work, unless it lacks an update that a query must reflect. A
@@ -18,20 +17,38 @@
 //! 2. **Replicas converge.** In the end, each one applies every update, in causal order. Until then, a client
 //!    can read stale data.
 //!
-//! Both rest on vector [timestamps], which count the updates that each replica
+//! Both rest on vector [timestamps](Timestamp), which count the updates that each replica
 //! manager has accepted. `a <= b` compares them entry by entry, and `a.merge(&b)` takes the maximum of each
 //! entry.
+//!
+//! # What is where
+//!
+//! **The textbook's algorithm** is in five files. Read them in this order: `front_end.rs`,
+//! `replica_manager.rs`, `replica.rs`, `gossip.rs` and `garbage_collection.rs`.
+//!
+//! **The other files are supporting types**, which you can look up when you meet them. They also serve
+//! features that are outside this algorithm, such as storage on disk and reconfiguration.
+//!
+//! | Supporting file | Subject |
+//! |---|---|
+//! | `timestamp.rs` | vector timestamps |
+//! | `record.rs`, `request_id.rs` | updates, log records, and their identifiers |
+//! | `update_log.rs`, `pending.rs` | the update log, and its index of the records that are not applied yet |
+//! | `executed.rs` | the executed operation table, which detects duplicates |
+//! | `value.rs` | the service's data, and the handling of the service's panics |
+//! | `label.rs` | the deduplication period and the time that a client attaches to an update |
+//! | `pacing.rs` | how much of a long log one step sends or discards |
 //!
 //! # The five phases of a request
 //!
 //! | Phase | What happens | File | Function |
 //! |---|---|---|---|
 //! | 1. request | sent with the client's timestamp | `front_end.rs` | `on_request` |
-//! | | an update gets its response once it is logged | `replica_node.rs` | `on_update` |
+//! | | an update gets its response once it is logged | `replica_manager.rs` | `on_update` |
 //! | 2. coordination | an update waits until it is stable | `replica.rs` | `apply_stable` |
-//! | | a query waits for the same condition | `replica_node.rs` | `on_query` |
+//! | | a query waits for the same condition | `replica_manager.rs` | `on_query` |
 //! | 3. execution | the operation is applied, once | `replica.rs` | `execute` |
-//! | 4. query response | sent with the value timestamp | `replica_node.rs` | `answer` |
+//! | 4. query response | sent with the value timestamp | `replica_manager.rs` | `answer` |
 //! | 5. agreement | logs are exchanged | `gossip.rs` | `on_gossip` |
 //! | | what all replicas have is discarded | `garbage_collection.rs` | `collect` |
 //!
@@ -46,7 +63,7 @@
 //!
 //! A handler gets the constants (`self`), the variables and one input. It writes its outgoing messages and
 //! its changes for the disk to [`Effects`](crate::Effects), and uses no clock, socket or thread. Those belong
-//! to the *driver*, the code that calls the handlers: it fires the timers periodically, and picks a replica
+//! to the *runtime*, the code that calls the handlers: it fires the timers periodically, and picks a replica
 //! manager that responds quickly.
 //!
 //! The network may lose, duplicate and reorder messages, and a replica manager may crash between any two

@@ -3,6 +3,8 @@
 //! While a peer is absent, the log can grow to millions of records on disk. Handling all of them in one step
 //! would stall the replica, so the methods here select a portion. A short log is always handled whole. The
 //! *origin* of a record is the replica that accepted its update.
+//!
+//! The limits themselves are in `node/limits.rs`.
 
 use crate::{
     causal::{LogRecord, Replica, ReplicaId, Timestamp},
@@ -16,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub struct Pacing<'a> {
     /// The limits of the replica.
     pub limits: &'a Limits,
-    /// Further limits for gossip, which the runtime sets from the state of its link.
+    /// Further limits for gossip, which the runtime sets from the state of its connection to the peer.
     pub window: Option<&'a GossipWindow>,
     /// The records that each peer says it has. This can be ahead of the peer's row in the timestamp table,
     /// which counts only records that we have too.
@@ -115,7 +117,7 @@ impl Pacing<'_> {
         let queues: Vec<_> = queues.collect();
         sent.merge(replica.log.discarded());
         // The receiver fetches the remaining origins from other peers in parallel. Assume that one more
-        // message of each is on its way, so that we can send the records that depend on it.
+        // message for each of those origins is on its way, so that we can send the records that depend on it.
         for (origin, _) in replica_ts.entries().filter(|(origin, _)| !is_wanted(*origin)) {
             sent.set(origin, sent.get(origin).saturating_add(records_max as u64));
         }
@@ -131,7 +133,8 @@ impl Pacing<'_> {
 ///
 /// The receiver has the records in `sent`, and the sender those in `replica_ts`. The result is limited to
 /// `records_max` records and about `bytes_left` bytes of operations. If every queue begins with a record
-/// whose dependencies are unsent, `may_stop` ends the selection. Otherwise such a record is taken anyway.
+/// whose dependencies are unsent, the selection stops there if `may_stop` is set. Otherwise such a record is
+/// taken anyway.
 pub(crate) fn take_round_robin<S: Service>(
     queues: impl IntoIterator<Item = impl Iterator<Item = Arc<LogRecord<S>>>>,
     mut sent: Timestamp,

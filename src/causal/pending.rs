@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, sync::Arc};
 ///
 /// Each record is filed under its first missing dependency: the first entry of its `prev` that the value
 /// timestamp does not cover. The same log and value timestamp therefore always give the same index. A record
-/// that is held back after a panic of the service waits for [`NEVER`].
+/// that is held back after a panic of the service (see `value.rs`) waits for [`NEVER`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Pending {
     keys: BTreeSet<RecordKey>,
@@ -71,7 +71,8 @@ impl Pending {
         self.waiters.split_off(&(NEVER, FIRST)).into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Removes and returns the records whose missing dependency is now covered.
+    /// Removes and returns the records whose missing dependency is covered now that the value timestamp has
+    /// advanced from `before` to `after`.
     pub fn wake(&mut self, before: &Timestamp, after: &Timestamp) -> Vec<RecordKey> {
         let mut woken = Vec::new();
         if self.waiters.is_empty() {

@@ -98,7 +98,8 @@ impl<S: Service> LogRecord<S> {
     }
 }
 
-/// A record that a step has processed, for subscriptions: see [`Feed`](crate::node::Feed).
+/// A record that a step has *processed*: it was either applied, or recognized as a duplicate. Subscriptions
+/// need both kinds: see [`Feed`](crate::node::Feed).
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 pub struct ProcessedRecord<S: Service> {
@@ -108,12 +109,14 @@ pub struct ProcessedRecord<S: Service> {
     pub is_first: bool,
 }
 
+/// Compares updates in an arbitrary total order, for sorting only.
 pub(crate) fn update_cmp<S: Hashable>(a: &Update<S>, b: &Update<S>) -> Ordering {
     (a.id, a.period, a.time_ms, a.acknowledged, &a.op)
         .cmp(&(b.id, b.period, b.time_ms, b.acknowledged, &b.op))
         .then_with(|| a.prev.total_cmp(&b.prev))
 }
 
+/// Compares lists of records in an arbitrary total order, for sorting only.
 pub(crate) fn records_cmp<S: Hashable>(
     a: &[Arc<LogRecord<S>>],
     b: &[Arc<LogRecord<S>>],

@@ -53,7 +53,7 @@ impl<S: Service> Replica<S> {
     }
 
     /// Returns whether an update is new: its identifier is neither in the executed operation table nor in the
-    /// log. An applied record is in the table, so only the blocked ones of the log need a search.
+    /// log. Applied updates are in the table, so it is enough to search the log's blocked records.
     ///
     /// Differs from the textbook: a *finished* request is not new either. A request is finished once a later
     /// update of its client has declared that it will never be retried. Garbage collection removes only the
@@ -132,13 +132,14 @@ impl<S: Service> Replica<S> {
     /// An update that a front end has sent to two replica managers has two records with different timestamps.
     /// Only the executed operation table can tell whether it was applied, because the value timestamp can
     /// cover a record that is not applied yet
-    /// (`docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`).
+    /// (`docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-executed-operation-table`).
     pub fn execute(&mut self, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
+        // ANCHOR: execute
         let is_first = self.executed.insert(&record);
         if is_first {
             self.value.apply(&record);
         } else {
-            // The operation does not run again. A service that stores timestamps learns the second one.
+            // The operation does not run again, but the service may need the duplicate's timestamp.
             self.value.merge_duplicate(&record);
         }
 
@@ -147,5 +148,6 @@ impl<S: Service> Replica<S> {
         self.value_ts.merge(&record.ts);
         self.log.mark_applied(&record);
         ProcessedRecord { record, is_first }
+        // ANCHOR_END: execute
     }
 }

@@ -1,5 +1,7 @@
 //! How a replica manager handles the updates and queries of front ends. `gossip.rs` has its messages to other
 //! replica managers.
+//!
+//! `replica.rs` applies an update once it is *stable*, which means that all of its dependencies are applied.
 
 use super::Replica;
 use crate::{
@@ -32,7 +34,7 @@ pub struct ReplicaManager<'a> {
     /// The replica managers that must have a record before it is discarded: the peers, plus any member whose
     /// removal is still in progress.
     pub keeps_records_for: Peers,
-    /// The textbook's G: gossip is sent at once after this many accepted updates. Zero turns this off.
+    /// The textbook's G: gossip is sent immediately after this many accepted updates. Zero turns this off.
     pub batch: u32,
     /// Whether it asks for gossip when it discovers that it is missing an update.
     pub pulls: bool,
@@ -93,6 +95,7 @@ impl ReplicaManager<'_> {
         }
     }
 
+    // ANCHOR: accept
     /// Gives a new update its unique timestamp, stores it in the log, and responds.
     pub fn accept<S: Service>(
         &self,
@@ -115,14 +118,16 @@ impl ReplicaManager<'_> {
         Self::append(replica, replica_ts, vec![Arc::clone(&record)], fx);
         self.pull_missing(replica, &record.update.prev, fx);
 
-        // Respond at once, without waiting until the update is stable or has reached another replica.
+        // Respond immediately, without waiting until the update is stable or has reached another replica.
         fx.reply_to_update(record.update.id, ts);
 
         self.collect(replica, state, fx);
         Self::answer_waiting(replica, state, fx);
         self.count_for_batch(replica, state, fx);
     }
+    // ANCHOR_END: accept
 
+    // ANCHOR: on_query
     /// Handles a query from a front end. It waits while the value lacks an update that the client has seen.
     pub fn on_query<S: Service>(
         &self,
@@ -139,6 +144,7 @@ impl ReplicaManager<'_> {
             state.waiting.insert(id, query);
         }
     }
+    // ANCHOR_END: on_query
 
     /// Answers the waiting queries whose updates the value reflects by now.
     pub fn answer_waiting<S: Service>(

@@ -112,7 +112,7 @@ pub struct RequestId {
 }
 
 impl RequestId {
-    /// The greatest `number` of [`RequestId::from_key`].
+    /// The greatest `number` that can be passed to [`RequestId::from_key`].
     #[doc(hidden)]
     pub const KEY_NUMBER_MAX: u64 = (1 << 30) - 1;
 

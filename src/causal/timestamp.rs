@@ -1,4 +1,5 @@
-//! Vector timestamps: one count of updates for each replica, and one of the ordered updates.
+//! Vector timestamps: one counter for the updates that each replica has accepted, and one more for the
+//! *ordered* updates, which go through consensus.
 //!
 //! Timestamps are deliberately not `Ord`. A derived order would be lexicographic, and `<=` would then
 //! say nothing about causality.
@@ -39,7 +40,7 @@ impl fmt::Debug for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::SEQUENCER => f.write_str("ordered"),
-            Self::READ_REPLICA => f.write_str("reader"),
+            Self::READ_REPLICA => f.write_str("read replica"),
             Self(number) => write!(f, "rm{number}"),
         }
     }

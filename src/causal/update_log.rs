@@ -119,7 +119,7 @@ impl<S: Service> UpdateLog<S> {
 
     // ---- blocked records ----
 
-    /// Lets a record wait for its first dependency that the value timestamp does not cover.
+    /// Blocks a record on its first dependency that the value timestamp does not cover.
     pub fn block(&mut self, record: &LogRecord<S>, value_ts: &Timestamp) {
         if let Some(awaited) = record.update.prev.first_beyond(value_ts) {
             self.block_until(record, awaited);

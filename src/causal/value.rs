@@ -1,4 +1,4 @@
-//! Holds the data of a service, and calls its methods in a way that contains their panics (see
+//! Holds the data of a service, and calls its methods so that a panic in them does not stop the replica (see
 //! `service/panics.rs`).
 //!
 //! A record on which the service has panicked is a *failed* record. It stays blocked and is never skipped,
@@ -9,7 +9,7 @@
 //! replica also *holds back* any record that would make its value timestamp cover a failed one.
 
 use crate::{
-    causal::{LogRecord, RecordKey, Timestamp, UpdateLog, pending::NEVER},
+    causal::{LogRecord, RecordKey, Timestamp, Update, UpdateLog, pending::NEVER},
     service::{AppliedUpdate, Interruption, Service, ServicePanic, Unanswered},
 };
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ impl<V> Value<V> {
 }
 
 impl<S: Service> Value<S> {
-    /// Applies the operation of a record, unless the record is void.
+    /// Applies the operation of a record, unless the record is [void](LogRecord::is_void).
     ///
     /// # Panics
     ///
@@ -51,6 +51,8 @@ impl<S: Service> Value<S> {
         self.call("merge_duplicate", S::merge_duplicate, record);
     }
 
+    /// Passes a record to the service's `method`, unless the record is void. `name` identifies the method in
+    /// the report of a panic.
     fn call(
         &mut self,
         name: &'static str,
@@ -61,7 +63,7 @@ impl<S: Service> Value<S> {
             return;
         }
 
-        let crate::causal::Update { id, time_ms, ref op, ref prev, .. } = record.update;
+        let Update { id, time_ms, ref op, ref prev, .. } = record.update;
         let update = AppliedUpdate { op, id, prev, ts: &record.ts, time_ms };
         if let Err(panic) = ServicePanic::catch(name, op, || method(&mut self.data, update)) {
             resume_unwind(Box::new(Interruption { record: Some((record.key(), id)), panic }));

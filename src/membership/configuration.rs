@@ -1,4 +1,4 @@
-//! Cluster configurations: who the members are, and which settings they share. `replica_node/changes.rs`
+//! Cluster configurations: who the members are, and which settings they share. `reconfiguration.rs`
 //! has the handlers that reconfigure a cluster.
 //!
 //! The members choose each configuration by consensus, as they choose ordered updates. A configuration
@@ -33,20 +33,21 @@ use std::{fmt, num::NonZeroU64, str::FromStr, sync::Arc};
 /// can use while it is cut off from the others.
 pub const GAP_NUMBERS: u64 = 1 << 32;
 
-/// Maximum number of epochs. An epoch must fit into the upper half of the round of a consensus view.
+/// Maximum number of epochs. An epoch must fit into the upper 32 bits of
+/// [`View::round`](crate::ordered::View::round).
 const EPOCHS_MAX: u64 = 1 << 30;
 
 /// Maximum length of the address of a member, in bytes: the longest name in the DNS, and a port.
 pub const ADDRESS_BYTES_MAX: usize = 260;
 
 /// A numbered span of time in the life of a cluster. Each update names its period, so that replicas can
-/// garbage-collect the request identifiers of a whole period at once.
+/// garbage-collect the request identifiers of a whole period together.
 pub type Period = u32;
 
 /// The members and the shared settings of a cluster during one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Configuration {
-    /// The number of earlier configuration records.
+    /// The number of earlier configurations.
     pub epoch: u64,
     /// The number of reconfiguration commands carried out so far. Renewals do not count, nor do
     /// configurations that only close entries.
@@ -77,7 +78,7 @@ pub struct Member {
     pub address: String,
     /// The random identifier of its data directory. Zero if it has none.
     pub directory: u32,
-    /// The member's own key, if it has one. Removing the member revokes it.
+    /// The member's own authentication key, if it has one. Removing the member revokes it.
     pub key: Option<KeyId>,
     /// The sequence numbers of this entry begin at `start + 1`. It is zero unless the entry was added after a
     /// restore, in which case sessions from before the restore may still hold lower numbers.
@@ -126,7 +127,8 @@ pub struct Gap {
 /// A request to reconfigure the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ConfigurationCommand {
-    /// [`Configuration::changes`] as the sender saw it. After any other change, the command has no effect.
+    /// [`Configuration::changes`] as the sender saw it. If the cluster has been reconfigured since, the
+    /// command has no effect.
     pub changes: u64,
     /// The change.
     pub action: ConfigurationAction,
@@ -179,7 +181,7 @@ pub enum ConfigurationAction {
     },
     /// Keeps the members and advances the cut. Members request this automatically.
     Renew {
-        /// The epoch that the sender saw. After any other configuration, the command has no effect.
+        /// The epoch that the sender saw. If another epoch has begun since, the command has no effect.
         epoch: u64,
         /// Whether the next period begins.
         ends_period: bool,
@@ -234,7 +236,7 @@ pub struct ConfigurationReport {
     pub record: Option<Arc<Configuration>>,
     /// The records that have left the log of the sender, if a member may lack some of them.
     pub trimmed: Option<Timestamp>,
-    /// The members that leave, as far as the sender knows.
+    /// The members that have asked to leave, as far as the sender knows.
     pub leaving: Leaving,
 }
 
@@ -246,21 +248,22 @@ pub struct ConfigurationReport {
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Leaving {
-    /// [`Configuration::changes`] when they asked. After the next change, each of them has either left, or
-    /// its request has become invalid.
+    /// [`Configuration::changes`] when they asked. After the next reconfiguration, each of them has either
+    /// left, or its request has become invalid.
     pub changes: u64,
     /// Their entries, one bit each.
     pub members: u16,
 }
 
 impl Leaving {
-    /// Returns whether the member with this entry leaves.
+    /// Returns whether the member with this entry has asked to leave.
     pub fn contains(self, id: ReplicaId) -> bool {
         id.0 < MEMBERS_MAX && self.members >> id.0 & 1 == 1
     }
 }
 
 impl Member {
+    /// Returns a member of epoch 0.
     pub(crate) fn founder(address: String) -> Self {
         Self {
             generation: 0,
@@ -463,7 +466,7 @@ impl Configuration {
         (remaining < needed).then_some(ChangeRefusal::TooFew(needed))
     }
 
-    /// Revokes those of these keys that no member has.
+    /// Revokes each of `keys` unless a member still uses it.
     pub(crate) fn revoke_unused(&mut self, keys: impl IntoIterator<Item = KeyId>) {
         for key in keys {
             if self.holder_of(key).is_none() && !self.settings.is_full() {
@@ -634,7 +637,7 @@ impl ConfigurationAction {
 }
 
 impl ConfigurationReport {
-    /// Returns whether the sender is in epoch 0, and knows of no leave.
+    /// Returns whether the sender is in epoch 0, and knows of no leaving member.
     pub fn is_founding(&self) -> bool {
         *self == Self::default()
     }

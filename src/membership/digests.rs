@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 pub struct Digests<'a, S: Service>(&'a DurableState<S>);
 
 impl<'a, S: Service> Digests<'a, S> {
-    /// Returns a view of the digests that `replica` stores.
+    /// Borrows the digests that `replica` stores.
     pub fn new(replica: &'a DurableState<S>) -> Self {
         Self(replica)
     }

@@ -28,7 +28,7 @@ pub struct Handshake {
 /// The highest promises that a replica has made as an acceptor. `ordered/paxos/mod.rs` explains the terms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Promises {
-    /// The view that the replica has joined.
+    /// The consensus view that the replica has joined.
     pub view: Option<View>,
     /// The proposal that the replica has accepted.
     pub ballot: Option<Ballot>,
@@ -58,7 +58,7 @@ pub enum LossFinding {
     OtherReusedNumber,
 }
 
-/// The knowledge of a peer about the past of this replica.
+/// The evidence that a peer has about this replica's earlier state.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerEvidence<'a> {
     /// The peer.

@@ -1,6 +1,6 @@
 //! The data by which a replica detects that a peer belongs to another cluster, or has a diverging history.
 //!
-//! Only the host in `chinwag-node` reads and changes this data. The protocol's handlers never do.
+//! Only the server code in `chinwag-node` reads and changes this data. The protocol's handlers never do.
 
 use crate::{
     causal::{RecordKey, ReplicaId},
@@ -17,9 +17,9 @@ use std::{
 /// Replicas give the secret to each client that has a client key, but never to clients of the HTTP API.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClusterSecret {
-    /// The public part, which tokens and requests contain.
+    /// The public part, which session tokens and requests contain.
     pub identity: [u8; 8],
-    /// The private part, which authenticates tokens.
+    /// The private part, which authenticates session tokens.
     pub key: [u8; 16],
 }
 
@@ -40,7 +40,7 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
-/// The cluster of a replica and the digests of its records.
+/// The identity of a replica's cluster, and the digests of the replica's records.
 ///
 /// The history is stored in the durable state, so that every checkpoint, snapshot, backup and migration keeps
 /// it. All histories compare as equal, because they are not part of the protocol's state.
@@ -53,8 +53,8 @@ pub struct ClusterHistory {
     pub digests: Vec<u64>,
     /// For each record that is not discarded, the digest of all earlier records of its origin.
     pub earlier_digests: Table<RecordKey, u64>,
-    /// The members that agreed on a different value, if an audit found this replica in the minority.
-    /// Otherwise empty.
+    /// The members that agreed on a different value, if an audit (`node/audit.rs`) found this replica in the
+    /// minority. Otherwise empty.
     pub outvoted_by: Vec<ReplicaId>,
 }
 

@@ -1,5 +1,5 @@
-//! A compact view of who is a member. Each member owns one *entry* of the vector timestamps, and the entry
-//! remains when the member is removed. `configuration.rs` has the configurations from which this view is
+//! A compact summary of who is a member. Each member owns one *entry* of the vector timestamps, and the entry
+//! remains when the member is removed. `configuration.rs` has the configurations from which this summary is
 //! derived.
 
 use crate::causal::{ReplicaId, Timestamp};

@@ -8,6 +8,9 @@
 //! The reply to a poll is ordinary gossip. Its timestamp table tells the read replica which records every
 //! member has, so that it can discard them. As with any gossip, the table counts only once the receiver holds
 //! all of the sender's records. Otherwise it could forget a request identifier before a duplicate arrives.
+//!
+//! `configuration.rs` defines epochs and gaps, and `timeline.rs` timelines. `node/limits.rs` limits the size
+//! of a reply.
 
 use crate::{
     Gossip,
@@ -63,7 +66,7 @@ pub enum ReadReplicaReply<S: Service> {
     TooOld,
 }
 
-/// The latest records of a member, also those that have left its log. A crash loses them.
+/// The latest records of a member, including those that have left its log. A crash loses them.
 #[derive(Clone, Debug, PartialEq)]
 #[derive_where(Eq, Hash; S: Hashable)]
 #[derive_where(Default)]
@@ -130,7 +133,7 @@ impl ReplicaNode {
             .has_news_for_read_replica(read_replica, &ReadReplicaProgress::new(&state.durable))
     }
 
-    /// Returns the reply to the poll of a read replica. The member does not change.
+    /// Returns the reply to the poll of a read replica. The member's state does not change.
     pub fn reply_to_read_replica<S: Service>(
         &self,
         state: &ReplicaState<S>,
@@ -170,6 +173,7 @@ impl ReplicaNode {
 
         let (records_max, bytes_max) =
             (self.limits.read_replica_records, self.limits.read_replica_bytes);
+        // `may_stop` is false, so the reply is filled even with records whose dependencies are unsent.
         let log = take_round_robin(queues, received.clone(), &ts, records_max, bytes_max, false);
         let everywhere = self.rules().everywhere_for_read_replica(replica.everywhere(), &ts);
         let table = vec![everywhere; self.members(replica).replicas.into()];

@@ -1,6 +1,6 @@
 //! Reconfiguration: how a command reaches the leader, how the leader proposes the next configuration, and how
-//! a replica enters its epoch. `configuration.rs` defines epochs, cuts, entries and gaps, and
-//! `ordered/paxos/mod.rs` explains consensus.
+//! a replica enters its epoch. `configuration.rs` defines epochs, cuts, entries, gaps, periods and renewals,
+//! and `ordered/paxos/mod.rs` explains consensus.
 //!
 //! | Change | Steps |
 //! |---|---|
@@ -103,8 +103,8 @@ impl ReplicaNode {
         replica.leave_request().is_none() || self.rules.has_handed_over(told, known)
     }
 
-    /// Returns whether a member that has left may shut down at once, because the cluster's count of `changes`
-    /// shows a later reconfiguration. A quorum must have known of the removal to choose that one.
+    /// Returns whether a member that has left may shut down immediately, because the cluster's count of
+    /// `changes` shows a later reconfiguration. A quorum must have known of the removal to choose that one.
     pub fn is_superseded<S: Service>(&self, replica: &DurableState<S>, changes: u64) -> bool {
         replica.leave_request().is_some_and(|leave| changes > leave.changes + 1)
     }
@@ -185,6 +185,7 @@ impl ReplicaNode {
         }
     }
 
+    /// Sends this replica's pending command to the leader, if the command can be proposed.
     pub(crate) fn forward_command<S: Service>(
         &self,
         state: &ReplicaState<S>,
@@ -196,6 +197,7 @@ impl ReplicaNode {
         }
     }
 
+    /// Stores this member's request to leave, which makes it refuse further updates.
     fn stop_recording<S: Service>(
         &self,
         state: &mut ReplicaState<S>,
@@ -256,6 +258,7 @@ impl ReplicaNode {
                 .may_close(self.unconfirmed(state).count(), self.peers(&state.durable).count())
     }
 
+    /// Returns whether `member` has confirmed the newest configuration. This replica itself always has.
     fn has_confirmed<S: Service>(&self, state: &ReplicaState<S>, member: ReplicaId) -> bool {
         self.unconfirmed(state).all(|peer| peer != member)
     }
@@ -304,7 +307,8 @@ impl ReplicaNode {
             None => return false,
         };
 
-        // In a cluster of one, a proposal is chosen at once, so one without effect would be proposed forever.
+        // In a cluster of one, a proposal is chosen immediately, so one without effect would be proposed
+        // forever.
         let last = self.configuration(replica);
         let has_effect = next.changes != last.changes || next.entries != last.entries;
         let is_renewal = command.is_some_and(|command| command.action.is_renewal());
@@ -352,7 +356,8 @@ impl ReplicaNode {
         self.continue_ordering(state, fx);
     }
 
-    /// Passes the gaps of a chosen configuration that the log has reached. Returns whether there were any.
+    /// Advances the replica timestamp over each gap in a chosen configuration whose preceding records have
+    /// all arrived. Returns whether there were any.
     pub(crate) fn pass_gaps<S: Service>(
         &self,
         state: &mut ReplicaState<S>,
@@ -412,8 +417,8 @@ impl ReplicaNode {
             return;
         }
 
-        // A new epoch has no leader. To spare requests a timeout, the previous leader starts a view at once,
-        // or the first member does if that leader was removed.
+        // A new epoch has no leader. To spare requests a timeout, the previous leader starts a view
+        // immediately, or the first member does if that leader was removed.
         let first = configuration.members().next().map(|(name, _)| name.id);
         let is_successor = configuration.name_of(leader).is_none() && first == Some(self.id);
         if was_leader || is_successor {
@@ -421,8 +426,8 @@ impl ReplicaNode {
         }
     }
 
-    /// Refuses the waiting queries that depend on a lost update. The value timestamp passes its number, so
-    /// they would be answered without it.
+    /// Refuses the waiting queries that depend on a lost update. The value timestamp skips that update's
+    /// sequence number, so the queries would otherwise be answered without the update.
     fn refuse_lost_queries<S: Service>(state: &mut ReplicaState<S>, fx: &mut Effects<S>) {
         let replica = &state.durable;
         let waiting = &mut state.causal.waiting;

@@ -16,7 +16,7 @@ const LOST_NUMBERS_MAX: u64 = 1_024 * GAP_NUMBERS;
 
 impl ReplicaNode {
     /// Turns the backup of any member or read replica into the state of this replica, as the only member of a
-    /// new timeline. `directory` is the random number of its data directory.
+    /// new timeline. `directory` is the random identifier of its data directory.
     ///
     /// # Panics
     ///
@@ -50,7 +50,7 @@ impl ReplicaNode {
 
     /// Returns the first configuration of a timeline, in which this replica is the only member. Every origin
     /// gets a gap, so that no sequence number of a lost record is reused, and no acknowledged record waits
-    /// for one forever.
+    /// for a lost one forever.
     fn first_configuration<S: Service>(
         &self,
         replica: &DurableState<S>,

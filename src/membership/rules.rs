@@ -1,5 +1,8 @@
 //! The decisions about members, snapshots and read replicas that a seeded bug can replace.
 //! [`rules`](crate::rules) explains the purpose of this table.
+//!
+//! `configuration.rs` defines epochs, cuts, entries, gaps, periods and renewals, and `ordered/paxos/mod.rs`
+//! defines views, ballots and barriers.
 
 use crate::{
     causal::{RecordKey, ReplicaId, Timestamp},
@@ -49,7 +52,8 @@ rules! {
     // ---- periods ----
 
     /// A member accepts a new update only if the update's period is at most 1 away from its own. These three
-    /// periods are its *window*. Its peers keep their request identifiers, however long it is absent.
+    /// periods are its *window*. Its peers keep the request identifiers of these periods, however long the
+    /// member is absent.
     fn is_in_window(period: Period, own: Period) -> bool { period.abs_diff(own) <= 1 }
 
     /// A renewal moves a member to the newest period only if the member has confirmed the current
@@ -96,7 +100,7 @@ rules! {
     /// A replica serves after the grace period even if peers are silent.
     fn may_start_alone(is_grace_over: bool) -> bool { is_grace_over }
 
-    /// A replica has lost state if it lacks any record that a peer expects here, also one of another origin.
+    /// A replica has lost state if it lacks any record that a peer expects here, even one of another origin.
     fn first_lost(expected: &Timestamp, replica_ts: &Timestamp) -> Option<RecordKey> {
         expected.first_beyond(replica_ts)
     }
@@ -123,7 +127,7 @@ rules! {
     fn may_record(is_leaving: bool) -> bool { !is_leaving }
 
     /// A leaving member hands over every record that it holds, not only its own, because it may have the only
-    /// snapshot of another origin's record.
+    /// copy of another origin's record.
     fn handed_over(replica_ts: &Timestamp, me: ReplicaId) -> Timestamp { replica_ts.clone() }
 
     /// A member records updates again when another command has made its request to leave invalid.
@@ -154,7 +158,7 @@ rules! {
     fn inherits_barrier(awaited: u64, ordered: u64) -> bool { awaited > ordered }
 
     /// The entry of a lost member is closed only after all members have confirmed the newest configuration.
-    /// Any one of them can have further records of it.
+    /// Any one of them can have further records from the lost member.
     fn may_close(unconfirmed: usize, peers: usize) -> bool { unconfirmed == 0 }
 
     /// The next member of a closed entry skips all numbers that the lost one can have used.

@@ -1,5 +1,7 @@
 //! The settings that all members share. They are part of the cluster configuration (`configuration.rs`), so
 //! they change by consensus. The runtime enforces them.
+//!
+//! `causal/executed.rs` explains deduplication periods. The defaults are in [`Settings::get`].
 
 use serde::{Deserialize, Serialize};
 use std::{

@@ -4,6 +4,8 @@
 //!
 //! The member's own value is replaced and never merged, so deleted data cannot return. Its own log is added
 //! to the snapshot as if it were gossip, so each update that it has acknowledged takes effect once.
+//!
+//! `trimming.rs` explains trimming, and `configuration.rs` defines epochs and gaps.
 
 use crate::{
     Rules,
@@ -22,7 +24,7 @@ pub enum SnapshotRefusal {
     /// The snapshot lacks a configuration, a gap or a discarded record that the member has.
     #[error("it is older than the data of this replica")]
     Older,
-    /// The configuration of the snapshot does not have this member.
+    /// The configuration of the snapshot does not list this member.
     #[error("this replica was removed")]
     Removed,
 }
@@ -59,7 +61,7 @@ impl<S: Service> DurableState<S> {
         if let Some(configuration) =
             self.configuration().filter(|configuration| configuration.epoch > own.epoch()).cloned()
         {
-            self.enter_epoch(rules, &configuration, true);
+            self.enter_epoch(rules, &configuration, /* is_member */ true);
         }
         Ok(replay)
     }

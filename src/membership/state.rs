@@ -1,5 +1,7 @@
 //! The part of the durable state that concerns membership: the newest configuration, and which member this
 //! replica is. `configuration.rs` defines configurations, epochs, entries, gaps and periods.
+//!
+//! `timeline.rs` explains timelines, and `ordered/paxos/mod.rs` explains barriers and positions.
 
 use crate::{
     Rules,
@@ -20,7 +22,7 @@ pub(crate) struct MembershipState {
     configuration: Option<Arc<Configuration>>,
     /// The number of earlier members with the entry of this replica.
     generation: u32,
-    /// The request of this member to leave. It records no updates while the request can take effect.
+    /// The request of this member to leave. The member accepts no updates while the request can take effect.
     leave: Option<Arc<ConfigurationCommand>>,
 }
 

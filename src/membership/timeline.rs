@@ -1,5 +1,5 @@
 //! Timelines, which keep the history of a cluster after a restore apart from its history before.
-//! `replica_node/timelines.rs` has the handler that begins one.
+//! `restore.rs` has the handler that begins one.
 //!
 //! Restoring a backup or a data directory can lose updates, so it begins a new timeline. The restored replica
 //! is its only member, which needs no consensus, and the others join as new members. Replicas ignore messages

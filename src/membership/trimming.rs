@@ -4,6 +4,8 @@
 //!
 //! An absent member remains a member and still counts for the size of a quorum, so safety never depends on a
 //! timeout.
+//!
+//! The limit is the setting `backlog_records_max` (`settings.rs`), and `snapshot.rs` installs the snapshot.
 
 use crate::{
     Effects,
@@ -55,8 +57,8 @@ impl ReplicaNode {
     /// Turns the snapshot of a peer into the next state of this member, whose current state is `own`. Returns
     /// the change that has added the records of `own` to the snapshot.
     ///
-    /// The runtime must make the snapshot durable before the member handles any further input, and then start
-    /// with it as after a crash.
+    /// The runtime must make the snapshot durable before the member handles any further input, and then
+    /// restart the member from the snapshot, as after a crash.
     ///
     /// # Panics
     ///

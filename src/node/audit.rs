@@ -4,10 +4,11 @@
 //! For example, rm0 captures its value at `[5,2]`, and rm1 at `[4,3]`. The target is `[5,3]`. When rm0 has
 //! reached `[7,4]`, it applies to its captured value only the later records that the target covers.
 //!
-//! At the end of a step, a value timestamp covers exactly the processed records. So all replicas that have
-//! passed the target select the same records. A selected record depends only on selected ones, because its
-//! timestamp covers its dependencies. The order in which a replica has processed them is therefore a causal
-//! one, and the results are equal because concurrent updates commute.
+//! At the end of a step, a value timestamp covers exactly the *processed* records: those that were applied or
+//! recognized as duplicates. So all replicas that have passed the target select the same records. A selected
+//! record depends only on selected ones, because its timestamp covers its dependencies. The order in which a
+//! replica has processed them is therefore a causal one, and the results are equal because concurrent updates
+//! commute.
 
 use crate::{
     Rules,

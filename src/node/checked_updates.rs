@@ -1,9 +1,9 @@
 //! Checked updates, which replace the values of other clients in one round trip.
 //!
-//! In a service such as the store, a write replaces only the values that its dependencies (`prev`) cover. To
-//! overwrite everything that a replica has, a client can first fetch the replica's value timestamp, but that
-//! costs a round trip. A busy client is optimistic instead: it sends the update at once, and asks the replica
-//! to refuse it if fetching first would have made a difference.
+//! In a service such as the built-in key-value store, a write replaces only the values that its dependencies
+//! (`prev`) cover. To overwrite everything that a replica has, a client can first fetch the replica's value
+//! timestamp, but that costs a round trip. A busy client is optimistic instead: it sends the update
+//! immediately, and asks the replica to refuse it if fetching first would have made a difference.
 //!
 //! The replica may check `prev`, but never changes it. A retry at another replica would get another `prev`,
 //! and the two records of one update would replace different values.
@@ -29,7 +29,7 @@ pub enum CheckState {
 }
 
 impl CheckState {
-    /// Notes that a copy of the update leaves. Returns whether it asks for a check.
+    /// Notes that a copy of the update is being sent. Returns whether it asks for a check.
     ///
     /// A retry after a timeout never asks for one. A replica may have recorded the first copy, so the client
     /// could not change the dependencies if the check failed.
@@ -82,14 +82,14 @@ impl ReplicaNode {
         }
 
         // The update may pass only if the reply tells the client about the updates that it has missed.
-        // Suppose that the client deletes a value that one of those has already deleted. Without depending on
-        // that update, the client could still read the value at another replica.
+        // Suppose that the client deletes a value that one of those updates has already deleted. Without
+        // depending on that update, the client could still read the value at another replica.
         let may_pass = self.replies_with_value_ts(replica)
             && replica.causal.value.has_seen_enough(&update.op, &update.prev);
         !may_pass && self.classify(replica, update) == UpdateClass::New
     }
 
-    /// Returns whether the reply to a causal update has the value timestamp, which the client merges.
+    /// Returns whether the reply to a causal update includes the value timestamp, which the client merges.
     ///
     /// The reply omits it if updates must be acknowledged by several replicas. The session must then survive
     /// the loss of this replica, so it must not depend on updates that exist only here.

@@ -5,6 +5,9 @@
 //! A handler gets the constants (`self`), the variables (`state`), an input, and a place for its effects. It
 //! is one atomic step. It does not depend on time, randomness or hash order, and it cannot fail: invalid
 //! input was rejected before, or is answered with a refusal.
+//!
+//! The *runtime*, or *host*, is the code that calls the handlers. `mod.rs` routes each input to its handler,
+//! `gossip.rs` handles gossip, and `limits.rs` has the limits.
 
 use crate::{
     Destination, Effects, Event, Message, Refusal, Rules, Timer,
@@ -33,7 +36,8 @@ pub struct ReplicaNode {
     /// The founding members to which the replica gossips without being asked. After epoch 0, it gossips to
     /// all.
     pub partners: Vec<ReplicaId>,
-    /// Number of accepted updates after which gossip is sent at once. With zero, only the timer sends gossip.
+    /// Number of accepted updates after which gossip is sent immediately. With zero, only the timer sends
+    /// gossip.
     pub batch: u32,
     /// Whether it requests missing records that a client's request depends on.
     pub pulls: bool,
@@ -45,7 +49,8 @@ pub struct ReplicaNode {
     pub reports_leaves: bool,
     /// Limits for blocked requests and for messages.
     pub limits: Limits,
-    /// Further limits for the gossip of the next step, which the runtime sets from the state of its link.
+    /// Further limits for the gossip of the next step, which the runtime sets from the state of its
+    /// connection to the peer.
     pub window: Option<GossipWindow>,
     pub(crate) rules: &'static Rules,
 }
@@ -70,7 +75,7 @@ pub struct ReplicaState<S: Service> {
 }
 
 impl<S: Service> ReplicaState<S> {
-    /// Returns the members that are known to leave. `me` is the entry of this replica.
+    /// Returns the members that are known to be leaving. `me` is the entry of this replica.
     pub fn leaving(&self, me: ReplicaId) -> Leaving {
         let own = if self.durable.leave_request().is_some() { 1 << me.0 } else { 0 };
         match self.leaving_peers | own {
@@ -195,7 +200,7 @@ impl ReplicaNode {
                     return fx.refuse(id, reason);
                 }
                 if !is_causal() {
-                    return self.on_ordered_update(state, update, true, fx);
+                    return self.on_ordered_update(state, update, /* replies */ true, fx);
                 }
             }
             UpdateClass::Duplicate if is_causal() && !state.durable.is_ordered(id) => {}
@@ -220,7 +225,8 @@ impl ReplicaNode {
         }
     }
 
-    /// Decides whether an update could get a record here. The host asks before it applies its own limits.
+    /// Decides whether an update could get a record here. The host calls this before it applies its own
+    /// limits.
     pub fn classify<S: Service>(
         &self,
         replica: &DurableState<S>,
@@ -233,7 +239,7 @@ impl ReplicaNode {
         }
 
         // Read replicas, removed members and leaving members accept no updates. See
-        // `docs/corner-cases.md#c23-readers`.
+        // `docs/corner-cases.md#c23-read-replicas`.
         if !self.is_voter(replica) || !self.rules.may_record(replica.leave_request().is_some()) {
             return UpdateClass::ReadOnly;
         }
@@ -338,8 +344,8 @@ impl ReplicaNode {
         });
     }
 
-    /// Requests the first missing record of a request from the replica that made it, or from the leader of
-    /// ordered updates. A read replica polls instead.
+    /// Pulls the first record that `prev` counts and this replica lacks. The pull goes to the replica that
+    /// accepted that record, or to the consensus leader for an ordered update. A read replica polls instead.
     pub fn pull_for<S: Service>(
         &self,
         state: &ReplicaState<S>,
@@ -372,7 +378,8 @@ impl ReplicaNode {
         !state.durable.everywhere().covers(&known)
     }
 
-    /// Runs a handler of the causal protocol with the current members, and completes its messages.
+    /// Runs a handler of the causal protocol with the current members, and then adds the membership
+    /// information to its messages.
     pub fn causal_step<S: Service>(
         &self,
         state: &mut ReplicaState<S>,
@@ -407,7 +414,8 @@ impl ReplicaNode {
             keeps_records_for: others()
                 .filter(|peer| self.rules.blocks_discard(*peer, membership))
                 .collect(),
-            // With `ack_replicas` above 1, the client waits until peers have the update, so send it at once.
+            // With `ack_replicas` above 1, the client waits until peers have the update, so send it
+            // immediately.
             batch: if self.settings(replica).ack_replicas() > 1 { 1 } else { self.batch },
             pulls: self.pulls && !self.is_read_replica(),
             relays: self.relays,

@@ -1,5 +1,5 @@
 //! Removes values whose time to live has passed. Each member does this with a causal update of its own,
-//! without consensus. Leases need consensus, and `ordered/ticks.rs` ends them.
+//! without consensus. Leases need consensus, and `ordered/ticks.rs` expires them.
 //!
 //! The update names what it removes, so a wrong clock can remove a value early or late, but cannot make
 //! replicas differ.
@@ -17,7 +17,8 @@ pub const CLOCK_TOLERANCE_MS: u64 = 2_000;
 
 /// The time of day that a member trusts, in milliseconds since 1970.
 ///
-/// The two times differ only if the clocks have no majority. Values then expire late rather than early.
+/// The two times differ only if the member distrusts its own clock, and an even number of clocks gives two
+/// medians. In that case, values expire late rather than early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrustedTime {
     /// The member removes the values that have expired at this time.
@@ -88,8 +89,8 @@ impl ReplicaNode {
             op,
         };
 
-        // Skip the update if an earlier expiry is still blocked behind a barrier, because both would remove
-        // the same values.
+        // Skip the update if an earlier expiry is still blocked behind a barrier (see
+        // `ordered/paxos/mod.rs`), because both would remove the same values.
         if replica.pending_from(client).next().is_some()
             || self.classify(replica, &update) != UpdateClass::New
             || self.is_held_back(replica, &update)

@@ -2,12 +2,13 @@
 //! The runtime decides when and to whom they are sent.
 //!
 //! A subscriber's *cursor* is the value timestamp of the replica that served it last. At the end of a step, a
-//! value timestamp covers exactly the records that the replica has processed. So the cursor tells which
-//! updates the subscriber has seen, and any replica can continue from there.
+//! value timestamp covers exactly the records that the replica has *processed*, which means applied or
+//! recognized as duplicates. So the cursor tells which updates the subscriber has seen, and any replica can
+//! continue from there.
 //!
 //! Three details matter:
 //!
-//! - A timestamp with the entry 3 does not cover the first three records of that replica, because one of
+//! - A timestamp with a 3 for some replica need not cover that replica's first three records, because one of
 //!   them can still be blocked. So the records are compared one by one, with their complete timestamps.
 //! - An update that two replicas have recorded has two timestamps, and a cursor can cover only one of them.
 //! - The merged timestamp of two cursors covers records that neither replica had processed. So the
@@ -52,7 +53,7 @@ struct FeedItem {
     ts: Timestamp,
     /// The timestamps of duplicate records, which exist if several replicas accepted the update.
     duplicate_ts: Vec<Timestamp>,
-    /// The merged timestamps of all records that were processed until then, this one included.
+    /// The merged timestamps of all records that were processed up to and including this one.
     upto: Timestamp,
     op_bytes: usize,
 }

@@ -1,6 +1,9 @@
 //! Gossip in a cluster whose members can change. These handlers ignore removed senders, spread the newest
 //! configuration (`membership/configuration.rs`), and keep track of logs that need several messages.
 //! `causal/gossip.rs` exchanges the records themselves.
+//!
+//! `membership/configuration.rs` also defines epochs, cuts and gaps. A *partner* is a peer that gets gossip
+//! without asking, and a *pull* is a request for missing records.
 
 use crate::{
     Destination, Effects, Gossip, Message,

@@ -25,7 +25,7 @@ pub struct HeldReplies<Note> {
 }
 
 impl<Note> HeldReplies<Note> {
-    /// Starts without replies. `ack_replicas` replicas must have an update, including `me`.
+    /// Creates an empty set. A reply waits until `ack_replicas` replicas, including `me`, have its update.
     pub fn new(me: ReplicaId, ack_replicas: u16) -> Self {
         Self { me, ack_replicas, replies: BTreeMap::new() }
     }
@@ -40,7 +40,7 @@ impl<Note> HeldReplies<Note> {
         self.ack_replicas = ack_replicas;
     }
 
-    /// Holds the reply to an update if too few replicas have the update. Returns whether it must wait.
+    /// Holds the reply to an update if too few replicas have the update. Returns whether the reply must wait.
     pub fn hold<S: Service>(
         &mut self,
         id: RequestId,
@@ -48,7 +48,7 @@ impl<Note> HeldReplies<Note> {
         note: Note,
         state: &ReplicaState<S>,
     ) -> bool {
-        if self.ack_replicas <= 1 || is_held_by(self.ack_replicas, self.me, state, ts) {
+        if self.ack_replicas <= 1 || is_stored_by(self.ack_replicas, self.me, state, ts) {
             return false;
         }
 
@@ -67,7 +67,7 @@ impl<Note> HeldReplies<Note> {
     ) -> Vec<(Destination, Message<S>)> {
         let mut released = Vec::new();
         self.replies.retain(|id, (ts, note)| {
-            let is_replicated = is_held_by(self.ack_replicas, self.me, state, ts);
+            let is_replicated = is_stored_by(self.ack_replicas, self.me, state, ts);
             // If the replica has forgotten the update, it cannot build the reply, but then the client has
             // finished the request and needs none.
             if is_replicated && state.durable.timestamp_of(*id).is_some() {
@@ -83,7 +83,7 @@ impl<Note> HeldReplies<Note> {
 
 /// Returns whether this replica has all updates in `ts`, and at least `count` members have them. Members that
 /// have asked to leave do not count.
-fn is_held_by<S: Service>(
+fn is_stored_by<S: Service>(
     count: u16,
     me: ReplicaId,
     state: &ReplicaState<S>,

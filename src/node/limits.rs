@@ -1,5 +1,5 @@
-//! Limits on the data that a replica or client keeps or sends at once. They are fields of [`Limits`], so that
-//! a small model can lower them far enough to reach them.
+//! Limits on the data that a replica or client keeps or sends at a time. They are fields of [`Limits`], so
+//! that a small model can lower them far enough to reach them.
 //!
 //! An update or query is *blocked* while it waits for missing dependencies. A *pull* is a replica's request
 //! for the records that it lacks, and a *step* is one call of a handler.
@@ -51,7 +51,7 @@ const DISCARD_BYTES_MAX: usize = 8 << 20;
 /// The limits of a replica or client. Each field is a maximum. Production uses [`Limits::STANDARD`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Independent updates that a client has in progress at once.
+    /// Independent updates that a client has in progress concurrently.
     pub in_flight: usize,
     /// Updates that wait for missing dependencies. Gossip may bring more.
     pub pending_updates: usize,

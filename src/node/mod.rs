@@ -6,10 +6,10 @@
 //! |---|---|
 //! | `dispatch.rs`, `gossip.rs` | check each input, and pass it to the right handler. Start here |
 //! | `durable_state/` | the state that survives a crash, and its changes |
-//! | `limits.rs` | how much a node keeps or sends at once |
+//! | `limits.rs` | how much a node keeps or sends at a time |
 //! | `checked_updates.rs` | writes that replace the values of other clients in one round trip |
 //! | `held_replies.rs` | replies that wait until several replicas have the update |
-//! | `expiry.rs` | the removal of values whose time to live has ended |
+//! | `expiry.rs` | the removal of values whose time to live has passed |
 //! | `feed.rs` | the recently applied updates, for subscribers |
 //! | `audit.rs` | the value at an agreed timestamp, so that replicas can compare their data |
 //! | `rules.rs` | the decisions that seeded bugs can replace |
@@ -86,7 +86,7 @@ pub enum Input<S: Service> {
     Expiry(S::Op),
 }
 
-/// The calls through which a driver runs replicas and clients. A test overrides them to seed a bug.
+/// The calls through which a model or a test runs replicas and clients. A test overrides them to seed a bug.
 pub trait Steps<S: Service> {
     /// Calls [`ReplicaNode::start`].
     fn start(

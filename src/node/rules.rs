@@ -1,5 +1,7 @@
 //! The decisions about limits, subscriptions and audits that a seeded bug can replace.
 //! [`rules`](crate::rules) explains the purpose of this table.
+//!
+//! `feed.rs` explains feeds and cursors, and `audit.rs` explains captured values and targets.
 
 use crate::{
     causal::{RecordKey, ReplicaId, Timestamp},
@@ -57,8 +59,8 @@ rules! {
         value_ts.covers(target)
     }
 
-    /// The target must cover the whole timestamp of a compared record. Its number is not enough, because a
-    /// blocked record can be overtaken by later ones of its origin.
+    /// The target must cover the whole timestamp of a compared record. The record's sequence number is not
+    /// enough, because a blocked record can be overtaken by later ones of its origin.
     fn is_compared(target: &Timestamp, key: RecordKey, ts: &Timestamp) -> bool { target.covers(ts) }
 
     /// A duplicate record is applied to a captured value as a new update if the first record was skipped for

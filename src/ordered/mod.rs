@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `paxos/` | consensus: ballots, promises, proposals and the change of the leader. Start here |
 //! | `proposals.rs` | which requests the leader proposes next, and the barrier before an immediate update |
-//! | `ticks.rs` | the ordered updates with which the leader ends timeouts, such as leases |
+//! | `ticks.rs` | the ordered updates with which the leader expires timeouts, such as leases |
 //! | `rules.rs` | the decisions that seeded bugs can replace, such as the size of a quorum |
 
 mod paxos;

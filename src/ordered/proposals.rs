@@ -1,5 +1,8 @@
 //! How the leader decides what to propose next. It batches forced updates, and proposes an immediate update
 //! alone, after every member has raised its barrier. `paxos/mod.rs` defines these terms.
+//!
+//! If a member does not raise its barrier in time, the leader *declines* the immediate update: it fills the
+//! position with an operation that has no effect. The limits for batches and tries are in `paxos/mod.rs`.
 
 use crate::{
     Effects, Event, Message, Timer,
@@ -90,8 +93,8 @@ impl ReplicaNode {
         self.propose_updates(state, vec![update], |op| Some(op.clone()), fx);
     }
 
-    /// Proposes the immediate update of the leader's barrier if all barriers are raised, or declines it after
-    /// the last try.
+    /// Proposes the immediate update that the leader is preparing if all barriers are raised, or declines it
+    /// after the last try.
     fn propose_prepared<S: Service>(&self, state: &mut ReplicaState<S>, fx: &mut Effects<S>) {
         let Phase::Leader { barrier: Some(barrier), .. } = &state.consensus.phase else { return };
         let update = &state.consensus.requests[&barrier.id].update;

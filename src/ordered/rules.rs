@@ -1,5 +1,8 @@
 //! The decisions about consensus and ordered updates that a seeded bug can replace.
 //! [`rules`](crate::rules) explains the purpose of this table.
+//!
+//! `paxos/mod.rs` defines positions, views, ballots, barriers and immediate updates. The parameter `ordered`
+//! is a timestamp's count of ordered updates.
 
 use crate::{
     causal::{ReplicaId, Timestamp},
@@ -18,7 +21,8 @@ rules! {
     /// A replica that waits for consensus starts its timer, unless the timer runs already.
     fn starts_order_timer(awaits_order: bool, runs: bool) -> bool { awaits_order && !runs }
 
-    /// An ordered update depends on all updates in the value by which the service decided it.
+    /// An ordered update depends on all updates that the leader had applied when the service decided its
+    /// outcome.
     fn ordered_prev(value_ts: &Timestamp, prev: &Timestamp) -> Timestamp { value_ts.clone() }
 
     /// A quorum is a majority of the voters, so any two quorums have a replica in common.
@@ -56,7 +60,7 @@ rules! {
     /// A causal update runs after the ordered update for which its replica had raised the barrier.
     fn behind_barrier(ordered: u64, barrier: u64) -> u64 { ordered.max(barrier) }
 
-    /// An immediate update follows when all replicas that take updates have raised their barriers.
+    /// The leader proposes an immediate update only when all members have raised their barriers.
     fn is_barrier_complete(raised: usize, others: usize) -> bool { raised == others }
 
     /// Before an immediate update, the leader must have all updates that were recorded without the barrier.
@@ -74,7 +78,7 @@ rules! {
         earlier_ms.map_or(0, |ms| ms.saturating_add(elapsed_ms))
     }
 
-    /// A member trusts its clock unless it differs from those of most peers that the member hears.
+    /// A member trusts its clock unless it differs from those of most peers that the member hears from.
     fn trusts_own_clock(differing: usize, peers: usize) -> bool { 2 * differing <= peers }
 
     /// With an even number of clocks, expiry follows the earlier of the two medians, because removing a value

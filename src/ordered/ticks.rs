@@ -14,7 +14,7 @@ use crate::{
 use std::mem;
 
 impl ReplicaNode {
-    /// Returns whether the host must call [`ReplicaNode::on_clock`], because the value has timeouts.
+    /// Returns whether the runtime must call [`ReplicaNode::on_clock`], because the value has timeouts.
     pub fn needs_clock<S: Service>(&self, state: &ReplicaState<S>) -> bool {
         let has_timeouts = || !state.durable.value().timeouts().is_empty();
         state.consensus.stopwatch.is_some()
@@ -22,7 +22,8 @@ impl ReplicaNode {
                 && ServicePanic::catch("timeouts", &(), has_timeouts) != Ok(false)
     }
 
-    /// Handles the monotonic time since the last call, in milliseconds.
+    /// Advances all timeouts by `elapsed_ms`, the monotonic time since the last call. If one expires, the
+    /// leader proposes a tick.
     pub fn on_clock<S: Service>(
         &self,
         state: &mut ReplicaState<S>,

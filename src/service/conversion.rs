@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 type Records<S> = Vec<Arc<LogRecord<S>>>;
 
-/// Converts the parts of a message that have data of the service `A`, and copies all other fields. A
-/// conversion always visits the parts in the same order, and ends at the first error `E`.
+/// Converts the parts of a message that contain data of the service `A`, and copies all other fields. A
+/// conversion always visits the parts in the same order, and stops at the first error `E`.
 #[expect(clippy::type_complexity, reason = "an alias would hide the signatures")]
 pub struct Converter<A: Service, B: Service, Context, E> {
     /// The first argument of each function.

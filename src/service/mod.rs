@@ -1,4 +1,8 @@
 //! The application: the trait that a program implements to replicate its data, and the types in its methods.
+//!
+//! [`Service`] is in this file. `keys.rs` describes which data a request touches, and `samples.rs` how to
+//! test a service. `migration.rs` and `conversion.rs` convert data and messages between versions of a
+//! service, and `panics.rs` catches panics in its methods.
 
 mod conversion;
 mod keys;
@@ -14,7 +18,7 @@ pub use samples::{Completed, Model, ModelStep, Property, Samples, SearchSettings
 
 use crate::{
     causal::{ClientId, RequestId, Timestamp},
-    storage::Tables,
+    storage::{Tables, encoding::Erasure},
 };
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -54,9 +58,9 @@ impl<S> Hashable for S where
 
 /// An update with its identifier and its position in the causal order.
 ///
-/// Most services use only `op`. A service that distinguishes concurrent updates from ordered ones, such as a
-/// register with several values, checks whether `prev` covers a timestamp of the other update. It must then
-/// know *all* timestamps of the other update: see [`Service::merge_duplicate`].
+/// Most services use only `op`. A service that must know whether another update is concurrent with this one,
+/// such as a register with several values, checks whether `prev` covers a timestamp of the other update. It
+/// must then know *all* timestamps of the other update: see [`Service::merge_duplicate`].
 ///
 /// Store and compare timestamps whole. A new member can add an entry to later timestamps, and after a restore
 /// into a smaller cluster, the index of an entry need not match the number of a replica.
@@ -209,7 +213,8 @@ pub trait Service: Datum + Default {
     /// Applies one update. It cannot fail and returns nothing, because updates do not read.
     ///
     /// After a panic, the replica reloads its value from disk. It refuses the update if nobody has stored it
-    /// yet. Otherwise the update and its successors stay blocked there until a corrected program starts.
+    /// yet. Otherwise the update and all that depend on it stay blocked there until a corrected program
+    /// starts.
     fn apply(&mut self, update: AppliedUpdate<'_, Self::Op>);
 
     /// Answers a query.
@@ -232,8 +237,8 @@ pub trait Service: Datum + Default {
         false
     }
 
-    /// Returns a replacement for an answer that is too large for a message, for example a page in which a
-    /// placeholder stands for a large value. By default there is none, and the client gets an error.
+    /// Returns a replacement for an answer that is too large for a message, for example a page of results in
+    /// which a placeholder stands for a large value. By default there is none, and the client gets an error.
     fn shortened(answer: &Self::Answer) -> Option<Self::Answer> {
         let _ = answer;
         None
@@ -287,8 +292,9 @@ pub trait Service: Datum + Default {
 
     /// The oldest version whose data and requests this one reads without a migration.
     ///
-    /// Since then, the types may only have gained variants, and fields with `#[serde(default)]`. A replica
-    /// checks that at its start. It cannot check that the earlier operations still have the same effect.
+    /// Since that version, the types may only have gained variants, and fields with `#[serde(default)]`. A
+    /// replica checks that at its start. It cannot check that the earlier operations still have the same
+    /// effect.
     const COMPATIBLE_SINCE: u32 = Self::VERSION;
 
     /// The format of the data. Changing it requires a new [`Service::VERSION`], just like changing a type.
@@ -316,8 +322,9 @@ pub trait Service: Datum + Default {
     /// only on what its session has seen. A write then also overwrites values that other clients have
     /// written, as in the built-in key-value store.
     ///
-    /// This costs a further round trip to the nearest replica. A busy session saves it for a causal update
-    /// that [sets no deadline](Service::may_set_deadline) and [has seen enough](Service::has_seen_enough).
+    /// This costs a further round trip to the nearest replica. A session that has just heard from its replica
+    /// is probably up to date, so it skips that round trip for a causal update that
+    /// [sets no deadline](Service::may_set_deadline) and [has seen enough](Service::has_seen_enough).
     const REPLACES_LATEST: bool = false;
 
     /// Returns whether an update with the dependencies `prev` has the same effect on this value as if its
@@ -427,9 +434,9 @@ pub trait Service: Datum + Default {
 
     /// Returns whether this operation may compute a deadline from its [time](AppliedUpdate::time_ms).
     ///
-    /// Such an update needs a fresh time. If it reused the time of an earlier response, its value would
-    /// expire early. Returning `false` can therefore save a round trip, with [`Service::REPLACES_LATEST`] or
-    /// with an idempotency key over HTTP.
+    /// If not, a client can save a round trip by giving the update the time of an earlier response. With a
+    /// deadline, that would make the value expire early. This matters only with [`Service::REPLACES_LATEST`]
+    /// or with an idempotency key over HTTP.
     fn may_set_deadline(op: &Self::Op) -> bool {
         let _ = op;
         true
@@ -476,8 +483,9 @@ pub trait Service: Datum + Default {
     /// Returns the keys whose values can be in the answer, or can influence it. A client of the HTTP API
     /// needs the right to read them.
     ///
-    /// Subscribers of the query can miss an update of other [keys](Service::keys_of_update). The default, all
-    /// keys, is always correct, but then every update costs time for this query's subscribers.
+    /// The replica need not tell the query's subscribers about updates of other
+    /// [keys](Service::keys_of_update). The default, all keys, is always correct, but then every update costs
+    /// time for this query's subscribers.
     fn keys_of_query(query: &Self::Query) -> Vec<Keys<'_>> {
         let _ = query;
         vec![Keys::ALL]
@@ -499,7 +507,7 @@ pub trait Service: Datum + Default {
     /// - `Some(true)`: subscribers are told of every such update.
     /// - `Some(false)`: the update never changes this answer.
     /// - `None`, the default: subscribers are told if the answer has changed. A change that was undone
-    ///   at once can be left out. The replica has to answer the query after each update to find out.
+    ///   immediately can be left out. The replica has to answer the query after each update to find out.
     ///
     /// Never return `Some(true)` if the [keys of the update](Service::keys_of_update) and the [keys of the
     /// query](Service::keys_of_query) are disjoint, because the replica may skip such an update without
@@ -537,7 +545,7 @@ pub trait Service: Datum + Default {
 
     /// The encoding hooks of the type-erased service, which stands for a service chosen at run time.
     #[doc(hidden)]
-    const ERASURE: Option<crate::storage::encoding::Erasure> = None;
+    const ERASURE: Option<Erasure> = None;
 
     /// Returns [`Service::ENCODING`]. Generic code calls this function, because an erased service has no
     /// constants.
@@ -585,7 +593,8 @@ pub struct StaleCopy<'a> {
     pub changed: &'a [Keys<'a>],
     /// The [`Refresh::last_key`] of the last answer.
     pub last_key: Option<&'a str>,
-    /// The size limit, in bytes. The encoded answer plus twice the length of [`Refresh::last_key`] must fit.
+    /// The size limit, in bytes. It covers the encoded answer and the subscriber's cursor, in which
+    /// [`Refresh::last_key`] takes twice its length.
     pub bytes_max: usize,
 }
 
@@ -594,7 +603,7 @@ pub struct StaleCopy<'a> {
 pub struct Refresh<Answer> {
     /// The answer that brings the copy up to date, as far as `last_key`.
     pub answer: Answer,
-    /// The key at which the copy ends, if further pages follow. It has at most
+    /// The key at which the copy ends, if the answer is paginated and further keys follow. It has at most
     /// [`KEY_BYTES_MAX`](crate::storage::KEY_BYTES_MAX) bytes.
     pub last_key: Option<String>,
 }
@@ -643,7 +652,7 @@ impl<S: Service> Migrations<S> {
 /// Returns the reason to give the client if the decided operation declines its update, and otherwise `None`.
 pub fn reason_to_decline<S: Service>(decided: &S::Op) -> Option<String> {
     if S::fence().as_ref() == Some(decided) {
-        return Some("a replica that takes updates does not answer, or has a failed update".into());
+        return Some("a member does not answer, or its service has panicked on an update".into());
     }
 
     // If `refusal` panics, report the update as applied, because we cannot promise that it had no effect.

@@ -66,7 +66,7 @@ pub struct SearchSettings {
     pub random_histories: Option<u64>,
     /// The seed of the random histories.
     pub seed: u64,
-    /// The time limits of the service.
+    /// The time limits of the service: see [`Samples::durations`].
     pub durations: Vec<Duration>,
     /// The names of the operation and query variants that the check need not exercise.
     pub excluded: Vec<String>,
@@ -119,7 +119,8 @@ pub enum ModelStep<S: Service> {
     Computed(Computation<S>),
 }
 
-/// Clients with given requests, for a scenario that is longer than the generated scripts.
+/// A hand-written scenario that lists the requests of each client. It can be longer than the generated
+/// scripts.
 ///
 /// A client waits for the reply to each of its requests before the next one, and can use any replica for
 /// each. A query makes its later updates depend on the updates in the answer.
@@ -240,9 +241,9 @@ impl<S: Service> Samples<S> {
     }
 
     /// Like [`Samples::operations`], but `list` also gets the client's number. Use it for operations that
-    /// name their author.
+    /// name the client that sends them.
     ///
-    /// The numbers are below 200. An author can make several updates, and then sees its earlier ones.
+    /// The numbers are below 200. A client can make several updates, and then sees its earlier ones.
     pub fn operations_of(
         mut self,
         list: impl Fn(&S, u64) -> Vec<S::Op> + Send + Sync + 'static,

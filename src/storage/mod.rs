@@ -1,5 +1,7 @@
 //! How data is represented for storage: a [`Table`] is an ordered map that can be larger than memory, and
 //! [`encoding`] turns a service's data into bytes. Nothing here opens a file; `chinwag-runtime` does that.
+//!
+//! A replica's journal and its commits are in `crates/node/src/replica/durability`.
 
 pub mod encoding;
 mod table;

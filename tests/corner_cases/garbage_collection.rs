@@ -17,7 +17,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 /// A copy of a request arrives after its record and its identifier were removed. It arrives at a replica that
 /// had never received it from the client.
-/// See `docs/corner-cases.md#c11-a-late-duplicate-after-everything-was-collected`.
+/// See `docs/corner-cases.md#c11-a-late-duplicate-after-garbage-collection`.
 #[test]
 fn late_copy_of_a_forgotten_request_makes_no_record() {
     for late_at in 0..3 {

@@ -45,8 +45,8 @@ fn results_match_the_golden_vectors() {
 /// except `a`.
 ///
 /// - `docs/corner-cases.md#c1-a-timestamp-is-not-a-count-of-applied-updates`
-/// - `docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-deduplication-table`
-/// - `docs/corner-cases.md#c3-applying-one-update-makes-others-ready`
+/// - `docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-executed-operation-table`
+/// - `docs/corner-cases.md#c3-applying-one-update-makes-others-stable`
 pub fn master_interleaving() -> (Cluster, usize) {
     let mut cluster = Cluster::build(Membership::new(3), |node| node.pulls = false);
     let ann = cluster.client(rm(0));

@@ -79,7 +79,7 @@ class Server:
         self._prefix = quote(parts.path, safe="/%:@!$&'()*+,;=") + "/v1/"
         self._headers = {"Host": parts.netloc.encode("idna").decode(), **headers}
 
-        #: False once the server has refused a checked write (see `_update`) because of a proxy or a NAT.
+        #: False once the server has refused a checked update (see `_update`) because of a proxy or a NAT.
         self.takes_checked = True
         self.heard_at = self._failed_at = -math.inf
         #: The times of the first failure and of the first ping since the last response.

@@ -69,7 +69,7 @@ class Request:
     def on_connection(self, local: Any, remote: Any) -> dict[str, str]:
         """Marks the request as sent, just before it is written, and returns additional headers.
 
-        A checked write (see `_update`) names the addresses of its socket, so that the server can detect a
+        A checked update (see `_update`) names the addresses of its socket, so that the server can detect a
         proxy, which might duplicate the request.
         """
         self.is_sent = True

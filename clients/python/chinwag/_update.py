@@ -1,7 +1,7 @@
 """Sends an update so that it takes effect at most once. `_requests` chooses the servers.
 
 A write replaces the values that its session token covers, so the client normally asks the server for a
-current token first. A checked write saves this round trip: it carries the tokens that the session already
+current token first. A checked update saves this round trip: it carries the tokens that the session already
 has, and the server refuses it if they miss a value that it should replace.
 
 An update is in doubt if an attempt may have taken effect without a reply saying so. Its retries must then
@@ -17,7 +17,7 @@ from ._requests import TOKENS_MAX, Attempt, Requests
 from ._session import Session, Tokens
 from ._types import Receipt
 
-#: The maximum age, in seconds, of a token that a checked write may use.
+#: The maximum age, in seconds, of a token that a checked update may use.
 _TOKEN_AGE_MAX = 0.1
 
 
@@ -81,7 +81,7 @@ class Update:
         return await self._send(attempt)
 
     def _begin_checked(self, attempt: Attempt) -> bool:
-        """Prepares a checked write if this is the first attempt, and its server has just answered."""
+        """Prepares a checked update if this is the first attempt, and its server has just answered."""
         is_allowed, self._may_be_checked = self._may_be_checked, False
         # Read `last_success` before `seen`, so that the tokens cover that response even if another thread
         # receives a later one in between.
@@ -132,7 +132,7 @@ class Update:
 
 
 class _CheckFailed(Error):
-    """A server has refused the only copy of a checked write. The session does not adopt its `token`."""
+    """A server has refused the only copy of a checked update. The session does not adopt its `token`."""
 
     def __init__(self, cause: Error, token: str | None) -> None:
         super().__init__(cause.code, str(cause), cause.status)

@@ -13,7 +13,7 @@ export declare class Server {
     #private;
     readonly url: string;
     /**
-     * Whether to try checked writes (see update.ts). False if the transport does not know the addresses of its
+     * Whether to try checked updates (see update.ts). False if the transport does not know the addresses of its
      * socket, or if the server is behind a proxy or a NAT.
      */
     acceptsCheckedUpdates: boolean;

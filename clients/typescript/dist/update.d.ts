@@ -2,7 +2,7 @@ import { type CallOptions } from "./failover.js";
 import type { Session } from "./session.js";
 import type { Receipt } from "./types.js";
 export interface UpdateOptions extends CallOptions {
-    /** Whether the operation may be sent as a checked write. */
+    /** Whether the operation may be sent as a checked update. */
     isCheckable?: boolean;
     /** Whether it does no harm if several attempts take effect. */
     isIdempotent?: boolean;

@@ -1,7 +1,7 @@
 // Sends an update so that it takes effect at most once.
 //
 // A write replaces the values that its session token covers, so the client normally asks the server for a
-// current token first. A checked write saves this round trip: it carries the tokens that the session already
+// current token first. A checked update saves this round trip: it carries the tokens that the session already
 // has, and the server refuses it if they miss a value that it should replace.
 //
 // An update is in doubt if an attempt may have taken effect without a reply saying so. Its retries must then
@@ -10,11 +10,11 @@ import { sessionHeaders } from "./attempt.js";
 import { DeclinedError } from "./errors.js";
 import { withFailover } from "./failover.js";
 /**
- * The maximum age of a token that a checked write may use. It is short because a retry is not checked, and so
+ * The maximum age of a token that a checked update may use. It is short because a retry is not checked, and so
  * does not replace the values that others have written since the token was issued.
  */
 const TOKEN_AGE_MS_MAX = 100;
-/** The codes with which a server refuses a checked write. The reply has a token for sending it anew. */
+/** The codes with which a server refuses a checked update. The reply has a token for sending it anew. */
 const REFUSAL_CODES = ["indirect_connection", "session_required", "token_outdated"];
 export async function sendUpdate(session, body, options) {
     const update = new Update(session, body, options);
@@ -75,7 +75,7 @@ class Update {
         return await this.#sendWithTokenOf(attempt, await attempt.get("/v1/session", this.#tokens));
     }
     /**
-     * Sends a checked write, and falls back to an ordinary one if the check fails.
+     * Sends a checked update, and falls back to an ordinary one if the check fails.
      *
      * The request names the addresses of its socket, and the server accepts it only if it sees the same ones.
      * Otherwise a proxy could send two copies, and return the refusal of one although the other took effect.

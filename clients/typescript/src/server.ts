@@ -26,7 +26,7 @@ const GONE_AFTER_MS = 3_000;
 export class Server {
   readonly url: string;
   /**
-   * Whether to try checked writes (see update.ts). False if the transport does not know the addresses of its
+   * Whether to try checked updates (see update.ts). False if the transport does not know the addresses of its
    * socket, or if the server is behind a proxy or a NAT.
    */
   acceptsCheckedUpdates: boolean;

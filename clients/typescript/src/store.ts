@@ -41,7 +41,7 @@ export interface Summary {
   /** Whether the operation is known to need no quorum. */
   isCausal: boolean;
   /**
-   * Whether it can be a checked write (see update.ts): it has no time to live, condition, lock or context.
+   * Whether it can be a checked update (see update.ts): it has no time to live, condition, lock or context.
    */
   isCheckable: boolean;
 }

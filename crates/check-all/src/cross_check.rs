@@ -19,7 +19,8 @@ use chinwag_models::seeded_bugs::SeededBug;
 use stateright::{Checker, Model as _};
 use std::{collections::BTreeSet, sync::Arc};
 
-/// Stateright searches larger models only if `--model` names them, because it keeps whole states.
+/// The number of states above which a model is skipped, unless `--model` names it. Stateright keeps whole
+/// states in memory, so large models are expensive.
 const STATES_MAX: u64 = 20_000;
 
 /// Verifies models with both checkers. Any difference between them is a violation.
@@ -43,7 +44,9 @@ pub fn verify(
         models.iter().copied().filter(|model| !cli.models.is_empty() || is_small(model)).collect();
 
     let search = |runner: &SearchRunner, model: &&Model| {
-        // Disable eager delivery, because stateright counts the intermediate states that our checker skips.
+        // Turn off two options that would make the results differ. With `eager`, our checker delivers some
+        // messages immediately, and skips intermediate states that stateright counts. With
+        // `final_invariants`, it also checks the invariants after the fault-free end of each run.
         let model = Model { eager: false, final_invariants: false, ..(*model).clone() };
         // A seeded bug can make the state space infinite.
         let limits =
@@ -71,15 +74,15 @@ pub fn verify(
     let agreed = exits.iter().filter(|exit| **exit == Exit::Passed).count();
     let text = format!(
         "In {agreed} of {}, stateright found the same number of states, the same violations and the \
-         same situations as chinwag's model checker ({}). It judged every property, also convergence. \
-         Where consensus messages arrive at once, the numbers of states are not compared.",
+         same reachability results as chinwag's model checker ({}). It judged every property, also liveness. \
+         Where consensus messages arrive immediately, the numbers of states are not compared.",
         plural(exits.len(), "model"),
         seconds(runner.seconds())
     );
     let mut paragraphs = vec![text];
     if models.len() > exits.len() {
         paragraphs.push(format!(
-            "Left out: {}, which are pairs of features or have more than {} states. \
+            "Left out: {}, which are generated from two features or have more than {} states. \
              --model names any of them.",
             plural(models.len() - exits.len(), "model"),
             count(STATES_MAX)
@@ -114,8 +117,9 @@ fn compare(
     let found = report.findings.iter().filter(|finding| finding.depth.is_some());
     let ours: BTreeSet<_> = found.map(|finding| finding.property.name).collect();
     let unique = checker.unique_state_count() as u64;
-    // With `instant_consensus`, consensus messages arrive immediately, and only stateright counts the states
-    // in between. Such a model is too large without that bound, so we compare only its verdicts.
+    // With the reconfiguration option `instant_consensus`, consensus messages arrive immediately, and only
+    // stateright counts the states in between. Turning the option off would make the model too large, so we
+    // compare only the verdicts.
     let compares_counts = !model.changes.instant_consensus;
     if (compares_counts && unique != report.unique) || ours != theirs {
         let differing: Vec<_> = ours.symmetric_difference(&theirs).collect();

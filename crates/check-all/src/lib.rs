@@ -6,6 +6,12 @@
 //! A *seeded bug* is a deliberate mistake in the protocol, which shows that a property can fail. A
 //! *reachability check*, or *witness*, is a situation that must occur in some state, such as "a query waits".
 //! It shows that the properties about that situation do not hold vacuously.
+//!
+//! `cli/` parses the command line. The commands are in `verify.rs` (the default), `seeded_bugs.rs`,
+//! `show.rs`, `list.rs`, `cross_check.rs` (`--engine stateright`) and `explore/`. `runner.rs` runs their
+//! searches, and `vacuity.rs` detects checks that tested nothing. `counterexample/` and `actions.rs` put
+//! traces into words, and `output/` prints the results. The models and properties are in
+//! `crates/model-catalogue`.
 
 mod actions;
 mod cli;

@@ -1,4 +1,6 @@
 //! Lists the models, properties and seeded bugs.
+//!
+//! A model's *family* is its subject, and its *tier* is its size class, which `--deep` and `--all` select.
 
 use crate::{
     CommandResult, Exit,

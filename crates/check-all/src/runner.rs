@@ -7,7 +7,7 @@ use crate::{
 use chinwag_model_catalogue::{
     model::Model,
     model_checker::{Expectation, Options, PropertyInfo, Report, SearchEnd, Tables, Target, Trace},
-    node::is_panic_judged,
+    node::is_panic_caught,
     system::{System, search, shortest},
 };
 use chinwag_models::seeded_bugs::{SeededBug, Variant};
@@ -112,7 +112,7 @@ impl SearchRunner {
         self.threads
     }
 
-    /// Runs `work` on the items in parallel, with one thread per item, and passes the results to `on_result`
+    /// Runs `work` on the items in parallel, each on a single thread, and passes the results to `on_result`
     /// in the order of the items. If there is only one item, its search gets all threads.
     ///
     /// The limit on memory applies to the process, so the searches share it.
@@ -231,8 +231,8 @@ impl SearchRunner {
     }
 }
 
-/// Returns three quarters of the memory that is available now, so that a search ends before the system kills
-/// it. Without the files of Linux, it returns 4 GiB.
+/// Returns three quarters of the memory that is available now, so that a search stops before the system kills
+/// the process. Falls back to 4 GiB if neither `/proc` nor the cgroup tells the amount.
 fn default_memory_limit() -> u64 {
     let read = |path| fs::read_to_string(path).ok();
     let machine_bytes = read("/proc/meminfo").and_then(|text| {
@@ -260,7 +260,8 @@ static FIRST_PANIC: Mutex<Option<String>> = Mutex::new(None);
 /// Installs a panic hook that stores the first panic's message instead of printing it.
 pub fn capture_panics() {
     panic::set_hook(Box::new(|info| {
-        if is_panic_judged() {
+        // The model catches this panic, and reports it as a violated property.
+        if is_panic_caught() {
             return;
         }
         let mut first = FIRST_PANIC.lock().unwrap_or_else(|poisoned| poisoned.into_inner());

@@ -2,6 +2,8 @@
 //!
 //! Each seeded bug names a model and the property that must fail there. A few changes are declared harmless
 //! instead, and must *survive*: no property may fail in any small model.
+//!
+//! The bugs and these expectations are listed in [`SEEDED_BUGS`].
 
 use crate::{
     CliError, CommandResult, Exit,
@@ -59,8 +61,9 @@ impl SeededBugResult {
         self.states += report.unique;
         let is_inconclusive = !report.is_exhaustive() && report.violations().next().is_none();
         self.is_cut_off |= is_inconclusive && report.end != SearchEnd::States;
-        let killers = report.violations();
-        self.violations.extend(killers.map(|f: &Finding| (f.property.name, f.depth.unwrap_or(0))));
+        let violations = report.violations();
+        self.violations
+            .extend(violations.map(|f: &Finding| (f.property.name, f.depth.unwrap_or(0))));
     }
 }
 

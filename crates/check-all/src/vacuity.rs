@@ -1,5 +1,8 @@
 //! Detects checks that passed vacuously. For example, a model that allows retries says nothing about them if
 //! no client ever retried during the search.
+//!
+//! The *premise* of a property is the situation or the kind of action that must occur for the property to be
+//! tested at all.
 
 use crate::verify::ModelResult;
 use chinwag_model_catalogue::{
@@ -29,7 +32,7 @@ fn happened(report: &Report, kind: &str) -> bool {
 /// search was exhaustive.
 pub fn unused_actions(result: &ModelResult) -> Vec<&'static str> {
     match &result.report {
-        // A generated model does not promise that each of its features takes effect.
+        // Models with `states_max` are generated from pairs of features, which need not both take effect.
         Some(report) if report.is_exhaustive() && result.model.states_max.is_none() => {
             unused(result.model, report)
         }

@@ -1,4 +1,8 @@
 //! Verifies the models in the catalogue, and compares the results with the expected ones.
+//!
+//! The catalogue (`crates/model-catalogue`) gives each model's expected verdict, its size, and its
+//! *witnesses*: situations that the search must reach. A model's *family* is its subject, and its *tier* is
+//! its size class. A *pair* is a generated model that combines two features, such as `query+crash`.
 
 use crate::{
     CliError, CommandResult, Exit,
@@ -192,6 +196,7 @@ fn verify_model(
     }
 }
 
+/// Returns a message for each witness that the search did not reach.
 fn unseen<'a>(witnesses: &'a [&str], report: &'a Report) -> impl Iterator<Item = String> + 'a {
     let is_seen = |name: &str| report.finding(name).is_some_and(|found| found.depth.is_some());
     let unseen = witnesses.iter().filter(move |name| !is_seen(name));
@@ -218,7 +223,7 @@ fn expected_violation(model: &Model) -> Option<&'static str> {
     }
 }
 
-/// Returns the differences from the catalogue.
+/// Returns a message for each difference between the report and what the catalogue expects.
 fn find_problems(model: &Model, report: &Report) -> Vec<String> {
     let mut problems = violations(model, report);
     let refutes = expected_violation(model);

@@ -1,8 +1,8 @@
 //! The gossip architecture (lazy replication), as one protocol that is model-checked and deployed.
 //!
 //! Clients send updates and queries to any replica. Each request contains a timestamp of the updates that its
-//! client has seen. A replica logs an update, replies at once, and applies updates in causal order. A query
-//! waits until its dependencies are applied. Replicas exchange updates by gossip.
+//! client has seen. A replica logs an update, replies immediately, and applies updates in causal order. A
+//! query waits until its dependencies are applied. Replicas exchange updates by gossip.
 //!
 //! | Task | Start at | Feature |
 //! |---|---|---|
@@ -47,8 +47,8 @@
 //! eventually has all updates. An acknowledged update is on disk. The models check these properties within
 //! their bounds, and `docs/guarantees.md` states them exactly.
 //!
-//! A service can ask for a total order for some operations, and refuse them because of the current value:
-//! see [`Service::order`] and [`services::BankAccount`]. These need a quorum.
+//! A service can ask for a total order for some operations, and refuse them because of the current value: see
+//! [`Service::order`] and [`services::BankAccount`]. Such ordered updates need a quorum.
 
 pub mod testing;
 

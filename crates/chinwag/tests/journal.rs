@@ -229,14 +229,14 @@ fn directory_of_a_later_version_is_rejected_unchanged() {
     let identity = directory.path().join("identity");
     let text = fs::read_to_string(&identity).unwrap();
     let later =
-        with_checksum(&without_checksum(&text).unwrap().replace("format = 16", "format = 17"));
+        with_checksum(&without_checksum(&text).unwrap().replace("format = 17", "format = 18"));
     fs::write(&identity, &later).unwrap();
     let journal = fs::read(directory.path().join("journal.1")).unwrap();
 
     let refused = open(directory.path()).unwrap_err().to_string();
 
     let both =
-        "written in format 17, and this program reads format 16 only. Use the program that wrote";
+        "written in format 18, and this program reads format 17 only. Use the program that wrote";
     assert!(refused.contains("identity") && refused.contains(both), "{refused}");
     assert_eq!(fs::read_to_string(&identity).unwrap(), later);
     assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);

@@ -1,5 +1,9 @@
 //! The command `check` of a service's program. `chinwag::testing` runs the search, and this module reports
 //! the result.
+//!
+//! The *samples* are the operations, queries and properties that the service's author provides. A *history*
+//! is the updates of one execution, with their timestamps. A *script* is a short history that is enumerated
+//! exhaustively, and a *model* fixes the requests of each client. See `crates/service/src/check/mod.rs`.
 
 use crate::{CliError, error::exit, output, services};
 use chinwag_proto::service::{Samples, Service};
@@ -22,7 +26,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The end of the command's help.
+/// The exit codes, for `check --help`.
 pub const EXIT_CODES: &str = "Exit codes:
   0  no mistake in these runs
   1  a mistake
@@ -48,16 +52,16 @@ static PANIC: OnceLock<String> = OnceLock::new();
 /// Options of `check`.
 #[derive(Args)]
 pub struct CheckArgs {
-    /// Search only this model of the samples. Can be repeated.
+    /// Search only this model, out of those that the service's samples define. Can be repeated.
     #[arg(long = "model", value_name = "MODEL")]
     models: Vec<String>,
-    /// Search the generated scripts up to this number of updates [default: 3, or more if that is quick].
+    /// The maximum number of updates in a generated script [default: 3, or more if that is quick].
     #[arg(long, value_name = "N", conflicts_with = "models")]
     updates: Option<NonZeroUsize>,
     /// Try this number of random histories [default: 1000].
     #[arg(long, value_name = "N", conflicts_with = "models")]
     histories: Option<u64>,
-    /// Select other random histories [default: 0].
+    /// The seed of the random histories [default: 0].
     #[arg(long, value_name = "N", conflicts_with = "models")]
     seed: Option<u64>,
     /// Show the whole value after each step of a counterexample.
@@ -89,7 +93,8 @@ pub fn check(args: &CheckArgs) -> Result<ExitCode, CliError> {
     };
     let printer = Printer::new(args)?;
 
-    // The search catches the panics of the service, and repeats them to shorten the counterexample.
+    // Keep panics quiet, because the search catches those of the service, and provokes them many times while
+    // it shrinks the counterexample.
     panic::set_hook(Box::new(|info| {
         PANIC.get_or_init(|| info.to_string().replace('\n', " "));
     }));
@@ -247,6 +252,7 @@ impl Printer {
         }
     }
 
+    /// Writes the JSON report, if `--json` was given.
     fn report(&self, report: &Value) {
         if let Some(mut file) = self.json_file.as_ref() {
             output::line(&mut file, format_args!("{report:#}"));

@@ -61,7 +61,7 @@ commands! {
     Status(status::StatusArgs) => status::status;
     /// Find the problems of a cluster, and print their remedies.
     Doctor(doctor::DoctorArgs) => doctor::doctor;
-    /// Measure the speed of a cluster, or the limits of this machine.
+    /// Measure throughput and latency.
     #[command(subcommand)]
     Bench(crate::bench::BenchCommand) => crate::bench::run, if "bench";
     /// Find the mistakes of the service with its samples.
@@ -127,12 +127,12 @@ const STORE_COMMANDS: [&str; 5] = ["lock", "lease-guardian", "export", "import",
 pub fn command_line() -> clap::Command {
     let all = Command::augment_subcommands(clap::Command::new("chinwag")).about(ABOUT);
     let lock_codes = if services::has_store() { LOCK_EXIT_CODES } else { "" };
-    let command = with_own_commands("chinwag", &all)
+    let command = with_offered_commands("chinwag", &all)
         .version(env!("CARGO_PKG_VERSION"))
         .after_help([EXIT_CODES, lock_codes].concat());
     #[cfg(feature = "bench")]
     let command = command.mut_subcommands(|own| match own.get_name() {
-        "bench" => with_own_commands("bench", &own),
+        "bench" => with_offered_commands("bench", &own),
         _ => own,
     });
 
@@ -142,11 +142,11 @@ pub fn command_line() -> clap::Command {
 
 /// Returns a copy of `group` without the commands that this program does not offer. Hiding them is not
 /// enough, because a hidden command still has a help page and completions.
-fn with_own_commands(name: &'static str, group: &clap::Command) -> clap::Command {
-    let is_own = |name| services::has_store() || !STORE_COMMANDS.contains(&name);
+fn with_offered_commands(name: &'static str, group: &clap::Command) -> clap::Command {
+    let is_offered = |name| services::has_store() || !STORE_COMMANDS.contains(&name);
     clap::Command::new(name)
         .about(group.get_about().cloned().unwrap_or_default())
-        .subcommands(group.get_subcommands().filter(|own| is_own(own.get_name())).cloned())
+        .subcommands(group.get_subcommands().filter(|own| is_offered(own.get_name())).cloned())
         .subcommand_required(true)
         .arg_required_else_help(true)
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The end of the program's help.
+/// The exit codes, for the program's `--help`.
 pub const EXIT_CODES: &str = "Exit codes:
   0  success
   1  failed, without effect. A replica can succeed at the next start
@@ -51,7 +51,7 @@ impl CliError {
         Self::new(exit::FAILED, message)
     }
 
-    /// Returns an error in the command line, the configuration or the data directory.
+    /// Returns an error in the command line, the config file or the data directory.
     pub fn usage(message: impl fmt::Display) -> Self {
         Self::new(exit::USAGE, message)
     }

@@ -25,7 +25,7 @@ pub fn completions(args: &CompletionsArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Writes a page for the program and one for each of its commands.
+/// Writes a manual page for the program and one for each of its commands.
 pub fn man(args: &ManArgs) -> Result<(), CliError> {
     clap_mangen::generate_to(command_line(), &args.directory)
         .map_err(|error| CliError::usage(format!("{}: {error}", args.directory.display())))

@@ -2,6 +2,18 @@
 //!
 //! The `main` of a service's program calls [`run`]. The commands are compiled with this crate, so an edit of
 //! the service compiles only the service again.
+//!
+//! `commands.rs` lists all commands, and is the place to start. Their code is in:
+//!
+//! - `server/`: `serve` and `gateway`.
+//! - `cluster/`: a local cluster for experiments, whose links use `relay.rs`.
+//! - `client/`: reading and writing data.
+//! - `admin/`: `status`, `doctor`, members, settings and keys.
+//! - `data/`: data directories and backups.
+//! - `bench/`, `check.rs` and `generate.rs`: benchmarks, testing a service, and completions and manual pages.
+//!
+//! All commands share `services.rs` (the program's services), `error.rs` (exit codes), `output.rs` and
+//! `logs.rs`.
 
 /// Prints a line like the standard macro, but does not panic if the output is closed, as in
 /// `chinwag status | head -1`. The command then still runs to its end.
@@ -60,7 +72,7 @@ pub fn run<S: Service>() -> ExitCode {
     run_program(vec![ErasedSyntax::json(ServiceVTable::for_service::<S>())])
 }
 
-/// Runs the program of a service that has its own [`Syntax`] on the command line.
+/// Runs the program of a service that implements [`Syntax`] for its command line.
 pub fn run_with_syntax<S: Syntax>() -> ExitCode {
     run_program(vec![ErasedSyntax::new::<S>()])
 }
@@ -87,7 +99,8 @@ fn run_program(services: Vec<ErasedSyntax>) -> ExitCode {
     })
 }
 
-/// Reads the configuration of a command, with another key ring if one is given.
+/// Reads the config file of a command. `keys` overrides its key ring. The addresses of the current members
+/// are cached beside the file.
 fn config_with(path: &Path, keys: Option<&PathBuf>) -> Result<Config, CliError> {
     let mut config = read_config(path)?;
     config.members_file = Some(path.with_added_extension("members"));

@@ -1,4 +1,4 @@
-//! Forwards datagrams on loopback, at once or after a delay.
+//! Forwards datagrams on loopback, immediately or after a delay.
 //!
 //! The caller decides the fate of each datagram: `cluster/links.rs` cuts and delays the links of a local
 //! cluster, and the tests with real processes also drop and duplicate datagrams.

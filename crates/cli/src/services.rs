@@ -2,6 +2,9 @@
 //!
 //! No command is generic. Each one calls [`select`] and then works with `ErasedService`, so the commands are
 //! compiled once, and not again when a user edits a service.
+//!
+//! The program `chinwag` has several *ready-made* services, of which the key-value service is called the
+//! *store*. A user's program has one service.
 
 use crate::{
     CliError, Syntax,
@@ -85,8 +88,8 @@ pub trait ServiceArgs: Args + Default {
     }
 }
 
-/// The values of some [`ServiceArgs`]. A program that does not offer these options rejects them as unknown,
-/// and finds their defaults here.
+/// The values of some [`ServiceArgs`]. If the program does not offer these options, it rejects them as
+/// unknown, and this holds their defaults.
 pub struct IfOffered<T>(pub T);
 
 impl<T: ServiceArgs> Args for IfOffered<T> {
@@ -146,7 +149,7 @@ pub fn select(name: &str) -> Result<&'static ErasedSyntax, String> {
     all().iter().find(|service| service.table.name() == name).ok_or_else(unknown)
 }
 
-/// Returns the service of the configuration that was read from this path.
+/// Returns the service that `config` names. `path` is the config file, for the error message.
 pub fn select_for(config: &Config, path: &Path) -> Result<&'static ErasedSyntax, CliError> {
     select(&config.service)
         .map_err(|problem| CliError::usage(format!("{}: service: {problem}", path.display())))

@@ -80,9 +80,9 @@ fn configuration_at(cluster: &Cluster, address: &str) -> Option<Configuration> {
 /// Waits until the member at this address reports these members, and no removal is still in progress.
 fn wait_for_members(cluster: &Cluster, address: &str, names: &[&str]) {
     wait_until(&format!("{address} has the members {names:?}"), || {
-        configuration_at(cluster, address).is_some_and(|group| {
-            let found: Vec<_> = group.members().map(|(name, _)| name.to_string()).collect();
-            found == names && group.membership().lost == 0
+        configuration_at(cluster, address).is_some_and(|configuration| {
+            let found: Vec<_> = configuration.members().map(|(name, _)| name.to_string()).collect();
+            found == names && configuration.membership().lost == 0
         })
     });
 }
@@ -205,9 +205,10 @@ fn members_are_followed_when_all_move_at_once() {
         )
     });
 
-    wait_until("the group has the new addresses", || {
-        configuration_at(&cluster, &new[1])
-            .is_some_and(|group| group.entries.iter().map(|member| &member.address).eq(&new))
+    wait_until("the configuration has the new addresses", || {
+        configuration_at(&cluster, &new[1]).is_some_and(|configuration| {
+            configuration.entries.iter().map(|member| &member.address).eq(&new)
+        })
     });
     text(&run(&cluster, &["update", "replace", "door", "ann", "bob"]));
 }
@@ -277,7 +278,7 @@ fn replica_joins_under_a_host_name() {
 
     wait_until("the name is that of a member", || {
         configuration_at(&cluster, &cluster.config.replicas[0])
-            .is_some_and(|group| group.find(&name).is_some())
+            .is_some_and(|configuration| configuration.find(&name).is_some())
     });
 }
 

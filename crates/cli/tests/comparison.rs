@@ -328,9 +328,9 @@ fn wrong_migration_is_found_after_the_upgrade() {
 #[test]
 fn store_is_compared_with_keys_and_with_read_replicas() {
     let cluster = processes::Cluster::start_with_keys::<Store>(2);
-    let with_reader = processes::Cluster::start::<Store>(2, 1);
+    let with_read_replica = processes::Cluster::start::<Store>(2, 1);
 
-    for (cluster, names) in [(cluster, "rm0, rm1"), (with_reader, "rm0, rm1, rm2")] {
+    for (cluster, names) in [(cluster, "rm0, rm1"), (with_read_replica, "rm0, rm1, rm2")] {
         processes::text(&cluster.call(&["update", "put", "door", "open"]));
 
         wait_until("all replicas are compared", || {

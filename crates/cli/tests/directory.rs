@@ -24,13 +24,17 @@ use std::{
     time::Duration,
 };
 
-const GROUP: Membership = Membership::new(1);
+const MEMBERSHIP: Membership = Membership::new(1);
 const HEADER: usize = 36;
 
 type DiskHost = Host;
 
 fn codec() -> Codec {
-    Codec::new(ClusterId::new("test", "counter"), GROUP, ServiceVTable::for_service::<Counter>())
+    Codec::new(
+        ClusterId::new("test", "counter"),
+        MEMBERSHIP,
+        ServiceVTable::for_service::<Counter>(),
+    )
 }
 
 fn open(directory: &Path, init: bool) -> DiskHost {
@@ -46,7 +50,7 @@ fn open(directory: &Path, init: bool) -> DiskHost {
     };
     let config = HostConfig {
         grace: Duration::ZERO,
-        ..HostConfig::new(ReplicaNode::new(ReplicaId(0), GROUP), codec())
+        ..HostConfig::new(ReplicaNode::new(ReplicaId(0), MEMBERSHIP), codec())
     };
     let storage = disk::open_storage(directory, &identity, init).unwrap();
     Host::open(config, storage, (), Duration::ZERO).unwrap()
@@ -60,7 +64,7 @@ fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message {
         id,
         period: 0,
         acknowledged: serial,
-        prev: GROUP.zero(),
+        prev: MEMBERSHIP.zero(),
         op: ErasedOp::new::<Counter>(7),
         time_ms: 0,
     };

@@ -305,5 +305,5 @@ fn local_cluster_has_read_replicas_and_lets_members_leave() {
 
     assert_eq!(started["replicas"].as_array().unwrap().len(), 2);
     text(&run(&["update", "add", "1"]));
-    wait_until("the reader follows", || text(&run(&["query", "--replica", "2"])) == "6");
+    wait_until("the read replica follows", || text(&run(&["query", "--replica", "2"])) == "6");
 }

@@ -39,7 +39,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const GROUP: Membership = Membership::new(3);
+const MEMBERSHIP: Membership = Membership::new(3);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A clock that the test sets.
@@ -61,7 +61,7 @@ struct Bench {
 }
 
 fn codec() -> Codec {
-    Codec::new(ClusterId(7), GROUP, ServiceVTable::for_service::<Counter>())
+    Codec::new(ClusterId(7), MEMBERSHIP, ServiceVTable::for_service::<Counter>())
 }
 
 fn address(id: u16) -> SocketAddr {
@@ -80,10 +80,10 @@ impl Bench {
         let config = HostConfig {
             gossip_interval: SECOND / 10,
             grace,
-            ..HostConfig::new(ReplicaNode::new(me, GROUP), codec())
+            ..HostConfig::new(ReplicaNode::new(me, MEMBERSHIP), codec())
         };
         let mut host = Host::open(config, storage, watch, clock.now()).unwrap();
-        for peer in GROUP.members() {
+        for peer in MEMBERSHIP.members() {
             host.set_peer(peer, address(peer.0));
         }
 
@@ -148,7 +148,7 @@ fn update(number: u64) -> Vec<u8> {
         id,
         period: 0,
         acknowledged,
-        prev: GROUP.zero(),
+        prev: MEMBERSHIP.zero(),
         op: ErasedOp::new::<Counter>(1),
         time_ms: 0,
     };
@@ -320,7 +320,7 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
             has_quorum: true,
             moved: Vec::new(),
             overdue: Vec::new(),
-            replica_ts: GROUP.zero(),
+            replica_ts: MEMBERSHIP.zero(),
             digests: Vec::new(),
             promises: Default::default(),
         });

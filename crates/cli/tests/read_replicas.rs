@@ -52,7 +52,7 @@ impl Site {
         Config { read_replicas: vec![self.address.to_string()], ..self.cluster.config.clone() }
     }
 
-    fn reader(&self) -> Route {
+    fn read_replica_route(&self) -> Route {
         Route::Only(ReplicaId(self.cluster.config.membership().replicas))
     }
 
@@ -65,14 +65,14 @@ impl Site {
         let client = self.client();
         client.set_route(Route::Only(ReplicaId(member)));
         put(&client, key, "new").unwrap();
-        client.set_route(self.reader());
+        client.set_route(self.read_replica_route());
         assert_eq!(get(&client, key).unwrap(), ["new"]);
     }
 
     /// Queries the read replica without a session.
     fn read(&self, key: &str) -> Result<Vec<String>, ClientError> {
         let client = connect(&self.config(), Duration::from_secs(1));
-        client.set_route(self.reader());
+        client.set_route(self.read_replica_route());
         get(&client, key)
     }
 }
@@ -96,7 +96,7 @@ fn read_replica_needs_only_an_address_and_the_key_ring() {
     }
     site.cluster.wait_until_all_agree::<Store>();
 
-    let reader = site.follow(&["--keys", "ring"]);
+    let read_replica = site.follow(&["--keys", "ring"]);
 
     site.assert_read_replica_shows_update_of(2, "a");
     assert_eq!(site.read("old99").unwrap(), [large]);
@@ -104,8 +104,8 @@ fn read_replica_needs_only_an_address_and_the_key_ring() {
     let status = text(&site.run(&["status", "--config", "clients.toml"]));
     assert!(status.contains(&site.address.to_string()), "{status}");
     let backup = text(&site.run(&["backup", "monday", "--config", "clients.toml"]));
-    assert!(!backup.contains("rm3"), "a reader can have old data: {backup}");
-    assert!(reader.terminate().success());
+    assert!(!backup.contains("rm3"), "a read replica can have old data: {backup}");
+    assert!(read_replica.terminate().success());
     let mut files = fs::read_dir(site.cluster.directory.path()).unwrap();
     assert!(
         !files.any(|file| file.unwrap().file_name().to_string_lossy().contains("read-replica"))
@@ -113,28 +113,28 @@ fn read_replica_needs_only_an_address_and_the_key_ring() {
 }
 
 #[test]
-fn reader_outlives_its_members() {
+fn read_replica_outlives_its_members() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
     let options = ["--config", "clients.toml", "--data-dir", "copy"];
     fs::write(site.cluster.file("clients.toml"), toml_of(&site.cluster.config)).unwrap();
-    let reader = site.follow(&options);
+    let read_replica = site.follow(&options);
     site.assert_read_replica_shows_update_of(1, "a");
 
     site.cluster.kill(1);
     site.assert_read_replica_shows_update_of(0, "b");
     site.cluster.kill(0);
     site.cluster.kill(2);
-    drop(reader);
-    let _reader = site.follow(&options);
+    drop(read_replica);
+    let _read_replica = site.follow(&options);
 
-    wait_until("the reader answers", || site.read("b").is_ok());
+    wait_until("the read replica answers", || site.read("b").is_ok());
     assert_eq!(site.read("b").unwrap(), ["new"]);
 }
 
 #[test]
 fn update_that_only_a_read_replica_has_costs_one_session() {
     let mut site = Site::new(Cluster::start::<Store>(2, 0));
-    let _reader = site.follow(&[]);
+    let _read_replica = site.follow(&[]);
     site.cluster.kill(0);
     site.assert_read_replica_shows_update_of(1, "stranded");
     site.cluster.kill(1);
@@ -142,7 +142,7 @@ fn update_that_only_a_read_replica_has_costs_one_session() {
     site.cluster.wait_until_ready::<Store>(0);
     let client = site.client();
     client.connection().with_session(|session| session.prefer(ReplicaId(2)));
-    wait_until("the client has read at the reader", || {
+    wait_until("the client has read at the read replica", || {
         get(&client, "stranded").unwrap() == ["new"]
     });
 
@@ -159,7 +159,7 @@ fn update_that_only_a_read_replica_has_costs_one_session() {
 #[test]
 fn read_replica_keeps_an_update_that_a_restore_has_lost() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
-    let reader = site.follow(&["--data-dir", "copy"]);
+    let read_replica = site.follow(&["--data-dir", "copy"]);
     site.assert_read_replica_shows_update_of(0, "kept");
     text(&site.run(&["backup", "monday", "--config", "rm0.toml", "--replica", "0"]));
     site.assert_read_replica_shows_update_of(0, "lost");
@@ -172,7 +172,7 @@ fn read_replica_keeps_an_update_that_a_restore_has_lost() {
     let first = Config::read(site.cluster.path(0)).unwrap();
     let first = Config { read_replicas: site.config().read_replicas, ..first };
     fs::write(site.cluster.file("first.toml"), toml_of(&first)).unwrap();
-    wait_until("the restore hears the reader, and reports its update", || {
+    wait_until("the restore hears the read replica, and reports its update", || {
         let _ = fs::remove_dir_all(site.cluster.file("trial"));
         let output =
             site.run(&["restore", "monday", "--config", "first.toml", "--data-dir", "trial"]);
@@ -183,7 +183,7 @@ fn read_replica_keeps_an_update_that_a_restore_has_lost() {
         site.cluster.run(id);
     }
 
-    assert_eq!(reader.wait().code(), Some(5));
+    assert_eq!(read_replica.wait().code(), Some(5));
 
     for id in site.cluster.ids() {
         site.cluster.kill(id);
@@ -200,7 +200,7 @@ fn read_replica_keeps_an_update_that_a_restore_has_lost() {
 #[test]
 fn read_replica_continues_after_the_removal_of_its_member() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
-    let _reader = site.follow(&["--data-dir", "copy"]);
+    let _read_replica = site.follow(&["--data-dir", "copy"]);
     site.assert_read_replica_shows_update_of(1, "a");
 
     site.cluster.kill(1);
@@ -213,16 +213,16 @@ fn read_replica_continues_after_the_removal_of_its_member() {
 #[test]
 fn wrong_arguments_of_a_read_replica_are_explained() {
     let mut site = Site::new(Cluster::start::<Store>(3, 0));
-    let _reader = site.follow(&[]);
+    let _read_replica = site.follow(&[]);
     site.assert_read_replica_shows_update_of(0, "a");
     site.cluster.kill(0);
     let member = &site.cluster.config.replicas[1];
-    let reader = &site.address.to_string();
+    let read_replica = &site.address.to_string();
     let listen = &format!("--listen={}", net::free_addresses(1).unwrap()[0]);
 
     for (words, expected) in [
         (&[member.as_str()][..], "--listen: missing"),
-        (&[reader, listen], "it is a read replica. Name one of the members"),
+        (&[read_replica, listen], "it is a read replica. Name one of the members"),
         (&["192.0.2.1:7000", listen], "--keys"),
         (&["nowhere", listen], "port"),
         (&[member, listen, "--config", "rm0.toml"], "a read replica has no number"),

@@ -131,7 +131,7 @@ fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
         works(&cluster, 2, "update", &["add", "1"]) && !works(&cluster, 3, "update", &["add", "2"])
     );
     assert!(!works(&cluster, 2, "remove", &["rm1"]));
-    wait_until("the reader follows", || cluster.answers::<Counter>(&()) == [1; 4]);
+    wait_until("the read replica follows", || cluster.answers::<Counter>(&()) == [1; 4]);
 
     cluster.kill(2);
     text(&cluster.call(&["remove", "rm2", "--yes"]));
@@ -142,7 +142,7 @@ fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
     assert!(text(&keys(&cluster, &["keys", "list"], &[])).contains("member 2, revoked"));
 
     text(&keys(&cluster, &["keys", "revoke"], &["3"]));
-    assert_eq!(cluster.exit(3).code(), Some(2), "a revoked reader would serve old data");
+    assert_eq!(cluster.exit(3).code(), Some(2), "a revoked read replica would serve old data");
     cluster.kill(1);
     for wrong in [0, 2] {
         cluster.run_with(1, |serve| {

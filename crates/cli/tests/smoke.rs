@@ -26,7 +26,7 @@ fn session_continues_in_another_process_at_another_replica() {
     }
     let words = ["update", "--replica", "2", "put", "k", "v"];
     let refused = cluster.call(&words);
-    assert_eq!(refused.status.code(), Some(1), "a reader takes no updates: {refused:?}");
+    assert_eq!(refused.status.code(), Some(1), "a read replica takes no updates: {refused:?}");
 }
 
 #[test]

@@ -2,6 +2,9 @@
 //!
 //! The line of a message runs from its sender through a *track*, a column beside the sender, down to the
 //! row of its receipt. So the diagram shows when it was sent and when it arrived.
+//!
+//! Each participant has a *lane*, drawn as a vertical *lifeline*. `text.rs` adds the notes beside the
+//! diagram.
 
 use crate::{
     Run, StepKind,
@@ -142,6 +145,7 @@ impl<'a> Canvas<'a> {
         sends
     }
 
+    /// Returns a row with only the lifelines and the occupied tracks.
     fn background(&self) -> Vec<Cell> {
         let mut row: Vec<Cell> = vec![Cell::default(); self.width()];
         for lane in 0..self.run.lanes.len() {

@@ -1,4 +1,5 @@
-//! Lists the differences between two states, by path.
+//! Lists the differences between two states in JSON. Each is named by the path of its field, such as
+//! `table.rm1`.
 
 use serde_json::Value;
 

@@ -3,6 +3,10 @@
 //! A [`Run`] has one *lane* for each participant, and a list of steps that send and receive messages. It
 //! becomes a terminal diagram ([`text`]) or a picture ([`svg`]). This crate uses none of the protocol's
 //! types.
+//!
+//! `text.rs` and `canvas.rs` draw for the terminal, and `svg/` draws pictures. Both use `message_paths.rs` to
+//! match sends with receipts, and `width.rs` to wrap text. `diff.rs` finds what a step has changed.
+//! `chart.rs` is independent of runs, and plots benchmark results.
 
 mod canvas;
 mod chart;

@@ -1,4 +1,6 @@
 //! Connects sent messages with received ones, so that diagrams can draw arrows.
+//!
+//! Steps and lanes (participants) are named by their indices in the [`Run`].
 
 use crate::{LaneKind, Run, StepKind};
 

@@ -1,5 +1,7 @@
 //! Draws a run for the terminal: the sequence diagram at the left, and the effects of each step at the
 //! right.
+//!
+//! `canvas.rs` draws the diagram, with one *lane* for each participant. This file adds all text around it.
 
 use crate::{
     Change, Run, RunOutcome, RunStep, StepKind,
@@ -30,7 +32,7 @@ impl TextStyle {
 /// Columns of the step number and the space after it.
 const NUMBER_WIDTH: usize = 5;
 
-/// The names of the lanes are printed again before the first step that follows this many rows.
+/// The number of rows after which the names of the lanes are printed again, before the next step.
 const HEADING_INTERVAL: usize = 45;
 
 /// Values wider than this many columns are truncated. The JSON format contains them in full.
@@ -180,7 +182,8 @@ fn heading(run: &Run, canvas: &Canvas, spacing: usize) -> Vec<Span> {
     vec![(Style::Bold, line)]
 }
 
-/// Returns the lines between two steps: the name of a part that begins, or one empty line.
+/// Returns the lines before a step: a caption if it begins the run's fault-free end or its endless loop, and
+/// otherwise one empty line.
 fn separator(run: &Run, index: usize, columns: usize) -> Vec<Vec<Span>> {
     match run.part_beginning_at(index) {
         Some(part) => indent(wrap(&format!("{part}:"), columns), Style::Warn),

@@ -4,6 +4,10 @@
 //! Each update has a *tag*, printed as `a`, `b` and so on, which is independent of the protocol's
 //! identifiers. With tags, a property can tell which update was applied where, in which order and how often,
 //! without trusting the timestamps that it is meant to check.
+//!
+//! Consensus orders a *forced* update among the other ordered updates, and an *immediate* one among all
+//! updates. A *tick* is an ordered update with which the leader ends leases, and an *expiry* is a causal
+//! update that removes overdue values.
 
 use crate::store::{self, FIRST_EXPIRY, FIRST_TICK, StoreBug, StoreUpdate};
 use chinwag_proto::{
@@ -21,7 +25,7 @@ use chinwag_service::{
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The name of one operation of one client: its index among all updates of the model's scripts.
+/// Identifies an update in a model by its index among all updates of the model's scripts.
 pub type Tag = u8;
 
 /// Maximum number of operations in a model: the number of bits in a set of tags.
@@ -345,7 +349,7 @@ impl Service for Application {
             Value::Registers(value) | Value::Store(value) => ValueDigest::compute(value, applied),
             Value::Board(value) => ValueDigest::compute(value, applied),
             Value::Bank(value) => ValueDigest::compute(value, applied),
-            // The properties compare the answers of this service.
+            // This service needs no digest, because the properties compare its answers directly.
             Value::NaiveBank(_) => return None,
         };
 

@@ -3,6 +3,10 @@
 //!
 //! Returning `false` is always safe. A wrong `true` can hide a bug, so a rule may rely only on knowledge that
 //! the receiver cannot lose in the rest of the run.
+//!
+//! This file has the rules for chinwag's messages. The model checker's `check_dead` verifies them.
+//! `node/consensus_step.rs` defines the terms of consensus, and `node/reconfiguration_step.rs` defines epochs
+//! and periods.
 
 use crate::{
     application::Application,

@@ -1,7 +1,8 @@
 //! Turns what the clients of a model have observed into a history for `consistency/sessions.rs`, which checks
 //! it without looking at timestamps or replicas.
 //!
-//! A model keeps histories only if `histories` is set. Otherwise the property holds trivially.
+//! A model keeps histories only if `Model::histories` is set. Otherwise [`histories_are_causal`] holds
+//! trivially.
 
 use crate::{
     application::Tag,
@@ -20,7 +21,7 @@ pub type ClientMessage = (usize, usize);
 /// This function assumes the earliest one, because it carries the fewest dependencies and so causes no false
 /// alarm.
 ///
-/// The view must have all clients, in their order.
+/// `view` must contain all clients, sorted by their numbers.
 pub fn history(view: &View<'_>) -> History<Tag, ClientMessage> {
     view.clients.iter().enumerate().map(|(me, client)| events(me, &client.history)).collect()
 }
@@ -44,7 +45,7 @@ fn events(me: usize, client_events: &[ClientEvent]) -> Vec<SessionEvent<Tag, Cli
 /// Returns whether a causal order explains all observations. `sessions::all` names the violated session
 /// guarantee.
 ///
-/// A violated history stays violated, so this is checked only at the end.
+/// A violated history stays violated, so this is checked only at the end of a run.
 pub fn histories_are_causal(view: &View<'_>) -> bool {
     sessions::all(&history(view)).is_ok()
 }

@@ -109,7 +109,9 @@ pub struct HistoryGenerator<S: Service> {
 
 #[derive(Clone)]
 struct Replica<S> {
+    /// The number of records that this replica has created.
     accepted: u64,
+    /// Indexes into [`HistoryGenerator::records`].
     received: BTreeSet<usize>,
     order: Vec<usize>,
     executed: BTreeSet<RequestId>,
@@ -121,6 +123,7 @@ struct Replica<S> {
 struct Session<S> {
     ts: Timestamp,
     updates: u64,
+    /// The value that the session has read last.
     shown: S,
 }
 

@@ -4,6 +4,9 @@
 //! A run has two phases. First the search injects faults and tries every order of events. Then, from each
 //! reached state, *the faults end*: all messages arrive and all timers fire, and the cluster must converge.
 //! Several bounds apply only to the first phase.
+//!
+//! [`DEFAULTS`] has the default of each field. Consensus orders a *forced* update among the other ordered
+//! updates, and an *immediate* one among all updates. *Ghost state* is information that only properties read.
 
 pub use crate::application::ServiceKind;
 use crate::{
@@ -37,7 +40,8 @@ pub enum Links {
     Mesh,
     /// Each replica sends gossip to the next one, which relays it.
     Ring,
-    /// Only along these links: a permanent partition. Then the replicas need not become equal.
+    /// Gossip travels only along these links, given as sender and receiver. This is a permanent partition, so
+    /// the replicas need not become equal.
     Only(&'static [(u16, u16)]),
 }
 
@@ -65,7 +69,7 @@ pub enum NetworkModel {
 /// The way in which a replica starts again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restart {
-    /// The replica serves at once.
+    /// The replica serves immediately, without asking its peers.
     AtOnce,
     /// The replica first asks its peers whether it has lost state.
     Handshake,
@@ -89,7 +93,7 @@ pub const SMALL_STATES_MAX: u64 = 200_000;
 /// The cheapest command that searches a model. Each tier includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tier {
-    /// `check-all`: the small models, and the pairs of features.
+    /// `check-all`: the small models, and the generated ones of [`crate::pairs`].
     Default,
     /// `check-all --deep`: models that take seconds, or up to a minute.
     Deep,
@@ -115,7 +119,7 @@ pub enum Family {
     Causal,
     /// Causal updates with loss, duplicates, retries or crashes.
     Faults,
-    /// Changes of the members.
+    /// Joins, leaves, removals and restores.
     Reconfiguration,
     /// A read replica, with its polls and snapshots.
     ReadReplicas,
@@ -127,9 +131,9 @@ pub enum Family {
     Immediate,
     /// Ordered updates while a minority of the replicas stays down.
     Outage,
-    /// The store with ticks, leases, conditions, batches and checked updates.
+    /// The store with expiry, leases, conditions, batches and [checked updates](Model::checks_updates).
     Store,
-    /// Subscriptions, `Service::settled` and held replies.
+    /// Subscriptions, `Service::settled`, and replies that wait until several replicas have the update.
     Observed,
     /// The generated models: see [`crate::pairs`].
     Pairs,
@@ -170,7 +174,7 @@ pub struct Model {
     pub scripts: &'static [&'static str],
     /// The replicas that clients use.
     pub replica_choice: ReplicaChoice,
-    /// To how many replicas an update is sent at once.
+    /// The number of replicas to which a client sends each update concurrently.
     pub copies: u16,
     /// How often each client may time out.
     pub retries: u8,
@@ -181,9 +185,10 @@ pub struct Model {
     pub restarts: u8,
     /// The reconfigurations.
     pub changes: Changes,
-    /// The entries in timestamps that have no member.
+    /// The replica ids that have an entry in timestamps, but belong to no member.
     pub absent: &'static [u16],
-    /// How often replicas may replace a leader of ordered updates that does not answer.
+    /// Limits the leader changes before the faults end: a follower times out only while the round number of
+    /// its consensus view is below this value.
     pub views: u8,
     /// Whether a replica without a request of its own also replaces a leader before the faults end.
     pub takeovers: bool,
@@ -214,7 +219,7 @@ pub struct Model {
     pub network: NetworkModel,
     /// The gossip partners.
     pub links: Links,
-    /// The number of updates after which gossip is sent at once (`G` in the paper), or 0.
+    /// The number of updates after which gossip is sent immediately (`G` in the paper), or 0.
     pub batch: u32,
     /// Whether replicas request missing updates, as servers do. Turn it off only to keep a model small.
     pub pulls: bool,
@@ -227,9 +232,9 @@ pub struct Model {
     pub limits: Limits,
     /// The service.
     pub service: ServiceKind,
-    /// Whether clients send checked updates, which a replica refuses if they would miss a value of their key.
-    /// Do not combine this with reconfiguration, held replies or client restarts, because those steps do not
-    /// attach the header that the check needs.
+    /// Whether clients send *checked updates*, which a replica refuses if their key has a value that the
+    /// client has not seen. Do not combine this with reconfiguration, `ack_replicas > 1` or client restarts,
+    /// because those steps do not attach the header that the check needs.
     pub checks_updates: bool,
     /// Whether the last client falsely claims, from the start, to have seen the first update of `rm0`.
     pub forges_dependencies: bool,
@@ -248,8 +253,8 @@ pub struct Model {
     pub histories: bool,
     /// Whether ghost state records that a late duplicate was refused.
     pub tracks_late_duplicates: bool,
-    /// Whether a reply reaches its waiting client at once. This reduces the number of states, but is sound
-    /// only if [`Model::may_be_eager`] holds.
+    /// Whether a reply reaches its waiting client immediately. This reduces the number of states, but is
+    /// sound only if [`Model::may_be_eager`] holds.
     pub eager: bool,
     /// The tier, if it does not follow from the expected number of states.
     pub fixed_tier: Option<Tier>,
@@ -370,6 +375,7 @@ impl Model {
     ///
     /// If a script has an unknown letter or receiver, or there are more than [`TAGS_MAX`] updates.
     pub fn with_requests(self, clients: &[&str]) -> Result<Self, String> {
+        // One letter of `ServiceKind::Bank` for each update: `d` is causal, `w` forced and `i` immediate.
         let mut orders = String::new();
         for client in clients {
             let mut letters = client.chars();
@@ -467,8 +473,8 @@ impl Model {
 
     /// Creates the nodes: replicas first, then clients.
     pub fn nodes(&self, variant: Variant) -> Vec<Node> {
-        let places = self.membership_for_clients().entries();
-        let replicas = places.map(|id| Node::Replica(self.replica_node(id, variant)));
+        let replica_ids = self.membership_for_clients().entries();
+        let replicas = replica_ids.map(|id| Node::Replica(self.replica_node(id, variant)));
         let scripts = self.client_scripts().into_iter().enumerate();
         let clients =
             scripts.map(|(i, script)| Node::Client(self.client_node(i, script, variant.driver)));
@@ -476,7 +482,7 @@ impl Model {
     }
 
     fn replica_node(&self, id: ReplicaId, variant: Variant) -> ModelReplica {
-        let role = if self.absent.contains(&id.0) {
+        let fault = if self.absent.contains(&id.0) {
             PermanentFault::Removed
         } else if self.outage.contains(&id.0)
             || self.changes.contains(ConfigurationChange::Lose(id.0))
@@ -509,8 +515,8 @@ impl Model {
         node.limits = self.limits;
         if !self.outage.is_empty() && !self.outage.contains(&id.0) {
             // After the last fault, all timers fire equally often. A leader that waits for a stopped replica
-            // to raise its barrier would be replaced before its second attempt, so it must give up after the
-            // first.
+            // to prepare for an immediate update would be replaced before its second attempt, so it must give
+            // up after the first.
             node.limits.barrier_tries = 1;
         }
         node.pulls &= self.pulls;
@@ -527,7 +533,7 @@ impl Model {
             records_per_gossip_max: self.records_per_gossip_max,
             tracks_late_duplicates: self.tracks_late_duplicates,
             driver: variant.driver,
-            fault: role,
+            fault,
             trials: self.step_properties && self.trials,
             ack_replicas: self.ack_replicas,
             subscribers: self.subscribers,
@@ -586,8 +592,8 @@ impl Model {
         }
     }
 
-    /// Returns whether it is sound to deliver awaited replies at once. Each request must be sent only once.
-    /// Otherwise the order of two replies matters, and the reduction hides violations, as
+    /// Returns whether it is sound to deliver awaited replies immediately. Each request must be sent only
+    /// once. Otherwise the order of two replies matters, and the reduction hides violations, as
     /// `tests/reductions.rs` shows.
     pub fn may_be_eager(&self) -> bool {
         let one_copy = self.copies == 1 && self.retries == 0 && self.restarts == 0;

@@ -11,7 +11,7 @@ use crate::{
 use std::sync::LazyLock;
 
 /// The search of a pair ends after about this number of states, because a mistake can make it endless. The
-/// correct protocol must stay below it.
+/// correct protocol must stay below this limit.
 const PAIR_STATES_MAX: u64 = 2_000;
 
 /// The pairs that are small enough for an exhaustive search. The line `a: b c` stands for `a+b` and `a+c`.
@@ -50,13 +50,15 @@ const fn setting(
     Feature { name, requests, change: Some(change) }
 }
 
+/// One *renewal*: a new configuration with the same members.
 const RENEWAL: [ChangeRequest; 1] = [ConfigurationChange::Renew.at(0)];
 
-/// Two renewals that each end a period. The identifiers of the first period expire with a third renewal,
-/// which happens after the last fault.
+/// Two renewals that each end a *period*, the counter by which replicas forget old request identifiers. The
+/// identifiers of the first period expire with a third renewal, which happens after the last fault.
 const TWO_PERIODS: [ChangeRequest; 2] = [ConfigurationChange::EndPeriod.at(0); 2];
 
-/// All features. `tell` is the first one, because its requests name the second client.
+/// All features. `tell` is the first one, because its scripts address client 1, and so must come first in a
+/// pair.
 #[rustfmt::skip]
 pub const FEATURES: &[Feature] = &[
     requests("tell", &["ut1", "wq"]),
@@ -169,6 +171,7 @@ fn feature(name: &str) -> &'static Feature {
     FEATURES.iter().find(|feature| feature.name == name).expect("the listed features exist")
 }
 
+/// Returns the model with both features, or the reason why they exclude each other.
 fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
     if let Some(reason) = conflict(&[a.name, b.name]) {
         return Err(reason);
@@ -192,8 +195,9 @@ fn combine(a: &Feature, b: &Feature) -> Result<Model, &'static str> {
         && !GOSSIP_FEATURES.contains(&a.name)
         && !GOSSIP_FEATURES.contains(&b.name)
     {
-        // With early gossip and a free choice of replicas, the search would reach its limit before a second
-        // consensus round ends. The pairs with a single ordered update cover both.
+        // With gossip before the last fault and a free choice of replicas, the search would reach its limit
+        // before a second consensus round ends. The pairs with a single ordered update cover these two
+        // freedoms.
         return adapt_clients(Model { replica_choice: homes(&model), late_gossip: true, ..model });
     }
     adapt_clients(model)

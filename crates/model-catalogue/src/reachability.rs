@@ -2,6 +2,8 @@
 //!
 //! Without them, a model could pass although the situation that it should test never occurs. `check-all`
 //! fails if a complete search misses one.
+//!
+//! The names are those of the `Sometimes` rows in `properties/mod.rs`, which point to their predicates.
 
 /// Returns the names of the witnesses that the search of this model must reach.
 pub fn required_witnesses(model: &str) -> &'static [&'static str] {

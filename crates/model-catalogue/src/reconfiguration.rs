@@ -21,7 +21,7 @@ pub enum ConfigurationChange {
     /// This founding member stops forever at any moment, and is removed as lost.
     Lose(u16),
     /// The cluster is restored from this founding member alone. The others keep running until they learn of
-    /// it.
+    /// the restore.
     Restore(u16),
     /// A renewal that advances the cut, which is the timestamp up to which replicas may trim their logs.
     Renew,
@@ -32,14 +32,14 @@ pub enum ConfigurationChange {
 /// A request for a reconfiguration. After the last fault, it is retried until it is carried out.
 ///
 /// Renewals are an exception: a member submits them one after the other, and stops retrying as soon as it has
-/// any configuration record.
+/// entered any configuration after the founding one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeRequest {
-    /// The change.
+    /// The requested reconfiguration.
     pub change: ConfigurationChange,
     /// The member that gets the request before the faults end.
     pub at: u16,
-    /// The number of other changes that must be complete before this one is requested.
+    /// The number of other reconfigurations that must be complete before this one is requested.
     pub after: u64,
 }
 
@@ -51,7 +51,8 @@ pub struct Changes {
     /// The links, as sender and receiver, that carry periodic gossip and replies to polls before the faults
     /// end. `None` allows all links.
     pub early_gossip: Option<&'static [(u16, u16)]>,
-    /// Whether consensus messages arrive without delay. This keeps models with several changes small.
+    /// Whether consensus messages arrive without delay. This keeps models with several reconfigurations
+    /// small.
     pub instant_consensus: bool,
     /// Whether a removed replica can learn of its removal and shut down before the faults end.
     pub early_end: bool,
@@ -83,7 +84,7 @@ impl ConfigurationChange {
 }
 
 impl ChangeRequest {
-    /// Lets the request wait for this number of other changes.
+    /// Lets the request wait for this number of other reconfigurations.
     pub const fn after(self, changes: u64) -> Self {
         Self { after: changes, ..self }
     }

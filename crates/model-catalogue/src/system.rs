@@ -4,6 +4,8 @@
 //! A run has two phases. Until the faults end, the search tries every event within the bounds of the model.
 //! From each state it then follows a *fair continuation*, in which messages arrive and timers fire until
 //! nothing is left to do.
+//!
+//! The documentation of [`model_checker`] defines *witness*, *dead* and *eager*.
 
 use crate::{
     application::Application,
@@ -158,7 +160,8 @@ impl System {
         verdict
     }
 
-    /// Checks a whole state in one view. The memoised evaluation must give the same result.
+    /// Checks a whole state in a single [`View`], instead of node by node and pair by pair. The memoised
+    /// evaluation must give the same result.
     pub fn check_whole(&self, locals: &[&NodeState]) -> Evaluation {
         let nodes: Vec<_> = locals.iter().copied().enumerate().collect();
         self.check(&[Scope::Node, Scope::Pair], &nodes)
@@ -188,8 +191,8 @@ impl model_checker::System for System {
         let input = Input::Message(self.sender(src), message.clone());
         let (next, sends) = self.nodes[node].step(local, input);
 
-        // Ignore this delivery, because the client would retry the refused update at once, and keep doing so
-        // for as long as its replicas are leaving or joining.
+        // Ignore this delivery, because the client would retry the refused update immediately, and keep doing
+        // so for as long as its replicas are leaving or joining.
         let is_refusal =
             matches!(sends[..], [(_, Message::Refused { reason: Refusal::ReadOnly, .. })]);
         if is_refusal && next == *local && !self.model.changes.is_empty() {
@@ -527,8 +530,8 @@ pub fn shortest(
     model_checker::shortest(tables, target, options)
 }
 
-/// Maximum number of additional views after the last fault. It ends the fair continuation if a bug makes
-/// leaders change forever.
+/// Maximum number of additional consensus views (leader terms) after the last fault. It ends the fair
+/// continuation if a bug makes leaders change forever.
 const FAIR_VIEWS_MAX: u64 = 8;
 
 /// Number of unanswered retries after which a client gives up, if its dependencies may be lost.

@@ -2,7 +2,7 @@
 //! checker or from a simulator. This kind of view is unrelated to the views of consensus.
 
 use crate::{
-    application::{Tag, Tags},
+    application::{Application, Tag, Tags},
     node::{ModelClientState, ModelReplicaState, NodeState},
 };
 use chinwag_proto::{
@@ -29,7 +29,7 @@ pub struct Constants {
     pub step_properties: bool,
     /// Whether a minority of the replicas stops forever, while the others reach each other.
     pub outage: bool,
-    /// Whether each field of the durable state is compared with the ghost state.
+    /// Whether each field of the durable state is checked: see `properties/fields.rs`.
     pub durable_fields: bool,
 }
 
@@ -50,7 +50,7 @@ pub struct View<'a> {
 }
 
 /// A log record of a model.
-pub type Record = LogRecord<crate::application::Application>;
+pub type Record = LogRecord<Application>;
 
 impl<'a> View<'a> {
     /// Creates the view of these nodes, each with its node number. Replicas have the lowest numbers.
@@ -101,13 +101,13 @@ impl<'a> View<'a> {
             .flat_map(move |a| all().filter(move |b| are_different(a, *b)).map(move |b| (a.1, b.1)))
     }
 
-    /// Returns whether the members of these replicas can change.
+    /// Returns whether the model has reconfigurations.
     pub fn has_changes(&self) -> bool {
         self.every_replica().any(|(_, replica)| replica.changes.is_some())
     }
 
-    /// Finds a lost replica that recorded updates which no serving replica has. Returns it with the number of
-    /// its updates that survive.
+    /// Finds a lost replica that recorded updates which no serving replica has. Returns its id and the number
+    /// of its updates that survive.
     pub fn lost_beyond(&self) -> Option<(ReplicaId, u64)> {
         self.lost.iter().find_map(|(lost, ghost)| {
             let recorded = ghost.records().filter(|r| r.origin == *lost).count() as u64;

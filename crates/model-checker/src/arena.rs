@@ -11,8 +11,8 @@ use std::sync::{
 const FIRST_CHUNK: usize = 256;
 /// The maximum number of chunks in an arena.
 const CHUNKS: usize = 22;
-/// The capacity of an arena, 2^30 - 256 entries. An id must fit into 30 bits, because `Delivery` packs it
-/// with two flags.
+/// The capacity of an arena, 2^30 - 256 entries. An id must fit into 30 bits, because `Delivery` in
+/// `tables.rs` packs it with two flags.
 const ARENA_MAX: usize = FIRST_CHUNK * ((1 << CHUNKS) - 1);
 /// The number of separately locked hash tables in an interner.
 const SHARDS: usize = 64;
@@ -76,7 +76,7 @@ fn locate(id: u32) -> (usize, usize) {
     (chunk, shifted - (FIRST_CHUNK << chunk))
 }
 
-/// An entry that knows its stable fingerprint.
+/// An entry that stores its fingerprint, a 64-bit hash of its content.
 pub(super) trait Fingerprinted {
     /// Returns the fingerprint. It is the same in every run, independent of the entry's id.
     fn fingerprint(&self) -> u64;

@@ -11,7 +11,7 @@ use crate::{
 pub struct DeadMessageCounts {
     /// Pairs of a node state and a message that is dead there.
     pub dead: u64,
-    /// Pairs of a local step and a message that is dead before it.
+    /// Pairs of a node's step and a message that is dead both before and after that step.
     pub kept: u64,
 }
 
@@ -42,9 +42,9 @@ pub enum DeadReason<S: System> {
 /// Checks `is_dead` over all local steps and all messages that a search met.
 ///
 /// For each node state and each message that is dead in it, two things must hold: delivering the message has
-/// no effect, and the message is still dead after every step of the node. By induction it then stays dead
-/// forever, within the searched states. If possible, run the search without `drop_dead`, because it then
-/// reaches more states.
+/// no effect, and the message is still dead after every step of the node. By induction the message stays dead
+/// forever, within the searched states. If possible, run the search without `ModelOptions::drop_dead`,
+/// because such a search reaches more states.
 pub fn check_dead<S: System>(
     tables: &Tables<S>,
 ) -> Result<DeadMessageCounts, Box<DeadMessageError<S>>> {
@@ -139,6 +139,7 @@ struct DeadSets {
     /// For each node state, the index in `words` at which its bit set begins. `None` if the set is empty.
     starts: Vec<Option<usize>>,
     words: Vec<u64>,
+    /// The number of words in each bit set.
     width: usize,
 }
 

@@ -1,5 +1,8 @@
 //! The data that the threads of a breadth-first search share: the visited set, the counters, and the
 //! frontier, which consists of the current level and the next one.
+//!
+//! A *level* holds all states at the same distance from the initial state. To *expand* a state is to compute
+//! its successors.
 
 use crate::visited::Visited;
 use std::sync::{
@@ -29,7 +32,9 @@ pub(super) struct SharedSearchState {
     pub found: AtomicU64,
     /// The total size of both levels, in bytes.
     pub frontier_bytes: AtomicU64,
+    /// The number of distinct states found so far.
     pub unique: AtomicU64,
+    /// The number of steps taken so far, plus one for the initial state.
     pub generated: AtomicU64,
     pub stop: AtomicBool,
     states_max: u64,
@@ -72,7 +77,7 @@ impl SharedSearchState {
         self.next.lock().expect(POISONED).push(block);
     }
 
-    /// Whether the bound on states is met.
+    /// Returns whether the search has found `states_max` distinct states.
     pub fn is_full(&self) -> bool {
         self.unique.load(Relaxed) >= self.states_max
     }

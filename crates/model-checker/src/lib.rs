@@ -32,6 +32,16 @@
 //! Two reductions shrink the state space. A *dead* message can never have an effect again, so it is removed
 //! from the network. An *eager* message is delivered immediately, instead of being interleaved with all other
 //! steps.
+//!
+//! # Files
+//!
+//! - Input: `system.rs` (the trait) and `options.rs`.
+//! - States and steps: `tables.rs`, `arena.rs`, `packed.rs`, `stepper.rs` and `local_transitions.rs`.
+//! - The search: `search.rs`, `worker.rs`, `frontier.rs`, `visited.rs`, `budget.rs` and `liveness.rs`.
+//! - Results: `report.rs`, `shortest.rs`, `replay.rs`, `trace.rs` and `show.rs`.
+//! - Cross-checks: `dead_messages.rs` and `stateright_model.rs`.
+//!
+//! Chinwag's own models and properties are in `crates/model-catalogue`.
 
 mod arena;
 mod budget;

@@ -32,6 +32,7 @@ pub(super) enum FairStep {
 #[derive(Default)]
 pub(super) struct FairRunner {
     state: PackedState,
+    /// The fingerprints of the states on the current continuation.
     passed: Vec<u64>,
 }
 
@@ -49,7 +50,8 @@ impl FairRunner {
         self.state.copy_from(from);
         self.passed.clear();
 
-        // Brent's cycle detection: compare with one earlier state, renewed at each power of two.
+        // Brent's cycle detection: compare with one earlier state, which is replaced whenever the length of
+        // the run reaches a power of two.
         let mut landmark = None;
         let verdict = loop {
             if known.contains(self.state.fingerprint) {

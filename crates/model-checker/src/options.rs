@@ -1,4 +1,6 @@
 //! The network, the reductions and the bounds of a search.
+//!
+//! A *reduction* shrinks the state space by leaving out states that cannot change the verdict.
 
 use std::{sync::atomic::AtomicBool, time::Duration};
 
@@ -9,7 +11,7 @@ pub enum Network {
     /// duplication, delay and reordering. The message leaves the network only when it is
     /// [dead](crate::System::is_dead).
     Set,
-    /// A message is delivered at most once, at any time. To send it again while it is in flight has no
+    /// A message is delivered at most once, at any time. Sending it again while it is in flight has no
     /// effect, as if the second copy were lost.
     Once,
     /// A message is delivered at most once, at any time, and each copy of an equal message counts. A node

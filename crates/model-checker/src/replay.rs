@@ -129,6 +129,7 @@ impl<'t, S: System> Replayer<'t, S> {
         }
     }
 
+    /// Adds the violations and witnesses of the current state to the verdict.
     fn check(&mut self) {
         let examined = self.evaluator.evaluate(&self.state, u32::MAX, None);
         self.verdict = self.verdict.and(examined.verdict);

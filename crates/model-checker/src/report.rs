@@ -29,13 +29,13 @@ pub enum SearchEnd {
     Exhaustive,
     /// A property was violated, and [`crate::Options::keep_going`] was off.
     Violation,
-    /// The bound on states was met.
+    /// The bound on states was reached.
     States,
-    /// The bound on depth was met.
+    /// The bound on depth was reached.
     Depth,
-    /// The bound on time was met.
+    /// The bound on time was reached.
     Time,
-    /// The bound on memory was met.
+    /// The bound on memory was reached.
     Memory,
     /// The caller stopped the search: see [`crate::Options::stop`].
     Stopped,
@@ -82,15 +82,15 @@ pub struct Report {
     /// Distinct states of each level: how many are 0, 1, 2 ... steps from the start. The last ones may be
     /// incomplete if the search was cut off.
     pub levels: Vec<u64>,
-    /// Quiescent states: no delivery changes anything, and no node has a fair event.
+    /// Quiescent states: no delivery changes anything, and no node has a step that it must eventually take.
     pub idle: u64,
-    /// States without any step.
+    /// The number of states in which no step is enabled.
     pub terminal: u64,
     /// How often two eager messages were waiting for the same node. The search tries only one order of such a
     /// pair. Unless the two commute, the `eager` reduction hides behaviours, and the verdicts cannot be
     /// trusted.
     pub eager_conflicts: u64,
-    /// States that fair continuations passed.
+    /// The number of distinct states on all fair continuations.
     pub fair_states: u64,
     /// Wall-clock seconds.
     pub seconds: f64,

@@ -54,7 +54,9 @@ struct Run<'a, S: System> {
     /// The bound that has stopped the search, if any.
     bound_reached: Option<SearchEnd>,
     depth: usize,
+    /// The number of states at each depth.
     levels: Vec<u64>,
+    /// The peak size of the model checker's own tables, in bytes.
     own_bytes: u64,
     /// The peak resident memory, as sampled whenever the bounds are checked.
     resident_bytes: u64,

@@ -1,5 +1,5 @@
-//! Finds the shortest path to a violation or a witness. The main search stores no parent pointers, to save
-//! memory, so this second search produces the trace.
+//! Finds the shortest path to a violation or a *witness*, a situation that the model must reach. The main
+//! search stores no parent pointers, to save memory, so this second search produces the trace.
 
 use crate::{
     budget::Budget,
@@ -128,6 +128,7 @@ impl<S: System> Finder<'_, S> {
         self.target.is_met_by(examined.verdict)
     }
 
+    /// Adds a state to `level` and remembers its parent, unless the state was visited before.
     fn discover(&mut self, state: &PackedState, parent: (u32, u16), level: &mut Vec<u8>) {
         if self.visited.insert(state.fingerprint) {
             self.parents.push(parent);

@@ -1,5 +1,5 @@
 //! Adapts a [`System`] to `stateright::Model`, so that stateright's checkers and its explorer can run it. The
-//! [crate documentation](crate) defines *eager* and *fair continuation*.
+//! [crate documentation](crate) defines *witness*, *eager* and *fair continuation*.
 //!
 //! The states are those of our own search, with one difference. Our search folds eager deliveries into the
 //! preceding step. Here each is a separate step, and the only one enabled, so that the explorer shows it.
@@ -32,7 +32,8 @@ pub struct InternedModel<S: System> {
     properties: Vec<PropertyInfo>,
     /// The bits of the `Finally` properties among `properties`.
     liveness_bits: u128,
-    /// The states on the fair continuations that were followed. Each end is reported only once.
+    /// The states on the fair continuations that were followed. A violation at the end of a continuation is
+    /// reported only once.
     followed: Visited,
 }
 
@@ -298,9 +299,9 @@ pub fn stateright_properties<M: EvaluatedModel>(
 type Condition<M> = fn(&M, &<M as Model>::State) -> bool;
 
 fn holds<M: EvaluatedModel, const BIT: u32>(model: &M, state: &M::State) -> bool {
-    !model.is_found(state, false, BIT)
+    !model.is_found(state, /* is_witness */ false, BIT)
 }
 
 fn seen<M: EvaluatedModel, const BIT: u32>(model: &M, state: &M::State) -> bool {
-    model.is_found(state, true, BIT)
+    model.is_found(state, /* is_witness */ true, BIT)
 }

@@ -1,6 +1,6 @@
 //! Computes the transitions of a global state: which steps are enabled, and where they lead. Each thread has
 //! its own [`Stepper`], with caches that avoid the locks of the shared tables. The [crate
-//! documentation](crate) defines *dead* and *eager* messages.
+//! documentation](crate) defines *local steps*, and *dead* and *eager* messages.
 
 use crate::{
     options::Network,
@@ -84,6 +84,7 @@ impl<'t, S: System> Stepper<'t, S> {
         state
     }
 
+    /// Returns the effect of a message on a node state, from this thread's cache if possible.
     pub fn delivery(&mut self, state_id: u32, message_id: u32) -> Delivery {
         let tables = self.tables;
         self.deliveries.get(delivery_key(state_id, message_id), |key| tables.delivery(key))
@@ -131,6 +132,7 @@ impl<'t, S: System> Stepper<'t, S> {
         let mut nodes: u32 = 0;
         for &message_id in &state.net {
             let entry = self.tables.messages.get(message_id);
+            // Only a message with a single receiver can be eager.
             if !entry.receivers.is_power_of_two() || !self.is_affected(message_id, touched) {
                 continue;
             }
@@ -214,7 +216,7 @@ impl<'t, S: System> Stepper<'t, S> {
         }
     }
 
-    /// Removes dead messages from the changed part. Unchanged messages are still alive.
+    /// Removes dead messages from the changed part. No other message can have become dead.
     fn remove_dead(&mut self, state: &mut PackedState, touched: Changed) {
         if !self.tables.rules.drop_dead {
             return;
@@ -245,7 +247,8 @@ impl<'t, S: System> Stepper<'t, S> {
                 .is_some_and(|step| self.tables.steps.get(step).sends.contains(&message_id))
     }
 
-    /// Whether a message is dead at all its receivers, or obsolete.
+    /// Whether a message is dead at all its receivers, or its sender
+    /// [no longer needs it](System::is_obsolete).
     pub fn is_dead(&mut self, state: &PackedState, message_id: u32) -> bool {
         let entry = self.tables.messages.get(message_id);
         let is_obsolete = bits(entry.obsoleted_by)
@@ -255,7 +258,8 @@ impl<'t, S: System> Stepper<'t, S> {
                 .all(|node| self.delivery(state.nodes[node], message_id).is_dead())
     }
 
-    /// Returns whether the state is quiescent: no node has a fair event, and no delivery changes anything.
+    /// Returns whether the state is quiescent: no delivery changes anything, and no node has a step that it
+    /// [must eventually take](System::fair).
     pub fn is_idle(&mut self, state: &PackedState) -> bool {
         state.nodes.iter().all(|state_id| self.tables.fair_events(*state_id).is_empty())
             && state.net.iter().all(|message_id| self.has_no_effect_anywhere(state, *message_id))

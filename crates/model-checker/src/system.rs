@@ -15,8 +15,8 @@ pub const TERMINATION: u32 = 127;
 ///
 /// All methods must be pure functions, because the model checker memoises their results.
 pub trait System: Debug + Sized + Send + Sync + 'static {
-    /// The complete state of one node. It includes ghost state, and counters for fault budgets such as "at
-    /// most two crashes".
+    /// The complete state of one node. It includes ghost state, which only properties read, and counters for
+    /// fault budgets such as "at most two crashes".
     type NodeState: Clone + Eq + Hash + Debug + Send + Sync + 'static;
     /// A message between nodes.
     type Message: Clone + Eq + Hash + Debug + Send + Sync + 'static;
@@ -76,8 +76,8 @@ pub trait System: Debug + Sized + Send + Sync + 'static {
         false
     }
 
-    /// Whether the fair continuation delivers a message before all that are not urgent. Its order is
-    /// otherwise arbitrary, so an endless exchange of other messages could starve this one.
+    /// Whether the fair continuation delivers a message before all that are not urgent. The order of
+    /// deliveries is otherwise arbitrary, so an endless exchange of other messages could starve this one.
     fn is_urgent(&self, _message: &Self::Message) -> bool {
         false
     }

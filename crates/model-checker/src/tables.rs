@@ -33,6 +33,7 @@ pub struct Tables<S: System> {
     pub(super) messages: Interner<MessageEntry<S>>,
     pub(super) steps: Arena<LocalStep>,
     deliveries: Vec<Mutex<DeliveryMap>>,
+    /// The labels under which the report counts steps. Each `kind` field is an index into this list.
     kinds: RwLock<Vec<&'static str>>,
     hasher: RandomState,
 }
@@ -44,7 +45,9 @@ pub(super) struct StateEntry<S: System> {
     pub node: usize,
     pub local: S::NodeState,
     pub fingerprint: u64,
+    /// The steps from [`System::events`].
     pub events: OnceLock<Box<[EnabledEvent<S>]>>,
+    /// The steps from [`System::fair`].
     pub fair: OnceLock<Box<[EnabledEvent<S>]>>,
     verdict: OnceLock<Evaluation>,
 }
@@ -194,6 +197,7 @@ impl<S: System> Tables<S> {
             .or_insert_with(|| Delivery(flags | step.map_or(0, |step| self.steps.push(step) + 1)))
     }
 
+    /// Runs the handler. Returns the flags for a [`Delivery`], and the step unless the message is ignored.
     fn compute_delivery(&self, state_id: u32, message_id: u32) -> (u32, Option<LocalStep>) {
         let state = self.states.get(state_id);
         let entry = self.messages.get(message_id);

@@ -24,6 +24,7 @@ const RECENT_SLOTS: usize = 1 << 15;
 pub(super) struct Evaluator<'t, S: System> {
     pub stepper: Stepper<'t, S>,
     fair_runner: FairRunner,
+    /// Whether the network can lose messages.
     may_lose: bool,
 }
 
@@ -53,8 +54,8 @@ impl<'t, S: System> Evaluator<'t, S> {
 
     /// Delivers eager messages one by one. Returns the verdict on the intermediate states.
     ///
-    /// The intermediate states are checked even if the final state was visited before, because it may have
-    /// been reached by another path.
+    /// The intermediate states are checked even if the final state was visited before, because that visit may
+    /// have come by another path.
     pub fn deliver_eager(
         &mut self,
         state: &mut PackedState,
@@ -117,6 +118,7 @@ pub(super) struct Worker<'t, S: System> {
     next: PackedState,
     global_steps: Vec<GlobalStep>,
     block: Block,
+    /// A cache of fingerprints that are already in the visited set.
     recent: Box<[u64]>,
 }
 
@@ -128,6 +130,7 @@ pub(super) struct Counts {
     pub terminal: u64,
     /// The number of steps taken of each kind, indexed by the kind's id.
     pub kinds: Vec<u64>,
+    /// The number of steps that lost a message.
     pub drops: u64,
     /// States found since the shared counters were updated.
     unique: u64,
@@ -181,6 +184,7 @@ impl<'t, S: System> Worker<'t, S> {
         self.submit_block(shared);
     }
 
+    /// Takes every enabled step from `self.state`, and enqueues the new successors.
     fn expand(&mut self, shared: &SharedSearchState) {
         let mut global_steps = std::mem::take(&mut self.global_steps);
         self.evaluator.stepper.global_steps(&self.state, &mut global_steps);

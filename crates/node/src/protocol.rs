@@ -10,11 +10,11 @@ pub use chinwag_service::dynamic::erased::{
     ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable,
 };
 
-/// A replica as it was at one timestamp, for an audit.
+/// A replica's value as it was at one timestamp, kept so that an audit can compare it with other replicas'.
 pub type Capture = chinwag_proto::node::Capture<ErasedService>;
 /// A change of the durable state.
 pub type Change = chinwag_proto::node::Change<ErasedService>;
-/// The results of one step.
+/// The results of one *step*, which is one call of a protocol handler.
 pub type Effects = chinwag_proto::Effects<ErasedService>;
 /// Something that a step reports.
 pub type Event = chinwag_proto::Event<ErasedService>;
@@ -54,8 +54,8 @@ pub fn empty_replica(service: &'static ServiceVTable, entries: usize) -> Durable
     service.scope(|| DurableState::empty(entries))
 }
 
-/// Returns the explanation for the client if the leader has declined an ordered update. `decided` is the
-/// operation that the leader has put in its place.
+/// Returns the explanation for the client if the leader has *declined* an ordered update, that is, has
+/// replaced its operation instead of carrying it out. `decided` is the operation that the leader has chosen.
 pub fn reason_to_decline(decided: &ErasedOp) -> Option<String> {
     decided.service().scope(|| chinwag_proto::service::reason_to_decline::<ErasedService>(decided))
 }

@@ -20,7 +20,7 @@ pub enum RuntimeSwitch {
     /// The identifier of an update with an idempotency key omits the dependencies, which can differ between
     /// retries.
     KeyOmitsDependencies,
-    /// A session accepts tokens without verifying them.
+    /// A session accepts session tokens without verifying them.
     TrustsTokens,
     /// Replicas compare only the counts of their records, and no digests.
     ComparesOnlyCounts,
@@ -37,7 +37,7 @@ thread_local! {
     static STEPS: RefCell<Option<Rc<dyn Steps<ErasedService>>>> = const { RefCell::new(None) };
 }
 
-/// Switches the bug off when it is dropped.
+/// A guard whose `drop` switches the current thread's seeded bugs off.
 #[derive(Debug)]
 pub struct Guard(());
 

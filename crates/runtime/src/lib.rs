@@ -1,6 +1,16 @@
 //! Runs replicas and clients with QUIC, files and threads. `chinwag-node` makes their decisions.
 //!
 //! Start at [`server::Server`] for a replica, and at [`client::Client`] for a client.
+//!
+//! - `server` starts a replica and runs its event loop.
+//! - `client` has the async and blocking clients, and leases.
+//! - `http` serves the HTTP API and the monitoring endpoints.
+//! - `quic` carries all messages of replicas and clients, and authenticates connections.
+//! - `tls` has the key rings and certificates.
+//! - `net` has sockets, DNS lookups and the system clock.
+//! - `disk` has data directories, backup files and the storage engine.
+//! - `settings` fetches a cluster's settings from a running replica.
+//! - `telemetry` has metrics, logs and health checks.
 
 pub mod client;
 pub mod disk;

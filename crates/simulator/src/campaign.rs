@@ -78,6 +78,7 @@ impl Summary {
     }
 }
 
+/// Returns the counters of a run, each with its label in the report.
 fn named_counts(outcome: &RunResult) -> Vec<(String, u64)> {
     let stats = &outcome.stats;
     let counts = &outcome.counts;
@@ -153,7 +154,7 @@ pub fn run_seeds(
                     }
 
                     let plan = generate(seed);
-                    let outcome = run(&plan, bug, false);
+                    let outcome = run(&plan, bug, /* logs_events */ false);
 
                     let mut summary = lock(&summary);
                     summary.add(seed, &plan, &outcome);
@@ -181,7 +182,7 @@ pub struct Search {
     pub name: &'static str,
     /// If the bug is known to be harmless, the reason why no run can tell it from the correct protocol.
     pub equivalent: Option<&'static str>,
-    /// The seed that found it, and the violated property.
+    /// The first seed whose run revealed the bug, and the violated property.
     pub found: Option<(u64, String)>,
     /// The number of runs.
     pub runs: u64,
@@ -198,7 +199,7 @@ pub fn search(
     let mut search = Search { name, equivalent, found: None, runs: 0, virtual_ms: 0 };
     for seed in seeds {
         let plan = generate(seed);
-        let outcome = run(&plan, Some(bug), false);
+        let outcome = run(&plan, Some(bug), /* logs_events */ false);
         search.runs += 1;
         search.virtual_ms += outcome.virtual_ms;
 

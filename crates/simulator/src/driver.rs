@@ -1,5 +1,5 @@
-//! The application program of a simulated client. It submits requests to a production session, cancels some
-//! of them, and trusts what each error says about the request's effect.
+//! The application program of a simulated client, called [`Driver`] because it drives a production session.
+//! It submits requests, cancels some of them, and trusts what each error says about the request's effect.
 //!
 //! If an error says that the request had no effect, the program submits it again. Should the error be wrong,
 //! the checker sees the update applied twice. If the outcome is unknown, the program does not resubmit,
@@ -42,12 +42,13 @@ const BACKOFF: Duration = Duration::from_millis(50);
 /// succeed on a slow network.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// A session and its program.
+/// The simulated application program, together with the production session that it uses.
 ///
 /// The program can also send its timestamp to another client, once all its requests have been answered. The
 /// driver builds that message itself, because a production session does not talk to other clients.
 pub struct Driver {
     session: Session,
+    /// Decodes incoming messages. `with_types` gives it the fingerprint of the service's schema.
     codec: Codec,
     /// The requests that are not submitted yet, or must be submitted again, in the order of the program.
     waiting: VecDeque<Request>,
@@ -59,10 +60,12 @@ pub struct Driver {
     timeout: Duration,
     /// The number of errors since the last success.
     errors: u32,
+    /// The results that the checker has not collected yet.
     events: Vec<Event>,
     to_clients: Vec<(ClientId, Message)>,
-    /// Whether another client has sent a timestamp without a signature. The session may then be unable to put
-    /// all that it has seen into a token.
+    /// Whether another client has sent its timestamp to this one. A session token holds only timestamps that
+    /// a replica has signed, and this one is unsigned. So a restart must pass on the session's timestamp
+    /// directly, and not as a token.
     was_told: bool,
     random: Random,
 }
@@ -130,8 +133,9 @@ impl Driver {
         let earlier_events = self.events.len();
         self.step(now, |session| session.handle_message(now, bytes));
 
-        // The checker needs every acknowledgement, but the session reports none for a declined update or
-        // after an unknown outcome.
+        // The checker needs an event for every reply to an update. The session reports no acknowledgement if
+        // the service has declined the update (it was processed, but without effect), or if the operation has
+        // already ended with an unknown outcome. Add the event in these two cases.
         if let Some((id, ts, decided)) = awaited_reply
             && !self.state().in_flight.contains_key(&id.serial.number)
             && self.events.len() == earlier_events
@@ -196,6 +200,7 @@ impl Driver {
         std::mem::take(&mut self.to_clients)
     }
 
+    /// Submits the waiting requests in order, as far as the backoff and [`OPEN_MAX`] allow.
     fn submit_waiting(&mut self, now: Duration) {
         while self.resume_at.is_none()
             && self.open.len() < OPEN_MAX
@@ -227,6 +232,7 @@ impl Driver {
         }
     }
 
+    /// Gives one input to the session, and handles the operations that complete as a result.
     fn step(&mut self, now: Duration, input: impl FnOnce(&mut Session)) {
         let first_new = self.state().next;
         input(&mut self.session);
@@ -299,6 +305,7 @@ impl Driver {
 /// dependencies.
 fn open_session(setup: ClientSetup, seen: Timestamp) -> Session {
     let mut session = Session::new(setup, seen);
+    // In this mode, the session does not fetch the latest timestamp before each update.
     session.replace_only_seen();
     session
 }

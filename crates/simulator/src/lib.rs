@@ -10,6 +10,16 @@
 //! - An [`end_to_end`] run adds HTTP users, subscribers and an operator, and checks what they can observe.
 //!
 //! Times are in microseconds of virtual time, unless a name gives another unit, such as `_ms`.
+//!
+//! Start reading at `run.rs`, which takes one run through its phases. The other parts are:
+//!
+//! - [`plan`] defines, generates and shrinks plans. `plan/fault.rs` lists all kinds of fault.
+//! - [`cluster`] is the event loop, which connects each [`machine`] and client ([`driver`]) to the
+//!   [`network`].
+//! - [`program`] is the command line, [`campaign`] runs many seeds, and `outcome.rs` has a run's result.
+//! - [`seeded_bugs`] adds deliberate defects, to show that the checks can fail.
+//!
+//! The *models* are the small clusters that the model checker explores: see `chinwag_model_catalogue`.
 
 pub mod campaign;
 pub mod checker;

@@ -83,7 +83,7 @@ features! {
     Batch: "batches that have taken effect",
     ReplacingWrite: "writes that replaced a value unknown to their user",
     CheckedWrite: "writes of a busy session in one round trip",
-    OutdatedToken: "checked writes over HTTP that needed a new token",
+    OutdatedToken: "checked updates over HTTP that needed a new token",
     ContextWrite: "writes whose context spared a value known to their user",
     GuardedWrite: "guarded writes that have taken effect",
     LateGuardedWrite: "guarded writes declined after their lease",
@@ -122,7 +122,7 @@ impl Feature {
 pub struct Counts {
     /// All processed events.
     pub events: u64,
-    /// Steps of hosts. Each handles one batch of inputs.
+    /// Steps of replicas. Each handles one batch of inputs.
     pub steps: u64,
     /// Steps that handled more than one message.
     pub batched: u64,

@@ -36,7 +36,7 @@ const AFTER_HELP: &str = "Examples:
   simulate --seeds 20 --large            runs of thousands of requests
   simulate --seeds 20 --end-to-end       only runs with users, an operator and a mix of features
   simulate --plan FILE                   repeat the plan that a failing run printed
-  simulate --seeded-bugs                     how soon the seeded bugs are found
+  simulate --seeded-bugs                 how soon the seeded bugs are found
   simulate --seeded-bug \"scans blocked\" --seeds 100
                                          the smallest plan that finds one
 
@@ -47,14 +47,14 @@ Exit codes:
   3  cut off: the timeout expired before all seeds were run
   4  internal error, or the output could not be written";
 
-/// Runs the deployed replicas and clients on simulated networks, disks and clocks that fail.
+/// Runs the production code of replicas and clients on simulated networks, disks and clocks that fail.
 #[derive(Parser)]
 #[command(version, after_help = AFTER_HELP, max_term_width = 110, allow_negative_numbers = true)]
 struct Cli {
     /// The first seed. If it is missing, the clock chooses one. The program always prints it.
     #[arg(long)]
     seed: Option<u64>,
-    /// The number of seeds, one after the other.
+    /// How many consecutive seeds to run.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
     /// Run only a share of the seeds, to split the work over machines.
@@ -78,7 +78,7 @@ struct Cli {
     /// Run the plan in this file instead.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds", "large"])]
     plan: Option<PathBuf>,
-    /// Print the plan and each event, and for a failing run also its causes.
+    /// Print the plan and each event. For a failing run, also print the final state of each replica.
     #[arg(long)]
     story: bool,
     /// Simulate this seeded bug: its name, or a unique part of the name. Many need the feature `seeded-bugs`.
@@ -87,7 +87,7 @@ struct Cli {
     /// Search for each seeded bug, with at most --seeds runs each. Needs the feature `seeded-bugs`.
     #[arg(long, conflicts_with_all = ["seeded_bug", "plan"])]
     seeded_bugs: bool,
-    /// Do not reduce a failing run.
+    /// Do not search for a smaller plan with the same failure.
     #[arg(long)]
     no_shrink: bool,
 }
@@ -240,8 +240,8 @@ fn run_one(plan: &Plan, bug: Option<SimulatedBug>, cli: &Cli) -> Result<u8, Fail
         print!("{small}");
         if !cli.story {
             println!("# its end:");
-            let story = run(&small, bug, true).event_log;
-            for line in story.iter().rev().take(LAST_EVENTS_SHOWN).rev() {
+            let event_log = run(&small, bug, /* logs_events */ true).event_log;
+            for line in event_log.iter().rev().take(LAST_EVENTS_SHOWN).rev() {
                 println!("# {line}");
             }
         }

@@ -24,7 +24,7 @@ const LATE_ARRIVAL_MS_MAX: u64 = 260_000;
 /// The largest number of events in a run. A run that exceeds it is reported as a livelock.
 const EVENTS_MAX: u64 = 1_000_000;
 
-/// The number of events by which each operation of a client raises that limit.
+/// Each operation of a client allows this many events beyond [`EVENTS_MAX`].
 const EVENTS_PER_OPERATION: u64 = 1_000;
 
 /// A cluster and its clients. Ordinary and end-to-end runs implement this trait to share the phases of a run.
@@ -158,7 +158,8 @@ pub(crate) fn advance(simulation: &mut impl Simulation, before: u64) -> bool {
     simulation.next(before)
 }
 
-/// Runs until nothing is unfinished. Returns how long this took, in milliseconds.
+/// Runs until the replicas have converged and all requests are answered. Returns how many milliseconds this
+/// took, or `None` if the run ended early.
 fn converge(simulation: &mut impl Simulation) -> Option<u64> {
     let since = simulation.cluster().now;
     // The deadline moves whenever a request finishes, because a client sends its requests one after the other

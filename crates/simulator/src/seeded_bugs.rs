@@ -3,6 +3,9 @@
 //!
 //! This module selects the bugs of `chinwag_models::seeded_bugs` that a simulated run can reveal, and
 //! implements those that alter messages on the wire.
+//!
+//! A `DriverBug` is a defect in the code that runs the protocol's handlers, and has nothing to do with this
+//! crate's `driver.rs`.
 
 pub use chinwag_models::seeded_bugs::runtime::{
     DiskBug, HostBug, SessionBug, SimulatedBug, StorageBug, WireBug,

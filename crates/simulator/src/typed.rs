@@ -69,8 +69,8 @@ impl<A: Service, B: Service> Conversion<A, B> {
             Change::Accept { proposal } => Change::Accept { proposal: self.proposal(&proposal) },
             Change::RaiseBarrier { position } => Change::RaiseBarrier { position },
             Change::PassGap { gap } => Change::PassGap { gap },
-            Change::EnterEpoch { configuration: group, is_member } => {
-                Change::EnterEpoch { configuration: group, is_member }
+            Change::EnterEpoch { configuration, is_member } => {
+                Change::EnterEpoch { configuration, is_member }
             }
             Change::Leave { command } => Change::Leave { command },
             Change::Trim { upto } => Change::Trim { upto },
@@ -150,8 +150,7 @@ impl<A: Service, B: Service> Conversion<A, B> {
     }
 
     fn consensus(&self, state: ConsensusState<A>) -> ConsensusState<B> {
-        let ConsensusState { phase, requests, deferred_proposal: offered, command, stopwatch } =
-            state;
+        let ConsensusState { phase, requests, deferred_proposal, command, stopwatch } = state;
         let optional = |proposal: Option<Arc<Proposal<A>>>| proposal.map(|own| self.proposal(&own));
 
         let phase = match phase {
@@ -170,7 +169,7 @@ impl<A: Service, B: Service> Conversion<A, B> {
         ConsensusState {
             phase,
             requests: requests.collect(),
-            deferred_proposal: optional(offered),
+            deferred_proposal: optional(deferred_proposal),
             command,
             stopwatch,
         }

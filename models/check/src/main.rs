@@ -1,5 +1,8 @@
 //! The program `check`: verifies the actors of the protocol with stateright, shows them in its explorer, and
 //! runs them over UDP. The program `check-all` has the models for the rest of chinwag.
+//!
+//! `verify.rs` runs the checker and the explorer, and `spawn.rs` runs an actor, whose state `state_file.rs`
+//! saves. The models themselves are in `models/src/`.
 
 mod spawn;
 mod state_file;

@@ -1,4 +1,6 @@
 //! Runs one of the checked actors as a process of its own, over UDP, with `stateright::actor::spawn`.
+//!
+//! As in the lecture note, a *replica manager* (`rm0`) is a replica, and a *front end* (`fe0`) is a client.
 
 use crate::{Exit, Result, state_file::StateFile};
 use chinwag_models::{Transcript, script};
@@ -52,6 +54,7 @@ pub struct Options {
 #[derive(Serialize, Deserialize)]
 struct Session {
     seen: Timestamp,
+    /// Distinguishes the requests of this process from those of the front end's earlier processes.
     incarnation: u128,
 }
 
@@ -75,6 +78,7 @@ pub fn spawn(options: &Options) -> Result<Exit> {
         give_up_after(Duration::from_secs(options.timeout));
     }
 
+    // ANCHOR: spawn
     // This returns only after a panic, whose message has been printed.
     let _ = stateright::actor::spawn(
         postcard::to_allocvec,
@@ -83,6 +87,7 @@ pub fn spawn(options: &Options) -> Result<Exit> {
         |_| Err(postcard::Error::WontImplement),
         vec![(address, actor)],
     );
+    // ANCHOR_END: spawn
     Err(format!("{} has stopped", options.actor).into())
 }
 

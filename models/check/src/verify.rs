@@ -173,7 +173,8 @@ fn wait_for(
     Err("a handler does not return. Does it have an endless loop?")
 }
 
-/// Searches the models in parallel, and returns a receiver for each report. Dropping them ends the work.
+/// Searches the models in parallel, and returns a receiver for each report. Once the receivers are dropped,
+/// each thread stops after its current search.
 ///
 /// Each search has one thread, so that it finds the same counterexample every time.
 fn start_searches(models: &[ClusterModel]) -> Vec<mpsc::Receiver<Report>> {

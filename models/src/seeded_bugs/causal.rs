@@ -1,5 +1,8 @@
 //! The seeded bugs of `src/causal/`, and the verdict of stateright's models on each. A test demands that
 //! `check` fails for each one that breaks a guarantee.
+//!
+//! The two guarantees, consistency for each client and convergence, are defined in
+//! `models/src/properties.rs`.
 
 use Effect::{FailsIn, KeepsGuarantees};
 

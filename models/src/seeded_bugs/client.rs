@@ -1,5 +1,7 @@
-//! Seeded bugs of a front end. Each changes the input before the real step, or the state and the effects
-//! after it, so the protocol needs no switch for them.
+//! Seeded bugs of a front end, which is the client's side of the protocol. Each changes the input before the
+//! real step, or the state and the effects after it, so the protocol needs no switch for them.
+//!
+//! The table `BUGS` in `mod.rs` describes each bug.
 
 use chinwag_proto::{
     Effects, Event, Message, Timer,

@@ -1,5 +1,9 @@
 //! Seeded bugs in how a replica applies and discards records. A step with such a bug runs the real handler,
 //! undoes its durable changes, and replays them with the mistake.
+//!
+//! The table `BUGS` in `mod.rs` describes each bug. A record is *stable* once its dependencies are applied,
+//! and *blocked* until then. To *forget* an update is to remove its identifier from the executed operation
+//! table.
 
 use chinwag_proto::{
     Rules,
@@ -157,6 +161,7 @@ impl CommitBug {
         }
     }
 
+    /// Applies a stable record, or merges it as a duplicate, and advances the value timestamp.
     fn execute<S: Service>(
         self,
         replica: &mut DurableState<S>,

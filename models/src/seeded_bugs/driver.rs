@@ -1,6 +1,9 @@
 //! Seeded bugs that wrap the steps of the protocol. A *driver* is the code that feeds inputs to a node and
 //! carries out its effects. Test drivers run each step through [`DriverBug`], whose variant `None` runs the
 //! real step unchanged.
+//!
+//! A *barrier* is a replica's promise to order its later updates after an immediate update: see
+//! `src/ordered/proposals.rs`.
 
 use super::{ClientBug, CommitBug, ReplicaBug, StoreBug, replica::Step};
 use chinwag_proto::{
@@ -27,13 +30,13 @@ pub enum DriverBug {
     Snapshot(SnapshotBug),
     /// The driver sends first and journals with the next step.
     SendsBeforeSync,
-    /// The disk loses every change that has exactly one record, although it has confirmed the write.
+    /// The disk loses every journal entry that has exactly one record, although it has confirmed the write.
     LosesSyncedWrites,
     /// A handler does not write updates from gossip to the journal.
     SkipsGossipRecords,
     /// A handler does not write its barrier to the journal.
     SkipsBarrier,
-    /// A handler does not write its view to the journal.
+    /// A handler does not write its Paxos view to the journal.
     SkipsViews,
     /// The leader replies to ordered updates as soon as it proposes them.
     RepliesBeforeChosen,
@@ -196,6 +199,7 @@ impl DriverBug {
     }
 }
 
+/// Replies to the client of each update that the step has proposed, without waiting for a quorum.
 fn reply_to_proposals<S: Service>(fx: &mut Effects<S>) {
     for (_, message) in fx.sends.clone() {
         let Message::Consensus(ConsensusMessage::Propose(proposal)) = message else { continue };

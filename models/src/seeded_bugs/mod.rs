@@ -5,6 +5,17 @@
 //!
 //! The protocol's code contains none of them. A bug either replaces some of the [`Rules`], tampers with the
 //! input or the result of a step, breaks a part of a simulated host, or turns on a switch in the runtime.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `driver.rs` | the wrapper that runs each step, with or without a bug |
+//! | `client.rs`, `replica.rs` | bugs in the handlers of clients and replicas |
+//! | `commit.rs` | bugs in applying and discarding records |
+//! | `store.rs`, `runtime.rs` | bugs of the key-value store, and those that the simulator injects |
+//! | `causal.rs` | which model of the program `check` finds each bug of the causal protocol |
+//!
+//! The models and properties that [`BUGS`] names are in `crates/model-catalogue`. `docs/glossary.md` defines
+//! the terms in the names of the bugs.
 
 pub mod causal;
 mod client;
@@ -74,7 +85,7 @@ pub enum Expected {
         /// The property's name.
         by: &'static str,
     },
-    /// The change has no observable effect, for this reason.
+    /// The supposed bug has no observable effect, for this reason.
     Equivalent(&'static str),
 }
 
@@ -126,7 +137,7 @@ macro_rules! bugs {
 /// All seeded bugs. A row reads `"name", "wrong assumption", { replaced rules } on driver_bug => check;`. The
 /// part with `on` is optional, and only the bugs for models state an assumption.
 ///
-/// The check that must find the bug is `killed(model, property)`, `test` or `simulator`. A change that is in
+/// The check that must find the bug is `killed(model, property)`, `test` or `simulator`. A bug that is in
 /// fact harmless has `equivalent(reason)` instead.
 #[rustfmt::skip]
 pub const BUGS: &[Bug] = bugs! {
@@ -635,11 +646,11 @@ pub const BUGS: &[Bug] = bugs! {
 
 /// The seeded bugs that are checked with models, in the order of [`BUGS`].
 pub static SEEDED_BUGS: LazyLock<Vec<SeededBug>> = LazyLock::new(|| {
-    let studied = BUGS.iter().filter_map(|bug| match *bug {
+    let with_models = BUGS.iter().filter_map(|bug| match *bug {
         Bug::Model(seeded_bug) => Some(seeded_bug),
         Bug::Test(..) | Bug::Simulator(..) => None,
     });
-    studied.collect()
+    with_models.collect()
 });
 
 /// Returns the seeded bugs outside the protocol, with their names.

@@ -1,5 +1,7 @@
 //! Seeded bugs in the handlers of a replica. Each changes the input before the real step, or the state, the
 //! journal and the messages after it, so the protocol needs no switch for them.
+//!
+//! The table `BUGS` in `mod.rs` describes each bug.
 
 use chinwag_proto::{
     Destination, Effects, Gossip, Message, Refusal, Sender, Timer,
@@ -121,6 +123,7 @@ impl<S: Service> Step<'_, S> {
         causal::ReplicaManager::answer_waiting(&replica.causal, volatile, self.fx);
     }
 
+    /// Replaces the timestamp in the reply to the update `id`.
     fn reply_with(&mut self, id: RequestId, new: &Timestamp) {
         for (_, message) in &mut self.fx.sends {
             if let Message::UpdateReply { id: replied, ts, .. } = message
@@ -133,7 +136,7 @@ impl<S: Service> Step<'_, S> {
 }
 
 impl ReplicaBug {
-    /// Changes the first state of a replica.
+    /// Tampers with the state of a replica that has just started.
     pub(super) fn after_start<S: Service>(self, state: &mut ReplicaState<S>) {
         let assumed = match self {
             Self::StartsWithTrimmed => state.durable.discarded(),
@@ -365,7 +368,7 @@ impl ReplicaBug {
         }
     }
 
-    /// Discards more or fewer records than the step has.
+    /// Discards more or fewer records than the real handler did.
     fn tamper_with_discards<S: Service>(self, step: &mut Step<'_, S>) {
         if let Self::DiscardsAtOnce | Self::DiscardsWithQuorum = self {
             let mut upto = step.replica().replica_ts().clone();

@@ -1,5 +1,7 @@
 //! The seeded bugs that the simulator injects outside the protocol: in hosts, the wire format, storage, disks
 //! and clients.
+//!
+//! A *host* runs one replica: it connects the protocol to storage, timers and the network.
 
 use super::Variant;
 
@@ -38,7 +40,7 @@ pub enum StorageBug {
 /// A seeded bug of a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionBug {
-    /// A client that returns numbers its requests from the beginning again.
+    /// After a restart, a client numbers its requests from the beginning again.
     ReusesRequestNumbers,
     /// A process that continues a session keeps the incarnation of the previous process.
     ReusesIncarnation,
@@ -90,18 +92,18 @@ pub enum RuntimeBug {
     /// A pooled session advances its request number once each time it is borrowed, instead of once per
     /// request.
     CountsLoans,
-    /// The identifier of a keyed update omits the dependencies.
+    /// The identifier of an update with an idempotency key omits the dependencies.
     KeyOmitsDependencies,
-    /// A session believes every token.
+    /// A session accepts every session token without verifying it.
     TrustsTokens,
-    /// Replicas compare no digests.
+    /// Replicas compare only the counts of their records, and not the digests.
     ComparesOnlyCounts,
 }
 
 /// A seeded bug that the simulator can inject.
 #[derive(Clone, Copy, Debug)]
 pub enum SimulatedBug {
-    /// A bug of the catalogue, in the protocol or in a client's session.
+    /// A bug that the models also use, in the protocol or in a client's session.
     Protocol(Variant),
     /// A bug of a host.
     Host(HostBug),

@@ -1,4 +1,7 @@
 //! Seeded bugs of the key-value store. The models of `chinwag-model-catalogue` apply them.
+//!
+//! `crates/service/src/store/` explains batches, guarded writes and read contexts, and
+//! `src/node/checked_updates.rs` explains *checked* updates.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +21,7 @@ pub enum StoreBug {
     IgnoresHolder,
     /// A guarded write tests only that the lock has a queue.
     GuardsAnyPlace,
-    /// A replica applies an update without its context.
+    /// A replica applies an update without its read context.
     DropsContext,
     /// A condition on a version compares the text that this version had.
     ComparesTexts,
@@ -28,7 +31,8 @@ pub enum StoreBug {
     AppliesFirstChange,
     /// A duplicate record of a batch is merged only into the batch's first change.
     MergesFirstChange,
-    /// A replica adds its value timestamp to the dependencies of an update, and the first record counts.
+    /// A replica adds its value timestamp to the dependencies of an update, and only the update's first
+    /// record replaces values.
     RaisesDependencies,
     /// A replica raises the dependencies, and each record of an update replaces the values that it covers.
     ReplacesWithEachRecord,

@@ -7,7 +7,7 @@ use crate::{
     value::{CoqValue, Tag, Value},
 };
 
-/// A round and its leader.
+/// A view of consensus, which is one leader's term: the round number and the leader.
 pub(crate) type View = (u64, u64);
 /// A view, and the number of a proposal in it.
 pub(crate) type Ballot = (View, u64);
@@ -85,7 +85,8 @@ mirror! {
     Seat = SEAT { view: View, accepted: Option<Proposal>, role: Role }
 }
 mirror! {
-    /// `orderer`: a replica that orders updates.
+    /// `orderer`: a replica that orders updates. `wanted` has the updates that wait to be ordered, and
+    /// `offered` is the `deferred_proposal` of the Rust state.
     Orderer = ORDERER { causal: Manager, seat: Seat, wanted: PendingRequests, offered: Option<Proposal> }
 }
 mirror! {

@@ -3,6 +3,9 @@
 //!
 //! Both sides of a comparison are translated into these types. Lists whose order carries no meaning are
 //! sorted.
+//!
+//! The name in backticks at the start of a comment is the type's name in Coq. A client's *watermark* is the
+//! serial number below which all its requests are finished.
 
 use crate::{
     error::Error,
@@ -10,7 +13,7 @@ use crate::{
 };
 use std::fmt;
 
-/// A client and the serial of one of its requests.
+/// Identifies a request by its client and its serial number.
 pub(crate) type Id = (u64, u64);
 
 /// A timestamp. Missing entries at its end are 0, so zeros there are left out.

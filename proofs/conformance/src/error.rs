@@ -1,4 +1,5 @@
-//! Errors of the oracle, and differences that it finds.
+//! The two ways in which a comparison with Coq fails: a proved function cannot be evaluated ([`Error`]), or
+//! its result differs from that of the Rust code ([`Mismatch`]).
 
 /// The reason why a proved function could not be evaluated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

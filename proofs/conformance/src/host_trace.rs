@@ -1,8 +1,9 @@
 //! Records the steps of a running replica in files, and reads them back for the trace checker in `trace.rs`.
 //!
 //! Each start of a replica has its own file, with one line of JSON for each step and for each commit. The
-//! host reports a step before it journals it. So the file of a killed process has every step that had an
-//! effect, and only the steps after its last commit can be missing from the journal.
+//! *host*, the production code that runs the replica, reports each step before writing it to the journal. So
+//! the file of a killed process has every step that had an effect, and only the steps after its last commit
+//! can be missing from the journal.
 
 use crate::trace::{TraceEvent, TraceEventKind};
 use chinwag_node::{
@@ -167,7 +168,7 @@ struct WrittenStep<S: Service> {
 impl<S: Hashable> WrittenStep<S> {
     fn into_event(self) -> TraceEvent<S> {
         let Self { cause, journal, sends, after } = self;
-        let happened = match cause {
+        let kind = match cause {
             Cause::Start => TraceEventKind::Start,
             Cause::Message(from, message) => TraceEventKind::Input(Input::Message(from, message)),
             Cause::Timer(timer) => TraceEventKind::Input(Input::Timer(timer)),
@@ -175,11 +176,7 @@ impl<S: Hashable> WrittenStep<S> {
         };
 
         let effects = Effects { journal, sends, ..Effects::default() };
-        TraceEvent {
-            kind: happened,
-            effects,
-            after: [after.replica_ts, after.value_ts, after.discarded],
-        }
+        TraceEvent { kind, effects, after: [after.replica_ts, after.value_ts, after.discarded] }
     }
 }
 

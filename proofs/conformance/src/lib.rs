@@ -10,6 +10,12 @@
 //!
 //! Timers and the index of blocked records are not compared, because the functions of Coq do not have them.
 //! The client is not compared either.
+//!
+//! - `oracle.rs` compares causal steps, `ordered.rs` consensus, and `recovery.rs` recovery and gossip
+//!   fragments. `registers.rs` runs the proved multi-value registers.
+//! - `trace.rs` checks whole runs, which `host_trace.rs` records from real replicas.
+//! - `translate.rs` converts Rust values to the types in `coq_types.rs` and `coq_consensus_types.rs`.
+//! - `program.rs` parses the extracted functions, and `eval.rs` evaluates them on the values of `value.rs`.
 
 mod coq_consensus_types;
 mod coq_types;

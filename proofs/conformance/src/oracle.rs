@@ -45,9 +45,11 @@ pub struct Oracle {
     pub(crate) trace_step: usize,
     pub(crate) same_op: usize,
     pub(crate) handle: usize,
+    /// The bodies of the service's two functions, `apply` and `also`: see [`add_call_recorder`].
     apply: TermId,
     also: TermId,
     pub(crate) depth_max: u64,
+    /// Runs the Rust side of each step, with the seeded bug if one is set.
     pub(crate) driver: Cell<DriverBug>,
 }
 
@@ -137,8 +139,8 @@ impl Oracle {
         saved: DurableState<S>,
         table: &[Timestamp],
     ) -> Result<ReplicaState<S>, Mismatch> {
-        let names = Translator::from_inputs(&saved, std::iter::empty(), None);
-        let before = names.replica(node.id.0.into(), &saved, table).encode();
+        let translator = Translator::from_inputs(&saved, std::iter::empty(), None);
+        let before = translator.replica(node.id.0.into(), &saved, table).encode();
         let arguments =
             vec![self.params(node.membership), translate::config(node).encode(), before];
         let proved =
@@ -147,7 +149,7 @@ impl Oracle {
         let value = saved.value().clone();
         let after = self.driver.get().start(node, saved, &mut Effects::default());
 
-        compare_state(&names.manager(node.id.0.into(), &after), proved)?;
+        compare_state(&translator.manager(node.id.0.into(), &after), proved)?;
         ensure_equal("value", after.durable.value(), &value)?;
         Ok(after)
     }
@@ -167,12 +169,12 @@ impl Oracle {
         let mut after = before.clone();
         let fx = self.driver.get().replica(node, &mut after, input.clone());
 
-        let names = Translator::from_inputs(
+        let translator = Translator::from_inputs(
             &before.durable,
             before.causal.waiting.keys().copied(),
             Some(input),
         );
-        let Some((function, arguments)) = self.proved_call(node, before, input, &names) else {
+        let Some((function, arguments)) = self.proved_call(node, before, input, &translator) else {
             // Replicas ignore this input, so there is no proved function for it.
             ensure_equal("state after an input that is none", &after, before)?;
             ensure_equal("effects of an input that is none", &fx, &Effects::default())?;
@@ -180,8 +182,8 @@ impl Oracle {
         };
 
         let proved = Work::decode(&self.program.call(function, arguments, self.depth_max)?)?;
-        let step = ComparedStep { node, names: &names, before, input };
-        step.compare(&after, names.manager(step.me(), &after), &fx, proved)?;
+        let step = ComparedStep { node, translator: &translator, before, input };
+        step.compare(&after, translator.manager(step.me(), &after), &fx, proved)?;
         Ok((after, fx))
     }
 
@@ -191,19 +193,22 @@ impl Oracle {
         node: &ReplicaNode,
         before: &ReplicaState<S>,
         input: &Input<S>,
-        names: &Translator<S>,
+        translator: &Translator<S>,
     ) -> Option<(usize, Vec<Value>)> {
         let me = u64::from(node.id.0);
         let (function, rest) = match input {
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
-                (self.on_update, vec![names.request(update).encode()])
+                (self.on_update, vec![translator.request(update).encode()])
             }
             Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
-                (self.on_query, vec![names.id(*id).encode(), ts(prev).encode()])
+                (self.on_query, vec![translator.id(*id).encode(), ts(prev).encode()])
             }
             Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
                 let sender_epoch = gossip.configuration.sender.epoch.encode();
-                (self.hear, vec![sender_epoch, names.gossip(from.0.into(), me, gossip).encode()])
+                (
+                    self.hear,
+                    vec![sender_epoch, translator.gossip(from.0.into(), me, gossip).encode()],
+                )
             }
             Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
                 (self.on_pull, vec![u64::from(from.0).encode(), ts(replica_ts).encode()])
@@ -222,7 +227,7 @@ impl Oracle {
             }
         };
 
-        let state = names.manager(me, before).encode();
+        let state = translator.manager(me, before).encode();
         let mut arguments =
             vec![self.params(node.membership), translate::config(node).encode(), state];
         arguments.extend(rest);
@@ -236,7 +241,7 @@ impl Oracle {
             Value::Function(Rc::new(Closure { arity: 5, body, scope: None, given: Vec::new() }))
         };
         let members = u64::from(membership.replicas).encode();
-        // The proofs also allow read-only members.
+        // The proofs also allow read-only members, but the compared clusters have none.
         let read_only = 0_u64.encode();
         let empty_history = Vec::<u64>::new().encode();
         let apply = recorder(self.apply);
@@ -264,7 +269,7 @@ fn add_call_recorder(program: &mut Program, call_kind: u64) -> Result<TermId, Er
 /// The starting point of a step, which the comparison needs to compute the expected value and answers.
 pub(crate) struct ComparedStep<'a, S: Hashable> {
     pub node: &'a ReplicaNode,
-    pub names: &'a Translator<S>,
+    pub translator: &'a Translator<S>,
     pub before: &'a ReplicaState<S>,
     pub input: &'a Input<S>,
 }
@@ -301,9 +306,10 @@ impl<S: Hashable> ComparedStep<'_, S> {
         self.compare_sends(fx, proved.sends)
     }
 
+    /// Returns the value from before the step, with the calls in `history` applied to it.
     fn value_after(&self, history: &[Record]) -> Result<S, Error> {
         let value = self.before.durable.value().clone();
-        replay(self.names, self.node.membership, value, history)
+        replay(self.translator, self.node.membership, value, history)
     }
 
     /// Checks that each waiting query is unchanged. The proved state has only its identifier and its
@@ -323,7 +329,8 @@ impl<S: Hashable> ComparedStep<'_, S> {
     }
 
     fn compare_journal(&self, fx: &Effects<S>, proved: &[Change]) -> Result<(), Mismatch> {
-        let journal: Vec<_> = fx.journal.iter().map(|change| self.names.change(change)).collect();
+        let journal: Vec<_> =
+            fx.journal.iter().map(|change| self.translator.change(change)).collect();
         ensure_equal("journal", &journal[..], proved)
     }
 
@@ -339,9 +346,9 @@ impl<S: Hashable> ComparedStep<'_, S> {
                 Message::QueryReply { answer, .. } => Some(answer.clone()),
                 _ => None,
             };
-            (self.names.sent(self.me(), *to, message), answer)
+            (self.translator.sent(self.me(), *to, message), answer)
         });
-        let events: Vec<_> = fx.events.iter().map(|event| self.names.event(event)).collect();
+        let events: Vec<_> = fx.events.iter().map(|event| self.translator.event(event)).collect();
 
         let (lost, outs) = proved.into_iter().partition(|out| matches!(out, Out::Lost { .. }));
         let answered =
@@ -355,7 +362,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
     fn with_answer(&self, out: Out) -> Result<(Out, Option<S::Answer>), Error> {
         let Out::Answer { id, value: history, ts } = out else { return Ok((out, None)) };
         let value = self.value_after(&history)?;
-        let query = self.names.request_id(id).and_then(|id| self.find_query(id));
+        let query = self.translator.request_id(id).and_then(|id| self.find_query(id));
         let answer = query.map(|query| value.answer(query));
         Ok((Out::Answer { id, value: Vec::new(), ts }, answer))
     }

@@ -4,6 +4,9 @@
 //!
 //! Timestamps have an extra entry that counts ordered updates. Coq represents it as one more replica that
 //! never runs, so the translation adds an empty row for it to each per-replica table.
+//!
+//! *Immediate* updates, which are also ordered relative to causal updates, are outside the proofs.
+//! `coq_consensus_types.rs` explains the Coq types, such as `Seat`, `Note` and `Given`.
 
 use crate::{
     coq_consensus_types::{
@@ -40,13 +43,13 @@ impl Oracle {
         saved: DurableState<S>,
     ) -> Result<ReplicaState<S>, Mismatch> {
         let after = node.start(saved, &mut Effects::default());
-        let names = Rc::new(Translator::from_ordered_step(&after, None, &after, &[]));
-        let rust = translate_state(&names, node.id.0.into(), &after);
+        let translator = Rc::new(Translator::from_ordered_step(&after, None, &after, &[]));
+        let rust = translate_state(&translator, node.id.0.into(), &after);
 
         let mut before = rust.clone();
         before.causal.replica.table.clear();
         let proved =
-            self.handle(node, &names, after.durable.value(), &before, &Given::Restarts())?;
+            self.handle(node, &translator, after.durable.value(), &before, &Given::Restarts())?;
 
         compare_consensus(&rust, &proved)?;
         compare_state(&rust.causal, proved.base.manager)?;
@@ -72,14 +75,14 @@ impl Oracle {
         let mut after = before.clone();
         let fx = self.driver.get().replica(node, &mut after, input.clone());
 
-        let names =
+        let translator =
             Rc::new(Translator::from_ordered_step(before, Some(input), &after, &fx.journal));
         let me = node.id.0.into();
-        let state = translate_state(&names, me, before);
-        let given = translate_input(&names, me, input)?;
-        let proved = self.handle(node, &names, before.durable.value(), &state, &given)?;
+        let state = translate_state(&translator, me, before);
+        let given = translate_input(&translator, me, input)?;
+        let proved = self.handle(node, &translator, before.durable.value(), &state, &given)?;
 
-        let rust = translate_state(&names, me, &after);
+        let rust = translate_state(&translator, me, &after);
         compare_consensus(&rust, &proved)?;
 
         // Coq lists the effects of consensus separately from those of the causal protocol.
@@ -89,7 +92,8 @@ impl Oracle {
         for (to, message) in &fx.sends {
             match (to, message) {
                 (Destination::Replica(to), Message::Consensus(message)) => {
-                    consensus_messages.push((u64::from(to.0), translate_message(&names, message)));
+                    consensus_messages
+                        .push((u64::from(to.0), translate_message(&translator, message)));
                 }
                 // Coq's timestamp table has an extra row for ordered updates, which must stay empty.
                 (_, Message::Gossip(gossip)) if !gossip.table.is_empty() => {
@@ -105,7 +109,7 @@ impl Oracle {
             match change {
                 Change::JoinView { view } => promises.push(Promise::Join(translate_view(*view))),
                 Change::Accept { proposal } => {
-                    promises.push(Promise::Accept(translate_proposal(&names, proposal)));
+                    promises.push(Promise::Accept(translate_proposal(&translator, proposal)));
                 }
                 Change::RaiseBarrier { .. } => unreachable!("{NO_IMMEDIATE_UPDATES}"),
                 Change::PassGap { .. }
@@ -120,7 +124,7 @@ impl Oracle {
 
         ensure_equal("consensus messages", &consensus_messages, &proved.notes)?;
         ensure_equal("promises in the journal", &promises, &proved.promises)?;
-        let step = ComparedStep { node, names: &names, before, input };
+        let step = ComparedStep { node, translator: &translator, before, input };
         step.compare(&after, rust.causal, &causal, proved.base)?;
         Ok((after, fx))
     }
@@ -129,7 +133,7 @@ impl Oracle {
     fn handle<S: Hashable>(
         &self,
         node: &ReplicaNode,
-        names: &Rc<Translator<S>>,
+        translator: &Rc<Translator<S>>,
         value: &S,
         state: &Orderer,
         given: &Given,
@@ -140,7 +144,7 @@ impl Oracle {
         let mut config = translate::config(node);
         config.absent.push(entry);
 
-        let decide = decide_callback(Rc::clone(names), node.membership, value.clone());
+        let decide = decide_callback(Rc::clone(translator), node.membership, value.clone());
         let batch = (node.limits.ordered_batch as u64).encode();
         let constants = [params, entry.encode(), decide, batch, config.encode()];
         let arguments = constants.into_iter().chain([state.encode(), given.encode()]).collect();
@@ -148,10 +152,10 @@ impl Oracle {
     }
 }
 
-/// Makes `decide` of the service callable for the proved functions, which know a value as the history of its
-/// calls.
+/// Wraps `Service::decide` so that the proved functions can call it. They pass a value as the list of calls
+/// that the service has received, so the wrapper first replays these calls on `value`.
 fn decide_callback<S: Hashable>(
-    names: Rc<Translator<S>>,
+    translator: Rc<Translator<S>>,
     membership: Membership,
     value: S,
 ) -> Value {
@@ -163,26 +167,27 @@ fn decide_callback<S: Hashable>(
         let find_op = |number: u64| {
             let unknown =
                 || Error::Shape { expected: "a known operation", found: number.to_string() };
-            names.op(number).cloned().ok_or_else(unknown)
+            translator.op(number).cloned().ok_or_else(unknown)
         };
 
-        let value = replay(&names, membership, value.clone(), &Vec::<Record>::decode(history)?)?;
+        let value =
+            replay(&translator, membership, value.clone(), &Vec::<Record>::decode(history)?)?;
         let so_far =
             Vec::decode(so_far)?.into_iter().map(find_op).collect::<Result<Vec<_>, _>>()?;
         let decided = value.decide(&so_far, &find_op(u64::decode(op)?)?);
-        Ok(names.op_number(&decided).encode())
+        Ok(translator.op_number(&decided).encode())
     }))
 }
 
 /// Translates an input of replica `me` to Coq's type.
 fn translate_input<S: Hashable>(
-    names: &Translator<S>,
+    translator: &Translator<S>,
     me: u64,
     input: &Input<S>,
 ) -> Result<Given, Error> {
     Ok(match input {
         Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
-            let request = names.request(update);
+            let request = translator.request(update);
             match S::order(&update.op) {
                 Order::Causal => Given::Updates(request),
                 Order::Forced => Given::Orders(request),
@@ -190,14 +195,15 @@ fn translate_input<S: Hashable>(
             }
         }
         Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
-            Given::Queries(names.id(*id), ts(prev))
+            Given::Queries(translator.id(*id), ts(prev))
         }
         Input::Message(Sender::Replica(from), Message::Consensus(message)) => {
-            Given::Says(from.0.into(), translate_message(names, message))
+            Given::Says(from.0.into(), translate_message(translator, message))
         }
-        Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
-            Given::Hears(gossip.configuration.sender.epoch, names.gossip(from.0.into(), me, gossip))
-        }
+        Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => Given::Hears(
+            gossip.configuration.sender.epoch,
+            translator.gossip(from.0.into(), me, gossip),
+        ),
         Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
             Given::Pulls(from.0.into(), ts(replica_ts))
         }
@@ -217,16 +223,16 @@ fn compare_consensus(rust: &Orderer, proved: &OrderedWork) -> Result<(), Mismatc
 }
 
 fn translate_state<S: Hashable>(
-    names: &Translator<S>,
+    translator: &Translator<S>,
     me: u64,
     state: &ReplicaState<S>,
 ) -> Orderer {
-    let mut causal: Manager = names.manager(me, state);
+    let mut causal: Manager = translator.manager(me, state);
     causal.replica.table.push(Ts::new(Vec::new()));
     causal.owed.push(false);
 
     let proposals = |all: &Option<Arc<chinwag_proto::ordered::Proposal<S>>>| {
-        all.as_ref().map(|one| translate_proposal(names, one))
+        all.as_ref().map(|one| translate_proposal(translator, one))
     };
     let role = match &state.consensus.phase {
         Phase::Follower => Role::Follower(),
@@ -240,13 +246,15 @@ fn translate_state<S: Hashable>(
         }
     };
 
-    let votes = state.durable.acceptor();
+    let acceptor = state.durable.acceptor();
     let seat =
-        Seat { view: translate_view(votes.view), accepted: proposals(&votes.accepted), role };
+        Seat { view: translate_view(acceptor.view), accepted: proposals(&acceptor.accepted), role };
 
     let requests = state.consensus.requests.iter();
     let wanted: PendingRequests = requests
-        .map(|(id, request)| (names.id(*id), (names.request(&request.update), request.replies)))
+        .map(|(id, request)| {
+            (translator.id(*id), (translator.request(&request.update), request.replies))
+        })
         .collect();
 
     Orderer { causal, seat, wanted, offered: proposals(&state.consensus.deferred_proposal) }
@@ -261,21 +269,27 @@ fn translate_ballot(ballot: chinwag_proto::ordered::Ballot) -> Ballot {
 }
 
 fn translate_proposal<S: Hashable>(
-    names: &Translator<S>,
+    translator: &Translator<S>,
     proposal: &chinwag_proto::ordered::Proposal<S>,
 ) -> Proposal {
-    (translate_ballot(proposal.ballot), names.records(proposal.records.iter()))
+    (translate_ballot(proposal.ballot), translator.records(proposal.records.iter()))
 }
 
-fn translate_message<S: Hashable>(names: &Translator<S>, message: &ConsensusMessage<S>) -> Note {
+fn translate_message<S: Hashable>(
+    translator: &Translator<S>,
+    message: &ConsensusMessage<S>,
+) -> Note {
     match message {
-        ConsensusMessage::Forward(update) => Note::Forward(names.request(update)),
+        ConsensusMessage::Forward(update) => Note::Forward(translator.request(update)),
         ConsensusMessage::NewView { view } => Note::NewView(translate_view(*view)),
         ConsensusMessage::Joined { view, accepted, .. } => {
-            let accepted = accepted.as_ref().map(|proposal| translate_proposal(names, proposal));
+            let accepted =
+                accepted.as_ref().map(|proposal| translate_proposal(translator, proposal));
             Note::Joined(translate_view(*view), accepted)
         }
-        ConsensusMessage::Propose(proposal) => Note::Propose(translate_proposal(names, proposal)),
+        ConsensusMessage::Propose(proposal) => {
+            Note::Propose(translate_proposal(translator, proposal))
+        }
         ConsensusMessage::Accepted { ballot } => Note::Accepted(translate_ballot(*ballot)),
         ConsensusMessage::Chosen { ballot } => Note::Chosen(translate_ballot(*ballot)),
         ConsensusMessage::Command(_) => unreachable!("{}", translate::NO_RECONFIGURATION),

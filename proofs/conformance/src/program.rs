@@ -18,7 +18,9 @@ pub(crate) enum Term {
     Variable(usize),
     Global(usize),
     Apply(TermId, Box<[TermId]>),
+    /// A function, with its number of parameters and its body.
     Lambda(usize, TermId),
+    /// Applies a constructor to its arguments.
     Make(Tag, Box<[TermId]>),
     Zero,
     Successor(TermId),
@@ -53,6 +55,7 @@ pub(crate) const ARITHMETIC: [(&str, Arithmetic); 7] = [
 ];
 
 pub(crate) enum Pattern {
+    /// Matches this constructor, and binds its arguments.
     Made(Tag),
     Zero,
     Successor,

@@ -28,10 +28,10 @@ impl Oracle {
         checkpoint: DurableState<S>,
         journal: &[Change<S>],
     ) -> Result<DurableState<S>, Mismatch> {
-        let names = Translator::from_journal(&checkpoint, journal);
-        let changes: Vec<_> = journal.iter().map(|change| names.change(change)).collect();
+        let translator = Translator::from_journal(&checkpoint, journal);
+        let changes: Vec<_> = journal.iter().map(|change| translator.change(change)).collect();
         let me = node.id.0.into();
-        let before = names.replica(me, &checkpoint, &[]).encode();
+        let before = translator.replica(me, &checkpoint, &[]).encode();
         let arguments = vec![self.params(node.membership), before, changes.encode()];
         let proved = self.program.call(self.replay_journal, arguments, self.depth_max)?;
         let mut proved = coq_types::Replica::decode(&proved)?;
@@ -43,8 +43,8 @@ impl Oracle {
         }
 
         let history = std::mem::take(&mut proved.value);
-        let value = replay(&names, node.membership, value, &history)?;
-        compare_durable_state(&names.replica(me, &recovered, &[]).sorted(), &proved.sorted())?;
+        let value = replay(&translator, node.membership, value, &history)?;
+        compare_durable_state(&translator.replica(me, &recovered, &[]).sorted(), &proved.sorted())?;
         ensure_equal("value", recovered.value(), &value)?;
         Ok(recovered)
     }
@@ -67,15 +67,17 @@ impl Oracle {
         let message = Message::Gossip(whole.clone());
         let input = Input::Message(Sender::Replica(ReplicaId(from as u16)), message);
         let empty_state = DurableState::empty(membership.replicas.into());
-        let names = Translator::from_inputs(&empty_state, std::iter::empty(), [&input]);
+        let translator = Translator::from_inputs(&empty_state, std::iter::empty(), [&input]);
 
+        // The proved function takes the sizes of all fragments but the last, which gets the remaining
+        // records.
         let sizes = pieces.iter().map(|piece| piece.log.len() as u64);
         let sizes: Vec<_> = sizes.take(pieces.len().saturating_sub(1)).collect();
-        let encoded_whole = names.gossip(from, to, whole).encode();
+        let encoded_whole = translator.gossip(from, to, whole).encode();
         let arguments = vec![self.params(membership), sizes.encode(), encoded_whole];
         let proved = self.program.call(self.fragments, arguments, self.depth_max)?;
 
-        let rust: Vec<_> = pieces.iter().map(|piece| names.gossip(from, to, piece)).collect();
+        let rust: Vec<_> = pieces.iter().map(|piece| translator.gossip(from, to, piece)).collect();
         ensure_equal("fragments", &rust, &Vec::<Gossip>::decode(&proved)?)
     }
 }

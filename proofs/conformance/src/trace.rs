@@ -114,8 +114,9 @@ struct Checker<'a, S: Hashable> {
     oracle: &'a Oracle,
     membership: Membership,
     params: Value,
+    /// The Coq function that tests two operations for equality.
     same_op: Value,
-    names: Translator<S>,
+    translator: Translator<S>,
     queries: BTreeMap<RequestId, &'a S::Query>,
     /// The state of the checker in Coq, which Rust only passes on.
     state: Value,
@@ -135,7 +136,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
             })
         };
         let nothing = DurableState::empty(membership.replicas.into());
-        let names = Translator::from_inputs(&nothing, std::iter::empty(), inputs());
+        let translator = Translator::from_inputs(&nothing, std::iter::empty(), inputs());
         let queries = inputs().filter_map(|input| match input {
             Input::Message(_, Message::Query { id, query, .. }) => Some((*id, query)),
             _ => None,
@@ -147,7 +148,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         let same_op = call(oracle.same_op, Vec::new())?;
         let queries = queries.collect();
         let mut checker =
-            Self { oracle, membership, params, same_op, names, queries, state, checked: 0 };
+            Self { oracle, membership, params, same_op, translator, queries, state, checked: 0 };
 
         // Clients are not recorded, so reconstruct their submissions: each update once, in the order of the
         // serial numbers, even if it was retried.
@@ -159,7 +160,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
         }
 
         for update in issued.values() {
-            let request = checker.names.request(update).encode();
+            let request = checker.translator.request(update).encode();
             let input = Value::construct(Tag::ISSUED, [request]);
             let config = translate::config(&ReplicaNode::new(ReplicaId(0), membership));
             let nothing = Vec::<u64>::new().encode();
@@ -201,15 +202,15 @@ impl<'a, S: Hashable> Checker<'a, S> {
         let input = self.encode_input(me, &event.kind).ok_or(impossible.clone())?;
 
         let sends = event.effects.sends.iter();
-        let sends = sends.map(|(to, message)| self.names.sent(me.into(), *to, message));
-        let lost = event.effects.events.iter().map(|event| self.names.event(event));
+        let sends = sends.map(|(to, message)| self.translator.sent(me.into(), *to, message));
+        let lost = event.effects.events.iter().map(|event| self.translator.event(event));
         // Rust has separate lists of events and messages. Coq has one list, in which `StateLost` comes first.
         let outs: Vec<_> = lost.chain(sends).collect();
         if outs.iter().any(|out| matches!(out, Out::Other(_))) {
             return Err(impossible);
         }
 
-        let journal = event.effects.journal.iter().map(|change| self.names.change(change));
+        let journal = event.effects.journal.iter().map(|change| self.translator.change(change));
         let [replica_ts, value_ts, discarded] = &event.after;
         let fields = [
             u64::from(me).encode(),
@@ -231,11 +232,12 @@ impl<'a, S: Hashable> Checker<'a, S> {
         Ok(true)
     }
 
-    fn encode_input(&self, me: u16, happened: &TraceEventKind<S>) -> Option<Value> {
-        let input = match happened {
+    /// Translates the cause of an event, or returns `None` if the proved system has no such input.
+    fn encode_input(&self, me: u16, kind: &TraceEventKind<S>) -> Option<Value> {
+        let input = match kind {
             TraceEventKind::Start => return Some(Value::construct(Tag::STARTS, [])),
             TraceEventKind::GiveUp(ids) => {
-                let ids: Vec<Id> = ids.iter().map(|id| self.names.id(*id)).collect();
+                let ids: Vec<Id> = ids.iter().map(|id| self.translator.id(*id)).collect();
                 return Some(Value::construct(Tag::GIVES_UP, [ids.encode()]));
             }
             TraceEventKind::Input(input) => input,
@@ -243,13 +245,13 @@ impl<'a, S: Hashable> Checker<'a, S> {
 
         Some(match input {
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
-                Value::construct(Tag::UPDATE, [self.names.request(update).encode()])
+                Value::construct(Tag::UPDATE, [self.translator.request(update).encode()])
             }
             Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
-                Value::construct(Tag::QUERY, [self.names.id(*id).encode(), ts(prev).encode()])
+                Value::construct(Tag::QUERY, [self.translator.id(*id).encode(), ts(prev).encode()])
             }
             Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
-                let gossip = self.names.gossip(from.0.into(), me.into(), gossip);
+                let gossip = self.translator.gossip(from.0.into(), me.into(), gossip);
                 Value::construct(Tag::GOSSIP_IN, [gossip.encode()])
             }
             Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
@@ -280,7 +282,7 @@ impl<'a, S: Hashable> Checker<'a, S> {
 
         for out in proved {
             let Out::Answer { value: history, .. } = out else { continue };
-            let value = replay(&self.names, self.membership, S::default(), &history)?;
+            let value = replay(&self.translator, self.membership, S::default(), &history)?;
             let same = answers.next().is_some_and(|(id, answer)| {
                 self.queries.get(id).is_some_and(|query| value.answer(query) == *answer)
             });

@@ -9,7 +9,7 @@ use chinwag_proto::{
     Destination, Event, Message, Refusal,
     causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
     membership::Membership,
-    node::{Input, PENDING_UPDATES_MAX, ReplicaNode, ReplicaState, WAITING_QUERIES_MAX},
+    node::{self, Input, PENDING_UPDATES_MAX, ReplicaNode, ReplicaState, WAITING_QUERIES_MAX},
     ordered::{ConsensusMessage, Phase, Proposal},
     service::{AppliedUpdate, Hashable},
 };
@@ -22,7 +22,7 @@ use std::{
 /// Marks a call of Coq's `apply` in the history of a value, which is the list of calls of the service.
 pub(crate) const APPLY: u64 = 0;
 
-/// The number of a client, serial number or operation that the translator has not seen.
+/// The rank given to a client, serial number or operation that the translator has not seen.
 const UNKNOWN: u64 = u64::MAX;
 
 /// The panic message for a reconfiguration, which cannot be translated.
@@ -46,7 +46,7 @@ impl<S: Hashable> Translator<S> {
     /// Creates a translator for the identifiers and operations in a replica, its waiting queries and its
     /// inputs.
     pub fn from_inputs<'a>(
-        replica: &chinwag_proto::node::DurableState<S>,
+        replica: &node::DurableState<S>,
         waiting: impl Iterator<Item = RequestId>,
         inputs: impl IntoIterator<Item = &'a Input<S>>,
     ) -> Self {
@@ -72,11 +72,11 @@ impl<S: Hashable> Translator<S> {
         before: &ReplicaState<S>,
         input: Option<&Input<S>>,
         after: &ReplicaState<S>,
-        journal: &[chinwag_proto::node::Change<S>],
+        journal: &[node::Change<S>],
     ) -> Self {
         let mut proposals = [proposals(before), proposals(after)].concat();
         proposals.extend(journal.iter().filter_map(|change| match change {
-            chinwag_proto::node::Change::Accept { proposal } => Some(proposal),
+            node::Change::Accept { proposal } => Some(proposal),
             _ => None,
         }));
 
@@ -109,19 +109,16 @@ impl<S: Hashable> Translator<S> {
     }
 
     /// Creates a translator for the identifiers and operations in a checkpoint and its journal.
-    pub fn from_journal(
-        replica: &chinwag_proto::node::DurableState<S>,
-        journal: &[chinwag_proto::node::Change<S>],
-    ) -> Self {
+    pub fn from_journal(replica: &node::DurableState<S>, journal: &[node::Change<S>]) -> Self {
         let records = journal.iter().flat_map(|change| match change {
-            chinwag_proto::node::Change::Log { records, .. } => &records[..],
+            node::Change::Log { records, .. } => &records[..],
             _ => &[],
         });
         Self::from_updates(replica, records.map(|record| &record.update).collect(), Vec::new())
     }
 
     fn from_updates(
-        replica: &chinwag_proto::node::DurableState<S>,
+        replica: &node::DurableState<S>,
         updates: Vec<&Update<S>>,
         mut ids: Vec<RequestId>,
     ) -> Self {
@@ -215,12 +212,7 @@ impl<S: Hashable> Translator<S> {
 
     /// Translates the durable replica and the timestamp table. The value stays empty, because the oracle
     /// compares it by its history.
-    pub fn replica(
-        &self,
-        me: u64,
-        from: &chinwag_proto::node::DurableState<S>,
-        table: &[Timestamp],
-    ) -> Replica {
+    pub fn replica(&self, me: u64, from: &node::DurableState<S>, table: &[Timestamp]) -> Replica {
         let blocked: BTreeSet<_> = from.pending().map(|record| record.key()).collect();
         let executed = from.executed().map(|(id, stamp)| (self.id(id), ts(&stamp)));
         let watermarks = from.watermarks();
@@ -266,19 +258,19 @@ impl<S: Hashable> Translator<S> {
         }
     }
 
-    pub fn change(&self, change: &chinwag_proto::node::Change<S>) -> Change {
+    pub fn change(&self, change: &node::Change<S>) -> Change {
         match change {
-            chinwag_proto::node::Change::Log { replica_ts, records } => {
+            node::Change::Log { replica_ts, records } => {
                 Change::Log { replica_ts: ts(replica_ts), records: self.records(records.iter()) }
             }
-            chinwag_proto::node::Change::Discard { upto } => Change::Discard { upto: ts(upto) },
-            chinwag_proto::node::Change::PassGap { .. }
-            | chinwag_proto::node::Change::Trim { .. }
-            | chinwag_proto::node::Change::EnterEpoch { .. }
-            | chinwag_proto::node::Change::Leave { .. } => unreachable!("{NO_RECONFIGURATION}"),
-            chinwag_proto::node::Change::JoinView { .. }
-            | chinwag_proto::node::Change::Accept { .. }
-            | chinwag_proto::node::Change::RaiseBarrier { .. } => {
+            node::Change::Discard { upto } => Change::Discard { upto: ts(upto) },
+            node::Change::PassGap { .. }
+            | node::Change::Trim { .. }
+            | node::Change::EnterEpoch { .. }
+            | node::Change::Leave { .. } => unreachable!("{NO_RECONFIGURATION}"),
+            node::Change::JoinView { .. }
+            | node::Change::Accept { .. }
+            | node::Change::RaiseBarrier { .. } => {
                 unreachable!("the histories of this comparison have no ordered updates")
             }
         }
@@ -382,18 +374,18 @@ pub(crate) fn ts(ts: &Timestamp) -> Ts {
 
 /// Applies this history to a value of the real service. The first element of the history is the latest call.
 pub(crate) fn replay<S: Hashable>(
-    names: &Translator<S>,
+    translator: &Translator<S>,
     membership: Membership,
     mut value: S,
     history: &[Record],
 ) -> Result<S, Error> {
     for call in history.iter().rev() {
         let unknown = || Error::Shape { expected: "a known update", found: format!("{call:?}") };
-        let id = names.request_id(call.id).ok_or_else(unknown)?;
-        let op = names.op(call.op).ok_or_else(unknown)?;
+        let id = translator.request_id(call.id).ok_or_else(unknown)?;
+        let op = translator.op(call.op).ok_or_else(unknown)?;
         let prev = timestamp(membership, &call.prev)?;
         let ts = timestamp(membership, &call.ts)?;
-        let time_ms = *names.times_ms.get(&id).ok_or_else(unknown)?;
+        let time_ms = *translator.times_ms.get(&id).ok_or_else(unknown)?;
 
         let update = AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms };
         match call.origin {

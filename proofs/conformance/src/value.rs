@@ -1,4 +1,5 @@
-//! Values of the evaluator, and their translation to and from Rust.
+//! The values on which `eval.rs` runs the functions extracted from Coq, and their translation to and from
+//! Rust.
 
 use crate::error::Error;
 use std::{fmt, rc::Rc};
@@ -15,7 +16,7 @@ pub(crate) enum Value {
     Constructor(Tag, Rc<[Value]>),
     /// A function that waits for arguments.
     Function(Rc<Closure>),
-    /// A function in Rust, which gets all its arguments at once.
+    /// A function in Rust. It must get all its arguments in one call.
     Native(Rc<Native>),
 }
 

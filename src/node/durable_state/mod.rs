@@ -4,6 +4,9 @@
 //!
 //! The runtime writes each [`Change`] to the journal. Replaying the changes with [`DurableState::commit`]
 //! restores the state.
+//!
+//! `conversion.rs` converts the state for snapshots and migrations, and `summary.rs` reduces it to the part
+//! that a damaged replica keeps. `membership/state.rs` has the methods that concern the configuration.
 
 mod conversion;
 mod summary;
@@ -14,7 +17,7 @@ use crate::{
         self, ClientId, LogRecord, ProcessedRecord, RecordKey, ReplicaId, RequestId, Serial,
         Timestamp,
     },
-    membership::{Configuration, ConfigurationCommand, Gap, Period},
+    membership::{self, Configuration, ConfigurationCommand, Gap, Period},
     ordered::{AcceptorState, Proposal, View},
     rules::UpdateKnowledge,
     service::{Datum, Hashable, Interruption, Service, ServicePanic},
@@ -93,9 +96,9 @@ pub struct DurableState<S: Service, V = S> {
     /// first.
     pub causal: causal::Replica<S, V>,
     /// The cluster's identity and the digests of the records. Only the runtime uses them.
-    pub history: crate::membership::ClusterHistory,
+    pub history: membership::ClusterHistory,
     /// The configuration, and which of its members this replica is.
-    pub(crate) membership_state: crate::membership::MembershipState,
+    pub(crate) membership_state: membership::MembershipState,
     /// The promises that this replica has made in consensus.
     pub(crate) acceptor: AcceptorState<S>,
 }
@@ -105,8 +108,8 @@ impl<S: Service> DurableState<S> {
     pub fn empty(entries: usize) -> Self {
         Self {
             causal: causal::Replica::empty(entries),
-            history: crate::membership::ClusterHistory::default(),
-            membership_state: crate::membership::MembershipState::default(),
+            history: membership::ClusterHistory::default(),
+            membership_state: membership::MembershipState::default(),
             acceptor: AcceptorState::default(),
         }
     }

@@ -1,6 +1,9 @@
 //! The consensus handlers: electing a leader, accepting its proposals, and learning which ones are chosen.
 //! The protocol is a variant of Multi-Paxos with one proposal in flight. `mod.rs` explains views,
 //! ballots and barriers, and `ordered/proposals.rs` decides what the leader proposes.
+//!
+//! The conditions behind `self.rules`, such as the size of a quorum, are mostly in `ordered/rules.rs`.
+//! `ordered/ticks.rs` explains ticks.
 
 use crate::{
     Destination, Effects, Message, Refusal, Timer,
@@ -135,7 +138,7 @@ impl ReplicaNode {
             ConsensusMessage::Command(command) => self.on_command(state, from, command, fx),
             ConsensusMessage::Forward(update) => {
                 if !self.rules.has_position(state.durable.known(update.id)) {
-                    self.on_ordered_update(state, update, false, fx);
+                    self.on_ordered_update(state, update, /* replies */ false, fx);
                 }
             }
             ConsensusMessage::NewView { view } => self.on_new_view(state, from, view, fx),
@@ -231,10 +234,9 @@ impl ReplicaNode {
         self.forward_command(state, leader, fx);
         let wants_proposal = self.wants_new_configuration(state) || self.is_tick_due(state);
 
-        let ConsensusState { phase, deferred_proposal: offered, requests, .. } =
-            &mut state.consensus;
+        let ConsensusState { phase, deferred_proposal, requests, .. } = &mut state.consensus;
         *phase = Phase::Follower;
-        *offered = None;
+        *deferred_proposal = None;
         requests.retain(|_, request| request.replies);
         for request in requests.values() {
             send(leader, ConsensusMessage::Forward(request.update.clone()), fx);
@@ -288,6 +290,7 @@ impl ReplicaNode {
         }
     }
 
+    /// Asks `peer` for the records that this replica lacks.
     pub(crate) fn pull_from<S: Service>(
         &self,
         state: &ReplicaState<S>,
@@ -325,16 +328,16 @@ impl ReplicaNode {
         proposal: Arc<Proposal<S>>,
         fx: &mut Effects<S>,
     ) {
-        let votes = state.durable.acceptor();
+        let acceptor = state.durable.acceptor();
         let ballot = proposal.ballot;
-        let last = votes.accepted.as_ref().map(|accepted| accepted.ballot);
-        if !self.rules.may_accept(ballot, votes.view, last) {
+        let last = acceptor.accepted.as_ref().map(|accepted| accepted.ballot);
+        if !self.rules.may_accept(ballot, acceptor.view, last) {
             if last == Some(ballot) {
                 send(ballot.view.leader, ConsensusMessage::Accepted { ballot }, fx);
-            } else if ballot.view < votes.view {
+            } else if ballot.view < acceptor.view {
                 // Tell the old leader about the newer view. If it cannot reach its successor, it would
                 // otherwise retransmit the proposal forever.
-                send(ballot.view.leader, ConsensusMessage::NewView { view: votes.view }, fx);
+                send(ballot.view.leader, ConsensusMessage::NewView { view: acceptor.view }, fx);
             }
             return;
         }
@@ -348,7 +351,7 @@ impl ReplicaNode {
             return;
         }
 
-        if ballot.view != votes.view {
+        if ballot.view != acceptor.view {
             self.follow(state, ballot.view.leader, fx);
         }
         state.consensus.deferred_proposal = None;
@@ -443,8 +446,8 @@ impl ReplicaNode {
             fx.start_timers.push(Timer::Order);
         }
 
-        if let Some(offered) = state.consensus.deferred_proposal.take() {
-            self.on_proposal(state, offered, fx);
+        if let Some(deferred) = state.consensus.deferred_proposal.take() {
+            self.on_proposal(state, deferred, fx);
         }
         self.lead_if_joined(state, fx);
         self.propose_next(state, fx);

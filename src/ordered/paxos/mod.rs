@@ -15,9 +15,9 @@
 //! update's position: the causal updates that it accepts from then on are applied after that position. The
 //! immediate update in turn depends on all causal updates accepted before.
 //!
-//! Causal updates and queries never wait for consensus, except behind a raised barrier.
-//! `replica_node/sequencer.rs` has the handlers, and `membership/configuration.rs` explains configurations
-//! and epochs.
+//! Causal updates and queries never wait for consensus, except behind a raised barrier. `handlers.rs` has the
+//! handlers, and `state.rs` their volatile state. The size of a quorum (`is_quorum`) and the other single
+//! decisions are in `ordered/rules.rs`. `membership/configuration.rs` explains configurations and epochs.
 
 pub(super) mod handlers;
 pub(super) mod state;
@@ -37,7 +37,7 @@ pub const ORDERED_BATCH_MAX: usize = 4_096;
 /// Maximum size of a proposal with several updates, in bytes.
 pub const ORDERED_BATCH_BYTES_MAX: usize = 256 << 10;
 
-/// How often the leader asks the other replicas to raise their barriers, before it refuses an immediate
+/// How many times the leader asks the other replicas to raise their barriers, before it refuses an immediate
 /// update.
 pub const BARRIER_TRIES_MAX: u8 = 20;
 
@@ -52,8 +52,8 @@ pub struct View {
 }
 
 impl ClientId {
-    /// The client identifier of the updates that a leader creates itself: *ticks*, which end timeouts, and
-    /// *fences*, which fill the position of an abandoned immediate update.
+    /// The client identifier of the updates that a leader creates itself: *ticks*, which expire timeouts such
+    /// as leases, and *fences*, which fill the position of an abandoned immediate update.
     pub const LEADER: Self = Self(u64::MAX);
 
     /// Returns the client identifier of the updates with which `member` removes expired values.
@@ -308,6 +308,7 @@ impl<S: Hashable> ConsensusMessage<S> {
         }
     }
 
+    /// Numbers the variants, so that different kinds of message can be sorted.
     fn rank(&self) -> u8 {
         match self {
             Self::Forward(_) => 0,

@@ -1,4 +1,5 @@
-//! Reads the CBOR of `cbor_writer.rs`, with a limit for its nesting. Other forms of CBOR are refused.
+//! Reads the CBOR that `cbor_writer.rs` writes, up to the nesting limits in `mod.rs`. Other forms of CBOR are
+//! refused.
 
 use crate::storage::encoding::{DEPTH_MAX, DataError, cbor_writer::SOME};
 use minicbor::{Decoder, data::Type};
@@ -21,6 +22,11 @@ pub(super) fn take<T: DeserializeOwned>(
     Ok((value, &bytes[reader.input.position()..]))
 }
 
+/// Decodes a `T`, and returns one flag for each integer in the input: whether `T` asked for an integer there,
+/// rather than for any value, as `serde_json::Value` does.
+///
+/// The JSON writer in `chinwag-service` uses the flags to decide which integers to write as strings, because
+/// only a typed integer is turned back into a number when it is read.
 pub(super) fn typed_integers<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<bool>, DataError> {
     let mut reader = Reader { typed_integers: Some(Vec::new()), ..Reader::new(bytes, DEPTH_MAX) };
     T::deserialize(&mut reader)?;
@@ -124,6 +130,7 @@ impl<'de> Reader<'de> {
         }
     }
 
+    /// Notes that the type asked for an integer when it read the most recent one.
     fn mark_typed(&mut self) {
         if let Some([.., last]) = self.typed_integers.as_deref_mut() {
             *last = true;
@@ -227,6 +234,7 @@ impl<'de> SeqAccess<'de> for Reader<'de> {
     }
 }
 
+/// Presents the entries of a CBOR map to serde.
 struct Entries<'a, 'de> {
     reader: &'a mut Reader<'de>,
     /// The byte offset of the most recent key, for error messages.
@@ -234,6 +242,7 @@ struct Entries<'a, 'de> {
 }
 
 impl Entries<'_, '_> {
+    /// Adds the most recent key to an error's path.
     fn locate(&self, error: DataError) -> DataError {
         let key = &self.reader.input.input()[self.key_offset..];
         error.inside(Decoder::new(key).str().unwrap_or_default())

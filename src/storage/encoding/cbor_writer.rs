@@ -33,9 +33,11 @@ pub(super) fn append_sorted<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Write
 struct Writer<'a> {
     out: Encoder<&'a mut Vec<u8>>,
     depth: usize,
+    /// Whether the elements of sets and maps are sorted by their encoded bytes.
     sorts: bool,
 }
 
+/// Converts a result of the CBOR encoder to a [`WriteResult`].
 fn written<T>(result: Result<T, minicbor::encode::Error<Infallible>>) -> WriteResult {
     result.map(drop).map_err(DataError::new)
 }
@@ -61,6 +63,7 @@ impl Writer<'_> {
         written(self.begin_map()?.out.str(name)).map(|()| self)
     }
 
+    /// Closes this many nested arrays or maps.
     fn close(&mut self, levels: usize) -> WriteResult {
         self.depth -= levels;
         (0..levels).try_for_each(|_| written(self.out.end()))

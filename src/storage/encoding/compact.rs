@@ -45,7 +45,8 @@ fn take_within<T: DeserializeOwned>(
     Ok((value, deserializer.finalize()?))
 }
 
-/// Lets `postcard` append to a borrowed buffer. Single bytes have a fast path, because most writes are one.
+/// Lets `postcard` append to a borrowed buffer. Single bytes have a fast path, because most writes are one
+/// byte long.
 pub struct Append<'a>(pub &'a mut Vec<u8>);
 
 impl ser_flavors::Flavor for Append<'_> {

@@ -107,6 +107,8 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
+/// Reads the next child of the container that began with `parent`. Returns `None` at its end, or if `parent`
+/// is no array or map.
 fn next_child<'a>(
     parent: Token<'_>,
     input: &mut Decoder<'a>,
@@ -128,6 +130,7 @@ fn children(bytes: &[u8]) -> Result<Vec<Child<'_>>, DataError> {
     std::iter::from_fn(|| next_child(parent, &mut input).transpose()).collect()
 }
 
+/// Returns the children in `these` that have no equal in `others`.
 fn only_in<'a>(
     these: &'a [Child<'a>],
     others: &[Child<'_>],

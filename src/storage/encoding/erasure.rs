@@ -40,10 +40,12 @@ pub trait Scope: Sync {
     fn enter(&'static self, decode: &mut dyn FnMut());
 }
 
+/// Calls [`Erasure::object`]. Returns `None` if the service or the data are not erased.
 pub(super) fn object<S: Service>(data: &dyn Any) -> Option<&dyn Encode> {
     (S::ERASURE?.object)(data)
 }
 
+/// Calls [`Erasure::take`]. Returns `None` if the service or `T` is not erased.
 pub(super) fn take<S: Service, T: Datum>(
     bytes: &[u8],
     origin: Origin,

@@ -4,6 +4,10 @@
 //! messages and files. The protocol itself needs them for its limits, which count bytes.
 //!
 //! `S` can also be *erased*: a stand-in for a service that is chosen at run time. See `erasure.rs`.
+//!
+//! `cbor_writer.rs` and `cbor_reader.rs` implement the self-describing encoding, and `compact.rs` the compact
+//! one. `difference.rs` detects data that decoding has changed, `sequence_order.rs` tells sets from lists,
+//! `tables.rs` encodes the rows of tables, and `error.rs` has the error type.
 
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
@@ -143,7 +147,7 @@ pub fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> {
 
 /// Encodes a replica's state from two parts: its `value`, and `rest`, the state with `()` as its value.
 ///
-/// The result is the same as that of encoding the whole state at once. The value is encoded separately,
+/// The result is the same as that of encoding the whole state in one call. The value is encoded separately,
 /// because it is the largest part of a snapshot, and erased data are slow to encode inside other types.
 pub fn encode_with_value<S: Service, T: Datum>(value: &S, rest: &T) -> Result<Vec<u8>, DataError> {
     let (head, unit) = value_framing::<S>();
@@ -174,6 +178,7 @@ fn value_framing<S: Service>() -> (&'static [u8], &'static [u8]) {
     }
 }
 
+/// Adds the field `value` to an error's path, if the encoding has field names.
 fn in_value<S: Service>(error: DataError) -> DataError {
     if is_compact::<S>() { error } else { error.inside("value") }
 }
@@ -238,7 +243,7 @@ const fn can_use<S: Service>(encoding: Encoding) -> bool {
     S::ERASURE.is_some() || S::ENCODING as u8 == encoding as u8
 }
 
-/// Returns whether a service has the encoding [`Encoding::Compact`].
+/// Returns whether a service uses the encoding [`Encoding::Compact`].
 pub fn is_compact<S: Service>() -> bool {
     S::encoding() == Encoding::Compact
 }

@@ -1,5 +1,7 @@
 //! Encodes the rows of tables, each by itself and in the encoding of its service. `chinwag-node`
 //! decides which rows are written.
+//!
+//! `storage/table/mod.rs` explains the layers of a table, and documents the traits that are implemented here.
 
 use crate::{
     service::{AppliedUpdate, Datum, Encoding, Service},

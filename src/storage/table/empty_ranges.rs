@@ -19,7 +19,7 @@ pub struct EmptyRanges<K>(Mutex<BTreeMap<K, EmptyRange<K>>>);
 /// An empty range, stored in the map under its start key. Invariant: no two ranges overlap.
 #[derive(Clone, Debug)]
 struct EmptyRange<K> {
-    /// Whether the start is a key with a row, and so no part of the range.
+    /// Whether the start key itself has a row, so that the empty range begins just after it.
     excludes_start: bool,
     /// The first key after the range.
     end: K,
@@ -28,7 +28,7 @@ struct EmptyRange<K> {
 /// Tells a scan how to skip an empty range: stop at `from`, and continue at `to`.
 #[derive(Debug)]
 pub struct Jump<K> {
-    /// The end of the keys before the range.
+    /// The upper bound at which the scan stops, just before the empty range.
     pub from: Bound<K>,
     /// The first key after the range.
     pub to: K,

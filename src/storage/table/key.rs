@@ -3,11 +3,12 @@
 use crate::causal::{ClientId, RecordKey, ReplicaId, RequestId, Serial};
 use std::ops::Bound;
 
-/// Maximum size of the encoded key of a [`Table`](crate::storage::table::Table), in bytes. A text takes its
-/// length and one more byte, an integer its size, and a `Vec` one more byte for each element and for its end.
+/// Maximum size of the encoded key of a [`Table`](crate::storage::Table), in bytes. A string takes its length
+/// plus one byte, and an integer takes its size. A `Vec` adds one byte for each element, and one as a
+/// terminator.
 pub const KEY_BYTES_MAX: usize = 60_000;
 
-/// A type that can be the key of a [`Table`](crate::storage::table::Table): a text, an integer, an
+/// A type that can be the key of a [`Table`](crate::storage::Table): a text, an integer, an
 /// identifier, an array of bytes, or a tuple or `Vec` of these.
 ///
 /// For a type of your own, encode the fields in the order in which `Ord` compares them:
@@ -47,7 +48,7 @@ pub trait Key: Ord {
 }
 
 /// A tuple of keys, whose first part selects the rows of
-/// [`Table::with_prefix`](crate::storage::table::Table::with_prefix).
+/// [`Table::with_prefix`](crate::storage::Table::with_prefix).
 pub trait TupleKey: Key + Sized {
     /// The type of the first part.
     type First;
@@ -92,7 +93,7 @@ pub(super) fn size(key: &(impl Key + ?Sized)) -> usize {
     count.0
 }
 
-/// Each byte is raised by one, so that zero can end the text. UTF-8 never has the byte 255.
+/// Each byte is raised by one, so that zero can terminate the string. UTF-8 never has the byte 255.
 impl Key for str {
     fn encode(&self, out: &mut impl Extend<u8>) {
         out.extend(self.bytes().map(|byte| byte.wrapping_add(1)));

@@ -2,7 +2,8 @@
 
 use std::cmp::Ordering;
 
-/// The rows of two sequences in ascending order. Of two rows with one key, it has only the newer one.
+/// The rows of two sequences in ascending order. If both sequences have a key, only the newer row is
+/// returned.
 pub struct Merge<N: Iterator, O: Iterator> {
     newer: PeekableEnds<N>,
     older: PeekableEnds<O>,

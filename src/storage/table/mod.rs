@@ -7,6 +7,9 @@
 //!
 //! A *row* is the value stored under one key. Each recent change is a *slot* with a row or a tombstone, and
 //! *hides* the row with the same key in the base.
+//!
+//! `key.rs` encodes keys, `stored.rs` reads the layer on disk, `merge.rs` merges the layers during a scan,
+//! and `empty_ranges.rs` lets scans skip tombstones.
 
 mod empty_ranges;
 mod key;
@@ -18,7 +21,7 @@ pub use key::{KEY_BYTES_MAX, Key, TupleKey};
 pub use merge::Merge;
 pub use stored::{EncodedKeys, EncodedRows, ReadFailure, Rows, Stored, keys_with_prefix};
 
-use crate::service::Encoding;
+use crate::{service::Encoding, storage::encoding::Scope};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{
     any::Any,
@@ -42,7 +45,8 @@ const READ_AHEAD_ROWS: usize = 16;
 /// A scan that steps over this many consecutive tombstones remembers their range as empty.
 const TOMBSTONE_RUN_MIN: usize = 16;
 
-/// Maximum number of empty ranges that one scan skips. It is limited because they are all looked up at first.
+/// Maximum number of empty ranges that one scan skips. It is limited because they are all looked up before
+/// the scan begins.
 const JUMPS_MAX: usize = 16;
 
 /// The number of rows from which a table estimates the size of its changes.
@@ -108,7 +112,7 @@ pub struct Tables<'a> {
     /// Selects the version of the service that decodes the stored rows. Two versions are in use during a
     /// migration, which reads the old log while it writes the new one.
     #[doc(hidden)]
-    pub scope: Option<&'static dyn crate::storage::encoding::Scope>,
+    pub scope: Option<&'static dyn Scope>,
     /// Gets the name of each table, and the table.
     #[doc(hidden)]
     pub visit: &'a mut dyn FnMut(&str, &mut dyn AnyTable),
@@ -119,7 +123,8 @@ pub struct Tables<'a> {
 struct Slot<V> {
     /// `None` for a removed row.
     row: Option<V>,
-    /// Whether the base has a row with this key. Always true for a tombstone, which is otherwise needless.
+    /// Whether the base has a row with this key. Always true for a tombstone, because a tombstone that hides
+    /// nothing is removed.
     hides: bool,
 }
 
@@ -141,6 +146,7 @@ struct Base<K, V> {
     empty_ranges: EmptyRanges<K>,
 }
 
+/// The content of a base: a frozen table in memory, or rows on disk.
 enum Layer<K, V> {
     /// The table at the beginning of a checkpoint.
     Frozen(Table<K, V>),
@@ -295,6 +301,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         self.converted(Arc::new(convert))
     }
 
+    /// Implements [`Table::map_values`], with a function that all layers can share.
     fn converted<W: 'static>(self, convert: Arc<dyn Fn(V) -> W + Send + Sync>) -> Table<K, W>
     where
         V: 'static,
@@ -484,6 +491,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         SkipTombstones { slots: first_part.chain(later), empty_ranges }
     }
 
+    /// Merges the keys of all layers in a range. A tombstone comes with `None`.
     fn key_slots<'a>(&'a self, keys: (Bound<&K>, Bound<&K>)) -> KeySlots<'a, K> {
         if is_empty(keys) {
             return Box::new(std::iter::empty());
@@ -501,6 +509,7 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         Box::new(Merge::new(recent, older.into_iter().flatten().map(|key| (key, Some(())))))
     }
 
+    /// Merges the rows of all layers in a range. A tombstone comes with `None`.
     fn row_slots<'a>(
         &'a self,
         keys: (Bound<&K>, Bound<&K>),
@@ -900,7 +909,7 @@ impl<K: Key + Clone + fmt::Debug, V: Clone + fmt::Debug> fmt::Debug for Table<K,
     }
 }
 
-/// A table has the encoding of a `BTreeMap`.
+/// A table is serialized like a `BTreeMap`.
 impl<K: Key + Clone + Serialize, V: Clone + Serialize> Serialize for Table<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.iter())

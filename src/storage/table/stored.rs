@@ -1,5 +1,8 @@
 //! Reads the rows of a table that are on disk. The storage engine supplies their bytes through [`Rows`], and
 //! [`Stored`] decodes them.
+//!
+//! A *snapshot* here is the storage engine's read-only state at one moment, not the snapshot that one replica
+//! sends to another.
 
 use crate::{
     service::Encoding,

@@ -1,4 +1,7 @@
 //! Builds a model from the options of the command line.
+//!
+//! A *feature* is a named addition to a model, such as message loss or crashes.
+//! `crates/model-catalogue/src/pairs.rs` defines them.
 
 use crate::{CliError, cli::Custom};
 use chinwag_model_catalogue::{

@@ -11,7 +11,8 @@ use chinwag_model_catalogue::{
 };
 use chinwag_models::seeded_bugs::{self, SEEDED_BUGS, SeededBug};
 
-/// Returns all models: those of the catalogue, and then the pairs of features.
+/// Returns all models: first the handwritten ones, and then the generated ones that each combine two
+/// features, such as `query+crash`.
 pub fn models() -> impl Iterator<Item = &'static Model> {
     CATALOGUE.iter().chain(PAIRS.iter())
 }

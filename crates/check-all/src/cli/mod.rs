@@ -1,4 +1,7 @@
 //! The options and subcommands of `check-all`. Clap turns most doc comments here into help texts.
+//!
+//! `custom_model.rs` builds a model from options, `lookup.rs` resolves names, and `numbers.rs` parses
+//! numbers. The crate's header defines *seeded bug* and *reachability check*.
 
 pub(crate) mod custom_model;
 pub(crate) mod lookup;
@@ -59,7 +62,7 @@ pub struct Cli {
     /// Print a line for each model, and the reachability checks
     #[arg(long, short)]
     pub verbose: bool,
-    /// The search: chinwag, or stateright for the small models
+    /// The model checker: chinwag, or stateright for the small models
     #[arg(long, value_name = "NAME", hide_possible_values = true)]
     pub engine: Option<Engine>,
     /// Verify with this seeded bug
@@ -68,7 +71,7 @@ pub struct Cli {
     /// Verify only a share of the models, to split the work over machines
     #[arg(long, value_name = "I/N")]
     pub shard: Option<Shard>,
-    /// Print the numbers of states for the catalogue
+    /// Print each model's `expected_size`, for updating the catalogue
     #[arg(long = "print-expected")]
     pub print_expected: bool,
     /// Options of several commands.
@@ -82,7 +85,7 @@ pub struct Cli {
 /// A model checker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Engine {
-    /// The packed search of `chinwag-model-checker`.
+    /// Our own model checker, `chinwag-model-checker`.
     Chinwag,
     /// The breadth-first checker of stateright.
     Stateright,
@@ -93,17 +96,17 @@ pub enum Engine {
 #[command(next_help_heading = "Verify a model of your own")]
 #[group(conflicts_with_all = ["models", "deep", "all"])]
 pub struct Custom {
-    /// For each client, such as uq,f: u update, i independent, f forced, m immediate, q query,
+    /// Each client's requests, such as uq,f: u update, i independent, f forced, m immediate, q query,
     /// a asynchronous query, t0 tell client 0, w wait until told [default: uq]
     #[arg(long, value_name = "LETTERS", value_delimiter = ',')]
     pub requests: Vec<String>,
     /// Replicas that take updates [default: 2]
     #[arg(long, value_name = "N", value_parser = parse_positive::<u16>)]
     pub replicas: Option<u16>,
-    /// Crashes of each replica
+    /// How often each replica may crash
     #[arg(long, value_name = "N", value_parser = parse_number::<u8>)]
     pub crashes: Option<u8>,
-    /// Timeouts of each client
+    /// How often each client may time out and retry
     #[arg(long, value_name = "N", value_parser = parse_number::<u8>)]
     pub retries: Option<u8>,
     /// Further features, such as loss,no-pulls; see --list
@@ -113,6 +116,7 @@ pub struct Custom {
 
 /// Options of several commands.
 #[derive(Args, Debug)]
+#[deprecated = "CommonArgs"]
 pub struct Common {
     /// Threads that search; 0: one per processor
     #[arg(long, global = true, default_value_t = 0, value_name = "N", value_parser = parse_threads)]
@@ -120,7 +124,7 @@ pub struct Common {
     /// Stop after this time
     #[arg(long, global = true, value_name = "SECONDS", value_parser = parse_seconds)]
     pub timeout: Option<f64>,
-    /// Stop a search that needs more, such as 12GiB; otherwise 3/4 of the available memory
+    /// Memory limit, such as 12GiB [default: 3/4 of the available memory]
     #[arg(long, global = true, value_name = "SIZE", value_parser = parse_size,
         allow_hyphen_values = true)]
     pub memory_limit: Option<u64>,
@@ -139,7 +143,7 @@ pub struct Common {
     /// Draw diagrams with ASCII characters only
     #[arg(long, global = true)]
     pub ascii: bool,
-    /// Columns of diagrams; otherwise those of the terminal
+    /// Width of diagrams in columns [default: the terminal's]
     #[arg(long, global = true, value_name = "N", value_parser = parse_positive::<usize>)]
     pub width: Option<usize>,
 }
@@ -157,7 +161,7 @@ pub enum Command {
     /// Check that the properties find each seeded bug
     #[command(allow_negative_numbers = true, alias = "mutants")]
     SeededBugs {
-        /// Show how this one is found; a part of its name is enough
+        /// Show how this bug is found; a part of its name is enough
         name: Option<String>,
         /// Stop the search for a bug after this number of states
         #[arg(long, default_value_t = 5_000_000, value_name = "N", value_parser = parse_positive::<u64>,

@@ -54,7 +54,7 @@ fn describe_replica(local: &ModelReplicaState) -> Value {
             shown[key] = value;
         }
     };
-    let status = describe_member_state(local.life_stage);
+    let status = describe_life_stage(local.life_stage);
     add_if("stands", !status.is_empty(), json!(status));
     let answer = replica.value().value.show();
     add_if("shows", !answer.is_empty(), json!(answer));
@@ -94,8 +94,8 @@ fn describe_replica(local: &ModelReplicaState) -> Value {
 }
 
 /// Describes a replica that is restored or lost. Returns an empty string for one that runs normally.
-fn describe_member_state(member_state: LifeStage) -> String {
-    match member_state {
+fn describe_life_stage(life_stage: LifeStage) -> String {
+    match life_stage {
         LifeStage::Up => String::new(),
         LifeStage::Restored => {
             "runs on an old copy: it accepts no updates and sends no gossip until its \
@@ -164,10 +164,12 @@ pub(super) fn describe_request(request: &Request<Application>) -> String {
     }
 }
 
+/// Returns a vector timestamp as a JSON array of numbers.
 pub(super) fn entries(ts: &Timestamp) -> Value {
     json!(ts.entries().map(|(_, count)| count).collect::<Vec<_>>())
 }
 
+/// Describes each violation in the bit set that a node keeps as ghost state.
 fn describe_violations(bits: u64) -> Vec<&'static str> {
     let known = [
         (violation::REPLY, "replied with too small a timestamp"),

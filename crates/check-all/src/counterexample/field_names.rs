@@ -1,4 +1,4 @@
-//! Readable names for the fields of a state.
+//! Readable names for the JSON fields in which `describe.rs` shows a node's state.
 
 use chinwag_diagrams::Change;
 

@@ -3,6 +3,9 @@
 //!
 //! A trace is either a counterexample or a *witness*, which shows that a situation is reachable. A liveness
 //! counterexample ends with a *fair continuation*, in which no more faults occur and every message arrives.
+//!
+//! `steps.rs` describes the steps, and `violation/` explains the verdict. `describe.rs` and `field_names.rs`
+//! format states and messages for diagrams, and `state_view.rs` for the explorer's web page.
 
 mod describe;
 mod field_names;
@@ -43,7 +46,7 @@ pub struct RunContext<'a> {
     pub seeded_bug: Option<&'a SeededBug>,
     /// The property that the trace violates or witnesses, or `None` for a trace without a verdict.
     pub property: Option<&'a PropertyInfo>,
-    /// The command that replays it.
+    /// The command that replays the trace.
     pub replay: &'a str,
 }
 
@@ -190,7 +193,7 @@ fn capitalised(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-/// Returns the lane of a node with this initial state.
+/// Returns a node's *lane*, its column in the sequence diagram. `local` is the node's initial state.
 fn lane(name: String, local: &NodeState) -> Lane {
     let kind = match local {
         NodeState::Replica(_) => LaneKind::Manager,
@@ -308,7 +311,7 @@ pub fn describe_bounds(model: &Model, seeded_bug: Option<&SeededBug>) -> String 
         model.restart == Restart::OldCopy,
         "rm0 can start from an old copy of its disk".to_owned(),
     );
-    add_if(model.eager, "expected replies arrive at once (a reduction)".to_owned());
+    add_if(model.eager, "expected replies arrive immediately (a reduction)".to_owned());
     let absent: Vec<_> = model.absent.iter().map(|old| format!("rm{old}")).collect();
     add_if(!absent.is_empty(), format!("{} are not members", absent.join(", ")));
     add_if(model.limits != Limits::STANDARD, "low limits".to_owned());
@@ -343,7 +346,7 @@ fn describe_script(lines: &[ClientAction]) -> String {
     lines.iter().map(word).collect::<Vec<_>>().join(", ")
 }
 
-/// Adds the changes of a step.
+/// Adds to `step` the acting node's new state, and its differences from the old one.
 fn with_change(mut step: RunStep, before: &NodeState, after: &NodeState) -> RunStep {
     if before != after {
         step.state = describe(after);

@@ -1,5 +1,8 @@
 //! Describes each step of a trace for the renderer: the node, its action, the received message and the
 //! sent ones.
+//!
+//! Each node has a *lane*, its column in the sequence diagram. A step is *fair* if it belongs to the
+//! fault-free end of a trace, in which every message arrives and the replicas must converge.
 
 use super::{
     Action, ModelState,
@@ -53,7 +56,7 @@ impl RunBuilder {
             Action::Fire { event: NodeEvent::Crash | NodeEvent::Membership(_), .. } => {
                 (StepKind::Fault, None)
             }
-            // In the fault-free end of a trace, a drop only removes a message that has no effect, so hide it.
+            // A fair step drops only a message that would have no effect, so hide it.
             Action::Drop(_) if fair => return,
             Action::Drop(envelope) => return self.add_losses([envelope], fair),
             Action::LoseAll => return self.add_losses(&step.before.in_flight, fair),
@@ -204,10 +207,10 @@ pub fn describe_event(event: &NodeEvent) -> String {
         NodeEvent::Membership(MembershipEvent::Poll(None)) => "polls all members".to_owned(),
         NodeEvent::Membership(MembershipEvent::Lost) => "is lost permanently".to_owned(),
         NodeEvent::Membership(MembershipEvent::Submit(index)) => {
-            format!("is asked for change {} of the model", index + 1)
+            format!("is asked for scripted reconfiguration {}", index + 1)
         }
         NodeEvent::Membership(MembershipEvent::Heartbeat) => "sends heartbeats".to_owned(),
-        NodeEvent::Membership(MembershipEvent::Renew) => "asks for a renewal".to_owned(),
+        NodeEvent::Membership(MembershipEvent::Renew) => "asks for a new epoch".to_owned(),
         NodeEvent::Membership(MembershipEvent::TimePasses(ms)) => format!("waits for {ms} ms"),
         NodeEvent::Membership(MembershipEvent::ReadsClocks(index)) => {
             let reading = &chinwag_model_catalogue::node::READINGS[usize::from(*index)];

@@ -32,7 +32,7 @@ use std::{
 
 /// Maximum number of steps of one random walk.
 const WALK_STEPS_MAX: usize = 100;
-/// Maximum number of models, with or without a seeded bug, whose tables are cached.
+/// Maximum number of models, with or without a seeded bug, whose transitions are cached.
 const CACHED_MODELS_MAX: usize = 6;
 /// Maximum number of cached counterexamples.
 const CACHED_SEARCHES_MAX: usize = 200;
@@ -115,7 +115,7 @@ impl Explorer {
         let property_name = location.until.as_deref().unwrap_or_default();
         let property = lookup::property(explored.model.tables().system(), property_name)?;
 
-        // Use separate tables, because those of a search are large and are not needed afterwards.
+        // Use separate transition tables, because those of a search are large and are not needed afterwards.
         let model = lookup::model(&location.model)?;
         let seeded_bug = explored.seeded_bug;
         let tables = runner::tables(model, seeded_bug);

@@ -1,4 +1,6 @@
 //! The index on the explorer's page, which links to models, seeded bugs and reachability checks.
+//!
+//! A *reachability check*, or *witness*, is a situation that must occur in some state of a model.
 
 use super::FIRST_MODEL;
 use crate::cli::lookup;
@@ -9,7 +11,7 @@ use chinwag_model_catalogue::{
 use chinwag_models::seeded_bugs::{Expected, SEEDED_BUGS};
 use serde_json::{Value, json};
 
-/// Returns the index as JSON. It omits the largest models and the generated pairs of features.
+/// Returns the index as JSON. It omits the largest models, and the generated ones that combine two features.
 pub fn catalogue() -> Value {
     let is_listed = |model: &&Model| model.tier() != Tier::All && model.family() != Family::Pairs;
     let models = lookup::models().filter(is_listed).map(|model| {

@@ -7,6 +7,9 @@
 //! The page moves through a path by *positions*. A position is one step together with its *eager* deliveries,
 //! which the model performs immediately. A liveness counterexample ends with a *fair continuation*: the
 //! deterministic, fault-free steps in which the replicas should have converged.
+//!
+//! `http.rs` is the HTTP server, `location.rs` defines locations, `links.rs` builds the page's index, and
+//! `nearest.rs` searches onwards from a state. `stateright.rs` adapts a model to stateright's explorer.
 
 mod explorer;
 mod http;

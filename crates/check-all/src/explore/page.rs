@@ -1,4 +1,4 @@
-//! Serves the page and answers its requests, over HTTP on the loopback.
+//! Serves the explorer's web page over HTTP on loopback, and routes its API requests to `explorer.rs`.
 //!
 //! Any website that the user has open can send requests to this port. So `http.rs` checks the `Host` header,
 //! and a POST must contain JSON, which browsers allow only for scripts of our own page.

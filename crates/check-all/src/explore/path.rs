@@ -2,7 +2,8 @@
 //! into the steps that are possible at that point.
 //!
 //! The steps of a state are sorted by their text, so a list of numbers leads to the same state in every
-//! process of one version. Eager deliveries happen at once and have no number.
+//! process of one version. An *eager* delivery is one that the model performs immediately. It offers no
+//! choice, and so has no number.
 
 use crate::{CliError, actions, counterexample::Action};
 use chinwag_model_catalogue::{
@@ -124,8 +125,9 @@ pub fn step_numbers(
     Ok(numbers)
 }
 
-/// Splits a trace into the positions that the page moves through, and returns the exclusive end index of
-/// each. A position is a chosen or fair step together with the eager deliveries after it.
+/// Splits a trace into the positions that the explorer's web page moves through, and returns the exclusive
+/// end index of each. A position is one step together with the eager deliveries after it. The step is either
+/// chosen or *fair*, which means part of the trace's fault-free end.
 pub fn position_ends(trace: &Trace<System>) -> Vec<usize> {
     let mut ends = Vec::new();
     for (index, step) in trace.steps.iter().enumerate() {

@@ -1,4 +1,7 @@
 //! Adapts a model of the catalogue to stateright's explorer, with readable states and sequence diagrams.
+//!
+//! [`Tables`] cache a model's transitions. The *premise* of a property is the situation without which the
+//! property holds vacuously (see `vacuity.rs`).
 
 use crate::{
     actions,

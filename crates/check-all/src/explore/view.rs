@@ -33,7 +33,7 @@ pub struct View {
     pub texts: Vec<String>,
     /// The possible steps.
     pub choices: Vec<Choice>,
-    /// The violated property, or the situation that was searched for.
+    /// The violated property, or the reachability check that was searched for.
     pub property: Option<PropertyInfo>,
     /// The property that the URL names, if the path does not in fact lead to it.
     pub unmet: Option<PropertyInfo>,

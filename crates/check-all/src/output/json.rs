@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The name and version of the format.
 const FORMAT: &str = "chinwag-check/1";
 
+/// Whether the command has already written its JSON result.
 static IS_WRITTEN: AtomicBool = AtomicBool::new(false);
 
 /// Writes `content` to the destination of `--json`, if that option was given.
@@ -81,7 +82,7 @@ fn model(result: &ModelResult) -> Value {
         ExpectedVerdict::Holds => ("holds", None),
         ExpectedVerdict::Violated(property_name) => ("refuted", Some(property_name)),
     };
-    let pinned = (result.model.expected_size != (0, 0)).then(
+    let expected_size = (result.model.expected_size != (0, 0)).then(
         || json!({ "unique": result.model.expected_size.0, "depth": result.model.expected_size.1 }),
     );
 
@@ -92,7 +93,7 @@ fn model(result: &ModelResult) -> Value {
         "tier": result.model.tier().name(),
         "expected": expected,
         "refutes": refutes,
-        "pinned": pinned,
+        "pinned": expected_size,
         "problems": result.problems,
         "never_happened": vacuity::unused_actions(result),
         "exhaustive": false,

@@ -74,9 +74,9 @@ impl Drop for ProgressLine {
     }
 }
 
-/// The first interrupt stops the search and prints its results. The second one exits at once.
+/// The first interrupt stops the search and prints its results. The second one exits immediately.
 pub fn handle_interrupts() {
-    // Without the handler, an interrupt ends the process at once.
+    // Without the handler, an interrupt ends the process immediately.
     let Ok(mut signals) = Signals::new([SIGINT]) else { return };
     thread::spawn(move || {
         let mut first: Option<Instant> = None;
@@ -93,7 +93,7 @@ pub fn handle_interrupts() {
     });
 }
 
-/// Makes the first interrupt exit at once, because there are no partial results to print.
+/// Makes the first interrupt exit immediately, because there are no partial results to print.
 pub fn exit_on_interrupt() {
     STOP.store(true, Relaxed);
 }

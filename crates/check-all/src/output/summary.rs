@@ -2,10 +2,13 @@
 //!
 //! A property holds *vacuously* if its premise never occurs. The summary names such properties, and the
 //! reachability checks (*witnesses*) that no model satisfied, so that it claims no more than was tested.
+//!
+//! A *situation* is what a reachability check looks for, such as "a query waits". A *tier* is a size class of
+//! models, which `--deep` and `--all` select.
 
 use crate::{
     Exit,
-    cli::{Cli, Custom},
+    cli::{Cli, Custom, lookup},
     output::{
         console::{Console, Style, bytes, count, plural, seconds},
         progress,
@@ -34,8 +37,8 @@ pub fn first_seen<'a>(
 
 /// Returns the number of steps to a state at this depth, such as "4 steps".
 ///
-/// Returns nothing for a model in which replies arrive at once: the search does not count these steps, but a
-/// drawn counterexample shows them with their numbers.
+/// Returns `None` for a model in which replies arrive immediately. The search does not count those
+/// deliveries, so its depth would contradict the step numbers in a drawn counterexample.
 pub fn describe_length(model: &Model, depth: usize) -> Option<String> {
     (!model.eager).then(|| plural(depth, "step"))
 }
@@ -339,7 +342,7 @@ pub fn brief_limits(results: &[ModelResult]) -> String {
     format!(
         "{} of the models have further bounds, and {} larger ones are left out: --verbose names them.",
         results.iter().filter(is_bounded).count(),
-        crate::cli::lookup::models().count() - results.len()
+        lookup::models().count() - results.len()
     )
 }
 
@@ -365,13 +368,13 @@ const FURTHER_BOUNDS: [Bound; 7] = [
     },
     Bound {
         applies: |model| model.changes.early_gossip.is_some() || model.changes.instant_consensus,
-        words: "early gossip uses only some links, or consensus messages arrive at once",
+        words: "early gossip uses only some links, or consensus messages arrive immediately",
     },
     Bound {
         applies: |model| !model.outage.is_empty(),
         words: "a new leader declines an immediate update at once",
     },
-    Bound { applies: |model| model.eager, words: "replies arrive at once" },
+    Bound { applies: |model| model.eager, words: "replies arrive immediately" },
 ];
 
 /// Names the properties and situations that the default tier does not exercise, if there are any.
@@ -393,7 +396,7 @@ pub fn left_out(tier: Tier) -> Option<String> {
         return None;
     }
 
-    let number = |tier| crate::cli::lookup::models().filter(|model| model.tier() == tier).count();
+    let number = |tier| lookup::models().filter(|model| model.tier() == tier).count();
     let mut parts = Vec::new();
     if tier < Tier::Deep {
         parts.push(format!("{} (--deep)", plural(number(Tier::Deep), "large model")));

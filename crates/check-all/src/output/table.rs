@@ -1,4 +1,6 @@
 //! The table of results, with one line for each model or for each family of models.
+//!
+//! A *family* is a group of models with the same subject.
 
 use crate::{
     output::{
@@ -202,7 +204,7 @@ pub fn print_expected_sizes(console: &Console, results: &[ModelResult]) {
     for result in results.iter().filter(|result| result.model.states_max.is_none()) {
         match result.report.as_ref().filter(|report| report.is_exhaustive()) {
             Some(r) => console.print_line(&format!(
-                "        name: \"{}\",  pinned: ({}, {}),",
+                "        name: \"{}\",  expected_size: ({}, {}),",
                 result.model.name, r.unique, r.depth
             )),
             None => console.print_line(&format!(

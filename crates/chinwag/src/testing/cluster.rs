@@ -43,7 +43,8 @@ const CONVERGENCE_POLL: Duration = Duration::from_millis(10);
 ///
 /// A cluster that is created inside a tokio runtime follows the clock of that runtime, and has only async
 /// clients. Pause the clock with `#[tokio::test(start_paused = true)]`, or a timeout takes real time. Wait
-/// with `tokio::time::sleep`, because no task runs during [`Cluster::advance`], not even that of a lease.
+/// with `tokio::time::sleep`, because no task runs during [`Cluster::advance`], not even the task that renews
+/// a lease.
 ///
 /// # Threads
 ///
@@ -65,7 +66,7 @@ impl<S: Service> Cluster<S> {
         cluster
     }
 
-    /// Returns the configuration with which clients and leases in this process reach the cluster.
+    /// Returns the settings with which clients and leases in this process reach the cluster.
     pub fn config(&self) -> Config {
         let shared = self.0.world().nodes[0].config.shared();
         Config { network: Some(self.0.clone()), ..shared }
@@ -112,7 +113,7 @@ impl<S: Service> Cluster<S> {
         }
     }
 
-    /// Stops a replica at once. It keeps the data that it has stored.
+    /// Stops a replica immediately. It keeps the data that it has stored.
     pub fn crash(&self, replica: u16) {
         self.0.world().crash(replica);
     }
@@ -177,7 +178,7 @@ impl<S: Service> Cluster<S> {
     /// Waits until all running replicas have applied the same updates, and compares them.
     ///
     /// During an upgrade, old replicas cannot read the updates of new ones. The method does not wait for
-    /// that, and compares an old replica with a new one only if they have applied the same updates.
+    /// those updates, and compares an old replica with a new one only if they have applied the same updates.
     ///
     /// # Panics
     ///
@@ -214,6 +215,7 @@ impl<S: Service> fmt::Debug for Cluster<S> {
     }
 }
 
+/// Returns the version of the service that a replica runs.
 fn version(replica: &DurableState) -> u32 {
     replica.value().service().version
 }
@@ -223,7 +225,8 @@ fn has_converged(world: &World) -> bool {
     let all = || world.running().map(|(_, replica)| replica);
     all().all(|one| {
         let mut readable = all().filter(|other| version(other) <= version(one));
-        // At an old replica, an update can wait for one of a new replica.
+        // At an old replica, an update may stay pending because it depends on an unreadable update from a new
+        // replica.
         let may_wait = all().any(|other| version(other) > version(one));
         readable.all(|other| one.replica_ts().covers(other.replica_ts()))
             && (may_wait || one.pending_count() == 0)

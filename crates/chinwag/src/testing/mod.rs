@@ -6,6 +6,9 @@
 //! | find bugs in a service in `cargo test` | `Check` | `testing` |
 //! | test an application with partitions and crashes | `Cluster` | `testing` |
 //! | run the protocol as stateright actors | `actor` | `checker` |
+//!
+//! `Cluster` is defined in `cluster.rs`. `world.rs` simulates its replicas, and `network.rs` advances its
+//! virtual time. `Check` comes from the crate `chinwag-service`.
 
 #[cfg(feature = "testing")]
 mod cluster;

@@ -2,6 +2,8 @@
 //!
 //! A paused clock jumps to the next timer whenever all tasks are waiting. An async test supplies the runtime.
 //! In a blocking test, the network owns one, which runs only during blocking calls.
+//!
+//! The *world* (`world.rs`) holds the simulated replicas and the messages in flight.
 
 use super::world::World;
 use chinwag_node::transport::{Address, Clock, Transport, VirtualNetwork};
@@ -30,6 +32,7 @@ const TURN: Duration = Duration::from_millis(20);
 /// no faster than real time, because other threads may be waiting for that thread's next request.
 const BUSY_MAX: Duration = Duration::from_secs(1);
 
+/// The virtual clock and network that a test cluster shares with its clients.
 pub(super) struct Network {
     world: Mutex<World>,
     /// Signals that the world has changed, so that its next event may be due earlier.
@@ -37,6 +40,7 @@ pub(super) struct Network {
     handle: Handle,
     /// `None` in an async test.
     own_runtime: Option<Runtime>,
+    /// The runtime's time when the cluster started.
     origin: time::Instant,
     /// How far [`Network::advance`] has moved virtual time ahead of the runtime's clock, in an async test.
     skipped: Mutex<Duration>,
@@ -44,6 +48,7 @@ pub(super) struct Network {
     turn_ended: Condvar,
 }
 
+/// The threads of a blocking test, which take turns at driving the runtime.
 #[derive(Default)]
 struct Threads {
     /// The threads in a blocking call. The first one drives the runtime.
@@ -110,8 +115,8 @@ impl Network {
         world.next_event().map_or(Duration::MAX, |at| at - world.now)
     }
 
-    /// Runs a future for one turn, and returns whether it has ended. The replicas run here instead of in a
-    /// task, so that their panics reach the test.
+    /// Runs a future for one turn, and returns whether the future has completed. The replicas run here
+    /// instead of in a task, so that their panics reach the test.
     async fn run_turn(&self, mut future: Pin<&mut dyn Future<Output = ()>>) -> bool {
         let end = self.now() + TURN;
         while self.now() < end {

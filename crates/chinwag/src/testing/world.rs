@@ -33,6 +33,7 @@ const DEFAULT_DELAY: Duration = Duration::from_millis(1);
 const FIRST_PORT: u16 = 7400;
 const CLIENT_PORT: u16 = 7399;
 
+/// The whole simulated state: the time, the replicas, and all undelivered messages.
 pub(super) struct World {
     pub now: Duration,
     pub nodes: Vec<Node>,
@@ -46,6 +47,7 @@ pub(super) struct World {
     pub inboxes: BTreeMap<Address, Inbox>,
 }
 
+/// One simulated machine. Its `Host` is the code of a deployed replica, without the I/O.
 pub(super) struct Node {
     pub config: Config,
     /// The version of the service that the replica runs, and that its data have.
@@ -100,6 +102,7 @@ impl World {
         world
     }
 
+    /// Returns a positive number that no earlier call has returned.
     pub fn unique_number(&mut self) -> u64 {
         self.count += 1;
         self.count
@@ -219,6 +222,7 @@ impl World {
         running.map(|(id, node)| (node.wake_at, id)).min()
     }
 
+    /// Passes an input to a replica if it is running, schedules its next timer, and sends its messages.
     fn handle(&mut self, replica: u16, input: Input<'_>) {
         let now = self.now;
         let node = self.node(replica);

@@ -1,4 +1,7 @@
 //! Compares the values of replicas for `chinwag doctor`, which prints the verdicts.
+//!
+//! Each replica *captures* its value, which means that it clones it for the comparison. This file only sends
+//! the requests. The algorithm is in `crates/node/src/replica/audit/comparison.rs`.
 
 use chinwag_node::replica::{CAPTURE_IDLE_TIMEOUT, Comparison, Verdict};
 use chinwag_proto::causal::ReplicaId;
@@ -11,8 +14,8 @@ use std::{
 /// The pause between two requests to a replica.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Compares the values of these replicas. Each has the time `within` to capture its value, and the same time
-/// again to apply the updates of the others.
+/// Compares the values of these replicas. `within` is the timeout for a replica to capture its value, and
+/// again for it to apply the updates of the others.
 pub fn compare(
     client: &mut QuicConnection,
     replicas: &[ReplicaId],

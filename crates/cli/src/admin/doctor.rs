@@ -1,4 +1,8 @@
 //! `chinwag doctor`: finds the problems of a cluster, and prints their remedies.
+//!
+//! The command asks each replica for its status. `Probe::problems` has the checks of a single replica, and
+//! `cluster_problems` those of the whole cluster. `comparison.rs` compares the replicas' values, and
+//! `restore_steps.rs` prints the way out of a lost quorum.
 
 use crate::{
     CliError,
@@ -25,12 +29,12 @@ use clap::Args;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// A link counts as lossy from this packet loss and this round-trip time on. On such a link, the congestion
-/// control Cubic reaches only a few Mbit/s.
+/// A link counts as lossy if its packet loss and its round-trip time both reach these limits. On such a link,
+/// the congestion control Cubic reaches only a few Mbit/s.
 const LOSSY_PERMILLE_MIN: u16 = 10;
 const LOSSY_ROUND_TRIP_MIN: Duration = Duration::from_millis(20);
 
-/// The end of the report about different values.
+/// The advice that is printed if the values of replicas differ.
 const CAUSES_AND_REMEDY: &str = "Likely causes are updates that do not commute, a clock, randomness or the \
     order of a hash table in `apply`, a field with `serde(skip)`, or a wrong migration. Correct the \
     service, and run `chinwag remove NAME` for each wrong member. Then start it, and each wrong read \
@@ -45,7 +49,7 @@ pub struct DoctorArgs {
     status: StatusArgs,
     /// How long the comparison of values waits for a replica that is behind, in milliseconds.
     ///
-    /// Each replica clones its value and reads all of it. 0 compares nothing.
+    /// For the comparison, each replica clones its value and reads all of it. 0 skips the comparison.
     #[arg(long, default_value_t = 2_000)]
     compare_ms: u32,
 }
@@ -61,7 +65,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     status::ask_all(&mut client, wait / 2);
     let known = client.known_replicas();
     let names = status::names(&client);
-    let mut terminal = Terminal::open(args, false)?;
+    let mut terminal = Terminal::open(args, /* yes */ false)?;
     let view = ClusterView::fetch_from_all(&mut terminal);
     let is_displaced = |name| view.as_ref().is_ok_and(|view| view.is_displaced(name));
 
@@ -195,6 +199,7 @@ struct Probe<'a> {
     /// `None` if the replica did not answer, or if another replica has taken over its address.
     status: Option<Status>,
     took: Duration,
+    /// Why the connection to the replica was refused, if it was.
     refusal: Option<String>,
 }
 
@@ -358,7 +363,7 @@ impl Probe<'_> {
     }
 }
 
-/// Finds the keys that are revoked in the operator's ring, but not in the cluster.
+/// Finds the keys that are revoked in the operator's key ring, but not in the cluster.
 fn missed_revocations(config: &Config, view: &ClusterView) -> Vec<String> {
     let mut missed = keys::revoked_in(config);
     missed.retain(|key| !view.configuration.settings.revoked.contains(&key.id));

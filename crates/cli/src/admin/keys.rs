@@ -1,4 +1,9 @@
 //! `chinwag keygen` and `chinwag keys`: the operator's key ring, and the keys that it issues.
+//!
+//! A *key ring* is a file of keys. The operator's ring has the *root keys*, from which it issues a named key
+//! to each member, read replica or client. All root keys are accepted, but only the *primary* one is used for
+//! new connections. A *rotation* replaces the root key, and so invalidates all keys that were issued from it.
+//! The cryptography is in `chinwag_runtime::tls`.
 
 use crate::{CliError, admin::terminal::Terminal, config_with};
 use chinwag_node::{
@@ -15,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-/// The end of the help of `keys`.
+/// The steps of a key rotation, for `keys --help`.
 pub const ROTATION: &str =
     "To replace all keys without downtime, do each step everywhere before the next one:
   1  chinwag keys add RING
@@ -33,7 +38,8 @@ const REVOCATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Options of `chinwag keygen`.
 #[derive(Args)]
 pub struct KeygenArgs {
-    /// The new file, in PEM. It permits everything, so keep it away from the replicas.
+    /// The file for the new key ring, in PEM format. The ring permits everything, so keep it away from the
+    /// replicas.
     ring: PathBuf,
     /// Also issue a key for each of these members, in the file RING.NAME.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
@@ -65,28 +71,28 @@ enum KeysCommand {
         /// The key ring.
         ring: PathBuf,
     },
-    /// Use this key for new connections.
+    /// Make a root key the primary one, which is used for new connections.
     Activate {
         /// The key ring.
         ring: PathBuf,
-        /// The key's number.
+        /// The number of the root key, as `list` prints it.
         id: u16,
     },
-    /// Remove a key that is not primary.
+    /// Remove a root key. To remove the primary key, first activate another one.
     Remove {
         /// The key ring.
         ring: PathBuf,
-        /// The key's number.
+        /// The number of the root key, as `list` prints it.
         id: u16,
     },
-    /// Write the key that clients can share. Only a rotation ends it.
+    /// Write a key that clients can share. It cannot be revoked, and works until its root key is removed.
     ForClients {
         /// The key ring.
         ring: PathBuf,
         /// The file to write.
         file: PathBuf,
     },
-    /// Write a key for one client, read replica or member to a file. It works at once.
+    /// Write a key for one client, read replica or member to a file. The key works immediately.
     Issue {
         /// The key ring.
         ring: PathBuf,
@@ -98,16 +104,17 @@ enum KeysCommand {
         #[arg(long, default_value = "client")]
         role: Role,
     },
-    /// Revoke a key in the running cluster. The key of a member ends with its removal instead.
+    /// Revoke a key in the running cluster. To revoke the key of a member, remove that member instead.
     Revoke {
-        /// The configuration of the cluster or of any of its replicas.
+        /// The config file of the cluster or of any of its replicas.
         #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
         config: PathBuf,
         /// The key ring.
         ring: PathBuf,
         /// The name of the holder.
         name: String,
-        /// Only repeat the earlier revocations of this name, and keep a newer key with the same name.
+        /// Resend the earlier revocations of this name, which the cluster may have missed. A newer key with
+        /// the same name stays valid.
         #[arg(long)]
         again: bool,
     },
@@ -124,7 +131,7 @@ enum Role {
     Member,
 }
 
-/// Returns the keys that the configuration's ring lists as revoked. Only the operator's ring lists any.
+/// Returns the revoked keys in the key ring that `config` names. Only the operator's ring lists any.
 pub fn revoked_in(config: &Config) -> Vec<NamedKey> {
     let ring = config.key_file.as_ref().and_then(|path| KeyRing::read(path).ok());
     ring.iter().flat_map(KeyRing::named_keys).filter(|key| key.revoked).cloned().collect()
@@ -149,7 +156,7 @@ pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
     ring.write(path).map_err(CliError::usage)?;
 
     if *json {
-        list(ring.keys(), true);
+        list(ring.keys(), *json);
         return Ok(());
     }
     println!(
@@ -232,7 +239,7 @@ fn revoke(
     keys: &[NamedKey],
 ) -> Result<(), CliError> {
     let config = config_with(config, Some(&path.to_owned()))?;
-    let mut terminal = Terminal::new(config, REPLY_TIMEOUT, false);
+    let mut terminal = Terminal::new(config, REPLY_TIMEOUT, /* yes */ false);
     let mut view = ClusterView::fetch(&mut terminal)?;
 
     let mut ids: BTreeSet<_> = keys.iter().map(|key| key.id).collect();
@@ -268,18 +275,20 @@ fn check_replaceable(file: &Path) -> Result<(), CliError> {
     Err(CliError::usage(format!("{}: {problem}", file.display())))
 }
 
-/// Writes the key ring, and prints the key that was `added`. If there is none, `json` prints all keys.
+/// Writes the key ring, and prints the key that was `added`. If no key was added, prints all keys if `json`
+/// is set, and otherwise nothing.
 fn save_ring(ring: &KeyRing, path: &Path, json: bool, added: Option<u16>) -> Result<(), CliError> {
     ring.write(path).map_err(CliError::usage)?;
 
     if json {
-        list(ring.keys().iter().filter(|key| added.is_none_or(|id| key.id == id)), true);
+        list(ring.keys().iter().filter(|key| added.is_none_or(|id| key.id == id)), json);
     } else if let Some(id) = added {
         println!("key {id}");
     }
     Ok(())
 }
 
+/// Prints root keys.
 fn list<'a>(keys: impl IntoIterator<Item = &'a Key>, as_json: bool) {
     for key in keys {
         if as_json {
@@ -290,6 +299,7 @@ fn list<'a>(keys: impl IntoIterator<Item = &'a Key>, as_json: bool) {
     }
 }
 
+/// Prints the keys that were issued to named holders.
 fn list_named<'a>(keys: impl IntoIterator<Item = &'a NamedKey>, as_json: bool) {
     for key in keys {
         if as_json { println!("{}", json!(key)) } else { println!("{key:?}") }

@@ -1,4 +1,8 @@
 //! `chinwag members` and `chinwag remove`. A replica joins by `chinwag serve --join`.
+//!
+//! Each member owns one *entry* of the vector timestamps. A member that is removed without answering is
+//! *lost*. Its entry stays *open* until the others have agreed on its last update. The *epoch* numbers the
+//! cluster's configurations. The steps of a removal are in [`chinwag_node::admin`].
 
 use crate::{
     CliError,
@@ -14,10 +18,10 @@ use clap::Args;
 use serde_json::json;
 use std::time::Duration;
 
-/// The end of the help of `remove`.
+/// What a removal does and what it can lose, for `remove --help`.
 pub const ABOUT: &str =
     "A member that answers stops taking updates, hands over its records, and exits. Nothing is lost.
-The others remove a member that does not answer. Updates that only this member had are lost,
+A member that does not answer is removed by the others. Updates that only this member had are lost,
 so the command names the read replicas that have some, and asks first. The member's own key is revoked.
 The command needs the operator's key ring. It can be interrupted and run again.";
 
@@ -36,9 +40,9 @@ pub struct RemoveArgs {
     cluster: StatusArgs,
 }
 
-/// Prints the members of a cluster, and the unfinished changes.
+/// Prints the members of a cluster, and any unfinished removals.
 pub fn members(args: &StatusArgs) -> Result<(), CliError> {
-    let view = ClusterView::fetch(&mut Terminal::open(args, false)?)?;
+    let view = ClusterView::fetch(&mut Terminal::open(args, /* yes */ false)?)?;
     view.check_one_cluster()?;
 
     let configuration = &view.configuration;
@@ -74,7 +78,7 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Removes a member, and waits until a quorum of the others knows it.
+/// Removes a member, and waits until a quorum of the others knows of the removal.
 pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     let mut terminal = Terminal::open(&args.cluster, args.yes)?;
     let view = ClusterView::fetch_from_all(&mut terminal)?;

@@ -1,4 +1,8 @@
 //! The commands with which an operator inspects and changes a running cluster.
+//!
+//! `status.rs`, `doctor.rs`, `set.rs`, `members.rs` (with `remove`) and `keys.rs` (with `keygen`) implement
+//! the commands of these names. `comparison.rs` and `restore_steps.rs` are parts of `doctor`. `terminal.rs`
+//! connects the logic in [`chinwag_node::admin`] to the real network and to the operator.
 
 pub(crate) mod comparison;
 pub(crate) mod doctor;

@@ -1,4 +1,6 @@
 //! The commands that `chinwag doctor` prints for a cluster without a quorum.
+//!
+//! [`RestoreAdvice`] chooses the data directory to restore, and `data/backup.rs` implements the restore.
 
 use chinwag_node::{
     admin::{ClusterView, RestoreAdvice},
@@ -43,11 +45,11 @@ pub fn explain(config: &Config, view: &ClusterView, advice: &RestoreAdvice) -> S
         ));
     }
 
-    let place = config.replicas.iter().position(|listed| listed == address);
-    if place.is_none() {
+    let index = config.replicas.iter().position(|listed| listed == address);
+    if index.is_none() {
         lines.push(format!("First add {address} to the end of `replicas`."));
     }
-    lines.push(on_machines(address, place.unwrap_or(config.replicas.len()), &suffix));
+    lines.push(on_machines(address, index.unwrap_or(config.replicas.len()), &suffix));
     lines.push(in_kubernetes(address, &suffix));
     lines.join("\n  ")
 }

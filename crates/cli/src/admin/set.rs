@@ -13,7 +13,7 @@ use std::{num::NonZeroU64, time::Duration};
 /// Options of `chinwag set`.
 #[derive(Args)]
 pub struct SetArgs {
-    /// The setting. Without it, the command shows all settings.
+    /// The setting to change. If none is named, the command shows all settings.
     #[arg(value_parser = parse_setting, requires = "value")]
     setting: Option<Setting>,
     /// The new value, 1 or more.
@@ -33,7 +33,7 @@ fn parse_setting(name: &str) -> Result<Setting, String> {
 
 /// Changes a setting and waits until all members use it, or prints all settings if none is named.
 pub fn set(args: &SetArgs) -> Result<(), CliError> {
-    let mut terminal = Terminal::open(&args.cluster, false)?;
+    let mut terminal = Terminal::open(&args.cluster, /* yes */ false)?;
     let mut view = ClusterView::fetch(&mut terminal)?;
     if let (Some(setting), Some(value)) = (args.setting, args.value) {
         let timeout = Duration::from_secs(args.wait_s.into());

@@ -1,4 +1,6 @@
 //! `chinwag status`: prints the status that each replica reports.
+//!
+//! Other commands share the options and the functions here that connect to a cluster and ask its replicas.
 
 use crate::{CliError, config_with};
 use chinwag_node::{
@@ -16,10 +18,10 @@ use std::{path::PathBuf, time::Duration};
 /// Options of `chinwag status` and similar commands.
 #[derive(Args)]
 pub struct StatusArgs {
-    /// The configuration of the cluster or of any of its replicas.
+    /// The config file of the cluster or of any of its replicas.
     #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
     pub config: PathBuf,
-    /// The key ring, instead of the configuration's.
+    /// The key ring, instead of `key_file` in the config file.
     #[arg(long, env = "CHINWAG_KEYS")]
     pub keys: Option<PathBuf>,
     /// How long to wait for all replicas, in milliseconds.

@@ -24,20 +24,22 @@ use std::{
 };
 
 /// The real [`Environment`] of an operator's command, with the system's clock, network and terminal.
+#[deprecated = "AdminEnvironment"]
 pub struct Terminal {
     config: Config,
     /// How long to wait for each reply.
     wait: Duration,
-    /// Whether the operator has accepted any loss in advance.
+    /// Whether the operator has passed `--yes`, which accepts any loss of updates in advance.
     yes: bool,
     began: Instant,
     link: Option<Link>,
+    /// The file that caches the addresses of the current members for later commands.
     members_file: Option<MembersFile>,
 }
 
 /// Asks the cluster for its current members. `wait` is the timeout for each address.
 pub fn fetch_cluster_view(config: &Config, wait: Duration) -> Result<ClusterView, CliError> {
-    Ok(ClusterView::fetch(&mut Terminal::new(config.clone(), wait, false))?)
+    Ok(ClusterView::fetch(&mut Terminal::new(config.clone(), wait, /* yes */ false))?)
 }
 
 /// Checks that the key ring is the operator's, so that a command fails before it asks or does anything.
@@ -49,12 +51,13 @@ pub fn check_keys(config: &Config) -> Result<(), CommandError> {
 }
 
 impl Terminal {
-    /// Reads the configuration that the options name. With `yes`, the command asks for no confirmation.
+    /// Reads the config file that the options name. With `yes`, the command asks for no confirmation.
     pub fn open(args: &StatusArgs, yes: bool) -> Result<Self, CliError> {
         let config = config_with(&args.config, args.keys.as_ref())?;
         Ok(Self::new(config, Duration::from_millis(args.timeout_ms), yes))
     }
 
+    /// Creates the environment. `wait` is the timeout for each reply, and `yes` skips all confirmations.
     pub fn new(mut config: Config, wait: Duration, yes: bool) -> Self {
         let members_file = MembersFile::open(&mut config);
         Self { members_file, config, wait, yes, began: Instant::now(), link: None }

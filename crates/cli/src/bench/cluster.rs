@@ -67,7 +67,7 @@ impl Cluster {
     /// Starts the replicas. They cannot reach each other until you call [`Self::connect`].
     pub fn start(gossip: GossipSettings, directory: &Path) -> Result<Self, Box<dyn Error>> {
         let membership = Membership::new(gossip.replicas);
-        // All replicas run in this program, so their types are equal.
+        // All replicas run in this program, so they agree on the service's types.
         let codec = Codec::new(
             ClusterId::new("bench", "kv"),
             membership,
@@ -127,7 +127,7 @@ impl Cluster {
             types: Schema::for_service::<Store>(),
         };
         let data = directory.join(format!("rm{}", replica.0));
-        let storage = disk::open_storage(&data, &identity, true)?;
+        let storage = disk::open_storage(&data, &identity, /* init */ true)?;
 
         let (sender, peer_addresses) = channel();
         self.address_senders.push(sender);
@@ -228,6 +228,7 @@ struct CountingTransport {
 
 impl Transport for CountingTransport {
     fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
+        // Channel 0 leads to a replica, and all others lead to clients.
         if to.channel == 0 {
             self.counts.messages.fetch_add(1, Ordering::Relaxed);
             self.counts.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);

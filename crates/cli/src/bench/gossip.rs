@@ -1,4 +1,6 @@
 //! Measures the cost of gossip, and how soon all replicas have an update.
+//!
+//! Each measurement starts a cluster of its own inside this process (`cluster.rs`).
 
 use super::{
     cluster::{Cluster, GossipSettings},
@@ -42,8 +44,8 @@ pub struct GossipReport {
     pub batch: u32,
     /// The gossip interval, in milliseconds.
     pub gossip_interval_ms: u64,
-    /// The median time in microseconds of an update and of one query at each other replica. The queries run
-    /// one after the other, and each must see the update.
+    /// The median time in microseconds from sending an update until it has been read at every other replica.
+    /// The replicas are queried one after the other.
     pub visible_p50_us: u64,
     /// The 99th percentile of the same time.
     pub visible_p99_us: u64,
@@ -55,7 +57,8 @@ pub struct GossipReport {
     pub updates: u64,
     /// Messages per update: the request, the reply, and a share of all gossip until the cluster was idle.
     pub messages_per_update: f64,
-    /// 2 + (R - 1) / G: the number of messages according to the paper. `None` if gossip goes by time only.
+    /// 2 + (R - 1) / G: the messages per update according to Ladin et al., "Providing High Availability Using
+    /// Lazy Replication". `None` if only the timer triggers gossip.
     pub formula: Option<f64>,
     /// Bytes between replicas, per update and receiving replica.
     pub bytes_per_update_and_receiver: f64,

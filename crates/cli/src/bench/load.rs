@@ -1,4 +1,6 @@
 //! Generates load. Many clients share one connection to each replica, and each has one request in flight.
+//!
+//! This file decides when to send, and measures the latency. `sessions.rs` builds the requests.
 
 use super::sessions::Sessions;
 use chinwag_node::transport::{Clock, Transport};

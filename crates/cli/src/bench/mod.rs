@@ -1,4 +1,8 @@
 //! `chinwag bench`: measures a cluster and the cost of gossip.
+//!
+//! This file has the options, and runs one *case* for each combination of their values. `load.rs` and
+//! `sessions.rs` put load on a running cluster. `gossip.rs` measures a cluster that `cluster.rs` starts
+//! inside this process. `report.rs` formats the results.
 
 mod cluster;
 mod gossip;
@@ -51,11 +55,12 @@ pub enum BenchCommand {
 /// Options of `chinwag bench gossip`.
 #[derive(Args)]
 pub struct GossipArgs {
-    /// The number of replicas, R. Several numbers, separated by commas, are several cases.
+    /// The number of replicas, R. With a comma-separated list, each number is measured in turn.
     #[arg(long, value_delimiter = ',', default_value = "3")]
     #[arg(value_parser = clap::value_parser!(u16).range(2..=16))]
     replicas: Vec<u16>,
-    /// Also gossip after this number of updates, G; 0 turns this off. Several numbers are several cases.
+    /// Gossip after this number of updates, G, as well as at each interval; 0 uses only the interval. With a
+    /// comma-separated list, each number is measured in turn.
     #[arg(long, value_delimiter = ',', default_value = "10")]
     batch: Vec<u32>,
     /// The gossip interval, in milliseconds.
@@ -67,10 +72,10 @@ pub struct GossipArgs {
     /// The directory for temporary data.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// Print JSON, one object a line.
+    /// Print JSON objects, one per line.
     #[arg(long)]
     json: bool,
-    /// Draw the messages per update and 2 + (R - 1)/G over G into this file, too: SVG.
+    /// Also write an SVG chart that compares the measured messages per update with 2 + (R - 1)/G.
     #[arg(long)]
     svg: Option<PathBuf>,
 }
@@ -78,16 +83,16 @@ pub struct GossipArgs {
 /// The cluster and the load.
 #[derive(Args)]
 pub struct ClusterLoad {
-    /// The configuration of the cluster or of any of its replicas.
+    /// The config file of the cluster or of any of its replicas.
     #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
     config: PathBuf,
-    /// The key ring, instead of the configuration's.
+    /// The key ring, instead of `key_file` in the config file.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
-    /// Load this replica and no other; without it, clients are spread over all suitable replicas.
+    /// Send all requests to this replica. By default, the clients are spread over all members.
     #[arg(long = "replica", value_name = "NUMBER")]
     at: Option<u16>,
-    /// Send each request from a new session, as programs do that start for one request.
+    /// Send each request from a new session, as short-lived programs do.
     #[arg(long)]
     new_sessions: bool,
     #[command(flatten)]
@@ -98,26 +103,27 @@ pub struct ClusterLoad {
     words: Vec<String>,
 }
 
-/// How much load.
+/// The options for the amount of load and for the output.
 #[derive(Args)]
 pub struct LoadArgs {
-    /// Concurrent requests. A comma-separated list measures one case for each number.
+    /// The number of concurrent requests. With a comma-separated list, each number is measured in turn.
     #[arg(long, value_delimiter = ',', default_value = "16")]
     clients: Vec<usize>,
-    /// Requests a second, whether or not earlier ones were answered. Without it, each client asks as soon as
-    /// it is answered. Several numbers are several cases.
+    /// Send this many requests per second, whether or not earlier ones were answered. By default, each client
+    /// sends its next request when it gets a reply. With a comma-separated list, each rate is measured in
+    /// turn.
     #[arg(long, value_delimiter = ',')]
     rate: Vec<f64>,
-    /// Seconds of each case.
+    /// The duration of each measurement, in seconds.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Print JSON, one object a line.
+    /// Print JSON objects, one per line.
     #[arg(long)]
     json: bool,
-    /// Write comma-separated values to this file, too.
+    /// Also write the results to this CSV file.
     #[arg(long)]
     csv: Option<PathBuf>,
-    /// Draw latency over throughput into this file, too: SVG.
+    /// Also write an SVG chart of latency over throughput to this file.
     #[arg(long)]
     svg: Option<PathBuf>,
 }
@@ -125,8 +131,8 @@ pub struct LoadArgs {
 /// Runs a benchmark and prints its results.
 pub fn run(bench: &BenchCommand) -> Result<(), CliError> {
     match bench {
-        BenchCommand::Update(args) => measure_cluster(args, true),
-        BenchCommand::Query(args) => measure_cluster(args, false),
+        BenchCommand::Update(args) => measure_cluster(args, /* updates */ true),
+        BenchCommand::Query(args) => measure_cluster(args, /* updates */ false),
         BenchCommand::Gossip(args) => measure_gossip(args),
     }
 }

@@ -1,4 +1,7 @@
 //! Reports measurements as text, JSON, CSV and diagrams.
+//!
+//! A *case* is one measurement with fixed options. R is the number of replicas, and G the number of updates
+//! per gossip message.
 
 use super::{
     gossip::{GossipReport, formula},

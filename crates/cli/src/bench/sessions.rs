@@ -1,5 +1,5 @@
-//! The sessions of the load generator, with one front end of the protocol for each client. `load.rs` decides
-//! when they send.
+//! The sessions of the load generator. Each client runs a [`FrontEnd`], the client side of the protocol.
+//! `load.rs` decides when the clients send.
 
 use chinwag_node::{
     protocol::{Effects, Event, FrontEndState, Input, Message, Request},
@@ -18,7 +18,8 @@ const ID_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 pub struct Sessions {
     /// Whether each request begins a new session.
     pub is_short_lived: bool,
-    /// Whether each update first asks its replica for its timestamp, as an idle client of the store does.
+    /// Whether a client fetches the replica's timestamp before each update, as an idle client of the store
+    /// does.
     pub catches_up: bool,
     /// The client that waits for each status request, by the request's round number.
     rounds: HashMap<u32, usize>,
@@ -28,6 +29,7 @@ pub struct Sessions {
     last_id: u64,
     /// The index in `clients` of each current session.
     indices: HashMap<ClientId, usize>,
+    /// See [`Self::take_replacement`].
     replacement: Option<(usize, Vec<u8>)>,
     clients: Vec<(FrontEnd, FrontEndState, Request)>,
 }
@@ -130,7 +132,7 @@ impl Sessions {
     }
 
     /// Returns a client and the message that replaces its outstanding one, if the last reply called for that.
-    /// The message is the update that follows a status request, or the renewal of a refused update.
+    /// The message is the update that follows a status request, or a refused update with a new identifier.
     pub fn take_replacement(&mut self) -> Option<(usize, Vec<u8>)> {
         self.replacement.take()
     }

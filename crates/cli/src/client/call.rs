@@ -1,4 +1,8 @@
 //! `chinwag update`, `chinwag query` and `chinwag watch`. The module `syntax` parses their requests.
+//!
+//! Each command is a new process, so a session continues only through a *session token*, which says which
+//! updates the session has seen. It comes from `--token` or from the file of `--session`. To *catch up* is to
+//! add the replicas' latest updates to the session. The *store* is the ready-made key-value service.
 
 use crate::{
     CliError,
@@ -51,35 +55,35 @@ const INPUT_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64;
 /// How often to check whether another process has released a session file.
 const SESSION_POLL: Duration = Duration::from_millis(5);
 
-/// How long to look for a replica that the configuration does not list.
+/// How long to look for a replica that the config file does not list.
 const FIND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Options of `chinwag update`, `query` and `watch`.
 #[derive(Args)]
 pub struct CallArgs {
-    /// The configuration of the cluster or of any of its replicas.
+    /// The config file of the cluster or of any of its replicas.
     #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
     config: PathBuf,
-    /// The key ring, instead of the configuration's.
+    /// The key ring, instead of `key_file` in the config file.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
-    /// Continue the session in this file, or start one in it. A session reads its own writes, and
-    /// its reads never go back in time.
+    /// Keep the session in this file, which is created if necessary. A session reads its own writes, and its
+    /// reads never go back in time.
     #[arg(long)]
     session: Option<PathBuf>,
-    /// Continue after the session with this token, which --json prints.
+    /// Continue from this session token, which an earlier command has printed with --json.
     #[arg(long)]
     token: Option<String>,
     /// Send the request to this replica only.
     #[arg(long = "replica", value_name = "NUMBER")]
     at: Option<u16>,
-    /// First learn the updates of all reachable replicas, also of those at other sites.
+    /// Make the request see the updates of all reachable replicas, including those at other sites.
     #[arg(long)]
     catch_up: bool,
-    /// How long to wait before giving up, in milliseconds [default: 10000, and 20 round trips].
+    /// How long to wait before giving up, in milliseconds [default: 10000, plus 20 round trips].
     #[arg(long)]
     timeout_ms: Option<u64>,
-    /// Print a JSON object. `token` contains the updates that the session has seen.
+    /// Print a JSON object. Its field `token` is the session token for --token.
     #[arg(long)]
     json: bool,
     /// The request, in one of the forms below. `-` stands for the text on standard input. Put `--` before
@@ -99,13 +103,14 @@ pub struct UpdateArgs {
 
 #[derive(Args, Default)]
 struct StoreUpdateArgs {
-    /// Let the written value of the store expire after this time, such as 30s or 2h.
+    /// Let the value that is written to the store expire after this time, such as 30s or 2h.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
     /// Change the store only if the key has this version, which `query read` prints.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<Version>,
-    /// Replace only the values of the store that an earlier read has seen. `query --json` prints its context.
+    /// Replace only the values that an earlier read of the store has seen. Pass the `context` that `query
+    /// --json` printed for that read.
     #[arg(long, conflicts_with = "if_version")]
     context: Option<ReadContext>,
 }
@@ -123,9 +128,11 @@ pub struct QueryArgs {
     store: IfOffered<StoreQueryArgs>,
 }
 
+/// The options for a service with a *fence*: an ordered update without effect, which a client sends to learn
+/// of all earlier ordered updates.
 #[derive(Args, Default)]
 struct FenceArgs {
-    /// Read every ordered update that was acknowledged before. This needs a quorum.
+    /// See every ordered update that was acknowledged before this query. This needs a quorum.
     #[arg(long)]
     fresh: bool,
 }
@@ -138,10 +145,11 @@ impl ServiceArgs for FenceArgs {
 
 #[derive(Args, Default)]
 struct StoreQueryArgs {
-    /// Query only keys that begin with this.
+    /// Query only keys that begin with this text.
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
-    /// Query only keys after this one, usually the last key of the previous page, or elements after a cursor.
+    /// Query only the keys after this one, usually the last key of the previous page. For `elements`, pass a
+    /// cursor instead of a key.
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
     /// Query at most this number of keys or elements.
@@ -188,7 +196,8 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
 
     let result = send_update(service, &mut client, op, args.json)
         .map_err(|error| lock::explain(&error, &guards));
-    // A script must not retry an update that has taken effect.
+    // If only saving the session fails, avoid the exit code for "no effect", or a script would retry an
+    // update that has taken effect.
     with_saved_session(result, save_session(&mut client, session), exit::OUTCOME_UNKNOWN)
 }
 
@@ -220,7 +229,7 @@ pub fn query(args: &QueryArgs) -> Result<(), CliError> {
     read(args, None)
 }
 
-/// Prints the answer to a query, and each later one.
+/// Prints the answer to a query, and then each change of that answer.
 pub fn watch(args: &WatchArgs) -> Result<(), CliError> {
     read(&args.query, Some(args.since.clone().map_or(Since::Now, Since::Position)))
 }
@@ -296,7 +305,7 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
 
     let (mut client, session) = connect(service.table, args, &config)?;
     if fence.fresh {
-        // The selected replica may be a read replica, so any replica can take the fence.
+        // Send the fence to any replica, because `--replica` may name a read replica, which takes no updates.
         client.set_route(Route::Fastest);
         client.synchronize().map_err(|error| to_cli_error(&error))?;
         client.set_route(args.at.map_or(Route::Fastest, |at| Route::Only(ReplicaId(at))));
@@ -344,7 +353,7 @@ fn print_raw(client: &mut QuicConnection, query: ErasedQuery) -> Result<(), CliE
 }
 
 fn save_session(client: &mut QuicConnection, session: Option<SessionFile>) -> Result<(), String> {
-    // Check the tokens first, because an invalid `--token` must not end up in the session file.
+    // Check the session tokens first, because an invalid `--token` must not end up in the session file.
     if let Some(session) = session
         && client.check_tokens().is_ok()
     {

@@ -2,6 +2,10 @@
 //!
 //! A process that is killed cannot stop its command. So a second process, the *guardian*, receives the
 //! lease's deadline through a pipe, and stops the command when the pipe closes or the deadline approaches.
+//!
+//! The lock is a [`Lease`] on a key of the store. A *guard* is the condition that the lease is still held,
+//! and `call.rs` adds it to each update that the command sends. Calls of `lock` can be nested, so the command
+//! can also run under *outer* locks.
 
 use crate::{
     CliError,
@@ -31,14 +35,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The end of the help of `chinwag lock`.
+/// The guarantees and exit codes, for `lock --help`.
 pub const ABOUT: &str = "Waiting clients get the lock in the order of their arrival. Each `chinwag update` \
 of the command is guarded: it needs a quorum, and takes effect only while the lock is held. For other \
-resources, the command gets the fencing token in CHINWAG_FENCE. It is greater than that of every earlier \
+resources, the command gets the fencing token in CHINWAG_FENCE. It exceeds the token of every earlier \
 holder.
 
 If the lease cannot be renewed, or this process dies, the command's process group gets SIGTERM. SIGKILL \
-follows after two seconds or a fifth of --ttl, before the lease ends, or at once under an outer lock.
+follows after two seconds or a fifth of --ttl, whichever is shorter, so that the command ends before the \
+lease does. If this `lock` itself runs under another one, SIGKILL follows immediately.
 
 Exit codes: that of the command, 3 if the release is not confirmed, 7 if the lease is lost, 75 if the lock \
 was not taken in time.";
@@ -69,7 +74,7 @@ pub struct LockArgs {
     /// How long the lock outlasts a holder that has crashed, such as 10s or 2m.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     ttl: Duration,
-    /// Give up if the lock is not free within this time. With 0s, try once [default: wait without end].
+    /// Give up if the lock is not free within this time. With 0s, try once [default: wait forever].
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
     /// Let the command read from the terminal. Signals then reach only the command, and not its children.
@@ -98,7 +103,8 @@ struct Deadline {
     pid: Option<i32>,
 }
 
-/// The guardian, which leads the process group of the command. Dropping this value lets it stop the command.
+/// The guardian, which leads the process group of the command. Dropping this value closes the pipe, which
+/// makes the guardian stop the command.
 struct Guardian {
     process: Child,
     /// The command, once it runs.
@@ -158,7 +164,8 @@ pub fn explain(error: &ClientError, guards: &[Condition]) -> CliError {
     }
 }
 
-/// Runs the command. Returns `None` if the lease was about to expire, or the guardian died, before it ended.
+/// Runs the command. Returns `None` if the command could not finish, because the lease was about to expire or
+/// the guardian died.
 fn run(
     args: &LockArgs,
     lease: &Lease,
@@ -254,7 +261,8 @@ fn signal_command(command: Option<Pid>, guardian: Pid, signal: Signal) {
     let _ = kill_process_group(guardian, signal);
 }
 
-/// Runs the guardian, which reads deadlines from standard input and stops the command before the last one.
+/// Runs the guardian, which reads deadlines from standard input. It stops the command before the latest
+/// deadline passes, or when the input is closed.
 pub fn guard(args: &GuardianArgs) -> Result<(), CliError> {
     // Only Linux has this file.
     let _ = std::fs::write("/proc/self/comm", GUARDIAN);

@@ -1,8 +1,9 @@
 //! The links between the members of `chinwag cluster --watch`, which can be cut and delayed.
 //!
-//! A link is a proxy with two sockets in this process, and each replica takes one of them for its peer. The
-//! replicas therefore need no code for injecting faults, and clients still reach all of them directly.
-//! `live/mod.rs` receives the requests to change a link.
+//! A link is a proxy with two sockets in this process. Each of the two replicas is given one socket's address
+//! as that of its peer. The replicas therefore need no code for injecting faults, and clients still reach all
+//! of them directly. `live/mod.rs` receives the requests to change a link, and `relay.rs` forwards the
+//! datagrams.
 
 use crate::relay::{self, Relay};
 use chinwag_proto::causal::ReplicaId;
@@ -36,17 +37,18 @@ pub enum Change {
         #[serde(flatten)]
         links: Selection,
     },
-    /// End the cuts and the delays of these links.
+    /// Restore links that were cut or delayed.
     Heal(Selection),
 }
 
 /// The links that a change concerns.
 #[derive(Args, Serialize, Deserialize)]
 pub struct Selection {
-    /// The links between these replicas and all others, such as `rm2` or `rm3,rm4`. By default, all links.
+    /// Select the links between these replicas, such as `rm2` or `rm3,rm4`, and all others. By default, all
+    /// links are selected.
     #[arg(value_name = "REPLICAS")]
     side: Option<String>,
-    /// Only the links to these replicas.
+    /// Select only the links between REPLICAS and these replicas.
     #[arg(value_name = "OTHERS")]
     other_side: Option<String>,
 }
@@ -70,7 +72,7 @@ impl fmt::Display for Link {
     }
 }
 
-/// The delay of each link, by its ends in ascending order. `None` means that the link is cut.
+/// The delay of each link, keyed by its two replicas in ascending order. `None` means that the link is cut.
 type Delays = BTreeMap<(ReplicaId, ReplicaId), Option<Duration>>;
 
 /// The links of a running cluster.

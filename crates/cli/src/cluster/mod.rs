@@ -1,4 +1,9 @@
 //! `chinwag cluster`: runs a cluster on this machine, with one process for each replica.
+//!
+//! This file creates the config files, and starts and supervises the processes. `main` is always the path of
+//! `cluster.toml`, beside which each replica has its own config file. With `--watch`, `live/` serves the
+//! *live view*, a web page that shows the cluster, and `links.rs` cuts and delays the traffic between the
+//! members. The commands that operate any cluster, such as `doctor`, are in `admin/`.
 
 pub mod links;
 pub(crate) mod live;
@@ -45,11 +50,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check on a replica that is starting or stopping.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The key ring of a new cluster. It needs keys even on loopback, because other users of the machine can
-/// reach it.
+/// The key ring of a new cluster. Even a cluster on loopback needs keys, because other users of the machine
+/// can reach it.
 const KEY_FILE: &str = "keys.pem";
 
-/// The extension of the empty marker file that is placed beside the configuration of a removed member.
+/// The extension of the empty marker file that is placed beside the config file of a removed member.
 const LEFT_EXTENSION: &str = "left";
 
 /// How long to wait for the other members to say whether a member that has exited was removed.
@@ -71,7 +76,7 @@ pub struct ClusterArgs {
     read_replicas: Option<u16>,
     #[command(flatten)]
     choice: IfOffered<ChoiceArgs>,
-    /// Directory for configurations and data. An existing cluster in it continues.
+    /// The directory for config files and data. If it already holds a cluster, that cluster is restarted.
     #[arg(long, default_value = "chinwag-cluster", global = true)]
     dir: PathBuf,
     /// The port for the HTTP API of replica 0. Further replicas get the following ports. By default, free
@@ -202,7 +207,7 @@ fn change_links(args: &ClusterArgs, change: &Change) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Waits until each replica accepts connections and updates, or has ended, so that scripts can use the
+/// Waits until each replica accepts connections and updates, or has exited, so that scripts can use the
 /// printed addresses.
 fn wait_until_ready(
     configs: &[(ReplicaId, PathBuf)],
@@ -273,7 +278,7 @@ fn all_exited_message(args: &ClusterArgs, count: usize) -> String {
     )
 }
 
-/// Returns whether the replica with this configuration file has left its cluster.
+/// Returns whether the replica with this config file has left its cluster.
 fn has_left(config: &Path) -> bool {
     config.with_extension(LEFT_EXTENSION).exists()
 }
@@ -344,7 +349,7 @@ fn supervise(
                 eprintln!("{}", exit_message(*replica, dir, links, status));
                 *exited = true;
             }
-            // A child keeps its process ID until `try_wait` has reported its end.
+            // A child keeps its process ID until `try_wait` has reported its exit.
             if must_reload && !*exited {
                 let _ = kill_process(Pid::from_child(child), Signal::HUP);
             }
@@ -371,20 +376,20 @@ fn supervise(
     Ok(())
 }
 
-/// Returns the configuration files of the replicas. Creates them with free loopback ports if they do not
+/// Returns the config files of the replicas. Creates them with free loopback ports if they do not
 /// exist.
 fn cluster_configs(args: &ClusterArgs) -> Result<Vec<(ReplicaId, PathBuf)>, CliError> {
     let main = args.dir.join("cluster.toml");
     if main.exists() { existing_configs(args, &main) } else { create_cluster(args, &main) }
 }
 
-/// Returns the configuration files of the first `count` replicas, except for those that have left.
+/// Returns the config files of the first `count` replicas, except for those that have left.
 fn config_paths(main: &Path, count: u16) -> Vec<(ReplicaId, PathBuf)> {
     let all = (0..count).map(ReplicaId).map(|id| (id, replica_config(main, id)));
     all.filter(|(_, path)| !has_left(path)).collect()
 }
 
-/// Returns the configuration files of an existing cluster. Fails if the options ask for a different cluster.
+/// Returns the config files of an existing cluster. Fails if the options ask for a different cluster.
 fn existing_configs(
     args: &ClusterArgs,
     main: &Path,
@@ -418,7 +423,7 @@ fn existing_configs(
     Ok(paths)
 }
 
-/// Creates the keys, configuration files and data directories of a new cluster. Returns the replicas' files.
+/// Creates the keys, config files and data directories of a new cluster. Returns the replicas' files.
 fn create_cluster(args: &ClusterArgs, main: &Path) -> Result<Vec<(ReplicaId, PathBuf)>, CliError> {
     let io = |error: io::Error| CliError::usage(format!("{}: {error}", args.dir.display()));
     let names = crate::services::names();
@@ -504,7 +509,7 @@ fn check_origins(path: &Path, wanted: &[Origin]) -> Result<(), CliError> {
     )))
 }
 
-/// Returns the path of a replica's configuration, beside that of the cluster.
+/// Returns the path of a replica's config file, beside that of the cluster.
 pub fn replica_config(main: &Path, id: ReplicaId) -> PathBuf {
     main.with_file_name(format!("{id:?}.toml"))
 }

@@ -1,4 +1,8 @@
 //! `chinwag backup`, `chinwag init` and `chinwag restore`.
+//!
+//! A restore creates a cluster of one member, which the others then join. It begins a new *timeline*, by
+//! which replicas and sessions tell the restored cluster from the old one. The files are read and written by
+//! `chinwag_runtime::disk`.
 
 use crate::{
     CliError,
@@ -30,17 +34,17 @@ use std::{
     time::Duration,
 };
 
-/// The end of the help of `backup`.
+/// What a backup contains, for `backup --help`.
 pub const ABOUT: &str =
     "The backup has everything that any client had seen at that replica. The replica keeps serving.
 `chinwag verify FILE` checks a backup, and `chinwag restore FILE` starts a new cluster from it.";
 
-/// The end of the help of `init`.
+/// How to create a cluster, for `init --help`.
 pub const ABOUT_INIT: &str =
-    "Run it once on each machine, and then `chinwag serve` with the same options.
-The first replica in `replicas` gets the new cluster, and the others join it when they start.";
+    "Run this command once on each machine, and then `chinwag serve` with the same options.
+The first replica in `replicas` creates the cluster, and the others join it when they start.";
 
-/// The end of the help of `restore`.
+/// The steps of a restore, for `restore --help`.
 pub const STEPS: &str = "To restore a cluster that has lost its quorum:
   1  stop its clients. `chinwag doctor` then names the best data directory
   2  stop its remaining members, and move their data directories away
@@ -59,10 +63,10 @@ const RESTORE_WARNING: &str = "warning: all updates that are missing from the re
 pub struct BackupArgs {
     /// The new file; `-` stands for standard output.
     file: PathBuf,
-    /// The configuration of the cluster or of any of its replicas.
+    /// The config file of the cluster or of any of its replicas.
     #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
     config: PathBuf,
-    /// The key ring, instead of the configuration's.
+    /// The key ring, instead of `key_file` in the config file.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
     /// The replica to back up. The default is the one with the most updates.
@@ -88,18 +92,18 @@ pub struct RestoreArgs {
 /// Options of `chinwag init` and `chinwag restore`.
 #[derive(Args)]
 pub struct FirstMemberArgs {
-    /// The configuration of a replica, or those of several on this machine. Each data directory must be empty
-    /// or missing.
+    /// The config file of a replica, or the files of several replicas on this machine. Each data directory
+    /// must be empty or missing.
     #[arg(long, env = "CHINWAG_CONFIG", value_name = "FILE", num_args = 1.., required = true)]
     config: Vec<PathBuf>,
-    /// The data directory, instead of `data_dir` in the file.
+    /// The data directory, instead of `data_dir` in the config file.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The place of the replica's address in `replicas`, instead of `id` in the file.
+    /// The index of the replica's address in `replicas`, from 0. Overrides `id` in the config file.
     #[arg(long, value_name = "NUMBER")]
     id: Option<u16>,
-    /// The key ring, instead of the configuration's, to check that the cluster has stopped. A restore needs
-    /// the operator's ring, and takes its revocations.
+    /// The key ring, instead of `key_file` in the config file. It is used to check that the cluster is not
+    /// running. A restore needs the operator's ring, and keys that are revoked there stay revoked.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
     /// Print a JSON object.
@@ -228,7 +232,7 @@ pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Restores a backup as the only member of a new timeline, using the first configuration file. The replicas
+/// Restores a backup as the only member of a new timeline, using the first config file. The replicas
 /// of any further files join that member when they start.
 ///
 /// All directories are checked before any of them is written.
@@ -322,7 +326,7 @@ fn known_losses(saved: &DurableState, running: &[(String, Description)]) -> Vec<
 }
 
 impl FirstMemberArgs {
-    /// Reads the configuration files, and overrides their settings with the command-line options.
+    /// Reads the config files, and overrides their settings with the command-line options.
     fn configs(&self) -> Result<Vec<Config>, CliError> {
         let mut configs = Vec::new();
         for path in &self.config {

@@ -1,4 +1,5 @@
-//! Verifies and prints the contents of a replica, a row at a time. `directory.rs` and `backup.rs` open it.
+//! Verifies and prints the stored state of a replica. Its tables are read one row at a time, so they need not
+//! fit into memory. `directory.rs` loads the state from a data directory, and `backup.rs` from a backup.
 
 use crate::{CliError, data::progress::Bar};
 use chinwag_node::{
@@ -107,7 +108,8 @@ pub fn json_or_text(data: &impl Datum) -> Value {
     serde_json::to_value(data).unwrap_or_else(|_| format!("{data:?}").into())
 }
 
-/// Prints `value` as a JSON object with the single field `kind`, or else the result of `text`.
+/// If `as_json` is set, prints a JSON object with `value` under the key `kind`. Otherwise, prints the result
+/// of `text`.
 pub fn print(as_json: bool, kind: &str, value: &Value, text: impl FnOnce() -> String) {
     if as_json { println!("{}", json!({ kind: value })) } else { println!("{}", text()) }
 }

@@ -1,10 +1,13 @@
 //! `chinwag verify` and `chinwag dump`: read a data directory without changing it.
+//!
+//! A directory holds a *checkpoint* of the replica's state, and a *journal* with the later changes, in
+//! *batches* that were each written together. `contents.rs` prints the resulting state.
 
 use crate::{
     CliError,
     data::{
         backup,
-        contents::{print, verify_and_print},
+        contents::{json_or_text, print, verify_and_print},
         progress::Bar,
     },
     error::exit,
@@ -19,7 +22,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// The end of the help of `verify` and `dump`.
+/// The exit codes, for the help of `verify` and `dump`.
 pub const EXIT_CODES: &str = "Exit codes:
   0  intact; the next start discards an incomplete last write
   1  damaged or incomplete: the message says whether data are lost
@@ -28,7 +31,7 @@ pub const EXIT_CODES: &str = "Exit codes:
 /// Options of `chinwag verify` and `chinwag dump`.
 #[derive(Args)]
 pub struct DirectoryArgs {
-    /// The data directory, or a backup. No replica may be using the directory. It is not changed.
+    /// The data directory of a stopped replica, or a backup. It is only read.
     directory: PathBuf,
     /// Print JSON objects, one per line.
     #[arg(long)]
@@ -37,12 +40,12 @@ pub struct DirectoryArgs {
 
 /// Checks a directory for damage.
 pub fn verify(args: &DirectoryArgs) -> Result<(), CliError> {
-    check_path(args, false)
+    check_path(args, /* all */ false)
 }
 
 /// Prints the readable content of a directory.
 pub fn dump(args: &DirectoryArgs) -> Result<(), CliError> {
-    check_path(args, true)
+    check_path(args, /* all */ true)
 }
 
 /// Verifies a data directory or a backup, and prints a summary, or its whole content if `all` is set.
@@ -93,7 +96,7 @@ fn dump_journal(
         let sequence = batch.sequence;
         let offset = batch.offset;
         let file = journal_name(batch.file);
-        let as_json = crate::data::contents::json_or_text(&changes);
+        let as_json = json_or_text(&changes);
         let value =
             json!({ "number": sequence, "file": file, "offset": offset, "changes": as_json });
         print(json, "batch", &value, || {
@@ -145,7 +148,7 @@ fn summary_json(inspection: &Inspection) -> Value {
 }
 
 fn summary_text(inspection: &Inspection) -> String {
-    let snapshot = match &inspection.snapshot {
+    let checkpoint = match &inspection.snapshot {
         None if inspection.damage.is_some() => "no readable checkpoint".into(),
         None => "no checkpoint yet".into(),
         Some((number, _)) => format!("checkpoint {number} of {} bytes", inspection.table_bytes()),
@@ -159,7 +162,7 @@ fn summary_text(inspection: &Inspection) -> String {
 
     let torn = inspection.torn_bytes;
     format!(
-        "{}\n{snapshot}, {batches}, {torn} bytes of a torn write",
+        "{}\n{checkpoint}, {batches}, {torn} bytes of a torn write",
         inspection.identity.describe()
     )
 }

@@ -38,6 +38,7 @@ impl Bar {
     }
 
     /// Begins a pass over an unknown number of bytes.
+    #[deprecated = "begin_without_total"]
     pub fn begin_without_end(&self, label: &str) {
         self.begin_with("{msg} {spinner} {binary_bytes}, {binary_bytes_per_sec}", label.into(), 0);
     }
@@ -52,7 +53,7 @@ impl Bar {
         self.0.wrap_write(writer)
     }
 
-    /// Shows that this many of about `bytes` are done.
+    /// Shows that `done` bytes are processed, out of about `bytes`.
     pub fn set(&self, done: u64, bytes: u64) {
         self.0.set_length(bytes);
         self.0.set_position(done);

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 /// The number of bytes that are written and synced at a time.
 const PART_BYTES: usize = 8 << 20;
 
-/// The end of the help of `salvage`.
+/// The usage and the exit codes, for `salvage --help`.
 pub const ABOUT: &str =
     "Name the directories of all members, so that each can fill the holes of the others. They are not changed.
 `chinwag restore FILE` then starts a new cluster from the result.
@@ -30,7 +30,7 @@ pub struct SalvageArgs {
     /// The data directories of one cluster. No replica may be using them.
     #[arg(required = true, value_name = "DIR")]
     directories: Vec<PathBuf>,
-    /// The new backup.
+    /// The file for the new backup.
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
     /// Print a JSON object.
@@ -38,7 +38,7 @@ pub struct SalvageArgs {
     json: bool,
 }
 
-/// Writes the backup, and lists the data that could not be recovered. Fails if there are any.
+/// Writes the backup, and lists the data that could not be recovered. Fails if anything is lost.
 pub fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
     let path = args.to.display();
     if args.to.symlink_metadata().is_ok() {

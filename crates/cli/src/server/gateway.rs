@@ -12,16 +12,16 @@ use std::{io::ErrorKind, net::SocketAddr, path::PathBuf, sync::atomic::Ordering,
 /// Options of `chinwag gateway`.
 #[derive(Args)]
 pub struct GatewayArgs {
-    /// The configuration of the cluster or of any of its replicas.
+    /// The config file of the cluster or of any of its replicas.
     #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
     config: PathBuf,
-    /// The key ring, instead of the configuration's.
+    /// The key ring, instead of `key_file` in the config file.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
     /// The address for HTTP.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8080")]
     listen: SocketAddr,
-    /// The file with the tokens of clients. Without it, only this machine can use the API.
+    /// The file with the clients' access tokens. Without it, only this machine can use the API.
     #[arg(long, value_name = "FILE")]
     api_tokens: Option<PathBuf>,
     /// The certificate for TLS, as PEM.
@@ -33,7 +33,7 @@ pub struct GatewayArgs {
     /// Let web pages of this origin use the API, such as `https://app.example`. Can be repeated.
     #[arg(long, value_name = "ORIGIN")]
     api_origin: Vec<Origin>,
-    /// The address for /metrics. It needs no token.
+    /// The address for /metrics, which needs no access token.
     #[arg(long, value_name = "ADDRESS:PORT")]
     http: Option<SocketAddr>,
     #[command(flatten)]

@@ -1,4 +1,7 @@
 //! `chinwag serve`: serves as one replica until it is asked to stop.
+//!
+//! This file merges the options into the config file's settings, and maps errors to exit codes. The server
+//! itself is [`ErasedServer`].
 
 use crate::{CliError, error::exit, logs, read_config, reload_flag, services, stop_flag};
 use chinwag_node::{
@@ -26,44 +29,44 @@ use std::{
     },
 };
 
-/// The replica to run. Each setting here takes precedence over the configuration file, so all replicas can
+/// The replica to run. Each option here takes precedence over the config file, so all replicas can
 /// share the file of the cluster.
 #[derive(Args, Clone)]
 pub struct ReplicaArgs {
-    /// The configuration file. --join and --follow need none.
+    /// The config file. --join and --follow need none.
     #[arg(long, env = "CHINWAG_CONFIG", required_unless_present_any = ["follow", "join"])]
     config: Option<PathBuf>,
     /// Serve as a read replica: fetch a snapshot from the member at this address, keep it up to date, and
-    /// answer queries. No member waits for a read replica. It needs --listen, and the key of a read replica.
+    /// answer queries. No member waits for a read replica. Requires --listen and a read replica's key.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "id")]
     follow: Option<String>,
-    /// Become a member of a running cluster: fetch a snapshot from the member at this address, and join. It
-    /// needs
-    /// --listen, --data-dir, and the key of a member. Later starts can use the same command line.
+    /// Become a member of a running cluster: fetch a snapshot from the member at this address, and join.
+    /// Requires --listen, --data-dir and a member's key. Later starts can use the same command line.
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "follow")]
     join: Option<String>,
-    /// The address at which others reach this member, if it differs from --listen. They follow a new one.
+    /// The address at which others reach this member, if it differs from --listen. If you change it, the
+    /// other members switch to the new address.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// The place of this replica's address in `replicas`, instead of `id` in the file.
+    /// The index of this replica's address in `replicas`, from 0. Overrides `id` in the config file.
     #[arg(long, value_name = "NUMBER")]
     id: Option<u16>,
-    /// The data directory, instead of `data_dir` in the file. A read replica can do without one.
+    /// The data directory, instead of `data_dir` in the config file. A read replica can do without one.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The address for UDP, instead of `listen` in the file.
+    /// The address for UDP, instead of `listen` in the config file.
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
-    /// The address for metrics and health pages, instead of `http_listen` in the file.
+    /// The address for metrics and health checks, instead of `http_listen` in the config file.
     #[arg(long, value_name = "ADDRESS:PORT")]
     http: Option<String>,
-    /// The address for the HTTP API, instead of `api` in the file.
+    /// The address for the HTTP API, instead of `api` in the config file.
     #[arg(long, value_name = "ADDRESS:PORT")]
     api: Option<String>,
-    /// The key ring, instead of `key_file` in the file. A replica ignores `CHINWAG_KEYS`.
+    /// The key ring, instead of `key_file` in the config file. A replica ignores `CHINWAG_KEYS`.
     #[arg(long, value_name = "RING")]
     keys: Option<PathBuf>,
-    /// Stop when standard input ends, for example because the parent process has ended.
+    /// Stop when standard input is closed, for example because the parent process has exited.
     #[arg(long)]
     stop_on_eof: bool,
     /// Reach the members in `replicas` at these addresses. `chinwag cluster --watch` puts its links there.
@@ -93,8 +96,8 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
 
     let (source, config) = match &args.config {
         Some(path) => {
-            // A missing file can still appear, for example when a volume is mounted. So this is not a usage
-            // error, after which systemd would not restart the replica.
+            // A missing file can still appear, for example when a volume is mounted. So do not report a usage
+            // error, because systemd would not restart the replica after one.
             File::open(path)
                 .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;
             (path.clone(), read_config(path)?)
@@ -114,7 +117,7 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
 }
 
 impl ReplicaArgs {
-    /// Gets the configuration for `--join` or `--follow` from the data directory or from the cluster.
+    /// Gets the settings for `--join` or `--follow` from the data directory or from the cluster.
     ///
     /// Also returns the option, which error messages show in place of a file name. Returns `None` if the
     /// process is asked to stop while it waits for the cluster.
@@ -140,7 +143,7 @@ impl ReplicaArgs {
         let source = PathBuf::from(format!("{option} {address}"));
         let stored = self.data_dir.as_deref().map_or(Ok(None), settings::stored_config);
         let found = stored.and_then(|stored| match stored {
-            // A read replica prefers the current configuration, because its cluster may have been recreated.
+            // A read replica prefers the current settings, because its cluster may have been recreated.
             Some(stored) if self.follow.is_some() => Ok(Some(
                 settings::fetch_config(address, self.keys.as_deref(), settings::FETCH_TIMEOUT)
                     .unwrap_or(stored),
@@ -155,7 +158,7 @@ impl ReplicaArgs {
         Ok(config.map(|config| (source, config)))
     }
 
-    /// Overrides the configuration with the command-line options, and validates the result.
+    /// Overrides the settings with the command-line options, and validates the result.
     fn override_config(&self, mut config: Config, path: &Path) -> Result<Config, CliError> {
         if let (None, Some(id), Some(data_dir)) = (&config.replica, self.id, &self.data_dir) {
             config.replica = Some(ReplicaConfig::new(id, data_dir.clone()));
@@ -211,7 +214,7 @@ fn run_server(
     served
 }
 
-/// Adds the exit code to the error of a server. `path` says where its configuration came from.
+/// Adds the exit code to the error of a server. `path` says where its settings came from.
 pub fn to_cli_error(path: &Path, error: ServerError) -> CliError {
     match error {
         ServerError::Host(error) => CliError::new(exit_code(&error), error),

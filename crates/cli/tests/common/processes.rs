@@ -138,12 +138,16 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn start<S: Service>(replicas: u16, readers: u16) -> Self {
-        Self::start_at::<S>(replicas, readers, DurabilityConfig::default())
+    pub fn start<S: Service>(replicas: u16, read_replicas: u16) -> Self {
+        Self::start_at::<S>(replicas, read_replicas, DurabilityConfig::default())
     }
 
-    pub fn start_at<S: Service>(replicas: u16, readers: u16, durability: DurabilityConfig) -> Self {
-        let mut cluster = Self::on_free_ports::<S>(replicas + readers);
+    pub fn start_at<S: Service>(
+        replicas: u16,
+        read_replicas: u16,
+        durability: DurabilityConfig,
+    ) -> Self {
+        let mut cluster = Self::on_free_ports::<S>(replicas + read_replicas);
         cluster.config.read_replicas = cluster.config.replicas.split_off(replicas.into());
         cluster.launch::<S>(|replica| replica.durability = durability)
     }
@@ -175,8 +179,8 @@ impl Cluster {
             let mut replica = ReplicaConfig::new(id, format!("rm{id}").into());
             if let Some(own) = usize::from(id).checked_sub(self.config.replicas.len()) {
                 let listen = Some(self.config.read_replicas[own].clone());
-                let reader = ReplicaConfig::read_replica(self.config.replicas[0].clone());
-                replica = ReplicaConfig { listen, data_dir: replica.data_dir, ..reader };
+                let read_replica = ReplicaConfig::read_replica(self.config.replicas[0].clone());
+                replica = ReplicaConfig { listen, data_dir: replica.data_dir, ..read_replica };
             }
             adjust(&mut replica);
             let config = Config { replica: Some(replica), ..self.config.clone() };

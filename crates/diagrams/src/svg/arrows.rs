@@ -1,4 +1,4 @@
-//! Draws the arrows of messages.
+//! Draws the arrows of messages, along the points that `routes.rs` has computed.
 
 use std::fmt::Write;
 
@@ -28,7 +28,7 @@ pub fn draw_line(out: &mut String, arrow: &Arrow) {
     );
 }
 
-/// Draws the parts above the boxes: the arrowhead and the label.
+/// Draws the arrowhead and the label, which lie in front of the steps' boxes.
 pub fn draw_head_and_label(out: &mut String, arrow: &Arrow) {
     let colour = colour(arrow.end);
     let head = match arrow.end {

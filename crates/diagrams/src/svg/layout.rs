@@ -28,7 +28,7 @@ pub const BADGE: f64 = 24.0;
 const CHANGES_MAX: usize = 8;
 /// Height of the band above a step that receives a message.
 const BAND: f64 = 46.0;
-/// Height of the band above a step that begins a new part of the run.
+/// Height of the band above a step that begins the run's fault-free end or its endless loop.
 pub const PART_BAND: f64 = 62.0;
 
 /// The route of one message.
@@ -156,6 +156,7 @@ impl Layout {
         }
     }
 
+    /// Lays out the box of one step. `sent` are the messages that the step sends.
     fn place<'f>(
         &self,
         run: &Run,

@@ -2,6 +2,9 @@
 //!
 //! The picture needs no external files, style sheets or scripts. Colour is never the only carrier of
 //! information. The palette is the colour-blind-safe one of Okabe and Ito, darkened behind white text.
+//!
+//! `layout.rs` places the boxes of the steps, and `routes.rs` leads the arrows around them. `arrows.rs` draws
+//! the arrows, and this file everything else, with the shapes and colours of `elements.rs`.
 
 mod arrows;
 mod elements;
@@ -130,7 +133,7 @@ fn lane_style(kind: LaneKind) -> (&'static str, f64, &'static str) {
     }
 }
 
-/// Draws the background of a fair continuation and of steps that repeat forever.
+/// Draws a background behind the fault-free end of a run, and behind steps that repeat forever.
 fn part_backgrounds(out: &mut String, run: &Run, layout: &Layout) {
     for (index, placed) in layout.boxes.iter().enumerate() {
         let Some(part) = run.part_beginning_at(index) else { continue };

@@ -4,6 +4,9 @@
 //! catches up from a snapshot. Each update also names a *period*, a counter that the cluster advances, so
 //! that replicas can forget the identifiers of old updates. A member accepts only a *window* of recent
 //! periods. Both mechanisms advance with a *renewal*: a new configuration with the same members.
+//!
+//! [`Model`] explains the fields of a model, and the letters in its `scripts`. [`ServiceKind::Bank`] explains
+//! the letters for the operations of a bank account.
 
 use crate::{
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},

@@ -1,4 +1,7 @@
 //! Small models of rare situations: full queues, long timestamps, a cluster with one replica.
+//!
+//! A request or a record is *blocked* while it waits for its dependencies. [`Model`] explains the fields of a
+//! model, and the letters in its `scripts`.
 
 use crate::model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice};
 use chinwag_proto::node::Limits;

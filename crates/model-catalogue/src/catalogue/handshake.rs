@@ -1,5 +1,8 @@
 //! Models of the startup handshake, in which a replica asks its peers what they know of it. This detects a
 //! replica that has lost state, for example because it was started from an old copy of its directory.
+//!
+//! [`Model`] explains the fields of a model, and the letters in its `scripts`. [`ServiceKind::Bank`] explains
+//! the letters for the operations of a bank account.
 
 use crate::model::{DEFAULTS, Links, Model, ReplicaChoice, Restart, ServiceKind};
 

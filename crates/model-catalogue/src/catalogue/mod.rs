@@ -5,6 +5,18 @@
 //! A model bounds the number of requests and of faults, and within these bounds the search is exhaustive.
 //! Unless a model says otherwise, messages arrive in any order and after any delay, and gossip is sent at any
 //! moment. A network that duplicates messages can deliver each any number of times.
+//!
+//! This file has the basic models of causal updates. The fields that a model omits come from [`DEFAULTS`] in
+//! `model.rs`. The other models are sorted by subject:
+//!
+//! - `ordered.rs`: consensus.
+//! - `reconfiguration.rs`: joins, leaves, removals and restores.
+//! - `absences.rs`: keeping logs and tables bounded while a member or a client is away.
+//! - `handshake.rs`: detecting lost state after a restart.
+//! - `read_replicas.rs`: read replicas.
+//! - `observed.rs`: subscriptions, `Service::settled`, and replies that wait for further replicas.
+//! - `store.rs`: the key-value store.
+//! - `corner_cases.rs`: low limits and other rare situations.
 
 mod absences;
 mod corner_cases;

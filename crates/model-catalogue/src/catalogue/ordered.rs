@@ -4,6 +4,9 @@
 //! relative to the other ordered updates. A payment of interest (`i`) is *immediate*: it is ordered relative
 //! to all updates. For that, every member first raises a *barrier*, which makes its new causal updates wait
 //! for the immediate one.
+//!
+//! A *view* is the term of one leader. [`Model`] explains the fields of a model, and the letters in its
+//! `scripts`.
 
 use crate::model::{
     DEFAULTS, ExpectedVerdict, Links, Model, NetworkModel, ReplicaChoice, ServiceKind, Tier,

@@ -1,5 +1,8 @@
 //! Models with a read replica, which polls the members for records and only answers queries. Garbage
 //! collection does not wait for it, so it can fall behind and need a snapshot.
+//!
+//! [`Model`] explains the fields of a model, and the letters in its `scripts`. [`ServiceKind::Bank`] explains
+//! the letters for the operations of a bank account.
 
 use crate::{
     model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind},
@@ -21,7 +24,8 @@ pub const ANY_MEMBER: Model = Model {
     ..DEFAULTS
 };
 
-/// The read replica can get one record of the update in a snapshot, and the other one in the reply to a poll.
+/// Both members record the same update. The read replica can get one of these records in a snapshot, and the
+/// other one in the reply to a poll.
 pub const SENT_TWICE: Model = Model {
     name: "read-replica-twice",
     purpose: "a read replica that gets one record at a time, and an update that both members record",

@@ -4,6 +4,9 @@
 //! member owns one *entry* of the vector timestamps. Before the entry of a lost member is reused, it is
 //! *closed*: it skips a *gap* of sequence numbers that this member may have used. A raised *barrier* makes a
 //! replica's new causal updates wait for an immediate update.
+//!
+//! [`Model`] explains the fields of a model, and the letters in its `scripts`. [`ServiceKind::Bank`] explains
+//! the letters for the operations of a bank account.
 
 use crate::{
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},

@@ -3,7 +3,10 @@
 //!
 //! An *expiry* is a causal update with which any replica removes overdue values. A *tick* is an ordered
 //! update with which the leader ends a lease. A *checked* update is sent without first catching up with the
-//! replica, which refuses it if it would miss a value of its key.
+//! replica, which refuses it if its key has a value that the client has not seen.
+//!
+//! A *text* is one of the values of a key, and a *renewal* extends a lease. [`Model`] explains the fields of
+//! a model, and the letters in its `scripts`.
 
 use crate::{
     model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind},

@@ -141,6 +141,7 @@ struct Query<'a, U, M> {
 }
 
 impl<U, M> Query<'_, U, M> {
+    /// Returns the earlier events of the same client.
     fn before(&self) -> impl Iterator<Item = &SessionEvent<U, M>> {
         self.history[self.at.0][..self.at.1].iter()
     }
@@ -277,6 +278,8 @@ impl CausalOrder {
         Ok(Self { pasts })
     }
 
+    /// Checks that the answer lists every update in the query's causal past, and each cause before its
+    /// effect.
     fn check_query<U: Name, M>(
         &self,
         query: &Query<'_, U, M>,

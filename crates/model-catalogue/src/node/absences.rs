@@ -1,4 +1,4 @@
-//! Models how a cluster copes with an absent member, using the handlers of `replica_node/absences.rs`.
+//! Models how a cluster copes with an absent member, using the handlers of `src/membership/trimming.rs`.
 //!
 //! The other members *trim* their logs: they drop records that the absent member still lacks, so it needs a
 //! snapshot when it returns. A *renewal* agrees on a new configuration with the same members. It advances
@@ -8,6 +8,9 @@
 //! `crates/node/src/replica/snapshot/installer/`). Unlike the runtime, a model may trim even a short log, and
 //! asks for a snapshot without waiting for other peers. The snapshot travels as one message, which can be
 //! delayed. The tests of the runtime cover the transfer in chunks.
+//!
+//! A *repair* is a request for a snapshot although no record is missing. `mod.rs` explains `local`, `next`
+//! and the two phases of a run.
 
 use super::{
     MembershipEvent, ModelReplica, ModelReplicaState, Outgoing, life_cycle::StateTransfer,
@@ -60,7 +63,8 @@ impl ModelReplica {
     /// Returns whether this member should request one more renewal after the last fault.
     ///
     /// The configuration remembers each member's previous period, which keeps old identifiers alive until the
-    /// next renewal. A real cluster renews anyway when the next period ends, but a model would stop before.
+    /// next renewal. A real cluster renews anyway when the next period ends, but a model's run would end
+    /// before that.
     pub(super) fn wants_last_renewal(&self, local: &ModelReplicaState) -> bool {
         let replica = &local.state.durable;
         let view = replica.acceptor().view;
@@ -70,7 +74,7 @@ impl ModelReplica {
         });
 
         // Ask only if no other member leads. Another leader may not know yet that all members have confirmed
-        // the configuration, and its renewal would then change nothing.
+        // the configuration, in which case its renewal would change nothing.
         has_old_window
             && self.is_member(local)
             && (!view.has_leader() || view.leader == self.node.id)

@@ -2,10 +2,13 @@
 //! `properties/checked.rs` verifies the results.
 //!
 //! A write replaces only the values that its client has seen. In a *checked update*, the client asks the
-//! replica to refuse the write if it would miss a value there. The refusal carries the replica's value
+//! replica to refuse the write if the key has any other value there. The refusal carries the replica's value
 //! timestamp, and the client *renews* the update: it sends it again with that timestamp as a dependency.
 //!
-//! A [`Message`] has no field for the runtime's header, so the model wraps both in a [`Message::Tell`].
+//! The runtime sends the request for a check, and the value timestamp, in a [`Header`] beside the message. A
+//! [`Message`] has no field for it, so the model wraps both in a [`Message::Tell`].
+//!
+//! Fields marked "Ghost:" exist only for the properties.
 
 use super::{
     ModelClient, ModelClientState, ModelReplica, ModelReplicaState, Outgoing, client::tag,

@@ -3,6 +3,8 @@
 //! Each update has a *tag*, a small number that identifies it in the model. The client tracks the tags that
 //! it has written, read or heard about as *ghost state*, which the protocol never sees. The properties can
 //! thus check causality without trusting the protocol's timestamps.
+//!
+//! `client_step.rs` checks each single step of the front end.
 
 use super::{CheckedCall, Outgoing, client_step::ClientStep, panics, violation};
 use crate::{
@@ -205,7 +207,7 @@ impl ModelClient {
         if let Input::Message(_, Message::Refused { id, reason: Refusal::OutsideWindow { .. } }) =
             input
         {
-            // A session ignores the refusal of a request that has ended.
+            // A session ignores the refusal of a request that it no longer waits for.
             if is_answered(local, &id) {
                 return (next, Vec::new());
             }
@@ -339,7 +341,8 @@ impl ModelClient {
         (local, self.routed(fx.sends))
     }
 
-    /// Directs each request to the replica that the client's route names, if it has a route.
+    /// Directs each request to the replica that the client's route names. A client without a route keeps the
+    /// destinations.
     fn routed(&self, sends: Vec<Outgoing>) -> Vec<Outgoing> {
         let Some(route) = self.route else { return sends };
         let to = |id: RequestId| Destination::Replica(ReplicaId(route[id.serial.number as usize]));

@@ -41,6 +41,7 @@ impl ClientStep<'_> {
         let queued = (0..self.after.outbox.len()).map(|index| Cancel::Queued { index });
         let sent = self.after.in_flight.keys().map(|&number| Cancel::InFlight { number });
 
+        // Check the real step first, and then each cancellation.
         let periods = if self.follows_periods() { 0 } else { violation::SAME_REQUEST };
         let mut found = self.check_alone() | periods;
 
@@ -314,8 +315,8 @@ impl ClientStep<'_> {
         self.after.ts == seen && told && self.issued().all(|(_, sent)| sent.prev == seen)
     }
 
-    /// A retry timer runs for each request in progress, and for no other. The check assumes this before the
-    /// step, and that a timer stops when it fires.
+    /// A retry timer runs for each request in progress, and for no other. The check assumes that this was
+    /// true before the step, and that a timer stops when it fires.
     fn timers_run(&self) -> bool {
         let number = |timer: &Timer| match timer {
             Timer::Retry { number } => Some(*number),

@@ -62,7 +62,7 @@ pub type Ages = BTreeMap<Tag, u16>;
 pub struct Clock {
     /// How often the clock advances or causes an expiry before the faults end.
     pub steps: u8,
-    /// The times by which it can advance in one step, in milliseconds.
+    /// The times by which the clock can advance in one step, in milliseconds.
     pub elapsed_ms: &'static [u16],
 }
 
@@ -132,6 +132,7 @@ impl ModelReplica {
         let time = self.node.trusted_time(reading.own_ms, reading.peers_ms);
         let mut op = ReplicaNode::next_expiry(&local.state.durable, time.earliest_ms).ok()??;
 
+        // The two replicas of a model use alternate tags, so that their expiries never share one.
         let mut tags = (FIRST_EXPIRY + self.node.id.0 as Tag..TAGS_MAX as Tag).step_by(2);
         op.tag = tags.find(|tag| !local.order().contains(tag))?;
         if let Payload::Store(own) = &mut op.payload
@@ -161,6 +162,7 @@ impl ModelReplica {
     }
 }
 
+/// Returns whether the store holds a value with a time to live.
 fn has_deadlines(local: &ModelReplicaState) -> bool {
     local.state.durable.value().expiry(u64::MAX).is_some()
 }

@@ -182,8 +182,8 @@ impl<'a> ConsensusStep<'a> {
     // ---- leaders ----
 
     /// Returns the answers that a candidate should have after this step: the last accepted proposal of each
-    /// acceptor that has joined its view. If it times out although a quorum has answered, it drops the
-    /// answers whose proposals depend on records that it lacks.
+    /// acceptor that has joined its view. If the candidate times out although a quorum has answered, it drops
+    /// the answers whose proposals depend on records that it lacks.
     fn answers(&self) -> BTreeMap<ReplicaId, Option<Proposal>> {
         let Phase::Candidate { joined } = &self.before.consensus.phase else {
             return [(self.me, self.prior.accepted.clone())].into();
@@ -322,8 +322,8 @@ impl<'a> ConsensusStep<'a> {
         Barrier { tries: tries.min(self.step.node.limits.barrier_tries), ..barrier }
     }
 
-    /// Returns whether all acceptors have raised the barrier, and the leader has the records that they had
-    /// then.
+    /// Returns whether all acceptors have raised the barrier, and the leader has the records that each of
+    /// them held when it did so.
     fn is_prepared(&self, barrier: &Barrier) -> bool {
         let is_held =
             |peer| barrier.raised_by.get(peer).is_some_and(|ts| self.replica_ts().covers(ts));
@@ -336,7 +336,8 @@ impl<'a> ConsensusStep<'a> {
     }
 
     /// An immediate update is proposed alone, after every acceptor has raised its barrier. It is declined
-    /// only after the last try, and never shares a proposal with forced updates.
+    /// (recorded without effect) only after the leader's last attempt to raise the barriers, and never shares
+    /// a proposal with forced updates.
     fn waits_for_barriers(&self) -> bool {
         let Some(records) = self.fresh().map(|fresh| &fresh.records) else { return true };
         let is_asked = |r: &Arc<LogRecord<_>>| self.request(r.update.id).is_some_and(is_immediate);
@@ -352,6 +353,7 @@ impl<'a> ConsensusStep<'a> {
             && records.iter().all(|record| is_asked(record) && !is_immediate(&record.update))
     }
 
+    /// Returns whether every peer is known to have the records that `ts` covers.
     fn is_everywhere(&self, ts: &Timestamp) -> bool {
         self.peers.iter().all(|peer| self.after.causal.timestamp_table[peer.index()].covers(ts))
     }
@@ -446,7 +448,8 @@ impl<'a> ConsensusStep<'a> {
         stays && leaves
     }
 
-    /// The replica reports as stalled, for the runtime to drop, exactly the requests that it cannot propose.
+    /// The replica reports exactly those requests as stalled that it cannot propose. The runtime may drop
+    /// them.
     fn names_stalled_requests(&self) -> bool {
         let requests = self.after.consensus.requests.values().map(|request| &request.update);
         let stalled = requests.filter(|update| !self.can_propose(self.after, update));
@@ -709,7 +712,8 @@ impl<'a> ConsensusStep<'a> {
     }
 
     /// The consensus timer runs while the replica has unfinished work. A sign of life from the leader
-    /// restarts it. Gossip and further requests must not, because they could hide a dead leader forever.
+    /// restarts it. Gossip and further requests must not restart it, because they could hide a dead leader
+    /// forever.
     fn monitors_leader(&self) -> bool {
         let follows = self.after.consensus.phase == Phase::Follower;
         let waits = match &self.after.consensus.phase {
@@ -748,6 +752,7 @@ impl<'a> ConsensusStep<'a> {
 
     // ---- the parts of a step ----
 
+    /// Returns whether the replica has its own entry in timestamps, which a read replica lacks.
     fn has_entry(&self) -> bool {
         self.step.node.membership.has_entry(self.me)
     }
@@ -765,6 +770,7 @@ impl<'a> ConsensusStep<'a> {
         proposal.records.first().is_some_and(|first| self.replica_ts().covers(&first.update.prev))
     }
 
+    /// Returns the ordered update with this identifier, if it still waits at the replica after the step.
     fn request(&self, id: RequestId) -> Option<&'a Update<Application>> {
         self.after.consensus.requests.get(&id).map(|request| &request.update)
     }
@@ -774,6 +780,7 @@ impl<'a> ConsensusStep<'a> {
         state.durable.value_ts().covers(&update.prev) && !is_known(state, update.id)
     }
 
+    /// Returns whether a tick is due, or a request could be proposed.
     fn has_work(&self, state: &State) -> bool {
         let mut requests = state.consensus.requests.values();
         is_tick_due(state) || requests.any(|request| self.can_propose(state, &request.update))
@@ -829,8 +836,8 @@ pub(super) fn barrier(state: &State) -> Option<&Barrier> {
     barrier.as_ref()
 }
 
-fn accepted_ballot(votes: &AcceptorState<Application>) -> Option<Ballot> {
-    votes.accepted.as_ref().map(|accepted| accepted.ballot)
+fn accepted_ballot(acceptor: &AcceptorState<Application>) -> Option<Ballot> {
+    acceptor.accepted.as_ref().map(|accepted| accepted.ballot)
 }
 
 /// Returns the size with which these records count towards the byte limit of a batch.
@@ -845,17 +852,18 @@ fn last_position(proposal: &Proposal) -> u64 {
 
 /// Returns whether the replica has accepted a proposal or raised its barrier for a position that it lacks.
 pub(crate) fn is_unfinished(state: &State) -> bool {
-    let votes = state.durable.acceptor();
-    let promised = votes.accepted.iter().map(last_position).fold(votes.barrier, u64::max);
+    let acceptor = state.durable.acceptor();
+    let promised = acceptor.accepted.iter().map(last_position).fold(acceptor.barrier, u64::max);
     promised > state.durable.replica_ts().ordered()
 }
 
-/// Returns whether the replica would refuse a second record of an update.
+/// Returns whether the replica already knows the update, and so would not create a second record of it.
 pub(crate) fn is_known(state: &State, id: RequestId) -> bool {
     let known = state.durable.known(id);
     known.finished || known.executed || known.waiting
 }
 
+/// Returns whether a lease has run out, and no ordered update has been logged since the replica noticed that.
 fn is_tick_due(state: &State) -> bool {
     let ordered = state.durable.replica_ts().ordered();
     let stopwatch = state.consensus.stopwatch.as_ref();

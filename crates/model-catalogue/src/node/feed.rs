@@ -1,8 +1,11 @@
 //! Models a replica's *feed*, the list of recently applied updates that subscribers poll. It also remembers
-//! each *position*: a timestamp that a subscriber may have reached here, and from which it can resume.
+//! each *position* of the feed (unrelated to the position of an ordered update): a timestamp that a
+//! subscriber may have reached here, and from which it can resume.
 //!
 //! Subscribers are not modelled as nodes, because a poll changes nothing at a replica. Instead, a property
 //! polls every feed from every position: see `properties/subscriptions.rs`.
+//!
+//! *Ghost state* is information that only the properties read.
 
 use crate::application::{Application, Tags};
 use chinwag_proto::{

@@ -7,6 +7,8 @@
 //! Two messages stand in for the runtime's heartbeat and its reply. A replica that begins to serve from an
 //! old disk can break any guarantee. The model therefore drops what it sends from then on, and delivers only
 //! updates and handshake messages to it, to check that it still detects the loss.
+//!
+//! Fields marked "Ghost:" exist only for the checks.
 
 use super::{
     LifeStage, MembershipEvent, ModelReplica, ModelReplicaState, Outgoing, PermanentFault,
@@ -43,6 +45,7 @@ pub struct HandshakeState {
 struct Questions {
     handshake: Handshake,
     is_grace_over: bool,
+    /// Whether the replica has sent its questions at least once.
     are_sent: bool,
     /// Ghost: the peers that have not answered.
     silent: BTreeSet<ReplicaId>,
@@ -315,6 +318,7 @@ pub(super) fn describe(body: &[u8]) -> &'static str {
     }
 }
 
+/// Returns the replica's own handshake, or `None` if the replica has never restarted or has stopped.
 fn questions(local: &ModelReplicaState) -> Option<&Questions> {
     if local.life_stage == LifeStage::Lost {
         return None;
@@ -329,6 +333,7 @@ fn questions_mut(local: &mut ModelReplicaState) -> &mut Questions {
 
 // ---- the expected behaviour, independent of the protocol's `Rules` ----
 
+/// Returns whether the replica must still hold back updates and gossip.
 fn must_wait(local: &ModelReplicaState) -> bool {
     match questions(local) {
         Some(open) => !open.silent.is_empty() && !open.is_grace_over,
@@ -381,10 +386,10 @@ fn shows_loss(local: &ModelReplicaState, me: ReplicaId, answer: &Answer) -> bool
     };
 
     let Promises { view, ballot, barrier } = answer.promises;
-    let votes = disk.acceptor();
+    let acceptor = disk.acceptor();
     !replica_ts.covers(&answer.confirmed)
         || answer.records.iter().any(is_lost)
-        || view.is_some_and(|view| view > votes.view)
-        || ballot.is_some_and(|ballot| votes.accepted.iter().all(|own| own.ballot < ballot))
-        || barrier > votes.barrier && barrier > replica_ts.ordered()
+        || view.is_some_and(|view| view > acceptor.view)
+        || ballot.is_some_and(|ballot| acceptor.accepted.iter().all(|own| own.ballot < ballot))
+        || barrier > acceptor.barrier && barrier > replica_ts.ordered()
 }

@@ -49,7 +49,8 @@ pub enum LifeStage {
     Lost,
 }
 
-/// An event in the life of a replica.
+/// An event that the runtime, an operator or a clock causes at a replica. This covers everything except
+/// messages, protocol timers and crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MembershipEvent {
     /// An operator copies the replica's data directory.
@@ -62,9 +63,10 @@ pub enum MembershipEvent {
     AskPeers,
     /// The grace period after a start is over.
     GraceEnds,
-    /// The read replica polls this member, or all members.
+    /// The read replica polls the given member, or all members for `None`.
     Poll(Option<ReplicaId>),
-    /// The member gets the request with this index in [`Changes::requests`](crate::reconfiguration::Changes).
+    /// The member gets the request for a reconfiguration that has this index in
+    /// [`Changes::requests`](crate::reconfiguration::Changes).
     Submit(u8),
     /// The replica sends heartbeats, after which a member can tell it of its removal.
     Heartbeat,
@@ -112,11 +114,11 @@ impl ModelReplica {
     /// Returns the events that can happen next while the model still injects faults.
     pub fn membership_events(&self, local: &ModelReplicaState) -> Vec<MembershipEvent> {
         let this = self.in_state(local);
-        let changes = this.change_events(local, false);
+        let changes = this.change_events(local, /* is_fair */ false);
         [
             self.fault_events(local),
             self.handshake_events(local),
-            this.polls(local, false),
+            this.polls(local, /* is_fair */ false),
             changes,
             this.absence_events(local),
             self.clock_events(local),
@@ -146,10 +148,11 @@ impl ModelReplica {
             !matches!(event, MembershipEvent::BackedUp | MembershipEvent::Restored)
         });
         let this = self.in_state(local);
-        events.extend(this.polls(local, true));
+        events.extend(this.polls(local, /* is_fair */ true));
+        // Offer only the first of these events. The others get their turn in later rounds.
         events.truncate(1);
 
-        events.extend(this.change_events(local, true));
+        events.extend(this.change_events(local, /* is_fair */ true));
         events
     }
 

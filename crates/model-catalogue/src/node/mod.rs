@@ -10,7 +10,17 @@
 //! a bit from [`violation`].
 //!
 //! The model checker first explores all interleavings with faults. To check liveness, it then continues with
-//! a *fair run*, which injects no further faults and delivers every message.
+//! a *fair continuation*, which injects no further faults and delivers every message.
+//!
+//! # Files
+//!
+//! - `replica.rs` and `client.rs`: the two kinds of nodes.
+//! - `replica_step.rs`, `client_step.rs`, `consensus_step.rs` and `reconfiguration_step.rs`: the step
+//!   properties. `trials/` tries further inputs after a step, and `panics.rs` turns a panic into a violation.
+//! - `life_cycle.rs`: the events that the environment causes at a replica.
+//! - Stand-ins for the runtime: `handshake.rs` (restarts), `reconfiguration.rs`, `absences.rs` (log trimming
+//!   and snapshots), `read_replica.rs`, `feed.rs` (subscriptions), `clock.rs` (leases and expiry) and
+//!   `checked.rs` (writes that must not miss a value).
 
 mod absences;
 mod checked;
@@ -37,7 +47,7 @@ pub use clock::{Clock, ClockState, READINGS, Reading};
 pub use feed::FeedState;
 pub use handshake::HandshakeState;
 pub use life_cycle::{LifeStage, MembershipEvent, PermanentFault, describe_membership_message};
-pub use panics::is_panic_judged;
+pub use panics::is_panic_caught;
 pub use read_replica::ReadReplicaState;
 pub use reconfiguration::{ChangeRole, ChangeState, Goal};
 pub use replica::{ModelReplica, ModelReplicaState, UNLIMITED};
@@ -96,7 +106,8 @@ impl Node {
 /// A message that a node sends, with its destination.
 pub type Outgoing = (Destination, Message<Application>);
 
-/// The violations that are visible only in the step that causes them, as bits of a node's `violations`.
+/// The violations that are visible only in the step that causes them, as bits of a node's `violations`. The
+/// files that set a bit define its terms, and `properties/` turns it into a named property.
 pub mod violation {
     /// The timestamp of a reply does not cover a record that the replica holds for that update.
     pub const REPLY: u64 = 1;
@@ -112,7 +123,7 @@ pub mod violation {
     pub const AVAILABLE: u64 = 1 << 5;
     /// A client did not read its own write.
     pub const OWN_WRITES: u64 = 1 << 6;
-    /// A client saw less than it had seen.
+    /// An answer lacks an update that an earlier answer to the same client contained.
     pub const MONOTONIC_READS: u64 = 1 << 7;
     /// A client did not see an update that another client had mentioned.
     pub const CLIENT_MESSAGE: u64 = 1 << 8;
@@ -132,7 +143,7 @@ pub mod violation {
     pub const NEEDLESS_WAIT: u64 = 1 << 15;
     /// A session does not cover exactly the replies that its client got.
     pub const SESSION_TS: u64 = 1 << 16;
-    /// More was kept or sent than the limits allow.
+    /// A node has more requests in progress than its limits allow.
     pub const LIMIT: u64 = 1 << 17;
     /// A timer that is needed does not run, or one runs that nobody needs.
     pub const TIMERS: u64 = 1 << 18;

@@ -7,12 +7,13 @@ use std::{
 };
 
 thread_local! {
-    static IS_JUDGED: Cell<bool> = const { Cell::new(false) };
+    /// Whether this thread is inside [`catch`], which will report a panic as a violation.
+    static IS_CAUGHT: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Returns whether a property will report a panic of this thread, so that a panic hook can ignore it.
-pub fn is_panic_judged() -> bool {
-    IS_JUDGED.get()
+pub fn is_panic_caught() -> bool {
+    IS_CAUGHT.get()
 }
 
 /// Runs a step. If `step_properties` is set, a panic is caught and its message is returned as the error.
@@ -22,9 +23,9 @@ pub(crate) fn catch<T>(step_properties: bool, step: impl FnOnce() -> T) -> Resul
         return Ok(step());
     }
 
-    let was_judged = IS_JUDGED.replace(true);
+    let was_judged = IS_CAUGHT.replace(true);
     let result = catch_unwind(AssertUnwindSafe(step));
-    IS_JUDGED.set(was_judged);
+    IS_CAUGHT.set(was_judged);
 
     result.map_err(|cause| {
         let from_service = cause.downcast_ref::<Interruption>().map(|call| call.panic.to_string());

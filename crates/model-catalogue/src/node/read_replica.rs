@@ -28,7 +28,7 @@ pub(super) const READ_REPLICA_PREFIX: &[u8] = b"reader";
 /// A cache size, in bytes, that has room for exactly one record of a model.
 pub(super) const RECORD_BYTES: usize = 450;
 
-/// The state for the exchange with a read replica, at either end. A crash loses it.
+/// The state for the exchange with a read replica, at either end. A crash loses this state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReadReplicaState {
     /// At a member: the cache of its latest records, which the first poll creates.
@@ -62,7 +62,7 @@ enum PollMessage {
 
 impl ModelReplica {
     /// Returns the polls that a read replica can send: one after each reply, and one more after the last
-    /// fault.
+    /// fault, when `is_fair` is true.
     pub(super) fn polls(&self, local: &ModelReplicaState, is_fair: bool) -> Vec<MembershipEvent> {
         let polls = local.polling.as_ref().map_or(0, |state| state.polls);
         let wants_to_join = local.changes.as_ref().is_some_and(|state| state.goal == Goal::Member);
@@ -95,11 +95,12 @@ impl ModelReplica {
         asked.map(|to| self.poll_message(to, &poll)).collect()
     }
 
+    /// Returns the nodes that this read replica can poll.
     fn sources(&self) -> impl Iterator<Item = ReplicaId> {
         // With reconfigurations, a read replica can reach every node, as if one DNS name listed them all.
-        let places = self.changes.map_or(self.node.membership.replicas, |role| role.node_count);
+        let node_count = self.changes.map_or(self.node.membership.replicas, |role| role.node_count);
         let own = self.changes.map(|role| ReplicaId(role.node_index));
-        (0..places).map(ReplicaId).filter(move |place| Some(*place) != own)
+        (0..node_count).map(ReplicaId).filter(move |node| Some(*node) != own)
     }
 
     /// Handles a message between a read replica and a member. Returns `true` if the input is consumed and

@@ -8,7 +8,9 @@
 //! A replica has two numbers here. Its *node index* is its fixed address in the model's network. Its *entry*
 //! is its slot in the vector timestamps, which it gets when it joins and which a later member can reuse. The
 //! two are equal for the founding members. A new replica uses its node index as the identifier of its data
-//! directory, so the configuration maps entries to nodes. Each configuration begins a new *epoch*.
+//! directory, so the configuration maps entries to nodes. Each configuration begins a new *epoch*. A
+//! *renewal* is a configuration with the same members. `mod.rs` explains ghost state and the two phases of a
+//! run.
 
 use super::{
     LifeStage, MembershipEvent, ModelReplica, ModelReplicaState, Outgoing, trials::Trial, violation,
@@ -249,6 +251,7 @@ impl ModelReplica {
         (is_valid && !self.node.is_removed(replica)).then_some(command)
     }
 
+    /// Returns whether the request at `index` restores the cluster from this replica, and is due.
     fn may_restore(&self, local: &ModelReplicaState, index: u8) -> bool {
         let Some(role) = self.changes else { return false };
         let request = role.changes.requests[usize::from(index)];
@@ -466,9 +469,9 @@ impl ModelReplica {
 
         // A peer may have heard any earlier promise. If it reports that promise after a restart, the replica
         // must not conclude that it has lost state.
-        let votes = before.state.durable.acceptor();
-        let ballot = votes.accepted.as_ref().map(|accepted| accepted.ballot);
-        let promised = Promises { view: Some(votes.view), ballot, barrier: votes.barrier };
+        let acceptor = before.state.durable.acceptor();
+        let ballot = acceptor.accepted.as_ref().map(|accepted| accepted.ballot);
+        let promised = Promises { view: Some(acceptor.view), ballot, barrier: acceptor.barrier };
         let expected = Some((before.state.durable.replica_ts(), promised));
         let evidence = PeerEvidence { peer: self.node.id, expected, differences: &[] };
         if evidence.detect_loss(self.node.rules(), self.node.id, &next.state.durable).is_some() {

@@ -6,8 +6,8 @@
 //! count jumps over a *gap* of sequence numbers. A *renewal* keeps the members and advances their *periods*,
 //! the counters by which replicas forget old request identifiers.
 //!
-//! A model submits only a few commands, and never limits a trim. The checks therefore try further inputs on a
-//! clone of the state, which adds no states to the search.
+//! A model submits only a few commands, and never limits how many records one step may trim from the log. The
+//! checks therefore try further inputs on a clone of the state, which adds no states to the search.
 
 use super::{ModelReplicaState, trials::UNKNOWN_REPLICA, violation};
 use crate::application::Application;
@@ -67,8 +67,9 @@ impl ReconfigurationStep<'_> {
         })
     }
 
-    /// When a member advances to the newest period, the configuration remembers its previous period. The cut
-    /// covers each of its records that is more than one period away from that previous one.
+    /// When a member advances to the newest period, the configuration remembers its previous period. Any
+    /// record of that member whose period differs from the previous period by more than one must lie within
+    /// the cut.
     fn advances_periods_safely(&self, old: &Configuration, new: &Configuration) -> bool {
         let mut staying = new.members().filter(|(name, _)| old.name_of(name.id) == Some(*name));
         staying.all(|(name, member)| {
@@ -96,7 +97,8 @@ impl ReconfigurationStep<'_> {
                 == [false, configuration.timeline().start > 0, false]
     }
 
-    /// The leader of the old epoch tries to lead the new one at once, so that no request waits for a timeout.
+    /// The leader of the old epoch tries to lead the new one immediately, so that no request waits for a
+    /// timeout.
     fn continues_to_lead(&self) -> bool {
         !matches!(self.before.state.consensus.phase, Phase::Leader { .. })
             || self.node.is_removed(&self.after.state.durable)

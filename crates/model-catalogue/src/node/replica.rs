@@ -3,6 +3,9 @@
 //! This module plays the part of the runtime. In one atomic step, it runs a handler, writes the journal and
 //! sends the messages. It also checks the *step properties*, which look at a single step, and remembers each
 //! failure as a bit of [`violation`].
+//!
+//! `replica_step.rs` has most of these checks. `mod.rs` lists the files with the other methods of
+//! [`ModelReplica`].
 
 use super::{
     ChangeRole, ChangeState, Clock, ClockState, FeedState, HandshakeState, LifeStage, Outgoing,
@@ -83,8 +86,9 @@ pub struct ModelReplicaState {
     pub life_stage: LifeStage,
     /// An old copy of the disk, to which the replica may be rolled back.
     pub backup: Option<Box<DurableState<Application>>>,
-    /// Timers that the replica needs, but that no handler has started. They never fire. The state lists
-    /// these and not the running ones, because a running timer without a purpose would multiply the states.
+    /// Timers that the replica needs, but that no handler has started. They never fire. The state lists the
+    /// stopped timers instead of the running ones, because a running timer without a purpose would multiply
+    /// the states.
     pub stopped_timers: Vec<Timer>,
     /// The replies that wait for further replicas, if the model asks for more than one.
     pub held_replies: Option<HeldReplies<()>>,
@@ -236,6 +240,8 @@ impl ModelReplica {
         self.node.membership.members().filter(|peer| *peer != self.node.id)
     }
 
+    /// Passes one input through the stand-ins for the runtime and the protocol's handler, and checks the
+    /// step.
     fn handle(
         &self,
         local: &ModelReplicaState,

@@ -4,10 +4,11 @@
 //!
 //! This module covers requests, gossip and garbage collection, and `consensus_step.rs` covers consensus. A
 //! *partner* is a peer to which the replica gossips without being asked. A *pull* asks a peer for missing
-//! records. A record is *blocked* until its dependencies are applied.
+//! records. A record is *blocked* until its dependencies are applied. Gossip is *complete* if it is a whole
+//! message or the last fragment of one.
 
 use super::{
-    consensus_step::{ConsensusStep, barrier},
+    consensus_step::{ConsensusStep, barrier, is_known},
     violation,
 };
 use crate::application::{Application, Value};
@@ -185,8 +186,8 @@ impl ReplicaStep<'_> {
     /// The runtime can drop a waiting request without affecting anything else. Requests have no deadlines in
     /// a model, so the check tries this on a clone of the state.
     fn gives_up_requests(&self) -> bool {
-        let State { causal, consensus: sequencer, .. } = self.after;
-        causal.waiting.keys().chain(sequencer.requests.keys()).all(|id| {
+        let State { causal, consensus, .. } = self.after;
+        causal.waiting.keys().chain(consensus.requests.keys()).all(|id| {
             let mut expected = self.after.clone();
             expected.causal.waiting.remove(id);
             expected.consensus.requests.remove(id);
@@ -253,8 +254,8 @@ impl ReplicaStep<'_> {
     }
 
     /// If complete gossip claims records that this replica lacks, its timestamp cannot enter the timestamp
-    /// table. A replica whose own log is too long for one message remembers it in `claimed` instead, because
-    /// both sides would otherwise retransmit the start of their logs forever.
+    /// table. A replica whose own log is too long for one message remembers that timestamp in `claimed`
+    /// instead, because both sides would otherwise retransmit the start of their logs forever.
     fn remembers_claims(&self) -> bool {
         let mut claimed = self.before.claimed.clone();
         let limits = self.node.limits;
@@ -294,8 +295,8 @@ impl ReplicaStep<'_> {
         let records: Vec<_> = self.records().filter(|r| !was_applied(r)).collect();
 
         let mut ids = BTreeSet::new();
-        let is_known = |id| self.before.durable.known(id).executed;
-        if records.iter().any(|r| is_known(r.update.id) || !ids.insert(r.update.id)) {
+        let was_executed = |id| self.before.durable.known(id).executed;
+        if records.iter().any(|r| was_executed(r.update.id) || !ids.insert(r.update.id)) {
             return true;
         }
 
@@ -434,16 +435,15 @@ impl ReplicaStep<'_> {
             && answers
     }
 
-    /// If a message refers to more of this replica's updates than the replica has, it has lost state. It must
-    /// report the loss and ignore the message.
+    /// If a message refers to more of this replica's updates than the replica has, the replica has lost
+    /// state. It must report the loss and ignore the message.
     fn reports_loss(&self) -> bool {
         let shows_loss = match self.input {
             Input::Message(Sender::Replica(_), Message::Gossip(gossip)) => {
                 self.reveals_loss(&gossip.ts)
             }
             Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
-                !super::consensus_step::is_known(self.before, update.id)
-                    && self.reveals_loss(&update.prev)
+                !is_known(self.before, update.id) && self.reveals_loss(&update.prev)
             }
             _ => false,
         };
@@ -512,7 +512,7 @@ impl ReplicaStep<'_> {
             && count(self.after) > count(self.before)
     }
 
-    /// When an update fills a batch, the replica gossips at once to every partner that is not far behind.
+    /// When an update fills a batch, the replica gossips immediately to every partner that is not far behind.
     fn sends_full_batches(&self) -> bool {
         let Input::Message(Sender::FrontEnd(_), Message::Update(_)) = self.input else {
             return true;

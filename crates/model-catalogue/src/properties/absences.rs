@@ -4,6 +4,9 @@
 //! update names a *period*, a counter by which replicas forget old request identifiers. A *window* is a
 //! period and the two next to it. A *renewal* is a new configuration that advances the members' periods, and
 //! its *cut* is the timestamp of the records that precede it.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties. A
+//! *witness* is a situation that a model must reach.
 
 use crate::{
     node::{ModelReplicaState, violation},
@@ -52,7 +55,8 @@ fn old_periods(local: &ModelReplicaState) -> impl Iterator<Item = Period> {
     kept.into_iter().filter(move |old| old + 1 < replica.period() && is_in_cut(*old))
 }
 
-/// Returns whether only the end of its period removes an acknowledged identifier from the table.
+/// Returns whether an acknowledged identifier may stay in the executed operation table until its period
+/// expires.
 ///
 /// An identifier normally leaves when the record that acknowledges it is discarded. That does not happen if
 /// this record was trimmed or belongs to another period, or if an ordered update gets its position only after
@@ -90,7 +94,7 @@ pub fn a_period_has_expired(view: &View<'_>) -> bool {
     })
 }
 
-/// A replica has a record of a client that has learnt a period from a refusal.
+/// A replica has a record from a period after the first one, which its client learnt from a refusal.
 pub fn a_later_period_is_used(view: &View<'_>) -> bool {
     view.replicas.iter().any(|(_, node)| node.records().any(|r| r.update.period > 0))
 }

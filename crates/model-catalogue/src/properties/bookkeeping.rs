@@ -3,11 +3,13 @@
 //! A timestamp has one *entry* for each member. The *replica timestamp* counts the records that a replica has
 //! received, and the *value timestamp* those that it has applied. A record is *blocked* while it waits for
 //! its dependencies. An identifier is *forgotten* once it has left the executed operation table.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties.
 
 use super::step_properties::holds_in_steps;
 use crate::{
     node::{Goal, ModelReplicaState, violation},
-    view::View,
+    view::{Record, View},
 };
 use chinwag_proto::causal::{RecordKey, ReplicaId, Timestamp};
 
@@ -161,7 +163,7 @@ pub fn discarded_is_applied(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let applied = node.applied();
         let replica = &node.state.durable;
-        let discarded = |r: &&crate::view::Record| replica.record(r.key()).is_none();
+        let discarded = |r: &&Record| replica.record(r.key()).is_none();
         node.records()
             .filter(discarded)
             .all(|r| applied.contains(r.update.op.tag) && replica.value_ts().covers(&r.ts))
@@ -224,7 +226,7 @@ pub fn late_duplicate_is_not_applied(view: &View<'_>) -> bool {
 /// See `docs/properties.md#a-late-duplicate-is-never-recorded-again`.
 pub fn late_duplicate_is_not_recorded(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| {
-        let known = |r: &crate::view::Record| a.received.contains_key(&r.key()) || a.has_skipped(r);
+        let known = |r: &Record| a.received.contains_key(&r.key()) || a.has_skipped(r);
         a.forgotten.is_empty()
             || b.records().all(|r| !a.forgotten.contains(&r.update.id) || known(r))
     })

@@ -2,6 +2,8 @@
 //!
 //! A *tag* identifies an update within a model. One update has several records if its client retried it at
 //! several replicas.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties.
 
 use crate::{
     application::{FENCE, Tags},

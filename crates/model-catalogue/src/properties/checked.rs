@@ -3,6 +3,9 @@
 //!
 //! Each put in a model writes its own name as the value, so the values of a key show which puts have
 //! survived.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties. A
+//! *witness* is a situation that a model must reach.
 
 use super::store::{applied, operation, texts_at};
 use crate::{
@@ -16,12 +19,14 @@ use serde::{Deserialize, Serialize};
 /// The puts that a replica has applied to the key of an update, before this update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EarlierPuts {
+    /// All of these puts, including those whose values are gone.
     all: Tags,
     /// The puts in `all` whose values no other update had replaced or deleted.
     shown: Tags,
 }
 
 impl EarlierPuts {
+    /// Collects the puts that `node` has applied to the key of `op` before `op` itself.
     pub(crate) fn at(node: &ModelReplicaState, op: &Op) -> Self {
         let key = op.as_store_op().map(StoreOp::key);
         let before: Tags = node.order().iter().copied().take_while(|tag| *tag != op.tag).collect();
@@ -125,6 +130,7 @@ fn deletions<'a>(node: &'a ModelReplicaState, put: &'a Record) -> impl Iterator<
     })
 }
 
+/// Returns whether the value of this put is still present at the replica.
 fn shows(node: &ModelReplicaState, put: &Record) -> bool {
     key_of(put).is_some_and(|key| texts_at(node, key).contains(&name(tag_of(put))))
 }

@@ -1,11 +1,14 @@
-//! Convergence: all replicas become equal and idle. These are safety properties of idle states, because
-//! stateright's `eventually` misses violations at joins and cycles of the state graph.
+//! Convergence: all replicas become equal and idle. We state these liveness goals as invariants of the state
+//! at the end of a run, because stateright's `eventually` misses violations at joins and cycles of the state
+//! graph.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties.
 
 use super::{absences::is_left_to_expiry, ordered::differ_by_restore};
 use crate::{
     application::Tags,
     node::{ModelClientState, ModelReplicaState},
-    view::View,
+    view::{Record, View},
 };
 use chinwag_proto::{
     causal::{LogRecord, RequestId},
@@ -83,9 +86,8 @@ pub fn all_applied_everywhere(view: &View<'_>) -> bool {
 /// Returns the updates that only a lost replica had, and the updates that clients never send because they
 /// depend on lost ones.
 fn lost_updates(view: &View<'_>) -> Tags {
-    let held = |r: &&crate::view::Record| {
-        view.replicas.iter().any(|(_, node)| node.received.contains_key(&r.key()))
-    };
+    let held =
+        |r: &&Record| view.replicas.iter().any(|(_, node)| node.received.contains_key(&r.key()));
     let lost = view.lost.iter().flat_map(|(_, ghost)| ghost.records()).filter(|r| !held(r));
     let lost: Tags = lost.map(|r| r.update.op.tag).collect();
 

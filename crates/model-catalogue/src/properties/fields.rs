@@ -2,7 +2,8 @@
 //! invariant and a bound in the table below, and a test fails if a field is missing from it.
 //!
 //! The invariants compare the fields with all records that the replica has ever received. The replica
-//! discards these, but the model keeps them as *ghost state*. The fields' own comments explain their terms.
+//! discards these, but the model keeps them as *ghost state*. The comments in [`DurableState`] explain the
+//! fields and their terms.
 
 use crate::{
     application::{Application, Tags},
@@ -167,10 +168,11 @@ const FIELDS: &[Field] = &[
     Field {
         paths: &["acceptor.view", "acceptor.accepted", "acceptor.barrier"],
         invariant: |d| {
-            let votes = d.replica.acceptor();
-            let accepted = votes.accepted.as_ref().map_or(votes.view, |last| last.ballot.view);
-            accepted <= votes.view
-                && [accepted.epoch(), votes.view.epoch()] == [d.replica.epoch(); 2]
+            let acceptor = d.replica.acceptor();
+            let accepted =
+                acceptor.accepted.as_ref().map_or(acceptor.view, |last| last.ballot.view);
+            accepted <= acceptor.view
+                && [accepted.epoch(), acceptor.view.epoch()] == [d.replica.epoch(); 2]
         },
         bound: |d| d.replica.acceptor().barrier <= d.replica.replica_ts().ordered(),
     },
@@ -227,10 +229,12 @@ fn failures(view: &View<'_>, kind: &str, holds: fn(&Field, &Inspected<'_>) -> bo
 }
 
 impl Inspected<'_> {
+    /// Returns the number of entries that a timestamp has for members.
     fn entries(&self) -> usize {
         self.ghost.state.causal.timestamp_table.len()
     }
 
+    /// Returns the number of reconfigurations that the current configuration counts.
     fn changes(&self) -> u64 {
         self.replica.configuration().map_or(0, |configuration| configuration.changes)
     }

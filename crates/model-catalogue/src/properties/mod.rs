@@ -6,6 +6,10 @@
 //!
 //! A row with `Always` is an invariant. A row with `Sometimes` is a *witness*: a situation that a model must
 //! reach, to show that its invariants do not hold vacuously.
+//!
+//! Each row of [`PROPERTIES`] names the module with its predicate, which reads the node states in a [`View`].
+//! `step_properties.rs` only reports what `node/` has found in single steps. `premises.rs` lists the
+//! situation that a model must reach to test each invariant.
 
 pub mod absences;
 mod bookkeeping;
@@ -35,8 +39,8 @@ pub enum Scope {
     Pair,
     /// All nodes, when nothing is left to do.
     Idle,
-    /// All nodes at the end of a fair run, which injects no new faults, delivers every message and continues
-    /// until gossip stops.
+    /// All nodes at the end of a fair continuation, which injects no new faults, delivers every message and
+    /// continues until gossip stops.
     End,
 }
 
@@ -45,11 +49,11 @@ pub enum Scope {
 pub enum Kind {
     /// The property holds at every moment (within its scope).
     Always,
-    /// A reachability check: the situation must occur, so that other properties are not trivially true.
+    /// A witness: the situation must occur, so that other properties are not trivially true.
     Sometimes,
 }
 
-/// An invariant or a reachability check.
+/// An invariant or a witness.
 #[derive(Clone, Copy, Debug)]
 pub struct Property {
     /// The property in words.
@@ -73,7 +77,7 @@ macro_rules! properties {
     };
 }
 
-/// All invariants and reachability checks.
+/// All invariants and witnesses.
 #[rustfmt::skip]
 pub const PROPERTIES: &[Property] = properties! {
     Always Node "replica state is well-formed"                                                   => bookkeeping::is_well_formed;
@@ -231,7 +235,7 @@ pub const PROPERTIES: &[Property] = properties! {
 /// The property that the model checker checks itself, because a run that violates it has no final state.
 pub const TERMINATION: Invariant = Invariant { name: "gossip terminates" };
 
-/// The property of final states that is also judged if some replicas cannot reach each other.
+/// The property of final states that is checked even if some replicas cannot reach each other.
 pub const QUORUM_PROGRESS: &str = "a quorum makes progress while a minority stays down";
 
 /// A property that must always hold, identified by its name.

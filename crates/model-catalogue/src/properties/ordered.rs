@@ -3,6 +3,9 @@
 //! A *forced* update is ordered only among the ordered updates, and an *immediate* one among all updates. The
 //! leader also makes the *decision* for each, for example whether a withdrawal is granted.
 //! `node/consensus_step.rs` defines views, ballots and barriers, and checks the single steps.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment, which is unrelated to a view of
+//! consensus. `mod.rs` lists all properties.
 
 use super::step_properties::holds_in_steps;
 use crate::{
@@ -119,8 +122,8 @@ fn agree_on_votes(
     (acceptor, b): (ReplicaId, &ModelReplicaState),
 ) -> bool {
     let led = a.state.durable.acceptor().view;
-    let votes = b.state.durable.acceptor();
-    let voted = votes.accepted.as_ref().map(|accepted| accepted.ballot);
+    let promised = b.state.durable.acceptor();
+    let voted = promised.accepted.as_ref().map(|accepted| accepted.ballot);
     let ballots = || proposals(a).chain(proposals(b)).map(|proposal| proposal.ballot);
 
     let counts_correctly = match &a.state.consensus.phase {
@@ -129,7 +132,7 @@ fn agree_on_votes(
             let was_given = joined.get(&acceptor).is_none_or(|reported| {
                 let reported = reported.as_ref().map(|proposal| proposal.ballot);
                 let is_complete = voted == reported || voted.is_some_and(|v| v.view > led);
-                votes.view >= led && is_complete
+                promised.view >= led && is_complete
             });
             was_given && ballots().all(|ballot| ballot.view != led)
         }

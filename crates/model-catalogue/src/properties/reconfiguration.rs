@@ -3,6 +3,9 @@
 //! Each configuration begins an *epoch*, and each restore from a backup begins a *timeline*. A member owns
 //! one *entry* of the timestamps. The entry of a lost member is *closed* once the others have agreed on its
 //! last surviving record. A *period* is the counter by which replicas forget old request identifiers.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties. A
+//! *witness* is a situation that a model must reach.
 
 use crate::{
     node::{Goal, ModelReplicaState},
@@ -54,7 +57,7 @@ pub fn changes_are_finished(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| unfinished(view, node).is_none())
 }
 
-/// Returns the reason why the changes are not finished at a running replica.
+/// Returns the reason why the reconfigurations are not finished at a running replica.
 pub fn unfinished(view: &View<'_>, local: &ModelReplicaState) -> Option<&'static str> {
     let goal = local.changes.as_ref()?.goal;
     let replica = &local.state.durable;
@@ -120,7 +123,7 @@ pub fn a_new_member_records(view: &View<'_>) -> bool {
 /// A replica has a configuration from which a member has left or was removed.
 pub fn a_member_is_removed(view: &View<'_>) -> bool {
     let mut entries =
-        view.replicas.iter().flat_map(|(_, node)| configurations(node)).flat_map(|g| &g.entries);
+        view.replicas.iter().flat_map(|(_, node)| configurations(node)).flat_map(|c| &c.entries);
     entries.any(|member| member.state != MemberState::Active)
 }
 

@@ -1,7 +1,9 @@
 //! The session guarantees, such as read your writes and monotonic reads.
 //!
-//! Most are checked in `node/client.rs` when an answer arrives. They compare it with what the client has
-//! written and read, so they do not rely on the protocol's timestamps.
+//! Most are checked in `node/client.rs` when an answer arrives. These checks compare the answer with what the
+//! client has written and read, so they do not rely on the protocol's timestamps.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties.
 
 use super::{causality::applied_after, step_properties::holds_in_steps};
 use crate::{

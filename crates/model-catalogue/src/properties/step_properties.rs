@@ -32,7 +32,7 @@ holds_in_steps! {
     /// The timestamp of a session contains exactly the timestamps of its replies.
     /// See `docs/properties.md#a-sessions-timestamp-covers-exactly-its-replies`.
     sessions_cover_their_replies => SESSION_TS;
-    /// A request is answered at once, waits, or is refused with the correct reason.
+    /// A request is answered immediately, waits, or is refused with the correct reason.
     /// See `docs/properties.md#each-request-gets-the-correct-reply`.
     replies_are_correct => REPLIED;
     /// Client requests never exceed a limit.
@@ -50,13 +50,13 @@ holds_in_steps! {
     /// Gossip that is too long for one message loses nothing when it is split into fragments.
     /// See `docs/properties.md#fragments-have-the-same-content-as-their-message`.
     fragments_match_their_message => FRAGMENTS;
-    /// A replica accepts gossip up to the first gap.
+    /// A replica accepts gossip up to the first missing record of each origin.
     /// See `docs/properties.md#a-replica-accepts-gossip-up-to-the-first-gap`.
     gossip_is_accepted => GOSSIP_ACCEPTED;
     /// A replica reports lost state if a peer or client knows more of its updates than it has.
     /// See `docs/properties.md#a-replica-that-lost-updates-reports-it`.
     loss_is_reported => LOSS;
-    /// A replica asks a peer for a missing dependency at once, and the peer sends it.
+    /// A replica asks a peer for a missing dependency immediately, and the peer sends it.
     /// See `docs/properties.md#a-replica-requests-missing-updates-at-once`.
     missing_updates_are_fetched => PULL;
     /// A full batch does not wait for a timer.
@@ -74,7 +74,8 @@ holds_in_steps! {
     /// A replica leads after a quorum has joined its view, and proposes their newest proposal first.
     /// See `docs/properties.md#a-new-leader-completes-the-newest-proposal-of-a-quorum`.
     leaders_propose_correctly => PROPOSAL;
-    /// A leader proposes an immediate update alone, after all barriers, or declines it after the last try.
+    /// A leader proposes an immediate update alone, once all members have raised their barriers. It declines
+    /// the update if its last attempt to raise them fails.
     /// See `docs/properties.md#an-immediate-update-is-proposed-after-all-barriers-are-raised`.
     barriers_are_awaited => BARRIER;
     /// The client of an immediate update gets the reply when all members are known to have it.

@@ -3,6 +3,9 @@
 //! A *text* is one of the values of a key, or the name of a client in a lock's queue. A value with a time to
 //! live is removed by an *expiry*, which any replica can issue. A lease is ended by a *tick*, an ordered
 //! update from the leader. The *position* of an ordered update is its number in the total order.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties. A
+//! *witness* is a situation that a model must reach.
 
 use crate::{
     application::{Tag, Value, name},
@@ -68,6 +71,7 @@ pub fn locks_have_one_holder(view: &View<'_>) -> bool {
 /// A client in the queue of the lock.
 struct QueueEntry<'a> {
     holder: &'a str,
+    /// The fencing token: the position at which the client joined the queue.
     fence: u64,
     /// The position of the last renewal.
     position: u64,
@@ -111,7 +115,7 @@ pub fn a_key_expires(view: &View<'_>) -> bool {
     view.replicas.iter().any(|(_, node)| missing_texts(node).next().is_some())
 }
 
-/// A replica has applied a renewal.
+/// A replica has applied the renewal of a lease.
 pub fn a_lease_is_renewed(view: &View<'_>) -> bool {
     view.replicas.iter().any(|(_, node)| {
         applied(node)
@@ -209,7 +213,7 @@ fn may_end(view: &View<'_>, later: &Record, write: &Record) -> bool {
     }
 }
 
-/// Returns the records of the updates of the store that a replica has applied.
+/// Returns the records of the store operations that a replica has applied.
 pub(super) fn applied(node: &ModelReplicaState) -> impl Iterator<Item = &Record> {
     node.records().filter(|r| operation(r).is_some() && node.order().contains(&r.update.op.tag))
 }

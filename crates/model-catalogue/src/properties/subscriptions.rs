@@ -3,6 +3,8 @@
 //! A subscriber polls a replica's *feed*, its list of recently applied updates. It sends its *position*, the
 //! timestamp that it has reached, possibly at another replica. An update is *settled* once all members have
 //! applied it, so that the service can drop its tombstones.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties.
 
 use crate::{
     application::{FENCE, Tag, Tags, Value},
@@ -21,7 +23,7 @@ pub fn subscribers_get_every_update_once(view: &View<'_>) -> bool {
 /// Polls `here` from each position of `here` and of `other`, and describes the first wrong result.
 fn wrong_poll(here: &ModelReplicaState, other: &ModelReplicaState) -> Option<String> {
     here.feed.as_ref()?;
-    panics::catch(true, || first_wrong_poll(here, other))
+    panics::catch(/* step_properties */ true, || first_wrong_poll(here, other))
         .unwrap_or_else(|message| Some(format!("panics in a poll: {message}")))
 }
 

@@ -1,5 +1,7 @@
 //! *Witnesses*: situations that a model must reach, because its invariants would otherwise hold vacuously.
 //! Each predicate's comment describes its situation.
+//!
+//! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties.
 
 use super::{
     ordered::{immediate, ordered, proposals},
@@ -100,9 +102,8 @@ pub fn an_immediate_update_is_applied_at_two(view: &View<'_>) -> bool {
 /// Two replicas have each made a record of one update.
 pub fn recorded_twice(view: &View<'_>) -> bool {
     view.replica_pairs().any(|((_, a), (_, b))| {
-        let twin = |r: &crate::view::Record| {
-            b.records().any(|s| s.update.id == r.update.id && s.key() != r.key())
-        };
+        let twin =
+            |r: &Record| b.records().any(|s| s.update.id == r.update.id && s.key() != r.key());
         a.records().any(twin)
     })
 }

@@ -1,6 +1,9 @@
 //! The store operations that the models use, and the seeded bugs that distort them. They cover keys that
 //! expire, leases, conditions and batches. `node/clock.rs` lets time pass, and `properties/store.rs` checks
 //! the results.
+//!
+//! `reference.rs` is a simple second implementation of the store, and `sequences.rs` compares the two. A
+//! *tag* is the number of an update within a model.
 
 pub(crate) mod reference;
 pub mod sequences;

@@ -5,6 +5,10 @@
 //! indexes, statistics or optimisations. An update removes only writes that it has *seen*, which are those
 //! that its dependencies cover. If each update has seen all earlier ones, this is an ordinary sequential
 //! store.
+//!
+//! The leader *decides* an ordered operation before it proposes it: it evaluates the conditions, and
+//! *declines* the operation by turning it into `StoreOp::Unexpected` if one fails. A *change* is one
+//! operation in a batch.
 
 use chinwag_proto::{
     causal::{ReplicaId, RequestId, Timestamp},
@@ -314,6 +318,7 @@ impl ReferenceStore {
         collections.into_iter().flatten().chain(wholes).collect()
     }
 
+    /// Returns the identity and content of each write of a key, in a canonical order.
     fn sources_of(&self, key: &str) -> Vec<(Source, Entry)> {
         let source = |write: &Write| {
             write.ttl_ms.map_or(Source::Update(write.id), |ttl_ms| Source::Expiring { ttl_ms })
@@ -330,6 +335,7 @@ impl ReferenceStore {
 }
 
 impl Write {
+    /// Returns the timeout of the lease, if this write is a place in a lock's queue.
     fn lease(&self) -> Option<Timeout> {
         self.fence?;
         Some(Timeout { position: self.stamps[0].ordered(), after_ms: self.ttl_ms? })

@@ -33,13 +33,14 @@ const KEY: &str = "a";
 enum Step {
     /// An update that has seen all earlier ones.
     Next(StoreOp),
-    /// An update that has seen none, from a client with a slow clock.
+    /// An update that has seen no earlier one, from a client with a slow clock.
     Concurrent(StoreOp),
     /// An update with two records, of which later updates see only the second.
     RecordedTwice(StoreOp),
-    /// An update that has seen all earlier ones, with the context of a read after the first one.
+    /// An update that has seen all earlier ones, but may replace only what a read saw right after the first
+    /// update.
     WithContext(StoreOp),
-    /// An ordered update, as the leader decides it.
+    /// An ordered update, after the leader has evaluated its conditions.
     Decided(StoreOp),
     /// This update, followed by a concurrent renewal of Ann's lease.
     RaceWithRenewal(StoreOp),
@@ -329,6 +330,7 @@ impl Run {
         Ok(())
     }
 
+    /// Applies one step to both stores.
     fn take(&mut self, step: &Step) {
         let seen = self.seen.clone();
         let later_ms = 100 + u64::from(self.records);
@@ -553,6 +555,7 @@ fn causal_changes() -> Vec<StoreOp> {
     ]
 }
 
+/// Returns a step for each combination of an operation and a way to apply it.
 fn steps(ops: &[StoreOp], ways: &[fn(StoreOp) -> Step]) -> Vec<Step> {
     ways.iter().flat_map(|way| ops.iter().cloned().map(way)).collect()
 }

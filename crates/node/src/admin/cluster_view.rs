@@ -50,18 +50,18 @@ impl ClusterView {
     /// Asks the addresses in the config file, and the members that their answers name. Fails if no replica of
     /// this cluster answers.
     pub fn fetch(env: &mut dyn Environment) -> Result<Self, CommandError> {
-        ClusterViewBuilder::run(env, Vec::new(), false)
+        ClusterViewBuilder::run(env, Vec::new(), /* awaits_all */ false)
     }
 
     /// Works like [`ClusterView::fetch`], but also waits for addresses that do not belong to a current
     /// member.
     pub fn fetch_from_all(env: &mut dyn Environment) -> Result<Self, CommandError> {
-        ClusterViewBuilder::run(env, Vec::new(), true)
+        ClusterViewBuilder::run(env, Vec::new(), /* awaits_all */ true)
     }
 
     /// Returns a warning for each replica that acts as a member outside the newest configuration, for example
-    /// after a second restore. The operator must step in, because that replica may never learn of it from a
-    /// peer.
+    /// after a second restore. The operator must step in, because that replica may never learn of the newest
+    /// configuration from a peer.
     pub fn split_brain_warnings(&self) -> Vec<String> {
         let is_foreign = |answer: &Description| {
             let Some(name) = answer.configuration.name_of(answer.replica) else { return false };
@@ -123,11 +123,12 @@ impl ClusterView {
             })
     }
 
-    /// Fetches the view again, and keeps the old one if that fails. It also asks the members found so far, so
-    /// it works after those in the config file have left.
+    /// Fetches the cluster view again, and keeps the old one if that fails. It also asks the members found so
+    /// far, so it works after those in the config file have left.
     pub(super) fn refresh(&mut self, env: &mut dyn Environment) {
         // The replicas that answer now can be behind those that answered before.
-        if let Ok(next) = ClusterViewBuilder::run(env, self.addresses(), false)
+        if let Ok(next) =
+            ClusterViewBuilder::run(env, self.addresses(), /* awaits_all */ false)
             && !self.configuration.is_after(&next.configuration)
         {
             *self = next;
@@ -360,6 +361,8 @@ impl ClusterViewBuilder {
         }
     }
 
+    /// Builds a cluster view from the addresses in `unasked` and in the config file. With `awaits_all`, it
+    /// also waits for addresses that do not belong to a current member.
     fn run(
         env: &mut dyn Environment,
         unasked: Vec<String>,

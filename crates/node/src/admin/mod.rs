@@ -3,6 +3,10 @@
 //!
 //! A command reaches the clock, the network and the operator only through [`Environment`]. The program
 //! `chinwag` implements that with sockets and a terminal, and the simulator with virtual ones.
+//!
+//! Each command starts by discovering the members, in `cluster_view.rs`. `remove.rs` removes a member,
+//! `configure.rs` changes settings and revokes keys, and `restore.rs` chooses the data to restore after the
+//! loss of a quorum. The checks of `doctor` are in `crates/cli/src/admin/doctor.rs`.
 
 mod cluster_view;
 mod configure;

@@ -118,7 +118,7 @@ impl Remove {
 struct Removal {
     name: MemberName,
     /// The command, which is the same in all retries. It names the configuration that it is based on, so it
-    /// has no effect after another operator's change.
+    /// has no effect after another operator's reconfiguration.
     command: ConfigurationCommand,
     timeline: Timeline,
     /// Whether the member is removed as lost, instead of leaving gracefully.
@@ -205,7 +205,7 @@ impl Removal {
             let behind = view.unconfirmed();
             let members = configuration.members().count();
             // After a graceful leave, the member may still hold one of the `ack_replicas` copies of an
-            // update, so that many others must confirm.
+            // update, so at least `ack_replicas` other members must confirm.
             let copies =
                 if self.is_lost { 1 } else { configuration.settings.ack_replicas().into() };
             let quorum = members / 2 + 1;
@@ -233,7 +233,7 @@ impl Removal {
         };
 
         let is_transient = match objection {
-            // The next cluster view shows whether that change was ours or another operator's.
+            // The next cluster view shows whether that reconfiguration was ours or another operator's.
             ChangeRefusal::Changed => return Ok(Some(consensus_step)),
             ChangeRefusal::NotLost => env.now() - self.began < MEMBERS_NOTICE_WITHIN,
             ChangeRefusal::NoQuorum => {

@@ -1,7 +1,8 @@
 //! Provides the wall-clock time that a session puts into its updates.
 //!
 //! A value's time to live counts from this time. The session therefore follows the clocks of the members,
-//! which compare them with each other, and uses the unchecked local clock only until a member has answered.
+//! because the members check their clocks against each other. It uses the unchecked local clock only until a
+//! member has answered.
 
 use crate::transport::TimeOfDay;
 use std::time::Duration;
@@ -14,6 +15,7 @@ const JITTER_MS: u64 = 250;
 #[derive(Default)]
 pub(super) struct SessionClock {
     local: Option<TimeOfDay>,
+    /// The time from the latest status reply of a member.
     members: Option<TimeOfDay>,
     /// The local time at which the program created the next update, if it was queued before its submission.
     posted_ms: Option<u64>,

@@ -1,8 +1,9 @@
 //! Finds out whether a session depends on updates that no reachable replica can get.
 //!
 //! This happens if a replica acknowledges an update and crashes before it gossips it. All later requests of
-//! the session would block. So the session asks all replicas for their status, which says whose updates they
-//! cannot reach. If none can help, it calls `Session::start_over`.
+//! the session would block. So the session asks all replicas for their status, in which each lists the
+//! members whose updates it cannot get. If no replica can get the updates, the session calls
+//! `Session::start_over`.
 //!
 //! A false alarm causes an unnecessary error but breaks no guarantee, because the caller is told that its
 //! session has ended.
@@ -22,8 +23,8 @@ const SILENT_ROUNDS: u32 = 4;
 /// Determines what a session does when no reachable replica can get the updates that it has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionKind {
-    /// The caller has explicitly asked for these updates by passing a token. The session never drops them,
-    /// and its requests wait until they time out.
+    /// The caller has explicitly asked for these updates by passing a session token. The session never drops
+    /// them, and its requests wait until they time out.
     Named,
     /// The client's implicit session, which reports the loss and starts over. Merging a token turns it into
     /// [`SessionKind::Named`].

@@ -47,7 +47,7 @@ pub struct KnownReplica {
 /// The information that a reply gives about its sender.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SenderInfo {
-    /// The name of the sender. Every read replica has the number [`ReplicaId::READ_REPLICA`].
+    /// The name of the sender. Every read replica has the id [`ReplicaId::READ_REPLICA`].
     pub name: MemberName,
     pub epoch: u64,
     pub issuer: Option<Issuer>,
@@ -71,7 +71,8 @@ pub(super) struct ReplicaDirectory {
     pending_request: Option<ConfigurationRequest>,
     /// Whether the cluster has confirmed the replica ids that this session assumes.
     is_confirmed: bool,
-    /// Increases when the configuration or a role changes, and when a new member's name is first resolved.
+    /// Increases when the configuration or a role changes, and when a new member's host name is first
+    /// resolved.
     version: u64,
     /// Whether the roles have changed since [`ReplicaDirectory::take_host_names`].
     has_new_names: bool,
@@ -82,6 +83,7 @@ pub(super) struct ReplicaDirectory {
     relay: Option<Contact>,
 }
 
+/// One address, and what the session knows about the replica behind it.
 struct Entry {
     /// The `host:port` from which `address` is resolved.
     name: Option<String>,
@@ -126,6 +128,7 @@ impl KnownConfiguration {
         !self.is_foreign_to(other) && self.configuration.is_after(&other.configuration)
     }
 
+    /// Returns whether the two configurations are known to come from different clusters.
     fn is_foreign_to(&self, other: &Self) -> bool {
         self.issuer.zip(other.issuer).is_some_and(|(own, other)| own.secret != other.secret)
     }
@@ -242,7 +245,7 @@ impl ReplicaDirectory {
         self.membership().replicas + self.read_replica_count
     }
 
-    /// Returns the members and the read replicas in the order of their numbers.
+    /// Returns the members and the read replicas in the order of their ids.
     pub fn list(&self) -> Vec<KnownReplica> {
         let describe = |contact| {
             let Entry { name, address, .. } = self.entry(contact);
@@ -279,6 +282,8 @@ impl ReplicaDirectory {
         self.entry(contact).address
     }
 
+    /// Returns the contact at this address, preferring one that is in use. If the session has a relay,
+    /// returns the relay for every address.
     pub fn contact_at(&self, address: SocketAddr) -> Option<Contact> {
         self.relay.or_else(|| self.all_at(address).max_by_key(|contact| self.is_in_use(*contact)))
     }
@@ -293,19 +298,20 @@ impl ReplicaDirectory {
         named_at_source.or_else(|| self.contact_at(from)).or(named)
     }
 
-    /// Returns the name of a contact whose lookup has failed.
+    /// Returns the host name of a contact whose lookup has failed.
     pub fn unresolved(&self, contact: Contact) -> Option<&String> {
         let entry = self.entry(contact);
         if entry.is_unresolved { entry.name.as_ref() } else { None }
     }
 
-    /// Returns whether the first lookup of a name from the configuration is in progress.
+    /// Returns whether the first lookup of a host name from the configuration is in progress.
     pub fn awaits_address(&self, contact: Contact) -> bool {
         let entry = self.entry(contact);
         !self.is_seed(contact) && entry.address.is_none() && !entry.is_unresolved
     }
 
-    /// Returns the names from the configuration that need lookups, if they have changed since the last call.
+    /// Returns the host names from the configuration that need DNS lookups, if they have changed since the
+    /// last call.
     pub fn take_host_names(&mut self) -> Option<Vec<(Contact, String)>> {
         if !std::mem::take(&mut self.has_new_names) {
             return None;

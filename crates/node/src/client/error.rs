@@ -1,4 +1,8 @@
 //! Errors of a client, and their guarantees about the effect of the request.
+//!
+//! A replica *refuses* a request that it cannot serve, whereas the service *declines* an update because of
+//! its data, for example a failed condition. An *ordered* update goes through consensus. The [parent
+//! module](super) defines sessions and their dependencies.
 
 use crate::{
     client::OPERATIONS_MAX,

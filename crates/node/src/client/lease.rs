@@ -47,7 +47,7 @@ pub enum LeaseFailure {
     Lost(String),
     /// The time to live is too short: the lease keeps expiring before its confirmation arrives.
     TooShort(String),
-    /// A replica with a later version of the store could not tell the fencing token.
+    /// A replica with a later version of the store has not reported the fencing token.
     OtherVersion(String),
     /// The wait is over, and the last attempt was neither confirmed in time nor declined.
     NoQuorum(String),
@@ -66,6 +66,7 @@ pub struct Acquisition {
     stage: Stage,
     /// Whether an attempt before the last one may have joined the queue.
     may_have_joined: bool,
+    /// How many confirmations in a row have arrived after their place had expired.
     late_replies: u32,
     /// Whether the client has made its one extra renewal, because it reached the first place with less than
     /// half of its time to live left.
@@ -162,7 +163,8 @@ impl Acquisition {
                 let fence = match outcome {
                     Some(StoreOp::Lock { fence: Some(fence), .. }) => fence,
                     // The fencing token is the position of the joining update in the total order. This update
-                    // may be a renewal, whose position would exceed the tokens of the clients behind us.
+                    // may be a renewal, whose position would exceed the fencing tokens of the clients behind
+                    // us.
                     None if may_have_joined => {
                         return Err(LeaseFailure::OtherVersion(self.params.key.clone()));
                     }
@@ -207,7 +209,7 @@ impl Acquisition {
 
         match (self.stage, place) {
             // The confirmation was late, so the lease could end before its first renewal. One further attempt
-            // is allowed even after the wait.
+            // is allowed even after the caller's deadline.
             (Stage::Queued { .. }, Some(0)) if is_half_over && !self.has_refreshed => {
                 self.has_refreshed = true;
                 self.stage = Stage::New;
@@ -236,7 +238,7 @@ impl Acquisition {
         matches!(self.stage, Stage::Queued { .. }).then_some(request)
     }
 
-    /// Returns the time until which the place of the last attempt is certain to last.
+    /// Returns the time until which the place that the last attempt has taken or renewed is certain to last.
     fn end(&self) -> Instant {
         self.sent + Duration::from_millis(self.params.waiting_ttl_ms())
     }
@@ -348,7 +350,8 @@ impl HeldLease {
         LeaseRequest { op: self.params.unlock(), timeout: self.params.ttl().min(REQUEST_TIMEOUT) }
     }
 
-    /// Handles the result of the release. `was_held` is [`Holding::is_held`] at the end of the holder's work.
+    /// Handles the result of the release. `was_held` is [`HeldLease::is_held`] at the end of the holder's
+    /// work.
     pub fn on_release(
         &self,
         was_held: bool,

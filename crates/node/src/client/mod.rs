@@ -6,23 +6,31 @@
 //!
 //! | Part | Responsibility |
 //! |---|---|
-//! | `Requests` | takes each operation from its submission to its result, with retries and a deadline |
-//! | `ReplicaDirectory` | knows the cluster configuration, and which replica is behind each address |
-//! | `Replicas` | measures response times, collects statuses, and selects the replica for a request |
-//! | `DependencyCheck` | finds out whether any reachable replica can get the session's dependencies |
-//! | `Subscription` | long-polls a replica for notifications |
-//! | `TimelineGuard` | keeps the session from following a replica that was restored by mistake |
-//! | `TokenVerifier` | checks that tokens come from this cluster, and that their updates are not lost |
+//! | `requests/` | takes each operation from its submission to its result, with retries and a deadline |
+//! | `directory.rs` | knows the cluster configuration, and which replica is behind each address |
+//! | `replicas.rs` | measures response times, collects statuses, and selects the replica for a request |
+//! | `dependencies.rs` | finds out whether any reachable replica can get the session's dependencies |
+//! | `subscription.rs` | long-polls a replica for notifications |
+//! | `timeline_guard.rs` | keeps the session from following a replica that was restored by mistake |
+//! | `token_verifier.rs` | checks that tokens come from this cluster, and that their updates are not lost |
+//! | `clock.rs` | provides the wall-clock time that updates carry |
+//! | `operation.rs`, `error.rs` | define what a caller submits, and the results and errors that it gets |
+//! | `lease.rs` | acquires and renews a distributed lock |
+//! | `pool/` | lends sessions to the requests of the HTTP server |
 //!
 //! These terms occur throughout the module:
 //!
-//! - A *token* is a signed timestamp, with which another session can continue this one.
+//! - A (session) *token* is a signed timestamp, with which another session can continue this one.
 //! - A *member* is a replica that accepts updates and takes part in consensus, unlike a read replica.
 //! - A *status* is a replica's report of its timestamps, its clock and its links to peers.
 //! - To *catch up*, a session asks for statuses and adds a replica's applied updates to its dependencies.
 //! - A *timeline* is one history of the cluster. Each restore from a backup begins a new one.
 //! - A *period* is a counter in each update, which lets replicas forget the identifiers of old updates.
+//! - An *ordered* update goes through consensus. A *fence* is an ordered update without effect.
 //! - A session is *lost* if no reachable replica can get its dependencies: see [`SessionKind`].
+//!
+//! The default timeout is [`REQUEST_TIMEOUT`]. The default retry interval is in `config/client.rs`, and its
+//! backoff is in `requests/attempts.rs`.
 
 // Forbid lossy casts, because a truncated length would make a message unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -111,11 +119,12 @@ pub struct ClientSetup {
     /// replicas. `None` stands for a host name that is not resolved yet. The session discovers the current
     /// members by itself.
     pub replicas: Vec<Option<SocketAddr>>,
-    /// How long to wait for a reply before asking another replica.
+    /// How long to wait for a reply before asking another replica. The default comes from
+    /// [`ClientConfig`](crate::config::ClientConfig), and `requests/attempts.rs` adds exponential backoff.
     pub retry_after: Duration,
     /// The total time after which the client gives up a request.
     pub give_up_after: Duration,
-    /// How many replicas get each update at once, unless the session is bound to one.
+    /// How many replicas get each update in parallel, unless the session is bound to one.
     pub update_copies: u16,
 }
 
@@ -135,10 +144,10 @@ pub struct Transmit {
 /// calls [`Session::handle_timeout`] at [`Session::next_deadline`].
 ///
 /// ```
-/// use chinwag_node::protocol::{ErasedOp, ServiceTable};
+/// use chinwag_node::protocol::{ErasedOp, ServiceVTable};
 /// use chinwag_node::client::{ClientError, ClientSetup, Operation, Session};
 /// use chinwag_node::wire::{ClusterId, Codec};
-/// use chinwag_proto::{Service, ClientId, Membership};
+/// use chinwag_proto::{causal::ClientId, membership::Membership};
 /// use chinwag_service::demos::Counter;
 /// use std::time::Duration;
 ///
@@ -146,7 +155,7 @@ pub struct Transmit {
 /// let setup = ClientSetup {
 ///     client: ClientId(1),
 ///     incarnation: 0,
-///     codec: Codec::new(ClusterId(7), membership, ServiceTable::of::<Counter>()),
+///     codec: Codec::new(ClusterId(7), membership, ServiceVTable::for_service::<Counter>()),
 ///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
 ///     retry_after: Duration::from_millis(200),
 ///     give_up_after: Duration::from_secs(10),
@@ -171,7 +180,7 @@ pub struct Session {
     requests: Requests,
     replicas: Replicas,
     subscription: Subscription,
-    trust: TokenVerifier,
+    verifier: TokenVerifier,
     guard: TimelineGuard,
     clock: SessionClock,
     dependency_check: Option<DependencyCheck>,
@@ -191,7 +200,7 @@ struct SessionParts<'a> {
     now: Duration,
     setup: &'a ClientSetup,
     replicas: &'a mut Replicas,
-    trust: &'a mut TokenVerifier,
+    verifier: &'a mut TokenVerifier,
     outbox: &'a mut VecDeque<Transmit>,
 }
 
@@ -220,7 +229,7 @@ impl Session {
             requests: Requests::new(&setup, seen),
             replicas: Replicas::new(&setup),
             subscription: Subscription::default(),
-            trust: TokenVerifier::default(),
+            verifier: TokenVerifier::default(),
             guard: TimelineGuard::default(),
             clock: SessionClock::default(),
             outbox: VecDeque::new(),
@@ -294,7 +303,8 @@ impl Session {
         Ok(id)
     }
 
-    /// Ends an operation at once, with the result that its timeout would have. Does nothing if it has ended.
+    /// Ends an operation immediately, with the result that its timeout would have. Does nothing if it has
+    /// ended.
     pub fn cancel(&mut self, now: Duration, id: OperationId) {
         let (requests, subscription, mut cx) = self.split(now);
         subscription.cancel(id);
@@ -386,7 +396,7 @@ impl Session {
     /// A caller that reads its socket only during operations must then drain it before the next request.
     /// Otherwise, the session would take old replies for fresh ones.
     pub fn expects_messages(&self) -> bool {
-        !self.trust.is_verified() || self.replicas.awaits_probe()
+        !self.verifier.is_verified() || self.replicas.awaits_probe()
     }
 
     // ---- tokens ----
@@ -433,13 +443,13 @@ impl Session {
     }
 
     fn token_at(&self, time: TokenTime) -> SessionToken {
-        self.trust.token(self.setup.codec.cluster, self.seen(), self.state().label.period, time)
+        self.verifier.token(self.setup.codec.cluster, self.seen(), self.state().label.period, time)
     }
 
     /// Continues after another session: from now on, this session sees all that the other one has seen.
     ///
-    /// If the token cannot be verified at once, requests wait for the reply of a replica. They are never sent
-    /// if [`Session::check_tokens`] then returns [`SessionError::NotIssued`] or [`SessionError::Lost`].
+    /// If the token cannot be verified immediately, requests wait for the reply of a replica. They are never
+    /// sent if [`Session::check_tokens`] then returns [`SessionError::NotIssued`] or [`SessionError::Lost`].
     pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
         self.merge_own_token(token)?;
         if self.kind() == SessionKind::Own {
@@ -451,21 +461,21 @@ impl Session {
     /// Merges the token of another session of the same client. Unlike [`Session::merge_token`], this does not
     /// turn the session into a [`SessionKind::Named`] one.
     pub fn merge_own_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
-        self.requests.merge_token(&self.setup, &mut self.trust, token)
+        self.requests.merge_token(&self.setup, &mut self.verifier, token)
     }
 
     /// Checks that the replies so far have confirmed all tokens of this session.
     pub fn check_tokens(&self) -> Result<(), SessionError> {
-        self.trust.check()
+        self.verifier.check()
     }
 
     /// Returns the context in which another session can send the next request of this one. `None` while a
     /// token is unverified, because the other session would accept the context without verifying it.
     pub fn delegate(&mut self) -> Option<CausalContext> {
-        if !self.trust.is_verified() {
+        if !self.verifier.is_verified() {
             return None;
         }
-        let context = self.requests.context(&self.replicas, &self.trust);
+        let context = self.requests.context(&self.replicas, &self.verifier);
         self.replicas.set_first_choice(None);
         Some(context)
     }
@@ -475,7 +485,7 @@ impl Session {
     pub fn adopt(&mut self, context: &CausalContext) {
         let dispatcher = self.requests.dispatcher_mut();
         let seen = &dispatcher.state().ts;
-        if context.issuer.is_some_and(|issuer| !self.trust.adopt(issuer, &context.seen, seen)) {
+        if context.issuer.is_some_and(|issuer| !self.verifier.adopt(issuer, &context.seen, seen)) {
             return;
         }
 
@@ -512,7 +522,7 @@ impl Session {
     fn forget_dependencies(&mut self) {
         self.replicas.set_first_choice(None);
         self.dependency_check = None;
-        self.trust.restart();
+        self.verifier.restart();
     }
 
     // ---- the loss of the session ----
@@ -546,9 +556,9 @@ impl Session {
     }
 
     /// Registers a lease that must end if the session is lost.
-    pub fn add_lease(&mut self, holding: &Arc<HeldLease>) {
+    pub fn add_lease(&mut self, lease: &Arc<HeldLease>) {
         self.leases.retain(|lease| lease.strong_count() > 0);
-        self.leases.push(Arc::downgrade(holding));
+        self.leases.push(Arc::downgrade(lease));
     }
 
     /// Ends all operations with [`ClientError::SessionLost`], and all leases, and continues as a session that
@@ -674,7 +684,7 @@ impl Session {
             let (resume_point, proof) = opened.map_err(SubscribeError::Token)?;
 
             // If we are not sure of the cluster's secret, we leave the verification to the replica.
-            let secret = self.trust.confirmed_secret(self.seen());
+            let secret = self.verifier.confirmed_secret(self.seen());
             if secret.is_some() && !resume_point.is_issued_with(secret, proof) {
                 return Err(SubscribeError::Token(SessionError::NotIssued));
             }
@@ -733,7 +743,7 @@ impl Session {
 
     /// Returns the timeline of the replicas that the session uses, once one has answered.
     pub fn timeline(&self) -> Option<Timeline> {
-        self.trust.issuer().map(|issuer| issuer.timeline)
+        self.verifier.issuer().map(|issuer| issuer.timeline)
     }
 
     /// Tells a new session which timeline to expect. It switches to another timeline only if it finds no
@@ -787,9 +797,9 @@ impl Session {
         self.requests.allow_for_distance(true);
     }
 
-    /// Lets several callers use the session at once: a request no longer waits for the open ones of others.
-    /// It still waits for an update with an unknown outcome, except that queries and causal updates never
-    /// wait for an ordered update.
+    /// Lets several callers use the session concurrently: a request no longer waits for the requests of other
+    /// callers. It still waits for an update with an unknown outcome, except that queries and causal updates
+    /// never wait for an ordered update.
     pub fn share(&mut self) {
         self.requests.dispatcher_mut().share();
     }
@@ -833,8 +843,8 @@ impl Session {
     }
 
     /// Handles the result of resolving a host name: `address` is `None` after a failure. `number` is an index
-    /// into [`ClientSetup::replicas`], or comes from [`Session::take_host_names`]. Requests in flight
-    /// are sent to a new address at once.
+    /// into [`ClientSetup::replicas`], or comes from [`Session::take_host_names`]. Requests in flight are
+    /// sent to a new address immediately.
     pub fn handle_lookup(
         &mut self,
         now: Duration,
@@ -918,17 +928,17 @@ impl Session {
             Packet::Status(_, status) if !is_read_replica => Some(&**status),
             _ => None,
         };
-        let Self { setup, replicas, trust, outbox, guard, .. } = self;
-        let mut cx = SessionParts { now, setup, replicas, trust, outbox };
+        let Self { setup, replicas, verifier, outbox, guard, .. } = self;
+        let mut cx = SessionParts { now, setup, replicas, verifier, outbox };
         if issuer.is_some_and(|issuer| !guard.admits(&mut cx, sender, issuer, status)) {
             debug!(peer = %name, ?timeline, "ignored a reply from another timeline");
             return;
         }
 
         if let Packet::Losses(losses) = &packet {
-            self.trust.on_losses(losses);
+            self.verifier.on_losses(losses);
         }
-        let was_verified = self.trust.is_verified();
+        let was_verified = self.verifier.is_verified();
         let verdict = self.verify(now, is_read_replica, issuer);
 
         // Ask which updates are lost, unless this packet is already the answer: a lagging replica would only
@@ -997,15 +1007,15 @@ impl Session {
     /// Checks the session's dependencies against the cluster and the timeline from which a reply comes.
     fn verify(&mut self, now: Duration, is_read_replica: bool, issuer: Option<Issuer>) -> Verdict {
         let Some(issuer) = issuer else { return Verdict::Accepted };
-        let known = self.trust.issuer();
+        let known = self.verifier.issuer();
         let seen = &self.requests.dispatcher().state().ts;
         let verdict = if is_read_replica {
-            self.trust.on_read_replica_reply(now, issuer, seen)
+            self.verifier.on_read_replica_reply(now, issuer, seen)
         } else {
-            self.trust.on_reply(now, issuer, seen)
+            self.verifier.on_reply(now, issuer, seen)
         };
 
-        if known.is_some() && known != self.trust.issuer() {
+        if known.is_some() && known != self.verifier.issuer() {
             debug!(timeline = ?issuer.timeline, "the session switched its cluster or timeline");
             self.replicas.forget_statuses();
         }
@@ -1044,7 +1054,7 @@ impl Session {
         requests.on_status(&mut cx, replica, &status);
         let dispatcher = requests.dispatcher_mut();
         cx.replicas.on_status(is_fresh.then_some(now), replica, round, status);
-        if cx.trust.is_verified() {
+        if cx.verifier.is_verified() {
             dispatcher.release_held(&mut cx, replica);
         }
     }
@@ -1074,9 +1084,9 @@ impl Session {
 
         requests.advance(&mut cx);
         let poll = subscription
-            .advance(&mut cx, |cx, token| requests.merge_token(cx.setup, cx.trust, token));
+            .advance(&mut cx, |cx, token| requests.merge_token(cx.setup, cx.verifier, token));
         if let Some((address, poll)) = poll {
-            let codec = self.trust.request_codec(self.setup.codec, self.seen());
+            let codec = self.verifier.request_codec(self.setup.codec, self.seen());
             self.send(self.subscription.poll_codec(codec), address, &Packet::Poll(poll));
         }
 
@@ -1085,7 +1095,7 @@ impl Session {
         }
 
         for (address, request) in self.replicas.take_status_requests(now) {
-            self.trust.on_status_request();
+            self.verifier.on_status_request();
             self.send(self.setup.codec, address, &request);
         }
         self.requests.end_keyed();
@@ -1110,8 +1120,8 @@ impl Session {
     /// updates will carry.
     fn split(&mut self, now: Duration) -> (&mut Requests, &mut Subscription, SessionParts<'_>) {
         self.requests.dispatcher_mut().set_time(self.clock.time_ms(now));
-        let Self { setup, requests, replicas, subscription, trust, outbox, .. } = self;
-        (requests, subscription, SessionParts { now, setup, replicas, trust, outbox })
+        let Self { setup, requests, replicas, subscription, verifier, outbox, .. } = self;
+        (requests, subscription, SessionParts { now, setup, replicas, verifier, outbox })
     }
 }
 

@@ -1,4 +1,6 @@
 //! The operations that a caller submits to a session, and their results.
+//!
+//! The [parent module](super) defines *dependencies*, *token*, *period* and *catching up*.
 
 use super::{directory::KnownConfiguration, token_verifier::Issuer};
 use crate::{
@@ -90,7 +92,7 @@ pub enum Output {
     },
     /// The session has caught up.
     CaughtUp(CausalContext),
-    /// The status of each replica by its number. `None` if it has not answered, or no replica has the number.
+    /// The status of each replica by its id. `None` if the replica has not answered, or the id is unused.
     Statuses(Vec<Option<Status>>),
     /// The operation has no further result.
     Done,
@@ -150,8 +152,8 @@ pub struct CausalContext {
     pub(super) time_ms: u64,
 }
 
-/// The parameters of an update with an idempotency key whose client reuses the token of its last response, to
-/// save the round trip for a new token.
+/// An update with an idempotency key needs a session token. Its client can save a round trip by reusing the
+/// token from its last response, and then sends these parameters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TokenReuse {
     /// The milliseconds from that response to the call. They are added to the time in the token, and must be

@@ -4,6 +4,10 @@
 //! The session prefers the replica with the lowest *cost*: its smoothed response time, plus a penalty after a
 //! timeout or a refusal. It also collects each replica's *status*, a report of its timestamps and links.
 //! Status requests are numbered in *rounds*, so that stale replies can be ignored.
+//!
+//! A [`Contact`] stands for one address. A *probe* is a status request that measures the response time, and a
+//! *lookup* resolves a host name. In a status, `replica_ts` covers the updates that the replica has logged,
+//! and `value_ts` those that it has applied.
 
 use super::directory::{Contact, KnownConfiguration, ReplicaDirectory, SenderInfo};
 use crate::{
@@ -21,8 +25,8 @@ use std::{net::SocketAddr, time::Duration};
 /// request does not measure.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Maximum number of replicas that a session probes at once. The others follow in later rounds.
-const PROBES_AT_ONCE: usize = 8;
+/// Maximum number of replicas that a session probes concurrently. The others follow in later rounds.
+const CONCURRENT_PROBES_MAX: usize = 8;
 
 /// How often a session asks all addresses for their status while a replica is silent, to find a newer
 /// configuration.
@@ -48,8 +52,8 @@ const STICKINESS: u32 = 2;
 pub enum Route {
     /// The fastest replica, and others when it does not answer.
     Fastest,
-    /// Only the replica with this number, which is 1 for both `rm1` and its successor `rm1.1`. Other replicas
-    /// can still be asked for their status.
+    /// Only the replica with this id, which is 1 for both `rm1` and its successor `rm1.1`. Other replicas can
+    /// still be asked for their status.
     Only(ReplicaId),
 }
 
@@ -90,6 +94,7 @@ pub(super) struct Replicas {
     next_to_probe: usize,
 }
 
+/// What the session has measured and heard of one replica.
 #[derive(Default)]
 struct ReplicaStats {
     /// The smoothed response time.
@@ -240,7 +245,7 @@ impl Replicas {
         names.filter(|names| !names.is_empty()).map(ClientError::NoAddress)
     }
 
-    /// Returns whether a status of this round has shown that no replica has this number.
+    /// Returns whether a status of this round has shown that no replica has this id.
     pub fn is_unknown(&self, id: ReplicaId) -> bool {
         self.directory.contact_of(id).is_none()
             && !self.directory.is_outdated()
@@ -268,6 +273,7 @@ impl Replicas {
         self.route = route;
     }
 
+    /// Sends all requests to this member, which also relays the status requests for its peers.
     pub fn bind_to_member(&mut self, member: ReplicaId) {
         self.directory.set_relay(member);
         self.route = Route::Only(member);
@@ -316,6 +322,7 @@ impl Replicas {
         self.first_choice = replica;
     }
 
+    /// Makes requests wait for the first status reply, whose sender is taken to be the nearest replica.
     pub fn search_nearest(&mut self) {
         self.is_searching = true;
     }
@@ -574,8 +581,8 @@ impl Replicas {
         std::mem::take(&mut self.needs_dependency_check)
     }
 
-    /// Returns the status requests to send now. Each client asks another replica first, so that equally near
-    /// replicas share the clients.
+    /// Returns the status requests to send now. Different clients ask different replicas first, so that
+    /// equally near replicas share the clients.
     pub fn take_status_requests(&mut self, now: Duration) -> Vec<(SocketAddr, Packet)> {
         self.discover_configuration(now);
         let mut requests = std::mem::take(&mut self.status_requests);
@@ -661,12 +668,12 @@ impl Replicas {
             .then_some(self.probe_at)
     }
 
-    /// Asks the next replicas for their status, to measure their response times.
+    /// Asks the next few replicas for their status, to measure their response times.
     pub fn probe(&mut self, now: Duration) {
         let all: Vec<_> = self.directory.in_use().collect();
         self.probe_at = now + PROBE_INTERVAL;
 
-        for _ in 0..PROBES_AT_ONCE.min(all.len()) {
+        for _ in 0..CONCURRENT_PROBES_MAX.min(all.len()) {
             self.next_to_probe %= all.len();
             let replica = all[self.next_to_probe];
             self.next_to_probe += 1;

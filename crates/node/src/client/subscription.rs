@@ -3,6 +3,9 @@
 //! The session long-polls: it sends its query with a *cursor*, which says how far it has read, and the
 //! replica replies when there is news or after [`POLL_HELD_FOR`]. Each poll is self-contained, so the session
 //! can switch to another replica when a reply is missing.
+//!
+//! A *progress notification* only advances the cursor. The [parent module](super) defines *token*,
+//! *timeline*, *status* and a *lost* session. The replica's side is in `replica/subscriptions/polls.rs`.
 
 use crate::{
     client::{
@@ -42,12 +45,13 @@ pub(super) struct Subscription {
     /// The operations that wait for a notification.
     waiting: BTreeSet<OperationId>,
     completions: VecDeque<Completion>,
-    /// The number of the last poll, in all subscriptions of this session.
+    /// The serial number of the last poll. Numbering continues across the subscriptions of a session.
     polls: u64,
     /// Whether the session was lost and started over, and no operation has reported this yet.
     is_session_lost: bool,
 }
 
+/// The cursor of an active subscription, and the state of its current poll.
 struct PollState {
     /// The request for the next notification. It gets a new identifier whenever the cursor advances, so
     /// duplicate replies are ignored.
@@ -67,8 +71,8 @@ struct PollState {
     failures: u32,
     refusal: Option<Refusal>,
     /// How many updates the last cursor given to the caller covers. This limits the rate of progress
-    /// notifications. It is `None` after a timeout, so that the caller learns at once when a replica answers
-    /// again.
+    /// notifications. It is `None` after a timeout, so that the caller learns immediately when a replica
+    /// answers again.
     reported: Option<u128>,
     /// Whether the last reply came from a replica without contact to a quorum.
     is_isolated: bool,
@@ -168,7 +172,7 @@ impl Subscription {
             return None;
         }
         let state = self.state.as_ref()?;
-        // If the subscription was replaced while an operation was waiting, its first poll is due at once.
+        // If the subscription was replaced while an operation was waiting, its first poll is due immediately.
         Some(state.sent.map_or(Duration::ZERO, |(_, deadline)| deadline))
     }
 
@@ -308,8 +312,8 @@ impl Subscription {
         cx: &mut SessionParts<'_>,
     ) -> Result<Option<(SocketAddr, Poll)>, ClientError> {
         let Some(state) = &mut self.state else { return Ok(None) };
-        if let Some(reason) = cx.trust.refutation()
-            && !cx.trust.is_verified()
+        if let Some(reason) = cx.verifier.refutation()
+            && !cx.verifier.is_verified()
         {
             return Err(ClientError::Refused(reason));
         }
@@ -363,7 +367,7 @@ impl Subscription {
         state.is_held = cx.replicas.is_searching_nearest();
         let is_target_unknown =
             cx.replicas.route() != Route::Fastest && cx.replicas.pinned_replica().is_none();
-        if !cx.trust.is_verified() || state.is_held || is_target_unknown {
+        if !cx.verifier.is_verified() || state.is_held || is_target_unknown {
             cx.replicas.request_all_statuses();
         }
 

@@ -67,10 +67,10 @@ impl TimelineGuard {
             return true;
         }
 
-        let own = match cx.trust.issuer() {
+        let own = match cx.verifier.issuer() {
             Some(known) if known.secret != issuer.secret => return true,
             Some(known) => Some(known.timeline),
-            None => self.expected.or(cx.trust.claimed_timeline()),
+            None => self.expected.or(cx.verifier.claimed_timeline()),
         };
         self.search.take_if(|search| search.own != own);
 

@@ -1,9 +1,9 @@
 //! Decides whether the tokens of a session were issued by the cluster that answers it. `wire/token.rs` has
 //! the format of tokens, and `requests/` holds requests back until their dependencies are verified.
 //!
-//! A token consists of *claims*: timestamps that are signed with the cluster's secret. Each reply contains
-//! that secret. A session that already knows it verifies a token at once, and otherwise keeps the claims
-//! until the first reply.
+//! A session token consists of *claims*: timestamps that are signed with the cluster's secret. Each reply
+//! contains that secret. A session that already knows it verifies a token immediately, and otherwise keeps
+//! the claims until the first reply.
 //!
 //! A genuine token can still refer to updates that the cluster has lost. This happens after a restore from a
 //! backup, which begins a new *timeline*, and after the removal of a dead member, which leaves a *gap* in
@@ -45,7 +45,7 @@ pub(super) struct TokenVerifier {
     /// Claims that are merged into the session's timestamp, but not verified yet. All name the same cluster.
     unverified: Vec<Claim>,
     /// Whether the session has sent a status request since it got the first unverified claim. Until then, no
-    /// reply can reject the claim, because it may be an old one from a cluster that no longer exists.
+    /// reply can reject the claim, because the reply may be an old one from a cluster that no longer exists.
     has_asked: bool,
     /// Why the last replica that answered cannot continue this session.
     refutation: Option<Refusal>,
@@ -301,7 +301,7 @@ impl TokenVerifier {
 
     /// Returns the non-zero timestamps that were merged into `seen`, each with its timeline.
     fn parts<'a>(&'a self, seen: &'a Timestamp) -> impl Iterator<Item = (Timeline, &'a Timestamp)> {
-        // While there are claims, one of them has the session's own updates.
+        // While there are claims, one of them covers the session's own updates: see `keep_own_claim`.
         let own = self.issuer.filter(|_| self.is_verified()).map(|own| (own.timeline, seen));
         let claims = self.unverified.iter().map(|claim| (claim.timeline(), claim.ts()));
         claims.chain(own).filter(|(_, ts)| ts.weight() > 0)
@@ -425,28 +425,31 @@ mod tests {
         let foreign = Issuer { secret: ClusterSecret::new([2; 24]), ..member };
 
         for other in [foreign, Issuer { timeline: Timeline { start: 7, random: 0 }, ..member }] {
-            let mut trust = TokenVerifier::default();
+            let mut verifier = TokenVerifier::default();
             assert_eq!(
-                trust.on_read_replica_reply(Duration::ZERO, other, &nothing),
+                verifier.on_read_replica_reply(Duration::ZERO, other, &nothing),
                 Verdict::Accepted
             );
-            assert_eq!(trust.on_reply(Duration::ZERO, member, &nothing), Verdict::Accepted);
+            assert_eq!(verifier.on_reply(Duration::ZERO, member, &nothing), Verdict::Accepted);
             assert_eq!(
-                trust.on_read_replica_reply(Duration::ZERO, other, &nothing),
+                verifier.on_read_replica_reply(Duration::ZERO, other, &nothing),
                 Verdict::Outdated
             );
             assert_eq!(
-                trust.on_read_replica_reply(Duration::ZERO, member, &nothing),
+                verifier.on_read_replica_reply(Duration::ZERO, member, &nothing),
                 Verdict::Accepted
             );
         }
 
         let seen = Timestamp::from_iter([1]);
-        let mut trust = TokenVerifier::default();
-        trust.admit(&[member.claim(&seen)], &nothing).unwrap();
-        trust.on_status_request();
-        assert_eq!(trust.on_read_replica_reply(Duration::ZERO, foreign, &seen), Verdict::Outdated);
-        assert_eq!(trust.refutation(), None);
+        let mut verifier = TokenVerifier::default();
+        verifier.admit(&[member.claim(&seen)], &nothing).unwrap();
+        verifier.on_status_request();
+        assert_eq!(
+            verifier.on_read_replica_reply(Duration::ZERO, foreign, &seen),
+            Verdict::Outdated
+        );
+        assert_eq!(verifier.refutation(), None);
     }
 
     #[test]
@@ -455,12 +458,12 @@ mod tests {
         let forged = ClusterSecret { key: [2; 16], ..secret };
         let seen = Timestamp::from_iter([1]);
         let claims = [secret, forged].map(|secret| Claim::new(Some(secret), &seen));
-        let mut trust = TokenVerifier {
+        let mut verifier = TokenVerifier {
             issuer: Some(Issuer { secret, timeline: Timeline { start: 0, random: 0 } }),
             ..TokenVerifier::default()
         };
 
-        let admitted = trust.admit(&claims, &seen);
+        let admitted = verifier.admit(&claims, &seen);
 
         assert!(matches!(admitted, Err(SessionError::NotIssued)));
     }

@@ -1,9 +1,10 @@
-//! The settings for clients in a config file.
+//! The settings for clients in a config file, and their defaults. `client/requests/attempts.rs` applies
+//! exponential backoff to the retry interval.
 
 use crate::config::interval::interval_problem;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of replicas that get one update at once.
+/// Maximum number of replicas that get one update in parallel.
 pub const COPIES_MAX: u16 = 8;
 
 /// The section `[client]` of a config file.

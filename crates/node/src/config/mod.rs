@@ -4,6 +4,9 @@
 //! A replica with both IPv4 and IPv6 peers must listen on `[::]`, because a socket that is bound to a
 //! specific address reaches only that address family. If a host name resolves to several addresses, the first
 //! is used.
+//!
+//! `client.rs` has the section `[client]` with its defaults. `interval.rs` and `origin.rs` validate single
+//! settings, and `toml_reader.rs` keeps secrets out of parse errors.
 
 // A cast that silently truncates a length would make stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]

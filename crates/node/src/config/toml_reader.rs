@@ -6,8 +6,8 @@
 use serde::de::DeserializeOwned;
 use std::path::Path;
 
-/// An error quotes a name only if each of its words is shorter than this. No access token is shorter, so none
-/// can leak.
+/// An error quotes a name only if each of its words is shorter than this. Every access token is at least this
+/// long, so none can leak.
 const WORD_LENGTH_LIMIT: usize = 16;
 
 /// Parses a file with secrets. An error has the line number and the reason, and no text of the file.

@@ -1,5 +1,7 @@
 //! Authorization: decides which packets the holder of a key may send. The transport has already authenticated
 //! the key, and has checked that the packet is of a kind that replicas receive.
+//!
+//! `Sender::FrontEnd` is a client. All read replicas send under the one id `ReplicaId::READ_REPLICA`.
 
 use crate::{
     protocol::Message,

@@ -1,4 +1,5 @@
-//! The settings of a host, and how they follow from a config file.
+//! The settings of a [`Host`](super::Host), and how they follow from a config file. [`crate::config`] reads
+//! that file and has its defaults.
 
 use super::{Applicant, CHECKPOINT_BYTES_MIN, RECENT_BYTES_MAX};
 use crate::{
@@ -21,7 +22,7 @@ pub const START_GRACE: Duration = Duration::from_millis(300);
 /// Everything that [`Host::open`](super::Host::open) needs besides the storage. No setting changes later.
 #[derive(Clone, Debug)]
 pub struct HostConfig {
-    /// The constants of the protocol. Their membership is used only until the storage has a cluster
+    /// The constants of the protocol. `node.membership` is used only until the storage has a cluster
     /// configuration.
     pub node: ReplicaNode,
     /// The encoding of messages. Peers count as supporting its version until they say otherwise.
@@ -63,9 +64,9 @@ pub struct HostConfig {
 
 impl HostConfig {
     /// Returns the defaults, on which [`HostConfig::from_config`] builds. Audits and retention are off.
-    pub fn new(manager: ReplicaNode, codec: Codec) -> Self {
+    pub fn new(node: ReplicaNode, codec: Codec) -> Self {
         Self {
-            node: manager,
+            node,
             codec,
             gossip_interval: Duration::from_millis(100),
             audit_interval: None,
@@ -84,8 +85,8 @@ impl HostConfig {
         }
     }
 
-    /// Returns the settings of the replica that a config file describes. Each process needs another
-    /// random `process_id`.
+    /// Returns the settings of the replica that a config file describes. Pass a fresh random `process_id` at
+    /// each start.
     ///
     /// # Panics
     ///

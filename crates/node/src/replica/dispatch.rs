@@ -3,6 +3,8 @@
 //! The protocol's own messages continue in `requests.rs`. All other packets, such as heartbeats, snapshot
 //! chunks and status requests, are handled outside the protocol. An *entry* is a member's index in the vector
 //! timestamps, and a *timeline* is one history of the cluster: each restore from a backup begins a new one.
+//!
+//! Updates and gossip are *deferred* while checkpoints cannot keep up: see `durability/deferred.rs`.
 
 use super::{
     BATCH_INPUTS_MAX, DropReason, Envelope, Handled, Host, HostError, Observer, authorization,
@@ -116,7 +118,7 @@ impl Host {
 
             let Some((from, bytes)) = self.deferred.pop() else { break };
             handled_bytes += bytes.len();
-            self.on_bytes(from, &bytes, false)?;
+            self.on_bytes(from, &bytes, /* would_overtake */ false)?;
         }
         Ok(())
     }
@@ -155,6 +157,7 @@ impl Host {
             }
         }
 
+        // Channel 0 means that the sender is a replica, and not a client.
         if from.channel == 0
             && let Some(error) = LinkError::from_decode_error(error)
         {
@@ -301,7 +304,8 @@ impl Host {
                 ));
             }
             (Sender::Replica(peer), Packet::SnapshotRequest(request)) if self.awaits_data() => {
-                // This replica has no data to send. Say so, so that the peer can ask another member at once.
+                // This replica has no data to send. Say so, so that the peer can ask another member
+                // immediately.
                 self.cx.outbox.queue_packet(peer, Packet::SnapshotChunk(Chunk::gone(request)));
             }
             (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {
@@ -440,8 +444,8 @@ impl Host {
                 self.cx.outbox.queue_packet(peer, Packet::Relay(Relay::ToPeer(requester)));
             }
             (Sender::Replica(peer), Relay::ToPeer(requester)) => {
-                // The client cannot read here, so gossip the updates that this status counts to the relaying
-                // member at once.
+                // The client cannot reach this replica, so it will read at the relaying member. Send that
+                // member the updates that this status counts immediately.
                 if self.peers.has_unsent(peer, self.cx.machine.durable().replica_ts()) {
                     self.timers.bring_forward(Timer::Gossip { to: peer }, now);
                 }

@@ -89,7 +89,8 @@ impl Host {
         self.cx.observer.dropped(reason);
     }
 
-    /// Records why a message from or to this address did not arrive. Only addresses of peers count.
+    /// Records why a message from or to this address did not arrive. Addresses that belong to no peer are
+    /// ignored.
     pub fn record_link_error(&mut self, now: Duration, address: SocketAddr, error: LinkError) {
         self.peers.on_link_error(now, address, error);
         if let Role::ReadReplica(read_replica) = &mut self.role {

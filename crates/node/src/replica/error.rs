@@ -1,4 +1,6 @@
-//! Why a host stops.
+//! The reasons for which a [`Host`](super::Host), and with it the replica, stops.
+//!
+//! A *timeline* is one history of the cluster. Each restore from a backup begins a new one.
 
 use crate::{storage::StorageError, wire::StateError};
 use chinwag_proto::{causal::ReplicaId, membership::MemberName};
@@ -24,7 +26,7 @@ pub enum HostError {
     /// This member has left the cluster, as an operator has asked. The other members have all of its updates.
     #[error("this replica has left its cluster. Its data directory is no longer needed")]
     Left,
-    /// A peer says that this replica was removed as lost.
+    /// A peer says that an operator has removed this replica from the cluster in its absence.
     #[error(
         "this replica was removed as lost, according to {peer:?}, and must not serve. `chinwag dump` shows \
          the updates in its data directory. To make it a member again, start it with --join and an empty \
@@ -75,8 +77,8 @@ pub enum HostError {
         /// The number of these updates that this replica has now.
         remembered: u64,
     },
-    /// A peer has other updates of this replica under the same numbers: this replica, or a copy of it, has
-    /// accepted updates with an old copy of the data directory.
+    /// A peer holds different updates under this replica's sequence numbers. So some process has accepted
+    /// updates while running on an old copy of this replica's data directory.
     #[error(
         "state was lost: {peer:?} has other updates of this replica under the same numbers, because this \
          replica has run with an old copy of its data directory. Keep this directory: `chinwag dump` shows \

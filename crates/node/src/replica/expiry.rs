@@ -2,6 +2,8 @@
 //!
 //! A wrong clock could remove values too early, so the member also tracks the clocks of its peers. The
 //! protocol decides which time to trust, and makes the update that removes the values.
+//!
+//! See `src/node/expiry.rs` for these decisions, and `maintenance.rs` for the code that runs a sweep.
 
 use super::{parts::HostParts, peers::Peers};
 use crate::{transport::TimeOfDay, wire::ClockReading};
@@ -31,7 +33,7 @@ const FIRST_SWEEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The clocks that a member knows, and the schedule of its removals.
 #[derive(Default)]
 pub(super) struct Expiry {
-    /// `None` until the driver tells the time of day.
+    /// `None` until `Host::set_time_of_day` is first called.
     own_clock: Option<TimeOfDay>,
     peer_clocks: BTreeMap<ReplicaId, TimeOfDay>,
     started_at: Duration,
@@ -114,7 +116,8 @@ impl Expiry {
         self.own_clock.is_some() && !self.has_swept && now < self.started_at + FIRST_SWEEP_TIMEOUT
     }
 
-    /// Returns when to continue with a backlog. For other sweeps, the driver must tick regularly.
+    /// Returns when to sweep again if the last sweep has left overdue values. Other sweeps set no deadline,
+    /// and rely on the event loop's regular `Input::Tick`.
     pub fn deadline(&self) -> Option<Duration> {
         self.has_backlog.then_some(self.sweep_at)
     }

@@ -47,7 +47,8 @@ impl Host {
         }
     }
 
-    /// Returns this replica's view of the cluster, for commands and joining replicas.
+    /// Returns what this replica knows about its cluster, for the operator's commands and for joining
+    /// replicas.
     pub(super) fn description(&self) -> Description {
         let node = self.cx.machine.node();
         let replica = self.cx.machine.durable();
@@ -124,6 +125,8 @@ impl Host {
             || self.peers.have_trimmed_beyond(self.cx.machine.durable().replica_ts())
     }
 
+    /// Returns whether this member cannot acknowledge updates, because it is shutting down or leaving, or
+    /// reaches fewer than `ack_replicas` members.
     fn cannot_acknowledge(&self) -> bool {
         let needed = usize::from(self.cx.machine.settings().ack_replicas());
         let lacks_peers = needed > 1 && self.answering_members() < needed;

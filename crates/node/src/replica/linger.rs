@@ -1,7 +1,7 @@
 //! Lets a leader whose acceptors are far away wait briefly for further ordered updates before it proposes, as
-//! a database does in a group commit. `src/replica_node/positions.rs` makes the proposals.
+//! a database does in a group commit. `src/ordered/proposals.rs` makes the proposals.
 //!
-//! Only one consensus round runs at a time. If the next one began at once, the clients that have just got
+//! Only one consensus round runs at a time. If the next one began immediately, the clients that have just got
 //! their replies would always miss it, and each of their updates would take two round trips.
 //!
 //! The protocol knows nothing of the wait. The host sets the batch limit for proposals to zero, and later
@@ -30,8 +30,8 @@ pub(super) struct Linger {
 }
 
 impl Linger {
-    /// Returns the wait to begin if the vote of an acceptor at the distance `round_trip` completes the
-    /// current round, or `None` if waiting would not pay off.
+    /// Returns how to wait in case the vote that has just arrived completes the consensus round, or `None` if
+    /// waiting would not pay off. `round_trip` is the round-trip time to the voter.
     pub fn after_vote(now: Duration, state: &ReplicaState, round_trip: Duration) -> Option<Self> {
         let Phase::Leader { proposal: Some(open), .. } = &state.consensus.phase else {
             return None;
@@ -60,12 +60,12 @@ impl Linger {
         matches!(state.consensus.phase, Phase::Leader { proposal: None, .. })
     }
 
-    /// Returns the end of the wait, which is `now` if all clients are back.
+    /// Returns the end of the wait, which is `now` if all expected requests have arrived.
     pub fn deadline(&self, now: Duration, state: &ReplicaState) -> Duration {
         if state.consensus.requests.len() >= self.requests { now } else { self.until }
     }
 
-    /// Returns a wait that lasts until this time, even if all clients are back.
+    /// Returns a wait that lasts until this time, even if all expected requests have arrived.
     pub fn postponed(self, until: Duration) -> Self {
         Self { requests: usize::MAX, until, ..self }
     }
@@ -76,7 +76,7 @@ impl Linger {
     }
 }
 
-/// The simulator tests the duration of the wait, and whom it helps.
+/// The simulator's tests cover the duration of the wait and its effect on clients.
 #[cfg(test)]
 mod tests {
     use super::*;

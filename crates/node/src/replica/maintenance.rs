@@ -192,8 +192,8 @@ impl Host {
             return Ok(());
         }
 
-        // Every session that reads here will depend on the removal. Gossip it at once, so that these sessions
-        // can continue elsewhere if this replica fails.
+        // Every session that reads here will depend on the removal. Gossip it immediately, so that these
+        // sessions can continue elsewhere if this replica fails.
         for to in self.cx.machine.node().membership.members() {
             self.timers.bring_forward(Timer::Gossip { to }, now);
         }

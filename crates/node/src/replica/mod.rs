@@ -27,8 +27,11 @@
 //! | read replicas | `read_replicas/routing.rs` | `read_replicas/` |
 //! | monitoring | `health.rs` | `statistics.rs`, `observer.rs`, `audit/` |
 //! | addresses, links and clocks | `environment.rs` | `peers/`, `expiry.rs` |
+//!
+//! `config.rs` has the host's settings, and `error.rs` the reasons for which it stops. Each timeout and limit
+//! is a constant in the file that enforces it.
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod admission;
@@ -129,6 +132,7 @@ pub const BATCH_INPUTS_MAX: usize = 64;
 /// and their clients would sit idle while the replica answers further queries.
 const READ_BATCH_REPLIES_MAX: usize = 8;
 
+/// The panic message for a failed downcast of the observer or the storage.
 const OTHER_TYPE: &str = "the caller names the type that it has passed to `Host::open`";
 
 /// A replica with its storage and timers.
@@ -157,6 +161,7 @@ pub struct Host {
     deferred: Deferred,
     timers: Timers,
     expiry: Expiry,
+    /// The leader's wait for further ordered updates before its next proposal, if it is waiting.
     linger: Option<Linger>,
     snapshots: Snapshots,
     subscribers: Subscribers,
@@ -299,13 +304,13 @@ impl Host {
             host.lifecycle.on_data_lost();
             host.on_damage(damage);
         }
-        host.adopt_configuration(false);
+        host.adopt_configuration(/* is_from_snapshot */ false);
         host.warn_of_too_few_members();
         host.update_issuer();
 
         host.pull_from_all();
         host.cx.machine.trace(StepInput::Started, &Effects::default(), &mut host.cx.observer);
-        // Send to each peer at once, because it may be waiting for this replica.
+        // Send to each peer immediately, because it may be waiting for this replica.
         host.timers.start_due(now, start_timers);
         host.send_heartbeats();
         Ok(host)
@@ -420,7 +425,7 @@ impl Host {
         (self.cx.journal.storage_mut() as &mut dyn Any).downcast_mut().expect(OTHER_TYPE)
     }
 
-    /// Ends the host, and returns its storage. Panics as [`Host::storage`] does.
+    /// Consumes the host, and returns its storage. Panics as [`Host::storage`] does.
     pub fn into_storage<D: Storage + 'static>(self) -> D {
         *(self.cx.journal.into_storage() as Box<dyn Any>).downcast().expect(OTHER_TYPE)
     }

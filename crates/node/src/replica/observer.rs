@@ -1,5 +1,8 @@
 //! The events that a host reports for logs and metrics. The server's `Telemetry` implements [`Observer`], and
 //! tests use [`Counters`].
+//!
+//! A *host* runs one replica (`mod.rs`), and a *step* is one call of a protocol handler. A message is
+//! *released* for sending once the changes on which it depends are durable.
 
 use super::statistics::Statistics;
 use crate::{
@@ -56,7 +59,7 @@ pub trait Observer: Any + Send {
         let _ = (kind, bytes);
     }
 
-    /// The host starts with these members, or they have changed.
+    /// Reports the members of the cluster, at the start and after each new configuration.
     fn started(&mut self, membership: Membership, names: Names) {
         let _ = (membership, names);
     }
@@ -268,7 +271,8 @@ pub enum DropReason {
     Refused,
     /// A peer claims that this replica has made more updates than it has.
     Impossible,
-    /// Dependencies of an update are missing, and such updates have reached their limit.
+    /// An update has missing dependencies, and either they are unreachable or too many such updates are
+    /// waiting.
     MissingDependency,
     /// An update or gossip came that would have to be journalled, and the disk is full.
     DiskFull,

@@ -31,6 +31,7 @@ impl Host {
         Ok(dropped)
     }
 
+    /// Accepts, refuses or drops a message.
     fn admit(&mut self, envelope: Envelope<'_>, message: Message) -> Handled {
         let header = envelope.header;
         let sender = header.sender;
@@ -43,7 +44,8 @@ impl Host {
             return Ok(Some(DropReason::NoMember));
         }
         if matches!(sender, Sender::FrontEnd(_)) && self.expiry.delays_clients(envelope.now) {
-            // No tick may have run since the start, so try to remove the expired values right now.
+            // Clients wait until the values that expired during the downtime are removed. The timer for that
+            // may not have fired yet, so try it now.
             self.remove_overdue()?;
             if self.expiry.delays_clients(envelope.now) {
                 return Ok(Some(DropReason::Starting));
@@ -134,7 +136,8 @@ impl Host {
             let envelope =
                 Envelope { now, header: &header, from: early.from.into(), bytes: &early.bytes };
 
-            // The digests of these records could not be compared before.
+            // Check the peer's history again, because we lacked the records to compare its digests with the
+            // first time.
             let arrival = peers::Arrival::new(envelope, peer, &packet);
             if self.peers.verify_history(&mut self.cx, &arrival)?.is_none()
                 && let Packet::Message(message) = packet

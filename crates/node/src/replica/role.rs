@@ -32,8 +32,8 @@ pub(super) struct Member {
     pub read_replicas: ReadReplicas,
     pub departure: Departure,
     pub relocation: Relocation,
-    /// The latest request to probe a joining replica, until the driver resolves its host name. One slot is
-    /// enough, because joining replicas retry.
+    /// The latest request to probe a joining replica, until the event loop resolves its host name. One slot
+    /// is enough, because joining replicas retry.
     pub name_probe: Option<NameProbe>,
 }
 

@@ -4,6 +4,8 @@
 //! If the service panics while it changes the value, the effects of that step are dropped, and the replica is
 //! recovered from its storage. To the protocol, this is a crash and a lost message. The handlers themselves
 //! deal with panics in the methods that only read the value.
+//!
+//! A *step* is one call of a handler. `step.rs` passes its effects on to the other parts of the host.
 
 use super::{HostError, Observer, Step, StepInput, durability::journal::Journal};
 use crate::{
@@ -48,7 +50,7 @@ pub(super) struct StepLimits {
 /// A step that a panic of the service has ended. The state is invalid until [`StateMachine::roll_back`].
 pub(super) struct InterruptedStep {
     interruption: Interruption,
-    /// The input of the step, if it was the update of a client.
+    /// The identifier of the client's update that the step was handling, if any.
     update: Option<RequestId>,
 }
 
@@ -109,7 +111,8 @@ impl StateMachine {
     }
 
     /// Returns the value timestamp, if it must be attached to this reply. A client needs it to send a
-    /// *checked* update, which skips the usual catch-up and is refused if the client has missed a value.
+    /// *checked* update: one that it sends without first asking for the replica's timestamp, and that is
+    /// refused if it would replace a value that the client has not seen.
     pub fn value_ts_for(&self, reply: &Message) -> Option<&Timestamp> {
         let is_needed = match reply {
             Message::UpdateReply { decided: None, .. } => {
@@ -249,7 +252,7 @@ impl StateMachine {
             failures.push(step.interruption);
         }
 
-        // The damaged value is dropped first, so that both need not fit into memory.
+        // Drop the invalid value first, so that it and the recovered one need not fit into memory together.
         let empty = empty_replica(self.service(), self.node.membership.replicas.into());
         drop(mem::replace(&mut self.state.durable, empty));
         let saved = journal.load()?;
@@ -259,15 +262,16 @@ impl StateMachine {
         // A causal update is applied before its handler changes any volatile state, so that state is still
         // valid. Keeping it saves a leader election, and keeps the blocked queries of other clients.
         if new_record.is_some_and(|(key, _)| key.origin != ReplicaId::SEQUENCER) {
-            // The value is the same as before the step, so this is no replacement.
+            // The value is the same as before the step, so `replacements` does not change.
             self.state.durable = replica;
             return Ok(Rollback { failed_update, restart_timers: None });
         }
         Ok(Rollback { failed_update, restart_timers: Some(self.restart(replica)) })
     }
 
-    /// Stores the verdict of an audit, which the journal does not cover. Returns false if the disk is full
-    /// and nothing has changed.
+    /// Stores which members have agreed on another value than ours in an audit (`audit/mod.rs`). This takes a
+    /// checkpoint, because no journal entry exists for it. Returns false, and changes nothing, if the disk is
+    /// full.
     pub fn store_verdict(
         &mut self,
         outvoted_by: Vec<ReplicaId>,
@@ -275,7 +279,7 @@ impl StateMachine {
         observer: &mut dyn Observer,
     ) -> Result<bool, HostError> {
         let replica = &mut self.state.durable;
-        journal.finish_checkpoint(replica, true, observer)?;
+        journal.finish_checkpoint(replica, /* wait */ true, observer)?;
 
         let before = mem::replace(&mut replica.history.outvoted_by, outvoted_by);
         let is_stored = journal.try_checkpoint(replica, observer)?;
@@ -285,7 +289,8 @@ impl StateMachine {
         Ok(is_stored)
     }
 
-    /// Continues with a replica that is durable. Returns the timers to start.
+    /// Replaces the state by `replica`, which must already be on disk, and resets the volatile state as after
+    /// a crash. Returns the timers to start.
     pub fn restart(&mut self, replica: DurableState) -> Vec<Timer> {
         let mut fx = Effects::default();
         self.node.membership = self.node.members(&replica);

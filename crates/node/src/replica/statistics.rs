@@ -1,4 +1,5 @@
-//! Collects the figures in the status of a replica. The layer `telemetry` has the metrics and the log.
+//! Collects the counters for the status of a replica, which `health.rs` completes. Metrics and logs are in
+//! `crates/runtime/src/telemetry/`.
 
 use super::{DropReason, Observer};
 use crate::{
@@ -20,13 +21,14 @@ pub(super) struct Statistics {
     dropped: u64,
     /// Datagrams that the transport dropped before they came here.
     transport_drops: u64,
+    /// The messages that were dropped because their sender has another version of the service.
     other_versions: u64,
     updates: u64,
     queries: u64,
     last_panic: Option<ServicePanic>,
     /// The peers without contact, as of the last report.
     lost: Vec<LostPeer>,
-    /// The consensus view at the last commit. Each change of it counts in `leader_changes`.
+    /// The Paxos view (a leader's term) at the last commit. Each new view counts in `leader_changes`.
     view: Option<View>,
     leader_changes: u64,
 }
@@ -96,6 +98,8 @@ impl Statistics {
         }
     }
 
+    /// Returns the service's most serious panic: one that blocks a record, else one that has stopped the
+    /// service's garbage collection, else the latest one.
     fn worst_panic(&self, replica: &DurableState) -> Option<PanicReport> {
         if let Some((record, panic)) = replica.failed_records().next() {
             return Some(PanicReport::Blocked { record: record.key(), panic: panic.clone() });

@@ -26,8 +26,9 @@ impl Host {
         }
 
         let mut fx = mem::take(&mut self.spare_effects);
-        // A pending reconfiguration command expires unless it is sent again. A renewal, which members request
-        // routinely, must not keep a pending change of the members alive.
+        // A pending reconfiguration command expires unless it is sent again. Members also send routine
+        // commands for garbage collection (*renewals*, see `durability/retention.rs`). These must not keep a
+        // pending reconfiguration alive.
         if now >= self.drop_command_at {
             self.cx.machine.drop_command();
         }
@@ -87,8 +88,8 @@ impl Host {
         self.step(NodeInput::Message(me, Message::Consensus(message)))
     }
 
-    /// Returns how the leader should linger before its next proposal, in case this input completes a
-    /// consensus round.
+    /// Returns how long the leader should wait before its next proposal, in case this input completes a
+    /// consensus round. See `linger.rs`.
     fn linger_after(&self, input: &NodeInput) -> Option<Linger> {
         let NodeInput::Message(
             Sender::Replica(voter),

@@ -2,6 +2,10 @@
 //!
 //! This file also measures the elapsed time for the *service's timeouts*, such as leases. The other parts of
 //! the host keep their own deadlines.
+//!
+//! `Timer::Order` drives consensus: at a follower it is the leader timeout, and at a leader or candidate it
+//! retries. A *view* is one leader's term, and its *round* grows with each election. See
+//! `src/ordered/mod.rs`.
 
 use crate::protocol::{Effects, ReplicaState};
 use chinwag_proto::{
@@ -20,7 +24,7 @@ pub const LEADER_TIMEOUT: Duration = Duration::from_millis(400);
 const LEADER_ROUND_TRIPS: u32 = 4;
 
 /// The leader timeout grows by this time plus half a round trip from each replica id to the next, so that two
-/// replicas rarely start an election at once.
+/// replicas rarely start an election concurrently.
 pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
 
 /// How long a leader waits before it asks again for missing votes. An allowance for the round trip is added.
@@ -95,8 +99,9 @@ impl Timers {
         for timer in fx.start_timers.drain(..) {
             let duration = match (timer, &state.consensus.phase) {
                 (Timer::Order, Phase::Follower) => self.leader_timeout(),
-                // While the barrier of an immediate update is raised, causal updates wait. The leader gives
-                // up after a fixed number of these intervals, which together allow for five round trips.
+                // The leader is preparing an immediate update, whose *barrier* makes causal updates wait. It
+                // gives up after a fixed number of these intervals, which together allow for five round
+                // trips.
                 (Timer::Order, Phase::Leader { barrier: Some(_), .. }) => {
                     VOTE_RETRY_INTERVAL + self.round_trip / 4
                 }
@@ -113,7 +118,7 @@ impl Timers {
         }
     }
 
-    /// Starts timers that are due at once.
+    /// Starts timers that are due immediately.
     pub fn start_due(&mut self, now: Duration, timers: impl IntoIterator<Item = Timer>) {
         self.deadlines.extend(timers.into_iter().map(|timer| (timer, now)));
     }

@@ -2,6 +2,7 @@
 //!
 //! A backup file begins with a [`BackupHeader`] as text, so that an operator can inspect it with `head`. The
 //! checksum of the header follows, and then a snapshot of the replica in the format of `snapshot_format.rs`.
+//! The snapshot holds the state as *rows* (key-value pairs).
 
 use crate::{
     protocol::{Change, DurableState, ServiceVTable, empty_replica},
@@ -35,7 +36,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 12;
+pub const BACKUP_VERSION: u16 = 13;
 
 const TITLE: &str = "chinwag backup\n";
 
@@ -339,7 +340,7 @@ impl Backup {
         self.check_service(&identity.service)?;
         let mut saved = self.replica(service)?;
         if identity.cluster_id.to_string() != self.header.cluster_id {
-            // Users of the new cluster must not be able to sign tokens of the old one.
+            // Users of the new cluster must not be able to sign session tokens of the old one.
             saved.history.secret = Some(first.secret);
         }
 

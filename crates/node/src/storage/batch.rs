@@ -1,5 +1,6 @@
 //! Encodes and decodes the batches of the journal, the replica's write-ahead log. A batch is a list of
-//! changes that become durable together. `frames.rs` lays the batches out in a file.
+//! changes to the replica's durable state ([`Change`]) that become durable together. `frames.rs` lays the
+//! batches out in a file.
 //!
 //! Each change begins with a tag byte, which holds its kind and the flag `HAS_ORDER`.
 
@@ -46,8 +47,8 @@ fn write_change(out: &mut Writer, change: &Change, flags: u8) {
         }
         Change::RaiseBarrier { position } => out.put(&(4 | flags, position)),
         Change::PassGap { gap } => out.put(&(5 | flags, gap)),
-        Change::EnterEpoch { configuration: group, is_member } => {
-            out.put(&(6 | flags, group, is_member))
+        Change::EnterEpoch { configuration, is_member } => {
+            out.put(&(6 | flags, configuration, is_member))
         }
         Change::Leave { command } => out.put(&(7 | flags, command)),
         Change::Trim { upto } => out.put(&(8 | flags)).timestamp(upto),
@@ -72,7 +73,7 @@ pub fn read_batch(
     bytes: &[u8],
 ) -> Result<Vec<Change>, StateError> {
     let mut reader = Reader::new(bytes, membership, service);
-    reader.set_types(ServiceTypes { version, fingerprint: 0 }, false);
+    reader.set_types(ServiceTypes { version, fingerprint: 0 }, /* is_changed */ false);
 
     read_changes(&mut reader).map_err(|error| {
         let reason = reader.into_problem().map_or(error.to_string(), |problem| problem.to_string());

@@ -17,7 +17,11 @@
 //! state.
 //!
 //! The journal is preallocated with zeros. An append therefore changes neither the length of the file nor its
-//! block map, and a full disk is detected before a batch is written.
+//! block map, and a full disk is detected before a batch is written. The journal grows by one *extent*
+//! ([`JOURNAL_EXTENT`]) at a time.
+//!
+//! A *mark* is a journal offset together with the summary at that offset. The *stop mark* is the file
+//! `stopped`. `replica/durability/commit.rs` decides when to sync.
 
 use crate::{
     storage::{
@@ -148,7 +152,7 @@ impl<D: Disk> FileStorage<D> {
         }
 
         store_twice(&mut disk, IDENTITY, &bytes)?;
-        let engine = disk.engine(false)?;
+        let engine = disk.engine(/* may_create */ false)?;
         Ok(Self::new(engine, disk, identity, number))
     }
 
@@ -166,7 +170,7 @@ impl<D: Disk> FileStorage<D> {
             disk.remove(name).map_err(io_error("remove it", &disk.path(name)))?;
         }
 
-        let mut storage = Self::new(disk.engine(true)?, disk, identity, number);
+        let mut storage = Self::new(disk.engine(/* may_create */ true)?, disk, identity, number);
         storage.begin_file(1)?;
         fill(&mut storage)?;
 
@@ -235,7 +239,7 @@ impl<D: Disk> FileStorage<D> {
             }
         }
 
-        let engine = disk.engine(true)?;
+        let engine = disk.engine(/* may_create */ true)?;
         if engine.rows().bytes() > 0 {
             return Err(StorageError::Initialised { path: disk.path(TABLES) });
         }
@@ -280,6 +284,8 @@ impl<D: Disk> FileStorage<D> {
         Ok(())
     }
 
+    /// Durably creates a journal file with `room` bytes of zeros after its header. `base` is the sequence
+    /// number of the last frame in the previous file.
     fn create_file(&mut self, number: u64, base: u64, room: usize) -> Result<Header, StorageError> {
         let header = Header { base, ..self.identity.header(self.number) };
         self.replace(&journal_name(number), &[&header.bytes(), &vec![0; room]]).map(|()| header)
@@ -334,6 +340,7 @@ impl<D: Disk> FileStorage<D> {
         self.earlier_bytes = 0;
     }
 
+    /// Replaces a file atomically. An I/O error blocks all further writes.
     fn replace(&mut self, name: &str, content: &[&[u8]]) -> Result<(), StorageError> {
         self.refuse_after_failure(name)?;
         let result = replace_atomically(&mut self.disk, name, content);
@@ -484,7 +491,7 @@ impl<D: Disk> FileStorage<D> {
 
 impl<D: Disk> Storage for FileStorage<D> {
     fn load(&mut self) -> Result<SavedState, StorageError> {
-        if let Err(error) = self.finish_checkpoint(true)
+        if let Err(error) = self.finish_checkpoint(/* wait */ true)
             && !error.is_rolled_back()
         {
             return Err(error);
@@ -497,7 +504,7 @@ impl<D: Disk> Storage for FileStorage<D> {
         let saved = self.load_journal(position, SavedState::from_checkpoint(Arc::clone(&rows))?)?;
 
         // A crash just after a checkpoint leaves a stale summary file. Refresh it, because the journal cannot
-        // be replayed on it if that checkpoint installed a snapshot.
+        // be replayed on the stale summary if that checkpoint installed a snapshot.
         if let Some(mark) = catch_read_failure(|| rows.get(JOURNAL_OFFSET_KEY))?
             && self.read(SUMMARY)?.as_ref() != Some(&mark)
         {
@@ -539,8 +546,8 @@ impl<D: Disk> Storage for FileStorage<D> {
             return loaded.map(Some);
         }
 
-        // The last resort is the summary in the stop mark. Without it, the lost batches may have contained
-        // consensus votes that the replica must not forget.
+        // The last resort is the summary in the stop mark. If there is no stop mark we give up, because the
+        // lost batches may have contained consensus votes that the replica must not forget.
         let Some(stop) = self.read_mark(STOPPED)? else { return Ok(None) };
         self.has_stop_mark = true;
         self.chain.sequence = stop.position.sequence;
@@ -713,6 +720,7 @@ pub fn check_owner(
     Ok(())
 }
 
+/// Returns the tag that ties a checkpoint to this identity and this data directory.
 fn checkpoint_owner(identity: &Identity, directory: u64) -> Owner {
     let service_version = identity.types.types().version;
     // A read replica keeps its directory when it is promoted to a member. Inverting the number tells its

@@ -1,6 +1,6 @@
-//! The interface through which a host persists its replica, the errors of that interface, and an in-memory
-//! implementation. [`FileStorage`](super::FileStorage) is the implementation on disk. The [parent
-//! module](super) defines *journal*, *batch*, *checkpoint* and *summary*.
+//! The interface through which a host (the replica's event loop) persists its replica, the errors of that
+//! interface, and an in-memory implementation. [`FileStorage`](super::FileStorage) is the implementation on
+//! disk. The [parent module](super) defines *journal*, *batch*, *checkpoint* and *summary*.
 
 use crate::{
     storage::{Checkpoint, Disk, checkpoint::read_root, engine::MemoryRows},
@@ -13,7 +13,7 @@ use chinwag_proto::{
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 16;
+pub const FORMAT_VERSION: u16 = 17;
 
 /// The advice for a damaged data directory.
 pub const REMEDY: &str = "A running replica repairs itself from an intact member. If it does not, and a \
@@ -91,7 +91,7 @@ pub trait Storage {
     /// Writes a checkpoint, and returns its rows when it is durable.
     fn checkpoint(&mut self, checkpoint: Checkpoint) -> Result<Arc<dyn Rows>, StorageError> {
         self.begin_checkpoint(checkpoint)?;
-        Ok(self.finish_checkpoint(true)?.expect("a checkpoint is running"))
+        Ok(self.finish_checkpoint(/* wait */ true)?.expect("a checkpoint is running"))
     }
 
     /// Returns a disk for temporary files that may be too large for memory, if this storage has one.
@@ -117,8 +117,8 @@ pub struct SavedState {
 impl SavedState {
     /// Returns the checkpoint in these rows, without later batches.
     pub(crate) fn from_checkpoint(rows: Arc<dyn Rows>) -> Result<Self, StorageError> {
-        let snapshot = super::catch_read_failure(|| read_root(&*rows))?;
-        Ok(Self { root: snapshot, rows, batches: Vec::new(), torn_bytes: 0 })
+        let root = super::catch_read_failure(|| read_root(&*rows))?;
+        Ok(Self { root, rows, batches: Vec::new(), torn_bytes: 0 })
     }
 }
 

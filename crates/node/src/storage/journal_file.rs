@@ -343,7 +343,7 @@ impl Journal {
     }
 }
 
-/// Returns the header of a damaged file, and its intact frames after a position.
+/// Returns the header of a damaged file, and its intact frames after the journal offset `position`.
 fn salvage_file<'a>(
     owner: &Header,
     position: JournalOffset,

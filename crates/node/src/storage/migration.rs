@@ -23,7 +23,7 @@ pub fn recover_from(
             return Ok(recover(service, node, saved)?);
         };
 
-        // The earlier version replays the journal, and the result is migrated.
+        // Replay the journal with the earlier version of the service, and then migrate the result.
         let mut replica = recover(earlier.table(), node, saved)?;
         for (value, op) in earlier.migrations() {
             replica = replica.migrated(value, op);

@@ -1,15 +1,27 @@
 //! Stores the state of a replica in its data directory, so that it survives a crash or a power failure.
 //!
-//! The *journal* is a write-ahead log. The host appends the changes of the replica to it in *batches*, each
-//! of which is atomic. From time to time, a *checkpoint* writes the state into the storage engine as *rows*
-//! (key-value pairs), which makes the older batches unnecessary. Recovery loads the last checkpoint and
-//! replays the batches after it.
+//! The *journal* is a write-ahead log. The host (the replica's event loop, in `replica/`) appends the changes
+//! of the replica to it in *batches*, each of which is atomic. From time to time, a *checkpoint* writes the
+//! state into the storage engine as *rows* (key-value pairs), which makes the older batches unnecessary.
+//! Recovery loads the last checkpoint and replays the batches after it.
 //!
 //! A *summary* is the replica's state without the service's data: mainly its timestamps and its acceptor
 //! state. It is stored redundantly, because a peer can replace corrupted data with a *snapshot* of its own
 //! state, but cannot know what this replica has promised in consensus.
 //!
-//! Start with [`Storage`], which is the interface, and [`FileStorage`], which implements it.
+//! Start with [`Storage`], which is the interface, and [`FileStorage`], which implements it. When to sync the
+//! journal is decided elsewhere, in `replica/durability/commit.rs`.
+//!
+//! | Subject | Files |
+//! |---|---|
+//! | the data directory | `interface.rs`, `file_storage.rs`, `identity.rs` |
+//! | the journal | `batch.rs`, `frames.rs`, `journal_file.rs` |
+//! | checkpoints | `checkpoint/`, `root.rs`, `engine.rs` |
+//! | loading the state at startup | `recovery.rs`, `migration.rs` |
+//! | snapshots and backups | `snapshot_format.rs`, `backup.rs` |
+//! | rescuing corrupted data | `salvage.rs`, `remains/` |
+//! | file operations, and a simulated disk | `disk.rs`, `faulty_disk.rs` |
+//! | long-running work | `background.rs`, `progress.rs` |
 
 // A cast that silently truncates a length would make stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]

@@ -95,6 +95,8 @@ pub(crate) fn replay_summary(
     Ok(summary)
 }
 
+/// Decodes the root of the checkpoint, which is the state without the rows of its tables. Returns an empty
+/// state if there is no checkpoint yet.
 fn decode_root(
     service: &'static ServiceVTable,
     node: &ReplicaNode,

@@ -80,7 +80,8 @@ struct Source {
     replica: DurableState,
     /// The surviving rows, and the key ranges that the service's tables have lost.
     tables: SurvivingRows,
-    /// The decoded state before any rows were attached. `None` if more than rows of the service was lost.
+    /// The decoded state before any rows were attached. `None` if the damage goes beyond the service's
+    /// tables.
     intact_root: Option<DurableState>,
     /// Descriptions of what was lost apart from rows of the service.
     losses: Vec<String>,
@@ -111,6 +112,7 @@ pub fn salvage(
     catch_panic(|| service.scope(|| combine(service, directories)))
 }
 
+/// Does the work of [`salvage`], with the version of the service that has written the data.
 fn combine(
     service: &'static ServiceVTable,
     directories: Vec<DirectoryRemains>,
@@ -276,10 +278,7 @@ impl History {
         if let Some(configuration) =
             self.configuration.clone().filter(|configuration| configuration.epoch > replica.epoch())
         {
-            replica.commit(
-                &STANDARD,
-                &Change::EnterEpoch { configuration: configuration, is_member: false },
-            );
+            replica.commit(&STANDARD, &Change::EnterEpoch { configuration, is_member: false });
         }
         while replica.causal.value.collect_garbage() {}
         lost

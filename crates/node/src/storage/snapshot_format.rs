@@ -1,10 +1,10 @@
 //! The format of a snapshot: the whole state of a replica as a stream of bytes. Snapshots are stored in
 //! backups, and sent to replicas that join or have fallen behind. Neither the writer nor the reader holds
-//! more than a few blocks in memory.
+//! more than a few blocks in memory. `wire/chunks.rs` transfers the stream over the network.
 //!
 //! A block is `length u32 | inverted length u32 | content | CRC-32`. The inverted length exposes a corrupted
-//! length at once, before the reader buffers gigabytes. Each checksum continues from the previous one. The
-//! first block is the [`Preamble`], the last is empty, and those between hold the rows of a checkpoint in
+//! length immediately, before the reader buffers gigabytes. Each checksum continues from the previous one.
+//! The first block is the [`Preamble`], the last is empty, and those between hold the rows of a checkpoint in
 //! ascending key order.
 
 use crate::{
@@ -133,6 +133,7 @@ pub struct SnapshotReader {
     is_complete: bool,
 }
 
+/// The index entry for one block of rows.
 #[derive(Debug)]
 struct Block {
     first_key: Vec<u8>,
@@ -191,8 +192,8 @@ impl SnapshotReader {
         start: u64,
         path: PathBuf,
     ) -> (Schema, Arc<dyn Rows>) {
-        assert!(self.is_complete, "the stream is complete");
-        let preamble = self.preamble.expect("a complete stream has a preamble");
+        assert!(self.is_complete, "the snapshot is complete");
+        let preamble = self.preamble.expect("a complete snapshot has a preamble");
         let rows = Arc::new(SnapshotRows { file, start, path, blocks: self.blocks });
         (preamble.types(), rows)
     }

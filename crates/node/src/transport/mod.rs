@@ -1,5 +1,8 @@
 //! The interface to the network and the clock. The runtime implements it with sockets, and the simulator with
 //! virtual time.
+//!
+//! The QUIC implementation, including its TLS handshake, is in `crates/runtime/src/quic/`. `wire/` encodes
+//! the messages.
 
 use crate::wire::LinkError;
 use chinwag_proto::membership::KeyId;
@@ -121,7 +124,7 @@ pub enum KeyRole {
     ReadReplica,
     /// Join the cluster and serve as a member, until this member is removed.
     Member,
-    /// Everything, including changes of the cluster.
+    /// Everything, including reconfigurations.
     Operator,
 }
 
@@ -194,7 +197,7 @@ impl Link {
         Self { round_trip, is_distant: round_trip > SITE_ROUND_TRIP_MAX, ..Self::default() }
     }
 
-    /// Returns whether a long message other than gossip is on its way, in either direction.
+    /// Returns whether a large message other than gossip is on its way, in either direction.
     pub fn is_busy(&self) -> bool {
         self.sending_bytes > 0 || self.is_receiving
     }
@@ -233,7 +236,7 @@ impl TimeOfDay {
 
 /// A network in memory with its own clock, which clients use in the place of sockets and of real time.
 pub trait VirtualNetwork: Clock + fmt::Debug + Send + Sync + RefUnwindSafe {
-    /// Opens the transport of a session. It never waits, and reports each message to `waker`.
+    /// Opens the transport of a session. It never waits, and wakes `waker` whenever a message arrives.
     fn open(self: Arc<Self>, waker: Waker) -> Box<dyn Transport + Send>;
 
     /// Returns a number that no earlier call has returned. It is a deterministic substitute for a random

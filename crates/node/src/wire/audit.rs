@@ -3,6 +3,9 @@
 //!
 //! Values can be compared only at equal timestamps. So each replica is first asked to *capture* its value,
 //! and then for the digest of that value after advancing it to a common timestamp.
+//!
+//! A replica's *value* is the state of its service. A *round* is a number that pairs a reply with its
+//! request.
 
 use chinwag_proto::{
     causal::{ReplicaId, Timestamp},

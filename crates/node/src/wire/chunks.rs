@@ -1,6 +1,9 @@
 //! Transfers a snapshot in chunks of one message each, so that it can exceed the message size limit, and the
 //! receiver can resume after a broken connection. The receiver requests one chunk at a time, and adapts the
 //! chunk size to the link.
+//!
+//! The sizes and timeouts are defined here. `replica/snapshot/sender.rs` serves the chunks, and
+//! `replica/snapshot/installer/download.rs` stores them.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -24,7 +27,7 @@ const CHUNK_DURATION: Duration = Duration::from_secs(2);
 const ROUND_TRIPS: u32 = 4;
 const CHUNK_DURATION_MAX: Duration = Duration::from_secs(5);
 
-/// A chunk is at most this multiple of the one before.
+/// A chunk is at most this many times as large as the previous one.
 const GROWTH_MAX: u32 = 8;
 
 /// The bounds of the timeout after which a request for a chunk is retried. It doubles with each attempt.
@@ -66,7 +69,7 @@ pub struct ChunkRequest {
     pub transfer: TransferId,
     /// Where the part begins. The receiver has all earlier bytes.
     pub offset: u64,
-    /// The size of the part at most, in bytes. Zero says that the receiver needs no further part.
+    /// The maximum size of the part, in bytes. Zero says that the receiver needs no further part.
     pub length: u32,
 }
 
@@ -97,7 +100,7 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Returns when the next request is due. Zero means at once.
+    /// Returns when the next request is due. Zero means immediately.
     pub fn next_request_at(&self) -> Duration {
         self.asked.map_or(Duration::ZERO, |(_, again_at)| again_at)
     }
@@ -113,7 +116,8 @@ impl IncomingSnapshot {
         Some(ChunkRequest { transfer: self.transfer, offset: self.offset, length: self.length })
     }
 
-    /// Returns the request that lets the sender free the snapshot. If it is lost, a timeout does that.
+    /// Returns the request that lets the sender free the snapshot. If the request is lost, the sender frees
+    /// it after [`SNAPSHOT_IDLE_TIMEOUT`].
     pub fn release_request(&self) -> ChunkRequest {
         ChunkRequest { transfer: self.transfer, offset: self.offset, length: 0 }
     }

@@ -12,7 +12,7 @@ use chinwag_proto::membership::{ClusterSecret, MemberEpoch, Membership, Period, 
 pub struct Codec {
     /// The identifier of the cluster.
     pub cluster: ClusterId,
-    /// The service whose operations, queries and answers the messages have.
+    /// The service whose operations, queries and answers the messages carry.
     pub service: &'static ServiceVTable,
     /// The known members. Decoded timestamps are padded to have an entry for each of them.
     pub membership: Membership,
@@ -44,7 +44,7 @@ pub struct Codec {
 }
 
 /// The version of the wire format. The two ends of a connection agree on it in their handshake (ALPN).
-pub const WIRE_VERSION: u8 = 18;
+pub const WIRE_VERSION: u8 = 19;
 
 impl Codec {
     /// Creates a codec for a cluster, with the default limits and without a secret.
@@ -76,7 +76,8 @@ impl Codec {
         }
     }
 
-    /// Marks messages with the types of the service, so that replicas with other types refuse them.
+    /// Adds the fingerprint of the service's schema (see `schema.rs`) to each message for a replica, so that
+    /// replicas with other types refuse them.
     pub fn with_types(self) -> Self {
         Self { types: Schema::from_vtable(self.service).types().fingerprint, ..self }
     }

@@ -2,6 +2,8 @@
 //!
 //! A record begins with one byte. Its low four bits hold the origin, which is the replica that accepted the
 //! update. Its high four bits are flags that say which fields are omitted.
+//!
+//! *Ordered* records have gone through consensus, and all others are *causal*. `header.rs` defines *period*.
 
 use crate::{
     protocol::{LogRecord, Update},

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub enum Conflict {
     /// A process with a copy of the peer's data directory runs beside the peer.
     SecondProcess,
-    /// The peer hears another process that has a copy of this replica's data directory.
+    /// The peer receives messages from another process that has a copy of this replica's data directory.
     RefusedProcess,
     /// The peer has started from an old copy of its data directory, and has reused sequence numbers for
     /// different updates.

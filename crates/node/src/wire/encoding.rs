@@ -81,7 +81,7 @@ impl Codec {
         encode_with(&self.header(sender, payload::kind(packet)), packet)
     }
 
-    /// Encodes a reply that has no data of the service, together with the value timestamp of its replica.
+    /// Encodes a reply that carries no operation or answer, together with the value timestamp of its replica.
     pub(crate) fn encode_with_value_ts(
         &self,
         sender: Sender,

@@ -1,5 +1,5 @@
-//! The compact encoding of timestamps and records. `compact.rs`, `token.rs` and
-//! `replica/durability/journal.rs` combine them into gossip, tokens and files.
+//! The compact encoding of timestamps and records. `compact.rs`, `token.rs` and `storage/batch.rs` combine
+//! them into gossip, session tokens and journal batches.
 //!
 //! `postcard` encodes each value, except for the data of the service: see
 //! [`chinwag_proto::storage::encoding`].
@@ -132,8 +132,8 @@ impl Writer {
         if self.ordered { self.put(&ts.ordered()) } else { self.needs_order(ts.ordered() > 0) }
     }
 
-    /// Notes whether ordered updates occur. If they occur and were left out, `with_order` writes everything
-    /// again.
+    /// Notes whether the data refers to ordered updates. If it does, and their count is being omitted,
+    /// `with_order` writes everything again.
     pub fn needs_order(&mut self, occur: bool) -> &mut Self {
         self.has_omitted_order |= occur && !self.ordered;
         self
@@ -193,6 +193,8 @@ pub(crate) struct Reader<'a> {
     is_changed: bool,
     /// Whether each timestamp has the number of ordered updates.
     ordered: bool,
+    /// Who has produced the bytes, which determines how strictly the service's data is decoded. This is
+    /// unrelated to the origin of a record.
     origin: Origin,
     /// The cause of the last [`DecodeError::Data`].
     problem: Option<DataError>,

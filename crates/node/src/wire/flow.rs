@@ -4,7 +4,8 @@
 use chinwag_proto::causal::{ReplicaId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The flow control fields that a replica attaches to its gossip, its pulls and its heartbeat replies.
+/// The flow control fields that a replica attaches to its gossip, its pulls (requests for gossip) and its
+/// heartbeat replies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
     /// The sequence number of this gossip message. It counts from 1 for each receiver, and restarts with the
@@ -12,7 +13,7 @@ pub struct Flow {
     pub number: u64,
     /// The number of the last gossip that has arrived from the receiver, whether it was accepted or not.
     pub seen: u64,
-    /// The records that the sender has after that gossip.
+    /// The records that the sender of these fields has, after handling the gossip numbered `seen`.
     pub replica_ts: Timestamp,
     /// The origins whose records the sender wants from the receiver.
     pub wanted: Origins,

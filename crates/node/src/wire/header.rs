@@ -15,13 +15,15 @@ use chinwag_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The beginning of each message. It has no wire version, because a connection agrees on that once.
+/// The beginning of each message. It has no wire version, because a connection agrees on the version in its
+/// handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The kind comes first, so that the transport can read it alone.
     pub kind: Kind,
-    /// Whether the update is a checked write, which the replica refuses if it would miss a value. This must
-    /// be the second byte, because [`Header::set_checked`] patches it in place.
+    /// Whether the update is *checked*: the replica refuses it if it would fail to replace a value that its
+    /// client has not seen (see `client/requests/checked_updates.rs`). This must be the second byte, because
+    /// [`Header::set_checked`] patches it in place.
     pub is_checked: bool,
     /// The hash of the names of the cluster and of its service.
     pub cluster: ClusterId,
@@ -63,7 +65,7 @@ impl Header {
         }
     }
 
-    /// Returns the sender's claim to be a member.
+    /// Returns the timeline, epoch and generation in which the sender claims to be a member.
     pub fn member_epoch(&self) -> MemberEpoch {
         MemberEpoch { timeline: self.timeline, epoch: self.epoch, generation: self.generation }
     }

@@ -5,7 +5,7 @@ use chinwag_proto::{causal::ReplicaId, membership::MemberName, service::ServiceT
 use serde::{Deserialize, Serialize};
 use std::{fmt, net::SocketAddr};
 
-/// How many lost peers a status can name.
+/// How many peers without contact a replica's status can list.
 pub const LOST_PEERS_MAX: u16 = 8;
 
 /// Why a replica has no contact with a peer, as far as the replica can see.

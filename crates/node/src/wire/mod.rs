@@ -2,8 +2,21 @@
 //! bytes is left to the transport.
 //!
 //! Start with [`Packet`], which lists all messages, and [`Codec`], which encodes and decodes them.
+//!
+//! | Subject | Files |
+//! |---|---|
+//! | the layout of a message | `packet.rs`, `header.rs`, `payload.rs`, `outline.rs`, `flow.rs` |
+//! | encoding | `codec.rs`, `encoding.rs`, `fields.rs`, `compact.rs` |
+//! | checks and errors | `validate.rs`, `limits.rs`, `schema.rs`, `error.rs` |
+//! | session tokens | `token.rs`, `signature.rs` |
+//! | subscriptions | `poll.rs`, `notification.rs`, `watch_cursor.rs` |
+//! | snapshot transfer, with its chunk sizes and timeouts | `chunks.rs` |
+//! | the status of a replica | `status.rs`, `relay.rs`, `link_error.rs`, `conflict.rs` |
+//! | the cluster and its members | `cluster_id.rs`, `names.rs`, `description.rs`, `reconfiguration.rs` |
+//! | read replicas | `read_replicas.rs` |
+//! | comparing the replicas' values | `audit.rs` |
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 pub(crate) mod audit;

@@ -1,5 +1,7 @@
 //! The types that a subscriber to a query sees: where its subscription starts, its notifications, and its
 //! errors. `replica/subscriptions/mod.rs` decides what a subscriber gets.
+//!
+//! A *cursor* ([`WatchCursor`]) records how far a subscriber has read. The API calls it a `position`.
 
 use crate::{
     protocol::ErasedService,
@@ -104,7 +106,7 @@ pub const SUBSCRIBERS_MAX: usize = 20_000;
 /// The reason why a subscription did not begin.
 #[derive(Debug, thiserror::Error)]
 pub enum SubscribeError {
-    /// The token or cursor cannot be used in this cluster.
+    /// The session token or cursor cannot be used in this cluster.
     #[error(transparent)]
     Token(SessionError),
     /// The replica has 20,000 subscribers already.

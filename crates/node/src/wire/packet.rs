@@ -59,13 +59,14 @@ pub enum Packet {
     StatusRequest {
         /// A number that the reply repeats, so that the client recognises late replies.
         round: u32,
-        /// Whether the replica should gossip at once, because the client may next ask another replica for the
-        /// updates that this status reports.
+        /// Whether the replica should gossip immediately, because the client may next ask another replica for
+        /// the updates that this status reports.
         hurries_gossip: bool,
     },
     /// The `round` of a status request, and the status of the replica.
     Status(u32, #[serde(serialize_with = "Status::serialize_all_fields")] Box<Status>),
-    /// A client asks a replica to capture its value, or for the digest of this value at a later timestamp.
+    /// A client asks a replica to capture its value (see `audit.rs`), or for the digest of this value at a
+    /// later timestamp.
     ValueRequest {
         /// A number that the reply repeats, so that the client recognises late replies.
         round: u32,
@@ -97,7 +98,7 @@ pub enum Packet {
     BackupChunk(Chunk),
     /// The cluster continues in a later timeline than that of the receiver.
     Superseded {
-        /// The process that was heard. A later process at the same address ignores the notice.
+        /// The process for which the notice is meant. A later process at the same address ignores the notice.
         to: InstanceId,
         /// The configuration of the sender.
         configuration: Box<Configuration>,
@@ -112,11 +113,11 @@ pub enum Packet {
     ConfigurationReply(ConfigurationReply),
     /// The receiver has been removed from the cluster.
     Removed {
-        /// The process that was heard. A later process at the same address ignores the notice.
+        /// The process for which the notice is meant. A later process at the same address ignores the notice.
         to: InstanceId,
         /// The number of members in the configuration of the sender.
         members: u16,
-        /// The number of the last record of the receiver that the cluster has.
+        /// The sequence number up to which the cluster has kept the receiver's records.
         kept: u64,
         /// The number of reconfiguration commands that the sender's configuration reflects.
         changes: u64,
@@ -148,10 +149,10 @@ pub enum Packet {
         /// The process that must shut down. A later process at the same address ignores the notice, because
         /// it may be a member that still has to hand over its updates.
         to: InstanceId,
-        /// The key with which it was heard.
+        /// The key with which that process has authenticated.
         key: KeyId,
     },
-    /// A step of a request for the status of a peer.
+    /// One hop of a status request that a member relays to a peer, or of its reply.
     Relay(Relay),
     /// The last packet of a member that stops cleanly.
     Stopped,
@@ -160,7 +161,8 @@ pub enum Packet {
     /// A message of the protocol.
     #[serde(skip)]
     Message(Message),
-    /// A request of a client with data of another version of the service, or of changed types.
+    /// A client's request that this replica cannot decode, because the client has another service version or
+    /// schema.
     #[serde(skip)]
     OtherVersion {
         /// The request.
@@ -196,7 +198,7 @@ pub struct PeerReport {
 /// The time of day at which a peer has answered a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClockReading {
-    /// The time in the heartbeat, which shows how old the reading can be.
+    /// The `sent_at` of the heartbeat, which shows how old the reading can be.
     pub asked_at: Duration,
     /// The time of day, in milliseconds since 1970.
     pub time_ms: u64,

@@ -23,7 +23,7 @@ pub enum Kind {
     BackupChunk,
     /// A message between replicas that has no more specific kind.
     ToPeer,
-    /// A pull, or the reply to a heartbeat.
+    /// A pull (a request for gossip), or the reply to a heartbeat. Both carry the fields of `flow.rs`.
     ToPeerWithFlow,
     /// Tells a replica that it must shut down, for example because it was removed.
     Notice,

@@ -4,6 +4,9 @@
 //! A *poll* asks for the next notification after a *cursor*, which says which updates the subscriber has
 //! seen. Only the subscriber stores its cursor, so lost messages, duplicates and replica crashes cannot make
 //! it miss an update or see one twice.
+//!
+//! A subscriber can keep a *local copy* of the data that it watches. If that data is large, it arrives in
+//! several *pages*, one in each notification.
 
 use crate::wire::ResumePoint;
 use chinwag_proto::{
@@ -15,8 +18,8 @@ use chinwag_proto::{
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How long a replica holds a poll without a change. Then it sends the current cursor, which also shows that
-/// it still runs.
+/// How long a replica holds a poll while it has nothing to report. After that time it replies with the
+/// current cursor, which also serves as a heartbeat.
 pub const POLL_HELD_FOR: Duration = Duration::from_secs(1);
 
 /// Maximum size of the encoded query in a poll, in bytes, because a replica holds thousands of polls.
@@ -79,6 +82,7 @@ impl Poll {
         }
     }
 
+    /// Returns the point from which the subscriber wants its next notification.
     pub(crate) fn start(&self) -> Cursor {
         let ts = self.ts.clone();
         match self.answer {

@@ -1,4 +1,4 @@
-//! The messages between a read replica and a member. `host/read replicas/` exchanges them.
+//! The messages between a read replica and a member. `replica/read_replicas/` exchanges them.
 
 use crate::protocol::ReadReplicaReply;
 use chinwag_proto::{
@@ -19,9 +19,9 @@ pub struct ReadReplicaPoll {
 /// When a member answers the poll of a read replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Pace {
-    /// At once, and without records. The member then keeps its latest records for some time.
+    /// Immediately, and without records. The member then keeps its latest records for some time.
     Probe,
-    /// Together with all other read replicas, at most once in an interval of gossip.
+    /// Together with all other read replicas, at most once per gossip interval.
     Round,
     /// As soon as there is news, because a request waits or the read replica has a backlog.
     Urgent,
@@ -38,7 +38,7 @@ pub struct ReadReplicaAnswer {
     pub member: ReadReplicaProgress,
     /// For each origin, the last record of the member, and the digest of all records up to it.
     pub digests: Vec<(RecordKey, u64)>,
-    /// The reply of the protocol. `None` for a probe.
+    /// The reply of the protocol. `None` for [`Pace::Probe`].
     // `outline.rs` encodes the reply apart from the other fields, because it has records.
     #[serde(skip)]
     pub reply: Option<ReadReplicaReply>,

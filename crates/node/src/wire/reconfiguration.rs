@@ -1,4 +1,5 @@
-//! The messages with which an operator or a new replica asks for a reconfiguration. The host handles them.
+//! The messages with which an operator or a new replica asks for a reconfiguration. `replica/membership/`
+//! handles them.
 
 use chinwag_proto::membership::{
     ADDRESS_BYTES_MAX, ChangeRefusal, Configuration, ConfigurationCommand, EARLIER_TIMELINES_MAX,
@@ -18,26 +19,27 @@ pub fn configuration_bytes_max(configuration: Option<&Arc<Configuration>>) -> us
 /// is reserved for read replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ConfigurationRequest {
-    /// Asks for [`ConfigurationReply::Reached`] at the address that a new replica wants to have.
+    /// Tests whether a new replica is reachable: asks the member to send [`ConfigurationReply::Reached`] to
+    /// the address that the new replica wants to advertise.
     Probe {
         /// The address.
         at: SocketAddr,
-        /// The random number of the data directory of the new replica.
+        /// The random number that identifies the new replica's data directory.
         directory: u32,
     },
     /// Asks the member to submit a command to consensus. The timeline guards against a restore from a backup
     /// since the command was made. The request is safe to retry.
     Submit(Timeline, ConfigurationCommand),
-    /// Asks for [`ConfigurationReply::Reached`] at the address that the member itself finds for a host name.
+    /// Works like `Probe`, but for a host name, which the member resolves itself.
     ProbeName(NameProbe),
 }
 
-/// The request to reach a new replica by the host name that it wants to have.
+/// The request to reach a new replica by the host name that it wants to advertise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NameProbe {
     /// The name, as `host:port`.
     pub name: String,
-    /// The random number of the data directory of the new replica.
+    /// The random number that identifies the new replica's data directory.
     pub directory: u32,
 }
 

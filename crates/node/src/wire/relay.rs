@@ -40,7 +40,7 @@ pub enum Relay {
 pub struct Requester {
     /// The UDP address of the client.
     pub socket: SocketAddr,
-    /// The channel of its session.
+    /// The number that tells the client's session from others at the same UDP address.
     pub channel: u64,
     /// The number in its request.
     pub round: u32,

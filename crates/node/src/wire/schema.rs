@@ -44,7 +44,7 @@ impl Schema {
         text.lines().filter(|line| line.starts_with(part)).map(str::to_owned).collect()
     }
 
-    /// Returns the schema of an erased service. The result is cached, because every session needs it.
+    /// Returns the schema of a type-erased service. The result is cached, because every session needs it.
     #[doc(hidden)]
     pub fn from_vtable(service: &ServiceVTable) -> Self {
         static KNOWN: Mutex<BTreeMap<TypeId, Schema>> = Mutex::new(BTreeMap::new());

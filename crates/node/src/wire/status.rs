@@ -1,4 +1,8 @@
 //! The status of a replica, for operators and clients.
+//!
+//! A replica's *value* is the state of its service, and an *audit* compares the values of the members (see
+//! `audit.rs`). Records are *trimmed* if they are dropped from the log while an absent member still lacks
+//! them.
 
 use crate::{
     transport::Link,
@@ -54,8 +58,8 @@ pub struct Status {
     pub updates: u64,
     /// The number of queries that the replica has answered since its start.
     pub queries: u64,
-    /// For each of the first [`LAGS_MAX`](crate::wire::LAGS_MAX) replicas, how many of the updates here it is
-    /// not known to have.
+    /// For each of the first [`LAGS_MAX`](crate::wire::LAGS_MAX) replicas, how many of this replica's updates
+    /// it has not confirmed yet.
     pub lag: Vec<u32>,
     /// The version of the service's types.
     pub service_version: u32,
@@ -64,7 +68,7 @@ pub struct Status {
     /// The members whose further updates this replica cannot get, either directly or through a peer.
     /// [`ReplicaId::SEQUENCER`] stands for the ordered updates.
     pub unreachable: Vec<ReplicaId>,
-    /// Peers that it refuses or that refuse it, within the last minute; at most
+    /// The peers that this replica has refused, or that have refused it, within the last minute; at most
     /// [`LAGS_MAX`](crate::wire::LAGS_MAX).
     pub conflicts: Vec<(ReplicaId, Conflict)>,
     /// The measurements for the first [`LAGS_MAX`](crate::wire::LAGS_MAX) peers that were ever connected.

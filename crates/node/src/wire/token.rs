@@ -4,10 +4,10 @@
 //! `client/token_verifier.rs` verifies tokens.
 //!
 //! A token consists of *claims*, each of which is a signed timestamp. A claim can also name its *timeline*,
-//! which changes with each restore from a backup, and a *period*, the span of time by which replicas
-//! garbage-collect request identifiers.
+//! which changes with each restore from a backup, and a *period*: a numbered span of time that each update
+//! names, so that replicas can forget old request identifiers.
 
-use crate::wire::{ClusterId, Codec, Reader, Signature, Signer, Writer};
+use crate::wire::{ClusterId, Codec, DecodeError, Reader, Signature, Signer, Writer};
 use chinwag_proto::{
     causal::Timestamp,
     membership::{ClusterSecret, Period, Timeline},
@@ -47,7 +47,7 @@ const TOKEN_PREFIX: &str = "cw";
 pub struct TokenTime {
     /// When the token was issued, in milliseconds since 1970. Zero if the token has no time.
     pub ms: u64,
-    /// Whether the client requested this token in order to send an update. Only then may a deadline be
+    /// Whether the client requested this token in order to send an update. Only then may a time to live be
     /// measured from its time, because a token from any other response may be much older than the update.
     pub is_for_update: bool,
 }
@@ -287,7 +287,7 @@ pub enum SessionError {
     NotAPosition,
     /// The token is damaged.
     #[error("the session token is damaged: {0}")]
-    Malformed(crate::wire::DecodeError),
+    Malformed(DecodeError),
     /// The session belongs to another cluster.
     #[error(
         "this session belongs to another cluster, perhaps one that was deleted. To start a new session, \

@@ -224,6 +224,7 @@ fn consensus(message: &mut ConsensusMessage, members: Membership) -> Checked {
     }
 }
 
+/// Checks a Paxos view, which is a round number together with its leader.
 fn view(view: View) -> Checked {
     count(view.round)?;
     ensure(view.leader.0 < MEMBERS_MAX, DecodeError::Record)

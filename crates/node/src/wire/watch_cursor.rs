@@ -1,5 +1,9 @@
 //! The cursor from which a subscriber resumes. It records which updates the subscriber has seen and a digest
 //! of its last answer, and is signed by the cluster.
+//!
+//! A subscriber can keep a *local copy* of the data that it watches. If that data is large, it arrives in
+//! several *pages*, and the cursor also records the last key so far. `poll.rs` carries the cursor to a
+//! replica.
 
 use crate::{
     protocol::ErasedAnswer,
@@ -141,8 +145,8 @@ fn parse_key(digits: &str) -> Option<String> {
 }
 
 impl From<WatchCursor> for String {
-    fn from(position: WatchCursor) -> Self {
-        position.to_string()
+    fn from(cursor: WatchCursor) -> Self {
+        cursor.to_string()
     }
 }
 

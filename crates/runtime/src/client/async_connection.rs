@@ -1,5 +1,10 @@
 //! The type-erased requests of a client, which are compiled once for all services. `driver.rs` runs their
 //! operations, and `background.rs` sends the posted updates.
+//!
+//! A *posted* update is one whose caller does not wait for the acknowledgement. A session is *lost* if it has
+//! seen updates that no reachable replica can get. It normally *starts over* as a session that has seen
+//! nothing. A *named* session never does, because its user has asked for those updates with a session token.
+//! To *catch up* is to make the session depend on the updates that the replicas hold now.
 
 use super::{
     ClientBuilder, ConnectError,
@@ -36,7 +41,7 @@ pub struct AsyncConnection {
     id: ClientId,
     /// Lock order: `posts` before `driver`.
     posts: Mutex<Posts>,
-    /// The configuration and the runtime with which the first `post` starts the background sender.
+    /// The settings and the runtime with which the first `post` starts the background sender.
     config: Box<Config>,
     runtime: Handle,
 }
@@ -90,7 +95,8 @@ impl AsyncConnection {
         self.driver.lock().connection.token()
     }
 
-    /// Returns a token with the present time, which an update with an idempotency key can take over.
+    /// Returns a session token that includes the current time, so that a later update with an idempotency key
+    /// can reuse the token.
     #[cfg(feature = "http")]
     pub(crate) fn dated_token(&self) -> SessionToken {
         let connection = &self.driver.lock().connection;
@@ -147,6 +153,7 @@ impl AsyncConnection {
     }
 
     /// See [`Session::start_over`].
+    #[deprecated = "start_over"]
     pub(super) fn begin_again(&self) {
         self.interrupt(Session::start_over);
     }
@@ -162,7 +169,7 @@ impl AsyncConnection {
         self.interrupt(|session, now| session.restart(now, self.id));
     }
 
-    /// Makes a change that ends the open operations, and wakes their callers.
+    /// Applies `change`, which aborts the session's open operations, and wakes their callers.
     fn interrupt(&self, change: impl FnOnce(&mut Session, Duration)) {
         let mut state = self.driver.lock();
         let connection = &mut state.connection;
@@ -210,8 +217,8 @@ impl AsyncConnection {
         self.query_with_ts(query).await.map(|(answer, _)| answer)
     }
 
-    /// Returns an answer with its timestamp. The session's own timestamp may be ahead of it, because of
-    /// concurrent calls.
+    /// Returns an answer with its timestamp. The session's own timestamp may be ahead of the answer's,
+    /// because of concurrent calls.
     pub(super) async fn query_with_ts(
         &self,
         query: ErasedQuery,

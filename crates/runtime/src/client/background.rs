@@ -2,6 +2,10 @@
 //!
 //! The task has a session of its own. Each update carries the timestamp of its client, and the
 //! client's next request waits for the task and merges its timestamp. So both act as one session.
+//!
+//! A *posted* update is one whose caller does not wait for the acknowledgement. A session is *lost* if it has
+//! seen updates that no reachable replica can get. `async_connection.rs` starts the task and handles such
+//! losses.
 
 use super::{
     QuicConnection,
@@ -36,7 +40,7 @@ pub(super) struct BackgroundSender {
     /// The identifier of the next update. It is known in advance, because the task uses exactly one serial
     /// number per update.
     next: RequestId,
-    /// Dropping the sender tells the task that no further update follows.
+    /// Dropping this end of the channel tells the task that no further update follows.
     open: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
@@ -48,6 +52,7 @@ pub(super) struct Barrier {
     target: u64,
 }
 
+/// The state that the task shares with the client and the barriers.
 struct Shared {
     /// Lock order: `state` before `driver`.
     state: Mutex<State>,
@@ -78,6 +83,7 @@ struct State {
     is_lost: bool,
 }
 
+/// A queued update, with the wall-clock time and the client's dependencies at the moment of posting.
 #[derive(Clone)]
 struct Posted {
     id: RequestId,
@@ -139,7 +145,7 @@ impl BackgroundSender {
     }
 
     /// Queues an update that depends on everything that the session has seen. Returns the operation if the
-    /// queue is full, or if the session is lost or has a token that is not verified.
+    /// queue is full, or if the session is lost or has a session token that no replica has verified yet.
     pub fn post(
         &mut self,
         session: &mut Session,
@@ -235,6 +241,8 @@ impl Shared {
         }
     }
 
+    /// Sends updates until the session is lost. After `closed` fires, it also stops when the queue is empty
+    /// or an update times out.
     async fn run(self: Arc<Self>, closed: oneshot::Receiver<()>) {
         let end = async {
             let _ = closed.await;

@@ -91,7 +91,8 @@ impl<S: Service> Client<S> {
         self.block_on(self.inner.synchronize())
     }
 
-    /// Returns a token of the updates that the session has seen. See [`Client::token`](super::Client::token).
+    /// Returns a session token that covers the updates that the session has seen. See
+    /// [`Client::token`](super::Client::token).
     pub fn token(&self) -> SessionToken {
         self.inner.token()
     }

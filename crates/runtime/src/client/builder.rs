@@ -1,4 +1,7 @@
-//! Connects a client to the cluster that a configuration describes.
+//! Connects a client to the cluster that a config file describes.
+//!
+//! The default timeout is [`REQUEST_TIMEOUT`]. The defaults for retries are in
+//! `crates/node/src/config/client.rs`, and `tls/key_ring.rs` explains key rings.
 
 use super::{AnyTransport, ClientClock, Connection, QuicConnection};
 use crate::{
@@ -23,7 +26,7 @@ use std::{io, marker::PhantomData, net::SocketAddr, task::Waker, thread, time::D
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// The configuration has no key ring, and a replica with this address is on another machine.
+    /// The config file names no key ring, and a replica with this address is on another machine.
     #[error(
         "{0} is not on loopback, and there is no key ring: anyone on the network path could answer. Name \
          one with `key_file` in the config file, or with --keys"
@@ -62,7 +65,7 @@ pub struct ClientBuilder<C> {
     token: Option<SessionToken>,
     /// `None` stands for a random identifier.
     client_id: Option<ClientId>,
-    /// `None` stands for the key ring of the configuration.
+    /// `None` stands for the key ring that the config file names.
     keys: Option<KeyFile>,
     in_process: Option<InProcess>,
     members_file: Option<MembersFile>,
@@ -271,7 +274,8 @@ impl Addresses {
 
 /// Returns a random client identifier.
 ///
-/// The number comes from the operating system, because the child of a `fork` has a copy of every generator.
+/// The number comes from the operating system, because the child of a `fork` has a copy of every random
+/// number generator in its parent.
 pub fn random_client_id() -> io::Result<ClientId> {
     getrandom::u64().map(ClientId).map_err(io::Error::other)
 }

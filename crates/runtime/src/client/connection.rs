@@ -1,5 +1,8 @@
 //! Connects a session to a transport and a clock. A client drives the connection from a task (`driver.rs`),
 //! whereas operator tools and simulations block on the transport, one request at a time.
+//!
+//! The [`Session`] makes all decisions, including when to retry, and this file does its I/O. All tokens here
+//! are session tokens, which record the updates that a session has seen.
 
 use crate::{
     net::{LookupResult, Lookups},
@@ -47,8 +50,9 @@ pub struct Connection<T, C> {
     /// Counts the calls of [`Connection::value_reports`] and [`Connection::backup`], so that each can
     /// recognize its own replies.
     pub(super) report_rounds: u32,
+    /// The file in which the client remembers the members' addresses for its next run.
     pub(super) members_file: Option<MembersFile>,
-    /// The operations in progress that end early if all replicas refuse the key.
+    /// The operations in progress that end early if all replicas refuse this client's TLS key.
     refusable: BTreeSet<OperationId>,
     /// Why each replica last refused a connection. The transport forgets this whenever a retry reconnects.
     refusals: BTreeMap<ReplicaId, String>,
@@ -148,8 +152,8 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.query_with_ts(query).map(|(answer, _)| answer)
     }
 
-    /// Returns an answer with its timestamp. The session's own timestamp may be ahead of it, because of a
-    /// late reply to another request.
+    /// Returns an answer with its timestamp. The session's own timestamp may be ahead of the answer's,
+    /// because of a late reply to another request.
     pub fn query_with_ts(
         &mut self,
         query: ErasedQuery,
@@ -228,12 +232,13 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.statuses_from(result)
     }
 
+    /// Submits an operation, and blocks until it has a result.
     fn call(&mut self, operation: Operation) -> OperationResult {
         let id = self.submit(operation, None)?;
         self.wait_until(id, Duration::MAX).expect("the clock never reaches this time")
     }
 
-    /// Drives the session until the operation ends. Returns `None` if it is still running at `end`.
+    /// Drives the session until the operation completes. Returns `None` if it is still running at `end`.
     fn wait_until(&mut self, id: OperationId, end: Duration) -> Option<OperationResult> {
         loop {
             if let Some(result) = self.take_result(id) {
@@ -281,7 +286,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         Ok(id)
     }
 
-    /// Ends an operation, and returns its result.
+    /// Cancels an operation, and returns its result.
     pub(super) fn cancel(&mut self, id: OperationId) -> OperationResult {
         self.session.cancel(self.clock.now(), id);
         self.take_output();
@@ -383,6 +388,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     }
 
     /// Sends the messages of the session, and stores its results.
+    #[deprecated = "process_output"]
     pub(super) fn take_output(&mut self) {
         loop {
             while let Some(Transmit { to, bytes }) = self.session.poll_transmit() {

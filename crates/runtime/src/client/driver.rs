@@ -2,6 +2,8 @@
 //!
 //! A caller sends its request itself, under a lock. One task handles all replies and timers, and wakes only
 //! the callers whose results have arrived. The task is idle while no call is open.
+//!
+//! This driver runs the client's session. The socket below it has a separate driver, in `quic/driver/`.
 
 use super::{QuicConnection, connection::OperationResult};
 use chinwag_node::{
@@ -21,7 +23,7 @@ use tokio::{
     time::sleep,
 };
 
-/// A connection with its task. Dropping this value ends both.
+/// A connection with its task. Dropping this value closes the connection and aborts the task.
 pub(super) struct Driver {
     state: Arc<Mutex<State>>,
     task: AbortHandle,
@@ -208,7 +210,7 @@ impl Task {
     }
 }
 
-/// Ends the open calls as a timeout would, because callers on another runtime would wait forever.
+/// Fails the open calls as a timeout would, because callers on another runtime would wait forever.
 impl Drop for Task {
     fn drop(&mut self) {
         let Some(state) = self.state.upgrade() else { return };

@@ -21,7 +21,8 @@ use std::{
 };
 use tokio::task::coop::unconstrained;
 
-/// The clock of a client. Blocking calls wait through it, because virtual time passes only then.
+/// The clock of a client. Blocking calls wait through it, because virtual time passes only during such a
+/// wait.
 #[derive(Clone, Debug)]
 pub struct ClientClock {
     origin: Instant,
@@ -128,6 +129,7 @@ impl AnyTransport {
     }
 }
 
+/// Calls the same method on whichever transport is in use.
 macro_rules! forward {
     ($self:ident.$($call:tt)*) => {
         match $self {

@@ -20,10 +20,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// A lock on a key of the [`Store`], which ends by itself if its holder crashes.
+/// A lock on a key of the [`Store`], which expires by itself if its holder crashes.
 ///
-/// A task renews the lease, so work that blocks the runtime can lose it. After a drop, the task frees the
-/// lock, unless the runtime ends first. All of this needs a quorum.
+/// A task renews the lease, so work that blocks the runtime can lose the lock. When the lease is dropped, the
+/// task frees the lock, unless the runtime ends first. All of this needs a quorum.
 ///
 /// A process can pause between [`Lease::is_held`] and its work. So write to the store with [`Lease::update`],
 /// and let any other resource check the [fencing token](Lease::fence).
@@ -89,7 +89,7 @@ pub enum LeaseError {
     /// The connection for the renewals cannot be made.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The client belongs to another cluster than the configuration.
+    /// The client belongs to another cluster than the config file describes.
     #[error(transparent)]
     Session(#[from] SessionError),
     /// The operating system gives no random number, or the runtime of the lease has ended.
@@ -131,7 +131,8 @@ impl Lease {
         let loss_count = client.connection.loss_count();
         let result = Self::take(config, client, key, ttl, wait).await;
 
-        // The lease's session started from the client's token, so if it is lost, the client's is lost too.
+        // The lease's session started from the client's token, so both depend on the same updates. If those
+        // have become unreachable (`SessionLost`), the client's session must start over too.
         let is_lost = matches!(result, Err(LeaseError::Request(ClientError::SessionLost { .. })));
         if is_lost && client.connection.loss_count() == loss_count {
             client.connection.begin_again();
@@ -142,6 +143,7 @@ impl Lease {
         result
     }
 
+    /// Opens the lease's own client, waits for the lock, and starts the task that renews the lease.
     async fn take(
         config: &Config,
         client: &Client<Store>,
@@ -155,7 +157,7 @@ impl Lease {
         renewer.connection().with_session(Session::replace_only_seen);
         continue_after(&renewer, client)?;
 
-        // Contact the cluster first, or a wrong configuration would look like a lock that is never free.
+        // Contact the cluster first, or a wrong config file would look like a lock that is never free.
         renewer.connection.catch_up(Some(Order::Forced), Scope::Nearest).await?;
         renewer.connection.with_session(|session| session.build_on_latest(false));
 
@@ -182,7 +184,7 @@ impl Lease {
     }
 
     /// Returns the fencing token, which is greater than that of every earlier holder. A protected resource
-    /// should refuse any request whose number is below the highest that it has seen.
+    /// should refuse any request whose fencing token is below the highest that it has seen.
     pub fn fence(&self) -> u64 {
         self.holding.fencing_token()
     }

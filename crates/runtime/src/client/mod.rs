@@ -9,8 +9,15 @@
 //! | [`Client`] | the types of a service |
 //! | [`AsyncConnection`] | concurrent calls, and a task for replies and timers |
 //! | [`Connection`] | the transport, the clock and the lookup of names |
+//!
+//! The layers are in `blocking.rs`, this file, `async_connection.rs` with `driver.rs`, and `connection.rs`.
+//! `builder.rs` assembles them with the clock and transport of `environment.rs`. `background.rs` sends posted
+//! updates, `lease.rs` holds locks, `session_file.rs` saves a session, and `tools.rs` takes backups.
+//!
+//! Retries and their backoff are in `crates/node/src/client/requests/attempts.rs`. The default retry interval
+//! is in `crates/node/src/config/client.rs`.
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod async_connection;
@@ -76,8 +83,9 @@ pub type QuicConnection = Connection<AnyTransport, ClientClock>;
 /// Up to 64 requests are in flight, and further ones wait. While 10,000 calls are in progress, further ones
 /// fail with [`ClientError::QueueFull`].
 ///
-/// If the session is lost, all open calls fail with [`ClientError::SessionLost`]. So does the next call of
-/// each other clone, unless that clone was made afterwards.
+/// A session is *lost* if it has seen updates that no reachable replica can get any more. In that case, all
+/// open calls fail with [`ClientError::SessionLost`]. So does the next call of each other clone, unless that
+/// clone was made afterwards.
 ///
 /// # The runtime
 ///
@@ -150,7 +158,8 @@ impl<S: Service> Client<S> {
         Ok(answer.into_typed::<S>())
     }
 
-    /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all.
+    /// Changes the value without waiting for the acknowledgement. [`Client::flush`] waits for all posted
+    /// updates.
     ///
     /// A task sends and retries the updates in order. Later updates and queries wait for them, so the session
     /// still reads its own writes. If 1,024 updates have no acknowledgement yet, this method waits for one.
@@ -159,8 +168,8 @@ impl<S: Service> Client<S> {
     /// Call `flush` before the runtime ends. After the last clone is dropped, the task continues until an
     /// update times out or the runtime ends, and then logs the remaining updates as an error.
     ///
-    /// An ordered update waits for its reply, because the service can decline it. So does every update of a
-    /// client with a token that no replica has verified yet.
+    /// An ordered update waits for its reply, because the service can decline it. Every update also waits
+    /// while the client has a session token that no replica has verified yet.
     pub async fn post(&self, op: S::Op) -> Result<RequestId, ClientError> {
         self.call(self.connection.post(ErasedOp::new::<S>(op))).await
     }
@@ -186,7 +195,8 @@ impl<S: Service> Client<S> {
     /// Makes the session see all updates that the reachable replicas hold now.
     ///
     /// Costs one round trip to the most distant member. By itself, a new session catches up only with its own
-    /// site. Errors: no replica answered, or the cluster has not issued a token of the session.
+    /// site, that is, with the nearby replicas. Errors: no replica answered, or the cluster has not issued
+    /// one of the merged session tokens.
     pub async fn catch_up(&self) -> Result<(), ClientError> {
         self.call(self.connection.catch_up(None, Scope::Cluster)).await.map(drop)
     }
@@ -201,7 +211,8 @@ impl<S: Service> Client<S> {
         self.call(self.connection.synchronize()).await
     }
 
-    /// Returns a token with which another process can continue from the updates that this session has seen.
+    /// Returns a session token with which another process can continue from the updates that this session has
+    /// seen.
     pub fn token(&self) -> SessionToken {
         self.connection.token()
     }
@@ -278,8 +289,9 @@ impl<S: Service> Client<S> {
 }
 
 impl Client<Store> {
-    /// Returns an answer with its context. An update with this context replaces only the values that the
-    /// answer reflects: see [`StoreOp::with_context`](chinwag_service::store::StoreOp::with_context).
+    /// Returns an answer with its context, which is the timestamp of the read. An update with this context
+    /// replaces only the values that the answer reflects: see
+    /// [`StoreOp::with_context`](chinwag_service::store::StoreOp::with_context).
     pub async fn query_with_context(
         &self,
         query: StoreQuery,

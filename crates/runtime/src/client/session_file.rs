@@ -1,7 +1,7 @@
 //! A session in a file, for one process at a time.
 //!
-//! The file stores a token but no client identifier, because a copy of the file would otherwise reuse request
-//! identifiers.
+//! The file stores a session token, which records the updates that the session has seen. It stores no client
+//! identifier, because a copy of the file would otherwise reuse request identifiers.
 
 use crate::disk::{
     Locked,

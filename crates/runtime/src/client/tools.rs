@@ -78,8 +78,8 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         result
     }
 
-    /// Sends each replica a [`Packet::ValueRequest`] with its timestamp. Returns the replies that arrive
-    /// within `wait`.
+    /// Sends each replica a [`Packet::ValueRequest`] with the timestamp that `requests` gives for that
+    /// replica. Returns the replies that arrive within `wait`.
     pub fn value_reports(
         &mut self,
         requests: &[(ReplicaId, Option<Timestamp>)],

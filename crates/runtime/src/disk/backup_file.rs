@@ -1,4 +1,6 @@
 //! Backups in the file system. `chinwag_node::storage` has their format, and the steps of a restore.
+//!
+//! A *timeline* is one history of a cluster. Each restore begins a new one.
 
 use crate::disk::{DirectoryDisk, check_empty, directory::random_number, inspect};
 use chinwag_node::{
@@ -65,7 +67,7 @@ pub fn restore(
     check_empty(directory)?;
 
     let timeline = new_timeline().map_err(|error| BackupError::Io(directory.into(), error))?;
-    let disk = DirectoryDisk::open(directory, true)?;
+    let disk = DirectoryDisk::open(directory, /* init */ true)?;
     backup.restore_on(service, disk, identity, random_number(directory)?, first, timeline).map(drop)
 }
 

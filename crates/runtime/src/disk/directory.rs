@@ -1,4 +1,7 @@
 //! Data directories in the file system, and files that only their owner can read.
+//!
+//! A directory's *identity* is a file that names its cluster, service and replica. `chinwag_node::storage`
+//! defines all file names and formats.
 
 use crate::disk::lsm::LsmEngine;
 use chinwag_node::storage::{
@@ -31,7 +34,7 @@ pub fn open_storage(
 /// Reads the identity of a data directory, if it has one.
 pub(crate) fn read_identity(directory: &Path) -> Result<Option<Identity>, StorageError> {
     if directory.join(NEXT_IDENTITY).exists() {
-        finish_identity_change(&mut DirectoryDisk::open(directory, false)?)?;
+        finish_identity_change(&mut DirectoryDisk::open(directory, /* init */ false)?)?;
     }
 
     let path = directory.join(IDENTITY);

@@ -1,4 +1,8 @@
 //! Reads a data directory without changing it, for `chinwag verify`, `dump`, `restore` and `salvage`.
+//!
+//! A directory holds an *identity* that names its replica, a *checkpoint* of the replica's state, and a
+//! *journal* with the batches of later changes. A checkpoint consists of the rows of the service's tables and
+//! a *root* with the remaining state. `chinwag_node::storage` defines these formats.
 
 use crate::disk::{
     Locked,
@@ -40,6 +44,7 @@ pub struct Inspection {
     pub identity: Identity,
     /// The sequence number of the last batch that the checkpoint covers, and the checkpoint's encoded root.
     /// `None` if there is no checkpoint yet, or if it is damaged.
+    #[deprecated = "checkpoint"]
     pub snapshot: Option<(u64, Vec<u8>)>,
     /// The batches after the checkpoint.
     pub batches: Vec<FoundBatch>,
@@ -111,6 +116,7 @@ pub fn salvage_directory(
     Ok((remains, (lock, links)))
 }
 
+/// Returns the directory's identity, and the random number that distinguishes it from other directories.
 fn read_identity(directory: &Path) -> Result<(Identity, u64), StorageError> {
     let path = directory.join(IDENTITY);
     let found = read_original_or_copy(IDENTITY, |name| read_if_exists(&directory.join(name)));

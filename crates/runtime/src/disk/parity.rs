@@ -1,8 +1,8 @@
 //! Parity files, which use a Reed-Solomon code to repair limited corruption in an immutable file.
 //!
 //! Repair from a peer is not always possible. Replicas have different files, and if each replica is damaged
-//! in a different place, none can apply all updates. They then never reach a common state in which they could
-//! exchange rows.
+//! in a different place, none can apply all updates. Such replicas never reach a common state in which they
+//! could exchange rows.
 //!
 //! A parity file is a [`Header`], and for each *stripe* of up to 4 MiB: the CRC-32 of each data block and of
 //! each parity block, and then the parity blocks. It is never synced, because it can be computed again.

@@ -32,6 +32,7 @@ struct TokenFile {
 }
 
 #[derive(Debug, Deserialize)]
+/// One entry of the token file. `read` and `write` list the key prefixes that the access token allows.
 #[serde(deny_unknown_fields)]
 struct Token {
     /// Tokens with the same name share their idempotency keys and their limits.
@@ -155,6 +156,7 @@ impl Rights {
     }
 
     /// Returns the name of the token, which is empty on a server without tokens.
+    #[deprecated = "token_name"]
     pub fn owner(&self) -> &str {
         self.token.as_ref().map_or("", |token| &token.name)
     }
@@ -200,8 +202,8 @@ fn check_prefix(allowed: &[String], wanted: &str, verb: &str) -> Result<(), Prob
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", reason))
 }
 
-/// Without tokens, refuses requests from other machines. They can arrive at a router that a program has
-/// mounted in its own server.
+/// Without tokens, refuses requests from other machines. Such requests can arrive at a router that a program
+/// has mounted in its own server.
 fn check_address(from: Option<IpAddr>) -> Result<(), Problem> {
     let reason = match from {
         Some(from) if from.to_canonical().is_loopback() => return Ok(()),
@@ -214,7 +216,7 @@ fn check_address(from: Option<IpAddr>) -> Result<(), Problem> {
     Err(Problem::new(StatusCode::FORBIDDEN, "other_site", reason))
 }
 
-/// Without tokens, refuses requests that a page of another site makes with a browser on this machine.
+/// Without tokens, refuses requests that a web page of another site makes with a browser on this machine.
 ///
 /// A page whose name resolves to 127.0.0.1 (DNS rebinding) sends that name as the host. Any other page sends
 /// its own name as the origin, which must be one of `allowed`.

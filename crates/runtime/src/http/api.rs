@@ -1,5 +1,8 @@
 //! Builds the HTTP API from its parts. `listener.rs` accepts its connections, unless a program mounts its
 //! router in a server of its own.
+//!
+//! A *gateway* is a process that serves the API without a replica of its own. `sessions.rs` and
+//! `middleware.rs` have the limits for requests and bodies.
 
 use crate::{
     http::{
@@ -37,13 +40,13 @@ use tracing::{info, warn};
 /// Maximum number of open connections.
 const CONNECTIONS_MAX: usize = 16_384;
 
-/// How many of the connections are reserved for clients that have not sent a valid token yet.
+/// How many of the connections are reserved for clients that have not sent a valid access token yet.
 const ANONYMOUS_MAX: usize = 2_048;
 
 /// The file descriptors that are reserved for the cluster, the health pages and the journal.
 const DESCRIPTORS_RESERVED: usize = 384;
 
-/// How long a client can take to send the head of its next request. Then the connection ends.
+/// How long a client can take to send the head of its next request before its connection is closed.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a client can stop reading a response before its connection is closed.
@@ -76,7 +79,7 @@ impl Api {
     /// a gateway, whose requests and notifications all go over the network.
     ///
     /// An error of the kind [`InvalidInput`](io::ErrorKind::InvalidInput) means that the operator must
-    /// correct the configuration.
+    /// correct the settings.
     pub fn new(
         service: &'static ServiceVTable,
         config: Config,
@@ -112,7 +115,8 @@ impl Api {
         self.sessions.close();
     }
 
-    /// Serves the metrics of the API at this address, for a gateway. A replica has them among its own.
+    /// Serves the metrics of the API at this address, for a gateway. A replica includes them in its own
+    /// metrics.
     pub fn serve_metrics(&self, at: SocketAddr) -> io::Result<Listening> {
         pages::serve_api_metrics(self.metrics.clone(), at)
     }
@@ -145,8 +149,8 @@ impl Api {
 
     /// Serves the API and its web page at this address.
     ///
-    /// Fails if the address cannot be bound. A server without tokens accepts only a loopback address, and
-    /// otherwise fails with [`InvalidInput`](io::ErrorKind::InvalidInput).
+    /// Fails if the address cannot be bound. A server without access tokens accepts only a loopback address,
+    /// and otherwise fails with [`InvalidInput`](io::ErrorKind::InvalidInput).
     pub fn listen(&self, at: SocketAddr) -> io::Result<Listening> {
         self.check_address(at)?;
         let has_tls = self.credentials.tls().is_some();

@@ -1,12 +1,16 @@
 //! The JSON of responses and events. `description.rs` derives their schemas from `Deserialize`, and
 //! `problem.rs` has the errors.
+//!
+//! A *watch* is a subscription over HTTP (`watch.rs`). In its events, `position` is the cursor from which the
+//! client can resume.
 
 use chinwag_node::wire::{self, NotificationKind};
 use chinwag_proto::causal::RequestId;
 use chinwag_service::store::{Changes, Item, Store, StoreAnswer};
 use serde::{Deserialize, Serialize};
 
-/// The response to an update.
+/// The response to an update. `position` is an ordered update's number in the total order. `outcome` is the
+/// operation that was applied, if it differs from the one that the client sent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Recorded<Op> {
     pub id: RequestId,
@@ -20,7 +24,8 @@ pub struct Recorded<Op> {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Answered<Answer> {
     pub answer: Answer,
-    /// Only the store has contexts.
+    /// The timestamp of the read, with which a later write replaces only the values in this answer. `None`
+    /// unless the service is the store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
 }
@@ -40,6 +45,7 @@ pub struct Replicas {
 pub struct Replica {
     pub replica: u16,
     pub answers: bool,
+    /// Whether the replica has applied all updates that the client's session has seen.
     pub has_session: bool,
 }
 
@@ -58,7 +64,7 @@ pub struct PrefixEvent {
     cleared: Vec<String>,
     absent: Vec<String>,
     items: Vec<Item>,
-    /// `None` while further pages follow.
+    /// `None` while the answer is incomplete, and continues in further events.
     position: Option<String>,
 }
 

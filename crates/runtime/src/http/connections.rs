@@ -1,7 +1,10 @@
 //! Limits the open connections of a server. `listener.rs` accepts and serves them.
 //!
-//! A connection is *anonymous* until it has sent a valid token, and is charged to its address. Afterwards it
-//! is charged only to its token, because all clients of a reverse proxy have the same address.
+//! A connection is *anonymous* until it has sent a valid access token (see `access.rs`), and is charged to
+//! its address. Afterwards it is charged only to its token, because all clients of a reverse proxy have the
+//! same address.
+//!
+//! `api.rs` and `pages.rs` set the limits.
 
 use crate::http::quota::{Permit, Quota};
 use chinwag_node::transport::machine_address;
@@ -30,13 +33,13 @@ struct Anonymous {
 /// The slot of one open connection. Dropping this value frees the slot.
 pub struct Connection {
     all: Arc<Connections>,
-    /// The name of the last token on this connection, with its permit.
+    /// The name of the last access token on this connection, with its permit.
     owner: Mutex<Option<(String, Permit)>>,
     evicted: Notify,
 }
 
 impl Connections {
-    /// Sets both limits. One token can have three quarters of the authenticated connections.
+    /// Sets both limits. One access token can have three quarters of the authenticated connections.
     pub fn new(anonymous_max: usize, authenticated_max: usize) -> Arc<Self> {
         let authenticated = Quota::new(authenticated_max);
         Arc::new(Self { anonymous_max, anonymous: Mutex::default(), authenticated })
@@ -68,7 +71,7 @@ impl Connections {
 }
 
 impl Connection {
-    /// Charges the connection to the token with this name. Returns false if that would exceed a limit.
+    /// Charges the connection to the access token with this name. Returns false if that would exceed a limit.
     pub fn try_assign(&self, name: &str) -> bool {
         let mut owner = lock(&self.owner);
         if owner.as_ref().is_some_and(|(current, _)| current == name) {
@@ -91,7 +94,7 @@ impl Connection {
 /// connection of that address.
 ///
 /// An address has no limit while there is room, because an honest client can open all connections of a burst
-/// before it sends the first token.
+/// before it sends its first access token.
 fn remove_oldest(anonymous: &mut VecDeque<Anonymous>) -> Option<Anonymous> {
     let mut counts = BTreeMap::<IpAddr, usize>::new();
     for one in anonymous.iter() {

@@ -1,5 +1,5 @@
-//! The tokens, the certificate and the key ring of a server, which it reads again on request. `access.rs`
-//! checks requests against the tokens.
+//! The access tokens, the HTTPS certificate and the cluster's key ring, which a server reloads when its
+//! operator asks. `access.rs` checks requests against the tokens.
 
 use crate::{
     http::access::{Rights, Tokens},
@@ -32,7 +32,7 @@ use tracing::{info, warn};
 /// The settings of the API.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// The file with the tokens of clients. Without it, only this machine can use the API.
+    /// The file with the access tokens of clients. Without it, only this machine can use the API.
     pub tokens: Option<PathBuf>,
     /// The file with the certificate for TLS, and those of its issuers, as PEM.
     pub certificate: Option<PathBuf>,
@@ -40,7 +40,8 @@ pub struct Settings {
     pub private_key: Option<PathBuf>,
     /// The origins of the web pages that may use the API.
     pub origins: Vec<Origin>,
-    /// The metrics and the readiness of the replica in this process. A gateway has none.
+    /// The metrics and the readiness of the replica in this process. `None` in a gateway, which runs no
+    /// replica.
     pub pages: Option<Pages>,
     /// Set this to read these files and the key ring again. The server clears it.
     pub reload: Arc<AtomicBool>,
@@ -106,7 +107,8 @@ impl Credentials {
         self.keys.clone()
     }
 
-    /// Completes when the token of a client is removed, or loses the right to read one of these prefixes.
+    /// Completes when the access token of a client is removed, or loses the right to read one of these
+    /// prefixes.
     pub fn revoked(
         &self,
         rights: Rights,

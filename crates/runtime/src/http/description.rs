@@ -75,7 +75,8 @@ fn add_store_schemas(schemas: &mut Map<String, Value>) {
     }
 }
 
-/// Copies the texts of `openapi.json` into the schemas, because the tracer finds no doc comments.
+/// Copies the texts of `openapi.json` into the schemas, because the schemas are derived from `Deserialize`,
+/// which knows no doc comments.
 fn add_descriptions(texts: &Value, schema: &mut Value) {
     for (name, part) in texts.as_object().into_iter().flatten() {
         if name == "description" {

@@ -1,4 +1,9 @@
 //! The headers that make it safe to retry an update, at any replica.
+//!
+//! A retry must carry the same idempotency key and the same session token. A client normally fetches that
+//! token from `/v1/session` first. To save this round trip, it can reuse the token of an earlier response. If
+//! it asks for a *checked update*, the replica refuses the update when the reused token misses a value that
+//! the update should replace.
 
 use crate::http::{listener::LocalAddress, problem::Problem};
 use axum::{
@@ -18,13 +23,14 @@ pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The header with the time since the client received its session token, in milliseconds.
 const TOKEN_AGE: HeaderName = HeaderName::from_static("chinwag-token-age");
 
-/// The header that asks for a checked write. Its value names both ends of the client's connection.
+/// The header that asks for a checked update. Its value names both ends of the client's connection.
 const CHECKED: HeaderName = HeaderName::from_static("chinwag-checked");
 
 /// The headers that reveal a proxy.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto"];
 
-/// Returns the key of an update, if the request has one. `source` is the JSON from which `op` was read.
+/// Returns the idempotency key of an update, if the request has one. `owner` is the name of the client's
+/// access token. `source` is the JSON from which `op` was read.
 pub fn key(
     headers: &HeaderMap,
     owner: &str,
@@ -37,7 +43,7 @@ pub fn key(
     Ok(Some(key))
 }
 
-/// Reads the headers of an update whose client has not asked for a new token first.
+/// Reads the headers of an update whose client has not asked for a new session token first.
 pub fn token_reuse(headers: &HeaderMap) -> Result<Option<TokenReuse>, Problem> {
     let is_checked = headers.contains_key(CHECKED);
     let age = headers.get(TOKEN_AGE);
@@ -83,7 +89,7 @@ pub fn indirect_connection() -> Problem {
     Problem::new(StatusCode::PRECONDITION_REQUIRED, "indirect_connection", reason)
 }
 
-/// Returns the error for a key without a suitable session token.
+/// Returns the error for an idempotency key without a suitable session token.
 pub fn session_required(token: &SessionToken) -> Problem {
     let reason = format!(
         "this update with `Idempotency-Key` needs a new session token, as from /v1/session. Send it again \

@@ -1,5 +1,5 @@
-//! Accepts connections within limits, and passes their requests to a service. `api.rs` and `pages.rs` each
-//! run a listener with its own threads, so that a health probe never waits for the API.
+//! Accepts connections within limits, and passes their requests to a `tower` service. `api.rs` and `pages.rs`
+//! each run a listener with its own threads, so that a health probe never waits for the API.
 
 use crate::http::{
     connections::{Connection, Connections},
@@ -37,8 +37,8 @@ use tokio::{
 use tower::{ServiceExt, util::BoxCloneSyncService};
 use tracing::debug;
 
-/// How long a client can take for the TLS handshake. One that opens thousands of connections at once needs
-/// many seconds for all of them.
+/// How long a client can take for the TLS handshake. One that opens thousands of connections concurrently
+/// needs many seconds for all of them.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The encrypted bytes that a connection buffers for sending: one TLS record.
@@ -63,9 +63,9 @@ pub(super) struct Listener {
     pub service: HttpService,
     /// The settings of the protocol, including the limits for the head of a request.
     pub http: http1::Builder,
-    /// Maximum number of connections that have not sent a valid token.
+    /// Maximum number of connections that have not sent a valid access token.
     pub anonymous_max: usize,
-    /// Maximum number of connections that have sent a valid token.
+    /// Maximum number of connections that have sent a valid access token.
     pub authenticated_max: usize,
     /// How long a client can stop reading a response before its connection is closed. Works only on Linux.
     pub send_timeout: Duration,
@@ -108,8 +108,8 @@ impl Listening {
         self.address
     }
 
-    /// Begins a graceful shutdown, without blocking. The port, the idle connections and the watches close at
-    /// once, and every other connection closes after its response.
+    /// Begins a graceful shutdown, without blocking. The port, the idle connections and the watches close
+    /// immediately, and every other connection closes after its response.
     ///
     /// Returns true once all connections have ended, or 3 s after the first call.
     pub fn drain(&mut self) -> bool {
@@ -261,7 +261,8 @@ impl Listener {
     }
 }
 
-/// Lets the body of a watch end when the server closes, because it never ends by itself.
+/// Cuts off a streaming body (see `watch.rs`) when the server closes, because such a body never ends by
+/// itself.
 fn end_stream_at_close(body: Body, closing: &Closing) -> Body {
     if body.size_hint().exact().is_some() {
         return body;

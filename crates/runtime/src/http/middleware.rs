@@ -44,7 +44,8 @@ pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// proceed while large ones wait for memory.
 pub const BODY_BYTES_FREE: usize = 4 << 10;
 
-/// How many copies of a request body are in memory at once: the body, the operation, and its encoding.
+/// How many copies of a request body are in memory at the same time: the body, the operation, and its
+/// encoding.
 const BODY_COPIES: usize = 3;
 
 /// How long a browser may cache the result of a CORS preflight request.
@@ -64,7 +65,8 @@ pub fn wrap(routes: Router, api: &Arc<Sessions>) -> HttpService {
     HttpService::new(service)
 }
 
-/// Adds the headers of all responses, deletes the cookies of a lost session, and records the metrics.
+/// Adds the headers of all responses, deletes the cookies of a session that cannot continue (status 410), and
+/// records the metrics.
 async fn finish_response(State(api): Api, request: Request, next: Next) -> Response {
     let began = Instant::now();
     let (method, route) = labels(&request);
@@ -90,7 +92,8 @@ async fn finish_response(State(api): Api, request: Request, next: Next) -> Respo
     response
 }
 
-/// Lets web pages of these origins use the API. They may send no cookies, so their session is in the header.
+/// Lets web pages of these origins use the API. They may send no cookies, so their session token travels in
+/// `Chinwag-Session`.
 fn cors(origins: &[Origin]) -> Option<CorsLayer> {
     if origins.is_empty() {
         return None;
@@ -120,7 +123,7 @@ async fn admit(State(api): Api, mut request: Request, next: Next) -> Response {
     );
     request.extensions_mut().insert(rights.clone());
 
-    // Some pages need no token, so refusing an unauthenticated client is left to the route.
+    // Some paths need no access token, so refusing an unauthenticated client is left to the route.
     let Ok(rights) = rights else { return next.run(request).await };
     let token_name = rights.owner();
 
@@ -164,8 +167,9 @@ async fn run_within_quotas(
     charge_response(api, name, response).await
 }
 
-/// Charges a large response to the memory quota. If the quota is exhausted, it fails at once, because a
-/// waiting response would still occupy its memory. A watch charges each of its events instead.
+/// Charges a large response to the memory quota. If the quota is exhausted, it fails immediately, because a
+/// waiting response would still occupy its memory. An event stream (`watch.rs`) charges each of its events
+/// instead.
 async fn charge_response(
     api: &Sessions,
     name: &str,

@@ -1,9 +1,21 @@
 //! The HTTP API of a cluster, for programs in any language. `docs/http.md` describes it for users.
 //!
-//! The server is a client of its cluster: each request borrows a session of `sessions`, and any replica can
-//! answer it. So the API of a replica and that of a gateway are the same program.
+//! The server is a client of its cluster: each request borrows a session from a pool, and any replica can
+//! answer it. So the same code runs inside a replica and in a *gateway*, a process that serves the API but
+//! holds no data.
+//!
+//! There are two kinds of token. An *access token* authenticates a client, and a *session token* records the
+//! updates that the client has seen.
+//!
+//! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`.
+//! - Authentication and limits: `middleware.rs`, `access.rs`, `credentials.rs`, `quota.rs`.
+//! - Handlers: `routes.rs`, `store.rs`, `watch.rs`, `readiness.rs`.
+//! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`.
+//! - Request headers: `idempotency.rs`, `preconditions.rs`, `versions.rs`, `strict.rs`.
+//! - Responses: `bodies.rs`, `problem.rs` (errors), `description.rs` (OpenAPI).
+//! - Web pages: `pages.rs` (monitoring), `data_page/` (the key browser).
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod access;

@@ -1,7 +1,7 @@
-//! Serves simple pages: the metrics and health of a replica, and `chinwag cluster --watch`.
+//! Serves simple web pages: the metrics and health of a replica, and `chinwag cluster --watch`.
 //!
 //! Each connection carries one request. When [`CONNECTIONS_MAX`] connections are open, the next one closes
-//! the oldest. So a probe never waits for idle or slow clients.
+//! the oldest. So a health probe never waits for idle or slow clients.
 
 use crate::{
     http::listener::{HttpService, Listener, Listening, LocalAddress},
@@ -66,7 +66,7 @@ pub fn serve_monitoring(pages: Pages, address: SocketAddr) -> io::Result<Listeni
     })
 }
 
-/// Serves the metrics of a gateway at this address.
+/// Serves the metrics of a gateway (an API server without a replica) at this address.
 pub(super) fn serve_api_metrics(metrics: ApiMetrics, address: SocketAddr) -> io::Result<Listening> {
     start(net::listen(address)?, move |request| {
         future::ready(match request.page() {

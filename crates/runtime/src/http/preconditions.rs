@@ -1,7 +1,8 @@
 //! `If-Match` and `If-None-Match`, as RFC 9110 defines them. The entity tag of a key is its version.
 //!
-//! The server tests the conditions of a read itself. Those of a change go into a batch, because only the
-//! leader can test them and change the key in one step.
+//! The server tests the conditions of a read itself. The conditions of a write become part of its operation,
+//! a conditional `StoreOp::Batch`, because only the consensus leader can test them and change the key in one
+//! step.
 
 use crate::http::problem::Problem;
 use axum::{

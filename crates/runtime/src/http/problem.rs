@@ -47,7 +47,7 @@ impl Problem {
         }
     }
 
-    /// Returns the error for a session or position that can never continue.
+    /// Returns the error for a session token or watch cursor that can never continue.
     pub fn session_lost(message: impl Into<String>) -> Self {
         Self::new(StatusCode::GONE, "session_lost", message)
     }
@@ -66,7 +66,7 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, DEPENDENCY_UNREACHABLE, reason)
     }
 
-    /// Returns whether the token of the request needs updates that this server cannot get.
+    /// Returns whether the session token of the request needs updates that this server cannot get.
     pub fn is_unreachable(&self) -> bool {
         self.code == DEPENDENCY_UNREACHABLE
     }
@@ -131,7 +131,8 @@ impl From<ClientError> for Problem {
             ClientError::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
             ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
             ClientError::OtherWireVersion { .. } => (unavailable, "other_version"),
-            // The server never posts, and its sessions end with its runtime.
+            // Neither should occur: the server never calls `post`, and its sessions do not outlive its
+            // runtime.
             ClientError::PostFailed { .. } | ClientError::Stopped => (unavailable, "no_cluster"),
             ClientError::QueueFull => (unavailable, "overloaded"),
             ClientError::NoFence => (StatusCode::UNPROCESSABLE_ENTITY, "no_fence"),

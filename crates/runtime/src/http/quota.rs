@@ -1,7 +1,7 @@
-//! Limits the use of a resource, in total and for each token.
+//! Limits the use of a resource, in total and for each access token.
 //!
-//! The concurrency limit of `tower` does not fit here, because it knows neither tokens nor sizes, and ends
-//! before the response is sent.
+//! The concurrency limit of `tower` does not fit here, because it knows neither tokens nor sizes, and
+//! releases its permit before the response is sent.
 
 use axum::body::Bytes;
 use std::{
@@ -37,7 +37,8 @@ impl Quota {
         }
     }
 
-    /// Takes an amount for the token with this name. Returns `None` if it does not become free in time.
+    /// Takes an amount for the access token with this name. Returns `None` if it does not become free in
+    /// time.
     pub async fn acquire(&self, name: &str, amount: usize, wait: Duration) -> Option<Permit> {
         let amount = u32::try_from(amount).ok()?;
 
@@ -50,7 +51,7 @@ impl Quota {
         timeout(wait, acquire).await.ok()?
     }
 
-    /// Takes an amount for the token with this name, if it is free now.
+    /// Takes an amount for the access token with this name, if it is free now.
     pub fn try_acquire(&self, name: &str, amount: usize) -> Option<Permit> {
         let amount = u32::try_from(amount).ok()?;
 

@@ -1,5 +1,7 @@
-//! `GET /readyz` at the port of the API, for load balancers. It needs no token, so it names no peers.
+//! `GET /readyz` at the port of the API, for load balancers. It needs no access token, so it names no peers.
 //! `pages.rs` serves the health pages for operators.
+//!
+//! A *gateway* serves the API without a replica of its own, so it is ready whenever it reaches any replica.
 
 use crate::{
     client::AsyncConnection,
@@ -87,7 +89,8 @@ impl Probe {
         is_ready
     }
 
-    /// Sends one probe. A failure drops the connection, so that the next one starts with the newest members.
+    /// Sends one probe. A failure drops the connection, so that the next probe connects to the most recently
+    /// known members.
     async fn ask(&mut self) -> Option<()> {
         let connection = match self.connection.take() {
             Some(connection) => connection,

@@ -1,5 +1,9 @@
 //! The router, and the handlers that work with any service. `store.rs` has the key-value handlers, and
 //! `openapi.json` describes all routes.
+//!
+//! Each handler borrows a session from the pool (`sessions.rs`), and merges the client's session tokens into
+//! it (`session_tokens.rs`). An *ordered* update goes through consensus. `idempotency.rs` explains retries
+//! and checked updates.
 
 use crate::http::{
     access::Rights,
@@ -69,7 +73,7 @@ pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> 
         .route("/v1/watch", get(watch).layer(Extension(subscriptions.map(Local::new))))
         .route_layer(from_fn_with_state(service, check_input_and_version));
     let without_data = Router::new()
-        .route("/v1/session", get(renew_token))
+        .route("/v1/session", get(issue_session_token))
         .route("/v1/replicas", get(replicas))
         .route(
             "/v1/openapi.json",
@@ -146,7 +150,8 @@ async fn query(
     Ok(seen.respond(json_body(json::write_data(version.table(), &Answered { answer, context }))?))
 }
 
-/// Sends an update to the cluster. If the client sent JSON, `source` is this JSON and its version.
+/// Sends an update to the cluster. If the client sent JSON, `source` is this JSON and the service version in
+/// which it is written.
 ///
 /// After a success, the response has the [`RequestId`](chinwag_proto::causal::RequestId) as an extension.
 pub async fn run_update(
@@ -167,7 +172,8 @@ pub async fn run_update(
     validate(&op).map_err(ClientError::Invalid)?;
     rights.check_update(&op)?;
 
-    // The key covers the operation before its migration, so that an upgraded server still recognises a retry.
+    // The idempotency key covers the operation before its migration, so that an upgraded server still
+    // recognises a retry.
     let key = idempotency::key(headers, rights.owner(), &original, text)?
         .map(|key| IdempotencyKey { version: version.map(ClientVersion::number), ..key });
     let reuse = idempotency::token_reuse(headers)?;
@@ -184,7 +190,8 @@ pub async fn run_update(
     let request = ApiRequest::Update { op, key, reuse, tokens };
     api.prepare(&session, request.preparation()).await?;
 
-    // An update with an idempotency key but no usable token is refused, and gets a token for its retry.
+    // An update with an idempotency key but no usable session token is refused, and gets a token for its
+    // retry.
     let Some(operation) = request.into_operation() else {
         let token = session.token_for_update();
         let problem = if is_indirect {
@@ -284,9 +291,10 @@ pub async fn begin(
     Ok((session, seen))
 }
 
-/// Handles `GET /v1/session`, which issues the token for an update with an idempotency key. The token has the
-/// current period, and the dependencies that an update without a key would get.
-async fn renew_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
+/// Handles `GET /v1/session`, which issues the session token for an update with an idempotency key. The token
+/// has the current period (the numbered window within which replicas recognise a retry), and the dependencies
+/// that an update without a key would get.
+async fn issue_session_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let mut session = api.begin(&rights).await?;
     let mut seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
 

@@ -2,6 +2,9 @@
 //!
 //! Concurrent requests return several tokens, each of which lacks updates of the others. The client sends all
 //! of them, and the token of each response replaces those that its request carried.
+//!
+//! A session token records the updates that a client has seen. It grants no rights, unlike an access token
+//! (`access.rs`).
 
 use crate::http::{problem::Problem, sessions::Session};
 use axum::{
@@ -96,7 +99,7 @@ impl SessionTokens {
         }
     }
 
-    /// Returns the context of the answer in this response.
+    /// Returns the timestamp of the answer, with which a later write can replace exactly the values read.
     pub fn context(&self) -> &ReadContext {
         &self.context
     }

@@ -1,7 +1,12 @@
 //! A pool of sessions with the cluster, from which each HTTP request borrows one.
 //!
-//! An HTTP request names the updates that its client has seen, in tokens, so any session can serve it.
-//! `chinwag_node::client::pool` makes the decisions, and this module does the waiting.
+//! An HTTP request names the updates that its client has seen, in session tokens, so any session can serve
+//! it. `chinwag_node::client::pool` makes the decisions, and this module does the waiting.
+//!
+//! A *gateway* serves the API without a replica of its own. A *catch-up* makes a session depend on the
+//! updates that the replicas hold now, usually those of its *site*, the nearby replicas. A *timeline* is one
+//! history of the cluster, and each restore begins a new one. Updates are *stranded* if a read replica has
+//! them but no member can get them.
 
 use crate::{
     client::{AsyncConnection, ClientBuilder, ConnectError},
@@ -151,7 +156,7 @@ impl Sessions {
         }
     }
 
-    /// The current tokens and keys.
+    /// The current access tokens, certificate and key ring.
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
@@ -336,13 +341,15 @@ impl Sessions {
     }
 }
 
+/// Waits for one slot of a concurrency limit, and charges it to the client's access token.
 async fn take_turn(turns: &Quota, rights: &Rights) -> Result<Permit, Problem> {
     let turn = turns.acquire(rights.owner(), 1, ANSWER_TIMEOUT).await;
     turn.ok_or_else(|| Problem::overloaded(rights.owner(), "requests in progress"))
 }
 
 impl Session {
-    /// Asks the nearest replica for the present period. The session has seen nothing afterwards.
+    /// Asks the nearest replica for the current period, the numbered window within which replicas recognise a
+    /// retry. The session has seen nothing afterwards.
     pub async fn learn_period(&mut self) -> Result<(), ClientError> {
         self.catch_up(None, Scope::Nearest).await?;
         if let Some(connection) = &mut self.connection {

@@ -1,5 +1,5 @@
-//! The requests that only the store has: `/v1/kv` and `/v1/elements`. Each becomes an update or a query,
-//! which `routes.rs` sends to the cluster.
+//! The requests that only the key-value store has: `/v1/kv` and `/v1/elements`. Each becomes an update or a
+//! query, which `routes.rs` sends to the cluster.
 
 use crate::http::{
     access::Rights,
@@ -31,7 +31,8 @@ use chinwag_service::{
 };
 use serde::Deserialize;
 
-/// The header with the context of a read.
+/// The header with the context of a read, which is its timestamp. A write that passes this context replaces
+/// only the values that the read has seen.
 pub const CONTEXT: &str = "chinwag-context";
 
 /// The media type of a value that is not text.
@@ -54,6 +55,7 @@ pub fn downcast_store<P: Part>(data: &Erased<P>) -> Option<&P::Of<Store>> {
 /// The parameters of a request, or the reason why they are invalid.
 pub type Parameters<T> = std::result::Result<Query<T>, QueryRejection>;
 
+/// Unwraps the parameters, or fails with status 400.
 pub fn valid<T>(parameters: Parameters<T>) -> Result<T> {
     parameters.map(|Query(all)| all).map_err(|error| Problem::invalid(error.body_text()))
 }

@@ -19,7 +19,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use std::{collections::BTreeMap, mem, sync::LazyLock};
 
-/// The description of the API, which a test compares with the paths and methods.
+/// The description of the API, which a test compares with the router's paths and methods.
 pub const DESCRIPTION: &str = include_str!("openapi.json");
 
 /// The prefixes of the headers that change the meaning of a request. Other unknown headers must pass, because

@@ -40,7 +40,7 @@ pub fn header(service: &ServiceVTable) -> HeaderValue {
 pub struct ClientVersion {
     service: &'static ServiceVTable,
     number: u32,
-    /// `None` if the client has the version of the server.
+    /// `None` if the client uses the same version as the server.
     earlier: Option<Arc<EarlierVersion>>,
 }
 
@@ -83,12 +83,13 @@ impl ClientVersion {
         self.number
     }
 
-    /// Returns the types that read the requests of the client, and write its responses.
+    /// Returns the service version whose types read the requests of the client, and write its responses.
     pub fn table(&self) -> &'static ServiceVTable {
         self.earlier.as_deref().map_or(self.service, EarlierVersion::table)
     }
 
-    /// Whether the client can read the operations of the server. They have no migration to earlier versions.
+    /// Whether the client can read the operations of the server. Operations cannot be migrated to earlier
+    /// versions.
     pub fn reads_operations(&self) -> bool {
         self.table().version == self.service.version
     }

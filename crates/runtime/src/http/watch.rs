@@ -1,4 +1,8 @@
-//! `GET /v1/watch`: the changes of an answer, as server-sent events.
+//! `GET /v1/watch`: the changes of a query's answer, as server-sent events.
+//!
+//! Each event has a *position*, the cursor from which a client can resume. The events come from the replica
+//! in this process, or over the network if this is a *gateway*, which has no replica. A replica is *isolated*
+//! while it has no contact with a quorum, so that its answers may be stale.
 
 use crate::{
     client::AsyncConnection,
@@ -42,7 +46,7 @@ use tracing::debug;
 /// A response without events gets a comment at this interval, so that proxies keep it open.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// How long an event waits for memory. Then the response ends.
+/// How long an event waits for memory before the server closes the stream.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The headers of the response. Without the last one, nginx holds the events back.
@@ -55,7 +59,7 @@ const HEADERS: [(&str, &str); 3] = [
 /// The header in which a browser repeats the position of the last event, when it connects again.
 const LAST_EVENT_ID: &str = "last-event-id";
 
-/// The parameters in their order. `strict.rs` has refused unknown ones, and repetitions of all but `key`.
+/// The parameters in their order. `strict.rs` has refused unknown ones, and duplicates of all but `key`.
 type Parameters = Vec<(String, String)>;
 
 /// Builds the watched query from the parameters. The caller has already removed `since`.
@@ -121,7 +125,8 @@ pub async fn watch(
     rights.check_read(&ErasedService::keys_of_query(&query))?;
 
     // Test the starting point with a query, because a gateway cannot validate it locally. A replica can, but
-    // would wait forever for unreachable updates, so only that error counts there.
+    // would wait forever for unreachable updates, so on a replica the test fails only for unreachable
+    // updates.
     if (local.is_none() || !is_new_session)
         && let Err(problem) = check_start(&*api.begin_slow(&rights).await?, &query, &since).await
         && (local.is_none() || problem.is_unreachable())
@@ -169,6 +174,7 @@ pub async fn watch(
 }
 
 /// The subscriptions of the replica in this process.
+#[deprecated = "LocalSubscriptions"]
 pub struct Local {
     subscriptions: Subscriptions,
     /// A cache of the last encoded event. One entry is enough, because subscribers of the same query get a
@@ -243,7 +249,8 @@ enum Source {
     Cluster(Box<AsyncConnection>),
 }
 
-/// Sends a query to check that the cluster has issued the token in `since`, and has all of its dependencies.
+/// Sends a query to check that the cluster has issued the session token in `since`, and has all of its
+/// dependencies.
 async fn check_start(
     client: &AsyncConnection,
     query: &ErasedQuery,
@@ -299,7 +306,8 @@ impl From<String> for End {
     }
 }
 
-/// A lost session only interrupts the watch. The client gets that error as a status when it reconnects.
+/// A session whose updates have become unreachable only interrupts the watch. The client gets that error as a
+/// status when it reconnects.
 impl From<ClientError> for End {
     fn from(error: ClientError) -> Self {
         if matches!(
@@ -392,8 +400,8 @@ impl Watcher {
         Ok((event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?, after))
     }
 
-    /// Removes the updates of keys that the client may not read. A service without `concerns` reports all
-    /// updates of a step.
+    /// Removes the updates of keys that the client may not read. A service that does not implement
+    /// `Service::concerns` reports all updates that were applied together, even those of other keys.
     fn filter_readable(&self, notification: Arc<Notification>) -> Arc<Notification> {
         let Some(tokens) = self.api.credentials().tokens() else { return notification };
         let may_read = |update: &SeenUpdate| {

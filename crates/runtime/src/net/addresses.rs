@@ -29,18 +29,18 @@ const PROBE_BYTES: usize = 1_200;
 
 /// Returns the first address of `host:port`, if it has one at present. To contact a replica, use [`locate`].
 pub fn lookup(name: &str) -> Option<SocketAddr> {
-    lookup_all(name, true).first().copied()
+    lookup_all(name, /* is_ipv6 */ true).first().copied()
 }
 
 /// Returns the address of `host:port` at which a replica answers, or else the first one. Blocks for up to two
 /// seconds if the name has several addresses.
 pub fn locate(name: &str) -> Option<SocketAddr> {
-    choose(&lookup_all(name, true))
+    choose(&lookup_all(name, /* is_ipv6 */ true))
 }
 
 /// Returns `host:port` with its present addresses, for a message: `tokyo:4001 (2001:db8::1, 192.0.2.1)`.
 pub fn describe_with_addresses(name: &str) -> String {
-    describe(name, &lookup_all(name, true))
+    describe(name, &lookup_all(name, /* is_ipv6 */ true))
 }
 
 /// Formats a name like [`describe_with_addresses`], from addresses that are already known.

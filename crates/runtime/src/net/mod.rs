@@ -1,6 +1,10 @@
-//! The network layer: QUIC connections, DNS lookups and keys. `chinwag-node` decides which messages to send.
+//! The services of the operating system below the transport. Connections are in `quic/`, and keys in `tls/`.
+//!
+//! - `socket.rs` opens UDP and TCP sockets, and `ports.rs` finds free ports.
+//! - `resolve.rs` runs DNS lookups, and `addresses.rs` chooses among their results.
+//! - `clock.rs` reads the time, and `process.rs` detects a `fork`.
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod addresses;

@@ -31,7 +31,7 @@ pub(crate) const LOOKUP_POLL: Duration = Duration::from_millis(10);
 /// How long a new client waits for the addresses of further names once it has one address.
 pub const FURTHER_NAMES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum number of names of new replicas that a member looks up at once.
+/// Maximum number of names of new replicas that a member looks up concurrently.
 const PROBE_LOOKUPS_MAX: usize = 16;
 
 /// Looks names up, now and every [`RESOLVE_INTERVAL`], and reports the addresses. Reports literal addresses
@@ -95,7 +95,7 @@ enum Target {
 /// Finds the addresses of the members in a replica's cluster configuration.
 #[derive(Debug, Default)]
 pub(crate) struct AddressBook {
-    /// Additional addresses at which members may be found, such as those in the configuration file.
+    /// Additional addresses at which members may be found, such as those in the config file.
     pub hints: Vec<String>,
     /// Maps a member's advertised address to the one that this replica dials instead.
     pub aliases: BTreeMap<String, String>,
@@ -121,7 +121,7 @@ impl AddressBook {
         self.lookups = Some((resolve(names, is_ipv6, &stop), stop));
     }
 
-    /// Passes the addresses that were found since the last call to the host.
+    /// Passes the addresses that were found since the last call to the replica's state machine, `host`.
     pub fn update(&mut self, host: &mut Host) {
         for (target, address) in self.lookups.iter().flat_map(|(found, _)| found.try_iter()) {
             match target {
@@ -204,6 +204,7 @@ pub(crate) struct Lookups {
     configured: Vec<(u16, String)>,
     /// The names of additional members that the client has learnt from the cluster.
     learnt: Vec<(u16, String)>,
+    /// The numbered names whose lookup has no final result yet.
     running: Vec<(u16, String)>,
     /// The last result for each number.
     latest: BTreeMap<u16, LookupResult>,
@@ -216,7 +217,7 @@ pub(crate) struct Lookups {
 }
 
 impl Lookups {
-    /// Starts to resolve `names`, and returns the results for literal addresses at once. `only_loopback`
+    /// Starts to resolve `names`, and returns the results for literal addresses immediately. `only_loopback`
     /// restricts [`Lookups::allows`].
     pub fn new(names: &[String], only_loopback: bool) -> (Self, Vec<LookupResult>) {
         let numbered = (0..).zip(names.iter().cloned());

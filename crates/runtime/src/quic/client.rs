@@ -1,5 +1,8 @@
 //! The transport of one session. All sessions of a process with the same settings share one socket, and one
 //! connection to each replica.
+//!
+//! An *endpoint* (`endpoint.rs`) holds the connections of one socket, and its *driver* (`driver/mod.rs`)
+//! waits for that socket. A *channel* identifies a session at a replica: see `join_channel`.
 
 use super::{
     InProcess,
@@ -55,6 +58,7 @@ pub struct ClientOptions {
 pub struct ClientTransport {
     driver: Arc<Driver>,
     inbox: Arc<Inbox>,
+    /// The number of this session, which all of its messages carry. Zero is reserved for a replica.
     number: u32,
     options: ClientOptions,
     /// Whether a message has gone to a connection since the last flush.

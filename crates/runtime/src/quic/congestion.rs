@@ -32,7 +32,8 @@ const LONGER_PATH_ROUND_TRIP: Duration = SITE_ROUND_TRIP_MAX.saturating_mul(2);
 /// How long one fast round trip marks a path as short. It covers the heartbeat interval of an idle cluster.
 const SHORT_PATH_KEPT_FOR: Duration = Duration::from_millis(2_500);
 
-/// Returns whether the other end of a connection is at another site.
+/// Returns whether the other end of a connection is at another site, which means further away than
+/// [`SITE_ROUND_TRIP_MAX`].
 ///
 /// The smoothed round-trip time rises under load, and the minimum never reflects that a path has become
 /// longer. If the two disagree, the recent samples decide, which only the congestion controller sees.
@@ -63,6 +64,7 @@ impl ControllerFactory for Factory {
     }
 }
 
+/// Wraps a controller of the library, and applies the two corrections described above.
 struct CorrectedController {
     inner: Box<dyn Controller>,
     /// When the first acknowledged packet was sent.

@@ -1,9 +1,12 @@
-//! One connection: its windows, its measurements, and when it counts as broken. `streams.rs` has its
-//! messages.
+//! One connection: its flow control windows, its measurements, and when it counts as broken. `streams.rs` has
+//! its messages.
+//!
+//! A *long* message is one that is large enough to get a stream of its own. The *caller* is the end that
+//! dialed. The shortest timeout for an answer is [`RESPONSE_TIMEOUT`].
 
 use super::{
     TransportDrop,
-    congestion::Factory,
+    congestion::{Factory, is_distant},
     streams::{Arrival, STREAMS_MAX, Streams},
     tls,
 };
@@ -24,7 +27,7 @@ const TIMEOUT_ROUND_TRIPS: u32 = 6;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The timeout for a whole handshake, even if the other end keeps answering. It does not grow with the round
-/// trip, because an unauthenticated caller could then prolong it.
+/// trip, because an unauthenticated caller could otherwise prolong it by answering slowly.
 const HANDSHAKE_DURATION_MAX: Duration = Duration::from_secs(10);
 
 /// A connection without any traffic ends after this number of milliseconds.
@@ -60,7 +63,7 @@ pub(super) enum Remote {
     Replica,
 }
 
-/// A change that concerns the endpoint.
+/// A change of the connection's state, to which `endpoint.rs` must react.
 pub(super) enum Change {
     Established,
     Ended,
@@ -278,7 +281,7 @@ impl Connection {
             is_receiving: self.streams.is_receiving(session),
             is_receiving_gossip: self.streams.is_receiving_gossip(),
             loss_permille: u16::try_from(loss).unwrap_or(1_000),
-            is_distant: super::congestion::is_distant(&self.quic),
+            is_distant: is_distant(&self.quic),
         }
     }
 

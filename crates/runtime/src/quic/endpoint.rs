@@ -3,6 +3,11 @@
 //!
 //! A replica dials its peers from the port on which it listens, and both ends send on the same connection. It
 //! is therefore enough that one of two peers can dial the other, for example from behind a NAT.
+//!
+//! The *caller* is the end that dialed, and `quic/tls.rs` authenticates it. Many client *sessions* share one
+//! connection, so each message carries a session number. A *channel* combines the numbers of a connection and
+//! a session, and tells a replica where to send a reply. `tls/key_ring.rs` explains rings, root keys and the
+//! primary key.
 
 use super::{
     TransportDrop,
@@ -58,8 +63,8 @@ pub const CLOSING_MAX: usize = 256;
 /// Maximum size of the messages that wait for the handshake with one replica, in bytes.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// The backoff between the start of a failed handshake and the next attempt. A replica refuses a wrong key at
-/// once, so without a backoff every retry of a request would dial again.
+/// The backoff between the start of a failed handshake and the next attempt. A replica refuses a wrong key
+/// immediately, so without a backoff every retry of a request would dial again.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// When the table of routes reaches this size, the routes without a connection are removed.
@@ -119,7 +124,7 @@ struct Entry {
 }
 
 struct Keys {
-    /// The source of the ring, and the version of it that was read. `None` for the public ring.
+    /// The source of the ring, and the version of it that was read. `None` in a cluster without keys.
     file: Option<(KeyFile, u64)>,
     tls: Tls,
 }
@@ -142,6 +147,7 @@ struct Route {
     round_trip: Option<Duration>,
 }
 
+/// A receiver of messages at this endpoint.
 struct Session {
     inbox: Arc<Inbox>,
     /// The replicas that may have received a message of this session. If all messages to a replica used the
@@ -473,8 +479,8 @@ impl Endpoint {
         self.closing.retain(|other| *other != handle);
     }
 
-    /// Puts a message into its receiver's inbox, if this kind of connection may carry it. The host checks the
-    /// sender's role.
+    /// Puts a message into its receiver's inbox, if this kind of connection may carry it. The replica itself
+    /// checks the sender's role.
     fn deliver(&self, handle: ConnectionHandle, arrival: Arrival) -> Result<(), TransportDrop> {
         let (session, bytes) = arrival?;
         let Connection { remote, address, number, holder, .. } =
@@ -546,6 +552,7 @@ impl Endpoint {
         }
     }
 
+    /// Registers a new connection under a nonzero number that no client connection is using.
     fn add(
         &mut self,
         now: Instant,
@@ -597,6 +604,7 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Handles a finished handshake: authorises the other end, and sends the messages that waited for it.
     fn on_established(&mut self, now: Instant, handle: ConnectionHandle) {
         let was_accepted = self.handshakes.remove(&handle);
         if was_accepted && let Err(rejection) = self.admit(handle) {
@@ -663,6 +671,7 @@ impl Endpoint {
         !is_simultaneous || new.tie_breaker() > current.tie_breaker()
     }
 
+    /// Stops routing messages to a closed connection. After a failed dial, starts the backoff.
     fn on_ended(&mut self, handle: ConnectionHandle) {
         self.closing.push_back(handle);
         if self.handshakes.remove(&handle) {

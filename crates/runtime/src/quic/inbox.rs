@@ -1,4 +1,7 @@
 //! The messages that have arrived for a replica or a session, from the network or from the same process.
+//!
+//! A sender's address includes a *channel*, which combines the numbers of a client's connection and session
+//! (see `join_channel` in `endpoint.rs`). Messages from replicas have channel zero.
 
 use super::{endpoint::split_channel, lock};
 use chinwag_node::{transport::Address, wire::payload::is_read};
@@ -68,6 +71,7 @@ impl Queued {
         (self.from.socket, connection)
     }
 
+    /// Returns the bytes that the message counts towards the limits.
     fn size(&self) -> usize {
         self.bytes.len().max(MESSAGE_BYTES_MIN)
     }
@@ -120,6 +124,7 @@ impl Inbox {
     /// Adds a message. Returns false if it exceeds a limit.
     pub fn push(&self, from: Address, bytes: Vec<u8>) -> bool {
         let mut state = lock(&self.0);
+        // Only clients have a nonzero channel.
         let queue = &mut state.queues[if from.channel == 0 { REPLICAS } else { CLIENTS }];
         if !queue.push(Queued { from, bytes }) {
             return false;
@@ -147,8 +152,8 @@ impl Inbox {
         Some((from, bytes))
     }
 
-    /// Takes the oldest read request out of turn. It is not charged to the clients' share, because their
-    /// updates would then starve behind gossip.
+    /// Takes the oldest read request out of turn. It is not charged to the clients' share. If it were, reads
+    /// could use up that share, and the clients' updates would starve behind gossip.
     pub fn pop_read(&self) -> Option<(Address, Vec<u8>)> {
         let queue = &mut lock(&self.0).queues[CLIENTS];
         let mut searched = queue.messages.iter().take(SEARCHED_MESSAGES_MAX);

@@ -1,11 +1,11 @@
 //! QUIC (RFC 9000) for all traffic of replicas and clients, with the library `quinn-proto`.
 //!
-//! This layer only moves messages. The host in `chinwag-node` decides which records to send, and the sessions
-//! decide when to retry a request. Both treat a broken connection as message loss.
+//! This layer only moves messages. The replica's state machine in `chinwag-node` decides which records to
+//! send, and the sessions decide when to retry a request. Both treat a broken connection as message loss.
 //!
 //! | File | Subject |
 //! |---|---|
-//! | `replica.rs`, `client.rs` | the two kinds of [`Transport`](crate::net::Transport) |
+//! | `replica.rs`, `client.rs` | the two kinds of [`Transport`](chinwag_node::transport::Transport) |
 //! | `driver/mod.rs` | the threads that wait for the socket and the timers |
 //! | `endpoint.rs` | all connections of one socket: which are accepted, and which gets a message |
 //! | `connection.rs`, `streams.rs` | one connection, and the messages in its streams |
@@ -13,7 +13,7 @@
 //! | `tls.rs` | authentication |
 //! | `inbox.rs` | messages that have arrived |
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod client;

@@ -1,4 +1,7 @@
 //! The transport of a replica: one socket for its peers and its clients.
+//!
+//! `endpoint.rs` manages the connections, and `driver/mod.rs` waits for the socket. The *channel* in a
+//! client's address combines the numbers of its connection and its session.
 
 use super::{
     InProcess, TransportDrop,
@@ -82,7 +85,7 @@ impl ReplicaTransport {
         self.in_process.clone()
     }
 
-    /// Returns a handle that ends a wait of [`Transport::receive`] from another thread.
+    /// Returns a handle that interrupts a wait of [`Transport::receive`] from another thread.
     pub fn waker(&self) -> Waker {
         Arc::clone(&self.in_process.replica).into()
     }
@@ -93,7 +96,8 @@ impl ReplicaTransport {
         self.reload = Some(asked);
     }
 
-    /// Calls this function for each drop, for example to count it in the metrics.
+    /// Calls this function for each dropped datagram, connection or message, for example to count it in the
+    /// metrics.
     pub fn on_drop(&mut self, notify: impl FnMut(TransportDrop) + Send + 'static) {
         self.driver.with(|endpoint| endpoint.problems.on_drop = Some(Box::new(notify)));
     }

@@ -5,7 +5,7 @@
 //! | Stream | Content | Because |
 //! |---|---|---|
 //! | first | short messages, with priority | consensus and replies must not wait behind a backlog |
-//! | second | gossip | its receiver accepts no record after a gap |
+//! | second | gossip | log records must arrive in order, with none missing |
 //! | each further one | one long message | it must delay no other message |
 
 use super::TransportDrop;
@@ -27,7 +27,7 @@ pub(super) const STREAMS_MAX: u32 = 2 + 32;
 /// A message with more bytes than this is long.
 pub(super) const SHORT_BYTES_MAX: usize = 8 << 10;
 
-/// Maximum size of the messages that one connection sends and receives at once, in bytes.
+/// Maximum size of the messages that one connection sends and receives concurrently, in bytes.
 const CONNECTION_BYTES_MAX: usize = 128 << 20;
 
 /// Maximum size of the queued and the long messages of all clients at one replica, in bytes.
@@ -39,9 +39,10 @@ const GUARANTEED_BYTES: usize = 16 << 10;
 /// A batch of short messages is passed to QUIC when it reaches this size, without waiting for the next flush.
 const BATCH_BYTES: usize = 4 << 10;
 
+/// The size of the session number and the length that precede each message.
 const HEADER_BYTES: usize = 8;
 
-/// The indexes of the two ordered streams.
+/// The indexes of the two *ordered* streams, each of which carries many messages in order.
 const SHORT: usize = 0;
 const GOSSIP: usize = 1;
 
@@ -54,6 +55,7 @@ pub(super) type Arrival = Result<(u32, Vec<u8>), TransportDrop>;
 /// A protocol violation by the other end, which closes the connection.
 pub(super) struct Violation;
 
+/// The partly sent and partly received messages of one connection.
 pub(super) struct Streams {
     /// The streams for short messages and for gossip.
     ordered: [OrderedStream; 2],
@@ -237,6 +239,7 @@ impl Streams {
         if is_ordered(id) { Err(Violation) } else { Ok(()) }
     }
 
+    /// Reads the available bytes of a stream, and adds the complete messages to `arrivals`.
     fn read(
         &mut self,
         quic: &mut Connection,

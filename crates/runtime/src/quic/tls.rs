@@ -1,9 +1,10 @@
 //! Authenticates connections with mutual TLS 1.3. The verifiers of rustls check the certificates, which
 //! `tls/certificate.rs` issues.
 //!
-//! The caller names its root key as the server name (SNI), so that a replica can show the matching
-//! certificate during a rotation. The name of the application protocol (ALPN) has the caller's wire version,
-//! and says whether it is a client or a peer.
+//! The *caller* is the end that dials, and a *root key* is a certificate authority of the cluster (see
+//! `tls/key_ring.rs`). The caller names its root key as the server name (SNI), so that a replica can show the
+//! matching certificate during a rotation. The name of the application protocol (ALPN) has the caller's wire
+//! version, and says whether it is a client or a peer.
 //!
 //! In TLS 1.3, the caller finishes the handshake first. So it can be refused after it has begun to send, and
 //! [`Refused`] then tells it that the replica has read nothing.
@@ -51,8 +52,8 @@ impl Tls {
 
     /// Returns the settings for accepting all callers. Each finished handshake must pass [`Tls::admit`].
     ///
-    /// A replica resumes no session and takes no early data. So each connection proves its key again, and no
-    /// message can be replayed.
+    /// A replica resumes no TLS session and takes no early data. So each connection proves its key again, and
+    /// no message can be replayed.
     pub fn server_config(&self) -> Arc<QuicServerConfig> {
         let roots = self.ring.keys().iter().map(|key| key.root.anchor.clone());
         let mut config = rustls::ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
@@ -126,7 +127,7 @@ impl Tls {
         self.ring.find_by_root(&identity.root_name).is_some() && !is_revoked_client
     }
 
-    /// Explains why the handshake of a caller has failed, unless the reason is unrelated to keys.
+    /// Explains why the handshake of a caller has failed. Returns `None` if the reason is unrelated to keys.
     pub fn explain(&self, hello: &Hello, error: &ConnectionError) -> Option<Rejection> {
         if !is_about_certificate(error) {
             None

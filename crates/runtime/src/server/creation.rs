@@ -17,13 +17,13 @@ use chinwag_node::{
 };
 use chinwag_proto::membership::{ClusterSecret, Configuration, Membership};
 
-/// Creates the data directories for these configurations, and returns the number of founding members.
+/// Creates the data directories for these config files, and returns the number of founding members.
 ///
 /// A cluster is created only if `configs` includes the first replica in `replicas`, so calling this on every
 /// machine still creates just one. The founding members are replicas 0, 1, 2 and so on, up to the first ID
 /// that `configs` lacks. All others join when they start.
 ///
-/// Fails without a change if a directory is not empty, or if the configurations do not fit together.
+/// Fails without a change if a directory is not empty, or if the config files do not fit together.
 pub fn create(service: &'static ServiceVTable, configs: &[Config]) -> Result<u16, ServerError> {
     let replicas = check_new_replicas(configs)?;
     configs.iter().try_for_each(|config| check_service(service, config))?;
@@ -45,7 +45,7 @@ pub fn create(service: &'static ServiceVTable, configs: &[Config]) -> Result<u16
     Ok(count)
 }
 
-/// Returns whether [`create`] makes a cluster with this configuration.
+/// Returns whether [`create`] makes a cluster with this config file.
 pub fn creates_cluster(config: &Config) -> bool {
     config.replica.as_ref().is_some_and(|replica| {
         replica.id == 0
@@ -55,14 +55,14 @@ pub fn creates_cluster(config: &Config) -> bool {
 
 /// Checks that no member of the cluster is running, and fails if one may be.
 ///
-/// Asks the configured and the remembered addresses, and those that read replicas report. Returns the address
-/// and the answer of each replica that has replied.
+/// Asks the configured and the remembered addresses (see [`MembersFile`]), and those that read replicas
+/// report. Returns the address and the answer of each replica that has replied.
 pub fn check_stopped(config: &Config) -> Result<Vec<(String, Description)>, ServerError> {
     let mut config = config.clone();
     MembersFile::open(&mut config);
     settings::client_options(&config)?;
 
-    let mut view_builder = ClusterViewBuilder::new(config.clone(), true);
+    let mut view_builder = ClusterViewBuilder::new(config.clone(), /* awaits_all */ true);
     settings::build_cluster_view(&mut view_builder, config.key_file.as_deref(), FETCH_TIMEOUT);
     match view_builder.reason_not_to_create() {
         Some(reason) => Err(invalid(format!("nothing is created, because {reason}"))),
@@ -70,7 +70,7 @@ pub fn check_stopped(config: &Config) -> Result<Vec<(String, Description)>, Serv
     }
 }
 
-/// Returns the `[replica]` section of each configuration. Fails unless they describe distinct members of one
+/// Returns the `[replica]` section of each config file. Fails unless they describe distinct members of one
 /// cluster, all with empty data directories.
 pub fn check_new_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerError> {
     let mut replicas: Vec<&ReplicaConfig> = Vec::new();
@@ -106,7 +106,7 @@ pub fn check_new_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, Ser
     Ok(replicas)
 }
 
-/// Creates the storage of each founding member, all with the same initial configuration.
+/// Creates the storage of each founding member, all with the same initial cluster configuration.
 fn create_members(
     service: &'static ServiceVTable,
     configs: &[Config],
@@ -123,7 +123,7 @@ fn create_members(
         let number = random_number(&member.data_dir)?;
         entry.address = member.address(config).expect("it has a place in `replicas`").into();
         entry.directory = directory_number(number);
-        disks.push((DirectoryDisk::open(&member.data_dir, true)?, number));
+        disks.push((DirectoryDisk::open(&member.data_dir, /* init */ true)?, number));
     }
     record_keys(&mut configuration, configs);
 
@@ -133,8 +133,9 @@ fn create_members(
     Ok(())
 }
 
-/// Records the members' keys in the configuration, so that removing a member revokes its key even if it has
-/// never started. If a key is unreadable here or already in use, the member's first start deals with it.
+/// Records the members' keys in the cluster configuration, so that removing a member revokes its key even if
+/// it has never started. Skips a key that is unreadable here or already in use. Each member checks its own
+/// key when it starts.
 fn record_keys(configuration: &mut Configuration, configs: &[Config]) {
     for config in configs {
         if let (Some(replica), Some(path)) = (&config.replica, &config.key_file)

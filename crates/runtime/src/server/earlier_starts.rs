@@ -1,5 +1,8 @@
-//! Compares the configuration of a replica with those of its earlier starts, to tell a change that the
-//! operator wants from a line that is only out of date.
+//! Compares the config file of a replica with those of its earlier starts, to tell a change that the operator
+//! wants from a line that is only out of date.
+//!
+//! A *shared setting* has one value for the whole cluster, which `chinwag set` changes. A config file can
+//! therefore still show an old value.
 
 use super::{ServerError, invalid};
 use crate::{net::lookup, settings};
@@ -11,12 +14,12 @@ use tracing::warn;
 
 const FILE: &str = "starts.toml";
 
-/// The parts of earlier configurations that a data directory remembers.
+/// The parts of earlier config files that a data directory remembers.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct EarlierStarts {
     /// The addresses in `replicas` that this member has bound directly, which shows that no NAT was involved.
     direct_addresses: BTreeSet<String>,
-    /// The values of shared settings in earlier configurations.
+    /// The values of shared settings in earlier config files.
     accepted: Settings,
 }
 
@@ -42,7 +45,7 @@ impl EarlierStarts {
             .extend(replica.listen.clone().filter(|own| config.replicas.contains(own)));
     }
 
-    /// Checks the configuration against the cluster's shared settings, and records it for the next start.
+    /// Checks the config file against the cluster's shared settings, and records it for the next start.
     ///
     /// Fails if a newly edited value differs from the cluster's, because the edit would have no effect. An
     /// unchanged value that differs only causes a warning, because `chinwag set` must not prevent a later

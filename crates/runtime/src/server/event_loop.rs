@@ -1,4 +1,8 @@
 //! The event loop of a replica, with its connections and the system clock.
+//!
+//! The loop feeds messages and timers to the [`Host`], the replica's state machine. It then *commits* the
+//! batch: the host makes its changes durable (`crates/node/src/replica/durability/commit.rs`), and the loop
+//! sends the resulting messages.
 
 use crate::{
     net::{AddressBook, ProbeLookups, STOP_POLL, lookup},
@@ -32,7 +36,8 @@ use std::{
 };
 use tracing::{debug, warn};
 
-/// Maximum number of consecutive socket errors that count as temporary. They span one second.
+/// Maximum number of consecutive socket errors that count as temporary. With the pauses between them, they
+/// last about one second.
 pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
 /// The time limit for one batch. During a batch, the replica sends nothing and holds all replies in memory.
@@ -52,7 +57,7 @@ pub enum ServerError {
     /// error names the remedy.
     #[error(transparent)]
     Host(#[from] HostError),
-    /// The socket failed, or the configuration is unusable.
+    /// The socket failed, or the settings are unusable.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -99,7 +104,7 @@ pub(super) fn open_with(
 /// Among the messages that arrived during a disk write, reads are answered first, because they need not wait
 /// for the disk. The others are handled as a batch and share the next write (group commit).
 ///
-/// `addresses` supplies the addresses of peers for which the configuration has none.
+/// `addresses` supplies the addresses of peers for which the cluster configuration has none.
 pub fn serve(
     host: &mut Host,
     transport: &mut impl Transport,
@@ -321,11 +326,11 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
     }
 }
 
-/// Opens the transport of a replica, with the keys that the configuration names.
+/// Opens the transport of a replica, with the keys that the config file names.
 ///
 /// Errors name the setting. [`ErrorKind::InvalidInput`] and [`ErrorKind::InvalidData`] mean that the operator
-/// must correct the configuration or the key ring. All other kinds may be temporary: the address does not
-/// exist yet, another process still uses it, or the key ring cannot be read.
+/// must correct the config file or the key ring. All other kinds may be temporary: the address does not exist
+/// yet, another process still uses it, or the key ring cannot be read.
 pub fn listen(config: &Config, replica: &ReplicaConfig) -> io::Result<ReplicaTransport> {
     let name = replica.listen.as_ref().unwrap_or_else(|| &config.replicas[usize::from(replica.id)]);
     let problem = |kind, reason: String| io::Error::new(kind, format!("replica.listen: {reason}"));

@@ -1,4 +1,5 @@
-//! The HTTP servers of a replica, as its configuration describes them.
+//! The HTTP servers of a replica, as its config file describes them. The crate's `http/` folder implements
+//! them.
 
 use crate::{
     http::{Api, Listening, Settings, pages},

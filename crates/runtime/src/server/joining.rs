@@ -1,5 +1,6 @@
 //! Lets a new replica join a running cluster: it serves as a read replica until it is a member, and its data
-//! directory then becomes that of the member. The host in `chinwag-node` asks the members.
+//! directory then becomes that of the member. The request for admission is sent by the replica's state
+//! machine in `chinwag-node`.
 
 use super::{EarlierStarts, ErasedServer, ServerError, ServerOptions, invalid};
 use crate::{disk, net::lookup, settings};
@@ -48,7 +49,8 @@ pub(super) fn join(
         return Ok(config);
     };
 
-    // Read the identity before any other file, because only it can tell another storage format from damage.
+    // Read the identity before any other file, because only the identity file shows whether the directory has
+    // another storage format or is damaged.
     let found = disk::read_identity(&replica.data_dir).map_err(HostError::Storage)?;
     let invitation = settings::read_stored::<Invitation>(&replica.data_dir.join(JOIN_FILE))?;
     let may_join = invitation.is_some() || replica.join.is_some();
@@ -115,6 +117,7 @@ fn serve_as_read_replica(
         };
 
     let read_replica_identity = config.identity(service, ReplicaId::READ_REPLICA);
+    // Reopen the existing directory, without initialising it.
     let storage = disk::open_storage(&replica.data_dir, &read_replica_identity, false)
         .map_err(HostError::Storage)?;
     let node = replica_node(config, &read_replica);

@@ -1,4 +1,4 @@
-//! Prepares a data directory that belongs to an earlier version of the service. The change is made once,
+//! Prepares a data directory that belongs to an earlier version of the service. The migration runs once,
 //! durably, before the replica sends anything.
 
 use crate::disk;
@@ -32,7 +32,7 @@ pub fn migrate(service: &'static ServiceVTable, config: &Config) -> Result<Optio
         "{id:?}: migrating its data from {} {version}; this reads all rows that change",
         service.name()
     );
-    let storage = disk::open_storage(&replica.data_dir, &found, false)?;
+    let storage = disk::open_storage(&replica.data_dir, &found, /* init */ false)?;
     migrate_in(service, storage, &replica_node(config, replica), &next)?;
     Ok(Some(version))
 }

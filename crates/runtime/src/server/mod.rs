@@ -1,7 +1,16 @@
-//! Assembles a replica from its configuration: storage, transport, metrics and HTTP servers. `event_loop.rs`
+//! Assembles a replica from its config file: storage, transport, metrics and HTTP servers. `event_loop.rs`
 //! runs it.
+//!
+//! A [`Host`] is the replica's state machine, which does no network I/O. A *member* takes part in consensus,
+//! whereas a *read replica* only follows the members.
+//!
+//! - `typed.rs` has the public [`Server`].
+//! - `creation.rs` creates a cluster, and `joining.rs` joins one.
+//! - `migration.rs` and `read_replica_directory.rs` prepare the data directory.
+//! - `earlier_starts.rs` detects edits of the config file.
+//! - `http.rs` starts the HTTP servers.
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 pub mod creation;
@@ -67,7 +76,7 @@ pub struct ErasedServer {
 pub struct ServerOptions {
     /// Set this to stop the replica. It first hands its updates over to its peers, for at most 8 s.
     pub stop: Arc<AtomicBool>,
-    /// Set this to read the key ring, the tokens and the certificate again.
+    /// Set this to read the key ring, the access tokens and the certificate again.
     pub reload: Arc<AtomicBool>,
     /// Called with a description of the replica's state whenever that state changes.
     pub on_status: Option<fn(&str)>,
@@ -290,7 +299,7 @@ fn address_book(config: &Config, replica: &ReplicaConfig, peers: &[SocketAddr]) 
     book
 }
 
-/// Fails if the configuration asks for an HTTP server, but this build has none.
+/// Fails if the config file asks for an HTTP server, but this build has none.
 fn check_http_feature(replica: &ReplicaConfig) -> Result<(), ServerError> {
     for (key, address) in [("http_listen", &replica.http_listen), ("api", &replica.api)] {
         if address.is_some() && !cfg!(feature = "http") {

@@ -46,12 +46,12 @@ impl<S: Service> fmt::Debug for Server<S> {
 }
 
 impl<S: Service> Server<S> {
-    /// Opens the replica that a configuration file describes. Its data directory must exist.
+    /// Opens the replica that a config file describes. Its data directory must exist.
     pub fn open(config: impl AsRef<Path>) -> Result<Self, ServerError> {
         Self::read(config.as_ref(), |_| Ok(()))
     }
 
-    /// Makes the data directory that a configuration file names, as `chinwag init` does, and opens it.
+    /// Makes the data directory that a config file names, as `chinwag init` does, and opens it.
     ///
     /// The first replica in `replicas` creates the cluster, and fails if another one is a member already.
     /// Any other replica joins, and returns only when it is a member.
@@ -64,7 +64,7 @@ impl<S: Service> Server<S> {
         })
     }
 
-    /// Reads a configuration file, calls `prepare`, and starts the replica. I/O errors name the file.
+    /// Reads a config file, calls `prepare`, and starts the replica. I/O errors name the file.
     fn read(
         path: &Path,
         prepare: fn(&Config) -> Result<(), ServerError>,
@@ -78,10 +78,10 @@ impl<S: Service> Server<S> {
         }
     }
 
-    /// Opens the replica that this configuration describes.
+    /// Opens the replica that `config` describes.
     ///
     /// Errors of the kinds [`InvalidInput`](std::io::ErrorKind::InvalidInput) and
-    /// [`InvalidData`](std::io::ErrorKind::InvalidData) mean that the operator must fix the configuration.
+    /// [`InvalidData`](std::io::ErrorKind::InvalidData) mean that the operator must fix the settings.
     ///
     /// With the setting `replica.join`, this blocks until the replica has copied the data and become a
     /// member. An error of the kind [`Interrupted`](std::io::ErrorKind::Interrupted) means that
@@ -93,11 +93,11 @@ impl<S: Service> Server<S> {
 
     /// Returns the HTTP API as a router for the paths below `/v1`, for a program with its own axum server.
     ///
-    /// The router checks the tokens of the setting `replica.api_tokens`. Without tokens, it serves only
-    /// clients on this machine, and so needs [`Router::into_make_service_with_connect_info`] with a
+    /// The router checks the access tokens of the setting `replica.api_tokens`. Without tokens, it serves
+    /// only clients on this machine, and so needs [`Router::into_make_service_with_connect_info`] with a
     /// `SocketAddr`. Your server is responsible for TLS, and for limits on connections and headers.
     ///
-    /// Fails if the tokens or the key ring cannot be read.
+    /// Fails if the access tokens or the key ring cannot be read.
     ///
     /// ```no_run
     /// use chinwag::{Server, services::Store};
@@ -132,8 +132,8 @@ impl<S: Service> Server<S> {
         self.erased.stop_flag()
     }
 
-    /// Returns a flag that makes the replica read its key ring, its tokens and its certificate again. The
-    /// replica clears the flag.
+    /// Returns a flag that makes the replica read its key ring, its access tokens and its certificate again.
+    /// The replica clears the flag.
     pub fn reload_flag(&self) -> Arc<AtomicBool> {
         self.erased.reload_flag()
     }
@@ -183,7 +183,8 @@ impl<S: Service> Subscription<S> {
     }
 
     /// Returns the reason if the replica has ended the subscription: [`Refusal::ServiceFailed`] after a panic
-    /// of the service on its query, or [`Refusal::Restored`] if its session has waited for a lost update.
+    /// of the service on its query, or [`Refusal::Restored`] if its session depends on an update that the
+    /// cluster has lost.
     pub fn failure(&self) -> Option<Refusal> {
         self.erased.failure()
     }

@@ -1,5 +1,5 @@
 //! The file in which commands and gateways remember the members, so that they still find the cluster when all
-//! addresses in its configuration have gone. It is only a hint, so every error is ignored.
+//! addresses in their config file have gone. It is only a hint, so every error is ignored.
 
 use crate::disk::{create_private_directory, replace_file};
 use chinwag_node::{
@@ -16,10 +16,10 @@ use std::{
 /// Maximum number of remembered addresses. The other half of a client's list is left for the configured ones.
 const REMEMBERED_MAX: usize = ENTRIES_MAX / 2;
 
-/// The remembered members for one configuration.
+/// The remembered members for one config file.
 #[derive(Clone, Debug)]
 pub struct MembersFile {
-    /// The file beside the configuration, and then a fallback in the user's cache, used if the first is
+    /// The file beside the config file, and then a fallback in the user's cache, used if the first is
     /// read-only.
     paths: Vec<PathBuf>,
     content: Content,
@@ -27,8 +27,8 @@ pub struct MembersFile {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Content {
-    /// `cluster` and `replicas` are copied from the configuration. If they no longer match it, the file is
-    /// ignored, because the configuration may now describe another cluster.
+    /// `cluster` and `replicas` are copied from the config file. If they no longer match it, the file is
+    /// ignored, because the config file may now describe another cluster.
     cluster: String,
     replicas: Vec<String>,
     /// The addresses of the members that `replicas` lacks.
@@ -36,7 +36,7 @@ struct Content {
 }
 
 impl MembersFile {
-    /// Reads the file that a configuration names, if any, and adds its members to `replicas`.
+    /// Reads the file that `config` names, if any, and adds its members to `replicas`.
     pub fn open(config: &mut Config) -> Option<Self> {
         let beside = std::path::absolute(config.members_file.take()?).ok()?;
         let hash = ClusterId::new(&config.cluster, &beside.to_string_lossy());
@@ -57,7 +57,7 @@ impl MembersFile {
         Some(Self { paths, content })
     }
 
-    /// Stores the members of a configuration, unless the file has them already.
+    /// Stores the members of a cluster configuration, unless the file has them already.
     pub fn remember(&mut self, configuration: &Configuration) {
         let addresses = configuration.members().map(|(_, member)| member.address.clone());
         let unlisted = addresses.filter(|address| !self.content.replicas.contains(address));

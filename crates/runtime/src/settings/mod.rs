@@ -1,4 +1,7 @@
 //! The settings that all processes of a cluster share, and how a process gets them from a replica.
+//!
+//! `members_file.rs` remembers the members' addresses, and `transport.rs` derives the options for QUIC. The
+//! config file's format and defaults, including those for retries, are in `crates/node/src/config/`.
 
 mod members_file;
 mod transport;
@@ -119,12 +122,12 @@ pub fn fetch_config_until(
     Ok(None)
 }
 
-/// Stores the description of the cluster in a data directory.
+/// Stores the cluster's settings in a data directory.
 pub(crate) fn store_config(data_dir: &Path, config: &Config) -> io::Result<()> {
     store(&data_dir.join(SETTINGS_FILE), &config.shared())
 }
 
-/// Returns the description of the cluster that a replica has stored in its data directory, if it has.
+/// Returns the cluster's settings that a replica has stored in its data directory, if any.
 pub fn stored_config(data_dir: &Path) -> io::Result<Option<Config>> {
     let path = data_dir.join(SETTINGS_FILE);
     let Some(config) = read_stored::<Config>(&path)? else { return Ok(None) };
@@ -189,8 +192,9 @@ pub(crate) fn file_error(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Calls [`describe`] in parallel for the addresses that `view_builder` wants to ask, and passes it the
-/// answers until it is done. `wait` is the timeout for each request.
+/// Finds out how each replica sees the cluster. Calls [`describe`] in parallel for the addresses that
+/// `view_builder` wants to ask, and passes it the answers until it is done. `wait` is the timeout for each
+/// request.
 pub fn build_cluster_view(
     view_builder: &mut ClusterViewBuilder,
     key_file: Option<&Path>,

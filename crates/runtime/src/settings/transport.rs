@@ -1,4 +1,4 @@
-//! The settings of the transport that follow from a configuration.
+//! The settings of the transport that follow from a config file.
 
 use crate::{
     net::{LookupResult, Lookups},
@@ -9,7 +9,7 @@ use chinwag_node::config::Config;
 use chinwag_proto::causal::ReplicaId;
 use std::{io, path::Path};
 
-/// Reads the key ring of a configuration, if it has one.
+/// Reads the key ring of a config file, if it has one.
 pub fn key_file(config: &Config, role: Role) -> io::Result<Option<KeyFile>> {
     config.key_file.as_deref().map(|path| KeyFile::open(path, role)).transpose()
 }
@@ -28,8 +28,8 @@ pub(super) fn options_with_keys(key_file: Option<&Path>) -> io::Result<ClientOpt
 
 /// Returns the transport options for a replica. Fails if the key ring cannot be read or belongs to a client.
 pub fn replica_options(config: &Config, id: ReplicaId) -> io::Result<ReplicaOptions> {
-    // The secret for stateless resets is derived from the ID, and no two processes should share it. All
-    // read replicas have the same ID, so each uses a random one here.
+    // The secret for QUIC's stateless resets is derived from the ID, and no two processes should share it.
+    // All read replicas have the same ID, so each uses a random one here.
     let id = if id == ReplicaId::READ_REPLICA { random_read_replica_id()? } else { id };
     Ok(ReplicaOptions {
         id,

@@ -1,6 +1,6 @@
 //! The sources of information for operators: logs, metrics and pages.
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod timed_storage;

@@ -1,8 +1,8 @@
 //! X.509 certificates, with which both ends of a connection prove their roles. `key_ring.rs` stores them.
 //!
-//! Each *root key* in the operator's ring is a certificate authority. A holder gets its own private key, its
-//! certificate and the root certificate. It can therefore verify all other holders, but cannot impersonate
-//! them.
+//! Each *root key* in the operator's ring is a certificate authority. A *holder*, such as a replica or a
+//! client, gets its own private key, its certificate and the root certificate. It can therefore verify all
+//! other holders, but cannot impersonate them.
 //!
 //! The subject has the role, the number and the name of the key: `OU=member, UID=2817, CN=paris`.
 
@@ -273,7 +273,8 @@ fn attribute<'a>(name: &'a X509Name<'_>, oid: &[u64]) -> Option<&'a str> {
 
 #[cfg(test)]
 impl Key {
-    /// Returns the operator's certificates that a holder can sign: in its own name, and in that of the root.
+    /// Forges two operator certificates with this holder's key. One names the holder as its issuer, and the
+    /// other names the root.
     pub(crate) fn forged_operators(&self) -> [CertifiedKey; 2] {
         let Identity { key, name, root_name } = &self.identity;
         let own = KeyPair::try_from(self.private_key.clone()).unwrap();

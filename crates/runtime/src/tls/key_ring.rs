@@ -1,9 +1,11 @@
 //! The key ring and its file format, which is PEM (RFC 7468). `certificate.rs` issues and verifies the
 //! certificates.
 //!
-//! For each root key, the file has the holder's certificate, the holder's private key, and the certificate of
-//! the root key. The primary key comes first. The operator's ring also has the private key after each root
-//! certificate, and begins with the list of named keys in TOML, which other readers of PEM skip.
+//! A *key ring* has the keys of one *holder*: the operator, a replica or a client. A *root key* is a
+//! certificate authority of the cluster, and new connections use the *primary* one. For each root key, the
+//! file has the holder's certificate, the holder's private key, and the certificate of the root key. The
+//! primary key comes first. The operator's ring also has the root's private key after each root certificate,
+//! and begins with the list of issued keys (`named.rs`) in TOML, which other readers of PEM skip.
 //!
 //! Rotating a key without downtime takes three rounds over all files: add the new key, make it primary, and
 //! remove the old one. That way, every replica accepts the connections of all others at every step.
@@ -260,7 +262,7 @@ impl KeyRing {
     }
 
     /// Replaces the file atomically. Only its owner can read a new file. An existing file keeps its owner and
-    /// its group, so that the service can still read its keys.
+    /// its group, so that the replica's system user can still read its keys.
     pub fn write(&self, path: &Path) -> Result<(), KeyRingError> {
         let mut blocks = self.primary().to_pem();
         blocks.extend(self.keys.iter().filter(|key| !key.primary).flat_map(Key::to_pem));

@@ -1,6 +1,13 @@
 //! The keys of replicas and clients, and their files. `quic/tls.rs` authenticates connections with them.
+//!
+//! - `certificate.rs` issues certificates, and builds the verifier for those of callers (`client_verifier`).
+//! - `key_ring.rs` has the *key ring*, the file with one holder's keys, and explains key rotation.
+//! - `key_file.rs` shares and reloads the ring of a running process.
+//! - `named.rs` lists the issued and revoked keys.
+//!
+//! The certificate of the HTTP API is separate: see `http/credentials.rs`.
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod certificate;

@@ -330,10 +330,10 @@ impl Counterexample {
         Self::from_runs(mistake, subject, &runs)
     }
 
-    /// Describes two values with the same records and equal answers, which an audit would find different.
-    pub(super) fn from_divergence(subject: &Subject, variants: [&ReachedValue; 2]) -> Self {
-        let runs = variants.map(|variant| variant.path.events());
-        let values = differing_parts(variants.map(|variant| &variant.value));
+    /// Describes two values with the same records and equal answers, but different stored data.
+    pub(super) fn from_divergence(subject: &Subject, pair: [&ReachedValue; 2]) -> Self {
+        let runs = pair.map(|reached| reached.path.events());
+        let values = differing_parts(pair.map(|reached| &reached.value));
         let names = RecordNames::from_events(&runs[0]);
 
         let mut observations = Vec::new();
@@ -362,6 +362,7 @@ impl Counterexample {
         };
         let (answers, value) = differs_from(&run.1)?;
 
+        // If the replays reach equal values and still answer differently, blame `answer` and not `apply`.
         let is_in_answer = differs_from(answers).is_some()
             && replays.iter().all(|(_, other)| is_same(value, other));
         let mistake = if is_in_answer { Mistake::AnswerDeterminism } else { Mistake::Determinism };
@@ -404,7 +405,7 @@ impl Counterexample {
     }
 }
 
-/// With `{:#}`, the text also has the value after each step.
+/// With `{:#}`, the text also shows the value after each step.
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.mistake.title())?;
@@ -460,10 +461,10 @@ fn first_different_values(
     let names_in = |events: &[Event]| -> BTreeSet<_> {
         events.iter().filter_map(Event::record).map(|record| names.name(record)).collect()
     };
-    let is_end =
+    let is_before_record =
         |events: &[Event], end: usize| events.get(end).is_none_or(|next| next.record().is_some());
 
-    for end in (0..=one.0.len()).filter(|end| is_end(&one.0, *end)) {
+    for end in (0..=one.0.len()).filter(|end| is_before_record(&one.0, *end)) {
         let applied = names_in(&one.0[..end]);
         let Some(other_end) =
             (0..=other.0.len()).rfind(|end| names_in(&other.0[..*end]) == applied)
@@ -511,19 +512,21 @@ fn differing_parts(pair: [&impl fmt::Debug; 2]) -> [String; 2] {
     })
 }
 
+/// Returns the records that a run applies, in order and without duplicates.
 fn applied(run: &Run) -> Vec<&Arc<Record>> {
     let first_records = run.0.iter().filter(|event| matches!(event, Event::Apply(_)));
     first_records.filter_map(Event::record).collect()
 }
 
 /// Returns whether the order of the updates can be ruled out as the cause of the difference. That is so if
-/// both runs have the same order, or if the history is so short that the exhaustive search has already passed
-/// it without the duplicate.
+/// both runs have the same order, or if the history is so short that the exhaustive search has already tried
+/// all of its orders without the duplicate, and found no difference.
 fn is_order_ruled_out([one, other]: &[Run; 2]) -> bool {
     let ids = |run| applied(run).iter().map(|record| record.id).collect::<Vec<_>>();
     ids(one).len() <= super::UPDATES_MIN || ids(one) == ids(other)
 }
 
+/// Returns whether the two runs apply an ordered update at different points.
 fn has_swapped_forced_update([one, other]: &[Run; 2]) -> bool {
     let other = applied(other);
     let mut pairs = applied(one).into_iter().zip(other);
@@ -541,6 +544,7 @@ impl RecordNames {
         Self(records)
     }
 
+    /// Returns the name of a record, such as `b` or `b'`.
     pub fn name(&self, record: &Record) -> String {
         let mut ids: Vec<_> = self.0.iter().map(|other| other.id).collect();
         ids.dedup();
@@ -601,6 +605,7 @@ impl RecordNames {
         format!("{name:<3}{op}   {}", remarks.join(", ")).trim_end().to_owned()
     }
 
+    /// Names the records on which `record` depends directly, and not merely through another record.
     fn direct_causes(&self, record: &Record) -> Option<String> {
         let causes: Vec<_> = self.0.iter().filter(|other| record.prev.covers(&other.ts)).collect();
         let is_direct =

@@ -1,6 +1,7 @@
 //! Diagnoses a counterexample, in order to suggest a *remedy*: a short piece of advice to the service's
 //! author. It replays the failing run with one thing changed, such as the time of an update, and blames that
-//! thing only if the mistake disappears. `counterexample.rs` prints the results.
+//! thing only if the mistake disappears. `counterexample.rs` prints the results, and `mod.rs` defines *run*
+//! and *record*.
 
 use super::{
     counterexample::{Mistake, RecordNames, Run},
@@ -30,7 +31,7 @@ pub fn diagnose_times(
     names: &RecordNames,
     still_fails: &dyn Fn(Retime<'_>) -> bool,
 ) -> (Vec<String>, Remedy) {
-    // Skip duplicates, whose names have a prime, and expiries and ticks, which have no time.
+    // Skip duplicates, whose names end in `'`, and expiries and ticks, which have no time.
     let is_timed = |record: &&Arc<Record>| record.time_ms > 0 && names.name(record).len() == 1;
     let mut updates: Vec<_> = names.0.iter().filter(is_timed).collect();
     let fails_with_time = |moved: &Record, time_ms: u64| {
@@ -106,8 +107,8 @@ pub fn diagnose_order(subject: &Subject, runs: &[Run; 2], query_index: usize) ->
         return Some(ROUNDING);
     }
 
-    // Nothing depends on the last update of either run, so it can be left out to see whether it has an
-    // effect.
+    // Nothing depends on the last update of either run, so a replay can leave that update out to see whether
+    // it has an effect.
     let [one, other] = runs.each_ref().map(|run| run.0.iter().rev().find_map(Event::record));
     let last = [one?.id, other?.id];
     let has_no_effect = |(events, answers): &Run, id| {
@@ -148,7 +149,7 @@ pub fn diagnose_panic(subject: &Subject, message: &str, events: &[Event]) -> Rem
     has_concurrent_updates(events).then_some(UNEXPECTED_VALUE)
 }
 
-/// Returns the remedy for a violated property whose times do not matter.
+/// Returns the remedy for a violated property, if the times of the updates are not the cause.
 pub fn diagnose_property(mistake: Mistake, events: &[Event]) -> Remedy {
     (mistake == Mistake::Always && has_concurrent_updates(events)).then_some(INVARIANT)
 }

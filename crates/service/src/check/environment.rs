@@ -1,5 +1,8 @@
 //! Tests that a service depends neither on the machine's clock nor on the size of its cluster. The main
 //! search would miss both, because it compares values within moments and has a fixed number of replicas.
+//!
+//! Each `find_*` function returns the lines of a counterexample, or `None` if it finds nothing. `mod.rs`
+//! defines *script* and *run*.
 
 use super::{
     Failure,
@@ -62,7 +65,8 @@ pub fn test_early_values(
     Ok(())
 }
 
-/// Looks for the present time in a value, because waiting cannot find a clock that counts minutes or days.
+/// Looks for the present time in a value, because a replay one second later does not reveal a clock that
+/// counts minutes or days.
 fn find_stored_clock((events, answers): &Run, value: &ErasedService) -> Option<Vec<String>> {
     let time = present_time_in(&format!("{value:?} {answers:?}"), &format_operations(events))?;
     Some(vec![

@@ -2,7 +2,9 @@
 //! them. A *record* is an update as logged by its *origin*, which is the replica that accepted it, or the
 //! sequencer for an ordered update. A retried update can have several records.
 //!
-//! `scripts.rs` extends histories, and `values.rs` applies their records to the service.
+//! A *view* is a causally closed subset of a history: what a replica may have applied at some moment. It has
+//! nothing to do with the views of Paxos. `scripts.rs` extends histories, and `values.rs` applies their
+//! records to the service.
 
 use crate::dynamic::erased::{ErasedOp, ErasedService};
 use chinwag_proto::{
@@ -24,6 +26,7 @@ pub const RECORDS_MAX: usize = RecordSet::BITS as usize;
 pub struct Operation {
     pub op: ErasedOp,
     /// The operation before its migration, if a client of the service's earlier version has sent it.
+    #[deprecated = "unmigrated"]
     pub old: Option<ErasedOp>,
     pub order: Order,
     /// The name of the enum variant of `op`. It is empty for types such as numbers and tuples.
@@ -38,13 +41,16 @@ pub struct Operation {
 pub struct Record {
     pub id: RequestId,
     pub origin: ReplicaId,
+    /// The dependencies: the updates that the client or the leader had seen.
     pub prev: Timestamp,
     pub ts: Timestamp,
     pub time_ms: u64,
     /// The client's number, as passed to the function that generates the sample operations.
+    #[deprecated = "client_number"]
     pub author: u64,
-    /// For an expiry or a tick, which replicas issue themselves: how long after the last update it happens.
-    /// The `time_ms` of such a record is zero. `None` for the update of a client.
+    /// For an update that a replica issues itself (`Service::expiry` or `Service::tick`): how long after the
+    /// last update it happens. The `time_ms` of such a record is zero. `None` for the update of a client.
+    #[deprecated = "issued_after_ms"]
     pub pause_ms: Option<u64>,
     /// The operation of the client.
     pub sent: Arc<Operation>,
@@ -95,7 +101,7 @@ impl Record {
         self.prev.covers(&other.ts)
     }
 
-    /// Returns the update as the service gets it, with this form of its operation.
+    /// Returns the update as the service gets it, with `op` in place of the stored operation.
     pub fn update<'a>(&'a self, op: &'a ErasedOp) -> AppliedUpdate<'a, ErasedOp> {
         AppliedUpdate { op, id: self.id, prev: &self.prev, ts: &self.ts, time_ms: self.time_ms }
     }
@@ -122,6 +128,7 @@ impl History {
         self.entries.len()
     }
 
+    /// Returns the set of all records.
     pub fn all(&self) -> RecordSet {
         RecordSet::MAX.checked_shr((RECORDS_MAX - self.len()) as u32).unwrap_or(0)
     }
@@ -148,6 +155,7 @@ impl History {
         all.filter(|(bit, record)| !self.has_update(bit - 1, record.id)).map(|(_, record)| record)
     }
 
+    /// Returns whether `set` contains any record of the update `id`.
     pub fn has_update(&self, set: RecordSet, id: RequestId) -> bool {
         self.records_in(set).any(|(_, record)| record.id == id)
     }
@@ -203,7 +211,7 @@ impl History {
         Self { replicas: self.replicas, entries: [&self.entries[..], &[entry]].concat() }
     }
 
-    /// Returns the smallest view whose timestamp covers this one.
+    /// Returns the smallest view whose timestamp covers `ts`.
     pub fn view_from(&self, mut ts: Timestamp) -> View {
         let mut set = 0;
         loop {
@@ -247,12 +255,14 @@ impl History {
     }
 
     /// Returns a hash of the records in a set. Equal sets have the same hash even in different histories.
+    #[deprecated = "set_hash"]
     pub fn key_of(&self, set: RecordSet) -> u64 {
         self.entries_in(set).fold(0, |sum, (_, entry)| sum.wrapping_add(entry.hash))
     }
 
     /// Returns a hash for recognising equivalent histories, which differ only in the numbering of their
     /// replicas or in the order of independent steps.
+    #[deprecated = "canonical_hash"]
     pub fn key(&self) -> u64 {
         let first_update = |origin| self.records().find(|r| r.origin == origin).map(|r| r.id);
         let mut replicas: Vec<_> = (0..self.replicas).map(ReplicaId).collect();

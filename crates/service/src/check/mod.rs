@@ -9,20 +9,20 @@
 //! an update with its timestamps, and a *history* is the records of one execution. A *script* is a short
 //! history that is enumerated exhaustively, either from the samples or from a *model*, which fixes the
 //! requests of each client. A *run* is the sequence of events at one replica. The service is *type-erased*,
-//! so that this crate is compiled only once.
+//! so that the search is compiled only once.
 //!
 //! | Module | Task |
 //! |---|---|
 //! | `history` | records and their timestamps |
-//! | `scripts` | the records that can come next, and decisions |
+//! | `scripts` | the records that can come next, and the results of `Service::decide` |
 //! | `random`, `shrink` | random histories, and a shorter one with the same mistake |
 //! | `values` | the values after each set of records, and their comparison |
 //! | `properties` | the properties of the samples |
 //! | `replay`, `watchdog` | the calls of the service, and those that hang |
-//! | `surroundings` | tests with a later clock and a larger cluster |
+//! | `environment` | tests with a later clock and a larger cluster |
 //! | `time_limits` | the pauses at which the service behaves differently |
-//! | `variants` | the enum variants that were never exercised |
-//! | `counterexample`, `causes` | the kind of a mistake, its description and its remedy |
+//! | `variant_coverage` | the enum variants that were never exercised |
+//! | `counterexample`, `diagnosis` | the kind of a mistake, its description and its remedy |
 
 mod counterexample;
 mod diagnosis;
@@ -87,7 +87,7 @@ const FIRST_PASS_UPDATES: usize = 2;
 /// The exit code with which Rust's test harness reports a failure.
 const FAILED_TEST_EXIT_CODE: i32 = 101;
 
-/// Everything that a check has tried without finding a mistake.
+/// Everything that a check has covered without finding a mistake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     /// The searches, in their order.
@@ -101,7 +101,7 @@ pub struct Coverage {
 /// The statistics of one finished search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Searched {
-    /// The subject of the search, such as `model two-editors`.
+    /// What was searched, such as `model two-editors`.
     pub name: String,
     /// The number of updates in the longest history, including duplicates.
     pub updates: usize,
@@ -264,7 +264,7 @@ struct Search<'a> {
     /// The names of the `sometimes` properties that have held at least once.
     reached: BTreeSet<String>,
     decisions: Decisions,
-    /// The operations in the runs, by the version of the service that has made them.
+    /// The operations in the runs, by the version of the service to which they belong.
     used: BTreeMap<u32, Vec<ErasedOp>>,
     /// The time limits of the service that the search has found, or that the samples name.
     time_limits_ms: BTreeSet<u64>,
@@ -273,6 +273,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
+    /// Runs all searches in turn, and stops at the first failure.
     fn run(&mut self, samples: &Samples<ErasedService>) -> Result<(), Failure> {
         let models: Vec<_> =
             samples.models.iter().map(|model| samples.complete(model.clone())).collect();
@@ -283,6 +284,7 @@ impl Search<'_> {
         }
 
         let began = Instant::now();
+        // The first values of each search, to be replayed at the end when the clock has advanced.
         let mut early = Vec::new();
         if samples.operations.is_some() {
             let subject = Subject { queries: samples.queries.clone(), migration: None };
@@ -298,7 +300,7 @@ impl Search<'_> {
                 };
                 let mut first_pass = Search { settings, ..Search::default() };
                 first_pass.search_all("all scripts", scripts(), REPLICAS, Some(updates))?;
-                first_pass.search_upgrades(samples, false)?;
+                first_pass.search_upgrades(samples, /* includes_models */ false)?;
             }
 
             let findings =
@@ -342,7 +344,7 @@ impl Search<'_> {
             return Err(Failure::Description(problem.into()));
         }
 
-        self.search_upgrades(samples, true)?;
+        self.search_upgrades(samples, /* includes_models */ true)?;
         for (subject, values) in &early {
             environment::test_early_values(subject, values, began)?;
         }
@@ -477,7 +479,7 @@ impl Search<'_> {
         }
 
         let mut frontier = vec![History::new(replicas)];
-        scripts.check(&frontier[0], false)?;
+        scripts.check(&frontier[0], /* is_complete */ false)?;
         let mut histories = 0;
         let mut length = 0;
         let mut has_complete_run = false;
@@ -557,6 +559,7 @@ impl Search<'_> {
         Ok(())
     }
 
+    /// Fails if the deadline has passed, or if the frontier, which has `kept` histories, is too large.
     fn check_limits(&self, name: &str, kept: usize) -> Result<(), Failure> {
         let limit = if self.options.is_time_over() {
             "the time is over".to_owned()
@@ -586,7 +589,8 @@ impl Search<'_> {
         });
         self.used.entry(version).or_default().extend(used);
 
-        // Old operations have other names, and a migration can turn them into decisions.
+        // Skip the operations of an earlier version: their variants have other names, and a migration may
+        // turn them into operations that only `decide` produces now.
         if migration.is_none() {
             self.decisions.sent_kinds.extend(sent_kinds);
             for (kind, path) in sendable {
@@ -624,7 +628,8 @@ impl Search<'_> {
 
     /// Fails if a client could send a result of `decide` directly, or if every ordered update was declined.
     fn check_decisions(&self, samples: &Samples<ErasedService>) -> Result<(), Failure> {
-        // A single model can have only declined updates on purpose, and need not have all operations.
+        // Skip this if only models were searched, because a model may leave out operations, or have all of
+        // its updates declined on purpose.
         if samples.operations.is_none() {
             return Ok(());
         }

@@ -1,6 +1,8 @@
 //! Checks a value of the service against the properties that its author has declared in the samples. Also has
 //! one heuristic that needs no declared property: without concurrency, answers should usually not depend on
 //! the clocks or identifiers of clients.
+//!
+//! `mod.rs` defines *samples* and *record*.
 
 use super::{
     counterexample::{Mistake, short_debug},

@@ -1,6 +1,6 @@
 //! Generates random histories, to find mistakes that need more updates than the exhaustive search can cover.
-//! In each history, a few clients, the *authors*, make several updates each. `scripts.rs` lists the records
-//! from which this module chooses, and `shrink.rs` shortens a failing history.
+//! In each history, a few clients make several updates each. `scripts.rs` lists the records from which this
+//! module chooses, and `shrink.rs` shortens a failing history. `history.rs` defines *record* and *view*.
 
 use super::{
     Failure,
@@ -47,7 +47,7 @@ struct Style {
     /// The kinds of operations to leave out. A kind that the exhaustive search has not encountered is unknown
     /// here, so it is never left out.
     avoided_kinds: BTreeSet<String>,
-    /// The probability that an author has read all updates so far.
+    /// The probability that a client has read all updates so far.
     up_to_date: f64,
     /// Most pauses and errors of clocks are small multiples of this time.
     unit_ms: u64,
@@ -56,9 +56,11 @@ struct Style {
     has_wrong_clocks: bool,
 }
 
-struct Author {
-    /// The identifier of the author's next update.
+/// The state of one client between its updates.
+struct Session {
+    /// The identifier of the client's next update.
     id: RequestId,
+    /// The client's number, as passed to the function that generates the sample operations.
     number: u64,
     seen: Timestamp,
     clock_error_ms: i64,
@@ -72,27 +74,28 @@ impl Generator {
     /// Adds random records to an empty history, and checks it after each one.
     pub fn fill(&mut self, history: &mut History, scripts: &mut Scripts) -> Result<(), Failure> {
         let style = self.style();
-        let mut authors = self.authors(&style, history);
+        let mut sessions = self.sessions(&style, history);
         let mut now_ms = FIRST_TIME_MS + self.random.random_range(0..1 << PAUSE_BITS);
 
-        // The history can end up shorter, because an author may have no operation for the value that it sees.
+        // The history can end up shorter, because a client may have no operation for the value that it sees.
         for _ in 0..style.length {
             let pause_ms = self.pause_ms(&style);
             now_ms += pause_ms;
 
-            let index = self.random.random_range(0..authors.len());
-            let author = &mut authors[index];
+            let index = self.random.random_range(0..sessions.len());
+            let session = &mut sessions[index];
             if style.has_wrong_clocks && self.random.random_ratio(1, 8) {
-                author.clock_error_ms = self.clock_error_ms(&style);
+                session.clock_error_ms = self.clock_error_ms(&style);
             }
             let time_ms =
-                now_ms.saturating_add_signed(author.clock_error_ms).max(FIRST_TIME_MS / 2);
-            let client = Client { id: author.id, author: author.number, time_ms };
+                now_ms.saturating_add_signed(session.clock_error_ms).max(FIRST_TIME_MS / 2);
+            let client = Client { id: session.id, author: session.number, time_ms };
 
-            let view = self.view(&style, history, &author.seen);
+            let view = self.view(&style, history, &session.seen);
             let record = match self.maybe_duplicate(history) {
                 Some(record) => Some(record),
                 None => {
+                    // The leader has seen either the same updates as the client, or possibly more.
                     let leaders = [view.clone(), self.view(&style, history, &view.ts)];
                     let mut records = scripts.client_updates(history, &client, &view, &leaders)?;
                     let pauses_ms = [pause_ms.max(1)];
@@ -102,16 +105,17 @@ impl Generator {
             };
             let Some(record) = record else { continue };
 
-            if record.id == author.id {
-                author.seen = merged(&view.ts, &record.ts);
-                author.id.serial.number += self.random.random_range(1..4);
+            if record.id == session.id {
+                session.seen = merged(&view.ts, &record.ts);
+                session.id.serial.number += self.random.random_range(1..4);
             }
             *history = history.with(record);
-            scripts.check(history, true)?;
+            scripts.check(history, /* is_complete */ true)?;
         }
         Ok(())
     }
 
+    /// Draws the parameters of the next history.
     fn style(&mut self) -> Style {
         let is_long = self.random.random_ratio(1, LONG_ONE_IN);
         let length = if is_long { LONG_RECORDS } else { self.pick(&LENGTHS) };
@@ -140,12 +144,13 @@ impl Generator {
         }
     }
 
-    fn authors(&mut self, style: &Style, history: &History) -> Vec<Author> {
+    /// Draws the clients of the next history.
+    fn sessions(&mut self, style: &Style, history: &History) -> Vec<Session> {
         let mut numbers: Vec<u64> = (0..self.pick(&[8, 100])).collect();
         numbers.shuffle(&mut self.random);
         numbers.truncate(self.pick(&[2, 2, 3, 3, 4, 8]));
 
-        let author = |number| {
+        let session = |number| {
             // Use large identifiers as real clients do, but avoid the highest ones, which are reserved.
             let client = ClientId(self.random.random_range(1 << 32..u64::MAX - (1 << 32)));
             let serial = Serial {
@@ -154,14 +159,14 @@ impl Generator {
             };
             let clock_error_ms =
                 if style.has_wrong_clocks { self.clock_error_ms(style) } else { 0 };
-            Author {
+            Session {
                 id: RequestId { client, serial },
                 number,
                 seen: history.zero_ts(),
                 clock_error_ms,
             }
         };
-        numbers.into_iter().map(author).collect()
+        numbers.into_iter().map(session).collect()
     }
 
     /// Draws a pause: zero, of any magnitude, next to a time limit of the service, or based on the style's

@@ -1,5 +1,8 @@
 //! Simulates one replica: turns a sequence of events, such as applying an update or restarting, into calls of
 //! the service. Every value in the search remembers its events, so that a counterexample can be replayed.
+//!
+//! `history.rs` defines *record*, and `dynamic/erased/` the `Erased*` types, which stand for those of any
+//! service.
 
 use super::{history::Record, watchdog::watch};
 use crate::dynamic::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Migration};
@@ -76,6 +79,7 @@ impl Event {
 }
 
 impl Path {
+    /// Returns this path extended by one event.
     pub fn then(&self, event: Event) -> Self {
         Self(Some(Arc::new((self.clone(), event))))
     }
@@ -204,7 +208,8 @@ pub fn first_difference(one: &[ErasedAnswer], other: &[ErasedAnswer]) -> Option<
     one.iter().zip(other).position(|(one, other)| !is_same(one, other))
 }
 
-/// Compares two answers or values. A NaN equals nothing, so data with one are compared by their encodings.
+/// Compares two answers or values. A NaN equals nothing, so data that contain a NaN are compared by their
+/// encodings.
 pub fn is_same<T: Datum>(one: &T, other: &T) -> bool {
     let encoded = |data| encoding::encode_sorted::<ErasedService, T>(data).ok();
     one == other || has_nan(one) && encoded(one) == encoded(other)

@@ -1,5 +1,6 @@
 //! Generates the successors of a history: all records that can come next. They come from any sample operation
-//! of any client, or from the next request in a model. `history.rs` defines records and views.
+//! of any client, or from the next request in a model. `history.rs` defines *record* and *view*, and `mod.rs`
+//! defines *samples*, *script* and *model*. An operation's *kind* is its enum variant.
 //!
 //! For ordered updates, this module plays the consensus leader, and checks `Service::decide` along the way.
 //! The operation that `decide` returns is the *decision*. A *proposal* is a batch of ordered updates that the
@@ -39,7 +40,8 @@ const PAUSES_MS: [u64; 4] = [1_000, 86_400_000_000, 1, 3_600_000];
 /// The pause between two requests of a client in a model.
 const MODEL_PAUSE_MS: u64 = 1_000;
 
-/// The first client identifier for generated ordered updates. Each later position uses the next one.
+/// The first client identifier for generated ordered updates. Each further ordered update uses the next
+/// identifier.
 const FIRST_ORDERED_CLIENT: u64 = 100;
 
 /// The first client identifier for the updates that replicas issue themselves.
@@ -68,6 +70,7 @@ pub struct Scripts {
     accepted_causal: BTreeSet<String>,
 }
 
+/// Where the updates of the clients come from.
 enum Source {
     /// The samples, and those of the earlier version.
     Generated(Samples<ErasedService>, Option<Box<Samples<ErasedService>>>),
@@ -91,6 +94,7 @@ struct PlannedUpdate {
 pub struct Client {
     pub id: RequestId,
     /// The client's number, as passed to the function that generates the sample operations.
+    #[deprecated = "number"]
     pub author: u64,
     pub time_ms: u64,
 }
@@ -104,6 +108,7 @@ pub struct Decisions {
     pub sendable: BTreeMap<String, Path>,
     /// A run with a declined update.
     pub declined: Option<Path>,
+    /// Whether `decide` has accepted any update.
     pub has_accepted: bool,
 }
 
@@ -124,7 +129,8 @@ impl Scripts {
         Self::new(values, source)
     }
 
-    /// Returns the scripts of a model. In a search with a migration, the model is one of the earlier version.
+    /// Returns the scripts of a model. In a search with a migration, the model must belong to the service's
+    /// earlier version.
     pub fn from_model(values: Values, model: &Model<ErasedService>) -> Self {
         let mut clients = Vec::new();
         for (client, steps) in (0..).zip(&model.clients) {
@@ -168,7 +174,7 @@ impl Scripts {
     }
 
     /// Uses the same pause between all records. Such scripts rerun an earlier search with other times, so
-    /// they skip the slow tests.
+    /// they skip the slow tests of `values.rs`.
     pub fn with_pause(mut self, pause_ms: u64) -> Self {
         self.pauses_ms = [pause_ms; _];
         self.values.thorough_nodes_max = 0;
@@ -184,6 +190,7 @@ impl Scripts {
     }
 
     /// Checks a history whose last record is new, and notes that record's operations as covered.
+    /// `is_complete` says that a run may end here, so that the `finally` properties must hold.
     pub fn check(&mut self, history: &History, is_complete: bool) -> Result<(), Failure> {
         for operation in history.records().next_back().iter().flat_map(|r| [&r.sent, &r.decided]) {
             if !self.used.contains_key(&operation.kind) {
@@ -319,6 +326,7 @@ impl Scripts {
         Ok(())
     }
 
+    /// Returns whether the sample operations depend on the client's number.
     fn needs_client(&self) -> bool {
         let Source::Generated(samples, old_samples) = &self.source else { return false };
         samples.needs_client || old_samples.iter().any(|old| old.needs_client)
@@ -367,6 +375,7 @@ impl Scripts {
             let Some(list) = &samples.operations else { return Ok(Vec::new()) };
             self.values.call(path, "operations", value, || list(value, client))
         };
+
         let new = list(samples, &node.variants[0])?;
         let old =
             old_samples.as_ref().zip(node.old.first()).map(|(samples, old)| list(samples, old));
@@ -645,6 +654,7 @@ impl Scripts {
         Ok(record)
     }
 
+    /// Notes in [`Decisions`] whether an update was declined, and whether a client could forge its decision.
     fn note_decision(&mut self, before: &Path, record: &Record) -> Result<(), Failure> {
         let op = &record.decided.op;
         let path = || before.then(Event::Apply(Arc::new(record.clone())));
@@ -675,6 +685,7 @@ impl Scripts {
         sent: &SentUpdate<'_>,
         record: &Record,
     ) -> Result<(), Failure> {
+        // Compare the decision within the proposal with the one made after the proposal has been applied.
         let together = &record.decided.op;
         let after = history.view_from(record.prev.clone());
         let apart = self.decide(history, &after, &[], sent)?.decided;

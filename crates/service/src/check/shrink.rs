@@ -1,8 +1,12 @@
 //! Shrinks a failing random history to a short counterexample, by removing one record at a time for as long
 //! as the mistake remains.
 //!
-//! Operations and decisions depend on earlier records, so `scripts.rs` generates each remaining record again.
-//! This ensures that real clients could produce the shorter history.
+//! A record cannot simply be cut out, because the operation that a client chooses, and the result of
+//! `Service::decide`, depend on earlier records. So `scripts.rs` generates each remaining record again, which
+//! ensures that real clients could produce the shorter history.
+//!
+//! `history.rs` defines *record*, *history* and *view*. The *samples* are the test operations that the
+//! service provides.
 
 use super::{
     Counterexample, Failure, Mistake, Options,
@@ -13,8 +17,9 @@ use super::{
 use chinwag_proto::causal::RequestId;
 use std::slice;
 
-/// A client number that no random history uses. It has no session, so it can read any view of the history.
-const UNUSED_AUTHOR: u64 = 199;
+/// A client number that no random history uses. This client has written nothing that it would have to see, so
+/// it may read any causally closed subset of the history.
+const UNUSED_CLIENT: u64 = 199;
 
 /// Returns a counterexample with the same kind of mistake, from whose history no single record can be
 /// removed. After the deadline, it returns the shortest one so far.
@@ -40,19 +45,21 @@ pub fn shrink(
     while untried > 0 && !options.is_time_over() {
         untried -= 1;
         let kept = history.all() & !(1 << untried);
-        if try_shrink(&mut history, kept, false) {
+        if try_shrink(&mut history, kept, /* has_short_ids */ false) {
             untried = history.len();
         }
     }
 
     // Finally, try replacing the random client identifiers by short, readable ones.
     let all = history.all();
-    try_shrink(&mut history, all, true);
+    try_shrink(&mut history, all, /* has_short_ids */ true);
     found
 }
 
-/// Returns whether the shorter history's mistake has the same cause. A mistake that was blamed on a duplicate
-/// can turn out to be one of commutativity, if the duplicate merely allowed another order.
+/// Returns whether the shorter history's mistake has the same cause.
+///
+/// A failure that was blamed on a duplicate may really come from updates that do not commute. A duplicate
+/// gives its update a second timestamp, with which replicas can apply the updates in a new order.
 fn has_same_cause(shorter: Mistake, longer: Mistake) -> bool {
     let is_commutativity = matches!(shorter, Mistake::Commutativity | Mistake::ForcedCommutativity);
     shorter == longer || longer == Mistake::Duplicate && is_commutativity
@@ -75,18 +82,19 @@ fn rebuild(
         let pairs = || originals.iter().zip(shorter.records());
         // A client always sees its own earlier updates, even if the record through which it saw one is
         // removed.
-        let is_own = |old: &Record| old.id.client == record.id.client;
-        let causes = pairs().filter(|(old, _)| record.has_seen(old) || is_own(old));
+        let is_own = |prior: &Record| prior.id.client == record.id.client;
+        let causes = pairs().filter(|(prior, _)| record.has_seen(prior) || is_own(prior));
         let view =
             shorter.view_from(causes.fold(shorter.zero_ts(), |ts, (_, new)| merged(&ts, &new.ts)));
 
-        let duplicate_id = pairs().find(|(old, _)| old.id == record.id).map(|(_, new)| new.id);
+        let duplicate_id = pairs().find(|(prior, _)| prior.id == record.id).map(|(_, new)| new.id);
         let candidates = if let Some(id) = duplicate_id {
             duplicates(shorter).filter(|new| new.id == id).collect()
         } else if let Some(pause_ms) = record.pause_ms {
+            // An expiry or a tick, which a replica issues without a client.
             scripts.replica_updates(shorter, &view, &[pause_ms])?
         } else {
-            let earlier = originals.iter().filter(|old| is_own(old)).count() as u64;
+            let earlier = originals.iter().filter(|prior| is_own(prior)).count() as u64;
             let id =
                 if has_short_ids { RequestId::in_model(record.author, earlier) } else { record.id };
             let client = Client { id, author: record.author, time_ms: record.time_ms };
@@ -104,14 +112,15 @@ fn rebuild(
 
         originals.push(record);
         *shorter = shorter.with(new);
-        scripts.check(shorter, true)?;
+        scripts.check(shorter, /* is_complete */ true)?;
     }
 
-    // A mistake in `decide` or in the samples shows only while successors are generated, so generate them.
+    // Some mistakes, such as a panic in `decide` or in the function that lists the sample operations, show
+    // only while the possible next records are generated. So generate these, and discard them.
     let all = shorter.view_from(shorter.timestamp_of(shorter.all()));
     let client = Client {
-        id: RequestId::in_model(UNUSED_AUTHOR, 0),
-        author: UNUSED_AUTHOR,
+        id: RequestId::in_model(UNUSED_CLIENT, 0),
+        author: UNUSED_CLIENT,
         time_ms: FIRST_TIME_MS,
     };
     for record in shorter.records() {

@@ -1,6 +1,6 @@
 //! Discovers the time limits that are built into a service, such as the lifetime of a tombstone, by a binary
-//! search over the pause between two updates. `mod.rs` then searches scripts with exactly these pauses,
-//! because a random pause rarely falls between two limits that are close together.
+//! search over the pause between two updates. `mod.rs` then searches all short histories (*scripts*) with
+//! exactly these pauses, because a random pause rarely falls between two limits that are close together.
 
 use super::{
     environment::without_large_numbers,
@@ -45,7 +45,7 @@ pub fn find<'a>(subject: &Subject, paths: impl Iterator<Item = &'a Path>) -> BTr
     limits
 }
 
-/// Adds the first pauses at which the shape changes to `limits`.
+/// Finds the shortest pauses at which the shape changes, and adds them to `limits`.
 fn bisect_limits(shape: &dyn Fn(u64) -> Vec<u8>, limits: &mut BTreeSet<u64>) {
     let last = shape(PAUSE_MS_MAX);
     let mut low = 1;

@@ -8,6 +8,8 @@
 //! A set is *confluent* if all orders lead to the same value. Some sets are tested *thoroughly*, which adds
 //! the slow tests: storage, decoded operations and subscriptions. An *audit* compares digests of the stored
 //! data, as running replicas do.
+//!
+//! `history.rs` defines *record* and *history*. An update is *settled* once all members have it.
 
 use super::{
     Failure,
@@ -37,17 +39,17 @@ use std::{
 const NODES_MAX: usize = 40_000;
 
 /// Maximum number of confluent sets whose values are cached. Such a value is cheap to recompute, and the
-/// search is fastest if this cache fits into the processor's.
+/// search is fastest if this cache fits into the CPU cache.
 const RECENT_MAX: usize = 200;
 
 /// Maximum number of sets that are remembered as confluent. Their hashes take up to 36 MiB.
 const CONFLUENT_MAX: usize = 3_500_000;
 
 /// Maximum number of unequal values with equal answers that the search keeps for one set.
-const VARIANTS_MAX: usize = 64;
+const VALUES_MAX: usize = 64;
 
-/// Replaces [`VARIANTS_MAX`] for random histories.
-const RANDOM_VARIANTS_MAX: usize = 3;
+/// Replaces [`VALUES_MAX`] for random histories.
+const RANDOM_VALUES_MAX: usize = 3;
 
 /// Sets with up to this number of records get the slow tests: storage, decoded operations and subscriptions.
 const THOROUGH_RECORDS_MAX: u32 = 3;
@@ -74,12 +76,15 @@ pub struct Values {
     properties: Vec<NamedProperty>,
     /// The queries of the earlier version.
     pub old_queries: Vec<ErasedQuery>,
+    /// How many sets may get the slow tests.
     pub thorough_nodes_max: u64,
     mode: Mode,
+    /// The cached values of the sets that are not known to be confluent.
     nodes: HashMap<u64, Rc<Node>>,
-    /// The sets for which all orders have led to the same value. One order is enough to compute it again.
+    /// The sets for which all orders have led to the same value. One order is enough to compute that value
+    /// again.
     confluent: HashSet<u64>,
-    /// The latest values of confluent sets. `nodes` has those of the other sets.
+    /// The latest values of confluent sets. All three collections are keyed by the hash of a set.
     recent: HashMap<u64, Rc<Node>>,
     /// Whether [`Service::settled`] has ever changed a value. Until it has, only the slow tests call it.
     settles: bool,
@@ -102,6 +107,7 @@ pub enum Mode {
 pub struct Findings {
     /// The number of computed sets.
     pub nodes: u64,
+    /// The number of sets that got the slow tests.
     pub thorough_nodes: u64,
     /// The names of the `sometimes` properties that have held at least once.
     pub reached: BTreeSet<String>,
@@ -120,13 +126,14 @@ pub struct Findings {
     pub dependencies: BTreeMap<&'static str, (usize, String)>,
 }
 
-/// The values after one set of records.
+/// The values after one set of records. This is a node of the search graph, and not a machine.
 #[derive(Default)]
 pub struct Node {
     /// The distinct values that different orders lead to. There is at least one, and all give the same
     /// answers.
+    #[deprecated = "values"]
     pub variants: Vec<ReachedValue>,
-    /// The values of the earlier version, if all records belong to it.
+    /// The values of the earlier version, if all records come from that version.
     pub old: Vec<ReachedValue>,
     pub answers: Vec<ErasedAnswer>,
     /// The digest of the first value, unless the service opts out of audits.
@@ -269,6 +276,7 @@ impl Values {
 
         let before = self.node(history, set & !bit)?;
         let mut node = Node::default();
+        // The set has been checked before, so `is_thorough` is false.
         self.continue_with(&before, &event_after(history, set & !bit, record), &mut node, false)?;
         Ok(node)
     }
@@ -341,6 +349,7 @@ impl Values {
             .map_err(|panic| self.failure(path, panic.into()))
     }
 
+    /// Turns an error at the end of `path` into a counterexample.
     pub fn failure(&self, path: &Path, error: ReplayError) -> Failure {
         Counterexample::from_replay_error(&self.subject, &path.events(), error)
     }
@@ -368,7 +377,7 @@ impl Values {
             node.old.push(start(OpForm::Old)?);
         }
         let first = start(OpForm::Original)?;
-        self.add_value(node, first, true)
+        self.add_value(node, first, /* is_thorough */ true)
     }
 
     /// Applies an event to the values of `before`, and adds the results to `node`.
@@ -382,15 +391,15 @@ impl Values {
         let record = event.record().expect("a set grows by a record");
         let form = if is_thorough { OpForm::Decoded } else { OpForm::Original };
         let restarted = if is_thorough { before.restarted.as_ref() } else { None };
-        for variant in before.variants.iter().chain(restarted).filter(|v| v.can_receive(record)) {
-            let next = self.after(variant, event.clone(), form)?;
+        for reached in before.variants.iter().chain(restarted).filter(|v| v.can_receive(record)) {
+            let next = self.after(reached, event.clone(), form)?;
             self.add_value(node, next, is_thorough)?;
         }
 
         if record.decided.old.is_some() {
-            for variant in &before.old {
-                let next = self.after(variant, event.clone(), OpForm::Old)?;
-                if node.old.len() < VARIANTS_MAX
+            for reached in &before.old {
+                let next = self.after(reached, event.clone(), OpForm::Old)?;
+                if node.old.len() < VALUES_MAX
                     && !node.old.iter().any(|known| known.subsumes(&next))
                 {
                     node.old.push(next);
@@ -406,20 +415,21 @@ impl Values {
         Ok(())
     }
 
+    /// Returns the value after one more event.
     fn after(
         &self,
-        variant: &ReachedValue,
+        reached: &ReachedValue,
         event: Event,
         form: OpForm,
     ) -> Result<ReachedValue, Failure> {
-        let settled = match (&event, &variant.settled) {
+        let settled = match (&event, &reached.settled) {
             (Event::Settle(ts), earlier) => Some(merged(ts, earlier.as_ref().unwrap_or(ts))),
             (_, earlier) => earlier.clone(),
         };
 
-        let path = variant.path.then(event.clone());
+        let path = reached.path.then(event.clone());
         let value =
-            watch(&path, event.method(), || self.subject.value_after(&variant.value, &event, form));
+            watch(&path, event.method(), || self.subject.value_after(&reached.value, &event, form));
         let value = value.map_err(|reason| self.failure(&path, reason))?;
         Ok(ReachedValue { value, path, settled })
     }
@@ -429,17 +439,17 @@ impl Values {
     fn add_value(
         &mut self,
         node: &mut Node,
-        variant: ReachedValue,
+        reached: ReachedValue,
         is_thorough: bool,
     ) -> Result<(), Failure> {
-        let is_known = node.variants.iter().any(|known| known.subsumes(&variant));
+        let is_known = node.variants.iter().any(|known| known.subsumes(&reached));
         if is_known && !is_thorough {
             return Ok(());
         }
 
-        self.compare_answers(node, &variant)?;
+        self.compare_answers(node, &reached)?;
         if !is_known || self.findings.thorough_nodes <= AUDITED_NODES_MAX {
-            self.audit(node, &variant);
+            self.audit(node, &reached);
         }
         if is_known {
             return Ok(());
@@ -447,11 +457,11 @@ impl Values {
 
         for named @ (name, property) in &self.properties {
             match property {
-                Property::Always(_) => self.check_property(named, &variant)?,
+                Property::Always(_) => self.check_property(named, &reached)?,
                 Property::Sometimes(holds)
                     if !self.findings.reached.contains(name)
-                        && self.call(&variant.path, "a property", name, || {
-                            holds(&variant.value)
+                        && self.call(&reached.path, "a property", name, || {
+                            holds(&reached.value)
                         })? =>
                 {
                     self.findings.reached.insert(name.clone());
@@ -460,10 +470,9 @@ impl Values {
             }
         }
 
-        let variants_max =
-            if self.mode == Mode::Random { RANDOM_VARIANTS_MAX } else { VARIANTS_MAX };
-        if node.variants.len() < variants_max {
-            node.variants.push(variant);
+        let values_max = if self.mode == Mode::Random { RANDOM_VALUES_MAX } else { VALUES_MAX };
+        if node.variants.len() < values_max {
+            node.variants.push(reached);
         } else if self.mode == Mode::Exhaustive {
             self.findings.notes.insert(
                 "Some updates lead to more than 64 unequal values with equal answers. Further updates were \
@@ -474,9 +483,9 @@ impl Values {
     }
 
     /// Fails if a value gives other answers than the node. The node's first value defines its answers.
-    fn compare_answers(&self, node: &mut Node, variant: &ReachedValue) -> Result<(), Failure> {
-        let answers = watch(&variant.path, "answer", || self.subject.answers(&variant.value));
-        let answers = answers.map_err(|reason| self.failure(&variant.path, reason))?;
+    fn compare_answers(&self, node: &mut Node, reached: &ReachedValue) -> Result<(), Failure> {
+        let answers = watch(&reached.path, "answer", || self.subject.answers(&reached.value));
+        let answers = answers.map_err(|reason| self.failure(&reached.path, reason))?;
         let Some(first) = node.variants.first() else {
             node.answers = answers;
             return Ok(());
@@ -489,7 +498,7 @@ impl Values {
         Err(Counterexample::from_different_answers(
             &self.subject,
             one,
-            (variant.path.events(), answers),
+            (reached.path.events(), answers),
         ))
     }
 
@@ -497,9 +506,9 @@ impl Values {
     ///
     /// The search continues after a difference, because a wrong answer in a longer history would tell more
     /// about the cause.
-    fn audit(&mut self, node: &Node, variant: &ReachedValue) {
+    fn audit(&mut self, node: &Node, reached: &ReachedValue) {
         let Some(first) = node.variants.first() else { return };
-        let events = variant.path.events();
+        let events = reached.path.events();
         let records = || events.iter().filter_map(Event::record);
         let shortest = &mut self.findings.divergence;
         if shortest.as_ref().is_some_and(|known| known.updates.len() <= records().count()) {
@@ -511,10 +520,10 @@ impl Values {
             watch(path, "comparable", || value.digest(&applied).ok().flatten())
         };
         if let Some(expected) = node.digest.get_or_init(|| digest(first))
-            && let Some(found) = digest(variant)
+            && let Some(found) = digest(reached)
             && expected.compare(&found) == DigestComparison::Different
         {
-            *shortest = Some(Counterexample::from_divergence(&self.subject, [first, variant]));
+            *shortest = Some(Counterexample::from_divergence(&self.subject, [first, reached]));
         }
     }
 
@@ -532,7 +541,7 @@ impl Values {
                 let settled = self.after(before, Event::Settle(ts.clone()), OpForm::Original)?;
                 if !is_same(&settled.value, &before.value) {
                     self.settles = true;
-                    self.add_value(node, settled, false)?;
+                    self.add_value(node, settled, /* is_thorough */ false)?;
                 }
             }
         }

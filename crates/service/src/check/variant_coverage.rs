@@ -2,8 +2,11 @@
 //!
 //! The module walks the JSON form of each request alongside the schema of its type. A *place* is a path in
 //! the schema, such as `operation.Draw.shapes`, and a *pointer* is a JSON pointer into the request. The
-//! schema cannot see inside tagged enums. There, the module replaces a name by an unknown one, and reads the
-//! list of variants from serde's error message.
+//! schema comes from `schema/mod.rs`.
+//!
+//! The schema does not list the variants of an enum with `#[serde(tag)]`. To learn them, the module replaces
+//! the variant's name in a request by `?` and deserializes it. Serde's error, "unknown variant `?`, expected
+//! one of ...", then lists all variants.
 
 use crate::{
     dynamic::erased::{ErasedOp, ErasedQuery, ServiceVTable},
@@ -190,6 +193,7 @@ fn step_to(key: &str) -> String {
     format!("/{}", key.replace('~', "~0").replace('/', "~1"))
 }
 
+/// Returns `json` with `name` in place of the string, or of the only key of the object, at `pointer`.
 fn renamed(json: &Value, pointer: &str, name: &str) -> Value {
     let mut json = json.clone();
     match json.pointer_mut(pointer) {

@@ -21,6 +21,7 @@ thread_local! {
     static CALL: Arc<Mutex<Option<Call>>> = Arc::default();
 }
 
+/// The call of the service that is running, with the events before it and the number of polls so far.
 struct Call {
     path: Path,
     method: &'static str,

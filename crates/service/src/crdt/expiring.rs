@@ -1,6 +1,8 @@
 //! Values with a time to live. Reads never consult a clock, because clocks differ between replicas. Instead,
-//! a replica that finds overdue values removes them with a replicated update, an [`Expiry`]. The crate
-//! `chinwag-proto` decides which clock a replica trusts.
+//! a replica that finds overdue values removes them with a replicated update, an [`Expiry`].
+//! `src/node/expiry.rs` in `chinwag-proto` decides which clock a replica trusts.
+//!
+//! `mod.rs` defines *change*, and what a client *had seen*.
 
 use super::{Change, Data, DataTable, Field, Register};
 use chinwag_proto::{
@@ -12,7 +14,8 @@ use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, ops::RangeBounds};
 
-/// Maximum number of rows of one table in an [`Expiry`]. A replica handles no request while it applies one.
+/// Maximum number of rows of one table in an [`Expiry`]. A replica handles no request while it applies an
+/// expiry.
 const EXPIRY_ROWS_MAX: usize = 200;
 
 /// An [`Expiry`] takes no more rows from a table once their keys add up to this size, in bytes.
@@ -36,7 +39,7 @@ pub(crate) const NEVER_MS: u64 = 1 << 63;
 /// #     pub use chinwag_service::*;
 /// #     pub mod services { pub use chinwag_service::{demos::*, store::*}; }
 /// # }
-/// use chinwag::{AppliedUpdate, Service, data::{Expiring, Expiry}};
+/// use chinwag::{AppliedUpdate, Service, crdt::{Expiring, Expiry}};
 /// use serde::{Deserialize, Serialize};
 ///
 /// /// The room of each person who has reported in the last 30 seconds.
@@ -94,8 +97,8 @@ pub struct Expiry<K = String> {
 }
 
 impl<T: Datum, K: Key + Datum> Expiring<T, K> {
-    /// Writes an entry that expires after `ttl_ms` milliseconds, or never for `None`. Writing it again
-    /// renews it.
+    /// Writes an entry that expires after `ttl_ms` milliseconds, or never for `None`. Writing the entry again
+    /// restarts its time to live.
     pub fn set<Op>(
         &mut self,
         update: AppliedUpdate<'_, Op>,

@@ -1,5 +1,6 @@
 //! A list CRDT. An index would shift under concurrent insertions, so each element has a *place* instead: an
-//! immutable sort key, chosen between the places of its neighbours, as in Logoot.
+//! immutable sort key, chosen between the places of its neighbours, as in Logoot. The elements that one
+//! update inserts in a row form a *run*.
 
 use super::{Map, Register};
 use chinwag_proto::{
@@ -94,7 +95,8 @@ impl Place {
     /// give the same place, so prefer [`List::insert`], which allows several insertions in one update.
     pub fn between(before: Option<&Self>, after: Option<&Self>, id: RequestId) -> Self {
         let weight = before.or(after).map_or(0, |place| place.weight);
-        // A neighbour with a different weight is already ordered by it, so it does not constrain the path.
+        // A neighbour with a different weight is already ordered by that weight, and does not constrain the
+        // path.
         let steps = |place: &Self| (place.weight == weight).then(|| place.steps.clone());
         let [before, after] = [before, after].map(|place| place.and_then(steps));
         Self { weight, steps: steps_between(before.as_deref(), after.as_deref(), id) }
@@ -160,7 +162,8 @@ fn steps_between(before: Option<&[Step]>, after: Option<&[Step]>, id: RequestId)
             break;
         }
 
-        // This level has no room, so descend. Once the path leaves `after`, that no longer bounds it.
+        // This level has no room, so descend. Once the new path differs from `after`, it sorts before `after`
+        // whatever follows.
         let step = match (low, high) {
             (Some(low), _) => low,
             (None, Some(high)) if high.0 == 0 => high,

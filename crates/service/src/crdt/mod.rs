@@ -9,7 +9,7 @@
 //! #     pub use chinwag_service::*;
 //! #     pub mod services { pub use chinwag_service::{demos::*, store::*}; }
 //! # }
-//! use chinwag::{AppliedUpdate, Service, data::{Map, Register}};
+//! use chinwag::{AppliedUpdate, Service, crdt::{Map, Register}};
 //! use serde::{Deserialize, Serialize};
 //!
 //! /// The people in a lobby, each with their latest words.
@@ -42,17 +42,28 @@
 //! }
 //! ```
 //!
-//! A client *had seen* a change if the dependencies of its update (`prev`) cover the change's timestamp. A
-//! removal deletes exactly the changes that its client had seen, and every replica applies it after those
-//! changes. So there are no tombstones, and removed data takes no memory.
+//! A *change* is one write or addition, which is stored with the timestamps of its update. A client *had
+//! seen* a change if the dependencies of its update (`prev`) cover the change's timestamp. A removal deletes
+//! exactly the changes that its client had seen, and every replica applies it after those changes. So there
+//! are no tombstones, and removed data takes no memory.
 //!
 //! One update can make any number of changes. They take effect in program order, as in a `Vec` or a
-//! `BTreeMap`, and reads show them at once. But a change must not depend on such a read, because the read
+//! `BTreeMap`, and reads show them immediately. But a change must not depend on such a read, because the read
 //! also shows the concurrent updates that this replica happens to have.
 //!
 //! # Data larger than memory
 //!
 //! A [`Map`] is always in memory. For more data, keep these types in the rows of a [`DataTable`].
+//!
+//! # Where things are
+//!
+//! | File | Content |
+//! |---|---|
+//! | `mod.rs` | [`Register`], [`Map`] and [`Set`]; the rule that picks the winner of concurrent writes |
+//! | `list.rs`, `sum.rs` | [`List`] and [`Sum`] |
+//! | `table.rs`, `rows.rs` | [`DataTable`], and the JSON form of its rows |
+//! | `expiring.rs` | [`Expiring`], a map whose entries have a time to live |
+//! | `stamps.rs` | [`Stamps`]: why a retried update has several timestamps, one for each *duplicate* record |
 
 mod expiring;
 mod list;
@@ -329,7 +340,7 @@ impl<T: Datum> Register<T> {
     }
 
     /// Returns a small set of *witnesses*: updates such that a client which has seen all of them has seen
-    /// every value. Usually these are the latest update in each timestamp entry.
+    /// every value. Usually these are the latest update that each replica has accepted.
     pub(super) fn witnesses(&self) -> BTreeSet<RequestId> {
         let mut latest = BTreeMap::new();
         let mut known = Timestamp::zero(1);
@@ -370,7 +381,7 @@ impl<T: Datum> Data for Register<T> {
 /// A map in which additions win over concurrent removals.
 ///
 /// A removal deletes the changes of the entry that its client had seen. If another client changes the entry
-/// at the same time, the entry stays, with that change only.
+/// concurrently, the entry stays, with that change only.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(bound = "K: Datum + Ord, V: Data")]
 pub struct Map<K: Ord, V>(BTreeMap<K, Entry<V>>);

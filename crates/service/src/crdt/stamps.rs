@@ -1,4 +1,4 @@
-//! The timestamps of an update, for services that distinguish concurrent updates from ordered ones.
+//! The timestamps of an update, for services that distinguish concurrent updates from causally related ones.
 
 use chinwag_proto::causal::Timestamp;
 use serde::{Deserialize, Serialize};

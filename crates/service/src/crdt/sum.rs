@@ -1,4 +1,6 @@
 //! A counter CRDT that can be reset: a removal undoes exactly the additions that its client had seen.
+//!
+//! `mod.rs` defines *change*, and what a client *had seen*.
 
 use super::{Changes, Data};
 use chinwag_proto::{

@@ -1,4 +1,7 @@
 //! A table of CRDTs, for data that does not fit into memory. Storing the rows on disk is left to [`Table`].
+//!
+//! `mod.rs` defines *change*, and what a client *had seen*. A *duplicate* is a second record of a retried
+//! update: see `stamps.rs`.
 
 use super::{Data, Field};
 use chinwag_proto::{
@@ -23,7 +26,7 @@ use std::{collections::BTreeSet, fmt, ops::Deref};
 /// #     pub use chinwag_service::*;
 /// #     pub mod services { pub use chinwag_service::{demos::*, store::*}; }
 /// # }
-/// use chinwag::{AppliedUpdate, Service, data::{DataTable, Register}};
+/// use chinwag::{AppliedUpdate, Service, crdt::{DataTable, Register}};
 /// use serde::{Deserialize, Serialize};
 ///
 /// #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -1,4 +1,7 @@
 //! Small services to learn from and to try a cluster with. `counter.rs` is the simplest one.
+//!
+//! `or_set.rs` shows how to detect concurrent updates, `bulletin_board.rs` relies on causal order, and
+//! `bank.rs` needs consensus.
 
 mod bank;
 mod bulletin_board;

@@ -55,6 +55,7 @@ pub fn parse_data<P: Part>(
 /// Estimates how many bytes the JSON tree of `text` would take, without parsing it. The tree can be far
 /// larger than the text: `{"":0}` takes over 600 bytes.
 pub fn tree_bytes(text: &[u8]) -> usize {
+    // Count in units of one `Value`. An object or an array allocates room for several of them.
     let mut values = 0;
     let mut is_in_string = false;
     let mut bytes = text.iter();
@@ -118,8 +119,8 @@ fn write_with(
 struct QuotingFormatter {
     /// True inside a string. An integer that is the key of an object is already quoted.
     is_in_string: bool,
-    /// For each remaining integer in output order, whether its type can read it back from a string. If this
-    /// is empty, all can.
+    /// For each remaining integer in output order, whether its type can read it back from a string. Once this
+    /// list is exhausted, the answer is yes for every integer.
     typed: std::vec::IntoIter<bool>,
 }
 

@@ -5,7 +5,8 @@
 //! |---|---|
 //! | [`erased`] | one type for all services, so that the runtime is compiled once; migrations |
 //! | [`ValueDigest`] | compares the values of replicas |
-//! | [`json`], [`view`] | the data of a service, and the tables of a replica, as JSON |
+//! | [`json`], [`view`] | the data of a service, and the protocol state of a replica, as JSON |
+//! | [`check_json_fields`] | rejects unknown and duplicate fields in JSON |
 
 // A cast that silently truncates a length would make stored or sent data unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]

@@ -67,6 +67,7 @@ enum Step<'a> {
 }
 
 impl Suspects {
+    /// Collects the fields of `given`, the request, that are missing in `written`, the serialised result.
     fn find<'a>(&mut self, given: &'a Value, written: &Value, path: &mut Vec<Step<'a>>) {
         for (index, item) in given.as_array().into_iter().flatten().enumerate() {
             path.push(Step::Index(index));

@@ -39,7 +39,8 @@ pub enum DigestComparison {
     Equal,
     /// The values differ.
     Different,
-    /// The values differ only in the order of a collection that can be a list or a set.
+    /// The values differ only in the order within a collection whose type is unknown, so that the order may
+    /// or may not matter.
     Reordered,
 }
 
@@ -93,6 +94,7 @@ enum Pass {
     Exact,
 }
 
+/// The byte that precedes each item in the input of the hash function.
 #[derive(Clone, Copy)]
 enum Tag {
     Bool,
@@ -222,6 +224,7 @@ impl DigestWriter {
         }
     }
 
+    /// Starts a collection, as a set or as a list depending on `order` and on the pass.
     fn begin(&mut self, order: SequenceOrder) -> Result<Compound<'_>, DataError> {
         self.descend()?;
         self.has_unknown_order |= order == SequenceOrder::Unknown;
@@ -254,7 +257,7 @@ struct Compound<'a> {
 }
 
 impl Compound<'_> {
-    /// Writes an element, or the value that ends an entry.
+    /// Writes an element, or the value of a map entry whose key has just been written.
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> WriteResult {
         self.writer.write(value)?;
         if self.outer.is_some() {

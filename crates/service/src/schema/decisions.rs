@@ -3,6 +3,8 @@
 //!
 //! These variants are *decisions*: operations that [`Service::decide`] produces as the outcome of an ordered
 //! update. They are found by building sample values of each variant, and asking the service about them.
+//!
+//! `mod.rs` explains the tracer that builds these values.
 
 use super::{Choice, Names, RUNS_MAX, Shape, Tracer, Walk, next_choices, trace};
 use chinwag_proto::service::{Encoding, Service};
@@ -59,6 +61,7 @@ impl Decisions {
         error
     }
 
+    /// Sorts the variants of the enum at `path` into decisions and operations of clients.
     fn visit(&mut self, path: &[usize]) {
         let reached = trace(self.run, self.encoding, path, Vec::new(), None);
         let Some((Shape::Enum(names), _)) = reached.and_then(|tracer| tracer.found) else { return };

@@ -1,6 +1,6 @@
 //! Generates JSON Schemas from the types of a service, for the OpenAPI description of the HTTP API.
-//! `dynamic/json.rs` reads and writes the JSON that they describe. The parent module defines *place* and
-//! *sample*.
+//! `dynamic/json.rs` reads and writes the JSON that they describe. The parent module defines *tracer*,
+//! *place* and *sample*.
 //!
 //! The crate `schemars` would require another derive on each of the user's types. The tracer needs none, but
 //! it cannot see doc comments or the format of a string. Where it cannot determine a type, the schema allows

@@ -4,16 +4,20 @@
 //! A *place* is a location inside a type, such as `operation.Add.urgent`. A schema has one line for each
 //! place, such as `operation.Add.urgent: bool`.
 //!
-//! Each *run* of the deserializer steers it along a path to one place, and records what the type asks for
-//! there. Fields and variants are reached directly by name. But to reach an element of a tuple or the value
-//! of a map, the tracer must first supply the values before it. For those it tries *samples* until the type
-//! accepts one. A place that cannot be reached is [`OPAQUE`], and the other places are still described. The
-//! crate `serde-reflection` would need the user to provide the samples.
+//! The *tracer* is a fake deserializer. In each *run*, it steers the type's `Deserialize` along a path to one
+//! place, and records what the type asks for there. Fields and variants are reached directly by name. But to
+//! reach an element of a tuple or the value of a map, the tracer must first supply the values before it. For
+//! those it tries *samples*, which are fixed example values, until the type accepts one. A place that cannot
+//! be reached is [`OPAQUE`], and the other places are still described. The crate `serde-reflection` would
+//! need the user to provide the samples.
 //!
 //! Schemas are stored on disk, and a new sample can change them. So adding a sample requires a new disk
 //! format version.
+//!
+//! `json_schema.rs` uses the same tracer to generate JSON Schemas, and `decisions.rs` to find the operations
+//! that no client can send.
 
-// A truncated length makes stored or sent data unreadable.
+// An `as` cast can change a number silently, which would make a stored schema wrong.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod decisions;
@@ -205,6 +209,7 @@ impl Walk {
         }
     }
 
+    /// Returns the shape at the end of `path`, the name of its serde visitor, and the samples that led there.
     fn reach(
         &self,
         path: &[usize],
@@ -246,6 +251,7 @@ fn next_choices(mut choices: Vec<Choice>) -> Option<Vec<Choice>> {
     Some(choices)
 }
 
+/// The names of a struct's fields or of an enum's variants.
 type Names = &'static [&'static str];
 
 /// What a type asks its deserializer for at one place.
@@ -264,6 +270,7 @@ enum Shape {
 }
 
 impl Shape {
+    /// Returns the names of the places directly inside this one.
     fn parts(self) -> Vec<String> {
         let names: Names = match self {
             Self::Scalar(_) => &[],
@@ -361,6 +368,7 @@ impl Tracer {
         self.step(Shape::Scalar(name), "").map(|_| self.choose(count))
     }
 
+    /// Returns which of `count` samples to supply next: the one that `choices` prescribes, or else the first.
     fn choose(&mut self, count: usize) -> usize {
         if self.chosen == self.choices.len() {
             self.choices.push(Choice { index: 0, count });
@@ -369,6 +377,7 @@ impl Tracer {
         self.choices[self.chosen - 1].index
     }
 
+    /// Enters a compound type, and returns the elements to supply to it.
     fn parts(&mut self, shape: Shape, visitor: &'static str) -> Result<Parts<'_>, Stop> {
         let target = self.step(shape, visitor)?;
         let count = match (shape, target) {
@@ -380,6 +389,7 @@ impl Tracer {
         Ok(Parts { tracer: self, next: 0, count, target })
     }
 
+    /// Enters a struct. At the end of the path, tests whether the `omitted` field is required, if one is set.
     fn fields<'de, V: Visitor<'de>>(
         &mut self,
         shape: Shape,

@@ -1,8 +1,8 @@
 //! Simplifies a batch before `mod.rs` applies it, so that it scans each collection at most once.
 //!
-//! A change of one kind replaces the key's values of all other kinds: a `Put`, for example, clears a set
-//! under the same key. Without this step, each of a thousand changes to one key would scan all elements that
-//! survive because the client has not seen them.
+//! A *change* is one operation of the batch. A change of one kind replaces the key's values of all other
+//! kinds: a `Put`, for example, clears a set under the same key. Without this step, each of a thousand
+//! changes to one key would scan all elements that survive because the client has not seen them.
 
 use super::StoreOp;
 use std::{

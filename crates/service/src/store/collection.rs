@@ -1,5 +1,8 @@
 //! Stores counters, sets, maps and lists with one row per addition or element, so that changing one element
 //! does not read the others. Each row is a `crdt::Register`, which merges concurrent writes.
+//!
+//! A *change* is one write that a register stores, with its timestamps: see `crdt/mod.rs`. `zones.rs`
+//! explains *zones* and `zone_rows`, and `conditions.rs` explains *versions*.
 
 use super::{
     Expired, StoreOp, Version,
@@ -244,7 +247,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
     }
 
     pub fn merge_duplicate<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &str, name: &N) {
-        // The row is missing if an update that covers the first timestamp has removed it.
+        // The row is missing if an update that has seen the original record has removed it.
         if let Some(row) = self.table.rows.get_mut(&(key.to_owned(), name.clone())) {
             row.merge_duplicate(update.id, update.ts);
         }

@@ -84,7 +84,7 @@ impl Version {
     }
 
     /// Returns the version of a key whose only value has this time to live. It does not depend on the update,
-    /// so that a renewal keeps it.
+    /// so that writing the same value again, to extend its life, keeps the version.
     pub fn from_expiring(value: &Blob, ttl_ms: u64) -> Self {
         Self(match value {
             Blob::Text(text) => xxh3_64_with_seed(text.as_bytes(), ttl_ms),
@@ -134,8 +134,8 @@ impl KeyRow {
         Version((rows + folded + texts).0)
     }
 
-    /// Returns a digest of the values for detecting renewals, if the key has only texts and bytes and one of
-    /// them expires. Unlike the version, the digest depends on the order of the values.
+    /// Returns a digest of the values for detecting renewals (see `watch.rs`), if the key has only texts and
+    /// bytes and one of them expires. Unlike the version, the digest depends on the order of the values.
     pub(super) fn digest_if_expiring(&self) -> Option<u64> {
         let expires = self.text.values().any(|timed| timed.ttl_ms.is_some());
         let chain = |digest, version: u64| xxh3_64_with_seed(&version.to_le_bytes(), digest);
@@ -185,13 +185,13 @@ impl Store {
 }
 
 impl KeyState {
-    fn new(content: &KeyRow) -> Self {
-        let mut values = content.text.values().map(|timed| &timed.value);
-        let text = match (values.next(), values.next(), &content.tallies) {
+    fn new(key_row: &KeyRow) -> Self {
+        let mut values = key_row.text.values().map(|timed| &timed.value);
+        let text = match (values.next(), values.next(), &key_row.tallies) {
             (Some(Blob::Text(text)), None, None) => Some(text.clone()),
             _ => None,
         };
-        Self { is_present: true, text, version: Some(content.version()) }
+        Self { is_present: true, text, version: Some(key_row.version()) }
     }
 
     fn has_version_in(&self, versions: &[Version]) -> bool {

@@ -1,24 +1,25 @@
 //! Compacts counters. Each addition has its own row, so that a deletion can undo exactly the additions that
 //! its client had seen. To keep these rows from piling up, a [`Fold`] replaces old additions by their sum. A
-//! counter with enough rows to need this is *long*, and a *pass* folds all long counters in key order.
+//! counter with enough rows to need this is *long*, and a *pass* folds all long counters in key order. The
+//! thresholds are in `Limits` in `mod.rs`.
 //!
 //! A deletion removes a folded sum only if its client had seen every addition in it. Replicas must therefore
 //! agree on which additions are folded, so the consensus leader issues each fold as a *tick*: an ordered
 //! update that a timeout triggers.
 //!
 //! A fold must also commute with a concurrent deletion, which leaves no trace once it is applied. The sum is
-//! therefore attached to a few of the folded additions, its *witnesses*: the latest addition in each
-//! timestamp entry. A deletion that has seen the witnesses has seen all other folded additions. It removes
-//! the witnesses, and with them the sum, whether it is applied before or after the fold.
+//! therefore attached to a few of the folded additions, its *witnesses*: the latest addition that each
+//! replica has accepted. A deletion that has seen the witnesses has seen all other folded additions. It
+//! removes the witnesses, and with them the sum, whether it is applied before or after the fold.
 
 use super::{CollectionStats, Store, StoreOp, ValueKind, collection::Name};
 use crate::crdt::{Data, Register};
 use chinwag_proto::{
-    causal::{RequestId, Timestamp},
+    causal::{ClientId, RequestId, Serial, Timestamp},
     service::Timeout,
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, num::Wrapping, ops::Bound};
+use std::{cmp::Ordering, collections::BTreeSet, num::Wrapping, ops::Bound};
 
 /// An addition is folded only after all members have had it for this time, in milliseconds. Until then, a
 /// client that has read the counter can delete exactly the sum that it has read.
@@ -28,8 +29,8 @@ pub const FOLD_AFTER_MS: u64 = 10_000;
 /// so many. A fold that would exceed the limit leaves its additions in their rows.
 const WITNESSES_MAX: usize = 256;
 
-/// The name of an addition's row: its time to live in milliseconds, and its update. The time is zero for the
-/// additions that never expire, and only these are folded.
+/// The name of an addition's row: its time to live in milliseconds, and its update. The time to live is zero
+/// for the additions that never expire, and only these are folded.
 pub(super) type AdditionName = (u64, RequestId);
 
 /// The update that replaces old additions to a counter by their sum. Only the consensus leader issues it.
@@ -129,11 +130,11 @@ impl Store {
     fn next_fold(&self) -> Option<Fold> {
         let (key, after) = self.next_to_fold()?;
         let old = self.folding.old.clone()?;
-        let tallies = self.keys.rows.get(&key)?.tallies.clone()?;
+        let key_stats = self.keys.rows.get(&key)?.tallies.clone()?;
 
         // Start from the sum of the earlier folds, unless a tombstone hides it.
         let hidden = self.marks.hiding(&key, ValueKind::Counter);
-        let mut additions = tallies.folded;
+        let mut additions = key_stats.folded;
         hidden.iter().for_each(|seen| additions.forget(seen));
         let earlier = additions.latest().cloned().unwrap_or_default();
         let earlier_witnesses = additions.ids().collect();
@@ -147,7 +148,7 @@ impl Store {
         let mut last = LAST_ID;
         // Rows that a tombstone hides count towards the limit of a step, because the fold removes them too.
         let start = Bound::Included((0, first));
-        let rows = self.collections.counters.rows(&key, &tallies.counter, start, Vec::new());
+        let rows = self.collections.counters.rows(&key, &key_stats.counter, start, Vec::new());
         for (number, (name, row)) in rows.take_while(|((ttl_ms, _), _)| *ttl_ms == 0).enumerate() {
             let is_deleted = hidden.iter().any(|seen| row.has_change_seen_by(seen));
             if row.has_change_seen_by(&old) && !is_deleted {
@@ -177,23 +178,24 @@ impl Store {
         Some(fold)
     }
 
+    /// Removes the rows of the folded additions, attaches their sum to the witnesses, and advances the pass.
     pub(super) fn apply_fold(&mut self, fold: &Fold) {
         let Fold { key, first, last, old, sum, witnesses } = fold;
         let hidden: Vec<_> =
             self.marks.hiding(key, ValueKind::Counter).into_iter().cloned().collect();
 
-        self.change(key, |content, collections| {
-            let Some(tallies) = &mut content.tallies else { return };
-            let mut additions: Register<FoldedSum> = std::mem::take(&mut tallies.folded);
+        self.change(key, |key_row, collections| {
+            let Some(key_stats) = &mut key_row.tallies else { return };
+            let mut additions: Register<FoldedSum> = std::mem::take(&mut key_stats.folded);
             let names = (0, *first)..=(0, *last);
-            for row in collections.counters.take(key, &mut tallies.counter, names, old) {
+            for row in collections.counters.take(key, &mut key_stats.counter, names, old) {
                 additions.append(row.map(|_| FoldedSum::default()));
             }
 
             // Reads do not apply a key's tombstones to its folded sum, so drop the deleted additions now.
             hidden.iter().for_each(|seen| additions.forget(seen));
             additions.retain(|id| witnesses.contains(&id));
-            tallies.folded = additions.map(|_| sum.clone());
+            key_stats.folded = additions.map(|_| sum.clone());
         });
 
         self.folding.pass = Some(match *last {
@@ -213,13 +215,13 @@ impl Store {
 
 /// The greatest possible identifier, as the upper bound of a range of additions.
 pub(super) const LAST_ID: RequestId = RequestId {
-    client: chinwag_proto::causal::ClientId(u64::MAX),
-    serial: chinwag_proto::causal::Serial { incarnation: u128::MAX, number: u64::MAX },
+    client: ClientId(u64::MAX),
+    serial: Serial { incarnation: u128::MAX, number: u64::MAX },
 };
 
 /// An arbitrary total order, for sorting only.
 impl Ord for Fold {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+    fn cmp(&self, other: &Self) -> Ordering {
         let [own, others] = [self, other]
             .map(|fold| (&fold.key, fold.first, fold.last, &fold.sum, &fold.witnesses));
         own.cmp(&others).then_with(|| self.old.total_cmp(&other.old))
@@ -227,7 +229,7 @@ impl Ord for Fold {
 }
 
 impl PartialOrd for Fold {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }

@@ -4,6 +4,9 @@
 //!
 //! A tombstone hides exactly the changes that the deletion's dependencies cover. All of these were applied
 //! before the deletion, so it does not matter when a row is freed, and writes can ignore tombstones.
+//!
+//! A *change* in a row is one stored write with its timestamps: see `crdt/mod.rs`. The tombstones are kept in
+//! `Store::marks`, and `Limits` in `mod.rs` sets the size of a step.
 
 use super::{
     Collections, KeyRow, KeyStats, Store, ValueKind, collection::Name, counters::AdditionName,
@@ -17,7 +20,8 @@ use chinwag_proto::{
 use serde::{Deserialize, Serialize, Serializer};
 use std::{borrow::Cow, collections::BTreeMap, ops::Bound};
 
-/// Maximum number of keys and prefixes with tombstones. Beyond it, a deletion frees all of its rows at once.
+/// Maximum number of keys and prefixes with tombstones. Beyond it, a deletion frees all of its rows
+/// immediately.
 pub(super) const TOMBSTONES_MAX: usize = 16 << 10;
 
 /// Large rows take longer to read, so a [`Budget`] is charged one extra row for every this many bytes.
@@ -58,12 +62,12 @@ pub(super) struct Budget {
     own: Option<RequestId>,
 }
 
-/// A view of the store without deleted rows. It is equal at all replicas that have applied the same updates,
+/// The store without its deleted rows. It is equal at all replicas that have applied the same updates,
 /// however far their garbage collection has come.
 pub(super) struct VisibleStore<'a>(pub &'a Store);
 
 impl Store {
-    /// Returns the budget for one change of the update `id`, which has `changes` changes in total.
+    /// Returns the budget for one operation of the update `id`, whose batch has `changes` operations.
     pub(super) fn budget(&self, id: RequestId, changes: usize) -> Budget {
         // A service that contains the store can apply several operations with one update.
         let own = self.last_update.filter(|last| *last == id);
@@ -71,7 +75,7 @@ impl Store {
             return Budget { rows: usize::MAX, own };
         }
 
-        // Even in a large batch, each change can free a small collection, so that few tombstones are left.
+        // Even in a large batch, each operation can free a small collection, so that few tombstones are left.
         let rows_min = self.limits.step_rows / 64;
         Budget { rows: (self.limits.step_rows / changes).max(rows_min), own }
     }
@@ -112,11 +116,13 @@ impl Store {
     }
 
     /// Returns the row of a key without the changes that tombstones hide, or `None` if nothing is left.
+    #[deprecated = "visible_row"]
     pub(super) fn content(&self, key: &str) -> Option<Cow<'_, KeyRow>> {
         self.visible(key, self.keys.rows.get(key)?)
     }
 
-    /// Returns the keys in a range, each with its [`Store::content`].
+    /// Returns the keys in a range, each with its [`Store::visible_row`].
+    #[deprecated = "visible_rows"]
     pub(super) fn contents(
         &self,
         keys: (Bound<String>, Bound<String>),
@@ -136,11 +142,11 @@ impl Store {
             return Some(row);
         }
 
-        let mut content = row.into_owned();
-        hidden.iter().for_each(|seen| content.text.forget(seen));
-        if let Some(tallies) = &mut content.tallies {
+        let mut key_row = row.into_owned();
+        hidden.iter().for_each(|seen| key_row.text.forget(seen));
+        if let Some(stats) = &mut key_row.tallies {
             let Collections { counters, sets, maps, lists } = &self.collections;
-            let KeyStats { counter, folded, set, map, list } = &mut **tallies;
+            let KeyStats { counter, folded, set, map, list } = &mut **stats;
             hidden.iter().for_each(|seen| folded.forget(seen));
             counters.recount(key, counter, self.marks.hiding(key, ValueKind::Counter));
             sets.recount(key, set, self.marks.hiding(key, ValueKind::Set));
@@ -148,8 +154,8 @@ impl Store {
             lists.recount(key, list, self.marks.hiding(key, ValueKind::List));
         }
 
-        content.drop_empty_stats();
-        (!content.is_empty()).then_some(Cow::Owned(content))
+        key_row.drop_empty_stats();
+        (!key_row.is_empty()).then_some(Cow::Owned(key_row))
     }
 
     /// Frees the keys under a prefix, and stores the tombstone if the budget runs out first.
@@ -170,9 +176,9 @@ impl Store {
             }
 
             self.delete_collections(&key, &tombstone.seen, ValueKind::Whole, budget);
-            self.change(&key, |content, _| {
-                budget.charge(content.text.values().map(|timed| timed.value.len()).sum());
-                budget.delete(&mut content.text, &tombstone.seen);
+            self.change(&key, |key_row, _| {
+                budget.charge(key_row.text.values().map(|timed| timed.value.len()).sum());
+                budget.delete(&mut key_row.text, &tombstone.seen);
             });
         }
     }
@@ -187,23 +193,17 @@ impl Store {
         let Tombstone { seen, next } = &mut tombstone;
         let mut remaining = NextRows::default();
 
-        self.change(key, |content, Collections { counters, sets, maps, lists }| {
-            let Some(tallies) = &mut content.tallies else { return };
+        self.change(key, |key_row, Collections { counters, sets, maps, lists }| {
+            let Some(stats) = &mut key_row.tallies else { return };
             if next.counter.is_some() {
-                tallies.folded.forget(seen);
+                stats.folded.forget(seen);
             }
 
             remaining = NextRows {
-                counter: counters.free(
-                    key,
-                    &mut tallies.counter,
-                    seen,
-                    next.counter.take(),
-                    budget,
-                ),
-                set: sets.free(key, &mut tallies.set, seen, next.set.take(), budget),
-                map: maps.free(key, &mut tallies.map, seen, next.map.take(), budget),
-                list: lists.free(key, &mut tallies.list, seen, next.list.take(), budget),
+                counter: counters.free(key, &mut stats.counter, seen, next.counter.take(), budget),
+                set: sets.free(key, &mut stats.set, seen, next.set.take(), budget),
+                map: maps.free(key, &mut stats.map, seen, next.map.take(), budget),
+                list: lists.free(key, &mut stats.list, seen, next.list.take(), budget),
             };
         });
 
@@ -302,20 +302,20 @@ impl Serialize for VisibleStore<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Store { collections: Collections { counters, sets, maps, lists }, marks, .. } = self.0;
         let entries =
-            self.0.contents((Bound::Unbounded, Bound::Unbounded)).map(|(key, content)| {
-                let rows = content.tallies.as_ref().map(|tallies| {
+            self.0.contents((Bound::Unbounded, Bound::Unbounded)).map(|(key, key_row)| {
+                let rows = key_row.tallies.as_ref().map(|stats| {
                     (
                         counters.serialized(
                             &key,
-                            &tallies.counter,
+                            &stats.counter,
                             marks.hiding(&key, ValueKind::Counter),
                         ),
-                        sets.serialized(&key, &tallies.set, marks.hiding(&key, ValueKind::Set)),
-                        maps.serialized(&key, &tallies.map, marks.hiding(&key, ValueKind::Map)),
-                        lists.serialized(&key, &tallies.list, marks.hiding(&key, ValueKind::List)),
+                        sets.serialized(&key, &stats.set, marks.hiding(&key, ValueKind::Set)),
+                        maps.serialized(&key, &stats.map, marks.hiding(&key, ValueKind::Map)),
+                        lists.serialized(&key, &stats.list, marks.hiding(&key, ValueKind::List)),
                     )
                 });
-                (key, (content, rows))
+                (key, (key_row, rows))
             });
 
         serializer.collect_map(entries)

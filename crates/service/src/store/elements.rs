@@ -28,7 +28,7 @@ pub struct ElementPage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Elements {
     /// The elements of this page. After concurrent updates of different kinds, a key can hold a set, a map
-    /// and a list at once, and they are returned in that order.
+    /// and a list side by side, and they are returned in that order.
     pub values: Vec<StoreValue>,
     /// The number of all elements of the key, on all pages.
     pub total: u64,
@@ -77,23 +77,23 @@ impl Store {
         after: Option<Rank>,
         limit: Option<u32>,
     ) -> Elements {
-        let Some(content) = self.content(key) else { return Elements::default() };
-        let all = content.text.ranks().map(Some).zip(content.text.values());
+        let Some(key_row) = self.content(key) else { return Elements::default() };
+        let all = key_row.text.ranks().map(Some).zip(key_row.text.values());
         let values = all.filter(|(rank, _)| *rank > after).map(|(rank, timed)| {
             (ElementCursor::Value(rank), timed.value.clone().into(), timed.ttl_ms)
         });
-        Elements::fill(values, limit, content.text.ranks().count() as u64)
+        Elements::fill(values, limit, key_row.text.ranks().count() as u64)
     }
 
     /// Returns a page of the parts of a counter: see [`Cursor::before_counter`].
     pub(super) fn counter_parts(
         &self,
         key: &str,
-        tallies: &KeyStats,
+        stats: &KeyStats,
         after: AdditionName,
         limit: Option<u32>,
     ) -> Elements {
-        let KeyStats { counter, folded, .. } = tallies;
+        let KeyStats { counter, folded, .. } = stats;
         let rows = |after| {
             self.collections.counters.values_after(
                 key,

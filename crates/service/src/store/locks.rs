@@ -4,7 +4,8 @@
 //!
 //! Places are added, renewed and released by ordered updates, so all replicas agree on the queue. A
 //! *position* is the sequence number of an ordered update, and a client's fencing token is the position at
-//! which it joined the queue.
+//! which it joined the queue. A *proposal* is a batch of ordered updates that the leader decides before it
+//! applies any of them.
 
 use super::{Blob, KeyRow, Store, StoreOp, batch::ValueKind};
 use crate::crdt::{NEVER_MS, Register, Timed};
@@ -21,7 +22,7 @@ pub const LOCK_QUEUE_MAX: usize = 1_000;
 /// its rank when it is renewed, sorts after all ordinary values, and is ignored by ordinary expiry.
 pub(super) const PLACES_FROM_MS: u64 = NEVER_MS;
 
-/// One update takes no more evictions once their keys add up to this size, in bytes.
+/// No more evictions are added to an update once their keys add up to this size, in bytes.
 const EVICTED_KEY_BYTES: usize = 4 << 10;
 
 /// Removes a client whose lease has run out from the queue of a lock.
@@ -75,6 +76,7 @@ impl Store {
         evictions
     }
 
+    /// Removes the place that was last written at `position`. A place that was renewed since then stays.
     pub(super) fn evict(&mut self, Eviction { key, position }: &Eviction) {
         self.change(key, |KeyRow { text, .. }, _| {
             let is_evicted =
@@ -116,9 +118,9 @@ impl Store {
 }
 
 impl LockQueue {
-    fn new(content: &KeyRow) -> Self {
-        let mut queue = Self { is_blocked: content.tallies.is_some(), places: Vec::new() };
-        for (time_ms, timed) in content.text.times().zip(content.text.values()) {
+    fn new(key_row: &KeyRow) -> Self {
+        let mut queue = Self { is_blocked: key_row.tallies.is_some(), places: Vec::new() };
+        for (time_ms, timed) in key_row.text.times().zip(key_row.text.values()) {
             match time_ms.checked_sub(PLACES_FROM_MS) {
                 None => queue.is_blocked = true,
                 fence => {
@@ -142,7 +144,8 @@ impl LockQueue {
         let is_granted = match &mut decided {
             StoreOp::Lock { holder, ttl_ms, fence, .. } => match place_of(holder) {
                 None => fence.is_none() && self.places.len() < LOCK_QUEUE_MAX,
-                // A client that sends a token believes that it holds the lock. Decline if it is wrong.
+                // A client that sends a fencing token believes that it holds the lock. Decline if it is
+                // wrong.
                 Some(place) if fence.is_some() => *fence == place.fence && self.is_held_by(holder),
                 Some(place) => {
                     // A delayed request that the client sent while waiting must not shorten its current

@@ -1,9 +1,22 @@
 //! The key-value store, whose values are texts, bytes, counters, sets, maps and lists. This file implements
-//! [`Service`] and manages the main row of each key. `collection.rs` stores additions and elements.
+//! [`Service`] and manages the main row of each key.
 //!
 //! An update replaces the values that it has *seen*, which are those that its dependencies cover. Values of
-//! concurrent updates survive. Other files explain *tombstones* (`deletions.rs`), *zones* (`zones.rs`),
-//! *folds* (`counters.rs`), *renewals* (`watch.rs`) and the *places* in a lock's queue (`locks.rs`).
+//! concurrent updates survive. This rule, and the choice of a winner among concurrent writes, are implemented
+//! by [`Register`] in `crdt/mod.rs`. A *change* of an update is one of the operations in its batch, or else
+//! its only operation.
+//!
+//! | File | Subject |
+//! |---|---|
+//! | `requests.rs` | the operations, queries and answers. Start here |
+//! | `batch.rs`, `conditions.rs` | atomic batches; compare-and-set and the versions of keys |
+//! | `context.rs` | read-modify-write without consensus |
+//! | `collection.rs`, `elements.rs` | the rows of counters, sets, maps and lists, and their pagination |
+//! | `counters.rs` | *folds*, which replace old additions to a counter by their sum |
+//! | `deletions.rs`, `zones.rs` | *tombstones* for large deletions, and *zones*, by which scans skip them |
+//! | `expiry.rs` | values with a time to live |
+//! | `locks.rs` | locks with leases, and the *places* in their queues |
+//! | `watch.rs` | subscriptions to a prefix; *renewals*, which rewrite an expiring value unchanged |
 
 mod batch;
 mod collection;
@@ -84,8 +97,9 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 /// or text is deleted takes no memory.
 ///
 /// Each addition and each element has its own row in a [`Table`], so an operation does not read the other
-/// elements of its key. A deletion of any size takes effect at once, and [frees](Service::collect_garbage)
-/// its rows later. Keys, elements of sets and names of fields can have up to 16 KiB.
+/// elements of its key. A deletion of any size takes effect immediately, and
+/// [frees](Service::collect_garbage) its rows later. Keys, elements of sets and names of fields can have up
+/// to 16 KiB.
 ///
 /// ```
 /// # mod chinwag {
@@ -111,9 +125,11 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 #[derive_where(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Store {
-    /// Invariant: no content is empty. Reads use [`Store::content`], which leaves out the deleted changes.
+    /// The main row of each key. Invariant: no row is empty. Reads use [`Store::visible_row`], which leaves
+    /// out deleted values.
     keys: ZonedTable<String, KeyRow>,
     collections: Collections,
+    /// An index of the keys whose texts or bytes expire.
     deadlines: Deadlines<String>,
     /// An index of the leases. Invariant: it has one row for each place in a lock's queue, which consists of
     /// the `position` and `after_ms` of its [`Timeout`] and the lock's key.
@@ -126,6 +142,7 @@ pub struct Store {
     #[serde(skip)]
     #[derive_where(skip)]
     folding: FoldProgress,
+    /// The update applied last, to recognise an enclosing service that calls `apply` twice for one update.
     #[serde(skip)]
     #[derive_where(skip)]
     last_update: Option<RequestId>,
@@ -160,7 +177,8 @@ impl Default for Limits {
 struct KeyRow {
     /// The texts and bytes.
     text: Register<Timed<Blob>>,
-    /// `None` if the key has no rows in collections. Boxed, because most keys have only a text.
+    /// The statistics of the key's collections, or `None` if it has no rows in them. Boxed, because most keys
+    /// have only a text.
     tallies: Option<Box<KeyStats>>,
 }
 
@@ -299,20 +317,20 @@ impl Service for Store {
                     written.merge(&ts);
                 }
             };
-        collect_stats(counters.reindex(zone_rows), |tallies| &mut tallies.counter);
-        collect_stats(sets.reindex(zone_rows), |tallies| &mut tallies.set);
-        collect_stats(maps.reindex(zone_rows), |tallies| &mut tallies.map);
-        collect_stats(lists.reindex(zone_rows), |tallies| &mut tallies.list);
+        collect_stats(counters.reindex(zone_rows), |stats| &mut stats.counter);
+        collect_stats(sets.reindex(zone_rows), |stats| &mut stats.set);
+        collect_stats(maps.reindex(zone_rows), |stats| &mut stats.map);
+        collect_stats(lists.reindex(zone_rows), |stats| &mut stats.list);
 
         // Rebuild the indexes of the main rows. Folded sums exist only there, so carry them over.
         self.deadlines.clear();
         self.leases.clear();
-        for (key, content) in self.keys.rows.iter() {
-            self.deadlines.replace(&*key, &BTreeSet::new(), &content.text.deadlines());
-            for lease in locks::leases(&content.text) {
+        for (key, key_row) in self.keys.rows.iter() {
+            self.deadlines.replace(&*key, &BTreeSet::new(), &key_row.text.deadlines());
+            for lease in locks::leases(&key_row.text) {
                 self.leases.insert((lease.position, lease.after_ms, key.to_string()), ());
             }
-            if let Some(stored) = &content.tallies {
+            if let Some(stored) = &key_row.tallies {
                 written.merge(&stored.folded.covering_ts());
                 stats_by_key.entry(key.into_owned()).or_default().folded = stored.folded.clone();
             }
@@ -320,20 +338,20 @@ impl Service for Store {
 
         // Write the statistics back, which also restores a lost main row.
         self.long_counters.clear();
-        for (key, tallies) in stats_by_key {
-            if tallies.foldable_rows() > self.limits.counter_rows {
+        for (key, stats) in stats_by_key {
+            if stats.foldable_rows() > self.limits.counter_rows {
                 self.long_counters.insert(key.clone(), ());
             }
-            let content = self.keys.rows.or_default(key.clone());
-            content.tallies = Some(Box::new(tallies));
-            content.drop_empty_stats();
-            if content.is_empty() {
+            let key_row = self.keys.rows.or_default(key.clone());
+            key_row.tallies = Some(Box::new(stats));
+            key_row.drop_empty_stats();
+            if key_row.is_empty() {
                 self.keys.rows.remove(&key);
             }
         }
 
-        let covering_ts = |content: &KeyRow| {
-            let mut all = content.text.covering_ts();
+        let covering_ts = |key_row: &KeyRow| {
+            let mut all = key_row.text.covering_ts();
             all.merge(&written);
             all
         };
@@ -380,7 +398,7 @@ impl Service for Store {
         Self::order(op) == Order::Causal && !changes.is_empty() && changes.iter().all(frees_space)
     }
 
-    /// Audits compare only the visible rows, because replicas free deleted rows at different times.
+    /// Replicas compare only the visible rows, because they free deleted rows at different times.
     fn comparable(&self, _: &Timestamp) -> Option<impl Serialize> {
         Some(VisibleStore(self))
     }
@@ -627,7 +645,7 @@ impl Service for Store {
         match query {
             StoreQuery::Get(key) => StoreAnswer::Value(self.value(key)),
             StoreQuery::Lookup(key) => {
-                let values = self.content(key).map(|content| self.values(key, &content));
+                let values = self.content(key).map(|key_row| self.values(key, &key_row));
                 StoreAnswer::Values(values.unwrap_or_default())
             }
             // Without tombstones, every stored key is visible, so no value has to be read.
@@ -742,9 +760,9 @@ impl Store {
             self.keys.prepare_write(key.to_owned(), update.ts, zone_rows);
         }
         let mut has_collections = false;
-        self.change(key, |content, collections| {
-            content.apply(update, seen, collections, zone_rows);
-            has_collections = content.tallies.is_some();
+        self.change(key, |key_row, collections| {
+            key_row.apply(update, seen, collections, zone_rows);
+            has_collections = key_row.tallies.is_some();
         });
 
         if let Some(kept) = kind.filter(|_| has_collections) {
@@ -755,20 +773,20 @@ impl Store {
     /// Changes the main row of a key, if it exists. Then updates the indexes, and removes the row if it is
     /// empty.
     fn change(&mut self, key: &str, change: impl FnOnce(&mut KeyRow, &mut Collections)) {
-        let Some(content) = self.keys.rows.get_mut(key) else { return };
+        let Some(key_row) = self.keys.rows.get_mut(key) else { return };
         let counter_rows = self.limits.counter_rows;
-        let is_long = |content: &KeyRow| {
-            content.tallies.as_ref().is_some_and(|tallies| tallies.foldable_rows() > counter_rows)
+        let is_long = |key_row: &KeyRow| {
+            key_row.tallies.as_ref().is_some_and(|stats| stats.foldable_rows() > counter_rows)
         };
-        let was_long = is_long(content);
-        let old_deadlines = content.text.deadlines();
-        let old_leases = locks::leases(&content.text);
+        let was_long = is_long(key_row);
+        let old_deadlines = key_row.text.deadlines();
+        let old_leases = locks::leases(&key_row.text);
 
-        change(content, &mut self.collections);
-        content.drop_empty_stats();
+        change(key_row, &mut self.collections);
+        key_row.drop_empty_stats();
 
-        self.deadlines.replace(key, &old_deadlines, &content.text.deadlines());
-        let leases = locks::leases(&content.text);
+        self.deadlines.replace(key, &old_deadlines, &key_row.text.deadlines());
+        let leases = locks::leases(&key_row.text);
         for ended in old_leases.difference(&leases) {
             self.leases.remove(&(ended.position, ended.after_ms, key.to_owned()));
         }
@@ -776,7 +794,7 @@ impl Store {
             self.leases.insert((begun.position, begun.after_ms, key.to_owned()), ());
         }
 
-        match (was_long, is_long(content)) {
+        match (was_long, is_long(key_row)) {
             (true, false) => {
                 self.long_counters.remove(key);
             }
@@ -786,7 +804,7 @@ impl Store {
             (true, true) | (false, false) => {}
         }
 
-        if content.is_empty() {
+        if key_row.is_empty() {
             self.keys.remove(&key.into());
         }
     }
@@ -798,15 +816,15 @@ impl Store {
             | StoreOp::Write { key, .. }
             | StoreOp::CompareAndSet { key, .. } => {
                 // The key is missing if an update that covers the first timestamp has deleted it.
-                if let Some(content) = self.keys.rows.get_mut(key) {
-                    content.text.merge_duplicate(update.id, update.ts);
+                if let Some(key_row) = self.keys.rows.get_mut(key) {
+                    key_row.text.merge_duplicate(update.id, update.ts);
                 }
             }
             StoreOp::Add { key, ttl_ms, .. } => {
                 counters.merge_duplicate(update, key, &(ttl_ms.unwrap_or(0), update.id));
-                let content = self.keys.rows.get_mut(key);
-                if let Some(tallies) = content.and_then(|content| content.tallies.as_mut()) {
-                    tallies.folded.merge_duplicate(update.id, update.ts);
+                let key_row = self.keys.rows.get_mut(key);
+                if let Some(stats) = key_row.and_then(|key_row| key_row.tallies.as_mut()) {
+                    stats.folded.merge_duplicate(update.id, update.ts);
                 }
             }
             StoreOp::Insert { key, element, .. } => sets.merge_duplicate(update, key, element),
@@ -841,8 +859,8 @@ impl Store {
         let mut items = Vec::new();
         let mut bytes = 0;
         for key in BTreeSet::from_iter(keys) {
-            let Some(content) = self.content(key) else { continue };
-            let item = self.item(key, &content);
+            let Some(key_row) = self.content(key) else { continue };
+            let item = self.item(key, &key_row);
             let is_full = bytes > WHOLE_BYTES_MAX;
             bytes += item.bytes() as i128;
             items.push(if is_full { item.with_placeholder() } else { item });
@@ -850,40 +868,40 @@ impl Store {
         items
     }
 
-    fn item(&self, key: &str, content: &KeyRow) -> Item {
-        let mut earlier = content.text.values().map(|timed| timed.ttl_ms).collect::<Vec<_>>();
+    fn item(&self, key: &str, key_row: &KeyRow) -> Item {
+        let mut earlier = key_row.text.values().map(|timed| timed.ttl_ms).collect::<Vec<_>>();
         let ttl_ms = earlier.pop().flatten();
 
         Item {
             key: key.into(),
-            version: content.version(),
-            values: self.values(key, content),
+            version: key_row.version(),
+            values: self.values(key, key_row),
             ttl_ms,
             earlier_ttls_ms: if earlier.iter().any(Option::is_some) { earlier } else { Vec::new() },
-            has_expiring_parts: content.tallies.as_deref().is_some_and(KeyStats::has_expiring_rows),
+            has_expiring_parts: key_row.tallies.as_deref().is_some_and(KeyStats::has_expiring_rows),
         }
     }
 
     /// Returns the single value that answers a [`StoreQuery::Get`].
     fn value(&self, key: &str) -> Option<StoreValue> {
-        let content = self.content(key)?;
+        let key_row = self.content(key)?;
 
         // Take the latest ordinary value. Without one, index 0 is the holder of the lock, because the places
         // in a queue sort after all ordinary values.
         let ordinary =
-            content.text.times().filter(|time_ms| *time_ms < locks::PLACES_FROM_MS).count();
-        match content.text.values().nth(ordinary.saturating_sub(1)) {
+            key_row.text.times().filter(|time_ms| *time_ms < locks::PLACES_FROM_MS).count();
+        match key_row.text.values().nth(ordinary.saturating_sub(1)) {
             Some(timed) => Some(timed.value.clone().into()),
-            None => self.values(key, &content).pop(),
+            None => self.values(key, &key_row).pop(),
         }
     }
 
     /// Returns all values of a key: its counter, set, map and list, and then its texts and bytes.
-    fn values(&self, key: &str, content: &KeyRow) -> Vec<StoreValue> {
-        let texts = content.text.values().map(|timed| timed.value.clone().into());
-        let Some(tallies) = &content.tallies else { return texts.collect() };
+    fn values(&self, key: &str, key_row: &KeyRow) -> Vec<StoreValue> {
+        let texts = key_row.text.values().map(|timed| timed.value.clone().into());
+        let Some(stats) = &key_row.tallies else { return texts.collect() };
 
-        let KeyStats { counter, folded, set, map, list } = &**tallies;
+        let KeyStats { counter, folded, set, map, list } = &**stats;
         let Collections { sets, maps, lists, .. } = &self.collections;
         let hidden = |kind| self.marks.hiding(key, kind);
         let elements = || {
@@ -910,9 +928,9 @@ impl Store {
     }
 
     fn elements(&self, ElementPage { key, after, limit }: &ElementPage) -> Elements {
-        let tallies = self.content(key).and_then(|content| content.tallies.clone());
-        let tallies = tallies.unwrap_or_default();
-        let KeyStats { set, map, list, .. } = &*tallies;
+        let stats = self.content(key).and_then(|key_row| key_row.tallies.clone());
+        let stats = stats.unwrap_or_default();
+        let KeyStats { set, map, list, .. } = &*stats;
         let Collections { sets, maps, lists, .. } = &self.collections;
 
         // For the set and the map, `None` skips the collection and `Some(None)` reads it from its beginning.
@@ -923,7 +941,7 @@ impl Store {
             Some(ElementCursor::Map(field)) => (None, Some(Some(field)), None),
             Some(ElementCursor::List(place)) => (None, None, Some(place)),
             Some(ElementCursor::Counter(name)) => {
-                return self.counter_parts(key, &tallies, *name, *limit);
+                return self.counter_parts(key, &stats, *name, *limit);
             }
             Some(ElementCursor::Value(rank)) => return self.concurrent_values(key, *rank, *limit),
         };
@@ -952,6 +970,7 @@ impl Store {
 }
 
 impl KeyStats {
+    /// Returns the number of additions that never expire, because only those can be folded.
     fn foldable_rows(&self) -> u64 {
         self.counter.rows - self.counter.expiring_rows
     }
@@ -964,6 +983,7 @@ impl KeyStats {
 }
 
 impl KeyRow {
+    /// Applies a single change to this key. It replaces the values that `seen` covers.
     fn apply(
         &mut self,
         original: AppliedUpdate<'_, StoreOp>,
@@ -1024,16 +1044,16 @@ impl KeyRow {
                 collections.lists.write(update, (key, &place), stats, zone_rows, |_| value.clone());
             }
             StoreOp::Remove { key, element } => {
-                let Some(tallies) = &mut self.tallies else { return };
-                collections.sets.remove(update, key, &mut tallies.set, element);
+                let Some(stats) = &mut self.tallies else { return };
+                collections.sets.remove(update, key, &mut stats.set, element);
             }
             StoreOp::DeleteField { key, field } => {
-                let Some(tallies) = &mut self.tallies else { return };
-                collections.maps.remove(update, key, &mut tallies.map, field);
+                let Some(stats) = &mut self.tallies else { return };
+                collections.maps.remove(update, key, &mut stats.map, field);
             }
             StoreOp::Pull { key, place } => {
-                let Some(tallies) = &mut self.tallies else { return };
-                collections.lists.remove(update, key, &mut tallies.list, place);
+                let Some(stats) = &mut self.tallies else { return };
+                collections.lists.remove(update, key, &mut stats.list, place);
             }
         }
     }
@@ -1043,10 +1063,10 @@ impl KeyRow {
     }
 
     fn drop_empty_stats(&mut self) {
-        self.tallies.take_if(|tallies| **tallies == KeyStats::default());
+        self.tallies.take_if(|stats| **stats == KeyStats::default());
     }
 
-    /// Removes the texts and bytes that the client had seen, and returns the tallies for writing.
+    /// Removes the texts and bytes that the client had seen, and returns the key's statistics for writing.
     fn clear_text_for_collection(&mut self, update: AppliedUpdate<'_, StoreOp>) -> &mut KeyStats {
         self.text.clear(update);
         self.tallies.get_or_insert_default()
@@ -1069,7 +1089,8 @@ fn read_whole(stats: &CollectionStats, read: impl FnOnce() -> StoreValue) -> Opt
     (stats.rows > 0).then(read)
 }
 
-/// Validates a single change. A removal may have an overlong name, because it then changes nothing.
+/// Validates a single change. A removal may have an overlong name, because no such name is stored and the
+/// removal changes nothing.
 fn check_change(op: &StoreOp) -> Result<(), String> {
     // An unset variable in a script must not delete all data.
     if matches!(op, StoreOp::DeletePrefix(prefix) if prefix.is_empty()) {

@@ -180,7 +180,8 @@ pub enum StoreOp {
         #[serde(default)]
         fence: Option<u64>,
     },
-    /// Releases a lock, or leaves its queue. This ordered update is declined if the client has no place.
+    /// Releases a lock, or leaves its queue. This ordered update is declined if the client is not in the
+    /// queue.
     Unlock {
         /// The key of the lock.
         key: String,
@@ -382,7 +383,7 @@ pub enum StoreQuery {
     Read(#[serde(deserialize_with = "deserialize_limited_keys")] Vec<String>),
     /// The keys of a page, with their values, versions and times to live.
     Scan(Page),
-    /// The keys that begin with this text, for a subscriber that keeps a copy of them. It gets
+    /// The keys that begin with this text, for a subscriber that keeps a copy of them. The subscriber gets
     /// [`StoreAnswer::Changes`]: all keys in pages, and then the changed ones. Outside a subscription, this
     /// is a [`StoreQuery::Scan`] of the prefix.
     Changes(String),
@@ -515,7 +516,7 @@ pub struct Item {
     pub ttl_ms: Option<u64>,
     /// The times to live of the texts and bytes before the last value. Empty if none of them expires.
     pub earlier_ttls_ms: Vec<Option<u64>>,
-    /// Whether an addition or an element expires. [`StoreQuery::Elements`] has their times to live.
+    /// Whether an addition or an element expires. [`StoreQuery::Elements`] returns their times to live.
     pub has_expiring_parts: bool,
 }
 

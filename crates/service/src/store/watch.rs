@@ -1,5 +1,6 @@
 //! Computes the changes for a subscriber that keeps a local copy of all keys under a prefix. The subscriber
-//! first gets the keys page by page, and then only those that change. The replica decides when to send them.
+//! first gets the keys page by page, and then only those that change.
+//! `crates/node/src/replica/subscriptions/` decides when to send them.
 //!
 //! A *renewal* rewrites an expiring value with the same content and time to live, as a heartbeat does. The
 //! store remembers recent renewals, so that subscribers need not be notified of them.
@@ -91,7 +92,7 @@ impl Store {
     /// Remembers those of the [renewable](Store::renewable) keys that the update has not changed.
     pub(super) fn note_renewals(&mut self, update: RequestId, before: Vec<(&str, u64)>) {
         for (key, digest) in before {
-            if self.content(key).and_then(|content| content.digest_if_expiring()) == Some(digest) {
+            if self.content(key).and_then(|key_row| key_row.digest_if_expiring()) == Some(digest) {
                 self.renewals.insert(update, key);
             }
         }
@@ -160,8 +161,8 @@ impl DraftAnswer<'_> {
         }
 
         for key in keys {
-            if let Some(content) = self.store.content(&key) {
-                let (item, bytes) = self.fit_item(self.store.item(&key, &content));
+            if let Some(key_row) = self.store.content(&key) {
+                let (item, bytes) = self.fit_item(self.store.item(&key, &key_row));
                 self.reserve(bytes)?;
                 self.changes.items.push(item);
             } else {
@@ -181,11 +182,11 @@ impl DraftAnswer<'_> {
         let page = Page { prefix: prefix.into(), after: after.clone(), limit: None };
         let (store, start) = (self.store, self.bytes);
 
-        for (key, content) in store.contents(page.keys()) {
+        for (key, key_row) in store.contents(page.keys()) {
             if self.bytes - start >= PAGE_BYTES {
                 return after;
             }
-            let (item, bytes) = self.fit_item(store.item(&key, &content));
+            let (item, bytes) = self.fit_item(store.item(&key, &key_row));
             if self.bytes > 0 && self.bytes + bytes + 2 * key.len() > self.bytes_max {
                 return after;
             }

@@ -33,7 +33,7 @@ pub(super) struct ZonedTable<K: Key + Clone, V: Clone> {
 struct Zone {
     /// The number of rows in the zone. Invariant: it is not zero.
     rows: usize,
-    /// Invariant: this covers at least one timestamp of each change in the zone.
+    /// Invariant: this covers at least one timestamp of each write in the zone.
     written: Timestamp,
 }
 
@@ -109,7 +109,7 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
         })
     }
 
-    /// Rebuilds the zones after rows were lost. `written` returns a timestamp that covers all changes of a
+    /// Rebuilds the zones after rows were lost. `written` returns a timestamp that covers all writes of a
     /// row.
     pub fn reindex(&mut self, written: impl Fn(&V) -> Timestamp, zone_rows: usize) {
         self.zones.clear();
@@ -123,8 +123,8 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
         }
     }
 
-    /// Returns the start of the first zone, from that of `key` on, in which a change may survive the
-    /// deletion. If there is no such zone, returns the end of the deleted range.
+    /// Returns the start of the first zone, from that of `key` on, in which a write may survive the deletion.
+    /// If there is no such zone, returns the end of the deleted range.
     fn first_unseen(&self, key: &K, DeletedRange { seen, end }: DeletedRange<'_, K>) -> Option<K> {
         let zone_start = self.zones.range(..=key).next_back().map_or(key, |(first, _)| first);
         let is_in_range = |first: &K| end.as_ref().is_none_or(|end| first < end);

@@ -22,10 +22,10 @@ use std::{marker::PhantomData, time::Duration};
 
 /// A simulated client: a production session, and a record of what it has requested and observed.
 pub trait Workload {
-    /// Returns the driver, which owns the client's session.
+    /// Returns the simulated application (see `driver.rs`), which owns the client's session.
     fn driver(&mut self) -> &mut Driver;
 
-    /// Processes the results of its session.
+    /// Processes the results that the client's session has produced since the last call.
     fn poll(&mut self, now: Duration);
 
     /// Starts a request, or a message to another client.
@@ -54,13 +54,13 @@ pub struct HostStep<'a> {
     pub state: &'a ReplicaState,
     /// The messages that the replica received and sent.
     pub messages: &'a Messages,
-    /// The changes for its storage.
+    /// The batches of journal entries that the host passed to its storage.
     pub written: &'a [Vec<Change>],
     /// Whether the disk has reported all written data as synced.
     pub synced: bool,
-    /// Whether the written data is really synced.
+    /// Whether the written data is really synced. This differs from `synced` if the disk fakes its syncs.
     pub truly_synced: bool,
-    /// Whether the host stopped with an error. It then sent nothing, and any part of `written` may be on
+    /// Whether the host stopped with an error. If so, it sent nothing, and any part of `written` may be on
     /// disk.
     pub stopped: bool,
 }

@@ -1,10 +1,13 @@
 //! Reports the steps of a simulated cluster to its checker, and asks the checker for violations.
+//!
+//! A *host* is the production code that runs one replica. `checker/mod.rs` defines the checker's interface.
 
 use super::*;
 use crate::machine::disk::SimStorage;
 
 impl<C: Checker> Cluster<C> {
-    /// Shows the steps of a host to the checker. Returns how many messages could not be read.
+    /// Shows the last step of a host to the checker. `stopped` tells whether the step ended with an error.
+    /// Returns how many messages the host could not decode.
     pub(super) fn on_step(&mut self, id: ReplicaId, stopped: bool) -> u64 {
         let node = &mut self.nodes[id.index()];
         let messages = node.messages.take();
@@ -21,8 +24,8 @@ impl<C: Checker> Cluster<C> {
         let gossip = messages.sent.iter().filter(|(_, sent)| matches!(sent, Message::Gossip(_)));
         self.counts.gossip += gossip.count() as u64;
 
-        // A replica that has lost state is not checked. An end-to-end run collects the changes itself, once
-        // they are durable.
+        // A replica that has lost state is not checked. An end-to-end run collects the journal entries
+        // itself, once they are durable.
         if node.suspect.is_some() || self.plan.is_end_to_end() {
             return unreadable;
         }

@@ -1,4 +1,7 @@
 //! Runs the clients of a plan: starts their operations, delivers their messages and fires their timers.
+//!
+//! Each client has a [`ClientProcess`] for its address and timer, a [`Driver`] that owns its production
+//! session, and a [`Workload`] that records its observations for the checker.
 
 use super::*;
 use crate::seeded_bugs::SessionBug;
@@ -50,7 +53,7 @@ impl ClientProcess {
         self.address = client_address(self.client, self.moves);
     }
 
-    /// Returns the settings of its session.
+    /// Returns the settings for this client's session.
     pub fn setup(&self, plan: &Plan, config: &ClusterConfig) -> ClientSetup {
         let membership = config.membership;
         let address = |id| membership.is_member(id).then(|| node_address(id));
@@ -199,6 +202,7 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
+    /// Delivers a message to a client of the plan, and checks the resulting state.
     pub(super) fn arrive_at_client(&mut self, client: u16, bytes: &[u8]) {
         let now = self.time();
         let index = usize::from(client);

@@ -1,4 +1,7 @@
 //! Injects faults into a simulated cluster, and ends them. `plan/fault.rs` describes each kind of fault.
+//!
+//! `plan/generate/` chooses the faults of a run. Those that need an operator are in `end_to_end/operator.rs`,
+//! and `restarts.rs` handles power losses and recovery.
 
 use super::*;
 use crate::{machine::disk::SimStorage, seeded_bugs::SessionBug};
@@ -130,6 +133,7 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
+    /// Begins a fault whose target is a client.
     fn client_fault(&mut self, fault: Fault) {
         let client = usize::from(fault.target);
         let has_not_left = fault.kind == Kind::Return && !self.vanished[client];
@@ -156,7 +160,8 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Kills the process. Its files keep all written bytes, whether they were synced or not.
+    /// Kills the process of a replica, and schedules its restart for the time `until`. Its files keep all
+    /// written bytes, whether they were synced or not.
     pub(crate) fn stop(&mut self, id: ReplicaId, until: u64) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.take() else { return };
@@ -191,6 +196,7 @@ impl<C: Checker> Cluster<C> {
         self.schedule(self.now, Scheduled::Message { to, from: self.sender_at(from), bytes });
     }
 
+    /// Begins a `Partition`, `OneWay` or `Clog`, which lasts until the given time.
     fn disturb_links(&mut self, fault: Fault, until: u64) {
         let everyone = self.planned_endpoint_count() + self.external_machines();
         match fault.kind {
@@ -203,7 +209,7 @@ impl<C: Checker> Cluster<C> {
     fn checkpoint(&mut self, id: ReplicaId) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.as_mut() else { return };
-        let result = crate::machine::damage::as_host(|| host.checkpoint());
+        let result = damage::as_host(|| host.checkpoint());
 
         // A checkpoint is always written and synced.
         if result.is_ok() {
@@ -220,8 +226,8 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Restarts a replica on an older disk, to test that it detects the loss. This is possible only if a peer
-    /// knows updates that the older disk lacks. Otherwise the replica restarts on its own disk.
+    /// Restarts a replica on an older disk, to test that it detects the loss. Detection requires a peer that
+    /// knows updates which the older disk lacks. Without such a peer, the replica restarts on its own disk.
     fn swap_disk(&mut self, id: ReplicaId, disk: SimDisk) {
         let node = &mut self.nodes[id.index()];
         let Some(host) = node.host.take() else { return };

@@ -3,17 +3,25 @@
 //!
 //! A *host* is the production code that runs one replica, without any I/O of its own. Each machine ([`Node`])
 //! runs at most one.
+//!
+//! The submodules add further methods to [`Cluster`]:
+//!
+//! - [`faults`] injects the faults, and [`restarts`] stops and recovers hosts.
+//! - [`clients`] runs the clients of the plan. *External* clients are run by a test or by `end_to_end/`
+//!   instead.
+//! - [`connections`] advances the simulated connections, and [`checks`] reports each step to the checker.
 
 use crate::{
     checker::{CheckPhase, Checker, HostStep, Recovery, Workload},
     driver::Driver,
     machine::{
-        ClusterConfig, INBOX_MAX, Maintenance, Node, Suspect, disk::SimDisk, update_addresses,
+        ClusterConfig, INBOX_MAX, Maintenance, Node, Suspect, damage, disk::SimDisk,
+        update_addresses,
     },
     network::{Endpoint, Network, Parcel},
     outcome::{Counts, End, Feature},
     plan::{
-        GATEWAYS_MAX, Plan, Settings,
+        GATEWAYS_MAX, Plan, STORE, Settings,
         fault::{Fault, Kind},
     },
     random::Random,
@@ -112,8 +120,8 @@ pub struct Cluster<C: Checker> {
     sockets: u16,
     /// Whether an external client has received a message since the end-to-end run last cleared this flag.
     pub(crate) has_external_event: bool,
-    /// Whether a test has called [`Cluster::restart_on`]. That test must then check itself which replicas
-    /// stop.
+    /// Whether a test has called [`Cluster::restart_on`]. If so, the test is responsible for checking which
+    /// replicas stop.
     has_foreign_disk: bool,
     /// Lets a test change or drop single messages.
     pub filter: Filter,
@@ -125,7 +133,7 @@ pub struct Cluster<C: Checker> {
     pub digest: u64,
     /// The numbers of events, by kind.
     pub counts: Counts,
-    /// The latest time at which a message arrives, of those sent so far.
+    /// The arrival time of the last message that has been scheduled so far.
     pub last_arrival: u64,
     /// How the run ended, or `None` while it continues.
     pub end: Option<End>,
@@ -283,10 +291,10 @@ impl<C: Checker> Cluster<C> {
     pub(crate) fn log(&mut self, what: impl FnOnce() -> String) {
         // An operator's command runs on until its timeout even after the run has ended. That is not worth
         // logging.
-        if let Some(story) = &mut self.event_log
+        if let Some(event_log) = &mut self.event_log
             && self.end.is_none()
         {
-            story.push(format!("{:>9.3} ms  {}", self.now as f64 / 1_000.0, what()));
+            event_log.push(format!("{:>9.3} ms  {}", self.now as f64 / 1_000.0, what()));
         }
     }
 
@@ -333,7 +341,7 @@ impl<C: Checker> Cluster<C> {
             .then(|| self.planned_endpoint_count() + Endpoint::from(machine))
     }
 
-    /// The number of machines of an end-to-end run outside the cluster: its gateways, then its subscribers.
+    /// Returns how many machines outside the cluster an end-to-end run has, for its gateways and subscribers.
     fn external_machines(&self) -> Endpoint {
         if self.plan.is_end_to_end() {
             GATEWAYS_MAX + self.plan.settings.subscribers as u16
@@ -442,7 +450,8 @@ impl<C: Checker> Cluster<C> {
         }
     }
 
-    /// Does one round of `server::serve`: handles the waiting messages, checks the timers, and commits once.
+    /// Does one round of the real server's event loop: handles the waiting messages, checks the timers, and
+    /// commits once.
     fn step(&mut self, id: ReplicaId) {
         let now = self.now;
         let node = &self.nodes[id.index()];
@@ -465,7 +474,7 @@ impl<C: Checker> Cluster<C> {
         let suspect = node.suspect.is_some();
         let time_ms = node.time_of_day_ms(now);
         let Some(host) = node.host.as_mut() else { return };
-        if self.plan.service == crate::plan::STORE {
+        if self.plan.service == STORE {
             host.set_time_of_day(time, time_ms);
         }
 
@@ -493,7 +502,7 @@ impl<C: Checker> Cluster<C> {
             update_addresses(host, &mut node.known_members);
             host.commit(time)
         };
-        let result = crate::machine::damage::as_host(handle);
+        let result = damage::as_host(handle);
 
         self.counts.steps += 1;
         self.counts.batched += u64::from(inputs.len() > 1);
@@ -514,7 +523,7 @@ impl<C: Checker> Cluster<C> {
 
                 let wake = self.nodes[id.index()].virtual_time_at(now, output.wake_at);
                 // Wait at least a microsecond, because time would stand still if the host kept asking to be
-                // woken at once.
+                // woken immediately.
                 self.schedule_step(id, if has_more_inputs { now } else { wake.max(now + 1) });
 
                 if suspect {

@@ -1,4 +1,5 @@
-//! Stops and restarts the hosts of a simulated cluster, and checks the state that they recover.
+//! Stops and restarts the hosts of a simulated cluster, and checks the state that they recover. A *host* is
+//! the production code that runs one replica.
 //!
 //! A replica is a *suspect* while the simulator knows that it has lost state, but the replica has not noticed
 //! yet. It must find out from its peers, and then refuse to serve.
@@ -62,7 +63,8 @@ impl<C: Checker> Cluster<C> {
         self.nodes[id.index()].is_on = false;
     }
 
-    /// Starts the process of a machine after this time, unless it has no disk or runs already.
+    /// Starts the process of a machine after `after_ms`, unless the machine has no disk or is already
+    /// running.
     pub fn switch_on(&mut self, id: ReplicaId, after_ms: u64) {
         let node = &mut self.nodes[id.index()];
         if node.disk.is_some() {
@@ -107,6 +109,7 @@ impl<C: Checker> Cluster<C> {
         disk.lose_power(piece_bytes, || self.random.chance(survival_permille))
     }
 
+    /// Starts a stopped host again on its own disk, unless the machine has been switched off.
     pub(super) fn restart(&mut self, id: ReplicaId) {
         let node = &mut self.nodes[id.index()];
         if node.is_on
@@ -201,6 +204,7 @@ impl<C: Checker> Cluster<C> {
         self.schedule(self.now + down_micros, Scheduled::Start(id));
     }
 
+    /// Fails the run if a host has recovered a wrong or incomplete state, unless a faked sync explains that.
     fn check_recovery(&mut self, id: ReplicaId, has_faked_sync: bool) {
         let Some(host) = &self.nodes[id.index()].host else { return };
         match self.checker.check_recovery(id, host.state()) {

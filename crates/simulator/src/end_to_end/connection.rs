@@ -31,6 +31,7 @@ pub(super) struct Connection {
     pub session: Session,
     id: ClientId,
     address: SocketAddr,
+    /// The operation in progress.
     running: Option<OperationId>,
     /// The error of an operation that could not begin.
     rejected: Option<ClientError>,
@@ -46,7 +47,8 @@ pub(super) struct UpdateAttempts {
     id: Option<RequestId>,
     pub sent: u32,
     refused: u32,
-    /// Whether an attempt was a checked update, which a replica refuses if the session's view is outdated.
+    /// Whether an attempt was a checked update, which a replica refuses if the session has missed a value
+    /// that the update should replace.
     pub is_checked: bool,
     /// Whether an attempt began although an earlier one had not been refused, as happens after a timeout.
     pub have_overlapped: bool,
@@ -112,6 +114,7 @@ impl Connection {
         connection
     }
 
+    /// Opens a session on `machine` whose config file lists the replicas on the machines `listed`.
     fn with_list(
         cluster: &mut Replicas,
         machine: u16,
@@ -128,6 +131,8 @@ impl Connection {
         };
 
         let mut session = Session::new(setup, membership.zero());
+        // Fetch the latest timestamp before the first update. Only the store and the registers also need that
+        // before later updates.
         session.build_on_latest(true);
         session.begin_at_nearest();
         if ![STORE, ServiceKind::Registers].contains(&cluster.plan.service) {
@@ -200,7 +205,7 @@ impl Connection {
         self.rejected = None;
         if let Some(running) = self.running.take() {
             self.session.cancel(self.now, running);
-            self.session.poll_completion().expect("a cancelled operation ends at once");
+            self.session.poll_completion().expect("a cancelled operation ends immediately");
         }
     }
 

@@ -1,5 +1,8 @@
 //! The environment in which the production code of operator commands, such as `chinwag remove`, runs inside
 //! the simulator. Whenever a command waits, the rest of the simulation advances.
+//!
+//! A *cluster view* is the collection of the replicas' descriptions of themselves, from which a command
+//! starts. `operator.rs` decides which commands to run.
 
 use super::EndToEnd;
 use crate::{cluster::node_address, end_to_end::ledger::Second};
@@ -147,19 +150,19 @@ impl Environment for Console<'_> {
         self.world.pass(time.as_millis() as u64);
     }
 
-    fn describe(&mut self, surveyor: &mut ClusterViewBuilder) {
+    fn describe(&mut self, builder: &mut ClusterViewBuilder) {
         self.reconnect();
         let mut silent = BTreeSet::new();
         let mut deadline = self.now();
         let mut retry_at = self.now();
 
         loop {
-            for address in surveyor.take_addresses() {
+            for address in builder.take_addresses() {
                 silent.insert(parse_address(&address));
                 deadline = self.now() + self.timeout();
                 retry_at = self.now();
             }
-            if surveyor.is_done() || self.now() >= deadline {
+            if builder.is_done() || self.now() >= deadline {
                 return;
             }
 
@@ -176,7 +179,7 @@ impl Environment for Console<'_> {
                 && let Some(answer) = description::read_reply(&bytes)
                 && silent.remove(&from)
             {
-                surveyor.on_answer(from.to_string(), Ok(answer));
+                builder.on_answer(from.to_string(), Ok(answer));
             }
         }
     }

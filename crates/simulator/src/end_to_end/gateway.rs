@@ -35,7 +35,7 @@ use std::time::Duration;
 /// An HTTP request.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
-    /// The header `Chinwag-Session`.
+    /// The session tokens in the header `Chinwag-Session`.
     pub tokens: Vec<String>,
     /// The headers `Chinwag-Token-Age` and `Chinwag-Checked`.
     pub reuse: Option<TokenReuse>,
@@ -61,18 +61,20 @@ pub(super) enum Body {
 pub(super) enum Response {
     /// The result of the operation, and the header `Chinwag-Session` if the response has one.
     Completed(Completed, Option<SessionToken>),
-    /// Status 428, with a token for the retry.
+    /// Status 428: the update needs a session token, and the user should retry with this one.
     SessionRequired(SessionToken),
     InvalidToken(SessionError),
     /// The connection ended without a response.
     Reset,
 }
 
+/// One server of the HTTP API, with its pool of sessions.
 pub(super) struct Gateway {
     number: u16,
     /// The member in whose process the server runs.
     member: Option<(MemberName, Timeline)>,
     pool: Pool<Connection>,
+    /// The result of the latest catch-up of each kind, for requests that can share it.
     catch_ups: [SharedCatchUp; SharedCatchUp::KINDS],
     /// The requests in progress, in the order of their arrival.
     exchanges: Vec<Exchange>,
@@ -101,7 +103,9 @@ enum Stage {
         order: Option<Order>,
         begun: Duration,
     },
+    /// Waits for the ordered update that makes a fresh read reflect all earlier ordered updates.
     Synchronizing,
+    /// The request is ready to be submitted to the session.
     Prepared,
     Executing {
         is_update: bool,
@@ -170,12 +174,13 @@ impl Gateway {
     fn borrow(&mut self, cluster: &mut Replicas) -> Connection {
         let mut random = Random::from_seeds(&[cluster.now, self.number.into()]);
         while let Some(mut connection) = self.pool.lend() {
-            // Close some sessions, because only ended sessions leave request identifiers behind that the
-            // replicas must expire.
+            // In runs with a `backlog` limit, request identifiers expire quickly. Close some sessions,
+            // because only ended sessions leave identifiers behind that must expire.
             if cluster.plan.settings.backlog > 0 && random.chance(400) {
                 connection.close(cluster);
                 break;
             }
+            // Drop a session that knows no address of a current member.
             if self.member.is_none() && connection.is_stranded(cluster) {
                 cluster.counts.add(Feature::Stranded);
                 connection.close(cluster);
@@ -198,7 +203,7 @@ impl Gateway {
             None => Connection::open(cluster, self.number),
         };
         connection.session.set_kind(SessionKind::Lent);
-        // Every second gateway is next to a replica.
+        // Gateways with even numbers prefer one replica, as if they ran beside it.
         if self.member.is_none() && self.number.is_multiple_of(2) {
             connection.session.prefer(ReplicaId(self.number % cluster.config.membership.replicas));
         }

@@ -3,6 +3,10 @@
 //! Each program joins the lock's queue, watches it until its turn comes, renews its lease for a while, and
 //! then releases the lock or hangs. The production lease logic makes every decision, and this module only
 //! replaces its blocking calls.
+//!
+//! A lease's *guard* is a condition that holds only while the lease has the lock. Each grant starts a
+//! *worker* (`worker.rs`), which sends one write with that guard. An `Entry` is an update of the service in
+//! `ledger.rs`.
 
 use super::{Replicas, connection::Connection, oracle::Oracle, worker::Worker};
 use crate::{
@@ -56,11 +60,13 @@ pub(super) struct Holder {
 struct Lease {
     connection: Connection,
     stage: Stage,
+    /// The update that awaits its reply.
     request: Option<Entry>,
 }
 
 enum Stage {
-    /// `watch_until` is the time of the next attempt, while the program watches the queue.
+    /// The program waits for the lock. If `watch_until` is set, it watches the queue until that time, and
+    /// then sends its next request.
     Acquiring {
         acquisition: Acquisition,
         before: Baseline,
@@ -171,6 +177,7 @@ impl Holder {
         }
     }
 
+    /// Starts the next program, if one is due.
     fn start(&mut self, cluster: &mut Replicas) -> Option<Lease> {
         if self.programs_left == 0 || cluster.now < self.due {
             return None;
@@ -256,7 +263,8 @@ impl Holder {
                     *renewed = now;
                     request
                 }
-                // The process hangs, and may wake up at any time until its lease ends.
+                // The process hangs without releasing the lock. The lease stays in `Grants::held`, because
+                // the process could wake up and rely on it until it expires.
                 _ if self.random.chance(300) => return false,
                 _ => {
                     oracle.grants.held.retain(|(other, _)| !Arc::ptr_eq(other, holding));
@@ -330,6 +338,7 @@ fn check_grant(oracle: &mut Oracle, now: Instant, holding: &HeldLease, before: B
     oracle.expect(holding.fencing_token() > before.fence, "fencing tokens never decrease");
 }
 
+/// Returns the present virtual time as an `Instant`, which the production lease logic needs.
 fn instant(cluster: &Replicas) -> Instant {
     *START + Duration::from_micros(cluster.now)
 }

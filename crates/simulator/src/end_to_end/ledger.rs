@@ -4,6 +4,9 @@
 //!
 //! The service has two versions, to test upgrades. Each operation and value carries its version, so that a
 //! missing migration is noticed.
+//!
+//! Consensus orders two kinds of update: a *forced* one relative to the other ordered updates, and an
+//! *immediate* one relative to all updates.
 
 use chinwag_model_catalogue::{
     application::{Application, Op, Operations, Payload, Value, name},
@@ -141,7 +144,7 @@ pub struct Reading {
 /// The value of the service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ledger {
-    /// The applied updates, in order.
+    /// The tags of the applied updates, in the order of their application.
     pub ran: Vec<u32>,
     /// The tags of the applied ordered updates. An immediate update comes with a checksum of all updates
     /// before it, because all replicas must apply it at the same point. A forced update has zero instead.
@@ -164,7 +167,7 @@ impl Ledger {
         }
     }
 
-    /// Returns the store, after its first update.
+    /// Returns the wrapped store, or `None` if no update of the store has been applied yet.
     pub fn store(&self) -> Option<&Store> {
         if let Value::Store(store) = &self.value.value { Some(store) } else { None }
     }
@@ -208,7 +211,7 @@ pub const FENCE: u32 = u32::MAX;
 /// The tag of an operation that is in no log, and makes the value of one replica differ from the others.
 pub const WRONG: u32 = u32::MAX - 1;
 
-/// The message of a planned panic.
+/// The message with which the first version panics on an update that has [`Entry::is_poison`] set.
 pub const POISON: &str = "this update needs a corrected service";
 
 impl<const VERSION: u32> Service for Versioned<VERSION> {
@@ -339,9 +342,9 @@ impl<const VERSION: u32> MigrateFrom<First> for Versioned<VERSION> {
 }
 
 /// Returns the update with this tag.
-pub fn entry(serves: ServiceKind, tag: u32) -> Entry {
+pub fn entry(service: ServiceKind, tag: u32) -> Entry {
     let word = |tag: u32| format!("{}{}", name((tag % 26) as u8), tag % 50);
-    let payload = match serves {
+    let payload = match service {
         ServiceKind::Transcript
         | ServiceKind::NaiveBank
         | ServiceKind::Settling(_)

@@ -4,6 +4,12 @@
 //! The checker of ordinary runs mirrors the state of every replica, and so cannot cope with restores,
 //! upgrades or a replica that starts from an old copy of its directory. End-to-end runs use `oracle/mod.rs`
 //! instead, which judges only responses, notifications and durable data.
+//!
+//! - `user.rs` sends HTTP requests to the servers in `gateway.rs`.
+//! - `subscriber.rs`, `writer.rs`, `holder.rs` and `worker.rs` watch, write, take a lock, and write under
+//!   that lock. Like the gateways, they reach the cluster through `connection.rs`.
+//! - `operator.rs` reconfigures and repairs the cluster, with commands that run in `console.rs`.
+//! - `ledger.rs` is the replicated service, and `availability.rs` is the last check of a run.
 
 mod availability;
 mod connection;
@@ -161,7 +167,7 @@ impl EndToEnd {
         }
     }
 
-    /// Drops the rest of the plan, ends the faults, and makes all checks of the end of a run.
+    /// Drops the rest of the plan, ends the faults, and makes the final checks.
     pub fn finish(&mut self) {
         self.operations.clear();
         self.faults.clear();
@@ -372,7 +378,8 @@ impl Simulation for EndToEnd {
             return Some(property);
         }
 
-        // A subscriber needs a replica of its own version, and an old copy can invalidate its position.
+        // Subscribers are not checked after an upgrade, because they need a replica of their own version. Nor
+        // are they checked after a start from an old copy of a directory, which can invalidate their cursors.
         let is_served = self.oracle.is_causal()
             && self.cluster.nodes.iter().all(|node| node.service.version == 1);
         let applied = Ledger::from_erased(replicas[0].value()).applied();

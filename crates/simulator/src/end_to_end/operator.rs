@@ -5,6 +5,9 @@
 //! Some terms: the *epoch* numbers the cluster configurations. A restore begins a new *timeline*, a history
 //! that is separate from the earlier one. An *old copy* is an outdated copy of a data directory. An *audit*
 //! compares the values of the members, and *outvotes* one that differs from the majority.
+//!
+//! A *task* is an action of the operator that the plan lists among its faults (see `plan/fault.rs`). Commands
+//! run in `console.rs`, and start from a *cluster view*: what each reachable replica reports about itself.
 
 use super::{
     EndToEnd, Replicas,
@@ -79,6 +82,7 @@ pub(super) struct Operator {
     must_upgrade: bool,
 }
 
+/// A replica that was started from an old copy of its data directory.
 struct OldCopy {
     replica: ReplicaId,
     /// The newest directory of the replica, until the operator puts it back.
@@ -104,10 +108,10 @@ impl Operator {
     /// Returns whether a task can begin now. Two tasks may overlap, as if there were two operators, unless
     /// one of them restores the cluster.
     pub fn is_free_for(&self, kind: Kind) -> bool {
-        let is_disaster = |kind| matches!(kind, Kind::LoseQuorum | Kind::Restore);
+        let restores = |kind| matches!(kind, Kind::LoseQuorum | Kind::Restore);
         match self.running[..] {
             [] => true,
-            [first] => !is_disaster(first) && !is_disaster(kind),
+            [first] => !restores(first) && !restores(kind),
             _ => false,
         }
     }
@@ -130,7 +134,7 @@ pub(super) fn run_task(world: &mut EndToEnd, fault: Fault) -> bool {
     match (kind, name) {
         (Kind::Off, _) if is_on => world.cluster.switch_off(id),
         (Kind::On, _) if may_return(world, id) => world.cluster.switch_on(id, 0),
-        (Kind::Follow, _) if is_free => install(world, id),
+        (Kind::Follow, _) if is_free => install_read_replica(world, id),
         (Kind::Join, _) if is_free && amount == 0 => join(world, id, node_address(id)),
         (Kind::Join, _) if is_free => {
             join(world, id, (UNREACHABLE_IP, node_address(id).port()).into())
@@ -138,9 +142,9 @@ pub(super) fn run_task(world: &mut EndToEnd, fault: Fault) -> bool {
         (Kind::Replace, _) if is_free || amount == u64::from(id.0) => {
             has_begun = replace(world, id, ReplicaId(amount as u16))
         }
-        (Kind::Leave, Some(name)) => drop(remove(world, name, false)),
+        (Kind::Leave, Some(name)) => drop(remove(world, name, /* accepts_loss */ false)),
         (Kind::RemoveLost, _) => match member_at(&world.cluster, id) {
-            Some(name) => drop(remove(world, name, true)),
+            Some(name) => drop(remove(world, name, /* accepts_loss */ true)),
             None => has_begun = false,
         },
         (Kind::LoseQuorum, Some(_)) if is_on => {
@@ -270,8 +274,8 @@ fn dispensable_voters(EndToEnd { cluster, oracle, .. }: &EndToEnd) -> Vec<Replic
     if 2 * voters.len() > cluster.configuration.members().count() + 2 { voters } else { Vec::new() }
 }
 
-/// Does the next repair that chinwag leaves to an operator. While work remains, returns as an error the
-/// property that is violated if the work never ends.
+/// Does the next repair that chinwag leaves to an operator. Returns `Ok` when nothing is left to repair.
+/// Otherwise the error names the property to report if the repairs never finish.
 pub(super) fn repair_next(world: &mut EndToEnd) -> Result<(), String> {
     if world.cluster.nodes.iter().any(|node| node.is_on && node.host.is_none()) {
         return Err("every replica restarts".into());
@@ -287,7 +291,7 @@ pub(super) fn repair_next(world: &mut EndToEnd) -> Result<(), String> {
         if dispensable_voters(world).is_empty() {
             world.cluster.repair_severed_links();
         }
-        let result = remove(world, *name, true);
+        let result = remove(world, *name, /* accepts_loss */ true);
         if result.as_ref().is_err_and(|error| error.advises_restore) {
             world.cluster.counts.add(Feature::Remedy);
             if missing_members(&world.cluster).len()
@@ -340,8 +344,8 @@ pub(super) fn missing_members(cluster: &Replicas) -> Vec<MemberName> {
     gone.map(|(name, _)| name).collect()
 }
 
-/// Helps the processes that know too few present members to find the cluster: restarts such read replicas and
-/// subscribers, and stops such former members.
+/// Handles the *stranded* processes, which know too few present members to find the cluster. Restarts them if
+/// they are read replicas or subscribers, and stops them if they are former members.
 fn help_stranded(world: &mut EndToEnd) {
     let cluster = &mut world.cluster;
     for id in machines(cluster, |node| node.name_in(&cluster.configuration).is_none()) {
@@ -373,7 +377,8 @@ fn help_stranded(world: &mut EndToEnd) {
 
 // ---- members ----
 
-/// Runs `chinwag remove`.
+/// Runs `chinwag remove`. `accepts_loss` is the operator's answer if the command warns that updates may be
+/// lost.
 fn remove(world: &mut EndToEnd, name: MemberName, accepts_loss: bool) -> Result<(), CommandError> {
     with_cluster_view(world, |console, view| {
         let before = view.configuration.clone();
@@ -396,6 +401,7 @@ fn remove(world: &mut EndToEnd, name: MemberName, accepts_loss: bool) -> Result<
     })
 }
 
+/// Gives a machine a new member key, which it uses from its next start.
 fn issue_key(world: &mut EndToEnd, id: ReplicaId) {
     world.operator.key += 1;
     world.cluster.nodes[id.index()].key = Some(world.operator.key);
@@ -414,7 +420,8 @@ fn set_ack_replicas(world: &mut EndToEnd, count: u64) {
     };
     world.cluster.counts.add(Feature::Setting);
 
-    // Another operator can have made a later change.
+    // A member with a newer configuration is exempt, because another operator may have changed the setting
+    // again.
     let members = world
         .cluster
         .nodes
@@ -453,7 +460,7 @@ fn may_return(world: &EndToEnd, id: ReplicaId) -> bool {
 }
 
 /// Deletes the data directory of a machine, and starts a read replica there.
-fn install(world: &mut EndToEnd, id: ReplicaId) {
+fn install_read_replica(world: &mut EndToEnd, id: ReplicaId) {
     world.operator.directory += 1;
     world.operator.abandoned.remove(&id);
     let mut node = Node::new(id, newest_version(&world.cluster));
@@ -464,7 +471,7 @@ fn install(world: &mut EndToEnd, id: ReplicaId) {
 
 /// Starts an empty replica on a machine, which asks to become a member with this address.
 fn join(world: &mut EndToEnd, id: ReplicaId, address: SocketAddr) {
-    install(world, id);
+    install_read_replica(world, id);
     if world.operator.key > 0 {
         issue_key(world, id);
     }
@@ -500,7 +507,7 @@ fn replace(world: &mut EndToEnd, id: ReplicaId, old: ReplicaId) -> bool {
             join(world, id, node_address(id));
         }
         world.operator.unreached = Some(node_address(old));
-        drop(remove(world, name, true));
+        drop(remove(world, name, /* accepts_loss */ true));
         if !world.cluster.nodes[id.index()].is_on
             && world.cluster.nodes[id.index()].name_in(&world.cluster.configuration).is_none()
         {
@@ -593,8 +600,8 @@ fn replace_wrong_values(world: &mut EndToEnd) -> Result<(), String> {
         members.find_map(|node| node.name_in(&cluster.configuration))
     };
 
-    let right = find(false);
-    if let (Some(name), Some(right)) = (find(true), right) {
+    let right = find(/* wrong */ false);
+    if let (Some(name), Some(right)) = (find(/* wrong */ true), right) {
         let wrong = world.oracle.members.with_wrong_value(&cluster.configuration);
         let is_minority = 2 * wrong.len() < cluster.configuration.members().count();
         let node = cluster.node_of(&cluster.configuration.entries[name.id.index()]);
@@ -606,7 +613,7 @@ fn replace_wrong_values(world: &mut EndToEnd) -> Result<(), String> {
         if !is_minority {
             let source = cluster.node_of(&cluster.configuration.entries[right.id.index()]).id;
             restore_directory(world, source, source);
-        } else if remove(world, name, false).is_err() {
+        } else if remove(world, name, /* accepts_loss */ false).is_err() {
             // The removal may have failed because it would leave fewer members than `ack_replicas`.
             add_member(world);
         }
@@ -618,7 +625,7 @@ fn replace_wrong_values(world: &mut EndToEnd) -> Result<(), String> {
     let differing = machines(cluster, |node| {
         is_read_replica(node) && has_data(node) && is_wrong(node) == right.is_some()
     });
-    differing.iter().for_each(|id| install(world, *id));
+    differing.iter().for_each(|id| install_read_replica(world, *id));
     if differing.is_empty() {
         Ok(())
     } else {
@@ -702,6 +709,7 @@ fn await_repairs(cluster: &mut Replicas) -> Result<(), String> {
 
 // ---- backups, old copies and upgrades ----
 
+/// Takes a backup of `source`, and keeps it for later restores. Returns whether that succeeded.
 fn back_up(world: &mut EndToEnd, source: ReplicaId) -> bool {
     let Some(backup) = Console::open(world).backup(source) else { return false };
     world.cluster.counts.add(Feature::Backup);
@@ -790,7 +798,8 @@ fn restore_backup(world: &mut EndToEnd, within_ms: u64) -> bool {
 /// Runs `chinwag restore` on a machine, and starts the member within this time.
 fn begin_timeline(world: &mut EndToEnd, backup: &Backup, machine: ReplicaId, within_ms: u64) {
     let EndToEnd { cluster, oracle, operator, .. } = world;
-    // Only the corrected service can restore an update on which the first one panics.
+    // A backup may hold an update on which the first version of the service panics. Only the second version
+    // can restore that.
     let service = if operator.must_upgrade {
         ServiceVTable::for_service::<Second>()
     } else {
@@ -836,6 +845,8 @@ fn begin_timeline(world: &mut EndToEnd, backup: &Backup, machine: ReplicaId, wit
     operator.must_restore = false;
 }
 
+/// Restarts a replica from the saved copy of its disk. Returns false if there is no such copy, or if an old
+/// copy has already been started since the last restore.
 fn start_old_copy(world: &mut EndToEnd, id: ReplicaId) -> bool {
     let EndToEnd { cluster, oracle, operator, .. } = world;
     if operator.old_copy.is_some() {

@@ -1,6 +1,10 @@
 //! Simulates a user of the HTTP API. As `docs/http.md` advises, it keeps its session tokens, and retries
 //! *keyed* updates, which have an idempotency key. After the faults, it sends a *probe*: a last request that
 //! must succeed.
+//!
+//! All tokens in this file are session tokens. A *gateway* is a server of the HTTP API (`gateway.rs`), and
+//! the *oracle* (`oracle/mod.rs`) checks each response. A *fresh read* must reflect all acknowledged ordered
+//! updates.
 
 use super::{
     Replicas,
@@ -49,6 +53,7 @@ pub(super) struct User {
     call: Option<Call>,
     /// The number in the last idempotency key.
     key_number: u64,
+    /// The index of the gateway that the user currently talks to.
     gateway: usize,
 }
 
@@ -293,7 +298,7 @@ impl User {
         }
     }
 
-    /// Handles a response with a token. A declined update has no output.
+    /// Handles a response with a session token. `output` is `None` if the service has declined the update.
     fn on_result(
         &mut self,
         cluster: &mut Replicas,

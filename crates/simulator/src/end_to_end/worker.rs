@@ -1,6 +1,8 @@
 //! Simulates a command that runs inside `chinwag lock` and sends one *guarded write*: a write on the
 //! condition that its parent still holds the lock. The worker knows nothing about the lease, so it may send
 //! the write long after the lock has passed to the next holder.
+//!
+//! `holder.rs` simulates the parent, and starts one worker for each grant of the lock.
 
 use super::{Replicas, connection::Connection, oracle::Oracle};
 use crate::{end_to_end::ledger::Entry, outcome::Feature};

@@ -69,12 +69,14 @@ impl Writer {
         self.writes_at = cluster.now + self.random.pick(&PAUSES_MS) * 1_000;
     }
 
+    /// Tells the oracle that an acknowledged write must have replaced the values of `latest`. A checked update
+    /// that was retried after a timeout is exempt.
     fn on_success(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, tag: u32, latest: Tags) {
-        let copies = self.connection.update_attempts();
-        if !copies.is_checked || !copies.have_overlapped {
+        let attempts = self.connection.update_attempts();
+        if !attempts.is_checked || !attempts.have_overlapped {
             oracle.require_replaced(tag, &latest);
         }
-        if copies.is_checked && copies.sent == 1 {
+        if attempts.is_checked && attempts.sent == 1 {
             cluster.counts.add(Feature::CheckedWrite);
         }
         self.earlier = latest;

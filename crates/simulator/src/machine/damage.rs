@@ -1,7 +1,7 @@
 //! Simulates corruption on disk: some rows of the storage engine become unreadable.
 //!
-//! Only the reads of a host fail. The simulator's checks can still read the rows, so they know which data
-//! must not be lost.
+//! Only the reads of a host, the production code that runs a replica, fail. The simulator's checks can still
+//! read the rows, so they know which data must not be lost.
 
 use crate::{machine::disk::SharedCell, random::Random};
 use chinwag_node::storage::{Disk, Engine, Ingestion, StorageError};
@@ -36,6 +36,7 @@ pub(crate) fn as_host<T>(call: impl FnOnce() -> T) -> T {
 pub(crate) struct DamagedEngine {
     engine: Box<dyn Engine>,
     rows: Arc<DamagedRows>,
+    /// Whether the write in progress replaces all rows, and so removes the damage.
     is_replacing: bool,
 }
 
@@ -99,6 +100,7 @@ impl DamagedRows {
 }
 
 impl Damage {
+    /// Returns whether the row with this key is damaged.
     fn hits(&self, key: &[u8]) -> bool {
         let hash =
             || key.iter().fold(0, |hash: u64, byte| hash.wrapping_mul(257) ^ u64::from(*byte));

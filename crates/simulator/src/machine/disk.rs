@@ -1,5 +1,8 @@
 //! The disk of a simulated replica. The production storage runs on it, inside a wrapper that records each
 //! written change for the checker and can add a seeded bug.
+//!
+//! A *change* is an entry of the journal, and a *host* is the production code that runs one replica.
+//! `damage.rs` simulates unreadable rows.
 
 use crate::{
     machine::damage::{Damage, DamagedEngine},
@@ -153,7 +156,8 @@ impl Disk for SimDisk {
     }
 }
 
-/// A value that the simulator shares with a storage or an observer, which it has handed over to a host.
+/// A value that the simulator can still reach after a host has taken ownership of the storage or observer
+/// that holds it.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCell<T>(Arc<Mutex<T>>);
 
@@ -250,8 +254,8 @@ impl Storage for SimStorage {
     }
 
     fn append_summary(&mut self, summary: &[u8]) -> Result<(), StorageError> {
-        // A summary does not make the disk dirty. No message waits for its sync, so the checks must not wait
-        // either.
+        // The summary of the replica's state, which serves to recover from corruption, does not make the disk
+        // dirty. No message waits for its sync, so the checks must not wait either.
         let SimDisk { dirty, truly_dirty, .. } = *self.file.disk();
         let appended = self.file.append_summary(summary);
         self.file.disk().dirty &= dirty;

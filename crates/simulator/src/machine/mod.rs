@@ -2,6 +2,9 @@
 //!
 //! A machine runs a *host*, the production code around one replica. The replica is either a member of the
 //! cluster or a read replica. A new member starts as a read replica, and is *promoted* when it has joined.
+//!
+//! [`Node`] is the machine, and [`ClusterConfig`] has the shared settings. [`disk`] simulates the disk, and
+//! [`damage`] its corruption.
 
 pub mod damage;
 pub mod disk;
@@ -193,7 +196,7 @@ impl ClusterConfig {
         Identity { cluster, service, cluster_id, replica, types: Schema::default() }
     }
 
-    /// Returns the identity with the types of a service.
+    /// Returns [`ClusterConfig::identity`] with the schema of this service added.
     pub fn identity_of(&self, service: &ServiceVTable, replica: ReplicaId) -> Identity {
         Identity { types: Schema::from_vtable(service), ..self.identity(replica) }
     }
@@ -228,8 +231,8 @@ impl ClusterConfig {
         }
     }
 
-    /// Derives the settings of a host as the program does, and then adds the seeded bug. The time of a start
-    /// is unique, so it serves as the random number of the process.
+    /// Derives the settings of a host as the real server does, and then adds the seeded bug. The start time
+    /// `now` stands in for the random number that tells the processes of a replica apart.
     fn host_config(&self, service: &'static ServiceVTable, id: ReplicaId, now: u64) -> HostConfig {
         let mut config =
             HostConfig::from_config(&self.config(id), service, (now ^ (now >> 16)) as u16);
@@ -296,7 +299,7 @@ pub struct Node {
     pub messages: SharedCell<Messages>,
     /// How often audits have compared its value with that of each peer.
     pub comparisons: BTreeMap<ReplicaId, u32>,
-    /// The changes that the host has written.
+    /// The journal entries that the host has written since the last check.
     pub written: Written,
     /// Messages that wait for the next step.
     pub inbox: VecDeque<(Address, Vec<u8>)>,
@@ -313,7 +316,7 @@ pub struct Node {
     pub may_stop: bool,
     /// How long the machine stays down after its next stop, in milliseconds.
     pub down_ms: u64,
-    /// After the next start, power is lost at this step of the disk.
+    /// If set, the power fails at this disk operation, counted from the next start.
     pub start_fails: Option<u64>,
     /// Whether the replica has run before.
     pub was_up: bool,
@@ -459,9 +462,7 @@ impl Node {
         config.key = self.key;
         (cluster.adjust)(&mut config);
 
-        let mut host = crate::machine::damage::as_host(|| {
-            Host::open(config, storage, observer, self.time(now))
-        })?;
+        let mut host = damage::as_host(|| Host::open(config, storage, observer, self.time(now)))?;
         host.set_hints(self.hints.clone());
         self.known_members.clear();
         update_addresses(&mut host, &mut self.known_members);
@@ -490,7 +491,8 @@ impl Node {
         self.name.map_or(ReplicaId::READ_REPLICA, |name| name.id)
     }
 
-    /// Migrates the data if they belong to the earlier version. The program does so at each start.
+    /// Migrates a data directory that the earlier version of the service wrote, as the real server does at
+    /// each start.
     fn convert_directory(
         &self,
         cluster: &ClusterConfig,
@@ -514,7 +516,7 @@ impl Node {
         (START_TIME_MS + now / 1_000).saturating_add_signed(self.clock_error_ms)
     }
 
-    /// Returns the reading of its clock.
+    /// Returns the reading of the machine's monotonic clock at the virtual time `now`.
     pub fn time(&self, now: u64) -> Duration {
         let Clock { at, reading, speed_permille } = self.clock;
         Duration::from_micros(reading + (now - at) * speed_permille / 1_000)
@@ -557,6 +559,7 @@ pub(crate) fn update_addresses(host: &mut Host, known: &mut Vec<Member>) {
     *known = configuration.entries;
 }
 
+/// Returns whether the data directory on this disk has this identity, without changing the disk.
 fn belongs_to(disk: &SimDisk, identity: &Identity) -> bool {
     let mut copy = SimDisk { remains: None, ..disk.clone() };
     copy.disk.fails_at = None;

@@ -22,7 +22,7 @@ const WINDOW_BYTES_MIN: u64 = 10 * PACKET_BYTES;
 /// The shortest pause between two attempts on a blocked link, in microseconds. The pauses double.
 const PROBE_AFTER: u64 = 10_000;
 
-/// The indices of the three streams in each direction.
+/// The indices, called *lanes*, of the three streams in each direction.
 const SHORT: usize = 0;
 const GOSSIP: usize = 1;
 const LONG: usize = 2;
@@ -78,7 +78,7 @@ struct Stream {
     waiting: VecDeque<Transfer>,
     /// The messages that have been sent completely, each with the arrival time of its last byte.
     in_transit: VecDeque<(u64, Transfer)>,
-    /// The arrival of the last byte that has left.
+    /// The time at which the most recently sent byte arrives.
     last_arrival: u64,
 }
 
@@ -86,7 +86,7 @@ struct Stream {
 struct Transfer {
     parcel: Parcel,
     unsent_bytes: u64,
-    /// The arrival of the first byte, once that has left.
+    /// The time at which the first byte arrives, or `None` until it is sent.
     begins_at: Option<u64>,
 }
 
@@ -198,6 +198,7 @@ impl Connection {
 }
 
 impl Direction {
+    /// Returns the stream whose turn is next, or `None` if no message is waiting.
     fn next_lane(&self) -> Option<usize> {
         let [first, second] = if self.gossip_was_last { [LONG, GOSSIP] } else { [GOSSIP, LONG] };
         [SHORT, first, second].into_iter().find(|lane| !self.streams[*lane].waiting.is_empty())

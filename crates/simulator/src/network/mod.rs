@@ -5,6 +5,8 @@
 //!
 //! If the setting `rate` is above zero, messages travel on connections, as in production. Otherwise each
 //! message is lost, duplicated and delayed independently, which is the harsher test of the protocol.
+//!
+//! `connection.rs` simulates one connection, and `plan/mod.rs` describes the settings.
 
 mod connection;
 
@@ -262,6 +264,7 @@ impl Network {
         })
     }
 
+    /// Returns whether the way between two replicas is faster through a third one.
     fn has_detour(&self, (from, to): (Endpoint, Endpoint)) -> bool {
         let replicas = self.settings.replicas as Endpoint;
         let direct = self.distance((from, to));
@@ -332,6 +335,7 @@ impl Network {
         arrivals
     }
 
+    /// Draws the delay of one message, in microseconds.
     fn delay(&mut self, link: (Endpoint, Endpoint), random: &mut Random) -> u64 {
         if let Some(delay) = self.fixed.get(&link) {
             return *delay;
@@ -380,6 +384,7 @@ fn may_duplicate(codec: &Codec, bytes: &[u8]) -> bool {
     })
 }
 
+/// Truncates a message, extends it, overwrites its end, or flips some of its bits.
 fn corrupt(random: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
     match random.below(4) {
         0 => bytes.truncate(random.below(bytes.len() as u64) as usize),

@@ -1,11 +1,14 @@
 //! The faults that a plan can contain, including the actions of the operator. Each fault is one line in the
 //! plan's text, so a failing run can be reduced by deleting lines. `cluster/faults.rs` injects them.
+//!
+//! To add a kind, list it in [`Kind`] and [`KINDS`], inject it in `cluster/faults.rs` (or in
+//! `end_to_end/operator.rs` if it is the operator's action), and let `generate/` choose it.
 
 /// The kind of a fault. `target`, `amount` and `duration_ms` below are the fields of [`Fault`]. Where
 /// `amount` is a set of machines, it has one bit for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// `target` loses power at its `amount`-th disk operation from now, or at once if `amount` is 0. It
+    /// `target` loses power at its `amount`-th disk operation from now, or immediately if `amount` is 0. It
     /// restarts after `duration_ms`.
     Crash,
     /// The process of `target` is killed between two steps, and its disk loses nothing. It restarts after
@@ -49,7 +52,7 @@ pub enum Kind {
     Sever,
     /// Client `target` changes its address.
     Roam,
-    /// Client `target` stops without notice, unless it returns.
+    /// Client `target` stops without notice, and stays away unless a [`Kind::Return`] follows.
     Vanish,
     /// Client `target` continues its session, if it had vanished.
     Return,
@@ -59,8 +62,8 @@ pub enum Kind {
     /// A client sends `target` an update that claims to depend on updates which `target` has not made. The
     /// claim exceeds the highest possible count by `amount`.
     FalseDependencies,
-    /// The process of client `target` ends, and another one continues the session with the next incarnation.
-    /// The outstanding requests are abandoned.
+    /// Client `target` restarts: a new process continues its session, and the outstanding requests are
+    /// abandoned.
     Renew,
     /// A [`Kind::Crash`] of the present consensus leader.
     CrashLeader,
@@ -82,9 +85,9 @@ pub enum Kind {
     Restore,
     /// `target` stops, and starts after `duration_ms` with the next version of the service.
     Upgrade,
-    /// The HTTP server `target` is killed, and starts again with an empty pool.
+    /// The HTTP server `target` is killed, and starts again with an empty pool of sessions.
     KillGateway,
-    /// The process of subscriber `target` ends. Another one resumes from its position after `duration_ms`.
+    /// The process of subscriber `target` ends. Another one resumes from its cursor after `duration_ms`.
     Resubscribe,
     /// A client sends `target` an update that depends on updates which another replica never makes.
     BlockedUpdate,
@@ -118,7 +121,7 @@ pub enum Kind {
     /// moves the other way.
     Move,
     /// `amount` thousandths of the rows of `target` become unreadable. If `duration_ms` is 0, a background
-    /// scan finds the damage at once.
+    /// scan finds the damage immediately.
     Damage,
     /// `target` stops cleanly, loses its journal, and starts after `duration_ms`.
     LoseJournal,

@@ -2,6 +2,10 @@
 //!
 //! A plan is generated from a seed, or parsed from its text form. The simulator prints a failing plan in that
 //! form, so that you can edit and replay it.
+//!
+//! [`fault`] lists the kinds of fault, [`generate`] makes a plan from a seed, [`shrink`] reduces a failing
+//! one, and `text.rs` has the text form. An *end-to-end* run has HTTP users and an operator: see
+//! `end_to_end/mod.rs`.
 
 pub mod fault;
 pub mod generate;
@@ -75,7 +79,7 @@ settings! {
     replicas: 1..=9;
     /// The number of clients.
     clients: 1..=12;
-    /// The number of replicas to which a client sends each update at once.
+    /// The number of replicas to which a client sends each update concurrently.
     copies: 1..=3;
     /// Gossip is also sent after this many updates. If zero, only the timer sends it.
     batch: 0..=64;
@@ -102,7 +106,8 @@ settings! {
     delay_ms: 1..=10_000;
     /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     fragment: 0..=64;
-    /// The interval of audits in an end-to-end run, in seconds. If zero, there are none.
+    /// The interval in seconds at which the members of an end-to-end run compare their values. If zero, they
+    /// never do.
     audit_s: 0..=3_600;
     /// The number of HTTP servers. If it is not zero, the run is end-to-end, and its clients use the HTTP
     /// API.
@@ -118,7 +123,7 @@ settings! {
     lease_ms: 0..=600_000;
     /// The number of programs that compete for a lock in the store.
     holders: 0..=3;
-    /// The number of gateways that run inside a member, and reach the cluster only through it.
+    /// The number of HTTP servers that run inside a member, and reach the cluster only through that member.
     member_apis: 0..=3;
     /// The number of programs that write to the store in bursts, each with a session of its own.
     writers: 0..=3;

@@ -4,7 +4,7 @@
 
 use crate::{
     outcome::End,
-    plan::{Action, Plan},
+    plan::{Action, Plan, Settings},
     run::run,
     seeded_bugs::SimulatedBug,
 };
@@ -18,7 +18,9 @@ pub const RUNS_MAX: u64 = 600;
 /// Returns the smallest plan that was found to violate the same property, and the number of runs that the
 /// search took. A plan that does not fail is returned unchanged.
 pub fn shrink(plan: &Plan, bug: Option<SimulatedBug>) -> (Plan, u64) {
-    let End::Violated(property) = run(plan, bug, false).end else { return (plan.clone(), 1) };
+    let End::Violated(property) = run(plan, bug, /* logs_events */ false).end else {
+        return (plan.clone(), 1);
+    };
     let mut shrinker =
         Shrinker { best: plan.clone(), bug, property: property_name(&property), runs: 1 };
     loop {
@@ -36,6 +38,7 @@ fn property_name(property: &str) -> String {
 }
 
 struct Shrinker {
+    /// The smallest plan so far that violates `property`.
     best: Plan,
     bug: Option<SimulatedBug>,
     property: String,
@@ -43,6 +46,7 @@ struct Shrinker {
 }
 
 impl Shrinker {
+    /// Tries each kind of simplification once.
     fn round(&mut self) {
         self.shrink_list(|plan| &mut plan.faults);
         self.shrink_list(|plan| &mut plan.operations);
@@ -64,7 +68,7 @@ impl Shrinker {
         }
 
         self.runs += 1;
-        let end = run(&plan, self.bug, false).end;
+        let end = run(&plan, self.bug, /* logs_events */ false).end;
         let fails_alike =
             matches!(end, End::Violated(property) if property_name(&property) == self.property);
         if fails_alike {
@@ -116,7 +120,7 @@ impl Shrinker {
 
         for (name, value) in SIMPLER {
             let mut simpler = self.best.clone();
-            let index = crate::plan::Settings::NAMES.iter().position(|(known, ..)| *known == name);
+            let index = Settings::NAMES.iter().position(|(known, ..)| *known == name);
             let number = &mut simpler.settings.all();
             let number = index.and_then(|index| number.get_mut(index));
             let changed = number.is_some_and(|number| std::mem::replace(*number, value) != value);

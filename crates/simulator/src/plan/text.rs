@@ -136,7 +136,7 @@ fn parse_number(text: &str, most: u64) -> Result<u64, String> {
 /// The text that [`Plan::parse`] reads.
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = |serves| SERVICES.iter().find(|(known, _)| *known == serves).map(|(_, n)| *n);
+        let name = |service| SERVICES.iter().find(|(known, _)| *known == service).map(|(_, n)| *n);
         writeln!(f, "seed {}", self.seed)?;
         writeln!(f, "service {}", name(self.service).unwrap_or("transcript"))?;
         let mut settings = self.settings;

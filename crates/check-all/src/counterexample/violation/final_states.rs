@@ -2,6 +2,8 @@
 //!
 //! Each function returns sentences for the reader of a counterexample. The parent module selects one by the
 //! name of the violated property.
+//!
+//! A [`View`] holds the states of all nodes, and a *tag* identifies an update.
 
 use crate::counterexample::describe::{applied_order, describe_request, first_missing};
 use chinwag_model_catalogue::{

@@ -4,6 +4,9 @@
 //!
 //! Only the properties that a student is likely to meet have an explanation. For the others, the diagram
 //! shows just the name of the property and the fields that each step changed.
+//!
+//! This file explains the guarantees that clients see, `timestamps.rs` the replicas' internal invariants, and
+//! `final_states.rs` liveness.
 
 mod final_states;
 mod timestamps;
@@ -193,6 +196,7 @@ fn missing_from_answer(
     clients(previous, view).filter_map(answer).collect()
 }
 
+/// Finds an answer in the last step that is older than what its session had already seen.
 fn stale_answer(previous: &View<'_>, view: &View<'_>) -> Vec<String> {
     let answer = |(id, before, now): (usize, &ModelClientState, &ModelClientState)| {
         if now.violations == before.violations {
@@ -212,6 +216,7 @@ fn stale_answer(previous: &View<'_>, view: &View<'_>) -> Vec<String> {
     clients(previous, view).filter_map(answer).collect()
 }
 
+/// Returns each client's index, and its states before and after the last step.
 fn clients<'v>(
     previous: &'v View<'_>,
     view: &'v View<'_>,
@@ -238,6 +243,7 @@ fn applied_twice(view: &View<'_>) -> Vec<String> {
     found
 }
 
+/// Finds updates that a replica has received, but has neither applied nor kept pending.
 fn lost_updates(view: &View<'_>) -> Vec<String> {
     let mut found = Vec::new();
     for (id, node) in &view.replicas {

@@ -3,6 +3,8 @@
 //! Each function returns sentences for the reader of a counterexample. The parent module selects one by the
 //! name of the violated property. A node's `records()` are all that it ever received, including discarded
 //! ones.
+//!
+//! A [`View`] holds the states of all nodes, and a *tag* identifies an update.
 
 use super::describe_records;
 use crate::counterexample::describe::applied_order;

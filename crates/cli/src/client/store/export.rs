@@ -1,4 +1,7 @@
 //! Reads the store page by page, and writes its keys as lines of JSON.
+//!
+//! A *page* is the part of a long result that fits into one answer. A key has several values if they were
+//! written concurrently. `line.rs` defines the format.
 
 use super::line::{Line, Number, Value};
 use chinwag_node::client::ClientError;
@@ -88,8 +91,8 @@ fn export_elements(
         let has_whole_values = page.values.iter().all(is_whole);
         lines.write_page(page)?;
 
-        // Limit the pages of texts and bytes to their initial number, because concurrent writers can replace
-        // them faster than we read them.
+        // Read no more pages of texts and bytes than the key had values at first, because concurrent writers
+        // can replace the values faster than we read them.
         if after.is_none() || (has_whole_values && pages >= total) {
             break;
         }
@@ -97,6 +100,7 @@ fn export_elements(
     Ok(())
 }
 
+/// Returns whether one write replaces the value as a whole, unlike a counter or a collection.
 fn is_whole(value: &StoreValue) -> bool {
     matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_))
 }
@@ -108,7 +112,9 @@ fn is_too_large(value: &StoreValue) -> bool {
 /// The writer of the lines of one key.
 struct KeyLines<'a> {
     key: String,
+    /// The time to live of the last value.
     ttl_ms: Option<u64>,
+    /// The times to live of the texts and bytes before the last value.
     earlier_ttls_ms: Vec<Option<u64>>,
     has_begun: bool,
     output: &'a mut dyn Write,

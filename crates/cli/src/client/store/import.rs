@@ -1,4 +1,7 @@
 //! Reads the lines of an export, and writes their keys to the store in batches.
+//!
+//! A *change* is one write to one key, and a *batch* is an update with several changes. `line.rs` defines the
+//! format of the input.
 
 use super::line::{Line, Number, Value};
 use chinwag_node::{client::ClientError, wire::Codec};
@@ -66,7 +69,7 @@ fn read_line(
     number: &mut u64,
     codec: Codec,
 ) -> Result<Option<Line>, String> {
-    // A line of an export has the values of one answer, and a key that is shorter than a page.
+    // A line of an export has the values of at most one answer, and a key shorter than `PAGE_BYTES`.
     let bytes_max = ESCAPE_BYTES * (codec.answer_bytes_max() + PAGE_BYTES);
     let mut text = String::new();
     while text.trim().is_empty() {

@@ -1,4 +1,8 @@
-//! `chinwag export` and `import`. Like `lock`, they are only for the store.
+//! `chinwag export` and `import`. Like `lock`, they are only for the *store*, the ready-made key-value
+//! service.
+//!
+//! This file has the options and the messages for the user. `export.rs` and `import.rs` move the data, in the
+//! format that `line.rs` defines.
 
 mod export;
 mod import;
@@ -18,13 +22,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The options that name a cluster of the store.
+/// The options that name a cluster which runs the store.
 #[derive(Args)]
 pub struct ClusterArgs {
-    /// The configuration of the cluster or of any of its replicas.
+    /// The config file of the cluster or of any of its replicas.
     #[arg(long, env = "CHINWAG_CONFIG", default_value = "chinwag-cluster/cluster.toml")]
     config: PathBuf,
-    /// The key ring, instead of the configuration's.
+    /// The key ring, instead of `key_file` in the config file.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
 }
@@ -34,7 +38,7 @@ pub struct ClusterArgs {
 pub struct ExportArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Export only keys that begin with this.
+    /// Export only keys that begin with this text.
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     prefix: String,
 }
@@ -76,7 +80,7 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
         open(&args.file, &bar).map_err(|error| CliError::usage(format!("{name}: {error}")))?;
     let input = BufReader::new(bar.counting_reads(input));
 
-    // An update replaces only the values that its session has seen.
+    // Catch up first, because an update replaces only the values that its session has seen.
     client.catch_up().map_err(|error| to_cli_error(&error))?;
     let codec = config.codec(ServiceVTable::for_service::<Store>());
     let result = import::import(input, codec, &mut |op| client.update(op).map(drop));
@@ -101,7 +105,7 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
 }
 
 impl ClusterArgs {
-    /// Reads the configuration and connects. Fails if the cluster runs a service other than the store.
+    /// Reads the config file and connects. Fails if the cluster runs a service other than the store.
     pub fn connect(&self) -> Result<(Config, Client<Store>), CliError> {
         let config = config_with(&self.config, self.keys.as_ref())?;
         if config.service != Store::NAME {

@@ -1,4 +1,7 @@
 //! Operations, queries and answers as words of a command line.
+//!
+//! This file defines [`Syntax`] and its default, JSON. `store.rs` implements it for the key-value store, and
+//! `ready_made.rs` for the other ready-made services.
 
 mod ready_made;
 pub(crate) mod store;

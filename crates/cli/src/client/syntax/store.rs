@@ -1,4 +1,5 @@
-//! The command-line syntax of the store.
+//! The command-line syntax of the store, the ready-made key-value service. `client/call.rs` defines the
+//! options, such as `--ttl`.
 
 use super::{Syntax, parse_json, usage};
 use chinwag_node::wire::MESSAGE_BYTES_MAX;
@@ -18,7 +19,7 @@ update add KEY NUMBER                             counters
 update insert KEY ELEMENT | remove KEY ELEMENT    sets
 update set KEY FIELD TEXT | unset KEY FIELD       maps
 update push KEY TEXT | pull KEY PLACE             lists
-update batch UPDATE [and UPDATE]...               all at once, or nothing
+update batch UPDATE [and UPDATE]...               atomically: all or nothing
 query get KEY | element KEY NAME
 query lookup KEY                                  all concurrent values
 query read KEY...                                 with versions
@@ -220,6 +221,7 @@ fn is_page_option(word: &str) -> bool {
     ["--prefix", "--after", "--limit"].contains(&word)
 }
 
+/// Parses the prefix, `--after` and `--limit`, which select one page of a long list of keys.
 fn parse_page(mut words: &[&str]) -> Result<Page, String> {
     let mut page = Page::default();
     loop {
@@ -253,6 +255,7 @@ fn parse_element_page(key: &str, words: &[&str]) -> Result<ElementPage, String> 
     Ok(ElementPage { key: key.to_owned(), after: after.map(cursor).transpose()?, limit })
 }
 
+/// Formats the concurrent values of a key, separated by `|`.
 fn one_line(values: &[StoreValue]) -> String {
     values.iter().map(|value| lines(value).join(", ")).collect::<Vec<_>>().join(" | ")
 }

@@ -215,12 +215,12 @@ impl Trial<'_> {
             ensure!(is_forgotten, "keeps its knowledge about the earlier member {id:?}");
         }
 
-        let votes = self.after.durable.acceptor();
-        let sequencer = &self.after.consensus;
-        let mut proposals = sequencer.deferred_proposal.iter().chain(open_proposal(&self.after));
+        let acceptor = self.after.durable.acceptor();
+        let consensus = &self.after.consensus;
+        let mut proposals = consensus.deferred_proposal.iter().chain(open_proposal(&self.after));
         let is_new = proposals.all(|proposal| proposal.ballot.view.epoch() == new.epoch)
-            && (votes.view.has_leader() || sequencer.phase == Phase::Follower)
-            && (self.is_member() || sequencer.requests.is_empty());
+            && (acceptor.view.has_leader() || consensus.phase == Phase::Follower)
+            && (self.is_member() || consensus.requests.is_empty());
         ensure!(
             is_new,
             "continues the consensus round of epoch {} in epoch {}",

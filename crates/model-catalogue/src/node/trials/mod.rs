@@ -5,6 +5,10 @@
 //! have millions of states. A trial instead adds the missing record or request to a state that the search has
 //! reached, and checks the immediate result. It adds no state to the search, so it cannot find later
 //! consequences.
+//!
+//! [`Trial::check`] runs the trials of all files: `commands.rs` (reconfiguration commands), `epochs.rs`
+//! (messages around a reconfiguration), `periods.rs` (duplicate detection), `read_replicas.rs`,
+//! `restores.rs`, `snapshots.rs` and `store.rs`.
 
 mod commands;
 mod epochs;
@@ -45,7 +49,7 @@ const TRIAL_CLIENT: u64 = 99;
 pub(super) struct Trial<'a> {
     node: &'a ReplicaNode,
     driver: DriverBug,
-    /// The ghost state after the step of the model.
+    /// The model's replica after the real step, including the *ghost state* that only checks read.
     ghost: &'a ModelReplicaState,
     before: State,
     input: Input<Application>,
@@ -70,7 +74,7 @@ impl<'a> Trial<'a> {
     /// Runs all trials. The error is the first failure, as a bit of [`violation`] and a description.
     pub fn check(&self) -> Result<(), (u64, String)> {
         let judge = |bit, outcome: Outcome| outcome.map_err(|failure| (bit, failure));
-        judge(violation::STORE, self.compare_with_plain_store())?;
+        judge(violation::STORE, self.compare_with_reference_store())?;
         judge(violation::STOPWATCH, self.try_stopwatches())?;
         judge(violation::EPOCH, self.try_epochs())?;
         judge(violation::PROGRESS, self.try_commands())?;

@@ -26,18 +26,18 @@ impl Trial<'_> {
 
         for period in 0..=self.after.durable.period() + 2 {
             if self.is_member() && self.after.durable.leave_request().is_none() {
-                self.try_update_of(period)?;
+                self.try_update_in_period(period)?;
             }
             if self.entered_epoch() {
-                self.try_expiry_of(period)?;
+                self.try_period_expiry(period)?;
             }
         }
         Ok(())
     }
 
-    /// A member accepts exactly the updates in its window, and accepting one makes it forget no earlier
-    /// update.
-    fn try_update_of(&self, period: Period) -> Outcome {
+    /// A member accepts exactly the updates in its window, and accepting one does not make it forget an
+    /// earlier update.
+    fn try_update_in_period(&self, period: Period) -> Outcome {
         let replica = &self.after.durable;
         let own = self.node.configuration(replica).entries[self.node.id.index()].period;
         // Use the id of one of the model's clients, so that this client has identifiers in two periods.
@@ -73,7 +73,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// An identifier stays while a second record of its update is blocked.
+    /// An identifier stays in the executed operation table while a second record of its update is blocked.
     fn try_blocked_duplicates(&self) -> Outcome {
         let [before, after] = [&self.before.durable, &self.after.durable];
         for first in self.ghost.records().map(|record| &record.update) {
@@ -128,7 +128,7 @@ impl Trial<'_> {
 
     /// When a new configuration no longer needs a period, the replica forgets that period's identifiers and
     /// drops its waiting ordered updates.
-    fn try_expiry_of(&self, period: Period) -> Outcome {
+    fn try_period_expiry(&self, period: Period) -> Outcome {
         let configuration = self.node.configuration(&self.after.durable);
         let windows =
             configuration.entries.iter().filter(|member| member.state != MemberState::Free);

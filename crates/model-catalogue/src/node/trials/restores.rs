@@ -21,7 +21,7 @@ impl Trial<'_> {
     pub(super) fn try_restores(&self) -> Outcome {
         let backup = &self.after.durable;
         let restored = self.try_restore(LATER)?;
-        self.try_install(backup, restored.clone(), false)?;
+        self.try_install(backup, restored.clone(), /* is_usable */ false)?;
         if !self.entered_epoch() {
             return Ok(());
         }

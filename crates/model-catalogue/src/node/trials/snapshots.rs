@@ -17,9 +17,9 @@ impl Trial<'_> {
         let [before, after] = [&self.before.durable, &self.after.durable];
         let mut snapshot = after.clone();
         self.read_replica().adopt_snapshot(&mut snapshot);
-        let no_votes =
+        let blank_acceptor =
             AcceptorState { view: View::first_in_epoch(after.epoch()), ..AcceptorState::default() };
-        let is_blank = snapshot.leave_request().is_none() && *snapshot.acceptor() == no_votes;
+        let is_blank = snapshot.leave_request().is_none() && *snapshot.acceptor() == blank_acceptor;
         ensure!(is_blank, "passes its acceptor state or its leave to a read replica");
 
         self.read_replica().promote(&mut snapshot, MemberName { id: self.node.id, generation: 7 });
@@ -42,18 +42,19 @@ impl Trial<'_> {
             self.try_install(after, before.clone(), is_recent)?;
         }
 
-        // A member that has skipped the sequence numbers of a lost peer refuses a snapshot that has not.
+        // A member that has skipped the sequence numbers of a lost peer refuses a snapshot whose source has
+        // not skipped them yet.
         if let Some(gap) = after.gaps().get(before.gaps().len())
             && gap.last == before.count_of(gap.origin)
         {
             let mut ahead = before.clone();
             ahead.commit(self.node.rules(), &chinwag_proto::node::Change::PassGap { gap: *gap });
-            self.try_install(&ahead, before.clone(), false)?;
+            self.try_install(&ahead, before.clone(), /* is_usable */ false)?;
         }
 
         // A snapshot from another cluster is refused.
         snapshot.history.secret = Some(ClusterSecret::default());
-        self.try_install(after, snapshot, false)
+        self.try_install(after, snapshot, /* is_usable */ false)
     }
 
     /// Tries the repair of a corrupt member, which has only a *summary*: its own state without the value. The

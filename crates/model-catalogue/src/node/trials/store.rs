@@ -19,15 +19,15 @@ use chinwag_proto::{
 
 impl Trial<'_> {
     /// The replica's value, and the decisions that it proposes in this step, match the reference store.
-    pub(super) fn compare_with_plain_store(&self) -> Outcome {
+    pub(super) fn compare_with_reference_store(&self) -> Outcome {
         let decided = self.decided();
         if decided.is_empty() && self.before.durable.value() == self.after.durable.value() {
             return Ok(());
         }
 
-        let mut plain = self.plain_store();
+        let mut reference = self.reference_store();
         if let Some(store) = store(self.ghost) {
-            plain.check(store)?;
+            reference.check(store)?;
         }
 
         let mut so_far = Vec::new();
@@ -35,7 +35,7 @@ impl Trial<'_> {
             let request = self.after.consensus.requests.get(&record.update.id);
             let asked = request.and_then(|request| request.update.op.as_store_op());
             if let (Some(asked), Some(decided)) = (asked, operation(record)) {
-                plain.after(&so_far).check_decision(&so_far, asked, decided)?;
+                reference.after(&so_far).check_decision(&so_far, asked, decided)?;
                 so_far.push(decided.clone());
             }
         }
@@ -43,8 +43,8 @@ impl Trial<'_> {
     }
 
     /// Builds the reference store from the updates that the replica has applied, in the same order.
-    fn plain_store(&self) -> ReferenceStore {
-        let mut plain = ReferenceStore::default();
+    fn reference_store(&self) -> ReferenceStore {
+        let mut reference = ReferenceStore::default();
         let value_ts = self.after.durable.value_ts();
 
         for tag in self.ghost.order() {
@@ -54,11 +54,11 @@ impl Trial<'_> {
                 && let Some(op) = operation(first)
             {
                 let Update { id, ref prev, time_ms, .. } = first.update;
-                plain.apply(AppliedUpdate { op, id, prev, ts: &first.ts, time_ms });
-                records.for_each(|further| plain.add_record(id, &further.ts));
+                reference.apply(AppliedUpdate { op, id, prev, ts: &first.ts, time_ms });
+                records.for_each(|further| reference.add_record(id, &further.ts));
             }
         }
-        plain
+        reference
     }
 
     /// Lets all leases run out. An idle leader must propose a tick, but must alternate between ticks and the

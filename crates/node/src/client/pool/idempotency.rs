@@ -55,8 +55,8 @@ fn digest(op: &ErasedOp, source: Option<&[u8]>) -> Result<[u8; 32], String> {
 /// Returns the digest of an operation of any service.
 ///
 /// The digest covers both the parsed operation and its JSON source. The source alone would miss a field with
-/// a random default. The operation must be hashed without regard to order, because a `HashSet` is serialized
-/// in random order, so it alone would miss a reordered `Vec`.
+/// a random default. The parsed operation alone would miss a reordered `Vec`: its hash must ignore order,
+/// because a `HashSet` is serialized in random order.
 fn json_digest(op: &impl Serialize, source: Option<&[u8]>) -> serde_json::Result<[u8; 32]> {
     let written = json::write(op)?;
     let source = serde_json::from_slice::<Value>(source.unwrap_or(&written))?.to_string();

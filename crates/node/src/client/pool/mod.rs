@@ -1,10 +1,11 @@
 //! The session pool of the HTTP server, without I/O, so that the simulator can run it too.
 //!
-//! An HTTP client keeps its session in a *token*, a signed timestamp of the updates that it has seen. For
-//! each request, the server borrows a session from the pool and merges the token into it. Without a token,
-//! the session first *catches up*: it adopts the timestamp of the nearby members (its *site*).
+//! An HTTP client keeps its session in a *session token*, a signed timestamp of the updates that it has seen.
+//! For each request, the server borrows a session from the pool and merges the token into it. Without a
+//! token, the session first *catches up*: it adopts the timestamp of the nearby members (its *site*).
 //!
-//! The HTTP API in `chinwag-runtime` adds the waiting, and the limits for each client.
+//! The HTTP API in `chinwag-runtime` makes requests wait for a free session, and enforces the limits for each
+//! client. `idempotency.rs` parses the header `Idempotency-Key`.
 
 mod idempotency;
 

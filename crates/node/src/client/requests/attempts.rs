@@ -5,6 +5,9 @@
 //! that lets replicas forget old identifiers. They refuse an update whose period is outside their
 //! deduplication window. The session may then *renew* it with the current period, but only if no earlier copy
 //! can take effect, because it could otherwise be applied twice.
+//!
+//! The first retry timeout is the setting `retry_after_ms` (see `config/client.rs`), and
+//! [`Attempts::start_round`] doubles it in each round. `dispatcher.rs` sends the retries.
 
 use crate::{
     client::{
@@ -42,6 +45,7 @@ pub(super) struct Attempts {
     addresses: BTreeSet<SocketAddr>,
     /// The replicas that were selected since the last timeout, and have not refused.
     round: Vec<Contact>,
+    /// The number of rounds so far, which determines the backoff.
     rounds: u32,
     refusals: u32,
     last_refusal: Option<Refusal>,
@@ -169,8 +173,8 @@ impl Attempts {
         std::mem::take(&mut self.round)
     }
 
-    /// Records why the tokens on which this unsent request depends were rejected, or clears the reason with
-    /// `None`.
+    /// Records why the session tokens on which this unsent request depends were rejected, or clears the
+    /// reason with `None`.
     pub fn set_refutation(&mut self, reason: Option<Refusal>) {
         self.last_refusal = reason;
     }
@@ -243,7 +247,8 @@ impl Attempts {
         Some(std::mem::take(&mut self.round))
     }
 
-    /// Returns whether it is time to look for the dependencies. The intervals double.
+    /// Returns whether it is time to check whether any replica has the request's dependencies. The interval
+    /// between these checks doubles each time.
     pub fn poll_dependency_check(&mut self, now: Duration, retry_after: Duration) -> bool {
         let is_due = self.dependency_check_at <= now;
         if is_due {
@@ -318,6 +323,7 @@ impl Attempts {
         self.quorum_awaited_until.is_some() && !self.sent.contains_key(&member)
     }
 
+    /// Returns whether the wait that [`Attempts::await_quorum`] began has timed out.
     pub fn has_found_no_quorum(&self, now: Duration) -> bool {
         self.quorum_awaited_until.is_some_and(|until| now >= until)
     }
@@ -352,7 +358,8 @@ impl Attempts {
 
     // ---- errors ----
 
-    /// Returns whether the request has a refusal or an unusable reply. Only then can it be hopeless.
+    /// Returns whether the request has a refusal or an unusable reply. Without one, [`Attempts::is_hopeless`]
+    /// is always false.
     pub fn has_failure(&self) -> bool {
         self.refusals > 0 || self.last_refusal.is_some() || self.bad_reply.is_some()
     }

@@ -56,7 +56,7 @@ pub(super) struct CatchUp {
     target_at: Duration,
     /// The version of the replica directory at the last poll, to notice new members.
     version: u64,
-    /// The replica that is asked first. The others are asked only if it does not answer at once.
+    /// The replica that is asked first. The others are asked only if it does not answer promptly.
     first: Option<Contact>,
     /// The replica that has answered first. Its links tell which members are at other sites.
     local: Option<Contact>,
@@ -162,7 +162,7 @@ impl CatchUp {
         }
 
         if is_late {
-            if let Some(reason) = cx.trust.refutation()
+            if let Some(reason) = cx.verifier.refutation()
                 && self.target.is_none()
             {
                 return Err(ClientError::Refused(reason));
@@ -210,6 +210,7 @@ impl CatchUp {
         }
     }
 
+    /// Returns whether the request after the catch-up is an update that goes through consensus.
     fn is_ordered(&self) -> bool {
         self.order.is_some_and(|order| order != Order::Causal)
     }
@@ -243,13 +244,14 @@ impl CatchUp {
     }
 
     /// Returns whether a needed replica has not answered yet, and no other one reports that it has lost
-    /// contact to it.
+    /// contact with it.
     fn is_awaited(&self, replicas: &Replicas, replica: Contact) -> bool {
         let directory = replicas.directory();
         let is_needed = directory.is_member(replica) && !self.is_distant(replicas, replica)
             || replicas.pinned_replica() == Some(replica);
         // An isolated member reports all its healthy peers as unreachable. So we believe a member without a
-        // quorum only if the replica has failed us too, or if we have no better choice.
+        // quorum only if the replica has also timed out or refused a request of ours, or if we have no better
+        // choice.
         let is_credible = |status| {
             replicas.has_quorum(status)
                 || directory.members().count() <= 2
@@ -380,7 +382,7 @@ impl CatchUp {
 
     /// Returns the replica to which the request goes, and the updates that it has applied.
     ///
-    /// The replica must have applied all of `target`, so that it can serve the request at once. If that
+    /// The replica must have applied all of `target`, so that it can serve the request immediately. If that
     /// takes too long, the replica that has applied most is enough: an update in `target` may wait for one
     /// that is lost, and everything that builds on it would wait as well.
     fn most_recent(&self, replicas: &Replicas, is_late: bool) -> Option<(Contact, Timestamp)> {
@@ -388,7 +390,7 @@ impl CatchUp {
         let is_update = self.order.is_some();
 
         let rank = |(replica, status): (Contact, &Status)| {
-            // A replica that is recovering drops updates, and a damaged one also queries.
+            // A replica that is recovering drops updates. If it needs a snapshot, it drops queries too.
             let is_able = self.may_serve(replicas, replica)
                 && !(status.recovering && (is_update || status.needs_snapshot))
                 && !status.cannot_get(&self.seen);
@@ -419,6 +421,7 @@ impl CatchUp {
     }
 }
 
+/// Returns whether the sender of a status has no contact with `peer`, or cannot get its updates.
 fn reports_lost(status: &Status, peer: Option<ReplicaId>) -> bool {
     let lost = status.lost.iter().map(|lost| &lost.peer);
     lost.chain(&status.unreachable).any(|lost| Some(*lost) == peer)

@@ -2,7 +2,7 @@
 //!
 //! An update replaces only the values that its session has seen. So a session normally *catches up*: it
 //! spends a round trip on asking for the replica's timestamp. If it has just heard from the replica, it sends
-//! a *checked update* at once instead. The replica refuses that update if catching up would have made a
+//! a *checked update* immediately instead. The replica refuses that update if catching up would have made a
 //! difference. [`CheckState`](chinwag_proto::node::CheckState) describes the protocol.
 
 use crate::client::{Contact, SessionParts};

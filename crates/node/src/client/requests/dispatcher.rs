@@ -3,8 +3,8 @@
 //!
 //! The operation that waits for a request is its *owner*. If the owner gives up while an update may still
 //! take effect, the update is *abandoned*: the dispatcher keeps retrying it, because later requests must
-//! depend on it. `attempts.rs` explains periods and renewal, and `checked_updates.rs` explains checked
-//! updates.
+//! depend on it. `attempts.rs` computes the retry timeouts and their backoff, and explains how an update is
+//! *renewed* with a later *period*. `checked_updates.rs` explains checked updates.
 
 use super::{attempts::Attempts, attempts_table::AttemptsTable};
 use crate::{
@@ -57,7 +57,8 @@ pub(in crate::client) struct Dispatcher {
     attempts: AttemptsTable,
     /// The number of requests so far.
     submitted: u64,
-    /// The last update that has expired with an unknown outcome, until a flush reports it.
+    /// The error of the last update whose period became too old while its outcome was unknown. It is kept
+    /// until a flush reports it.
     expired: Option<ClientError>,
     completions: VecDeque<Completion>,
 }
@@ -106,8 +107,8 @@ impl Dispatcher {
         in_flight.chain(&self.state.outbox).any(|request| !matches!(request, Request::Query(_)))
     }
 
-    /// Returns whether a caller waits for a request. Otherwise nobody reads the socket, so it is unknown how
-    /// long a message has waited there.
+    /// Returns whether a caller waits for a request. If no caller waits, nobody reads the socket, so it is
+    /// unknown how long a message has waited there.
     pub fn is_awaited(&self) -> bool {
         !self.owners.is_empty() || !self.unsent.is_empty()
     }
@@ -117,7 +118,7 @@ impl Dispatcher {
         self.number(id).is_some_and(|number| self.owners.contains_key(&number))
     }
 
-    /// Lets open requests be independent of each other.
+    /// Marks the session as shared by several callers, whose requests do not wait for each other.
     pub fn share(&mut self) {
         self.front_end.is_shared = true;
     }
@@ -157,8 +158,8 @@ impl Dispatcher {
 
     /// Makes all later requests depend on these updates.
     pub fn observe(&mut self, seen: &Timestamp) {
-        // The protocol treats a token as a message from another client, whose only effect is to merge the
-        // timestamp.
+        // The protocol treats a session token as a message from another client, whose only effect is to merge
+        // the timestamp.
         let told = Message::Tell { ts: seen.clone(), body: Vec::new() };
         self.handle(Input::Message(Sender::FrontEnd(self.front_end.id), told));
     }
@@ -198,7 +199,8 @@ impl Dispatcher {
         }
     }
 
-    /// Moves an update to the current period of the session, if that is safe. Returns whether it has.
+    /// Moves an update to the current period of the session, if that is safe. Returns whether the update was
+    /// moved.
     fn renew(&mut self, cx: &SessionParts<'_>, number: u64) -> bool {
         let period = self.state.label.period;
         let attempts = self.attempts.get_mut(number).filter(|sent| sent.may_renew(period));
@@ -293,7 +295,7 @@ impl Dispatcher {
         if let Some(index) = self.unsent.iter().rposition(|(unsent, _)| *unsent == id) {
             self.unsent.remove(index);
             self.step(cx, Input::Cancel(Cancel::Queued { index }));
-            let refusal = cx.trust.refutation().map(ClientError::Refused);
+            let refusal = cx.verifier.refutation().map(ClientError::Refused);
             return Some(refusal.unwrap_or(ClientError::EarlierUpdatePending));
         }
 
@@ -319,7 +321,7 @@ impl Dispatcher {
         Some(error)
     }
 
-    /// Returns the error of an update that the session has stopped retrying, because it has expired.
+    /// Returns the error of an update that the session has stopped retrying, because its period is too old.
     pub(super) fn take_expired(&mut self) -> Option<ClientError> {
         self.expired.take()
     }
@@ -433,7 +435,7 @@ impl Dispatcher {
             return;
         };
         debug!(?id, peer = ?cx.replicas.address(replica), "a checked update was outdated");
-        cx.trust.on_catch_up(value_ts, &seen);
+        cx.verifier.on_catch_up(value_ts, &seen);
 
         if attempts.is_renewable() {
             let bytes = encode(cx, self.front_end.id, &self.state.ts, &renewed);
@@ -461,7 +463,7 @@ impl Dispatcher {
         attempts.on_refusal(replica, reason);
 
         let has_expired = attempts.has_expired();
-        let may_try_next = may_retry_at_once(cx, attempts);
+        let may_try_next = may_retry_immediately(cx, attempts);
         self.front_end.on_refused(&mut self.state, id, reason, &mut Effects::default());
 
         let number = id.serial.number;
@@ -484,7 +486,7 @@ impl Dispatcher {
         }
     }
 
-    /// Records a refusal. Returns whether the protocol may send the request to the next replica at once.
+    /// Records a refusal. Returns whether the protocol may send the request to the next replica immediately.
     fn on_refusal(
         &mut self,
         cx: &mut SessionParts<'_>,
@@ -516,7 +518,7 @@ impl Dispatcher {
             return false;
         }
 
-        may_retry_at_once(cx, attempts)
+        may_retry_immediately(cx, attempts)
     }
 
     /// Handles the news that `member` reaches a quorum. Sends it the updates that others have refused for
@@ -555,7 +557,7 @@ impl Dispatcher {
         }
     }
 
-    /// Sends all requests in flight to a replica as well, because it has another address.
+    /// Sends all requests in flight to the new address of a replica, in addition to their earlier receivers.
     pub fn on_new_address(&mut self, cx: &mut SessionParts<'_>, replica: Contact) {
         if !cx.replicas.is_on_route(replica) {
             return;
@@ -600,12 +602,12 @@ impl Dispatcher {
 
         for number in self.attempts.unsent() {
             let Some(held) = self.attempts.get_mut(number) else { continue };
-            held.set_refutation(cx.trust.refutation());
+            held.set_refutation(cx.verifier.refutation());
 
             // An update waits for the nearest replica that can take it.
             let is_unable =
                 may_switch && !(takes_updates || is_in_use && is_query(&self.state, number));
-            if !cx.trust.is_verified() || is_unable || cx.replicas.is_route_unsure() {
+            if !cx.verifier.is_verified() || is_unable || cx.replicas.is_route_unsure() {
                 continue;
             }
 
@@ -739,6 +741,7 @@ impl Dispatcher {
         Some(id.serial.number).filter(|number| self.id(*number) == id)
     }
 
+    /// Returns the number of the request in flight for which this operation waits.
     fn number_of(&self, id: OperationId) -> Option<u64> {
         self.owners.iter().find(|(_, owner)| **owner == id).map(|(number, _)| *number)
     }
@@ -756,6 +759,7 @@ impl Dispatcher {
     }
 }
 
+/// Returns whether a request is an update that goes through consensus.
 pub(super) fn is_ordered(request: &Request) -> bool {
     let (Request::Update(op) | Request::Independent(op)) = request else { return false };
     ErasedService::order(op) != Order::Causal
@@ -763,14 +767,14 @@ pub(super) fn is_ordered(request: &Request) -> bool {
 
 /// Returns whether a refused request may go to the next replica without waiting for its timer. This is
 /// limited, because it would be a busy loop if all replicas refuse.
-fn may_retry_at_once(cx: &SessionParts<'_>, attempts: &Attempts) -> bool {
+fn may_retry_immediately(cx: &SessionParts<'_>, attempts: &Attempts) -> bool {
     let replica_count = cx.replicas.directory().in_use().count();
     attempts.refusals() as usize <= replica_count && cx.replicas.route() == Route::Fastest
 }
 
 /// Encodes the request of a client that has seen these updates.
 fn encode(cx: &SessionParts<'_>, client: ClientId, seen: &Timestamp, message: &Message) -> Vec<u8> {
-    let codec = cx.trust.request_codec(cx.setup.codec, seen);
+    let codec = cx.verifier.request_codec(cx.setup.codec, seen);
     // The submission has checked the encoding. If it fails now, the request counts as lost.
     codec.encode_message(Sender::FrontEnd(client), message).unwrap_or_default()
 }
@@ -779,15 +783,15 @@ fn encode(cx: &SessionParts<'_>, client: ClientId, seen: &Timestamp, message: &M
 /// right replica, or to learn the current period.
 fn send_or_hold(cx: &mut SessionParts<'_>, attempts: &mut Attempts, replica: Contact) {
     let may_have_expired = attempts.is_renewable()
-        && cx.trust.heard_at().is_some_and(|at| cx.now >= at + PERIOD_TRUSTED_FOR);
-    let must_wait = !cx.trust.is_verified()
+        && cx.verifier.heard_at().is_some_and(|at| cx.now >= at + PERIOD_TRUSTED_FOR);
+    let must_wait = !cx.verifier.is_verified()
         || cx.replicas.is_searching_nearest()
         || cx.replicas.is_route_unsure()
         || may_have_expired;
 
     if must_wait && attempts.is_unsent() && cx.replicas.address(replica).is_some() {
         attempts.hold_for(replica);
-        // Each status has the secret that verifies tokens.
+        // Each status reply carries the secret that verifies session tokens.
         return cx.replicas.request_all_statuses();
     }
     transmit(cx, attempts, replica);

@@ -2,7 +2,8 @@
 //!
 //! An operation waits in a queue until the earlier ones have begun. It may then *catch up*, which adds a
 //! replica's applied updates to the session's dependencies (`catch_up.rs`). Finally, it hands its request to
-//! `dispatcher.rs`, which sends and retries it. This file enforces the order and the deadlines.
+//! `dispatcher.rs`, which sends and retries it. `attempts.rs` has the retry timer and the backoff of one
+//! request, and `attempts_table.rs` indexes these timers. This file enforces the order and the deadlines.
 //!
 //! A *keyed* update has an idempotency key. A *checked* update skips the catch-up (`checked_updates.rs`). An
 //! *ordered* update goes through consensus, and a *fence* is an ordered update without effect, which a fresh
@@ -66,20 +67,21 @@ pub(super) struct Requests {
     catch_up_serves: Option<OperationId>,
     /// Whether the latest catch-up has succeeded, and is usable for updates.
     has_caught_up: bool,
-    /// Whether the first update of a session that has seen nothing catches up with its site.
+    /// Whether the first update of a session that has seen nothing catches up with the nearby members.
     builds_on_latest: bool,
     /// Whether the session has finished any catch-up since its last restart.
     has_ever_caught_up: bool,
     kind: SessionKind,
     /// Whether each update catches up with the nearest replica, or is checked by it.
     replaces_latest: bool,
+    /// The replica to which checked updates can go.
     recent: Option<RecentReplica>,
     /// Whether the timeouts of further operations grow with the round trip.
     allows_for_distance: bool,
     /// The identifier of the session's next request, saved while a keyed update uses the identifier of its
     /// key.
     own_id: Option<RequestId>,
-    /// The latest deduplication period in the tokens that were merged since the last restart.
+    /// The latest deduplication period in the session tokens that were merged since the last restart.
     token_period: Period,
     /// The latest time in these tokens.
     token_time: TokenTime,
@@ -89,6 +91,7 @@ pub(super) struct Requests {
     restart_count: u64,
 }
 
+/// An operation that was submitted and has no result yet.
 #[derive(Clone, Copy)]
 struct OpenOperation {
     kind: Kind,
@@ -195,6 +198,7 @@ impl Requests {
         self.recent = None;
     }
 
+    /// Turns off the catch-up before each update, so that updates replace only what the session has seen.
     pub fn replace_only_seen(&mut self) {
         self.replaces_latest = false;
     }
@@ -220,12 +224,13 @@ impl Requests {
         is_unconstrained && !self.has_ever_caught_up && self.needs_catch_up()
     }
 
-    pub fn context(&self, replicas: &Replicas, trust: &TokenVerifier) -> CausalContext {
+    /// Returns what another session of this process needs to continue from this one.
+    pub fn context(&self, replicas: &Replicas, verifier: &TokenVerifier) -> CausalContext {
         CausalContext {
             seen: self.seen().clone(),
             replica: replicas.first_choice().and_then(|replica| replicas.address(replica)),
             configuration: replicas.directory().known_configuration().cloned(),
-            issuer: trust.issuer(),
+            issuer: verifier.issuer(),
             period: self.dispatcher.state().label.period,
             time_ms: self.dispatcher.state().label.time_ms,
         }
@@ -235,11 +240,11 @@ impl Requests {
     pub fn merge_token(
         &mut self,
         setup: &ClientSetup,
-        trust: &mut TokenVerifier,
+        verifier: &mut TokenVerifier,
         token: &SessionToken,
     ) -> Result<(), SessionError> {
         let claims = token.claims(setup.codec)?;
-        trust.admit(&claims, self.seen())?;
+        verifier.admit(&claims, self.seen())?;
 
         self.dispatcher.observe(&Claim::merged(&claims, self.seen().len()));
         self.token_period = claims.iter().map(Claim::period).fold(self.token_period, Period::max);
@@ -467,8 +472,8 @@ impl Requests {
                 return;
             }
 
-            // Give up the latest operation first. Ending an earlier one would send the next request, although
-            // that has failed too.
+            // Give up the latest operation first. Giving up an earlier one first would release the request
+            // behind it, which would be sent even though it is about to fail too.
             for id in failed.into_iter().rev() {
                 self.give_up(cx, id);
             }
@@ -497,7 +502,7 @@ impl Requests {
                 if self.replaces_latest && self.dispatcher.awaits(id) =>
             {
                 if let Some(value_ts) = value_ts {
-                    cx.trust.on_catch_up(value_ts, self.seen());
+                    cx.verifier.on_catch_up(value_ts, self.seen());
                     self.dispatcher.observe(value_ts);
                 }
                 if let Some(recent) = &mut self.recent {
@@ -592,7 +597,7 @@ impl Requests {
                 if !self.poll_catch_up(cx, order, scope)? {
                     return Ok(Some(task));
                 }
-                self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.trust))));
+                self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.verifier))));
             }
             Task::Synchronize => {
                 let order =
@@ -602,7 +607,7 @@ impl Requests {
                 };
 
                 let fence = required_fence(cx.setup.codec.service, cx.replicas)?;
-                cx.trust.on_catch_up(&applied, self.seen());
+                cx.verifier.on_catch_up(&applied, self.seen());
                 self.dispatcher.observe(&applied);
 
                 if let Some(fence) = fence {
@@ -673,7 +678,8 @@ impl Requests {
         // If there is no receiver or a token was rejected, skip the catch-up and let the update fail in the
         // dispatcher. It then still consumes a request number, which the runtime's background sender expects
         // of each persistent update.
-        let has_failed = cx.replicas.address_error().is_some() || cx.trust.refutation().is_some();
+        let has_failed =
+            cx.replicas.address_error().is_some() || cx.verifier.refutation().is_some();
         if has_failed && self.open[&id].kind == Kind::Persistent {
             self.catch_up = None;
             return Ok(true);
@@ -706,7 +712,7 @@ impl Requests {
         let Some(applied) = self.find_latest(cx, order, scope)? else { return Ok(false) };
         // Updates cannot share the catch-up of a query, which may have used a lagging read replica.
         self.has_caught_up = order.is_some();
-        cx.trust.on_catch_up(&applied, self.seen());
+        cx.verifier.on_catch_up(&applied, self.seen());
         self.dispatcher.observe(&applied);
         Ok(true)
     }
@@ -757,7 +763,7 @@ impl Requests {
 
     // ---- results ----
 
-    /// Ends an operation as its deadline would. Does nothing if the operation has ended.
+    /// Ends an operation as if it had timed out. Does nothing if the operation has ended.
     pub fn give_up(&mut self, cx: &mut SessionParts<'_>, id: OperationId) {
         if !self.open.contains_key(&id) {
             return;
@@ -765,7 +771,7 @@ impl Requests {
 
         let mut error = ClientError::EarlierUpdatePending;
         if self.held.remove(&id).is_some() {
-            error = cx.trust.refutation().map_or(error, ClientError::Refused);
+            error = cx.verifier.refutation().map_or(error, ClientError::Refused);
         }
         if let Ok(index) = self.queue.binary_search_by_key(&id, |(id, _)| *id) {
             if let Some((_, Task::Status(round))) = self.queue.remove(index) {

@@ -1,5 +1,5 @@
 //! Tests how a session discovers members, and when it follows a restore into a new timeline. The fake cluster
-//! answers at once, and no timer fires unless a test says so.
+//! answers immediately, and no timer fires unless a test says so.
 
 use super::*;
 use crate::{

@@ -183,8 +183,8 @@ fn later_update_depends_on_an_abandoned_one() {
 
 #[test]
 fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
-    // Returns how many messages a later withdrawal (ordered) and deposit (causal) send at once, and how many
-    // follow when `first` is acknowledged.
+    // Returns how many messages a later withdrawal (ordered) and deposit (causal) send immediately, and how
+    // many follow when `first` is acknowledged.
     let sent_after = |first: BankOp, is_abandoned: bool| {
         let codec = Codec::new(
             ClusterId(7),
@@ -496,7 +496,7 @@ fn session_of_an_undone_timeline_gets_a_definite_error() {
     let seen = session.seen().clone();
 
     let verdicts = [1, 2, 9]
-        .map(|seconds| session.trust.on_reply(Duration::from_secs(seconds), earlier, &seen));
+        .map(|seconds| session.verifier.on_reply(Duration::from_secs(seconds), earlier, &seen));
 
     assert_eq!(
         verdicts,
@@ -511,8 +511,8 @@ fn new_session_returns_to_an_earlier_timeline_only_after_a_silence() {
     let earlier = Issuer { secret: secret(), timeline: Timeline::FIRST };
     let seen = session.seen().clone();
 
-    let verdicts =
-        [1, 60].map(|seconds| session.trust.on_reply(Duration::from_secs(seconds), earlier, &seen));
+    let verdicts = [1, 60]
+        .map(|seconds| session.verifier.on_reply(Duration::from_secs(seconds), earlier, &seen));
 
     assert_eq!(verdicts, [Verdict::Outdated, Verdict::Accepted]);
 }

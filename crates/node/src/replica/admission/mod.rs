@@ -6,6 +6,10 @@
 //!
 //! A long log is no reason for a refusal. It grows while a member is slow or no quorum is reachable (see
 //! `replica/durability/retention.rs`), but its records are on disk, so only the disk's size limits it.
+//!
+//! The *host* is the layer around the protocol's handlers (`replica/mod.rs`). `replica/requests.rs` carries
+//! out the decisions, and `waiting.rs` limits the memory of waiting requests. *Ordered* updates go through
+//! consensus, and an *immediate* one is also ordered against all causal updates (`src/ordered/mod.rs`).
 
 mod waiting;
 
@@ -31,9 +35,8 @@ use waiting::WaitingRequests;
 /// client could use up [`PENDING_UPDATES_MAX`](chinwag_proto::node::PENDING_UPDATES_MAX).
 pub const WAITING_UPDATES_MAX: usize = 64;
 
-/// After the service has panicked on a record, later records pile up behind it. Peers may add to them up to
-/// this multiple of the limit for clients' blocked updates, because the index of blocked records is in
-/// memory.
+/// After the service has panicked on a record, later records pile up behind it, and their index is in memory.
+/// Records from peers are dropped once the pile reaches this multiple of `limits.pending_updates`.
 const BLOCKED_RECORDS_FACTOR: usize = 20;
 
 /// The limits of a replica, and how much of them is in use.
@@ -226,6 +229,7 @@ impl Admission {
             return Some(Denial::BLOCKED);
         }
 
+        // A *checked* update is valid only if its client has seen the values that it replaces.
         let is_checked = candidate.envelope.header.is_checked;
         #[cfg(feature = "seeded-bugs")]
         let is_checked = is_checked && !crate::seeded_bugs::RuntimeSwitch::SkipsCheck.is_active();
@@ -274,8 +278,8 @@ fn is_full_after_failure(message: &Message, machine: &StateMachine) -> bool {
 
 /// Returns whether the message contains a false claim about the updates of this replica.
 ///
-/// Gossip is not checked here, because such a claim by a peer means that this replica has lost data and must
-/// stop.
+/// Gossip is not checked here. If a peer's gossip counts more of our updates than we have, this replica has
+/// lost data, and the handler must see that and stop it.
 fn is_impossible(sender: Sender, message: &Message, machine: &StateMachine) -> bool {
     let (Sender::Replica(_), Message::Pull { replica_ts }) = (sender, message) else {
         return false;

@@ -14,7 +14,7 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Requests of up to this many bytes are not counted, because the protocol's limit on their number is enough.
 const SMALL_REQUEST_BYTES: usize = 8 << 10;
 
-/// The large requests that may still wait.
+/// The large requests that are waiting, and finished ones that have not been removed yet.
 #[derive(Debug, Default)]
 pub(super) struct WaitingRequests {
     sizes: BTreeMap<RequestId, usize>,

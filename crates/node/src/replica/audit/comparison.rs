@@ -5,6 +5,9 @@
 //! replica *captures* its value: it keeps a clone and the records that follow, and reports its value
 //! timestamp. The merge of these timestamps is the *target*. Then each replica advances its clone to exactly
 //! the target, and reports the digest of the result.
+//!
+//! Only replicas with the same *types*, that is, the same version and type fingerprint of the service, can be
+//! compared.
 
 use crate::wire::{Names, NoDigest, ValueReport};
 use chinwag_proto::{
@@ -52,6 +55,7 @@ pub struct Comparison {
     replicas: BTreeMap<ReplicaId, Option<(ValueReport, Duration)>>,
     /// The target of each replica that takes part. `None` while the replicas capture their values.
     targets: Option<BTreeMap<ReplicaId, Timestamp>>,
+    /// The deadline of the current phase: first for capturing, and then for reaching the target.
     phase_ends_at: Duration,
     catch_up_within: Duration,
 }

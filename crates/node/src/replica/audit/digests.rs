@@ -39,12 +39,14 @@ pub(super) struct ValueDigests {
     /// stale.
     replacements: u64,
     captured: Option<Captured>,
-    /// The timestamp is `None` if the replica has been replaced since the digest began.
+    /// The digest being computed, with its target timestamp. The timestamp is `None` if the replica's state
+    /// has been replaced meanwhile, which makes the result useless.
     running: Option<(Option<Timestamp>, Task<Digest>)>,
     last: Option<(Timestamp, Digest)>,
     /// When the last capture or digest began. The host reads no clock, so the duration is known only at the
     /// first commit after the work has ended.
     began_at: Option<Duration>,
+    /// The end of the backoff, before which no new capture is made.
     allowed_from: Duration,
 }
 
@@ -92,7 +94,8 @@ impl ValueDigests {
         self.running.is_some()
     }
 
-    /// Returns the last digest, unless the replica has been replaced since.
+    /// Returns the last digest, unless the replica's state has been replaced since, for example by a
+    /// snapshot.
     pub fn last(&self) -> Option<ValueDigest> {
         self.last.as_ref().and_then(|(_, digest)| digest.clone().ok())
     }
@@ -171,6 +174,8 @@ impl ValueDigests {
         }
     }
 
+    /// Returns the digest at the timestamp `at`, or why it is not available. Starts to compute it if the
+    /// capture can be advanced to `at`.
     fn digest(
         &mut self,
         now: Duration,

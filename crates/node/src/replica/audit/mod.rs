@@ -33,8 +33,8 @@ use digests::ValueDigests;
 use std::{collections::BTreeSet, mem, time::Duration};
 use tracing::debug;
 
-/// The time from the start of a member to its first audit, unless the interval is shorter. A restart ends
-/// the alarm of a member that is not outvoted, so it must be compared again soon.
+/// The time from the start of a member to its first audit, unless the audit interval is shorter. A member
+/// that is not outvoted forgets its alarm when it restarts, so it must be compared again soon.
 pub const FIRST_AUDIT_AFTER: Duration = Duration::from_secs(60);
 
 /// How often an audit retries its requests.
@@ -51,7 +51,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Audits {
     me: ReplicaId,
-    /// Clients have their own capture, so that they cannot keep the members from their audits.
+    /// Clients and members use separate *captures* (clones of the value), so that clients cannot starve the
+    /// audits.
     for_clients: ValueDigests,
     for_members: ValueDigests,
     /// The inputs since the last commit.
@@ -63,8 +64,9 @@ pub(super) struct Audits {
     due_at: Option<Duration>,
     /// The pause after an audit that has not compared this member. It doubles up to the interval.
     retry_after: Duration,
-    /// The audit that this member runs, and the round of its requests.
+    /// The audit that this member is running.
     running: Option<Comparison>,
+    /// The number of that audit. Replies echo it, so that late replies to an earlier audit are ignored.
     round: u32,
     /// The members that had another value when they were last compared with this one.
     differing: BTreeSet<ReplicaId>,
@@ -136,7 +138,8 @@ impl Audits {
         Ok(())
     }
 
-    /// Begins an audit at once, because the value has been replaced. Only an audit ends an alarm.
+    /// Schedules an audit immediately after a snapshot has replaced the value, because only an audit can
+    /// clear the alarm.
     pub fn on_repair(&mut self, now: Duration) {
         self.running = None;
         self.due_at = Some(now);
@@ -205,7 +208,7 @@ impl Audits {
         }
     }
 
-    /// Sends the next requests of the running audit, or else its outcome.
+    /// Sends the next requests of the running audit. If no requests remain, sends its outcome to the members.
     fn ask(&mut self, now: Duration, outbox: &mut Outbox) {
         let requests = self.running.as_mut().map(|audit| audit.requests(now)).unwrap_or_default();
         if !requests.is_empty() {
@@ -264,6 +267,7 @@ impl Audits {
         Ok(())
     }
 
+    /// Compares this member's digest with the others of a finished audit, and raises or clears the alarm.
     fn on_outcome(
         &mut self,
         now: Duration,

@@ -24,7 +24,7 @@ impl Host {
         }
         self.check_storage()?;
 
-        // Let the parts queue their remaining output, so that it leaves with this batch.
+        // Let the other parts of the host queue their remaining output, so that it leaves with this batch.
         self.snapshots.advance(&mut self.cx)?;
         self.role.advance(&mut self.cx, &mut self.installer)?;
         self.audits.advance(&mut self.cx, &self.lifecycle, &self.peers)?;
@@ -46,7 +46,8 @@ impl Host {
             self.audits.store_verdict(&mut self.cx)?;
         }
         if let Some(name) = self.role.joined() {
-            // This is a success, but it ends the host: the driver restarts the replica as a member.
+            // This read replica has joined the cluster. The error only stops the host, so that the caller
+            // restarts it as a member.
             return Err(HostError::Joined(name));
         }
 
@@ -88,8 +89,8 @@ impl Host {
                 self.release(to, message);
             }
         }
-        // Discard digests only now, because the gossip above may have needed those of records that a later
-        // step of the same batch discarded.
+        // Gossip carries the digests of its records. Forget those of discarded records only now, because a
+        // record in the gossip above may have been discarded later in the same batch.
         self.cx.machine.discard_digests();
         for (to, reply) in self.clients.take_acknowledged(now, self.cx.machine.state()) {
             self.release(to, reply);
@@ -143,8 +144,8 @@ impl Host {
                 !is_held
             }
             (_, message) if !self.lifecycle.may_send(now, message) => false,
-            // A full batch of records triggers gossip without the timer, which is where gossip to a silent
-            // peer is normally throttled.
+            // Gossip to a silent peer is normally throttled when its timer fires. A full batch of records
+            // triggers gossip without the timer, so check here too.
             (Destination::Replica(peer), Message::Gossip(gossip)) => {
                 !(self.peers.is_silent(peer, now) && self.peers.is_throttled(peer, now, &gossip.ts))
             }
@@ -155,6 +156,7 @@ impl Host {
         }
     }
 
+    /// Encodes a protocol message for sending, or drops it if its receiver's address is unknown.
     fn release(&mut self, to: Destination, message: Message) {
         match (to, message) {
             (Destination::Replica(peer), Message::Gossip(gossip)) => {

@@ -6,6 +6,8 @@
 //! A *checkpoint* replaces the batches so far. It writes the changed *rows* of the on-disk tables, and the
 //! *root*, which is all state outside the tables. Between checkpoints, the journal also gets *summaries*: the
 //! few facts that a replica needs to rejoin safely after corruption (see `replica/snapshot/damage.rs`).
+//!
+//! `commit.rs` calls the journal before it releases any message. A *step* is one call of a protocol handler.
 
 use crate::{
     protocol::{
@@ -113,7 +115,7 @@ pub(crate) struct Journal {
     written_at: Duration,
     /// Whether all records since the last checkpoint are ticks. `None` without any record.
     has_only_ticks: Option<bool>,
-    /// Whether nothing has changed since the end was marked.
+    /// Whether nothing has been written since [`Journal::close`] marked the end of the journal.
     is_end_marked: bool,
     /// How many more bytes of batches may be written before the next summary is due.
     bytes_until_summary: usize,
@@ -227,8 +229,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Returns whether the service may collect garbage now. That changes rows, which must neither exceed the
-    /// memory limit nor make updates wait for a checkpoint.
+    /// Returns whether the service may collect garbage now. Garbage collection changes rows, so it pauses
+    /// while a checkpoint is running or many rows have changed. Otherwise it could exhaust memory or delay
+    /// updates.
     pub fn has_room_for_garbage(&self) -> bool {
         self.running.is_none() && !self.has_many_changes()
     }
@@ -358,12 +361,12 @@ impl Journal {
         state: &ReplicaState,
         bytes: usize,
     ) -> Result<bool, HostError> {
-        let votes = consensus_bytes_max(state).saturating_sub(self.reserved_for_consensus);
-        let needed = self.reserved + bytes + votes + CHANGE_BYTES_EXTRA;
+        let proposals = consensus_bytes_max(state).saturating_sub(self.reserved_for_consensus);
+        let needed = self.reserved + bytes + proposals + CHANGE_BYTES_EXTRA;
         let is_reserved = self.gossip_space.try_reserve(now, || self.storage.reserve(needed))?;
         if is_reserved {
             self.reserved = needed;
-            self.reserved_for_consensus += votes;
+            self.reserved_for_consensus += proposals;
         }
         Ok(is_reserved)
     }
@@ -404,16 +407,16 @@ impl Journal {
 
     // ---- checkpoints ----
 
-    /// Replaces the stored data by this replica, and waits until that is durable. A running checkpoint must
-    /// be one of the same replica.
+    /// Writes `replica` as a checkpoint, and waits until it is durable. If a checkpoint is already running,
+    /// it must have been taken from `replica`, and not from a peer's snapshot.
     pub fn checkpoint(
         &mut self,
         replica: &mut DurableState,
         observer: &mut dyn Observer,
     ) -> Result<(), HostError> {
-        self.finish_checkpoint(replica, true, observer)?;
+        self.finish_checkpoint(replica, /* wait */ true, observer)?;
         let end = match self.begin_checkpoint(replica, |checkpoint, _| checkpoint)? {
-            None => self.finish_checkpoint(replica, true, observer)?,
+            None => self.finish_checkpoint(replica, /* wait */ true, observer)?,
             failure => failure,
         };
         match end.expect("the checkpoint was awaited") {
@@ -433,7 +436,8 @@ impl Journal {
         had_space(self.checkpoint(replica, observer))
     }
 
-    /// Begins a checkpoint in the background if one is due, and ends the running one if it is written.
+    /// Begins a checkpoint in the background if one is due, and completes the running one if it has been
+    /// written.
     pub fn advance_checkpoint(
         &mut self,
         now: Duration,
@@ -449,7 +453,7 @@ impl Journal {
             end = self.begin_checkpoint(replica, |checkpoint, _| checkpoint)?;
         }
         if end.is_none() {
-            end = self.finish_checkpoint(replica, false, observer)?;
+            end = self.finish_checkpoint(replica, /* wait */ false, observer)?;
         }
 
         match end {
@@ -471,7 +475,7 @@ impl Journal {
 
     fn is_checkpoint_due(&self, now: Duration) -> bool {
         let ChangeStats { rows, loaded_bytes, .. } = self.changes;
-        // A short batch can remove large rows.
+        // Count the old size of the changed rows too, because a short batch can remove large rows.
         let is_worth_it =
             self.batch_bytes + loaded_bytes > self.root_bytes / WORTH_A_CHECKPOINT_ONE_IN;
         let is_idle = now >= self.written_at + CHECKPOINT_WHEN_IDLE_FOR;
@@ -511,7 +515,7 @@ impl Journal {
         self.running.is_some()
     }
 
-    /// Begins to store a peer's snapshot as a checkpoint. Returns an outcome only if that fails at once.
+    /// Begins to store a peer's snapshot as a checkpoint. Returns an outcome only if that fails immediately.
     pub fn begin_checkpoint_from_snapshot(
         &mut self,
         replica: &mut DurableState,
@@ -556,7 +560,7 @@ impl Journal {
     }
 
     /// Freezes the tables, encodes the root, and passes both to the storage. Returns an outcome only if the
-    /// checkpoint fails at once.
+    /// checkpoint fails immediately.
     fn begin_checkpoint(
         &mut self,
         replica: &mut DurableState,
@@ -582,6 +586,7 @@ impl Journal {
         }
     }
 
+    /// Gives up the running checkpoint after `error`, and keeps its changes for the next one.
     fn abandon_checkpoint(
         &mut self,
         replica: &mut DurableState,
@@ -694,7 +699,8 @@ fn proposal_bytes_max(proposal: &Proposal) -> usize {
         + proposal.records.iter().map(|record| 2 * record_bytes_max(&record.update)).sum::<usize>()
 }
 
-/// Returns the space for a record in the journal. Messages have a shorter form, so their size is no bound.
+/// Returns the space for a record in the journal. The size of the received message is not an upper bound,
+/// because messages encode records more compactly.
 fn record_bytes_max(update: &Update) -> usize {
     const ORIGIN_NUMBER_AND_BARRIER: usize = 3 + 10 + 10;
     update.bytes() + ORIGIN_NUMBER_AND_BARRIER

@@ -1,7 +1,8 @@
 //! Holds all output until the journal is durable, and then encodes it.
 //!
-//! Any part may queue output at any time. The methods `release_*` and `take_released` are only for
-//! [`Host::commit`](crate::replica::Host::commit), after it has written the journal.
+//! Any part of the host may *queue* output at any time. To *release* output is to hand it over for sending.
+//! Only `commit.rs` and its callees may use `release_*` and `take_released`, after the journal has been
+//! synced.
 
 use crate::{
     protocol::{DurableState, ErasedService, Gossip, Message},
@@ -60,8 +61,8 @@ impl Outbox {
         &self.codec
     }
 
-    /// Sets the cluster secret and the timeline (the cluster's history since its last restore) for future
-    /// replies. Both must be durable.
+    /// Sets the *issuer* of the timestamps in future replies: the cluster secret that signs them, and the
+    /// timeline (the cluster's history since its last restore) to which they belong. Both must be durable.
     pub fn set_issuer(&mut self, secret: Option<ClusterSecret>, timeline: Timeline) {
         self.codec.secret = secret;
         self.codec.timeline = timeline;

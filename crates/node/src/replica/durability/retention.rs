@@ -4,11 +4,12 @@
 //! logs: they remove records that it lacks, and it needs a snapshot when it returns. They may trim only up to
 //! the *cut*, a timestamp in the cluster configuration that a replica must hold to enter that configuration.
 //!
-//! Each update names a *period*. Ending a period lets the replicas forget the identifiers of old updates.
+//! Time is divided into numbered *periods*, and each update carries the number of one. Ending a period lets
+//! the replicas forget the identifiers of old updates, which they keep to detect duplicates.
 //!
 //! Advancing the cut or ending a period takes a *renewal*: a new configuration with the same members, which
 //! needs a quorum. This file only decides when to act. The protocol decides whether a step is safe: see
-//! `src/replica_node/absences.rs` and `src/causal/executed.rs`.
+//! `src/membership/trimming.rs` and `src/causal/executed.rs`.
 
 use crate::{replica::state_machine::StateMachine, wire::TransferId};
 use chinwag_proto::{
@@ -53,10 +54,11 @@ pub(crate) struct LogRetention {
     /// True while the replica is discarding a backlog in small steps, and more records can be discarded.
     is_discarding: bool,
     /// When the last step of trimming or discarding began, and the factor for the backoff after it. The host
-    /// reads no clock, so the step's duration is known only when the driver next passes in the time.
+    /// reads no clock, so the step's duration is known only when its caller next passes in the time.
     work: Option<(Duration, u32)>,
     backoff_until: Duration,
-    /// The size of the cut and the period when this member last requested a renewal, and when that was.
+    /// This member's last request for a renewal: the sum of the cut's entries and the period at that time,
+    /// and the time itself.
     asked: Option<((u128, Period), Duration)>,
     /// The latest snapshot that each member has got from this replica.
     snapshots: BTreeMap<ReplicaId, SentSnapshot>,

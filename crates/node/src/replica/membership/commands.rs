@@ -71,8 +71,8 @@ impl Departure {
     ) -> Result<(), HostError> {
         self.told_by.insert(from);
         let replica = machine.durable();
-        // The cluster lacks some of this replica's records, so it was removed as lost, even if it had asked
-        // to leave.
+        // The cluster lacks some of this replica's records. So this was a forced removal and not a graceful
+        // one, even if the replica had asked to leave.
         if replica.count_of(machine.node().id) > kept {
             return Err(HostError::Removed { peer: machine.name_of(from) });
         }

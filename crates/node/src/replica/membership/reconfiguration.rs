@@ -102,16 +102,18 @@ impl Host {
         }
     }
 
-    /// Reacts to those changes of a step that affect the membership.
+    /// Reacts to the journal entries of a protocol step that affect the membership.
     pub(crate) fn on_configuration_changes(&mut self, changes: &[Change]) {
         let now = self.cx.now;
         for change in changes {
             match change {
                 Change::EnterEpoch { configuration, .. } => {
-                    let is_change = configuration.changes != self.configuration.changes;
+                    // `changes` counts the reconfiguration commands. A new epoch that only serves garbage
+                    // collection leaves it as it is.
+                    let is_reconfigured = configuration.changes != self.configuration.changes;
                     info!("{:?}: has entered {configuration}", self.cx.machine.name());
-                    self.adopt_configuration(false);
-                    if is_change {
+                    self.adopt_configuration(/* is_from_snapshot */ false);
+                    if is_reconfigured {
                         self.subscribers.on_epoch(now);
                         self.warn_of_too_few_members();
                     }

@@ -103,8 +103,9 @@ impl History {
     }
 }
 
+/// Returns the error with which this replica stops after `peer` has shown that it has lost state.
 fn loss_to_error(loss: StateLoss, peer: ReplicaId, replica: &DurableState) -> HostError {
-    let peer = replica.configuration().and_then(|group| group.name_of(peer)).unwrap_or(peer.into());
+    let peer = replica.configuration().and_then(|own| own.name_of(peer)).unwrap_or(peer.into());
     match loss {
         StateLoss::Record(RecordKey { origin, seq: known }) => {
             HostError::StateLost { origin, known, remembered: replica.replica_ts().get(origin) }

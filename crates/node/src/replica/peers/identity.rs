@@ -89,7 +89,7 @@ impl PeerIdentity {
         claim: IdentityClaim,
         round_trip: Duration,
     ) -> IdentityCheck {
-        // The challenge may need a handshake first.
+        // Allow two round trips, because the challenge may have to open a connection first.
         let timeout = CHALLENGE_TIMEOUT + round_trip * 2;
         let IdentityClaim { instance, from, configured } = claim;
         if self.refused.contains(&instance) && now < self.heard_at + REFUSALS_END_AFTER {
@@ -105,8 +105,8 @@ impl PeerIdentity {
         };
 
         let duplicate = self.duplicate.filter(|duplicate| duplicate.instance == instance);
-        // Check a duplicate again after it was silent, because the current process is challenged only while
-        // the duplicate sends.
+        // Restart the check if the duplicate has been silent. Only its messages trigger challenges, so the
+        // accepted process had nothing to answer meanwhile.
         let duplicate = duplicate.filter(|duplicate| now < duplicate.heard_at + timeout);
         let since = duplicate.map_or(now, |duplicate| duplicate.since);
         if !is_successor && now < since + timeout {

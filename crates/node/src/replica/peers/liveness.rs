@@ -9,7 +9,7 @@
 //! A silent peer passes through three stages:
 //!
 //! 1. It is *overdue* once a heartbeat had to be retried. The replica asks its other peers about it.
-//! 2. After [`AWAITED_FOR`], its updates are no longer *awaited*, so sessions that need them can begin again.
+//! 2. After [`AWAITED_FOR`], its updates are no longer *awaited*, so requests that need them get an error.
 //! 3. After [`LOST_AFTER`], its contact is *lost*, and ordered updates no longer wait for its vote.
 //!
 //! As soon as any message from the peer arrives, requests wait for the peer again, even though it has not yet

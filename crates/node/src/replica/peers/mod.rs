@@ -8,6 +8,13 @@
 //! If two processes claim to be the same replica, the later one exits during startup, before it accepts any
 //! update. A replica that is already serving reports the conflict and continues, unless all its peers have
 //! accepted a duplicate in its place. Replicas in conflict ignore each other's updates.
+//!
+//! - `identity.rs` accepts only one process as each peer.
+//! - `history.rs` detects a replica that runs on an old copy of its data directory.
+//! - `liveness.rs` is the failure detector. It has the heartbeat intervals, and defines *overdue* and *lost*.
+//! - `replication.rs` has the flow control and retransmission of outgoing gossip.
+//! - `sources.rs` chooses each origin's *source*, the peer that sends us its records.
+//! - `pulls.rs` paces the *pulls*, which ask a peer to gossip now.
 
 mod history;
 mod identity;
@@ -108,13 +115,14 @@ struct Peer {
     heard: Option<(Duration, SocketAddr)>,
     /// The addresses at which the peer hears members that have moved.
     hints: Vec<SocketAddr>,
-    /// [`PeerReport::overdue`] in the last reply to a heartbeat.
+    /// The members that do not answer the peer, each with the last record that the peer has from it. Taken
+    /// from the peer's last heartbeat reply.
     overdue: Vec<RecordKey>,
     link: Link,
     identity: PeerIdentity,
     history: History,
     liveness: Liveness,
-    /// Whether the last report has named the peer as lost.
+    /// Whether [`Peers::report_lost`] last reported the peer as lost.
     was_lost: bool,
     /// Whether the peer has stopped cleanly, and has not started since.
     has_stopped: bool,
@@ -125,7 +133,8 @@ struct Peer {
     /// The records that the peer has according to its gossip, and when its last gossip was accepted.
     reported: Timestamp,
     reported_at: Option<Duration>,
-    /// The records that the peer cannot send, because it has trimmed them.
+    /// The records that the peer cannot send, because it has *trimmed* them: removed them from its log before
+    /// all members had them.
     trimmed: Timestamp,
     /// Gossip that will be handled again once this replica has caught up with its timestamp.
     early: Option<EarlyGossip>,
@@ -137,7 +146,8 @@ struct Peer {
 /// missing records have arrived from other peers.
 ///
 /// A replica learns what a peer has only from gossip whose timestamp it covers. If the records of a third
-/// replica always reach the peer first, that is never the case under load, and the log would keep growing.
+/// replica always reach the peer first, then under load every gossip of that peer is ahead. Without the
+/// second delivery, no record could be discarded.
 #[derive(Debug)]
 pub(super) struct EarlyGossip {
     instance: InstanceId,
@@ -219,7 +229,7 @@ impl Peers {
     fn add_newer(&mut self, id: ReplicaId, generation: u32, now: Duration) {
         if self.all[id.index()].generation <= generation {
             // The state is kept if this member was added before.
-            self.update_entry(id, generation, true, now).is_newer = true;
+            self.update_entry(id, generation, /* is_active */ true, now).is_newer = true;
         }
     }
 
@@ -386,7 +396,7 @@ impl Peers {
             return Ok(DropReason::Unconfirmed);
         }
 
-        let (_, member) = later.members().next().expect("a group has a member");
+        let (_, member) = later.members().next().expect("a configuration has a member");
         Err(HostError::Superseded { address: member.address.clone() })
     }
 
@@ -847,8 +857,9 @@ impl Peers {
         }
     }
 
-    /// Notes that the protocol has handled a gossip message. `claim` is the sender's timestamp if the gossip
-    /// is complete. `before` and `replica_ts` are our replica timestamps before and after the message.
+    /// Notes that the protocol has handled a gossip message. `claim` is the sender's replica timestamp, which
+    /// only the last fragment carries. `before` and `replica_ts` are our replica timestamps before and after
+    /// the message.
     pub fn on_gossip(
         &mut self,
         peer: ReplicaId,

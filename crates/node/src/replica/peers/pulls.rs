@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The time to wait for the answer to a pull, plus one round trip. It doubles with each attempt.
 pub const PULL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Maximum number of pulls without success. After that, gossip brings the records.
+/// Maximum number of pulls without success. After that, the replica waits for regular gossip.
 pub const PULLS_MAX: u32 = 6;
 
 /// After this number of pulls without any answer, another peer may be the better source.

@@ -9,6 +9,10 @@
 //! timeout: gossip messages are numbered, and the peer *reports* the last number that it has seen, together
 //! with its replica timestamp. If the report shows that records are missing, they are retransmitted, much as
 //! Raft repairs a follower's log.
+//!
+//! The *origin* of a record is the member that accepted its update, and a *position* is the number of an
+//! ordered update. A peer that keeps dropping records gets only *probes*: small amounts that test whether it
+//! has recovered.
 
 use super::liveness::HEARTBEAT_INTERVAL;
 use crate::{
@@ -64,6 +68,7 @@ pub(super) struct Replication {
     /// The messages that the peer has not seen yet, oldest first, and their total size.
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: u64,
+    /// The number of the last gossip message sent to the peer.
     last_number: u64,
     /// The peer's replica timestamp according to its latest report.
     peer_ts: Timestamp,
@@ -90,7 +95,7 @@ pub(super) struct Replication {
     advanced_at: Duration,
     /// The number of the last gossip from the peer.
     seen: u64,
-    /// The number of the last gossip that the peer has reported.
+    /// The highest number of our own gossip that the peer has acknowledged.
     seen_by_peer: u64,
 }
 
@@ -183,7 +188,7 @@ impl Replication {
         own.entries().any(is_unsent)
     }
 
-    /// Returns whether gossip may leave before its time, at most once in `interval`.
+    /// Returns whether gossip may leave ahead of its timer, because none has left within `interval`.
     pub fn may_hurry(&self, now: Duration, interval: Duration) -> bool {
         self.last_gossip.as_ref().is_none_or(|(at, _)| now >= *at + interval)
     }
@@ -198,7 +203,8 @@ impl Replication {
         (self.owes_report && !self.has_unsent(own)).then(|| *sent_at + self.gossip_interval * 3 / 4)
     }
 
-    /// Returns the records among `own` that [`Replication::select`] would keep now.
+    /// Returns the limits within which [`Replication::select`] would keep records now, so that the protocol
+    /// need not read others. `own` is this replica's timestamp.
     pub fn window(&self, now: Duration, own: &Timestamp, link: &Link) -> GossipWindow {
         let origins = own.entries().map(|(origin, _)| origin);
         let room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);

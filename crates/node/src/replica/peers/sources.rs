@@ -15,7 +15,8 @@ use std::{collections::BTreeMap, time::Duration};
 /// trips are added.
 const SOURCE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The most that the two gossip intervals add to [`SOURCE_TIMEOUT`], because a request may be waiting.
+/// The cap on the two gossip intervals that are added to [`SOURCE_TIMEOUT`]. A request may be waiting for the
+/// records, so a long gossip interval must not delay the switch.
 const INTERVALS_MAX: Duration = Duration::from_secs(1);
 
 /// The peers from which a replica wants records.

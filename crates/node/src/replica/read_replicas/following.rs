@@ -6,6 +6,8 @@
 //! snapshot is transferred, the read replica serves its old state, and queues new records in a [`Spool`].
 //!
 //! A *timeline* is one history of the cluster. Each restore from a backup begins a new one.
+//!
+//! `serving.rs` is the member's side, and `replica/snapshot/installer/` downloads and installs the snapshot.
 
 use super::{READ_REPLICA_POLL_HELD_FOR, spool::Spool};
 use crate::{
@@ -61,9 +63,10 @@ pub(in crate::replica) struct Following {
     other_timeline_since: Option<Duration>,
     /// Whether the last answer had records that the read replica should hold by now.
     expects_progress: bool,
-    /// How often the source has changed since a member first answered `TooOld`, or `None` if none has. Once
-    /// all members have been tried, the read replica fetches a snapshot.
-    changes_since_too_old: Option<usize>,
+    /// How often the source was switched since a member first answered `TooOld` (it no longer has the needed
+    /// records), or `None` if none has. Once all members have been tried, the read replica fetches a
+    /// snapshot.
+    switches_since_too_old: Option<usize>,
     has_data: bool,
     spool: Option<Spool>,
     reported_lost: Option<LostPeer>,
@@ -109,7 +112,7 @@ impl Following {
             has_answer: false,
             other_timeline_since: None,
             expects_progress: false,
-            changes_since_too_old: None,
+            switches_since_too_old: None,
             has_data,
             spool: None,
             reported_lost: None,
@@ -227,7 +230,7 @@ impl Following {
         }
     }
 
-    /// Returns whether the last report was that no member answers.
+    /// Returns whether no member answers, as of the last call of [`Following::report_lost`].
     pub fn is_lost(&self) -> bool {
         self.reported_lost.is_some()
     }
@@ -257,10 +260,10 @@ impl Following {
         if self.answer_due_at().is_some_and(|at| now >= at) {
             self.members[self.source].try_other_address();
             self.try_next_source(cx, installer, now);
-            // Probe at once. The source may have failed with updates that only this read replica has, and the
-            // other members must learn of them.
+            // Probe immediately. The source may have failed with updates that only this read replica has, and
+            // the other members must learn of them.
             self.probe_at = now;
-            // The earlier answers could lead back to the silent member.
+            // Forget the earlier probe results, which could make us switch back to the silent member.
             self.members.iter_mut().for_each(|member| member.probed = None);
         }
 
@@ -374,8 +377,8 @@ impl Following {
         None
     }
 
-    /// Backs off if the records of an answer have not entered the log, because polling again at once would
-    /// only fetch the same records.
+    /// Backs off if the records of an answer have not entered the log, because polling again immediately
+    /// would only fetch the same records.
     pub fn on_handled(&mut self, now: Duration, has_advanced: bool) {
         if std::mem::take(&mut self.expects_progress) && !has_advanced {
             self.poll_from = now + BACKOFF;
@@ -398,13 +401,13 @@ impl Following {
             ReadReplicaReply::Records(gossip)
                 if cx.machine.digests().differences(digests, &gossip.log).is_empty() =>
             {
-                self.changes_since_too_old = None;
+                self.switches_since_too_old = None;
                 self.expects_progress = !gossip.log.is_empty() && self.spool.is_none();
                 return Some(gossip);
             }
             ReadReplicaReply::Records(_) => "it has other updates under the same numbers",
             ReadReplicaReply::TooOld
-                if *self.changes_since_too_old.get_or_insert(0) < self.members.len() =>
+                if *self.switches_since_too_old.get_or_insert(0) < self.members.len() =>
             {
                 self.try_next_source(cx, installer, now);
                 return None;
@@ -480,7 +483,7 @@ impl Following {
         installer: &mut SnapshotInstaller,
         from: Duration,
     ) {
-        self.changes_since_too_old = self.changes_since_too_old.map(|changes| changes + 1);
+        self.switches_since_too_old = self.switches_since_too_old.map(|switches| switches + 1);
         self.switch_source(cx, installer, (self.source + 1) % self.members.len(), from);
     }
 
@@ -527,7 +530,7 @@ impl Following {
     /// Notes that a snapshot has replaced the state.
     pub fn on_installed(&mut self, now: Duration) {
         self.has_data = true;
-        self.changes_since_too_old = None;
+        self.switches_since_too_old = None;
         self.answered_at = now;
     }
 

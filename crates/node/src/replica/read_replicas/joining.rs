@@ -32,8 +32,9 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// name did not exist, as in Kubernetes.
 const NAME_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long to wait for the timestamp entry of a lost member to be closed, which makes it reusable. After
-/// that, the read replica joins with another entry.
+/// A member that is removed by force leaves its entry of the vector timestamps behind, and the cluster must
+/// *close* that entry before it can be reused. The read replica waits this long for that, and then joins with
+/// another entry.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How often a warning about the same obstacle is repeated.
@@ -44,7 +45,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(30);
 pub struct Applicant {
     /// The address at which members and clients will reach it: `host:port`.
     pub address: String,
-    /// The random number of its data directory.
+    /// The random number that identifies its data directory.
     pub directory: u32,
 }
 
@@ -54,8 +55,9 @@ pub(in crate::replica) struct Joining {
     applicant: Applicant,
     key: Option<KeyId>,
     ask_at: Duration,
-    /// The members that have reached the address, and the time of the first probe.
+    /// The members that have reached the address.
     reached_by: BTreeSet<ReplicaId>,
+    /// When the members were first asked to probe the address.
     probed_at: Option<Duration>,
     has_warned_of_name: bool,
     /// When the read replica began to wait for a lost member's timestamp entry to become reusable.
@@ -158,7 +160,7 @@ impl Joining {
                     info!("new replica: {from:?} reaches {}", self.applicant.address);
                 }
             }
-            // The next configuration shows what to do.
+            // Nothing to do: `send_requests` derives the next step from the next configuration.
             ConfigurationReply::Submitted | ConfigurationReply::Refused(ChangeRefusal::Changed) => {
             }
             ConfigurationReply::Refused(objection) => self.warn_of(now, objection),

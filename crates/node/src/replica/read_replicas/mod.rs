@@ -7,6 +7,9 @@
 //! - [`ReadReplicas`] runs at a member. It holds the polls and retains the latest records.
 //! - [`Following`] runs at a read replica. It chooses a member and polls it.
 //! - [`Joining`] runs at a read replica that wants to become a member.
+//!
+//! These are in `serving.rs`, `following.rs` and `joining.rs`. `routing.rs` passes the packets to them, and
+//! `spool.rs` queues the records that arrive while a read replica downloads a snapshot.
 
 mod following;
 mod joining;

@@ -2,6 +2,8 @@
 //!
 //! A member holds each poll until it has news, and never waits for a read replica. It answers the polls
 //! together in *rounds*, so that most read replicas have the same records and can share one encoded answer.
+//!
+//! `following.rs` is the read replica's side.
 
 use crate::{
     protocol::{Change, RecentRecords},
@@ -42,7 +44,7 @@ pub(in crate::replica) struct ReadReplicas {
     recent_bytes_max: usize,
     /// The latest records and the time of the last poll, while there are read replicas.
     recent: Option<(RecentRecords, Duration)>,
-    /// The latest poll of each read replica, with its arrival.
+    /// The unanswered poll of each read replica, with its arrival time.
     held: BTreeMap<SocketAddr, (ReadReplicaPoll, Duration)>,
     /// The read replicas in `held` that get their answers next.
     due: VecDeque<SocketAddr>,

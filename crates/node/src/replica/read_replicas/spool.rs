@@ -2,6 +2,8 @@
 //!
 //! Without them, a slow download could end after the members had discarded the records that follow the
 //! snapshot. The read replica would then need another snapshot, and might never catch up.
+//!
+//! The records arrive in a member's *answers* to the polls of `following.rs`, and are stored in that form.
 
 use crate::{
     storage::{Disk, file_storage::SPOOL},

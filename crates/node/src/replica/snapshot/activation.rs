@@ -5,6 +5,7 @@ use super::installer::SnapshotProgress;
 use crate::replica::{Host, HostError, role::Role};
 
 impl Host {
+    /// Advances the installation of a downloaded snapshot, if there is one.
     pub(crate) fn install_snapshot(&mut self) -> Result<(), HostError> {
         let progress = self.installer.install(&mut self.cx)?;
         self.on_snapshot_progress(progress);
@@ -28,7 +29,7 @@ impl Host {
 
                 self.damage = None;
                 self.lifecycle.on_snapshot_installed();
-                self.adopt_configuration(true);
+                self.adopt_configuration(/* is_from_snapshot */ true);
                 self.subscribers
                     .on_state_replaced(self.cx.machine.node().rules(), self.cx.machine.durable());
                 self.update_issuer();
@@ -39,8 +40,9 @@ impl Host {
         }
     }
 
-    /// Makes future replies and watch cursors use the cluster secret and the timeline that are now stored.
-    /// Both identify the history to which a client's timestamps belong.
+    /// Updates the *issuer* of future replies and watch cursors from the stored state. It consists of the
+    /// cluster secret and the timeline (the history since the last restore), which together identify the
+    /// history to which a client's timestamps belong.
     pub(crate) fn update_issuer(&mut self) {
         self.cx.outbox.set_issuer(self.cx.machine.secret(), self.cx.machine.durable().timeline());
         self.subscribers.set_issuer(self.cx.machine.durable());

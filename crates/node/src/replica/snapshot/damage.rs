@@ -81,7 +81,7 @@ impl Host {
         self.installer.give_up(*now);
         self.timers.cancel_all();
         self.lifecycle.on_data_lost();
-        self.adopt_configuration(false);
+        self.adopt_configuration(/* is_from_snapshot */ false);
         self.on_damage(damage);
         Ok(())
     }

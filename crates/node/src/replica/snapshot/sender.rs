@@ -2,6 +2,8 @@
 //!
 //! The receiver requests one chunk at a time, and ends the transfer with a request of length zero.
 //! `storage/snapshot_format.rs` produces the bytes, and `installer/download.rs` receives them.
+//!
+//! The receiver chooses the chunk size. `wire/chunks.rs` has that rule, its limits and the timeouts.
 
 use crate::{
     replica::{DropReason, HostError, HostParts, durability::outbox::Outbox},
@@ -51,6 +53,7 @@ struct Transfer {
     source: Source,
 }
 
+/// The producer of a snapshot's bytes. A background task owns the writer while it reads the next part.
 enum Source {
     Idle(Box<SnapshotWriter>),
     Reading(Task<(Box<SnapshotWriter>, Vec<u8>)>),
@@ -72,8 +75,8 @@ impl Snapshots {
     /// dropped. The snapshot is taken at the first request of a transfer, so it includes every update that
     /// the receiver has seen here before.
     ///
-    /// The replica keeps only one backup. Another client waits until this one has all chunks, or is silent
-    /// for [`SNAPSHOT_IDLE_TIMEOUT`].
+    /// The replica sends only one backup at a time. Other clients must wait until its receiver has all
+    /// chunks, or has been silent for [`SNAPSHOT_IDLE_TIMEOUT`].
     pub fn on_request(
         &mut self,
         cx: &mut HostParts,

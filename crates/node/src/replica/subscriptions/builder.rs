@@ -3,8 +3,11 @@
 //! The *feed* holds the updates that the replica has applied recently, and a subscriber's *cursor* says which
 //! updates it has seen. Depending on the query, a notification carries either the unseen updates and the
 //! whole answer, or only the changes to a local copy that the subscriber keeps.
+//!
+//! A local copy that does not fit into one message is sent in *pages*. The cursor's `last_key` then says
+//! where the next page begins.
 
-use super::local::SubscriberQueue;
+use super::local::SharedState;
 use crate::{
     protocol::{ErasedAnswer, ErasedQuery, ErasedService, Feed},
     wire::{
@@ -19,11 +22,12 @@ use chinwag_proto::{
 };
 use std::{rc::Rc, sync::Arc};
 
-/// Maximum number of queries that are answered for subscribers before the replica handles further requests.
-const ANSWERS_AT_ONCE: usize = 1_000;
+/// The work allowance of one builder, in answered queries. Further notifications wait for the next commit, so
+/// that subscribers cannot starve requests.
+const ANSWERS_MAX: usize = 1_000;
 
-/// The replica also handles further requests after it has processed this number of bytes for subscribers.
-const BYTES_AT_ONCE: usize = 1 << 20;
+/// The work allowance of one builder, in processed bytes.
+const WORK_BYTES_MAX: usize = 1 << 20;
 
 /// The size of a notification without its updates and its answer, at most, in bytes.
 const NOTIFICATION_BYTES: usize = 512;
@@ -31,10 +35,10 @@ const NOTIFICATION_BYTES: usize = 512;
 /// The size of an update in a notification without its operation, in bytes.
 const UPDATE_BYTES: usize = 24;
 
-/// Writes notifications in one state of the replica.
+/// Builds notifications from the replica's current value, and counts the work that they take.
 pub(super) struct NotificationBuilder<'a> {
     pub feed: &'a Feed,
-    queue: &'a SubscriberQueue,
+    shared: &'a SharedState,
     rules: &'a Rules,
     pub codec: Codec,
     value: &'a ErasedService,
@@ -49,9 +53,11 @@ pub(super) struct NotificationBuilder<'a> {
     pub panics: Vec<ServicePanic>,
 }
 
-/// The changes after a cursor.
+/// The updates after a cursor.
 enum UnseenUpdates {
+    /// The subscriber has seen updates that this replica has not applied yet.
     NotYet,
+    /// The feed has dropped some of the updates.
     TooOld,
     Updates {
         /// The updates, each with its size in bytes.
@@ -85,14 +91,14 @@ pub(super) enum Due {
 impl<'a> NotificationBuilder<'a> {
     pub fn new(
         feed: &'a Feed,
-        queue: &'a SubscriberQueue,
+        shared: &'a SharedState,
         rules: &'a Rules,
         codec: Codec,
         value: &'a ErasedService,
     ) -> Self {
         Self {
             feed,
-            queue,
+            shared,
             rules,
             codec,
             value,
@@ -103,9 +109,9 @@ impl<'a> NotificationBuilder<'a> {
         }
     }
 
-    /// Returns whether the replica must handle requests before it writes further notifications.
+    /// Returns whether this builder has used up its work allowance.
     pub fn must_pause(&self) -> bool {
-        self.answers >= ANSWERS_AT_ONCE || self.work_bytes >= BYTES_AT_ONCE
+        self.answers >= ANSWERS_MAX || self.work_bytes >= WORK_BYTES_MAX
     }
 
     /// Returns what is due for a subscriber at the cursor `from`. A panic of the service or a failed disk
@@ -131,7 +137,7 @@ impl<'a> NotificationBuilder<'a> {
         let point = match from {
             // An update that the subscriber is waiting for may have been lost in the meantime.
             Cursor::Session(ts) | Cursor::ResumePoint(ResumePoint { ts, .. })
-                if self.queue.has_lost(ts) =>
+                if self.shared.has_lost(ts) =>
             {
                 return Due::Failed(Refusal::Restored);
             }
@@ -314,7 +320,8 @@ impl<'a> NotificationBuilder<'a> {
             return Rc::clone(unseen_updates);
         }
 
-        // Only a change of the cursor counts as work, so that subscribers at one cursor share the cost.
+        // Count the cached updates as work only when they are evicted, so that subscribers at one cursor
+        // share the cost.
         if let Some((_, last)) = self.unseen_updates.take()
             && let UnseenUpdates::Updates { all, .. } = &*last
         {

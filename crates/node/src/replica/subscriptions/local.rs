@@ -36,13 +36,13 @@ pub const MAILBOX_MAX: usize = 8;
 /// subscribers catch up from the feed when they read again.
 const UNREAD_BYTES_MAX: usize = 16 << 20;
 
-/// Departed subscribers are swept only when there are more than this many.
+/// The replica *sweeps* (removes the subscribers that have left) only when more than this many have left.
 const DEPARTED_MAX: usize = 256;
 
 /// Accepts subscribers inside the process of a replica.
 #[derive(Clone)]
 pub struct Subscriptions {
-    pub(super) queue: Arc<SubscriberQueue>,
+    pub(super) shared: Arc<SharedState>,
     /// Wakes the thread of the replica.
     pub(super) waker: Waker,
 }
@@ -58,13 +58,15 @@ pub struct Subscription {
     is_isolated: bool,
 }
 
-/// The queue in which new subscribers wait for the thread of the replica.
-pub(super) struct SubscriberQueue {
+/// The state that the subscribers' threads share with the replica's thread: new subscribers, unread
+/// notifications, and the facts needed to validate a subscription.
+pub(super) struct SharedState {
     codec: Codec,
     issuer: Mutex<Issuer>,
-    /// `None` after the replica has stopped.
+    /// The subscribers that the replica's thread has not taken yet. `None` after the replica has stopped.
     arrived: Mutex<Option<Vec<PendingSubscriber>>>,
     unread: Mutex<Unread>,
+    /// The number of open subscriptions.
     count: AtomicUsize,
     /// The number of departed subscribers that the replica has not removed yet.
     departed: AtomicUsize,
@@ -86,7 +88,7 @@ pub(super) struct PendingSubscriber {
     pub mailbox: Arc<Mailbox>,
 }
 
-impl SubscriberQueue {
+impl SharedState {
     pub fn new(codec: Codec) -> Self {
         let arrived = Mutex::new(Some(Vec::new()));
         Self {
@@ -110,7 +112,7 @@ impl SubscriberQueue {
         self.is_isolated.swap(is_isolated, Ordering::Relaxed) != is_isolated
     }
 
-    /// Refreshes the cluster secret and the lost updates against which tokens and cursors are validated.
+    /// Refreshes the [`Issuer`], against which session tokens and cursors are validated.
     pub fn set_issuer(&self, replica: &DurableState) {
         *self.issuer.lock().unwrap_or_else(PoisonError::into_inner) = Issuer::from_replica(replica);
     }
@@ -125,7 +127,7 @@ impl SubscriberQueue {
     }
 
     /// Returns the subscribers that have arrived since the last call.
-    pub fn take(&self) -> Vec<PendingSubscriber> {
+    pub fn take_arrived(&self) -> Vec<PendingSubscriber> {
         self.arrived().as_mut().map(std::mem::take).unwrap_or_default()
     }
 
@@ -146,12 +148,12 @@ impl SubscriberQueue {
     }
 
     /// Keeps a notification that was offered to mailboxes, and frees those that were read or are too old.
-    pub fn keep(&self, notification: Arc<Notification>, bytes: usize) {
+    pub fn keep_unread(&self, notification: Arc<Notification>, bytes: usize) {
         let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
         unread.queue.push_back((notification, bytes));
         unread.bytes += bytes;
 
-        // The oldest one does not count, so that a notification of any size can be delivered.
+        // The oldest notification does not count towards the limit, so that one of any size can be delivered.
         while let Some(&(ref oldest, bytes)) = unread.queue.front()
             && (Arc::weak_count(oldest) == 0 || unread.bytes - bytes > UNREAD_BYTES_MAX)
         {
@@ -194,12 +196,12 @@ impl Subscriptions {
         // The replica groups its subscribers by their encoded queries.
         query.encode_checked().map_err(SubscribeError::Encoding)?;
 
-        let SubscriberQueue { codec, issuer, .. } = &*self.queue;
+        let SharedState { codec, issuer, .. } = &*self.shared;
         let from = issuer.lock().unwrap_or_else(PoisonError::into_inner).open(&since, *codec);
         let from = from.map_err(SubscribeError::Token)?;
 
-        if self.queue.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
-            self.queue.count.fetch_sub(1, Ordering::Relaxed);
+        if self.shared.count.fetch_add(1, Ordering::Relaxed) >= SUBSCRIBERS_MAX {
+            self.shared.count.fetch_sub(1, Ordering::Relaxed);
             tracing::debug!("refused a subscription, because there are too many subscribers");
             return Err(SubscribeError::TooMany);
         }
@@ -213,7 +215,7 @@ impl Subscriptions {
     }
 
     fn register(&self, query: ErasedQuery, from: Cursor) -> Arc<Mailbox> {
-        let mailbox = self.queue.register(query, from);
+        let mailbox = self.shared.register(query, from);
         self.waker.wake_by_ref();
         mailbox
     }
@@ -247,7 +249,7 @@ impl Subscription {
 
             // Check for isolation under the lock, so that no wake-up is lost before the waker is stored.
             if let Some(position) = &self.position
-                && self.is_isolated != self.source.queue.is_isolated()
+                && self.is_isolated != self.source.shared.is_isolated()
             {
                 self.is_isolated = !self.is_isolated;
                 let notification =
@@ -271,7 +273,7 @@ impl Subscription {
 
             // This notification was dropped. Delivering later ones would skip updates, so the subscriber
             // registers again with an empty mailbox.
-            self.source.queue.deregister(&self.mailbox);
+            self.source.shared.deregister(&self.mailbox);
             self.mailbox = self.source.register(self.query.clone(), Arc::unwrap_or_clone(from));
         }
     }
@@ -279,8 +281,8 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.source.queue.deregister(&self.mailbox);
-        self.source.queue.count.fetch_sub(1, Ordering::Relaxed);
+        self.source.shared.deregister(&self.mailbox);
+        self.source.shared.count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -290,7 +292,7 @@ pub(super) struct Mailbox(Mutex<MailboxState>);
 
 struct Entry {
     /// The notification. It cannot be upgraded if the mailbox was full or paused, or if
-    /// [`SubscriberQueue::keep`] has dropped it to free memory.
+    /// [`SharedState::keep_unread`] has dropped it to free memory.
     notification: Weak<Notification>,
     /// The cursor of the subscriber before this notification.
     from: Arc<Cursor>,
@@ -321,8 +323,8 @@ impl Mailbox {
         self.push(Arc::downgrade(notification), from)
     }
 
-    /// Makes the subscriber register again at `from` once it has emptied its mailbox. This lets it fetch the
-    /// pages of a large local copy at its own pace.
+    /// Makes the subscriber register again at `from` once it has emptied its mailbox. If an answer is split
+    /// over several notifications, this lets the subscriber fetch them at its own pace.
     pub fn pause(&self, from: &Arc<Cursor>) {
         self.push(Weak::new(), from);
     }
@@ -338,7 +340,7 @@ impl Mailbox {
         inner.entries.push_back(Entry { notification, from: Arc::clone(from) });
         let waker = inner.waker.take();
 
-        // Release the lock before waking, because the woken thread needs it at once.
+        // Release the lock before waking, because the woken thread needs it immediately.
         drop(inner);
         if let Some(waker) = waker {
             waker.wake();
@@ -371,7 +373,8 @@ impl Mailbox {
     }
 }
 
-/// The parts of a replica that decide whether a token or cursor is valid.
+/// The cluster as the issuer of session tokens and cursors: the secret that signs them, and the updates that
+/// it has lost, which make them invalid.
 #[derive(Default)]
 struct Issuer {
     secret: Option<ClusterSecret>,
@@ -418,6 +421,7 @@ impl Issuer {
         }
     }
 
+    /// Fails if a signed timestamp from a session token counts an update that the cluster has lost.
     fn check_claim(&self, claim: &Claim) -> Result<(), SessionError> {
         let timelines = self
             .configuration

@@ -8,7 +8,14 @@
 //! has room, and gets all later updates in one notification. If the feed has dropped some of them by then, it
 //! gets the current answer instead.
 //!
-//! `builder.rs` builds the notifications, and `schedule.rs` finds the subscribers that an update can affect.
+//! A group that no update concerns gets an occasional *progress notification*. It carries only a newer
+//! cursor, so that the subscribers' cursors do not fall out of the feed.
+//!
+//! - `local.rs` has the mailboxes, which serve subscribers in this process.
+//! - `polls.rs` serves subscribers in other processes by long polling: it *holds* each poll until there is
+//!   news.
+//! - `builder.rs` builds the notifications, and limits the work for them in each call of `Host::commit`.
+//! - `schedule.rs` finds the subscribers that an update can affect.
 
 mod builder;
 mod local;
@@ -28,7 +35,7 @@ use crate::{
 };
 use builder::{Due, NotificationBuilder};
 use chinwag_proto::{Rules, causal::Timestamp, membership::Gap, service::ServicePanic};
-use local::{Mailbox, PendingSubscriber, SubscriberQueue};
+use local::{Mailbox, PendingSubscriber, SharedState};
 use polls::Polls;
 use schedule::{Prefix, Schedule, WaitState, changed_keys};
 use std::{
@@ -50,18 +57,18 @@ pub(super) struct Subscribers {
     unsynced: Vec<ProcessedRecord>,
     /// The number of updates that were ever added to the feed.
     applied: u64,
-    queue: Arc<SubscriberQueue>,
-    /// The subscribers of each query. They have got all earlier notifications, so they get the next ones
-    /// together.
+    shared: Arc<SharedState>,
+    /// The subscribers of each query. All subscribers in a group share one cursor.
     groups: Schedule<GroupId, QueryGroup>,
     /// The identifier of each group in `groups`. The key is the encoded query, because queries need not be
     /// `Ord`.
     group_ids: BTreeMap<Arc<[u8]>, GroupId>,
     last_group_id: GroupId,
     /// The group that was last considered for a progress notification.
-    progress_after: GroupId,
-    /// The value of `applied` from which the next group is considered for a progress notification.
-    progress_at: u64,
+    last_progress_group: GroupId,
+    /// Each applied update adds one unit to a budget for progress notifications. This counts the units spent,
+    /// so `applied - progress_budget_spent` are left.
+    progress_budget_spent: u64,
     /// Subscribers that wait for their first notification, in the order in which they are served.
     pending: VecDeque<PendingSubscriber>,
     /// The subscribers in other processes.
@@ -82,7 +89,7 @@ struct QueryGroup {
     encoded_query: Arc<[u8]>,
     /// [`Subscribers::applied`] at the last notification.
     notified_at: u64,
-    /// Whether the group gets its cursor in its next turn, even if no update concerns it.
+    /// Whether the group gets a progress notification in its next turn if no update concerns it.
     needs_progress: bool,
     mailboxes: Vec<Arc<Mailbox>>,
 }
@@ -99,20 +106,21 @@ impl std::fmt::Debug for Subscribers {
 }
 
 impl Subscribers {
-    /// Creates the state for a replica without subscribers. `codec` is used to decode tokens and cursors.
+    /// Creates the state for a replica without subscribers. `codec` is used to decode session tokens and
+    /// cursors.
     pub fn new(feed: Feed, replica: &DurableState, codec: Codec) -> Self {
-        let queue = SubscriberQueue::new(codec);
-        queue.set_issuer(replica);
+        let shared = SharedState::new(codec);
+        shared.set_issuer(replica);
         Self {
             feed,
             unsynced: Vec::new(),
             applied: 0,
-            queue: Arc::new(queue),
+            shared: Arc::new(shared),
             groups: Schedule::new(),
             group_ids: BTreeMap::new(),
             last_group_id: 0,
-            progress_after: 0,
-            progress_at: 0,
+            last_progress_group: 0,
+            progress_budget_spent: 0,
             pending: VecDeque::new(),
             polls: Polls::new(),
             panics: Vec::new(),
@@ -123,12 +131,13 @@ impl Subscribers {
 
     /// Returns a handle for subscribers in this process.
     pub fn handle(&self, waker: Waker) -> Subscriptions {
-        Subscriptions { queue: Arc::clone(&self.queue), waker }
+        Subscriptions { shared: Arc::clone(&self.shared), waker }
     }
 
-    /// Refreshes the cluster secret and the lost updates against which tokens and cursors are validated.
+    /// Copies the cluster's secret and its list of lost updates from `replica`. They are needed to validate
+    /// the session tokens and cursors of new subscriptions.
     pub fn set_issuer(&self, replica: &DurableState) {
-        self.queue.set_issuer(replica);
+        self.shared.set_issuer(replica);
     }
 
     /// Starts an empty feed after the replica's state was replaced, for example by a snapshot, which does not
@@ -154,7 +163,7 @@ impl Subscribers {
     /// Sets whether the replica lacks contact with a quorum. Subscribers in this process learn of a change at
     /// once, and the others with the next reply to their poll.
     pub fn set_isolated(&mut self, is_isolated: bool) {
-        if !self.queue.set_isolated(is_isolated) {
+        if !self.shared.set_isolated(is_isolated) {
             return;
         }
 
@@ -170,7 +179,7 @@ impl Subscribers {
         });
     }
 
-    /// Takes the records that a step has processed.
+    /// Takes the records that a protocol handler has *processed*: either applied, or skipped as duplicates.
     pub fn on_processed(&mut self, processed: &mut Vec<ProcessedRecord>) {
         self.unsynced.append(processed);
     }
@@ -201,12 +210,12 @@ impl Subscribers {
             self.feed.pass_gaps(&value_ts, gaps);
         }
 
-        let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
-        self.polls.reply(now, self.queue.is_isolated(), &mut builder);
+        let mut builder = NotificationBuilder::new(&self.feed, &self.shared, rules, codec, value);
+        self.polls.reply(now, self.shared.is_isolated(), &mut builder);
         self.panics.append(&mut builder.panics);
 
-        self.pending.extend(self.queue.take());
-        if self.queue.must_sweep() {
+        self.pending.extend(self.shared.take_arrived());
+        if self.shared.must_sweep() {
             self.sweep();
         }
 
@@ -246,6 +255,7 @@ impl Subscribers {
             self.polls.wake_for(&keys, self.feed.reached());
         }
 
+        // An update can have several records. Only the first is applied, and the others are duplicates.
         self.applied += processed.iter().filter(|record| record.is_first).count() as u64;
         self.feed.append_within_limit(rules, &processed);
     }
@@ -254,33 +264,36 @@ impl Subscribers {
     /// Otherwise their cursors would fall out of the feed, and their subscribers could not resume from them.
     fn schedule_progress(&mut self) {
         let interval = PROGRESS_INTERVAL_MIN.max(self.feed.len() as u64 / 4);
-        // Cap the saved-up budget, so that a long time without subscribers does not allow an unbounded burst.
-        self.progress_at = self.progress_at.max(self.applied.saturating_sub(interval));
+        // Cap the unspent budget at `interval`, so that a long time without subscribers does not allow an
+        // unbounded burst.
+        self.progress_budget_spent =
+            self.progress_budget_spent.max(self.applied.saturating_sub(interval));
 
         for _ in 0..self.groups.len() {
-            if self.progress_at >= self.applied {
+            if self.progress_budget_spent >= self.applied {
                 return;
             }
 
-            let (id, group) = self.groups.next_after(self.progress_after).expect("a group exists");
-            self.progress_after = id;
+            let (id, group) =
+                self.groups.next_after(self.last_progress_group).expect("a group exists");
+            self.last_progress_group = id;
             if self.applied - group.notified_at < interval {
-                self.progress_at += UPDATES_PER_PROGRESS;
+                self.progress_budget_spent += UPDATES_PER_PROGRESS;
                 continue;
             }
 
-            self.progress_at += UPDATES_PER_PROGRESS * group.mailboxes.len() as u64;
+            self.progress_budget_spent += UPDATES_PER_PROGRESS * group.mailboxes.len() as u64;
             group.needs_progress = true;
             self.groups.wake(id, self.feed.reached());
         }
     }
 
-    /// Serves the queued groups, until the replica must handle requests.
+    /// Notifies the queued groups, until the work allowance for this commit is used up.
     fn serve_groups(&mut self, rules: &Rules, codec: Codec, value: &ErasedService) {
-        let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
+        let mut builder = NotificationBuilder::new(&self.feed, &self.shared, rules, codec, value);
         while self.groups.has_queued() && !builder.must_pause() {
             self.groups.serve_next(|group, from| {
-                let state = group.notify(from, &mut builder, &self.queue, self.applied);
+                let state = group.notify(from, &mut builder, &self.shared, self.applied);
                 if group.mailboxes.is_empty() {
                     self.group_ids.remove(&group.encoded_query);
                     return None;
@@ -295,7 +308,7 @@ impl Subscribers {
     /// Sends new subscribers their first notification, and adds them to their groups. They have their own
     /// allowance of work, because busy groups would starve them.
     fn serve_pending(&mut self, rules: &Rules, codec: Codec, value: &ErasedService) {
-        let mut builder = NotificationBuilder::new(&self.feed, &self.queue, rules, codec, value);
+        let mut builder = NotificationBuilder::new(&self.feed, &self.shared, rules, codec, value);
         for _ in 0..self.pending.len() {
             if builder.must_pause() {
                 self.has_backlog = true;
@@ -319,7 +332,7 @@ impl Subscribers {
                 Due::Nothing(point) => point,
                 Due::Notify(built, point) => {
                     subscriber.mailbox.offer(&built.notification, &Arc::new(subscriber.from));
-                    self.queue.keep(built.notification, built.bytes);
+                    self.shared.keep_unread(built.notification, built.bytes);
                     if point.last_key.is_some() {
                         subscriber.mailbox.pause(&Arc::new(Cursor::ResumePoint(point)));
                         continue;
@@ -347,7 +360,7 @@ impl Subscribers {
             let (group, queued) = self.groups.get_mut(id).expect("every identifier has a group");
             // Bring the group up to date first, or the new subscriber would get updates that it already has.
             if let Some(from) = queued {
-                group.notify(from, &mut builder, &self.queue, self.applied);
+                group.notify(from, &mut builder, &self.shared, self.applied);
             }
             group.mailboxes.push(mailbox);
         }
@@ -379,7 +392,7 @@ impl QueryGroup {
         &mut self,
         from: &mut Cursor,
         builder: &mut NotificationBuilder<'_>,
-        queue: &SubscriberQueue,
+        shared: &SharedState,
         applied: u64,
     ) -> WaitState {
         let (built, mut point) = match builder.due(&self.query, from) {
@@ -401,15 +414,15 @@ impl QueryGroup {
         self.notified_at = applied;
         self.needs_progress = false;
 
-        // All subscribers in a group must have a complete local copy. If further pages follow, they leave the
-        // group and fetch those individually.
+        // An answer that is too large for one notification can be split into pages, and `last_key` is set if
+        // more follow. The subscribers then leave the group, fetch the rest at their own pace, and rejoin it.
         let next_page =
             point.last_key.is_some().then(|| Arc::new(Cursor::ResumePoint(point.clone())));
         point.last_key = None;
 
         let before = Arc::new(std::mem::replace(from, Cursor::ResumePoint(point)));
         self.mailboxes.retain(|mailbox| mailbox.offer(&built.notification, &before));
-        queue.keep(built.notification, built.bytes);
+        shared.keep_unread(built.notification, built.bytes);
 
         if let Some(next_page) = next_page {
             self.mailboxes.drain(..).for_each(|mailbox| mailbox.pause(&next_page));
@@ -420,7 +433,7 @@ impl QueryGroup {
 
 impl Drop for Subscribers {
     fn drop(&mut self) {
-        let arrived = self.queue.close();
+        let arrived = self.shared.close();
         for subscriber in self.pending.drain(..).chain(arrived) {
             subscriber.mailbox.close();
         }
@@ -498,7 +511,7 @@ mod tests {
     /// A test harness that plays the replica's part towards its subscribers.
     pub(super) struct Replica {
         pub subscribers: Subscribers,
-        queue: Subscriptions,
+        local: Subscriptions,
         pub codec: Codec,
         pub now: Duration,
     }
@@ -512,8 +525,8 @@ mod tests {
             );
             let feed = Feed::starting_at(&STANDARD, &codec.membership.zero());
             let subscribers = Subscribers::new(feed, &empty_replica(codec.service, 1), codec);
-            let queue = subscribers.handle(std::task::Waker::noop().clone());
-            Self { subscribers, queue, codec, now: Duration::ZERO }
+            let local = subscribers.handle(std::task::Waker::noop().clone());
+            Self { subscribers, local, codec, now: Duration::ZERO }
         }
 
         pub fn publish(&mut self) {
@@ -528,7 +541,7 @@ mod tests {
 
         fn subscribe(&mut self, key: impl ToString) -> Subscription {
             let mut subscription = self
-                .queue
+                .local
                 .subscribe(ErasedQuery::new::<Counted>(key.to_string()), Since::Now)
                 .unwrap();
             self.publish();
@@ -579,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn unread_notifications_are_dropped_without_a_loss() {
+    fn dropping_unread_notifications_loses_no_update() {
         let mut replica = Replica::new();
         let mut slow: Vec<_> = (0..10).map(|key| replica.subscribe(key)).collect();
 
@@ -657,7 +670,7 @@ mod tests {
             replica.subscribers.set_issuer(&state);
             let claim = Claim::new(state.history.secret, &Timestamp::from_iter([1]));
             let since = Since::Session(SessionToken::from_claims(replica.codec.cluster, &[claim]));
-            let mut waiting = replica.queue.subscribe(total(), since).unwrap();
+            let mut waiting = replica.local.subscribe(total(), since).unwrap();
             replica.publish();
 
             let gap = Gap { origin: ReplicaId(0), last: 0, end: 100 };

@@ -3,6 +3,8 @@
 //!
 //! A *poll* asks for the next notification after the subscriber's cursor. The replica holds it until a
 //! relevant update enters the *feed*, its buffer of recently applied updates, or until the poll expires.
+//!
+//! A poll expires after [`POLL_HELD_FOR`]. `client/subscription.rs` is the subscriber's side.
 
 use super::{
     builder::{Due, NotificationBuilder},
@@ -42,7 +44,7 @@ pub(super) struct Polls {
     /// The held polls, ordered by deadline. A poll leaves this set when it expires or is answered.
     expiries: BTreeSet<(Duration, ClientId)>,
     expire_at: Duration,
-    /// Polls with a deadline up to this time are answered at once, even if nothing has changed for them.
+    /// Polls with a deadline up to this time are answered immediately, even if nothing has changed for them.
     released_until: Duration,
     /// The encoded results that leave with the next commit.
     replies: Vec<(Address, RequestId, Vec<u8>)>,

@@ -19,8 +19,8 @@ use std::{
     ops::Bound,
 };
 
-/// Longer prefixes are cut to this number of bytes, because an update needs one lookup for each length. A
-/// shorter prefix is safe, because it matches more keys.
+/// Longer prefixes are truncated to this number of bytes, because an update needs one lookup for each
+/// distinct prefix length in the index. A shorter prefix is safe, because it matches more keys.
 const PREFIX_BYTES_MAX: usize = 256;
 
 /// Subscribers with their cursors, and the order in which the replica serves them.
@@ -57,7 +57,8 @@ struct Entry<T> {
 }
 
 impl Prefix {
-    /// Returns the prefix of a query. After a panic of the service, every update can concern the query.
+    /// Returns the prefix of a query. If the service panics, returns the empty prefix, which matches every
+    /// update.
     pub fn from_query(query: &ErasedQuery, panics: &mut Vec<ServicePanic>) -> Self {
         let keys =
             ServicePanic::catch("keys_of_query", query, || ErasedService::keys_of_query(query));
@@ -78,8 +79,8 @@ fn truncated_prefix(keys: Keys<'_>) -> &[u8] {
     &prefix[..prefix.len().min(PREFIX_BYTES_MAX)]
 }
 
-/// Returns the keys of the new updates among these records. After a panic of the service, an update can
-/// concern every query.
+/// Returns the keys that these records can have changed, ignoring duplicates. If the service panics on an
+/// update, that update counts as changing all keys.
 pub(super) fn changed_keys<'a>(
     processed: &'a [ProcessedRecord],
     panics: &mut Vec<ServicePanic>,

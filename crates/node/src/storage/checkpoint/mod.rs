@@ -12,6 +12,9 @@
 //! | 2 | name, key | a row of a table of the service |
 //! | 3 | 0, number | a part of the root |
 //! | 4 | | the journal offset and the summary of the replica, which backups leave out |
+//!
+//! The *summary* is the replica's state without the service's data. A table's *prefix* is the part of the key
+//! that all its rows share: the first byte and the name.
 
 use crate::{
     protocol::DurableState,
@@ -411,6 +414,7 @@ fn for_each_table(
     replica.value_tables(&mut Tables { encoding, scope: Some(service), visit });
 }
 
+/// Checks that the name of each table is unique and not too long.
 fn check_names(replica: &mut DurableState) -> Result<(), StateError> {
     let mut prefixes = BTreeSet::new();
     let mut result = Ok(());

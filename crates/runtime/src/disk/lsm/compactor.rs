@@ -1,5 +1,8 @@
 //! The background thread that compacts a tree and deletes obsolete files. It also *scrubs* the tree: it
 //! periodically reads all files to detect and repair corruption.
+//!
+//! "The library" is `lsm_tree`. An *ingestion* writes one checkpoint into the tree. A *view* is a set of
+//! files that readers keep alive (`view.rs`), and a *blob* is a large row that is stored apart from its key.
 
 use super::{
     Shared,
@@ -55,14 +58,15 @@ const SCRUB_BYTES_PER_SECOND: f64 = 4e6;
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 5;
 
-/// A compaction may drop overwritten rows below this sequence number. That is all of them, because old views
-/// keep their own files.
+/// A compaction may drop overwritten rows below this sequence number. The maximum allows it to drop all of
+/// them, because old views keep their own files.
 const GC_WATERMARK: SeqNo = SeqNo::MAX;
 
+/// The state of the compaction thread.
 pub struct Compactor {
     shared: Arc<Shared>,
-    /// The tree's size in bytes, if the last major compaction left it unchanged. No other one is tried while
-    /// the tree has this size.
+    /// The tree's size in bytes, if the last major compaction left it unchanged. No further major compaction
+    /// is tried while the tree has this size.
     irreducible_bytes: Option<u64>,
     /// The bytes of stale blobs that a major compaction has kept, because their files are mostly live data.
     kept_stale_bytes: u64,

@@ -6,6 +6,9 @@
 //! | damage | the parity repairs the file; otherwise the replica fetches a snapshot from a peer |
 //! | any other in a read | only this read fails |
 //! | any other in a write or a sync | nothing more is written, and the replica stops |
+//!
+//! "The library" is `lsm_tree`. A file's *parity* is its error-correcting code (`disk/parity.rs`), and a
+//! *view* is a set of files that readers keep alive (`view.rs`).
 
 use super::lock;
 use crate::disk::{directory::private_file, parity::Parity};
@@ -50,6 +53,7 @@ const VERIFY_BUFFER_BYTES: usize = 256 << 10;
 
 /// An immutable file of the tree, with its expected checksum.
 #[derive(Clone, Debug)]
+#[deprecated = "ListedFile"]
 pub struct Listed {
     /// The path inside the directory of the tree.
     pub name: String,
@@ -137,7 +141,8 @@ impl TreeFiles {
         self.stats.repaired_files.load(Relaxed) + lock(&self.damage).len() as u64
     }
 
-    /// Counts an error. Unless it is known to have changed nothing, it forbids further writes.
+    /// Counts an error. Further writes are forbidden, unless the failed operation is known to have changed
+    /// nothing.
     pub fn on_error(&self, error: &StorageError) {
         self.stats.errors.fetch_add(1, Relaxed);
         if !error.is_rolled_back() {
@@ -151,7 +156,8 @@ impl TreeFiles {
         self.is_replaced.store(true, SeqCst);
     }
 
-    /// Fails if this tree was replaced. Call it after a read, which may then have seen the new tree's files.
+    /// Fails if this tree was replaced. Call it after a read, because a read during the replacement may have
+    /// seen the new tree's files.
     pub fn check_current(&self) -> Result<(), ReadFailure> {
         if self.is_replaced.load(SeqCst) {
             return Err(ReadFailure::new("a snapshot has replaced the damaged data. Try again"));
@@ -201,8 +207,8 @@ impl TreeFiles {
         let Err(StorageError::Unreadable(failure)) = named else { return named };
 
         let path = self.directory.join(CURRENT);
-        // `CURRENT` itself may be damaged, so fall back to the newest list, provided that it has parity: that
-        // proves that it was committed. With an older list, the library would delete the newest files.
+        // `CURRENT` itself may be damaged, so fall back to the newest list, provided that it has parity: only
+        // a committed list gets parity. With an older list, the library would delete the newest files.
         let names = self.names_in("").into_iter().chain(self.names_in(PARITY_FOLDER));
         let newest: Option<u64> =
             names.filter_map(|name| name.strip_prefix('v')?.parse().ok()).max();

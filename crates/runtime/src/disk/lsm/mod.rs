@@ -1,8 +1,14 @@
-//! The deployed [`Engine`]: the log-structured merge tree of fjall. No other module names that library.
+//! The deployed [`Engine`]: the log-structured merge tree of fjall. No other module depends on fjall.
 //!
-//! This module uses the tree without fjall's journal and threads, and works around the gaps that
-//! `docs/architecture.md` describes. In these files, "the library" is the crate `lsm_tree`. An *ingestion*
-//! writes the rows of one checkpoint as a new sorted run. The *list of files* is the tree's manifest.
+//! This module uses the tree without fjall's journal and threads, and works around the library's shortcomings
+//! that `docs/architecture.md` describes. In these files, "the library" is the crate `lsm_tree`. An
+//! *ingestion* writes the rows of one checkpoint as a new sorted run. The *list of files* is the tree's
+//! manifest.
+//!
+//! A *view* (`view.rs`) is a fixed set of files from which rows are read. A *snapshot* here is a read
+//! snapshot of the rows after one ingestion, not the state that a replica sends to a peer. `compactor.rs`
+//! merges files, `files.rs` verifies and repairs them, and `salvage.rs` reads what is left of an irreparable
+//! tree.
 
 mod compactor;
 mod files;
@@ -152,7 +158,7 @@ impl LsmEngine {
             .and_then(|()| fs::rename(directory.with_extension(NEXT), &directory))
             .map_err(io_error("replace it", &directory))?;
 
-        *self = Self::open(&directory, false, Arc::clone(&self.stats))?;
+        *self = Self::open(&directory, /* may_create */ false, Arc::clone(&self.stats))?;
         self.stats.replacements.fetch_add(1, Relaxed);
         self.check()
     }
@@ -314,10 +320,12 @@ impl Shared {
         })
     }
 
+    /// Writes a checkpoint and the parity of its files, and returns the resulting rows.
     fn ingest(&self, ingestion: Ingestion) -> Result<Arc<Snapshot>, StorageError> {
         self.await_compaction()?;
 
         let mut removals = Vec::new();
+        // The write is not exclusive, so a compaction can run concurrently.
         let snapshot = self.write(false, || self.write_rows(ingestion, &mut removals))?;
         self.files.protect(snapshot.view().listed());
 
@@ -409,7 +417,7 @@ impl Shared {
         used.len() > 1
     }
 
-    /// Returns a view of the present files. The caller has locked `latest`.
+    /// Returns a view of the present files. The caller must have locked `latest`.
     fn new_view(&self, empty_ranges: EmptyRanges<Vec<u8>>) -> Arc<View> {
         // An error leaves an old list of files, which the next start deletes.
         let _ = self.tree.get_version_history_lock().maintenance(&self.files.directory, SeqNo::MAX);

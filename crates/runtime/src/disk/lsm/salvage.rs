@@ -1,8 +1,11 @@
 //! Salvages the intact blocks of a damaged tree. Unlike the library, this module can read a file whose index
 //! or trailer is lost.
+//!
+//! "The library" is `lsm_tree`. An *item* is its entry for a key: a small row, a tombstone, or the location
+//! of a large row (a *blob*) in a separate file.
 
 use super::{
-    files::{Listed, TreeFiles},
+    files::{Listed, TreeFiles, is_damage},
     view::{blob_location, read_blob},
 };
 use chinwag_node::storage::{
@@ -53,7 +56,8 @@ pub fn salvage(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> SurvivingRows {
     for (age, run) in runs.iter().enumerate() {
         let (spans, gaps) = blocks.find_spans(run);
         blocks.runs.push(spans);
-        // Every checkpoint rewrites all rows outside the tables, so an older run can only lose table rows.
+        // Every checkpoint rewrites all rows outside the service's tables, so an older run can only lose
+        // table rows.
         lost.extend(if age == 0 { gaps } else { intersection(&gaps, &[table_keys()]) });
     }
 
@@ -190,7 +194,7 @@ impl IntactBlocks {
     /// Returns `None` if the read has hit corruption. Unwinds on any other error.
     fn unless_damaged<T>(&self, read: io::Result<T>) -> Option<T> {
         match read {
-            Err(error) if !super::files::is_damage(&error) => ReadFailure::transient(format!(
+            Err(error) if !is_damage(&error) => ReadFailure::transient(format!(
                 "{}: read it: {error}",
                 self.files.directory.display()
             ))

@@ -1,4 +1,7 @@
 //! Reads rows from a fixed set of files. A read that hits corruption repairs the file and retries.
+//!
+//! "The library" is `lsm_tree`. An *item* is its entry for a key: a small row, a tombstone, or the location
+//! of a large row (a *blob*) in a separate file. An *ingestion* writes one checkpoint into the tree.
 
 use super::{
     files::{BLOB_FOLDER, INDEX_FOLDER, Listed, TreeFiles},
@@ -239,8 +242,8 @@ impl Iterator for Scan {
                     Ok((items.find(is_row).transpose()?, items, next))
                 });
 
-            // Inserted rows split an empty range. After they are deleted, each piece is quick to scan but all
-            // of them together are not, so merge the pieces again.
+            // Inserted rows split an empty range. After those rows are deleted again, each piece is quick to
+            // scan but all of them together are not, so merge the pieces again.
             let has_reached_empty_range = item.is_none() && next != keys.end;
             if has_reached_empty_range || began.elapsed() > SLOW_SEARCH {
                 let end = item.as_ref().map_or(&next[..], |item| &item.key.user_key);
@@ -280,6 +283,7 @@ impl DoubleEndedIterator for Scan {
     }
 }
 
+/// Returns false only for a tombstone, so that a search also stops at an error.
 fn is_row(item: &lsm_tree::Result<InternalValue>) -> bool {
     !item.as_ref().is_ok_and(InternalValue::is_tombstone)
 }

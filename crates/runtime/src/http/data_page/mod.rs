@@ -1,4 +1,5 @@
-//! The page on which people browse and edit the keys of a store. Its scripts use the API as any client does.
+//! The web page on which people browse and edit the keys of a store. Its scripts use the API as any client
+//! does.
 
 use crate::http::pages::POLICY;
 use axum::{
@@ -8,7 +9,7 @@ use axum::{
 };
 use chinwag_service::dynamic::view::{CARDS, STYLE};
 
-/// The files of the page. They contain no data, so they need no token.
+/// The files of the page. They contain no data, so they need no access token.
 pub fn files() -> Router {
     let file = |kind: &'static str, text: &'static str| {
         let headers =

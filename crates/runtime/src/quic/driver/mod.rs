@@ -1,4 +1,5 @@
-//! The threads that wait for the socket and the timers of an endpoint.
+//! The threads that wait for the socket and the timers of an endpoint, which holds all connections of that
+//! socket (`quic/endpoint.rs`).
 //!
 //! A thread that waits for a message reads the socket itself, because a thread switch would double the
 //! latency of a request to a nearby replica. If several threads wait, one of them, the *poller*, reads for
@@ -250,8 +251,8 @@ impl Shared {
 }
 
 impl State {
-    /// Reads the socket and then fires the timers. The order matters after a pause of the process, when the
-    /// overdue answers are already waiting in the socket.
+    /// Reads the socket if `is_readable`, and then fires the timers. The order matters after a pause of the
+    /// process, when the overdue answers are already waiting in the socket.
     fn handle_events(&mut self, is_readable: bool) -> io::Result<()> {
         let now = Instant::now();
         if is_readable && !self.is_closed {

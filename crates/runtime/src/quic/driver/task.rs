@@ -1,6 +1,9 @@
 //! Drives the socket of an endpoint from a tokio task, so that a reply needs no thread switch and the
 //! requests of all ready tasks share datagrams. If the runtime is blocked, the background thread of
 //! `mod.rs` takes over.
+//!
+//! The *poller* is whichever thread is currently blocked on the socket: that background thread, or a blocking
+//! caller. When this task sets an earlier timer, it wakes the poller, which would otherwise sleep past it.
 
 use super::{Driver, Shared, lock};
 use std::{future::poll_fn, io, pin::pin, sync::Arc, task::Poll, time::Instant};
@@ -16,7 +19,7 @@ use tokio::{
 /// client and the replica would take turns instead of working in parallel.
 const BATCH_MESSAGES: usize = 8;
 
-/// The task of one runtime. Dropping this value ends it.
+/// The task of one runtime. Dropping this value aborts the task.
 pub(super) struct Task {
     runtime: Id,
     has_output: Arc<Notify>,
@@ -26,7 +29,7 @@ pub(super) struct Task {
 }
 
 impl Driver {
-    /// Sends the queued messages after the ready tasks of this runtime have run, or at once outside a
+    /// Sends the queued messages after the ready tasks of this runtime have run, or immediately outside a
     /// runtime.
     pub fn flush_soon(&self) -> io::Result<()> {
         let Ok(runtime) = Handle::try_current() else { return self.flush() };

@@ -1,5 +1,5 @@
 //! Migrates the values, operations and queries of an earlier version of a service to the current one, and
-//! answers in the other direction.
+//! converts answers back for old clients.
 //!
 //! The migrations work on type-erased data, so that the recovery code in `chinwag-node` is not compiled once
 //! more for each version.
@@ -59,7 +59,7 @@ impl Migration {
     }
 }
 
-/// An earlier version of a service, with the migrations from there to the present version.
+/// An earlier version of a service, with the migrations from there to the current version.
 pub struct EarlierVersion {
     table: &'static ServiceVTable,
     /// The migrations to apply, oldest first. Empty if the current version can read the earlier one directly.
@@ -79,6 +79,7 @@ impl EarlierVersion {
     }
 
     /// Returns the vtable that decodes the data: that of the earlier version, or of a later, compatible one.
+    #[deprecated = "vtable"]
     pub fn table(&self) -> &'static ServiceVTable {
         self.table
     }
@@ -93,7 +94,7 @@ impl EarlierVersion {
         Ok(op)
     }
 
-    /// Migrates a query of the earlier version. Returns `None` if the present version has no such query.
+    /// Migrates a query of the earlier version. Returns `None` if the current version has no such query.
     pub fn migrate_query(&self, query: ErasedQuery) -> Result<Option<ErasedQuery>, DataError> {
         catch_panic("migrate_query", || {
             self.steps.iter().try_fold(query, |old, step| (step.query)(old))
@@ -111,7 +112,7 @@ impl EarlierVersion {
         Ok((self.migrate_op(op)?, rest))
     }
 
-    /// Decodes and migrates a query. The query is `None` if the present version has no such query.
+    /// Decodes and migrates a query. The query is `None` if the current version has no such query.
     pub fn take_query<'a>(
         &self,
         bytes: &'a [u8],
@@ -121,7 +122,8 @@ impl EarlierVersion {
         Ok((self.migrate_query(query)?, rest))
     }
 
-    /// Encodes an answer for clients of the earlier version. Returns `None` if it has no such answer.
+    /// Encodes an answer for clients of the earlier version. Returns `None` if that version has no such
+    /// answer.
     pub fn encode_answer(&self, answer: &ErasedAnswer) -> Option<Vec<u8>> {
         self.migrate_answer(answer.clone())?.encode().ok()
     }

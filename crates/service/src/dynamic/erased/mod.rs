@@ -6,11 +6,14 @@
 //! [`ServiceVTable`]. The crate of a service compiles only this vtable, and thin wrappers such as `Server<S>`
 //! and `Client<S>`.
 //!
+//! `vtable.rs` builds the vtable, `migration.rs` converts data between versions of a service, and
+//! `samples.rs` erases the types of its test data.
+//!
 //! # Scopes
 //!
 //! Every erased value points to its vtable. But `Default`, `Deserialize`, [`Service::fence`] and a few other
 //! functions have no such value as an argument. They use a thread-local vtable, which
-//! [`ServiceVTable::scope`] sets. A host enters the scope of its service whenever it runs the protocol, so
+//! [`ServiceVTable::scope`] sets. A replica enters the scope of its service whenever it runs the protocol, so
 //! one process can run several services.
 //!
 //! # Transparency
@@ -86,7 +89,7 @@ parts! {
 /// write.
 pub struct Erased<P>(Arc<dyn Object>, PhantomData<P>);
 
-const OTHER_SERVICE: &str = "erased data are used only with the table of their service";
+const OTHER_SERVICE: &str = "erased data are used only with the vtable of their service";
 
 impl<P: Part> Erased<P> {
     /// Erases the type of data of the service `S`.
@@ -193,7 +196,7 @@ impl Default for ErasedService {
 
 #[deny(clippy::missing_trait_methods, reason = "a default would hide the method of the service")]
 impl Service for ErasedService {
-    const VERSION: u32 = panic!("an erased service has its version in its table");
+    const VERSION: u32 = panic!("an erased service has its version in its vtable");
     const ERASURE: Option<Erasure> = Some(Erasure { object, take });
     type Op = ErasedOp;
     type Query = ErasedQuery;

@@ -1,5 +1,7 @@
 //! The vtable through which type-erased code calls a service. This is the only code that is recompiled when
 //! the service changes, so it should not call large generic functions.
+//!
+//! `mod.rs` explains type erasure and scopes.
 
 use super::{
     Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Part, Taken, Typed,
@@ -28,6 +30,7 @@ thread_local! {
     static SCOPED: Cell<Option<&'static ServiceVTable>> = const { Cell::new(None) };
 }
 
+/// Decides the ordered updates of one consensus proposal in turn. See [`Service::decider`].
 type Decider<'a> = Box<dyn FnMut(&[ErasedOp], &ErasedOp) -> ErasedOp + 'a>;
 
 /// The constants and methods of one service, to which [`ErasedService`] dispatches. Most fields correspond to
@@ -194,6 +197,7 @@ impl ServiceVTable {
             },
             order: |op| S::order(op.get::<S>()),
             decider: |value| {
+                // `so_far` only grows between calls, so each operation is converted once.
                 let mut typed = Vec::new();
                 Box::new(move |so_far, op| {
                     typed.extend(so_far[typed.len()..].iter().map(|op| op.get::<S>().clone()));

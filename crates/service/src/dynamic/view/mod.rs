@@ -1,5 +1,6 @@
 //! Describes the protocol state of a replica as JSON: its timestamps, update log, executed operation table
-//! and timestamp table. The live view and the model explorer draw this JSON as one card for each replica.
+//! and timestamp table. Two web pages, the live view of a running cluster and the model explorer, draw this
+//! JSON as one card for each replica.
 
 use chinwag_proto::{
     causal::{LogRecord, ReplicaId, Timestamp},
@@ -9,7 +10,7 @@ use chinwag_proto::{
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fmt::Debug};
 
-/// The style sheet that the live view, the data page and the explorer share.
+/// The style sheet that the live view, the web page for browsing data, and the explorer share.
 pub const STYLE: &str = include_str!("page.css");
 
 /// The JavaScript module that draws the card of a replica, in the live view and the explorer.
@@ -27,6 +28,7 @@ pub fn state_view<S: Service>(
     let replica = &state.durable;
     let value_ts = replica.value_ts();
 
+    // In the merged log, each record is paired with whether it still waits for dependencies.
     let waiting: Vec<_> = replica.pending().take(rows_max).collect();
     // The log and the pending records have the same order, so a lazy merge finds the stable records without
     // reading the whole log.

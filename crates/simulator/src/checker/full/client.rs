@@ -1,6 +1,6 @@
-//! The client of a fully checked run. A production session sends its requests, and a client of the models
-//! mirrors them, so that the properties of the models can be checked. A *tag* is the number of an update
-//! within the run.
+//! The client of a run that `FullChecker` checks. A production session (see `driver.rs`) sends the requests.
+//! A `ModelClient`, which is the model checker's client, mirrors them, so that the properties of the models
+//! can be checked. A *tag* is the number of an update within the run.
 
 use crate::{
     checker::Workload,
@@ -51,6 +51,7 @@ impl Workload for FullClient {
 
     fn poll(&mut self, now: Duration) {
         self.process_results(now, None);
+        // `required` is set while a query awaits its answer.
         while self.local.required.is_none()
             && let Some((from, body, bytes)) = self.deferred.pop_front()
         {
@@ -77,8 +78,8 @@ impl Workload for FullClient {
     }
 
     fn restart(&mut self, now: Duration, setup: ClientSetup) {
-        let left = self.driver.restart(setup);
-        for request in left.iter().rev() {
+        let unanswered = self.driver.restart(setup);
+        for request in unanswered.iter().rev() {
             self.abandon(&typed().request(request));
         }
 
@@ -97,7 +98,7 @@ impl Workload for FullClient {
 impl FullClient {
     /// Creates a client that has done nothing.
     pub fn new(plan: &Plan, config: &ClusterConfig, client: u16, driver: Driver) -> Self {
-        let Plan { operations, service: serves, .. } = plan;
+        let Plan { operations, service, .. } = plan;
         let updates =
             operations.iter().filter(|e| matches!(e.action, Action::Update | Action::Independent));
         let tags = (0..).zip(updates).filter(|(_, e)| e.client == client).map(|(tag, _)| tag);
@@ -110,7 +111,7 @@ impl FullClient {
             retries: 0,
             restarts: 0,
             seen: config.membership.zero(),
-            op: operation(*serves),
+            op: operation(*service),
             // The history checker assumes that all updates of a session are ordered, but independent updates
             // are not.
             keeps_history: !operations.iter().any(|e| e.action == Action::Independent),
@@ -123,9 +124,9 @@ impl FullClient {
         let (local, _) = client.start();
         let tags = tags.collect();
         let deferred = VecDeque::new();
-        let is_new = Cell::new(true);
+        let has_changed = Cell::new(true);
         let abandoned = Tags::default();
-        Self { client, driver, local, tags, has_changed: is_new, deferred, abandoned }
+        Self { client, driver, local, tags, has_changed, deferred, abandoned }
     }
 
     fn set_local(&mut self, next: ModelClientState) {
@@ -133,7 +134,8 @@ impl FullClient {
         self.local = next;
     }
 
-    /// Removes an abandoned request from the session. An abandoned update may or may not take effect.
+    /// Removes an abandoned request from the model client's history. An abandoned update may or may not take
+    /// effect.
     fn abandon(&mut self, request: &Request<Application>) {
         let event = match request {
             Request::Update(op) | Request::Independent(op) => {
@@ -165,7 +167,8 @@ impl FullClient {
         tags.map(session).collect()
     }
 
-    /// Processes the results of the session, and a message of another client.
+    /// Passes the session's results to the model client, and submits the requests that the model client makes
+    /// next. `told` is the sender and content of a message that has just arrived from another client.
     fn process_results(&mut self, now: Duration, told: Option<(ClientId, &[u8])>) {
         let mut next = self.local.clone();
         let driver = &mut self.driver;
@@ -187,8 +190,8 @@ impl FullClient {
 }
 
 /// Returns the mapping from the tag of an update to its operation, for this service.
-pub(super) fn operation(serves: ServiceKind) -> Operations {
-    Operations::Function(match serves {
+pub(super) fn operation(service: ServiceKind) -> Operations {
+    Operations::Function(match service {
         ServiceKind::Transcript
         | ServiceKind::NaiveBank
         | ServiceKind::Settling(_)

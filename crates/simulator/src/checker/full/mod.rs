@@ -3,6 +3,10 @@
 //! The properties are written for the state of the model checker. So this checker keeps such a state for each
 //! replica, and updates it after each step of the real host. That state identifies an update by its *tag*, a
 //! bit in a small set, which limits a run to a few updates.
+//!
+//! A *host* is the production code that runs one replica. A `View` is the selection of replicas and clients
+//! that a property inspects, not a view of consensus. The properties are in
+//! `chinwag_model_catalogue::properties`, and `client.rs` keeps the states of the clients.
 
 use crate::{
     checker::{CheckPhase, Checker, HostStep, Recovery},
@@ -201,8 +205,8 @@ impl Checker for FullChecker {
             return self.check_changed(workloads, checked);
         }
 
-        // Each update of a remaining client must be applied everywhere. An update of a vanished client, or an
-        // abandoned one, must be only if some replica has applied it.
+        // Each update of a remaining client must be applied everywhere. An update that was abandoned, or
+        // whose client has vanished, is required everywhere only if some replica has applied it.
         let applied =
             self.replicas.iter().fold(Tags::default(), |all, local| all.union(local.applied()));
         let required_by_client = workloads.iter().zip(vanished).map(|(workload, gone)| {
@@ -307,8 +311,8 @@ fn first_violation_except(view: &View<'_>, scopes: &[Scope], excluded: &[&str]) 
 }
 
 impl FullChecker {
-    /// Checks the replicas and clients that have changed, each alone and in pairs. No property of these
-    /// scopes relates more than two nodes: see `View`.
+    /// Checks the replicas and clients that have changed, each alone and in pairs. This suffices because no
+    /// property of `Scope::Node` or `Scope::Pair` relates more than two nodes.
     fn check_changed(&mut self, workloads: &[FullClient], checked: &[bool]) -> Option<String> {
         let is_checked = |id: &ReplicaId| checked[id.index()];
         let mut violated = None;
@@ -352,15 +356,16 @@ impl FullChecker {
         clients: &[&'a ModelClientState],
         is_included: impl Fn(ReplicaId) -> bool,
     ) -> View<'a> {
-        let places = self.constants.membership.entries().zip(&self.replicas);
+        let replicas_by_id = self.constants.membership.entries().zip(&self.replicas);
         View {
             constants: &self.constants,
-            replicas: places.filter(|(id, _)| is_included(*id)).collect(),
+            replicas: replicas_by_id.filter(|(id, _)| is_included(*id)).collect(),
             lost: Vec::new(),
             clients: clients.to_vec(),
         }
     }
 
+    /// Returns the variant of the protocol that this run uses: the correct one, or one with a seeded bug.
     fn variant(&self) -> Variant {
         match self.config.bug {
             Some(SimulatedBug::Protocol(variant)) => variant,

@@ -4,6 +4,9 @@
 //! restore begins a new *timeline*, a separate history. A *gap* is a range of sequence numbers that was given
 //! up with a lost member. Request identifiers expire in *periods*. An *audit* compares the values of the
 //! members, and *outvotes* one that differs from the majority.
+//!
+//! A *tag* is the number of an update within the run. An *old copy* is an outdated copy of a data directory.
+//! `mod.rs` checks what clients observe.
 
 use super::updates_of;
 use crate::{
@@ -37,8 +40,9 @@ pub struct MembersOracle {
     histories: BTreeMap<Timeline, History>,
     /// The last durable state of each directory, also of deleted ones.
     stored: BTreeMap<Directory, Stored>,
+    /// The updates that, at some time, were held only by lost members.
     given_up: Tags,
-    /// The records of each update, also those from before a restore.
+    /// The log records of each update by its tag, including those from before a restore.
     records: BTreeMap<u32, BTreeSet<RecordKey>>,
     /// The names of all members that have joined in the present timeline.
     names: BTreeSet<MemberName>,
@@ -68,7 +72,7 @@ struct History {
     ordered: Vec<(u32, u64)>,
     /// The updates that were first stored in this history.
     updates: Tags,
-    /// Whether the operator has started an old copy.
+    /// Whether the operator has started an old copy, after which members may disagree about this history.
     is_given_up: bool,
 }
 
@@ -77,6 +81,7 @@ struct History {
 struct Stored {
     timeline: Timeline,
     epoch: u64,
+    /// The highest view of consensus (a leader's term) that the replica has promised to follow.
     view: View,
     replica_ts: Timestamp,
     value_ts: Timestamp,
@@ -95,7 +100,7 @@ pub(super) struct Copies {
 }
 
 impl MembersOracle {
-    /// Checks the changes of a machine as soon as they are durable. Returns whether there were any, or the
+    /// Checks a machine's journal entries once they are durable. Returns whether there were any, or the
     /// violated property. `has_old_copy` turns most checks off, because members may disagree or lose records
     /// once a replica has started from an old copy of its directory.
     pub(super) fn check_step(
@@ -353,6 +358,7 @@ impl MembersOracle {
         self.accepted_losses.insert(name);
     }
 
+    /// Notes that the simulator has altered the value in this directory without an update.
     pub fn on_wrong_value(&mut self, directory: Directory) {
         self.stored.entry(directory).and_modify(|stored| stored.is_wrong = true);
         self.has_wrong_value = true;
@@ -377,6 +383,7 @@ impl MembersOracle {
         2 * self.select(configuration, is_later).len() > configuration.members().count()
     }
 
+    /// Returns the members whose durable state satisfies `holds`.
     fn select(
         &self,
         configuration: &Configuration,
@@ -414,7 +421,7 @@ impl MembersOracle {
         tags
     }
 
-    /// Returns whether any configuration has had the key of a machine.
+    /// Returns whether this machine's key has belonged to a member in any configuration.
     pub fn was_key_of_member(&self, node: &Node) -> bool {
         let mut configurations =
             self.histories.values().flat_map(|history| history.configurations.values());
@@ -441,7 +448,8 @@ impl MembersOracle {
         stored.is_member.then_some(stored.epoch)
     }
 
-    /// Returns the updates that the members of this configuration have stored, or those that have left it.
+    /// Returns the updates that are stored by the members of this configuration, or by members that have left
+    /// cleanly.
     pub(super) fn kept(&self, configuration: &Configuration) -> Tags {
         let members = configuration.members().map(|(_, member)| member.directory);
         let directories = members.chain(self.left.iter().copied());
@@ -458,6 +466,7 @@ impl MembersOracle {
         &self.given_up
     }
 
+    /// Adds the updates that only lost members hold to `given_up`.
     fn give_up_lost(&mut self, configuration: &Configuration) {
         if self.has_lost() {
             let kept = self.kept(configuration);
@@ -477,6 +486,8 @@ impl MembersOracle {
 }
 
 impl History {
+    /// Checks that a replica's ordered updates and new log records agree with this history, and adds them to
+    /// it.
     fn check(&mut self, replica: &DurableState, changes: &[Change]) -> Result<(), String> {
         let ordered = &Ledger::from_erased(replica.value()).ordered;
         self.ordered.extend(ordered.iter().skip(self.ordered.len()));

@@ -5,6 +5,10 @@
 //! An acknowledged update may be lost only by a decision of the operator, and is then called *excused*. A
 //! restore excuses the updates after its backup. The removal of a member excuses those that no remaining
 //! member holds. Starting from an old copy of a data directory excuses those that no peer holds.
+//!
+//! `members.rs` checks reconfigurations and durable data. `store.rs` checks expiry, conditions and batches,
+//! and `replacing.rs` checks which values a write replaces. Updates (`Entry`) and answers (`Reading`) are
+//! defined in `end_to_end/ledger.rs`.
 
 mod members;
 mod replacing;
@@ -51,7 +55,7 @@ pub(super) struct Oracle {
     store_bug: Option<StoreBug>,
     /// Whether the service will panic on the next update of a user.
     pub poisons_next: bool,
-    serves: ServiceKind,
+    service: ServiceKind,
     settings: Settings,
     /// For each update, the updates that its user knew.
     dependencies: Vec<Tags>,
@@ -61,6 +65,7 @@ pub(super) struct Oracle {
     /// The updates that were acknowledged, or were in a restored backup.
     durable: Tags,
     acknowledged_ordered: Tags,
+    /// The updates whose clients were told that they had no effect.
     refused: Tags,
     /// The updates that the operator may have given up.
     excused: Tags,
@@ -75,10 +80,11 @@ pub(super) struct Oracle {
 
 /// The time in which one program holds the lock.
 struct Turn {
+    /// The fencing token of the grant.
     fence: u64,
-    /// The number of restores before the grant. Each can lose grants and writes.
+    /// The number of restores before the grant. A restore can lose grants and writes.
     restores: u64,
-    /// The updates of the replica that showed the program its grant.
+    /// The updates that the program's replica had when it reported the grant.
     seen: Tags,
     /// The acknowledged guarded writes, which are writes on the condition that this program holds the lock.
     written: Tags,
@@ -102,7 +108,7 @@ impl Oracle {
             replacing: ReplacingOracle::default(),
             store_bug,
             poisons_next: false,
-            serves: plan.service,
+            service: plan.service,
             settings: plan.settings,
             dependencies: Vec::new(),
             sent_at: Vec::new(),
@@ -128,7 +134,7 @@ impl Oracle {
         let entry = match tag % 5 {
             1 if sends_ordered => Entry::new(tag, Payload::Ordered),
             3 if sends_ordered => Entry::new(tag, Payload::Immediate),
-            _ if self.serves == STORE => {
+            _ if self.service == STORE => {
                 let op = match tag % 4 {
                     0 => self.replacing.plain_write(tag, before),
                     1 => self.replacing.write_with_context(tag, before),
@@ -136,18 +142,18 @@ impl Oracle {
                 };
                 Entry::from_store_op(tag, op, self.store_bug)
             }
-            // Each register gets a few writes, because only then do dependencies decide its last value.
-            _ if self.serves == ServiceKind::Registers => {
+            // Write each register several times, to test that a write replaces those that it depends on.
+            _ if self.service == ServiceKind::Registers => {
                 let put = StoreOp::Put { key: (tag / 4).to_string(), value: tag.to_string() };
                 Entry::new(tag, Payload::Register(put))
             }
-            _ => entry(self.serves, tag),
+            _ => entry(self.service, tag),
         };
 
         Entry { tag, is_poison: std::mem::take(&mut self.poisons_next), ..entry }
     }
 
-    /// Returns the next write of a busy session, which must replace the values of these updates.
+    /// Returns the next write for `writer.rs`. It must replace the values that the updates in `latest` wrote.
     pub fn new_plain_write(&mut self, latest: Tags) -> Entry {
         let before = Before { known: &Tags::default(), latest, read: &LastRead::default() };
         let tag = self.new_tag(before.known);
@@ -176,9 +182,10 @@ impl Oracle {
         let tag = self.new_tag(&Tags::default());
         self.blocked.add(tag);
         // The first operation of every service is causal.
-        Entry { tag, ..entry(self.serves, 0) }
+        Entry { tag, ..entry(self.service, 0) }
     }
 
+    /// Allocates the tag for an update that depends on the updates in `known`.
     fn new_tag(&mut self, known: &Tags) -> u32 {
         self.dependencies.push(known.clone());
         self.sent_at.push(self.now);
@@ -212,6 +219,7 @@ impl Oracle {
         self.turns.len() - 1
     }
 
+    /// Notes that a write which required the lock of this turn was acknowledged.
     pub fn on_guarded_write(&mut self, turn: usize, tag: u32) {
         // After a restore, an earlier holder can be first in the queue again.
         if self.turns[turn].restores == self.members.restores() {
@@ -271,13 +279,14 @@ impl Oracle {
         self.durable.without(&updates_of(replica)).iter().count() as u64
     }
 
-    /// Notes that a directory was exchanged, while the other replicas hold these updates.
+    /// Notes that a replica restarts from an outdated directory. `held` has the updates of the other
+    /// replicas.
     pub fn on_old_copy(&mut self, held: &Tags) {
         self.has_old_copy = true;
         self.excuse_all_except(held);
     }
 
-    /// Notes that the cluster continues with these updates.
+    /// Notes that the cluster was restored from a backup with these updates.
     pub fn on_restore(&mut self, restored: &Tags) {
         self.members.on_restore();
         self.excuse_all_except(restored);
@@ -291,8 +300,8 @@ impl Oracle {
         }
     }
 
-    /// Returns whether the session guarantees still apply. They end when a replica starts from an old copy,
-    /// because it can reuse a sequence number that a token already refers to.
+    /// Returns whether the session guarantees still apply. They no longer do once a replica has started from
+    /// an old copy, because that replica can reuse a sequence number that a session token already refers to.
     pub fn is_causal(&self) -> bool {
         !self.has_old_copy
     }
@@ -357,6 +366,7 @@ impl Oracle {
             return;
         }
 
+        // Skip the updates that replicas make themselves, which all have the tag `FENCE`.
         let tags = notification.updates.iter().map(|update| update.op.tag);
         for tag in tags.filter(|tag| *tag != FENCE) {
             self.expect(

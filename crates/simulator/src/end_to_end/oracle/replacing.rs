@@ -45,6 +45,7 @@ pub(super) struct ReplacingOracle {
 }
 
 impl ReplacingOracle {
+    /// Returns a write of [`NOTE`], and remembers which updates it must replace.
     pub fn plain_write(&mut self, tag: u32, before: &Before<'_>) -> StoreOp {
         let unknown = before.latest.without(before.known);
         if self.notes.keys().any(|note| unknown.contains(*note)) {
@@ -57,10 +58,12 @@ impl ReplacingOracle {
         write(NOTE, &tag.to_string(), None)
     }
 
+    /// Adds `latest` to the updates that the plain write `tag` must replace.
     pub fn require_replaced(&mut self, tag: u32, latest: &Tags) {
         self.notes.entry(tag).or_default().merge(latest);
     }
 
+    /// Returns a write of [`DRAFT`] that must replace exactly the values of the user's last read.
     pub fn write_with_context(&mut self, tag: u32, before: &Before<'_>) -> StoreOp {
         let LastRead { context, applied } = before.read.clone();
         let unread = before.known.without(&applied);

@@ -1,6 +1,8 @@
 //! Generates the users' updates of the store, and checks expiry, locks, conditions and batches. The checks
 //! rely on replies, the replicas' values and the simulator's true time, and not on the store's own
 //! timekeeping.
+//!
+//! A *tag* is the number of an update within the run.
 
 use crate::{
     end_to_end::ledger::Tags,

@@ -48,7 +48,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     let operator_tasks = Schedule::generate(random, &mut settings);
 
     // Registers and sets are good tests, because wrong dependencies change their values.
-    let serves = random.pick(&[
+    let service = random.pick(&[
         ServiceKind::Registers,
         ServiceKind::Registers,
         ServiceKind::Set,
@@ -58,7 +58,7 @@ pub(super) fn plan(seed: u64) -> Plan {
         STORE,
         STORE,
     ]);
-    if serves == STORE {
+    if service == STORE {
         settings.lease_ms = random.pick(&[300, 1_000, 2_500, 2_500, 6_000]);
         settings.holders = random.between(1, 3);
         settings.writers = Random::from_seeds(&[seed, 0xc4ec]).pick(&[0, 2]);
@@ -67,7 +67,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     let operations = operations(random, &settings);
     let mut faults = faults(random, &settings, settings.faults_end_ms);
     faults.retain(|fault| !fault.kind.needs_checker() && fault.kind != Kind::CopyDisk);
-    if serves == STORE {
+    if service == STORE {
         // Leases assume that the clock of the leader does not run fast.
         faults.retain(|fault| ![Kind::Jump, Kind::Drift].contains(&fault.kind));
     }
@@ -80,7 +80,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     add_damage(&mut Random::from_seeds(&[seed, 0xda3a]), &settings, &mut faults);
     faults.sort_by_key(|fault| fault.at_ms);
 
-    Plan { seed, settings, service: serves, operations, faults }
+    Plan { seed, settings, service, operations, faults }
 }
 
 /// Returns the operations of all users. As with faults, each run first chooses which kinds it has.
@@ -112,6 +112,8 @@ fn operations(random: &mut Random, settings: &Settings) -> Vec<Operation> {
     operations
 }
 
+/// Adds the faults that [`faults`] does not choose: those of gateways, subscribers and leaders, upgrades, and
+/// starts from an old copy of a data directory.
 fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
     let random_fault = |random: &mut Random, kind| Fault {
         at_ms: random.between(1_000, settings.faults_end_ms),
@@ -170,10 +172,10 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
     }
 }
 
-/// Adds disk corruption on any machine except one, although other faults can still remove that one.
+/// Adds disk corruption on random machines. One machine is spared, although other faults can still remove it.
 ///
-/// Plans that migrate, edit or copy a data directory get no corruption. The first two fail on a damaged
-/// directory, and the copies of a simulated disk share their damage.
+/// Plans that migrate, edit or copy a data directory get no corruption. Migrating and editing fail on a
+/// damaged directory, and the copies of a simulated disk share their damage.
 fn add_damage(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
     let excluded = [Kind::OldCopy, Kind::Poison, Kind::Upgrade, Kind::WrongValue];
     if faults.iter().any(|fault| excluded.contains(&fault.kind)) {

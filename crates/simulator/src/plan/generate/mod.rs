@@ -1,8 +1,11 @@
 //! Generates a plan from a seed. Each seed first chooses which kinds of faults occur at all, so that some
-//! runs have a single kind and others many at once (swarm testing, Groce et al., ISSTA 2012).
+//! runs have a single kind and others many together (swarm testing, Groce et al., ISSTA 2012).
 //!
 //! All probabilities are in thousandths. Tests name particular seeds, so a new random choice should get its
 //! own generator, which leaves the rest of each plan as it was.
+//!
+//! This file generates ordinary plans. `end_to_end.rs` generates those with HTTP users, and `operator.rs`
+//! adds the operator's tasks to them. `plan/fault.rs` describes each kind of fault.
 
 mod end_to_end;
 mod operator;
@@ -82,11 +85,11 @@ pub fn large(seed: u64) -> Plan {
 
 /// Returns a plan with ordered updates, in which leaders lose power during and between consensus rounds.
 pub fn with_crashing_leaders(seed: u64) -> Plan {
-    let mut plan = fully_checked_plan(seed, true);
+    let mut plan = fully_checked_plan(seed, /* is_bank */ true);
     let mut random = Random::from_seeds(&[seed, 0x1ead]);
-    let Plan { operations, faults, settings, service: serves, .. } = &mut plan;
+    let Plan { operations, faults, settings, service, .. } = &mut plan;
 
-    let crashes = if serves.has_ordered_updates() { random.between(4, 12) } else { 0 };
+    let crashes = if service.has_ordered_updates() { random.between(4, 12) } else { 0 };
     for _ in 0..crashes {
         let at_ms = random.pick(operations).at_ms + random.between(1, 6 * settings.delay_ms);
         let amount = random.below(5);
@@ -128,15 +131,15 @@ fn fully_checked_plan(seed: u64, is_bank: bool) -> Plan {
     };
     let settings = with_fragments(seed, settings);
 
-    let serves = [
+    let services = [
         ServiceKind::Transcript,
         ServiceKind::Counter,
         ServiceKind::Set,
         ServiceKind::Registers,
         ServiceKind::Board,
     ];
-    let serves = if !is_bank {
-        random.pick(&serves)
+    let service = if !is_bank {
+        random.pick(&services)
     } else if seed.is_multiple_of(2) {
         INTEREST
     } else {
@@ -151,13 +154,13 @@ fn fully_checked_plan(seed: u64, is_bank: bool) -> Plan {
     faults.extend(severed_links(seed, &settings, length_ms));
     faults.extend(special_faults(seed, &settings));
     faults.extend(client_restarts(seed, &settings));
-    if serves.has_ordered_updates() {
+    if service.has_ordered_updates() {
         // Consensus needs a quorum that can communicate, and acceptors whose disks never forget a promise.
         let breaks_consensus = [Kind::Sever, Kind::SwapDisk, Kind::Wipe, Kind::Lie];
         faults.retain(|fault| !breaks_consensus.contains(&fault.kind));
     }
 
-    let mut plan = Plan { seed, settings, service: serves, operations, faults };
+    let mut plan = Plan { seed, settings, service, operations, faults };
     if settings.replicas >= 3 && settings.clients >= 2 && random.chance(300) {
         add_burst(&mut random, &mut plan);
     }
@@ -268,6 +271,7 @@ fn operations(random: &mut Random, settings: &Settings, length_ms: u64) -> Vec<O
     operations
 }
 
+/// Chooses a subset of [`BASIC_FAULTS`], and returns faults of these kinds within the first `length_ms`.
 fn faults(random: &mut Random, settings: &Settings, length_ms: u64) -> Vec<Fault> {
     let enabled: Vec<Kind> = BASIC_FAULTS
         .into_iter()

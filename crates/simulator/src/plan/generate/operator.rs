@@ -1,5 +1,7 @@
 //! Generates the tasks of the operator in an end-to-end run, such as joins, removals and restores, together
 //! with the faults that make them necessary or risky. All probabilities are in thousandths.
+//!
+//! `plan/fault.rs` describes each kind of task, and `end_to_end/operator.rs` carries them out.
 
 use crate::{
     plan::{
@@ -121,7 +123,7 @@ impl Schedule<'_> {
         }
     }
 
-    /// Moves one or several members at once. Each goes to a free machine, or swaps machines with another
+    /// Moves one member, or several concurrently. Each goes to a free machine, or swaps machines with another
     /// member.
     fn relocate(&mut self) {
         for _ in 0..self.random.pick(&[1, 1, 3]) {
@@ -139,6 +141,7 @@ impl Schedule<'_> {
         }
     }
 
+    /// Lets a member leave cleanly, often with a fault while it does so.
     fn leave(&mut self) {
         let machine = self.any_member();
         self.add(Kind::Leave, machine, 0, 0);
@@ -165,7 +168,8 @@ impl Schedule<'_> {
         self.wait(2_000, 4_000);
         self.add(Kind::Off, neighbour, 0, 0);
         self.remove_lost(neighbour);
-        // Only with this setting does the cluster promise to keep the updates of that machine.
+        // The cluster promises to keep the updates of the lost neighbour only if `ack_replicas` is at least
+        // 2.
         if self.random.chance(700) {
             self.settings.ack_replicas = self.settings.replicas.min(2);
         }
@@ -226,6 +230,7 @@ impl Schedule<'_> {
         }
     }
 
+    /// Adds the fault that has kept the absent member away until now, and returns that member's machine.
     fn end_absence(&mut self) -> Option<u16> {
         let (target, at_ms) = self.absent.take()?;
         let kind = self.random.pick(&[Kind::Isolate, Kind::Isolate, Kind::Kill]);
@@ -351,6 +356,7 @@ impl Schedule<'_> {
         self.random.pick(&present)
     }
 
+    /// Notes that a machine no longer has a member. This adds no task.
     fn remove(&mut self, machine: u16) {
         self.members.retain(|other| *other != machine);
         self.free.push(machine);

@@ -2,6 +2,8 @@
 //! votes that the replica has lost. The replica waits for the answers during a *grace period*.
 //!
 //! `src/membership/handshake.rs` judges the answers, and decides what the replica may do meanwhile.
+//!
+//! The length of the grace period is `START_GRACE` in `replica/config.rs`.
 
 use chinwag_proto::{Rules, causal::ReplicaId, membership::Handshake};
 use std::time::Duration;
@@ -26,7 +28,7 @@ pub(super) struct TimedHandshake {
 }
 
 impl TimedHandshake {
-    /// With a grace period of zero, the replica does not ask its peers.
+    /// Begins the handshake. If `grace` is zero, the replica does not ask its peers.
     pub fn new(now: Duration, peers: &[ReplicaId], grace: Duration) -> Self {
         let peers = if grace.is_zero() { Vec::new() } else { peers.to_vec() };
         Self {
@@ -76,8 +78,8 @@ impl TimedHandshake {
         self.answers.unanswered().len()
     }
 
-    /// Prolongs the waits by the time for a question to the most distant peer. A grace period that has ended
-    /// does not begin again.
+    /// Prolongs the grace period by the time needed to ask the most distant peer, whose round-trip time is
+    /// `longest`. A grace period that is already over does not begin again.
     pub fn set_round_trip(&mut self, now: Duration, longest: Duration) {
         let more = (longest * QUESTION_ROUND_TRIPS).saturating_sub(self.allowance);
         self.allowance += more;

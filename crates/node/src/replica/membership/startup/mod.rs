@@ -9,7 +9,8 @@
 //! any other start:      ───────────┘
 //! ```
 //!
-//! The handshake with each peer is independent of the phase, and can outlast `Recovering`.
+//! The handshake with each peer is independent of the phase, and can outlast `Recovering`. `handshake.rs` has
+//! its timing.
 
 mod handshake;
 
@@ -40,7 +41,7 @@ enum Phase {
     NeedsData,
     /// Peers may still report that the replica has lost data.
     Recovering,
-    /// The replica accepted updates at its last commit.
+    /// The replica accepts updates. [`Lifecycle::advance`] enters this phase during a commit.
     Serving,
 }
 
@@ -64,7 +65,7 @@ impl Lifecycle {
 
     // ---- what the replica may do ----
 
-    /// Returns whether the replica accepted updates at its last commit.
+    /// Returns whether the startup had finished by the last commit.
     pub fn is_serving(&self) -> bool {
         matches!(self.phase, Phase::Serving)
     }
@@ -113,7 +114,7 @@ impl Lifecycle {
         self.handshake.deadline()
     }
 
-    /// Handles the report of a peer, which has shown no loss of state.
+    /// Notes that a peer has answered the handshake, and that its answer shows no loss of state.
     pub fn on_report(&mut self, peer: ReplicaId) {
         self.handshake.on_answer(peer);
     }

@@ -1,5 +1,7 @@
 //! Downloads a member's snapshot chunk by chunk into a temporary file, and starts over if it is invalid or
 //! the sender times out. `replica/snapshot/sender.rs` is the sending side.
+//!
+//! `wire/chunks.rs` chooses the size of each chunk, and has the timeouts.
 
 use crate::{
     protocol::DurableState,
@@ -25,10 +27,11 @@ pub(super) struct Download {
     from: Duration,
     /// A number that tells this process from earlier ones.
     process: u64,
+    /// The number of failed attempts.
     attempts: u64,
     chunks: IncomingSnapshot,
     reader: SnapshotReader,
-    /// The received bytes, if the storage has no place for them.
+    /// The received bytes, if the storage offers no disk for temporary files.
     in_memory: Vec<u8>,
 }
 

@@ -7,6 +7,8 @@
 //! The replica serves from its old state during the transfer. A member then replays its own log on top of the
 //! snapshot, so that it loses no update. While the result is written to disk as a checkpoint, the member
 //! answers only queries, because any change to the old state would be lost.
+//!
+//! The chunk sizes and the timeouts of the transfer are in `wire/chunks.rs`.
 
 mod download;
 
@@ -164,7 +166,8 @@ impl SnapshotInstaller {
         }));
     }
 
-    /// Drops an incomplete snapshot, because a read replica turns to this member. A complete one stays.
+    /// Notes that a read replica now follows `source`. Drops the snapshot, unless it is already being
+    /// installed.
     pub fn change_source(&mut self, source: ReplicaId) {
         match &mut self.incoming {
             Some(incoming) if incoming.is_installing() => incoming.source = source,
@@ -172,8 +175,8 @@ impl SnapshotInstaller {
         }
     }
 
-    /// Handles complete gossip from `peer`, whose replica timestamp is `peer_ts`. Begins to fetch its
-    /// snapshot if it has trimmed records that we lack, and no other peer has supplied them in time.
+    /// Handles the last fragment of gossip from `peer`, whose replica timestamp is `peer_ts`. Begins to fetch
+    /// its snapshot if it has trimmed records that we lack, and no other peer has supplied them in time.
     pub fn on_gossip(
         &mut self,
         now: Duration,
@@ -274,12 +277,12 @@ impl SnapshotInstaller {
             return Ok(SnapshotProgress::Pending);
         };
 
-        let end = Packet::SnapshotRequest(incoming.download.release_request());
+        let release = Packet::SnapshotRequest(incoming.download.release_request());
         let sources = [incoming.source];
         let Some(result) = incoming.download.on_chunk(from, &sources, chunk, cx)? else {
             return Ok(SnapshotProgress::Pending);
         };
-        send_to_source(end, &mut cx.outbox);
+        send_to_source(release, &mut cx.outbox);
 
         let mut replica = match result {
             Ok(replica) => replica,
@@ -327,7 +330,7 @@ impl SnapshotInstaller {
 
         let mut end = None;
         if let Stage::Installing(replica) = &mut incoming.stage {
-            end = cx.journal.finish_checkpoint(replica, false, &mut cx.observer)?;
+            end = cx.journal.finish_checkpoint(replica, /* wait */ false, &mut cx.observer)?;
             if end.is_none() {
                 return Ok(SnapshotProgress::Pending);
             }
@@ -422,7 +425,7 @@ impl Incoming {
         Ok(SnapshotProgress::Pending)
     }
 
-    /// Begins again, because the snapshot has not become durable.
+    /// Marks the download as failed, because the snapshot could not be made durable.
     fn on_failed_checkpoint(
         &mut self,
         cx: &mut HostParts,
