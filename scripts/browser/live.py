@@ -156,6 +156,8 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
     query = cluster.command("query", 2)
     page.wait(says("#about", "1 query is blocked"))
     page.wait(says("[data-link='rm2-rm0']", "lacks 1"))
+    for replica, value in [("rm0", "milk"), ("rm1", "milk"), ("rm2", "tea")]:
+        page.wait(f"document.querySelector('[data-party={replica}] .value dd')?.innerText === '{value}'")
     for name, width, height, dark in [("", 1280, 960, False), ("-dark", 1280, 960, True),
                                       ("-phone", 390, 844, False)]:
         page.look(width, height, dark)

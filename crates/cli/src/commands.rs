@@ -7,7 +7,7 @@ use crate::{
     cluster,
     data::{backup, directory, salvage},
     error::{EXIT_CODES, LOCK_EXIT_CODES},
-    generate, output,
+    generate, logs, output,
     server::{gateway, serve},
     services,
 };
@@ -171,5 +171,11 @@ fn help_template(program: &clap::Command) -> String {
 /// Runs the command that the arguments of the process select.
 pub fn run() -> Result<ExitCode, CliError> {
     let matches = command_line().get_matches();
-    Command::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).run()
+    let command = Command::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+
+    // The servers start their log themselves, because they have options for it.
+    if !matches!(command, Command::Serve(_) | Command::Gateway(_)) {
+        logs::start_from_environment();
+    }
+    command.run()
 }

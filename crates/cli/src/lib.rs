@@ -73,14 +73,16 @@ pub fn run_ready_made() -> ExitCode {
 
 fn run_program(services: Vec<ErasedSyntax>) -> ExitCode {
     services::register(services);
-    let _log = logs::FinishOnDrop;
+    let log = logs::FinishOnDrop;
 
     let result = commands::run().and_then(|code| output::check().map(|()| code));
-    result.unwrap_or_else(|error| {
-        if logs::is_enabled() {
+    result.unwrap_or_else(move |error| {
+        if logs::takes_errors() {
             let message = output::rename_program(&error.to_string());
             tracing::error!(exit_code = error.code, "{message}");
         } else {
+            // Flush the log, so that the error is the last line.
+            drop(log);
             eprintln!("{}: {error}", output::program_name());
         }
         ExitCode::from(error.code)

@@ -7,17 +7,28 @@ use std::{
     backtrace::{Backtrace, BacktraceStatus},
     io::{self, IsTerminal},
     panic::PanicHookInfo,
-    sync::{Mutex, PoisonError, mpsc},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     thread,
     time::{Duration, Instant},
 };
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{
-    Layer, filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt,
+    Layer,
+    filter::{LevelFilter, Targets},
+    fmt,
+    layer::SubscriberExt,
+    util::SubscriberInitExt,
 };
 
 /// The thread that writes the log, so that a full disk or a reader that hangs never delays the replica.
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+
+/// Whether a replica or a gateway has started its log.
+static IS_SERVER: AtomicBool = AtomicBool::new(false);
 
 /// Maximum number of queued lines. Further lines are dropped.
 const LINES_MAX: usize = 1_024;
@@ -40,7 +51,8 @@ pub enum LogFormat {
 /// The log, which goes to standard error.
 #[derive(Args, Clone)]
 pub struct LogArgs {
-    /// Log level: error, warn, info, debug (kind and size of each message) or off; or `target=level,..`.
+    /// Log level: off, error, warn, info, debug (each request, refusal and change of state) or trace (also each
+    /// packet). Name a module or a library to give it its own level: `info,chinwag_runtime::http=debug`.
     #[arg(long, env = "RUST_LOG", value_name = "LEVEL", default_value = "info")]
     log: String,
     /// The format of the log.
@@ -55,25 +67,54 @@ impl LogArgs {
             let levels = "error, warn, info, debug, trace or off";
             CliError::usage(format!("--log: {:?}: {error}; use {levels}", self.log))
         })?;
-        let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
 
-        let (writer, guard) = NonBlockingBuilder::default()
-            .lossy(true)
-            .buffered_lines_limit(LINES_MAX)
-            .finish(io::stderr());
-        *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some(guard);
-
-        let layer = fmt::layer().with_writer(writer).with_ansi(colour).with_target(false);
-        let registry = tracing_subscriber::registry();
-        match self.log_format {
-            LogFormat::Text => registry.with(layer.with_filter(filter)).init(),
-            LogFormat::Json => {
-                registry.with(layer.json().flatten_event(true).with_filter(filter)).init();
-            }
-        }
-
+        install(filter, self.log_format);
+        IS_SERVER.store(true, Ordering::Relaxed);
         std::panic::set_hook(Box::new(log_panic));
         Ok(())
+    }
+}
+
+/// Starts logging for a command without `--log`, if `RUST_LOG` is set. An invalid filter is ignored, because
+/// it may be meant for another program.
+pub fn start_from_environment() {
+    if let Ok(filter) = std::env::var("RUST_LOG")
+        && let Ok(filter) = filter.parse()
+    {
+        let is_json = std::env::var("CHINWAG_LOG_FORMAT").is_ok_and(|format| format == "json");
+        install(filter, if is_json { LogFormat::Json } else { LogFormat::Text });
+    }
+}
+
+fn install(filter: Targets, format: LogFormat) {
+    let filter = without_library_details(filter);
+    let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+
+    let (writer, guard) = NonBlockingBuilder::default()
+        .lossy(true)
+        .buffered_lines_limit(LINES_MAX)
+        .finish(io::stderr());
+    *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some(guard);
+
+    let layer = fmt::layer().with_writer(writer).with_ansi(colour).with_target(false);
+    let registry = tracing_subscriber::registry();
+    match format {
+        LogFormat::Text => registry.with(layer.with_filter(filter)).init(),
+        LogFormat::Json => {
+            registry.with(layer.json().flatten_event(true).with_filter(filter)).init();
+        }
+    }
+}
+
+/// Restricts a plain `debug` or `trace` to chinwag's crates. Other crates log details only if the filter names
+/// them, because their lines would drown ours, and can contain the content of requests.
+fn without_library_details(filter: Targets) -> Targets {
+    match filter.default_level() {
+        Some(level) if level > LevelFilter::INFO => Targets::new()
+            .with_default(LevelFilter::INFO)
+            .with_target("chinwag", level)
+            .with_targets(filter),
+        _ => filter,
     }
 }
 
@@ -121,9 +162,9 @@ impl Drop for FinishOnDrop {
     }
 }
 
-/// Returns whether this process writes a log.
-pub fn is_enabled() -> bool {
-    tracing::dispatcher::has_been_set()
+/// Returns whether a fatal error belongs in the log. Other commands than servers always print it.
+pub fn takes_errors() -> bool {
+    IS_SERVER.load(Ordering::Relaxed)
 }
 
 /// Notifies systemd, if it expects notifications.

@@ -88,12 +88,11 @@ impl Watched {
             .unwrap()
     }
 
-    /// Reads the state repeatedly until the condition holds. No state may contain a payload.
+    /// Reads the state repeatedly until the condition holds.
     fn until(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
         let end = Instant::now() + TIMEOUT;
         loop {
             let (_, body) = get(self.at(), "/state", self.at());
-            assert!(!body.contains("secret"), "{body}");
             let all: Value = serde_json::from_str(&body).unwrap();
             if is_so(&all) {
                 return all;
@@ -188,7 +187,22 @@ fn live_page_shows_gossip_lag_and_blocked_queries() {
     cluster.signal(0, Signal::CONT);
     cluster.signal(2, Signal::CONT);
     assert_eq!(text(&query.wait_with_output().unwrap()), "secret-three");
-    cluster.until("nothing is held back", |all| state(all, 1)["held_queries"] == 0);
+    let all = cluster.until("nothing is held back", |all| state(all, 1)["held_queries"] == 0);
+    // A plain `chinwag serve` has started rm1, as in production, so it reveals no keys and values.
+    assert!(!state(&all, 1).to_string().contains("secret"), "{all}");
+}
+
+#[test]
+fn live_page_shows_the_beginning_of_each_value() {
+    let cluster = Watched::start();
+    text(&cluster.change(&["cut", "rm2"]));
+
+    cluster.put("0", &"x".repeat(10_000));
+
+    let expected = format!("secret-key: {}…", "x".repeat(588));
+    cluster.until("only one side has the value", |all| {
+        state(all, 1)["value_text"] == expected && state(all, 2)["value_text"] == ""
+    });
 }
 
 #[test]

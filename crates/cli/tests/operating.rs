@@ -84,7 +84,7 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     supervisor.set_read_timeout(Some(TIMEOUT)).unwrap();
     let notify = site.path("notify");
     site.start(0, |command| {
-        command.env("NOTIFY_SOCKET", notify).args(["--log", "debug", "--log-format", "json"]);
+        command.env("NOTIFY_SOCKET", notify).args(["--log", "trace", "--log-format", "json"]);
     });
     let mut told = String::new();
     let mut wait_for = |word: &str| {
@@ -134,8 +134,46 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     let said = |word: &str| {
         lines.iter().any(|line| line["message"].as_str().is_some_and(|text| text.contains(word)))
     };
-    assert!(said("serving kv 7 at") && said("stopped, with") && said("arrived"), "{}", lines[0]);
+    assert!(
+        said("serving kv 7 at") && said("stopped, with") && said("packet received"),
+        "{}",
+        lines[0]
+    );
     assert!(said("hands its updates over"));
+}
+
+#[test]
+fn one_id_finds_an_update_in_all_debug_logs() {
+    let mut site = Site::new();
+    for id in 0..3 {
+        site.start(id, |command| {
+            command.env("RUST_LOG", "debug");
+        });
+    }
+    site.wait_for_page(0, "/readyz", "200");
+    let mut put = chinwag();
+    put.args(["update", "--json", "--replica", "0", "put", "plugh", "xyzzy", "--config"]);
+    put.arg(site.path("rm0.toml"));
+
+    let silent = put.output().unwrap();
+    let logged = put.env("RUST_LOG", "debug").output().unwrap();
+
+    assert_eq!(String::from_utf8_lossy(&silent.stderr), "");
+    let printed: serde_json::Value = serde_json::from_slice(&logged.stdout).unwrap();
+    let id = printed["id"].as_str().unwrap();
+    fs::write(site.path("client.log"), logged.stderr).unwrap();
+    for (file, step) in [
+        ("client.log", "sent a request"),
+        ("rm0.log", "replica{name=rm0}: request received"),
+        ("rm0.log", "request answered"),
+        ("rm2.log", "update durable"),
+    ] {
+        let log = || fs::read_to_string(site.path(file)).unwrap();
+        wait_until(step, || log().contains(&format!("{step} id={id}")));
+        for unwanted in ["plugh", "xyzzy", "packet received"] {
+            assert!(!log().contains(unwanted), "{file} contains {unwanted}");
+        }
+    }
 }
 
 #[test]

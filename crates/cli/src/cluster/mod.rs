@@ -82,7 +82,8 @@ pub struct ClusterArgs {
     /// for a new cluster.
     #[arg(long, value_name = "ORIGIN")]
     api_origin: Vec<Origin>,
-    /// Serve a web page on this machine that shows the cluster live, and allow `cut`, `delay` and `heal`.
+    /// Serve a web page on this machine that shows the replicas and their values live, and allow `cut`,
+    /// `delay` and `heal`. Every user of this machine can open it.
     #[arg(long)]
     watch: bool,
     /// Print a JSON object when all processes have started, or when the links have changed.
@@ -130,6 +131,7 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         // The pipe closes when this process ends for any reason, and the replica then stops, too.
         command.args(["serve", "--stop-on-eof", "--config"]).arg(path).stdin(Stdio::piped());
         command.args(links.peers_option(*id));
+        command.args(args.watch.then_some("--show-value"));
         if std::env::var_os("RUST_LOG").is_none() {
             command.arg("--log=warn");
         }
@@ -316,8 +318,9 @@ fn exit_message(replica: ReplicaId, dir: &Path, links: &Links, status: ExitStatu
     };
 
     let config = dir.join(format!("rm{}.toml", replica.0));
-    let peers = links.peers_option(replica).map(|option| format!(" {option}")).unwrap_or_default();
-    let again = format!("`chinwag serve --config {}{peers}` starts it again", config.display());
+    let watch = links.peers_option(replica).map(|peers| format!(" --show-value {peers}"));
+    let watch = watch.unwrap_or_default();
+    let again = format!("`chinwag serve --config {}{watch}` starts it again", config.display());
     format!("{replica:?}: ended ({status}): {reason}. {again}")
 }
 

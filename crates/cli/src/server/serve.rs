@@ -1,6 +1,8 @@
 //! `chinwag serve`: serves as one replica until it is asked to stop.
 
-use crate::{CliError, error::exit, logs, read_config, reload_flag, services, stop_flag};
+use crate::{
+    CliError, cluster::live, error::exit, logs, read_config, reload_flag, services, stop_flag,
+};
 use chinwag_node::{
     config::{Config, ReplicaConfig, advertise_problem},
     protocol::ServiceVTable,
@@ -69,6 +71,9 @@ pub struct ReplicaArgs {
     /// Reach the members in `replicas` at these addresses. `chinwag cluster --watch` puts its links there.
     #[arg(long, hide = true, value_delimiter = ',')]
     peers: Vec<SocketAddr>,
+    /// Show the beginning of the value in `/state`, for the live view of `chinwag cluster --watch`.
+    #[arg(long, hide = true)]
+    show_value: bool,
     #[command(flatten)]
     logs: logs::LogArgs,
 }
@@ -88,8 +93,13 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     }
 
     let on_status: fn(&str) = |state| logs::notify_supervisor(&NotifyState::Status(state));
-    let options =
-        ServerOptions { stop, reload, on_status: Some(on_status), peers: args.peers.clone() };
+    let options = ServerOptions {
+        stop,
+        reload,
+        on_status: Some(on_status),
+        peers: args.peers.clone(),
+        describe_value: if args.show_value { Some(live::value::describe) } else { None },
+    };
 
     let (source, config) = match &args.config {
         Some(path) => {

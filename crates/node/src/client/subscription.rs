@@ -245,7 +245,7 @@ impl Subscription {
             }
             PollResult::Failed(PollError::Refused(reason)) => {
                 let peer = cx.replicas.address(replica);
-                debug!(id = ?state.poll.id, ?peer, ?reason, "a replica refused a poll");
+                debug!(id = %state.poll.id, ?peer, ?reason, "a replica refused a poll");
 
                 // This replica may be from before a restore, while another one is in the cursor's timeline.
                 let is_outdated =
@@ -330,7 +330,7 @@ impl Subscription {
             }
 
             if let Some(replica) = replica {
-                debug!(id = ?state.poll.id, peer = ?cx.replicas.address(replica), "a poll timed out");
+                debug!(id = %state.poll.id, peer = ?cx.replicas.address(replica), "a poll timed out");
                 cx.replicas.penalise(replica);
             }
             cx.replicas.request_lookup();

@@ -120,7 +120,7 @@ impl Clients {
         blocked.extend(cx.machine.node().stalled_requests(cx.machine.state()));
         let expired: Vec<_> = blocked.extract_if(.., |id| self.blocked.contains(id)).collect();
         if !expired.is_empty() {
-            debug!(ids = ?expired, "blocked requests timed out");
+            expired.iter().for_each(|id| debug!(%id, "blocked request timed out"));
             cx.machine.give_up(&expired, &mut cx.observer);
         }
 

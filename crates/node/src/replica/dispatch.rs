@@ -92,7 +92,7 @@ impl Host {
     fn on_forbidden(&mut self, envelope: Envelope<'_>, packet: &Packet) -> Option<DropReason> {
         let reply = match packet {
             Packet::Message(Message::Update(update)) => {
-                debug!(id = ?update.id, reason = ?Refusal::NotPermitted, "request refused");
+                debug!(id = %update.id, reason = ?Refusal::NotPermitted, "request refused");
                 Packet::Message(Message::Refused { id: update.id, reason: Refusal::NotPermitted })
             }
             Packet::ConfigurationRequest(_) => {

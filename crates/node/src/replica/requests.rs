@@ -23,10 +23,10 @@ impl Host {
             return self.admit(envelope, message);
         };
 
-        debug!(?id, kind = message.kind(), from = %envelope.from.socket, "request received");
+        debug!(%id, kind = message.kind(), from = %envelope.from.socket, "request received");
         let dropped = self.admit(envelope, message)?;
         if let Some(reason) = dropped {
-            debug!(?id, ?reason, "request dropped without a reply");
+            debug!(%id, ?reason, "request dropped without a reply");
         }
         Ok(dropped)
     }

@@ -12,7 +12,7 @@ use crate::{
         empty_replica,
     },
     storage::recovery::{catch_interruption, replay},
-    wire::Names,
+    wire::{LogName, Names},
 };
 use chinwag_proto::{
     Refusal, Sender, Timer,
@@ -100,6 +100,11 @@ impl StateMachine {
         MemberName { id: self.node.id, generation: self.state.durable.member_epoch().generation }
     }
 
+    /// Returns the name of this replica for its log lines.
+    pub fn log_name(&self) -> LogName {
+        LogName(self.name())
+    }
+
     pub fn state(&self) -> &ReplicaState {
         &self.state
     }
@@ -179,7 +184,7 @@ impl StateMachine {
             self.trace(StepInput::Handled(input), fx, observer);
         }
         if let Some(id) = query.filter(|id| self.state.causal.waiting.contains_key(id)) {
-            debug!(?id, "query blocked on missing dependencies");
+            debug!(%id, "query blocked on missing dependencies");
             observer.query_blocked(id);
         }
 

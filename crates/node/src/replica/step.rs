@@ -75,8 +75,10 @@ impl Host {
         let value_ts = self.cx.machine.durable().value_ts();
         for change in changes {
             let Change::Log { records, .. } = change else { continue };
-            for update in records.iter().map(|record| &record.update) {
-                debug!(id = ?update.id, blocked = !value_ts.covers(&update.prev), "update recorded");
+            let updates = records.iter().map(|record| &record.update);
+            // Leave out the ticks, which even an idle leader creates.
+            for update in updates.filter(|update| !update.id.client.is_reserved()) {
+                debug!(id = %update.id, blocked = !value_ts.covers(&update.prev), "update recorded");
             }
         }
     }

@@ -7,6 +7,7 @@ use chinwag_proto::{
     causal::ReplicaId,
     membership::{Configuration, MEMBERS_MAX, MemberName},
 };
+use std::fmt;
 
 /// The name of the current or most recent owner of each entry. By default, all generations are zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,5 +42,18 @@ impl FromIterator<MemberName> for Names {
             names.generations[name.id.index()] = name.generation;
         }
         names
+    }
+}
+
+/// The name with which a replica begins its log lines: that of a member, or "read replica".
+#[derive(Clone, Copy)]
+pub struct LogName(pub MemberName);
+
+impl fmt::Debug for LogName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.id {
+            ReplicaId::READ_REPLICA => f.write_str("read replica"),
+            _ => write!(f, "{}", self.0),
+        }
     }
 }

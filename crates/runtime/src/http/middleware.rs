@@ -26,7 +26,10 @@ use chinwag_node::{client::pool::ANSWER_TIMEOUT, config::Origin};
 use chinwag_proto::causal::RequestId;
 use std::{
     net::SocketAddr,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 use tower::ServiceBuilder;
@@ -35,7 +38,7 @@ use tower_http::{
     limit::RequestBodyLimitLayer,
     timeout::RequestBodyDeadlineLayer,
 };
-use tracing::debug;
+use tracing::{Instrument, debug, debug_span};
 
 /// How long a client can take to send the body of a request.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -125,15 +128,25 @@ async fn admit(State(api): Api, mut request: Request, next: Next) -> Response {
     let token_name = rights.owner();
 
     let log_labels = is_debug_enabled().then(|| labels(&request));
-    let response = run_within_quotas(&api, token_name, request, next).await.into_response();
+    // The span links the HTTP request to the identifiers of the requests that it sends to the cluster.
+    let span = debug_span!("http", request = next_request_number());
+    let response = run_within_quotas(&api, token_name, request, next).instrument(span.clone());
+    let response = response.await.into_response();
 
     if let Some((method, route)) = log_labels {
         // The path and the error message stay out of the log, because they can contain keys and tokens.
         let status = response.status().as_u16();
         let code = response.extensions().get::<ErrorCode>().map(|code| &*code.0);
+        let _entered = span.enter();
         debug!(method, route, status, code, token_name, "answered an HTTP request");
     }
     response
+}
+
+/// Numbers the HTTP requests of this process for the log.
+fn next_request_number() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Runs a request, and charges its connection, body and response to the access token with this name.

@@ -40,6 +40,7 @@ use std::{
     },
     time::Instant,
 };
+use tracing::Instrument;
 
 /// The extractor with which a handler gets the shared state of the server.
 pub type Api = State<Arc<Sessions>>;
@@ -355,10 +356,11 @@ impl Session {
     ///
     /// The update runs in its own task, so that it keeps its share of the quota if the client disconnects.
     pub async fn send_update(self, operation: Operation) -> (Self, Result<Output, ClientError>) {
-        let task = tokio::spawn(async move {
+        let update = async move {
             let result = self.execute(operation).await;
             (self, result)
-        });
+        };
+        let task = tokio::spawn(update.in_current_span());
         task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
     }
 }

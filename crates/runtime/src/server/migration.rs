@@ -7,6 +7,7 @@ use chinwag_node::{
     protocol::ServiceVTable,
     replica::{HostError, conversion::migrate_in, replica_node},
     storage::Identity,
+    wire::{LogName, Names},
 };
 use chinwag_proto::causal::ReplicaId;
 use chinwag_service::dynamic::erased::EarlierVersion;
@@ -28,8 +29,9 @@ pub fn migrate(service: &'static ServiceVTable, config: &Config) -> Result<Optio
         return Ok(None);
     }
 
+    let name = LogName(Names::default().get(id));
     info!(
-        "{id:?}: migrating its data from {} {version}; this reads all rows that change",
+        "{name:?}: migrating its data from {} {version}; this reads all rows that change",
         service.name()
     );
     let storage = disk::open_storage(&replica.data_dir, &found, false)?;

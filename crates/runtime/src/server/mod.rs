@@ -25,13 +25,13 @@ use crate::{
     net::{AddressBook, SystemClock},
     quic::ReplicaTransport,
     settings,
-    telemetry::{Health, Metrics, Telemetry, TimedStorage, pages::Pages},
+    telemetry::{Health, Metrics, Telemetry, TimedStorage, live::DescribeValue, pages::Pages},
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     replica::{self, Host, HostError},
     transport::KeyRole,
-    wire::Names,
+    wire::{LogName, Names},
 };
 use chinwag_proto::causal::ReplicaId;
 use earlier_starts::EarlierStarts;
@@ -43,7 +43,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-use tracing::{info, warn};
+use tracing::{debug_span, info, warn};
 
 /// A [`Server`] whose service is chosen at run time, by a [`ServiceVTable`].
 pub struct ErasedServer {
@@ -75,6 +75,9 @@ pub struct ServerOptions {
     /// Clients do not learn them.
     #[doc(hidden)]
     pub peers: Vec<SocketAddr>,
+    /// Adds the replica's value to the page `/state`, which every user of this machine can read.
+    #[doc(hidden)]
+    pub describe_value: Option<DescribeValue>,
 }
 
 impl ErasedServer {
@@ -154,6 +157,7 @@ impl ErasedServer {
         let storage = TimedStorage::new(storage, clock, &metrics);
         let mut telemetry = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
         telemetry.set_on_status(start.on_status);
+        telemetry.set_describe_value(start.describe_value);
         telemetry.set_stop_flag(Arc::clone(&start.stop));
 
         let pages = Pages { metrics, health, clock };
@@ -236,7 +240,7 @@ impl ErasedServer {
         transport.reload_when(reload);
 
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
-        let id = Names::from_configuration(host.configuration()).get(id);
+        let id = LogName(Names::from_configuration(host.configuration()).get(id));
         let at = transport.address();
         let replica_ts = host.state().durable.replica_ts();
         info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
@@ -245,8 +249,10 @@ impl ErasedServer {
         // The replica keeps accepting updates until the HTTP requests in progress have been answered.
         #[cfg(feature = "http")]
         let must_stop = || must_stop() && http.drain();
-        let served =
-            event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, must_stop);
+        // The span names the replica in each debug line, because several replicas can share one log.
+        let served = debug_span!("replica", name = ?id).in_scope(|| {
+            event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, must_stop)
+        });
 
         if let Err(ServerError::Host(HostError::HoldsLostUpdates)) = served
             && let Some(temporary) = self.temporary

@@ -2,14 +2,14 @@
 
 use crate::telemetry::{
     Metrics, WARN_INTERVAL, Warnings,
-    live::{self, GossipCounts, Live},
+    live::{self, DescribeValue, GossipCounts, Live},
 };
 use chinwag_node::{
-    protocol::{Change, Event, Message, ReplicaState},
+    protocol::{Change, ConsensusMessage, Event, Message, ReplicaState},
     replica::{DropReason, Observer, recorded_by},
     storage::SavedState,
     transport::Clock,
-    wire::{Conflict, Divergence, LinkError, LostPeer, Names, PeerLink, Readiness},
+    wire::{Conflict, Divergence, LinkError, LogName, LostPeer, Names, PeerLink, Readiness},
 };
 use chinwag_proto::{
     Destination, Sender,
@@ -25,7 +25,7 @@ use std::{
     },
     time::Duration,
 };
-use tracing::{debug, error, info, warn};
+use tracing::{debug, error, info, trace, warn};
 
 /// How often metrics are sampled from the state.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -100,6 +100,7 @@ pub struct Telemetry<C> {
     gossip: BTreeMap<ReplicaId, GossipCounts>,
     /// Called with a status line whenever the readiness changes.
     on_status: Option<fn(&str)>,
+    describe_value: Option<DescribeValue>,
     stop: Arc<AtomicBool>,
 }
 
@@ -107,6 +108,11 @@ impl<C: Clock> Telemetry<C> {
     /// Sets a callback that receives a status line whenever the readiness of the replica changes.
     pub fn set_on_status(&mut self, on_status: Option<fn(&str)>) {
         self.on_status = on_status;
+    }
+
+    /// Sets the function with which the live view shows the value. Without one, it shows no data.
+    pub(crate) fn set_describe_value(&mut self, describe_value: Option<DescribeValue>) {
+        self.describe_value = describe_value;
     }
 
     /// Shares the stop flag of the replica, so that a planned shutdown is not logged as a warning.
@@ -118,6 +124,7 @@ impl<C: Clock> Telemetry<C> {
     pub fn new(me: ReplicaId, clock: C, metrics: Metrics, health: Arc<Health>) -> Self {
         Self {
             on_status: None,
+            describe_value: None,
             me,
             membership: Membership::new(0),
             names: Names::default(),
@@ -135,8 +142,12 @@ impl<C: Clock> Telemetry<C> {
         }
     }
 
+    fn name(&self) -> LogName {
+        LogName(self.names.get(self.me))
+    }
+
     fn report_readiness(&mut self, readiness: Readiness) {
-        let me = self.names.get(self.me);
+        let me = self.name();
         match readiness {
             Readiness::ReadOnly if self.stop.load(Relaxed) => {
                 info!("{me:?}: hands its updates over before it stops")
@@ -150,6 +161,19 @@ impl<C: Clock> Telemetry<C> {
         self.readiness = Some(readiness);
         if let Some(on_status) = self.on_status {
             on_status(&format!("{me:?}: {readiness}"));
+        }
+    }
+
+    /// Logs a change of the consensus state, except for the ticks of an idle leader.
+    fn log_consensus(&self, change: &Change) {
+        if let Change::JoinView { view } = change {
+            debug!(leader = %self.names.get(view.leader), "promised to follow a new leader");
+        } else if let Change::Accept { proposal } = change {
+            let leader = self.names.get(proposal.ballot.view.leader);
+            let ids = proposal.records.iter().map(|record| record.update.id);
+            for id in ids.filter(|id| !id.client.is_reserved()) {
+                debug!(%id, %leader, "proposal accepted");
+            }
         }
     }
 
@@ -171,7 +195,18 @@ impl<C: Clock> Telemetry<C> {
 
         let live = &self.health.live;
         live.publish(now, || {
-            live::live_view(self.me, self.membership, state, &self.gossip, &self.blocked_since, now)
+            let mut view = live::live_view(
+                self.me,
+                self.membership,
+                state,
+                &self.gossip,
+                &self.blocked_since,
+                now,
+            );
+            if let Some(describe) = self.describe_value {
+                view["value_text"] = describe(state.durable.value()).into();
+            }
+            view
         });
     }
 }
@@ -197,9 +232,8 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
             self.audits.remove(&gone);
         }
 
-        let me = self.names.get(self.me);
         for peer in
-            membership.members().filter(|peer| *peer != me.id && membership.is_member(me.id))
+            membership.members().filter(|peer| *peer != self.me && membership.is_member(self.me))
         {
             self.audits.entry(peer).or_insert((false, self.clock.now()));
         }
@@ -209,7 +243,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     }
 
     fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
-        let me = self.names.get(self.me);
+        let me = self.name();
         match divergence {
             Some(divergence) => error!("{me:?}: {}", divergence.explain(&self.names)),
             None if self.audits.values().any(|(differs, _)| *differs) => {
@@ -230,9 +264,9 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     }
 
     fn peers_lost(&mut self, peers: &[LostPeer]) {
-        let me = self.names.get(self.me);
+        let me = self.name();
         let now = self.clock.now();
-        self.metrics.set_silent_peers(&self.names, me.id, self.membership, peers);
+        self.metrics.set_silent_peers(&self.names, self.me, self.membership, peers);
         self.health.set_lost(peers);
 
         for lost in peers {
@@ -249,7 +283,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
 
         self.lost.retain(|peer, _| {
             let is_lost = peers.iter().any(|lost| lost.peer == *peer);
-            if !is_lost && me.id == ReplicaId::READ_REPLICA {
+            if !is_lost && self.me == ReplicaId::READ_REPLICA {
                 info!("{me:?}: a member answers again");
             } else if !is_lost {
                 info!("{me:?}: {} answers again", self.names.get(*peer));
@@ -269,17 +303,17 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     fn packet_received(&mut self, kind: &'static str, bytes: usize) {
         self.metrics.received.add(kind, 1);
         self.metrics.received_bytes.add(kind, bytes as u64);
-        debug!(kind, bytes, "arrived");
+        trace!(kind, bytes, "packet received");
     }
 
     fn packet_sent(&mut self, kind: &'static str, bytes: usize) {
         self.metrics.sent.add(kind, 1);
         self.metrics.sent_bytes.add(kind, bytes as u64);
-        debug!(kind, bytes, "left");
+        trace!(kind, bytes, "packet sent");
     }
 
     fn dropped(&mut self, cause: DropReason) {
-        let me = self.names.get(self.me);
+        let me = self.name();
         let reason = cause.reason();
         self.metrics.dropped.add(reason, 1);
 
@@ -299,11 +333,13 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
 
     fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
         if let Some(count) = self.warnings.count(conflict.reason(), self.clock.now()) {
-            warn!(count, %at, "{:?}: {}", self.names.get(self.me), conflict.explain(self.names.get(peer)));
+            warn!(count, %at, "{:?}: {}", self.name(), conflict.explain(self.names.get(peer)));
         }
     }
 
     fn journalled(&mut self, changes: &[Change], bytes: usize) {
+        changes.iter().for_each(|change| self.log_consensus(change));
+
         let records = changes.iter().map(|change| match change {
             Change::Log { records, .. } => records.len(),
             Change::Discard { .. }
@@ -324,7 +360,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
 
     fn checkpointed(&mut self, bytes: usize) {
         self.metrics.checkpoint_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
-        debug!(bytes, "{:?}: checkpoint", self.names.get(self.me));
+        debug!(bytes, "checkpoint written");
     }
 
     fn query_blocked(&mut self, id: RequestId) {
@@ -339,6 +375,12 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     fn sent(&mut self, to: Destination, message: &Message, _datagrams: usize) {
         if let (Destination::Replica(peer), Message::Gossip { .. }) = (to, message) {
             self.gossip.entry(peer).or_default().sent += 1;
+        }
+
+        if let (Destination::Replica(peer), Message::Consensus(ConsensusMessage::Forward(update))) =
+            (to, message)
+        {
+            debug!(id = %update.id, leader = %self.names.get(peer), "update forwarded");
         }
 
         if let Message::QueryReply { id, .. } = message {
@@ -364,7 +406,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     }
 
     fn event(&mut self, event: &Event) {
-        let me = self.names.get(self.me);
+        let me = self.name();
         match event {
             Event::StateLost { known, remembered } => {
                 error!(

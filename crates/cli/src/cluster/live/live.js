@@ -15,6 +15,11 @@ let switched = ''; // the settings of the links that the buttons show
 /** The state that is compared to mark changes. It omits times and gossip without new records. */
 const drawn = (state) => JSON.stringify(state, (key, value) => (['gossip', 'held_ms'].includes(key) ? null : value));
 
+/** The row with a replica's value, marked if it changed. */
+const value = (text, was) => el('div', { class: 'pair value' }, el('dt', {}, 'value'),
+  el('dd', {}, el('span', text === was ? {} : { class: 'changed', title: `was ${was || 'empty'}` },
+    text || el('span', { class: 'faint' }, 'empty'))));
+
 /** The card of a replica that answers, without the rows of former members. */
 function running({ name, live }, replicas) {
   const isPresent = (row) => replicas.some((one) => one.name === row.id);
@@ -22,6 +27,7 @@ function running({ name, live }, replicas) {
   const [before, after] = [those(last.get(name) ?? live.state), those(live.state)];
   const changes = drawn(before) === drawn(after) ? [] : ['state'];
   const shown = card({ name, kind: 'manager', before, after, changes });
+  if (after.value_text !== undefined) shown.querySelector('dl').prepend(value(after.value_text, before.value_text));
   if (live.age_ms > OLD_MS) {
     shown.querySelector('h3').after(el('p', { class: 'error' },
       `As of ${(live.age_ms / 1000).toFixed(1)} s ago: the replica is busy or unresponsive.`));

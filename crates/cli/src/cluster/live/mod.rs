@@ -3,6 +3,8 @@
 //! The server queries the replicas over HTTP on demand, and keeps only the latest result. It also takes the
 //! changes of links, from the page and from `chinwag cluster cut`.
 
+pub mod value;
+
 use crate::{
     CliError,
     admin::status,

@@ -122,7 +122,7 @@ impl Attempts {
         copies.last_sent_at = now;
         copies.sent += 1;
         copies.may_record |= !is_read_replica;
-        debug!(id = ?self.id, peer = %address, copy = copies.sent, "sent a request");
+        debug!(id = %self.id, peer = %address, copy = copies.sent, "sent a request");
 
         let mut bytes = self.bytes.clone();
         if self.check.on_send() {
@@ -158,7 +158,7 @@ impl Attempts {
 
     /// Remembers the replica that was selected for a request which cannot be sent yet.
     pub fn hold_for(&mut self, replica: Contact) {
-        debug!(id = ?self.id, "a request waits for a status before it is sent");
+        debug!(id = %self.id, "a request waits for a status before it is sent");
         self.round.push(replica);
     }
 
@@ -216,7 +216,7 @@ impl Attempts {
 
     /// Replaces the update by the same one in another period.
     pub fn renew(&mut self, bytes: Vec<u8>, period: Period) {
-        debug!(id = ?self.id, period, "moved an update to another period");
+        debug!(id = %self.id, period, "moved an update to another period");
         self.bytes = bytes;
         self.period = Some(period);
         self.forget_refusals();
@@ -239,7 +239,7 @@ impl Attempts {
     /// Ends the round if its time is over, and returns the replicas that were silent in it.
     pub fn poll_retry(&mut self, now: Duration) -> Option<Vec<Contact>> {
         self.retry_at.take_if(|at| *at <= now)?;
-        debug!(id = ?self.id, round = self.rounds, "retrying a request after a timeout");
+        debug!(id = %self.id, round = self.rounds, "retrying a request after a timeout");
         Some(std::mem::take(&mut self.round))
     }
 

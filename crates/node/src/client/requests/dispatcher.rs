@@ -33,7 +33,7 @@ use std::{
     net::SocketAddr,
     time::Duration,
 };
-use tracing::debug;
+use tracing::{debug, trace};
 
 /// How many round trips between replicas an ordered update can need without any failure: one to forward it to
 /// the leader, one for the consensus round in progress, one for its own round, and two more if it is
@@ -309,7 +309,7 @@ impl Dispatcher {
         }
 
         let must_retry = self.must_retry(id);
-        debug!(id = ?self.id(number), keeps_retrying = must_retry, "stopped waiting for a request");
+        debug!(id = %self.id(number), keeps_retrying = must_retry, "stopped waiting for a request");
         self.owners.remove(&number);
         if must_retry && let Some(attempts) = self.attempts.get_mut(number) {
             attempts.abandon();
@@ -327,7 +327,7 @@ impl Dispatcher {
     /// Cancels an abandoned update.
     pub fn retract(&mut self, cx: &mut SessionParts<'_>, id: RequestId) {
         if let Some(number) = self.number(id).filter(|number| !self.owners.contains_key(number)) {
-            debug!(?id, "stopped retrying an update");
+            debug!(%id, "stopped retrying an update");
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
     }
@@ -374,7 +374,7 @@ impl Dispatcher {
             // configuration.
             Message::QueryReply { .. } if cx.replicas.is_route_unsure() => return,
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
-                debug!(?id, peer = ?cx.replicas.address(replica), "a replica answered a request");
+                debug!(%id, peer = cx.replicas.address(replica).map(tracing::field::display), "a replica answered a request");
                 if let Some(number) = self.number(*id)
                     && self.is_awaited()
                     && let Some(attempts) = self.attempts.get(&number)
@@ -432,7 +432,7 @@ impl Dispatcher {
         else {
             return;
         };
-        debug!(?id, peer = ?cx.replicas.address(replica), "a checked update was outdated");
+        debug!(%id, peer = cx.replicas.address(replica).map(tracing::field::display), "a checked update was outdated");
         cx.trust.on_catch_up(value_ts, &seen);
 
         if attempts.is_renewable() {
@@ -457,7 +457,7 @@ impl Dispatcher {
         reason: Refusal,
     ) {
         let Some(attempts) = self.attempts_mut(id) else { return };
-        debug!(?id, peer = ?cx.replicas.address(replica), ?reason, "a replica refused a request");
+        debug!(%id, peer = cx.replicas.address(replica).map(tracing::field::display), ?reason, "a replica refused a request");
         attempts.on_refusal(replica, reason);
 
         let has_expired = attempts.has_expired();
@@ -494,7 +494,7 @@ impl Dispatcher {
     ) -> bool {
         let is_abandoned = !self.owners.contains_key(&id.serial.number);
         let Some(attempts) = self.attempts_mut(id) else { return false };
-        debug!(?id, peer = ?cx.replicas.address(replica), ?reason, "a replica refused a request");
+        debug!(%id, peer = cx.replicas.address(replica).map(tracing::field::display), ?reason, "a replica refused a request");
         attempts.on_refusal(replica, reason);
 
         // A missing quorum earns no penalty, because during a partition this replica may be the only one that
@@ -682,7 +682,7 @@ impl Dispatcher {
             if self.unsent.len() > self.state.outbox.len()
                 && let Some((owner, wanted)) = self.unsent.pop_front()
             {
-                debug!(?id, operation = owner.0, "an operation started its request");
+                trace!(%id, operation = owner.0, "an operation started its request");
                 self.owners.insert(number, owner);
                 check = wanted;
             }

@@ -44,7 +44,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
-use tracing::debug;
+use tracing::{debug, trace};
 
 /// The open operations of a session, apart from those that wait for a notification.
 pub(super) struct Requests {
@@ -387,7 +387,7 @@ impl Requests {
             return Err(ClientError::EarlierUpdatePending);
         }
         self.register(id, kind, deadline);
-        debug!(client = ?self.dispatcher.client_id(), operation = id.0, "queued an operation");
+        trace!(client = ?self.dispatcher.client_id(), operation = id.0, "queued an operation");
         self.queue.push_back((id, task));
         Ok(())
     }
@@ -725,7 +725,7 @@ impl Requests {
         let Some((replica, applied)) = catch_up.poll(cx)? else { return Ok(None) };
 
         let peer = cx.replicas.address(replica);
-        debug!(client = ?self.dispatcher.client_id(), ?peer, ?scope, "caught up with a replica");
+        trace!(client = ?self.dispatcher.client_id(), ?peer, ?scope, "caught up with a replica");
         self.catch_up = None;
         self.has_ever_caught_up = true;
         if order == Some(Order::Causal) {
@@ -845,12 +845,11 @@ impl Requests {
             (_, result) => result,
         };
 
-        debug!(
-            client = ?self.dispatcher.client_id(),
-            operation = id.0,
-            error = result.as_ref().err().map(ClientError::redacted),
-            "finished an operation"
-        );
+        if let Err(error) = &result {
+            // The client's number is also the first part of its request identifiers.
+            let client = self.dispatcher.client_id().0;
+            debug!(client = %format_args!("{client:x}"), error = error.redacted(), "an operation failed");
+        }
         self.completions.push_back(Completion { id, result, sent_to });
     }
 

@@ -138,7 +138,7 @@ impl Host {
             (_, Message::UpdateReply { id, ts, .. }) => {
                 let is_held = self.clients.hold_reply(now, *id, ts, self.cx.machine.state());
                 if is_held {
-                    debug!(?id, "reply held until enough replicas have the update");
+                    debug!(%id, "reply held until enough replicas have the update");
                 }
                 !is_held
             }
@@ -199,8 +199,8 @@ impl Host {
 /// Logs the outcome of a request, without the answer's content.
 fn log_reply(reply: &Message) {
     if let Message::Refused { id, reason } = reply {
-        debug!(?id, ?reason, "request refused");
+        debug!(%id, ?reason, "request refused");
     } else if let Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } = reply {
-        debug!(?id, "request answered");
+        debug!(%id, "request answered");
     }
 }

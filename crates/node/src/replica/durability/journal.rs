@@ -292,8 +292,9 @@ impl Journal {
         self.bytes_until_summary = self.bytes_until_summary.saturating_sub(batch.len());
         for change in self.queued.drain(..) {
             if let Change::Log { records, .. } = change {
-                for record in &records {
-                    debug!(id = ?record.update.id, "update durable");
+                let ids = records.iter().map(|record| record.update.id);
+                for id in ids.filter(|id| !id.client.is_reserved()) {
+                    debug!(%id, "update durable");
                 }
                 let are_ticks =
                     records.iter().all(|record| record.update.id.client == ClientId::LEADER);

@@ -109,7 +109,7 @@ impl Host {
             match change {
                 Change::EnterEpoch { configuration, .. } => {
                     let is_change = configuration.changes != self.configuration.changes;
-                    info!("{:?}: has entered {configuration}", self.cx.machine.name());
+                    info!("{:?}: has entered {configuration}", self.cx.machine.log_name());
                     self.adopt_configuration(false);
                     if is_change {
                         self.subscribers.on_epoch(now);

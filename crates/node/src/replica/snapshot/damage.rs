@@ -107,7 +107,7 @@ impl Host {
     }
 
     pub(crate) fn on_damage(&mut self, damage: String) {
-        error!("{:?}: {damage}", self.cx.machine.name());
+        error!("{:?}: {damage}", self.cx.machine.log_name());
         self.damage = Some(damage);
         if let Role::ReadReplica(read_replica) = &mut self.role {
             read_replica.following.on_damage(&mut self.cx, &mut self.installer);

@@ -111,7 +111,7 @@ impl Polls {
         };
 
         let reason = held.err()?;
-        tracing::debug!(id = ?poll.id, ?reason, "refused a poll");
+        tracing::debug!(id = %poll.id, ?reason, "refused a poll");
         self.replies.push((envelope.from, poll.id, encode_error(PollError::Refused(reason))));
         Some(reason.into())
     }
@@ -196,7 +196,7 @@ impl Polls {
                     }
                     Due::Notify(built, _) => Some(encode(result, &built.notification, limit)),
                     Due::Failed(reason) => {
-                        tracing::debug!(id = ?held.id, ?reason, "refused a held poll");
+                        tracing::debug!(id = %held.id, ?reason, "refused a held poll");
                         Some(encode_error(PollError::Refused(reason)))
                     }
                 };

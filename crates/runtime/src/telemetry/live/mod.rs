@@ -1,4 +1,4 @@
-//! A snapshot of a replica for the live view, without keys and values.
+//! A snapshot of a replica for the live view. It has no keys and values, except with a [`DescribeValue`].
 //!
 //! A replica makes snapshots only while somebody keeps requesting them. Otherwise it just counts its gossip.
 
@@ -7,7 +7,7 @@ use chinwag_proto::{
     causal::{ReplicaId, RequestId},
     membership::Membership,
 };
-use chinwag_service::dynamic::view::state_view;
+use chinwag_service::dynamic::{erased::ErasedService, view::state_view};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -28,6 +28,10 @@ pub const WANTED_FOR: Duration = Duration::from_secs(5);
 
 /// The minimum interval between snapshots.
 pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A function that describes a replica's value in a short text. It runs on the replica's thread, so it must be
+/// fast and must not panic.
+pub type DescribeValue = fn(&ErasedService) -> String;
 
 /// The latest snapshot, shared between the thread of the replica and that of the HTTP server.
 #[derive(Debug, Default)]

@@ -208,8 +208,8 @@ impl SnapshotInstaller {
 
         if is_stalled && has_handed_over && !has_failed {
             info!(
-                "{}: fetches a snapshot from {}, which has trimmed updates that it lacks",
-                machine.name(),
+                "{:?}: fetches a snapshot from {}, which has trimmed updates that it lacks",
+                machine.log_name(),
                 machine.name_of(peer)
             );
             self.begin(now, peer, SnapshotReason::Trimmed);
@@ -322,7 +322,7 @@ impl SnapshotInstaller {
     /// At a member, the journal must have no queued changes.
     pub fn install(&mut self, cx: &mut HostParts) -> Result<SnapshotProgress, HostError> {
         let Some(incoming) = &mut self.incoming else { return Ok(SnapshotProgress::Pending) };
-        let me = cx.machine.name();
+        let me = cx.machine.log_name();
         let Incoming { reason, .. } = **incoming;
 
         let mut end = None;
@@ -374,7 +374,7 @@ impl SnapshotInstaller {
 
     /// Drops a complete snapshot that the member cannot use.
     fn drop_useless(&mut self, cx: &HostParts, reason: &dyn std::fmt::Display) -> SnapshotProgress {
-        warn!("{:?}: discards the snapshot, because {reason}", cx.machine.name());
+        warn!("{:?}: discards the snapshot, because {reason}", cx.machine.log_name());
         self.backoff = match &self.incoming {
             Some(incoming) => (cx.now - incoming.began_at) * BACKOFF_FACTOR,
             None => Duration::ZERO,
