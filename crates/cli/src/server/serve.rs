@@ -3,7 +3,9 @@
 //! This file merges the options into the config file's settings, and maps errors to exit codes. The server
 //! itself is [`ErasedServer`].
 
-use crate::{CliError, error::exit, logs, read_config, reload_flag, services, stop_flag};
+use crate::{
+    CliError, cluster::live, error::exit, logs, read_config, reload_flag, services, stop_flag,
+};
 use chinwag_node::{
     config::{Config, ReplicaConfig, advertise_problem},
     protocol::ServiceVTable,
@@ -72,6 +74,9 @@ pub struct ReplicaArgs {
     /// Reach the members in `replicas` at these addresses. `chinwag cluster --watch` puts its links there.
     #[arg(long, hide = true, value_delimiter = ',')]
     peers: Vec<SocketAddr>,
+    /// Show the beginning of the value in `/state`, for the live view of `chinwag cluster --watch`.
+    #[arg(long, hide = true)]
+    show_value: bool,
     #[command(flatten)]
     logs: logs::LogArgs,
 }
@@ -91,8 +96,13 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
     }
 
     let on_status: fn(&str) = |state| logs::notify_supervisor(&NotifyState::Status(state));
-    let options =
-        ServerOptions { stop, reload, on_status: Some(on_status), peers: args.peers.clone() };
+    let options = ServerOptions {
+        stop,
+        reload,
+        on_status: Some(on_status),
+        peers: args.peers.clone(),
+        describe_value: if args.show_value { Some(live::value::describe) } else { None },
+    };
 
     let (source, config) = match &args.config {
         Some(path) => {

@@ -14,7 +14,7 @@ use crate::{
         empty_replica,
     },
     storage::recovery::{catch_interruption, replay},
-    wire::Names,
+    wire::{Names},
 };
 use chinwag_proto::{
     Refusal, Sender, Timer,
@@ -182,7 +182,7 @@ impl StateMachine {
             self.trace(StepInput::Handled(input), fx, observer);
         }
         if let Some(id) = query.filter(|id| self.state.causal.waiting.contains_key(id)) {
-            debug!(?id, "query blocked on missing dependencies");
+            debug!(%id, "query blocked on missing dependencies");
             observer.query_blocked(id);
         }
 

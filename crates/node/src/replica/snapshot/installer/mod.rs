@@ -211,7 +211,7 @@ impl SnapshotInstaller {
 
         if is_stalled && has_handed_over && !has_failed {
             info!(
-                "{}: fetches a snapshot from {}, which has trimmed updates that it lacks",
+                "{:?}: fetches a snapshot from {}, which has trimmed updates that it lacks",
                 machine.name(),
                 machine.name_of(peer)
             );
