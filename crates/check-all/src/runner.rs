@@ -1,7 +1,7 @@
 //! Runs the model checker within the user's limits on time and memory, and turns its panics into errors.
 
 use crate::{
-    cli::Common,
+    cli::CommonArgs,
     output::progress::{self, ProgressLine},
 };
 use chinwag_model_catalogue::{
@@ -71,7 +71,7 @@ pub struct Panicked(pub String);
 
 impl SearchRunner {
     /// Creates a runner with the limits of the command line. The timeout starts now.
-    pub fn new(common: &Common) -> Self {
+    pub fn new(common: &CommonArgs) -> Self {
         let started = Instant::now();
         let timeout = common.timeout.and_then(|s| Duration::try_from_secs_f64(s.max(0.0)).ok());
 

@@ -7,7 +7,7 @@
 
 use crate::{
     CliError, CommandResult, Exit,
-    cli::{Common, lookup},
+    cli::{CommonArgs, lookup},
     output::{
         console::{Console, Style, count, plural, seconds},
         json,
@@ -71,7 +71,7 @@ impl SeededBugResult {
 const SURVIVAL_STATES_MAX: u64 = 50_000;
 
 /// Searches for all seeded bugs, and prints a line for each.
-pub fn check_all(states_max: u64, common: &Common, console: &Console) -> CommandResult {
+pub fn check_all(states_max: u64, common: &CommonArgs, console: &Console) -> CommandResult {
     let runner = SearchRunner::new(common);
     let limits = SearchLimits { keep_going: false, states_max: Some(states_max) };
     console.print_line(&console.style(Style::Bold, &row("seeded bug", "model", "found by")));
@@ -151,7 +151,7 @@ fn verdict(runner: &SearchRunner, results: &[SeededBugResult]) -> (Exit, Conclus
 fn write_counterexample(
     runner: &SearchRunner,
     result: &SeededBugResult,
-    common: &Common,
+    common: &CommonArgs,
 ) -> Result<usize, CliError> {
     let violation = result
         .violations
@@ -171,7 +171,7 @@ fn write_counterexample(
 }
 
 /// Shows how one seeded bug is found, or that it survives.
-pub fn check_one(name: &str, common: &Common, console: &Console) -> CommandResult {
+pub fn check_one(name: &str, common: &CommonArgs, console: &Console) -> CommandResult {
     let seeded_bug = lookup::seeded_bug(name)?;
     match seeded_bug.expected {
         Expected::Killed { model, by } => {

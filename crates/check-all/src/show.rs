@@ -2,7 +2,7 @@
 
 use crate::{
     COMMAND, CliError, CommandResult, Exit,
-    cli::{Common, lookup},
+    cli::{CommonArgs, lookup},
     counterexample::{self, RunContext},
     output::{
         console::{Console, Style},
@@ -57,7 +57,7 @@ impl Counterexample {
     }
 
     /// Writes the run in every format, if `--trace-dir` asks for it. Returns the run and its files.
-    pub fn write(self, common: &Common) -> Result<(Run, Vec<PathBuf>), CliError> {
+    pub fn write(self, common: &CommonArgs) -> Result<(Run, Vec<PathBuf>), CliError> {
         let Some(dir) = &common.trace_dir else { return Ok((self.run, Vec::new())) };
         let dir_error = |error| CliError(format!("--trace-dir {}: {error}", dir.display()));
         let written = render::write_all(dir, &self.stem, &self.run).map_err(dir_error)?;
@@ -117,7 +117,7 @@ pub fn show(
     model: &str,
     property_name: Option<&str>,
     seeded_bug: Option<&str>,
-    common: &Common,
+    common: &CommonArgs,
     console: &Console,
 ) -> CommandResult {
     let model = lookup::model(model)?;

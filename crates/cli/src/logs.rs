@@ -51,8 +51,8 @@ pub enum LogFormat {
 /// The log, which goes to standard error.
 #[derive(Args, Clone)]
 pub struct LogArgs {
-    /// Log level: off, error, warn, info, debug (each request, refusal and change of state) or trace (also each
-    /// packet). Name a module or a library to give it its own level: `info,chinwag_runtime::http=debug`.
+    /// Log level: off, error, warn, info, debug (each request, refusal and change of state) or trace (also
+    /// each packet). Name a module or a library to give it its own level: `info,chinwag_runtime::http=debug`.
     #[arg(long, env = "RUST_LOG", value_name = "LEVEL", default_value = "info")]
     log: String,
     /// The format of the log.
@@ -106,8 +106,8 @@ fn install(filter: Targets, format: LogFormat) {
     }
 }
 
-/// Restricts a plain `debug` or `trace` to chinwag's crates. Other crates log details only if the filter names
-/// them, because their lines would drown ours, and can contain the content of requests.
+/// Restricts a plain `debug` or `trace` to chinwag's crates. Other crates log details only if the filter
+/// names them, because their lines would drown ours, and can contain the content of requests.
 fn without_library_details(filter: Targets) -> Targets {
     match filter.default_level() {
         Some(level) if level > LevelFilter::INFO => Targets::new()

@@ -1,6 +1,7 @@
 //! Random walks through models that combine reconfiguration with all other features, and are too large for an
 //! exhaustive search. Each walk ends with a *fair continuation*, a phase without faults in which the cluster
-//! must converge. All properties are checked. `src/reconfiguration.rs` explains renewals, trimming and repairs.
+//! must converge. All properties are checked. `src/reconfiguration.rs` explains renewals, trimming and
+//! repairs.
 
 use chinwag_check_all::counterexample::describe;
 use chinwag_model_catalogue::{

@@ -76,7 +76,7 @@ pub struct Cli {
     pub print_expected: bool,
     /// Options of several commands.
     #[command(flatten)]
-    pub common: Common,
+    pub common: CommonArgs,
     /// A model that replaces those of the catalogue.
     #[command(flatten)]
     pub custom: Custom,
@@ -116,8 +116,7 @@ pub struct Custom {
 
 /// Options of several commands.
 #[derive(Args, Debug)]
-#[deprecated = "CommonArgs"]
-pub struct Common {
+pub struct CommonArgs {
     /// Threads that search; 0: one per processor
     #[arg(long, global = true, default_value_t = 0, value_name = "N", value_parser = parse_threads)]
     pub threads: usize,
@@ -148,7 +147,7 @@ pub struct Common {
     pub width: Option<usize>,
 }
 
-impl Common {
+impl CommonArgs {
     /// Returns whether results should also go to files.
     pub fn writes_files(&self) -> bool {
         self.json.is_some() || self.trace_dir.is_some()

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     CliError, actions,
-    cli::{Common, lookup},
+    cli::{CommonArgs, lookup},
     counterexample::Action,
     runner,
     show::Counterexample,
@@ -59,7 +59,7 @@ pub struct Explorer {
 
 impl Explorer {
     /// Creates an explorer without any visited states.
-    pub fn new(common: &Common) -> Self {
+    pub fn new(common: &CommonArgs) -> Self {
         let threads = common.threads;
         Explorer { threads, models: Mutex::default(), found: Mutex::default() }
     }

@@ -23,7 +23,7 @@ mod view;
 
 use crate::{
     CliError, CommandResult, Exit,
-    cli::{Common, ExploreArgs, lookup},
+    cli::{CommonArgs, ExploreArgs, lookup},
     counterexample,
     output::{
         console::{Console, bytes},
@@ -43,7 +43,7 @@ use std::{
 pub const FIRST_MODEL: &str = "two-clients";
 
 /// Serves both explorers until interrupted.
-pub fn explore(args: &ExploreArgs, common: &Common, console: &Console) -> CommandResult {
+pub fn explore(args: &ExploreArgs, common: &CommonArgs, console: &Console) -> CommandResult {
     let model = lookup::model(&args.model)?;
     let seeded_bug = lookup::optional_seeded_bug(args.seeded_bug.as_deref())?;
     let start_page = location::start_fragment(model, seeded_bug);

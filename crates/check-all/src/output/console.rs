@@ -1,6 +1,6 @@
 //! Output to the terminal, and the format of numbers.
 
-use crate::cli::Common;
+use crate::cli::CommonArgs;
 use chinwag_diagrams::{Run, TextStyle, text};
 use std::{
     io::{Error, ErrorKind, IsTerminal, Write, stderr, stdout},
@@ -43,7 +43,7 @@ const DEFAULT_WIDTH: usize = 100;
 
 impl Console {
     /// Returns the console for these options and this terminal.
-    pub fn new(common: &Common) -> Self {
+    pub fn new(common: &CommonArgs) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let columns = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
         let uses_stderr = common.json.as_deref().is_some_and(is_standard_output);

@@ -2,7 +2,7 @@
 
 use crate::{
     CliError, Exit,
-    cli::Common,
+    cli::CommonArgs,
     output::{
         console::{self, is_standard_output},
         summary,
@@ -28,7 +28,7 @@ const FORMAT: &str = "chinwag-check/1";
 static IS_WRITTEN: AtomicBool = AtomicBool::new(false);
 
 /// Writes `content` to the destination of `--json`, if that option was given.
-pub fn write(common: &Common, content: impl FnOnce() -> Value) -> Result<(), CliError> {
+pub fn write(common: &CommonArgs, content: impl FnOnce() -> Value) -> Result<(), CliError> {
     let Some(path) = &common.json else { return Ok(()) };
     IS_WRITTEN.store(true, Ordering::Relaxed);
 
@@ -44,7 +44,7 @@ pub fn write(common: &Common, content: impl FnOnce() -> Value) -> Result<(), Cli
 }
 
 /// Writes a result with only the exit code, unless the command has already written a full one.
-pub fn write_exit_code(common: &Common, command: &str, exit: Exit) -> Result<(), CliError> {
+pub fn write_exit_code(common: &CommonArgs, command: &str, exit: Exit) -> Result<(), CliError> {
     if IS_WRITTEN.load(Ordering::Relaxed) {
         Ok(())
     } else {

@@ -247,7 +247,7 @@ fn migrated_value(service: &'static ServiceVTable, replica: &DurableState) -> Er
     let stored = replica
         .value()
         .encode()
-        .and_then(|bytes| earlier.table().take(&bytes, Origin::Replica).map(|(value, _)| value));
+        .and_then(|bytes| earlier.vtable().take(&bytes, Origin::Replica).map(|(value, _)| value));
     let stored = stored.unwrap_or_else(|reason| panic!("version {found} cannot be read: {reason}"));
 
     earlier.migrations().fold(stored, |value, (migrate, _)| migrate(value))

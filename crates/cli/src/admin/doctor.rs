@@ -7,9 +7,10 @@
 use crate::{
     CliError,
     admin::{
-        comparison, keys, restore_steps,
+        comparison,
+        environment::AdminEnvironment,
+        keys, restore_steps,
         status::{self, StatusArgs},
-        terminal::Terminal,
     },
     config_with,
     output::rename_program,
@@ -65,7 +66,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     status::ask_all(&mut client, wait / 2);
     let known = client.known_replicas();
     let names = status::names(&client);
-    let mut terminal = Terminal::open(args, /* yes */ false)?;
+    let mut terminal = AdminEnvironment::open(args, /* yes */ false)?;
     let view = ClusterView::fetch_from_all(&mut terminal);
     let is_displaced = |name| view.as_ref().is_ok_and(|view| view.is_displaced(name));
 
@@ -134,7 +135,11 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
 }
 
 /// Finds the problems that concern the whole cluster: missed revocations, a split, or a lost quorum.
-fn cluster_problems(config: &Config, terminal: &mut Terminal, view: &ClusterView) -> Vec<String> {
+fn cluster_problems(
+    config: &Config,
+    terminal: &mut AdminEnvironment,
+    view: &ClusterView,
+) -> Vec<String> {
     let mut found = missed_revocations(config, view);
     if let Err(error) = view.check_one_cluster() {
         found.push(error.message);

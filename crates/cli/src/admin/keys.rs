@@ -5,7 +5,7 @@
 //! new connections. A *rotation* replaces the root key, and so invalidates all keys that were issued from it.
 //! The cryptography is in `chinwag_runtime::tls`.
 
-use crate::{CliError, admin::terminal::Terminal, config_with};
+use crate::{CliError, admin::environment::AdminEnvironment, config_with};
 use chinwag_node::{
     admin::{ClusterView, Configure},
     config::Config,
@@ -239,7 +239,7 @@ fn revoke(
     keys: &[NamedKey],
 ) -> Result<(), CliError> {
     let config = config_with(config, Some(&path.to_owned()))?;
-    let mut terminal = Terminal::new(config, REPLY_TIMEOUT, /* yes */ false);
+    let mut terminal = AdminEnvironment::new(config, REPLY_TIMEOUT, /* yes */ false);
     let mut view = ClusterView::fetch(&mut terminal)?;
 
     let mut ids: BTreeSet<_> = keys.iter().map(|key| key.id).collect();

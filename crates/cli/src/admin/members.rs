@@ -7,8 +7,8 @@
 use crate::{
     CliError,
     admin::{
+        environment::{AdminEnvironment, check_keys},
         status::StatusArgs,
-        terminal::{Terminal, check_keys},
     },
 };
 use chinwag_node::admin::{ClusterView, Remove, to_strings};
@@ -42,7 +42,7 @@ pub struct RemoveArgs {
 
 /// Prints the members of a cluster, and any unfinished removals.
 pub fn members(args: &StatusArgs) -> Result<(), CliError> {
-    let view = ClusterView::fetch(&mut Terminal::open(args, /* yes */ false)?)?;
+    let view = ClusterView::fetch(&mut AdminEnvironment::open(args, /* yes */ false)?)?;
     view.check_one_cluster()?;
 
     let configuration = &view.configuration;
@@ -80,7 +80,7 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
 
 /// Removes a member, and waits until a quorum of the others knows of the removal.
 pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
-    let mut terminal = Terminal::open(&args.cluster, args.yes)?;
+    let mut terminal = AdminEnvironment::open(&args.cluster, args.yes)?;
     let view = ClusterView::fetch_from_all(&mut terminal)?;
     check_keys(&view.settings)?;
 

@@ -1,14 +1,14 @@
 //! The commands with which an operator inspects and changes a running cluster.
 //!
 //! `status.rs`, `doctor.rs`, `set.rs`, `members.rs` (with `remove`) and `keys.rs` (with `keygen`) implement
-//! the commands of these names. `comparison.rs` and `restore_steps.rs` are parts of `doctor`. `terminal.rs`
-//! connects the logic in [`chinwag_node::admin`] to the real network and to the operator.
+//! the commands of these names. `comparison.rs` and `restore_steps.rs` are parts of `doctor`.
+//! `environment.rs` connects the logic in [`chinwag_node::admin`] to the real network and to the operator.
 
 pub(crate) mod comparison;
 pub(crate) mod doctor;
+pub(crate) mod environment;
 pub(crate) mod keys;
 pub(crate) mod members;
 pub(crate) mod restore_steps;
 pub(crate) mod set;
 pub(crate) mod status;
-pub(crate) mod terminal;

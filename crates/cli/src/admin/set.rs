@@ -2,7 +2,7 @@
 
 use crate::{
     CliError,
-    admin::{status::StatusArgs, terminal::Terminal},
+    admin::{environment::AdminEnvironment, status::StatusArgs},
 };
 use chinwag_node::admin::{ClusterView, Configure};
 use chinwag_proto::membership::Setting;
@@ -33,7 +33,7 @@ fn parse_setting(name: &str) -> Result<Setting, String> {
 
 /// Changes a setting and waits until all members use it, or prints all settings if none is named.
 pub fn set(args: &SetArgs) -> Result<(), CliError> {
-    let mut terminal = Terminal::open(&args.cluster, /* yes */ false)?;
+    let mut terminal = AdminEnvironment::open(&args.cluster, /* yes */ false)?;
     let mut view = ClusterView::fetch(&mut terminal)?;
     if let (Some(setting), Some(value)) = (args.setting, args.value) {
         let timeout = Duration::from_secs(args.wait_s.into());

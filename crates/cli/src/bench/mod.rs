@@ -10,7 +10,7 @@ mod load;
 mod report;
 mod sessions;
 
-use crate::{CliError, admin::terminal, config_with, services};
+use crate::{CliError, admin::environment, config_with, services};
 use chinwag_node::{config::Config, protocol::Request};
 use chinwag_proto::membership::MemberName;
 use chinwag_runtime::{
@@ -268,7 +268,7 @@ fn measure_cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
 
 /// Returns the addresses of the members to load: all of them, or only the one with the number `at`.
 fn addresses(config: &Config, at: Option<u16>) -> Result<Vec<SocketAddr>, CliError> {
-    let view = terminal::fetch_cluster_view(config, CLUSTER_VIEW_TIMEOUT)?;
+    let view = environment::fetch_cluster_view(config, CLUSTER_VIEW_TIMEOUT)?;
     let members: Vec<_> = view.configuration.members().map(|(name, _)| name).collect();
     let chosen = members.iter().filter(|name| at.is_none_or(|at| at == name.id.0));
     let address = |name: &MemberName| {

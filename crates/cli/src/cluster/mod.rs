@@ -10,7 +10,7 @@ pub(crate) mod live;
 
 use crate::{
     CliError,
-    admin::terminal,
+    admin::environment,
     error::exit,
     output::program_name,
     read_config, reload_flag,
@@ -293,7 +293,7 @@ fn note_departure(id: ReplicaId, dir: &Path) -> bool {
 
     // Look for the address, because a restore gives the same replica another name.
     let is_gone = config.replicas.get(id.index()).is_some_and(|address| {
-        terminal::fetch_cluster_view(&config, CLUSTER_VIEW_TIMEOUT)
+        environment::fetch_cluster_view(&config, CLUSTER_VIEW_TIMEOUT)
             .is_ok_and(|view| view.configuration.find(address).is_none())
     });
 

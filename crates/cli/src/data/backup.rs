@@ -6,7 +6,7 @@
 
 use crate::{
     CliError,
-    admin::{keys, status, terminal},
+    admin::{environment, keys, status},
     config_with,
     data::{contents, progress::Bar},
     error::exit,
@@ -240,7 +240,7 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
     let failed = |error| serve::to_cli_error(&args.config[0], error);
     let configs = args.configs()?;
     let config = &configs[0];
-    terminal::check_keys(config)?;
+    environment::check_keys(config)?;
     let replicas = creation::check_new_replicas(&configs).map_err(failed)?;
     let (replica, others) = replicas.split_first().expect("one file is required");
     let service = services::select_for(config, &args.config[0])?.table;
@@ -353,7 +353,7 @@ fn load_backup(
     bar: &Bar,
 ) -> Result<Backup, CliError> {
     let backup = if path.is_dir() {
-        bar.begin_without_end("verifying the files");
+        bar.begin_without_total("verifying the files");
         disk::backup_from_directory(service, path, &bar.progress())
     } else {
         read_file(path, bar)

@@ -55,7 +55,7 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     }
 
     let bar = Bar::new();
-    bar.begin_without_end("verifying the files");
+    bar.begin_without_total("verifying the files");
     let inspection = inspect(&args.directory, &bar.progress()).map_err(|error| {
         let is_corrupt = matches!(error, StorageError::Corrupt { .. });
         CliError::new(if is_corrupt { exit::FAILED } else { exit::USAGE }, error)
@@ -137,7 +137,7 @@ fn summary_json(inspection: &Inspection) -> Value {
         "cluster_id": identity.cluster_id.to_string(),
         "service": identity.service,
         "replica": identity.replica.0,
-        "checkpoint": inspection.snapshot.as_ref().map(|(number, root)| {
+        "checkpoint": inspection.checkpoint.as_ref().map(|(number, root)| {
             json!({ "number": number, "bytes": inspection.table_bytes(), "root_bytes": root.len() })
         }),
         "batches": inspection.batches.len(),
@@ -148,7 +148,7 @@ fn summary_json(inspection: &Inspection) -> Value {
 }
 
 fn summary_text(inspection: &Inspection) -> String {
-    let checkpoint = match &inspection.snapshot {
+    let checkpoint = match &inspection.checkpoint {
         None if inspection.damage.is_some() => "no readable checkpoint".into(),
         None => "no checkpoint yet".into(),
         Some((number, _)) => format!("checkpoint {number} of {} bytes", inspection.table_bytes()),

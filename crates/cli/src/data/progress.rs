@@ -38,8 +38,7 @@ impl Bar {
     }
 
     /// Begins a pass over an unknown number of bytes.
-    #[deprecated = "begin_without_total"]
-    pub fn begin_without_end(&self, label: &str) {
+    pub fn begin_without_total(&self, label: &str) {
         self.begin_with("{msg} {spinner} {binary_bytes}, {binary_bytes_per_sec}", label.into(), 0);
     }
 

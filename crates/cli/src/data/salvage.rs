@@ -46,7 +46,7 @@ pub fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
     }
 
     let bar = Bar::new();
-    bar.begin_without_end("reading the files");
+    bar.begin_without_total("reading the files");
     let mut directories = Vec::new();
     let mut guards = Vec::new();
     for directory in &args.directories {

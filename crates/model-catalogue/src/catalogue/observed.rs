@@ -4,8 +4,8 @@
 //! A subscriber reads a replica's *feed* of applied updates, and can resume at another replica from its
 //! *cursor*. An update that is sent to several replicas gets a record at each of them.
 //!
-//! An update is *settled* once all members have received it. [`Model`] explains the fields of a model, and the
-//! letters in its `scripts`.
+//! An update is *settled* once all members have received it. [`Model`] explains the fields of a model, and
+//! the letters in its `scripts`.
 
 use crate::model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind};
 

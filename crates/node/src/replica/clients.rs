@@ -120,7 +120,9 @@ impl Clients {
         blocked.extend(cx.machine.node().stalled_requests(cx.machine.state()));
         let expired: Vec<_> = blocked.extract_if(.., |id| self.blocked.contains(id)).collect();
         if !expired.is_empty() {
-            for id in &expired { debug!(%id, "blocked request timed out"); }
+            for id in &expired {
+                debug!(%id, "blocked request timed out");
+            }
             cx.machine.give_up(&expired, &mut cx.observer);
         }
 

@@ -14,7 +14,7 @@ use crate::{
         empty_replica,
     },
     storage::recovery::{catch_interruption, replay},
-    wire::{Names},
+    wire::Names,
 };
 use chinwag_proto::{
     Refusal, Sender, Timer,

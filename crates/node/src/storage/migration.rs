@@ -24,7 +24,7 @@ pub fn recover_from(
         };
 
         // Replay the journal with the earlier version of the service, and then migrate the result.
-        let mut replica = recover(earlier.table(), node, saved)?;
+        let mut replica = recover(earlier.vtable(), node, saved)?;
         for (value, op) in earlier.migrations() {
             replica = replica.migrated(value, op);
         }
@@ -76,7 +76,7 @@ pub fn find_migration(
         Some(EarlierVersion::find(service, found).ok_or(unknown)?)
     };
 
-    let decoder = earlier.as_ref().map_or(service, EarlierVersion::table);
+    let decoder = earlier.as_ref().map_or(service, EarlierVersion::vtable);
     let own = Schema::from_vtable(decoder);
     if found != decoder.version {
         if let Some(change) = stored.breaking_change_to(decoder) {

@@ -108,7 +108,7 @@ pub fn salvage(
 ) -> Result<Salvaged, StorageError> {
     // The backup keeps the version of the data, and a restore migrates it.
     let earlier = find_migration(service, &directories[0].identity.types)?;
-    let service = earlier.as_ref().map_or(service, |earlier| earlier.table());
+    let service = earlier.as_ref().map_or(service, |earlier| earlier.vtable());
     catch_panic(|| service.scope(|| combine(service, directories)))
 }
 

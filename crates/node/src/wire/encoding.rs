@@ -183,7 +183,7 @@ impl Codec {
         // The header names the version that is actually written. If that is a later, compatible one, the
         // client knows that it must skip new fields.
         let version =
-            earlier.as_ref().map_or(self.answer_version(), |earlier| earlier.table().version);
+            earlier.as_ref().map_or(self.answer_version(), |earlier| earlier.vtable().version);
         let mut header = self.header(sender, Kind::ToClient);
         header.types.version = version;
 

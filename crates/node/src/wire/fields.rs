@@ -256,7 +256,7 @@ impl<'a> Reader<'a> {
             version => EarlierVersion::find(self.service, version)
                 .filter(|earlier| {
                     // The program does not know the fingerprints of compatible versions.
-                    let known = Schema::from_vtable(earlier.table()).types();
+                    let known = Schema::from_vtable(earlier.vtable()).types();
                     known.version != version || known.fits(self.types())
                 })
                 .map(Some)

@@ -141,7 +141,7 @@ impl AsyncConnection {
         if let Some(sender) = &posts.sender {
             let is_outdated = || self.with_session(|session| sender.is_outdated(session));
             if sender.is_lost() && !is_outdated() {
-                self.begin_again();
+                self.start_over();
             }
             if is_outdated()
                 && let Some(sender) = posts.sender.take()
@@ -153,8 +153,7 @@ impl AsyncConnection {
     }
 
     /// See [`Session::start_over`].
-    #[deprecated = "start_over"]
-    pub(super) fn begin_again(&self) {
+    pub(super) fn start_over(&self) {
         self.interrupt(Session::start_over);
     }
 
@@ -174,7 +173,7 @@ impl AsyncConnection {
         let mut state = self.driver.lock();
         let connection = &mut state.connection;
         change(&mut connection.session, connection.clock.now());
-        connection.take_output();
+        connection.process_output();
         state.notify();
     }
 

@@ -282,14 +282,14 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         }
 
         self.look_up_new_names();
-        self.take_output();
+        self.process_output();
         Ok(id)
     }
 
     /// Cancels an operation, and returns its result.
     pub(super) fn cancel(&mut self, id: OperationId) -> OperationResult {
         self.session.cancel(self.clock.now(), id);
-        self.take_output();
+        self.process_output();
         self.take_result(id).expect("a cancelled operation has ended")
     }
 
@@ -317,7 +317,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             self.end_if_refused(now);
             self.session.measure_links(|address| self.transport.link(address));
             self.session.handle_timeout(now);
-            self.take_output();
+            self.process_output();
         }
         is_due
     }
@@ -354,7 +354,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         for id in self.refusable.clone() {
             debug!("cancelling a request, because all replicas refuse this client: {reason}");
             self.session.cancel(now, id);
-            self.take_output();
+            self.process_output();
             if let Some(Err(error @ ClientError::TimedOut { .. })) = self.results.get_mut(&id) {
                 *error = reason.clone();
             }
@@ -378,7 +378,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         {
             file.remember(known.configuration());
         }
-        self.take_output();
+        self.process_output();
         true
     }
 
@@ -388,8 +388,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     }
 
     /// Sends the messages of the session, and stores its results.
-    #[deprecated = "process_output"]
-    pub(super) fn take_output(&mut self) {
+    pub(super) fn process_output(&mut self) {
         loop {
             while let Some(Transmit { to, bytes }) = self.session.poll_transmit() {
                 // Ignore send errors, because the session retries as it would after packet loss.

@@ -135,7 +135,7 @@ impl Lease {
         // have become unreachable (`SessionLost`), the client's session must start over too.
         let is_lost = matches!(result, Err(LeaseError::Request(ClientError::SessionLost { .. })));
         if is_lost && client.connection.loss_count() == loss_count {
-            client.connection.begin_again();
+            client.connection.start_over();
         }
         if client.connection.loss_count() != loss_count {
             client.mark_reported(Err(ClientError::SessionLost { may_take_effect: true }))?;

@@ -44,8 +44,7 @@ pub struct Inspection {
     pub identity: Identity,
     /// The sequence number of the last batch that the checkpoint covers, and the checkpoint's encoded root.
     /// `None` if there is no checkpoint yet, or if it is damaged.
-    #[deprecated = "checkpoint"]
-    pub snapshot: Option<(u64, Vec<u8>)>,
+    pub checkpoint: Option<(u64, Vec<u8>)>,
     /// The batches after the checkpoint.
     pub batches: Vec<FoundBatch>,
     /// The size of an incomplete last batch, in bytes. Recovery discards it.
@@ -69,7 +68,7 @@ pub fn inspect(directory: &Path, progress: &Progress) -> Result<Inspection, Stor
 
     let mut found = Inspection {
         identity,
-        snapshot: None,
+        checkpoint: None,
         batches: Vec::new(),
         torn_bytes: 0,
         damage: None,
@@ -169,7 +168,7 @@ impl Inspection {
         }
         check_owner(position, &self.identity, number, &tables)?;
 
-        self.snapshot =
+        self.checkpoint =
             catch_read_failure(|| read_root(&**tree))?.map(|root| (position.sequence, root));
 
         let mut journal = Journal::default();
@@ -210,7 +209,7 @@ impl Inspection {
         let rows =
             self.tree.clone().map_or_else(MemoryRows::empty, |tree| with_progress(tree, progress));
         SavedState {
-            root: self.snapshot.as_ref().map(|(_, root)| root.clone()),
+            root: self.checkpoint.as_ref().map(|(_, root)| root.clone()),
             rows,
             batches: self.batches.iter().map(|batch| batch.bytes.clone()).collect(),
             torn_bytes: 0,

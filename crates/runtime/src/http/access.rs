@@ -156,8 +156,7 @@ impl Rights {
     }
 
     /// Returns the name of the token, which is empty on a server without tokens.
-    #[deprecated = "token_name"]
-    pub fn owner(&self) -> &str {
+    pub fn token_name(&self) -> &str {
         self.token.as_ref().map_or("", |token| &token.name)
     }
 

@@ -128,7 +128,7 @@ async fn admit(State(api): Api, mut request: Request, next: Next) -> Response {
 
     // Some paths need no access token, so refusing an unauthenticated client is left to the route.
     let Ok(rights) = rights else { return next.run(request).await };
-    let token_name = rights.owner();
+    let token_name = rights.token_name();
 
     let log_labels = is_debug_enabled().then(|| labels(&request));
     // The span links the HTTP request to the identifiers of the requests that it sends to the cluster.

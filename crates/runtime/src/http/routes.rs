@@ -16,7 +16,7 @@ use crate::http::{
     sessions::{Api, Session, Sessions},
     store, strict,
     versions::{self, ClientVersion, SERVICE_VERSION},
-    watch::{Local, watch},
+    watch::{LocalSubscriptions, watch},
 };
 use axum::{
     Extension, Router,
@@ -70,7 +70,7 @@ pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> 
         .route("/v1/kv", get(store::entries).delete(store::delete_prefix))
         .route("/v1/kv/{*key}", get(store::read).put(store::write).delete(store::delete))
         .route("/v1/elements/{*key}", get(store::elements))
-        .route("/v1/watch", get(watch).layer(Extension(subscriptions.map(Local::new))))
+        .route("/v1/watch", get(watch).layer(Extension(subscriptions.map(LocalSubscriptions::new))))
         .route_layer(from_fn_with_state(service, check_input_and_version));
     let without_data = Router::new()
         .route("/v1/session", get(issue_session_token))
@@ -174,7 +174,7 @@ pub async fn run_update(
 
     // The idempotency key covers the operation before its migration, so that an upgraded server still
     // recognises a retry.
-    let key = idempotency::key(headers, rights.owner(), &original, text)?
+    let key = idempotency::key(headers, rights.token_name(), &original, text)?
         .map(|key| IdempotencyKey { version: version.map(ClientVersion::number), ..key });
     let reuse = idempotency::token_reuse(headers)?;
     drop(original);

@@ -344,8 +344,8 @@ impl Sessions {
 
 /// Waits for one slot of a concurrency limit, and charges it to the client's access token.
 async fn take_turn(turns: &Quota, rights: &Rights) -> Result<Permit, Problem> {
-    let turn = turns.acquire(rights.owner(), 1, ANSWER_TIMEOUT).await;
-    turn.ok_or_else(|| Problem::overloaded(rights.owner(), "requests in progress"))
+    let turn = turns.acquire(rights.token_name(), 1, ANSWER_TIMEOUT).await;
+    turn.ok_or_else(|| Problem::overloaded(rights.token_name(), "requests in progress"))
 }
 
 impl Session {

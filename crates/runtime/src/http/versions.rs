@@ -85,7 +85,7 @@ impl ClientVersion {
 
     /// Returns the service version whose types read the requests of the client, and write its responses.
     pub fn table(&self) -> &'static ServiceVTable {
-        self.earlier.as_deref().map_or(self.service, EarlierVersion::table)
+        self.earlier.as_deref().map_or(self.service, EarlierVersion::vtable)
     }
 
     /// Whether the client can read the operations of the server. Operations cannot be migrated to earlier

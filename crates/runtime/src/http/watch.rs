@@ -96,7 +96,7 @@ pub async fn watch(
     State(api): Api,
     rights: Rights,
     Extension(version): Extension<ClientVersion>,
-    Extension(local): Extension<Option<Arc<Local>>>,
+    Extension(local): Extension<Option<Arc<LocalSubscriptions>>>,
     parameters: Result<Query<Parameters>, QueryRejection>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -164,7 +164,10 @@ pub async fn watch(
             Ok(event) => (event, Some(watcher)),
             Err(end) => {
                 let can_resume = matches!(end, End::Interrupted(_));
-                debug!(token_name = watcher.rights.owner(), can_resume, "ending an HTTP watch");
+                debug!(
+                    token_name = watcher.rights.token_name(),
+                    can_resume, "ending an HTTP watch"
+                );
                 (end.text().into(), None)
             }
         })
@@ -174,15 +177,14 @@ pub async fn watch(
 }
 
 /// The subscriptions of the replica in this process.
-#[deprecated = "LocalSubscriptions"]
-pub struct Local {
+pub struct LocalSubscriptions {
     subscriptions: Subscriptions,
     /// A cache of the last encoded event. One entry is enough, because subscribers of the same query get a
     /// notification one after the other.
     last: Mutex<Option<(Arc<Notification>, Bytes)>>,
 }
 
-impl Local {
+impl LocalSubscriptions {
     pub fn new(subscriptions: Subscriptions) -> Arc<Self> {
         Arc::new(Self { subscriptions, last: Mutex::default() })
     }
@@ -244,7 +246,7 @@ fn encode_event(
 /// The origin of the notifications for one connection.
 enum Source {
     /// The replica in this process.
-    Replica(Subscription, Arc<Local>),
+    Replica(Subscription, Arc<LocalSubscriptions>),
     /// Any replica, over a dedicated connection, because long-lived watches would exhaust the session pool.
     Cluster(Box<AsyncConnection>),
 }
@@ -350,7 +352,7 @@ impl Watcher {
                 let memory = self.api.response_memory();
                 let permit = reserved.take().filter(|permit| permit.amount() >= bytes);
                 let Some(permit) =
-                    permit.or_else(|| memory.try_acquire(self.rights.owner(), bytes))
+                    permit.or_else(|| memory.try_acquire(self.rights.token_name(), bytes))
                 else {
                     // A new subscription would not report the end of this isolation.
                     if self.is_isolated {
@@ -421,7 +423,7 @@ impl Watcher {
 
     async fn wait_for_memory(&mut self, bytes: usize) -> Result<Permit, String> {
         let memory = self.api.response_memory();
-        let permit = memory.acquire(self.rights.owner(), bytes, MEMORY_TIMEOUT).await;
+        let permit = memory.acquire(self.rights.token_name(), bytes, MEMORY_TIMEOUT).await;
         permit.ok_or_else(|| format!("the server has no memory for an event of {bytes} bytes"))
     }
 

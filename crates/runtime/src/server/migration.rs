@@ -7,7 +7,7 @@ use chinwag_node::{
     protocol::ServiceVTable,
     replica::{HostError, conversion::migrate_in, replica_node},
     storage::Identity,
-    wire::{Names},
+    wire::Names,
 };
 use chinwag_proto::causal::ReplicaId;
 use chinwag_service::dynamic::erased::EarlierVersion;

@@ -40,7 +40,7 @@ use chinwag_node::{
     config::{Config, ReplicaConfig},
     replica::{self, Host, HostError},
     transport::KeyRole,
-    wire::{Names},
+    wire::Names,
 };
 use chinwag_proto::causal::ReplicaId;
 use earlier_starts::EarlierStarts;

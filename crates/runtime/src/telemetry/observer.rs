@@ -14,7 +14,7 @@ use chinwag_node::{
 use chinwag_proto::{
     Destination, Sender,
     causal::{ReplicaId, RequestId},
-    membership::Membership,
+    membership::{MemberName, Membership},
 };
 use std::{
     collections::BTreeMap,

@@ -574,7 +574,7 @@ impl RecordNames {
         }
 
         let mut remarks = Vec::new();
-        if record.sent.old.is_some() {
+        if record.sent.unmigrated.is_some() {
             remarks.push("of the earlier version".to_owned());
         }
         match record.sent.order {
@@ -601,7 +601,7 @@ impl RecordNames {
             remarks.push(format!("at {}", record.time_ms));
         }
 
-        let op = short_debug(record.sent.old.as_ref().unwrap_or(&record.sent.op));
+        let op = short_debug(record.sent.unmigrated.as_ref().unwrap_or(&record.sent.op));
         format!("{name:<3}{op}   {}", remarks.join(", ")).trim_end().to_owned()
     }
 

@@ -26,8 +26,7 @@ pub const RECORDS_MAX: usize = RecordSet::BITS as usize;
 pub struct Operation {
     pub op: ErasedOp,
     /// The operation before its migration, if a client of the service's earlier version has sent it.
-    #[deprecated = "unmigrated"]
-    pub old: Option<ErasedOp>,
+    pub unmigrated: Option<ErasedOp>,
     pub order: Order,
     /// The name of the enum variant of `op`. It is empty for types such as numbers and tuples.
     pub kind: String,
@@ -46,12 +45,10 @@ pub struct Record {
     pub ts: Timestamp,
     pub time_ms: u64,
     /// The client's number, as passed to the function that generates the sample operations.
-    #[deprecated = "client_number"]
-    pub author: u64,
+    pub client_number: u64,
     /// For an update that a replica issues itself (`Service::expiry` or `Service::tick`): how long after the
     /// last update it happens. The `time_ms` of such a record is zero. `None` for the update of a client.
-    #[deprecated = "issued_after_ms"]
-    pub pause_ms: Option<u64>,
+    pub issued_after_ms: Option<u64>,
     /// The operation of the client.
     pub sent: Arc<Operation>,
     /// The operation that replicas apply. It differs from `sent` only for an ordered update.
@@ -87,7 +84,7 @@ impl Operation {
             old.as_ref().map(encoding::encode_sorted::<ErasedService, _>).transpose()?;
         let hash = mix(xxh3_64(&bytes), old_bytes.map_or(0, |bytes| xxh3_64(&bytes)));
         let kind = kind_of(&format!("{op:?}"));
-        Ok(Self { op, old, order, kind, bytes, hash })
+        Ok(Self { op, unmigrated: old, order, kind, bytes, hash })
     }
 }
 
@@ -111,7 +108,7 @@ impl Record {
     fn hash(&self, replicas: &[ReplicaId]) -> u64 {
         let mut hash = mix(self.sent.hash, self.decided.hash);
         hash = mix(mix(hash, self.id.client.0), self.id.serial.number);
-        hash = mix(mix(hash, self.author), self.time_ms);
+        hash = mix(mix(hash, self.client_number), self.time_ms);
         for replica in replicas {
             hash = mix(hash, self.prev.get(*replica) << 32 | self.ts.get(*replica));
         }
@@ -166,7 +163,7 @@ impl History {
         self.updates().filter(move |last| {
             let is_later =
                 |other: &Arc<Record>| other.id.client == last.id.client && other.id > last.id;
-            last.pause_ms.is_none()
+            last.issued_after_ms.is_none()
                 && self.has_update(set, last.id)
                 && !self.records().any(is_later)
         })
@@ -255,15 +252,13 @@ impl History {
     }
 
     /// Returns a hash of the records in a set. Equal sets have the same hash even in different histories.
-    #[deprecated = "set_hash"]
-    pub fn key_of(&self, set: RecordSet) -> u64 {
+    pub fn set_hash(&self, set: RecordSet) -> u64 {
         self.entries_in(set).fold(0, |sum, (_, entry)| sum.wrapping_add(entry.hash))
     }
 
     /// Returns a hash for recognising equivalent histories, which differ only in the numbering of their
     /// replicas or in the order of independent steps.
-    #[deprecated = "canonical_hash"]
-    pub fn key(&self) -> u64 {
+    pub fn canonical_hash(&self) -> u64 {
         let first_update = |origin| self.records().find(|r| r.origin == origin).map(|r| r.id);
         let mut replicas: Vec<_> = (0..self.replicas).map(ReplicaId).collect();
         replicas.sort_by_key(|origin| first_update(*origin));

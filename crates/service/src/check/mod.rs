@@ -491,7 +491,7 @@ impl Search<'_> {
                 self.check_limits(name, next_frontier.len())?;
                 for record in scripts.next_records(history)? {
                     let history = history.with(record);
-                    if !keys.insert(history.key()) {
+                    if !keys.insert(history.canonical_hash()) {
                         continue;
                     }
 
@@ -585,7 +585,7 @@ impl Search<'_> {
         let version = migration.map_or(ServiceVTable::current(), |migration| migration.old).version;
         let used = scripts.used.values().flat_map(BTreeMap::values);
         let used = used.filter_map(|used| {
-            if migration.is_some() { used.old.clone() } else { Some(used.op.clone()) }
+            if migration.is_some() { used.unmigrated.clone() } else { Some(used.op.clone()) }
         });
         self.used.entry(version).or_default().extend(used);
 

@@ -89,7 +89,7 @@ impl Generator {
             }
             let time_ms =
                 now_ms.saturating_add_signed(session.clock_error_ms).max(FIRST_TIME_MS / 2);
-            let client = Client { id: session.id, author: session.number, time_ms };
+            let client = Client { id: session.id, number: session.number, time_ms };
 
             let view = self.view(&style, history, &session.seen);
             let record = match self.maybe_duplicate(history) {
@@ -223,15 +223,15 @@ impl Generator {
         history: &History,
         mut records: Vec<Record>,
     ) -> Option<Record> {
-        let is_old = |record: &Record| record.sent.old.is_some();
+        let is_old = |record: &Record| record.sent.unmigrated.is_some();
         if history.len() < style.old_records && records.iter().any(is_old) {
             records.retain(is_old);
         }
 
         // Only expiries and ticks let deadlines pass, so no style avoids them.
         let is_wanted = |record: &Record| !style.avoided_kinds.contains(&record.sent.kind);
-        if records.iter().any(|record| record.pause_ms.is_none() && is_wanted(record)) {
-            records.retain(|record| record.pause_ms.is_some() || is_wanted(record));
+        if records.iter().any(|record| record.issued_after_ms.is_none() && is_wanted(record)) {
+            records.retain(|record| record.issued_after_ms.is_some() || is_wanted(record));
         }
 
         let kinds: BTreeSet<_> = records.iter().map(|record| record.sent.kind.clone()).collect();

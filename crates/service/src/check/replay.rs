@@ -199,7 +199,9 @@ fn operation(record: &Record, form: OpForm) -> Result<ErasedOp, DataError> {
     match form {
         OpForm::Original => Ok(record.decided.op.clone()),
         OpForm::Decoded => encoding::decode::<ErasedService, _>(&record.decided.bytes),
-        OpForm::Old => Ok(record.decided.old.clone().expect("an old replica has only old records")),
+        OpForm::Old => {
+            Ok(record.decided.unmigrated.clone().expect("an old replica has only old records"))
+        }
     }
 }
 

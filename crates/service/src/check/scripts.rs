@@ -94,8 +94,7 @@ struct PlannedUpdate {
 pub struct Client {
     pub id: RequestId,
     /// The client's number, as passed to the function that generates the sample operations.
-    #[deprecated = "number"]
-    pub author: u64,
+    pub number: u64,
     pub time_ms: u64,
 }
 
@@ -226,7 +225,7 @@ impl Scripts {
                 for update in due.cloned().collect::<Vec<_>>() {
                     let id = update.id;
                     let time_ms = FIRST_TIME_MS + MODEL_PAUSE_MS * id.serial.number;
-                    let client = Client { id, author: id.client.0, time_ms };
+                    let client = Client { id, number: id.client.0, time_ms };
                     for prev in &possible_dependencies(&update, history, &views) {
                         if let Some(operation) =
                             &self.planned_operation(history, &update.step, prev, is_old)?
@@ -256,7 +255,7 @@ impl Scripts {
     ) -> Result<Vec<Record>, Failure> {
         let node = self.values.node(history, view.set)?;
         let mut records = Vec::new();
-        for operation in self.operations(&node, client.author)?.iter() {
+        for operation in self.operations(&node, client.number)?.iter() {
             let sent = SentUpdate { client: *client, prev: &view.ts, operation };
             self.add_records(history, leaders, &sent, &mut records)?;
         }
@@ -294,7 +293,7 @@ impl Scripts {
         // the operations depend on their client.
         let sessions = history.sessions_in(if self.needs_client() { view.set } else { 0 });
         let continued =
-            |last: &Arc<Record>| RequestId::in_model(last.author, last.id.serial.number + 1);
+            |last: &Arc<Record>| RequestId::in_model(last.client_number, last.id.serial.number + 1);
         let sessions: Vec<_> = sessions.map(continued).collect();
 
         for origin in history.origins().chain([ReplicaId::SEQUENCER]) {
@@ -312,8 +311,8 @@ impl Scripts {
                 FIRST_TIME_MS + self.pauses_ms.iter().cycle().take(earlier as usize).sum::<u64>();
 
             for id in sessions.iter().copied().chain([RequestId::in_model(new_client, 0)]) {
-                let client = Client { id, author: id.client.0, time_ms };
-                for operation in self.operations(&node, client.author)?.iter() {
+                let client = Client { id, number: id.client.0, time_ms };
+                for operation in self.operations(&node, client.number)?.iter() {
                     let sent = SentUpdate { client, prev: &view.ts, operation };
                     match (operation.order == Order::Causal, is_ordered) {
                         (true, false) => records.push(causal_record(history, origin, &sent)),
@@ -346,7 +345,7 @@ impl Scripts {
             ModelStep::Fixed(Request::Query(_) | Request::Tell { .. }) => None,
             ModelStep::Computed(compute) => {
                 let node = self.values.node(history, history.view_from(prev.clone()).set)?;
-                let Some(seen) = if is_old { &node.old } else { &node.variants }.first() else {
+                let Some(seen) = if is_old { &node.old } else { &node.values }.first() else {
                     return Ok(None);
                 };
                 path = seen.path.clone();
@@ -376,12 +375,12 @@ impl Scripts {
             self.values.call(path, "operations", value, || list(value, client))
         };
 
-        let new = list(samples, &node.variants[0])?;
+        let new = list(samples, &node.values[0])?;
         let old =
             old_samples.as_ref().zip(node.old.first()).map(|(samples, old)| list(samples, old));
         let old = old.transpose()?.unwrap_or_default();
 
-        let path = &node.variants[0].path;
+        let path = &node.values[0].path;
         let mut operations = Vec::new();
         for op in old {
             operations.push(self.check_sendable(path, self.migrated(path, &op)?, Some(op))?);
@@ -389,7 +388,7 @@ impl Scripts {
         for op in new {
             let operation = self.check_sendable(path, op, None)?;
             if operation.order == Order::Causal {
-                self.test_causal(&node.variants[0], &operation)?;
+                self.test_causal(&node.values[0], &operation)?;
             }
             operations.push(operation);
         }
@@ -503,7 +502,7 @@ impl Scripts {
             let leader = history.view_from(proposal[0].prev.clone());
             let has_same_value = |record: &&Arc<Record>| {
                 // A tick is alone in its proposal.
-                record.pause_ms.is_none()
+                record.issued_after_ms.is_none()
                     && record.sent.order == Order::Forced
                     && record.prev.counts().eq(leader.ts.counts())
             };
@@ -559,8 +558,8 @@ impl Scripts {
                 prev: view.ts.clone(),
                 ts: history.next_timestamp(origin, &view.ts),
                 time_ms: 0,
-                author: 0,
-                pause_ms: Some(pause_ms),
+                client_number: 0,
+                issued_after_ms: Some(pause_ms),
                 sent: Arc::clone(&operation),
                 decided: operation,
             }));
@@ -580,14 +579,14 @@ impl Scripts {
         let make = |ReachedValue { value, path, .. }: &ReachedValue| {
             self.values.call(path, name, &(), || method(value))
         };
-        let path = &node.variants[0].path;
+        let path = &node.values[0].path;
         let mut operations = Vec::new();
         if let Some(old) = node.old.first().map(make).transpose()?.flatten() {
             let migrated = self.migrated(path, &old)?;
             operations.push(self.check_storable(path, migrated, Some(old), order)?);
         }
 
-        let Some(op) = make(&node.variants[0])? else { return Ok(operations) };
+        let Some(op) = make(&node.values[0])? else { return Ok(operations) };
         if self.values.call(path, "order", &op, || ErasedService::order(&op))? != order {
             return Err(Failure::Description(format!(
                 "the {name} {op:?} has the wrong order. Return `Order::{order:?}` for it from \
@@ -614,10 +613,11 @@ impl Scripts {
         sent: &SentUpdate<'_>,
     ) -> Result<Record, Failure> {
         let node = self.values.node(history, leader.set)?;
-        let ReachedValue { value, path, .. } = &node.variants[0];
-        let Operation { op, old, order, .. } = &**sent.operation;
+        let ReachedValue { value, path, .. } = &node.values[0];
+        let Operation { op, unmigrated: old, order, .. } = &**sent.operation;
 
-        let old_so_far: Option<Vec<_>> = proposal.iter().map(|r| r.decided.old.clone()).collect();
+        let old_so_far: Option<Vec<_>> =
+            proposal.iter().map(|r| r.decided.unmigrated.clone()).collect();
         let decided = if let (Some(op), Some(so_far), Some(leader)) =
             (old, old_so_far, node.old.first())
         {
@@ -642,8 +642,8 @@ impl Scripts {
             ts: prev.with(ReplicaId::SEQUENCER, position),
             prev,
             time_ms: sent.client.time_ms,
-            author: sent.client.author,
-            pause_ms: None,
+            client_number: sent.client.number,
+            issued_after_ms: None,
             sent: Arc::clone(sent.operation),
             decided,
         };
@@ -664,7 +664,8 @@ impl Scripts {
         }
 
         self.decisions.has_accepted = true;
-        let is_new = !Arc::ptr_eq(&record.sent, &record.decided) && record.decided.old.is_none();
+        let is_new =
+            !Arc::ptr_eq(&record.sent, &record.decided) && record.decided.unmigrated.is_none();
         if is_new
             && ErasedService::fence().as_ref() != Some(op)
             && validate::<ErasedService>(op).is_ok()
@@ -694,7 +695,7 @@ impl Scripts {
         }
 
         let alone = self.values.node(history, leader.set)?;
-        let ReachedValue { value, path, .. } = &alone.variants[0];
+        let ReachedValue { value, path, .. } = &alone.values[0];
         let op = &sent.operation.op;
         // Test this only for a single earlier update, because several could cancel each other out.
         let is_given_twice = proposal.len() == 1
@@ -723,8 +724,8 @@ fn causal_record(history: &History, origin: ReplicaId, sent: &SentUpdate<'_>) ->
         prev: sent.prev.clone(),
         ts: history.next_timestamp(origin, sent.prev),
         time_ms: sent.client.time_ms,
-        author: sent.client.author,
-        pause_ms: None,
+        client_number: sent.client.number,
+        issued_after_ms: None,
         sent: Arc::clone(sent.operation),
         decided: Arc::clone(sent.operation),
     }
@@ -734,7 +735,7 @@ fn causal_record(history: &History, origin: ReplicaId, sent: &SentUpdate<'_>) ->
 /// recorded it yet.
 pub fn duplicates(history: &History) -> impl Iterator<Item = Record> {
     let originals =
-        history.updates().filter(|first| !first.is_ordered() && first.pause_ms.is_none());
+        history.updates().filter(|first| !first.is_ordered() && first.issued_after_ms.is_none());
     originals.flat_map(move |first| {
         let has_record = move |at| history.records().any(|r| r.id == first.id && r.origin == at);
         history.origins().filter(move |at| !has_record(*at)).map(move |origin| Record {

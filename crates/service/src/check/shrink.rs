@@ -90,19 +90,23 @@ fn rebuild(
         let duplicate_id = pairs().find(|(prior, _)| prior.id == record.id).map(|(_, new)| new.id);
         let candidates = if let Some(id) = duplicate_id {
             duplicates(shorter).filter(|new| new.id == id).collect()
-        } else if let Some(pause_ms) = record.pause_ms {
+        } else if let Some(pause_ms) = record.issued_after_ms {
             // An expiry or a tick, which a replica issues without a client.
             scripts.replica_updates(shorter, &view, &[pause_ms])?
         } else {
             let earlier = originals.iter().filter(|prior| is_own(prior)).count() as u64;
-            let id =
-                if has_short_ids { RequestId::in_model(record.author, earlier) } else { record.id };
-            let client = Client { id, author: record.author, time_ms: record.time_ms };
+            let id = if has_short_ids {
+                RequestId::in_model(record.client_number, earlier)
+            } else {
+                record.id
+            };
+            let client = Client { id, number: record.client_number, time_ms: record.time_ms };
             scripts.client_updates(shorter, &client, &view, slice::from_ref(&view))?
         };
 
         let similarity = |new: &Record| {
-            let has_same_version = new.sent.old.is_some() == record.sent.old.is_some();
+            let has_same_version =
+                new.sent.unmigrated.is_some() == record.sent.unmigrated.is_some();
             let has_same_decision = new.decided.bytes == record.decided.bytes;
             let has_same_op = new.sent.bytes == record.sent.bytes;
             (has_same_version, has_same_op, has_same_decision, new.origin == record.origin)
@@ -120,7 +124,7 @@ fn rebuild(
     let all = shorter.view_from(shorter.timestamp_of(shorter.all()));
     let client = Client {
         id: RequestId::in_model(UNUSED_CLIENT, 0),
-        author: UNUSED_CLIENT,
+        number: UNUSED_CLIENT,
         time_ms: FIRST_TIME_MS,
     };
     for record in shorter.records() {

@@ -22,7 +22,7 @@ pub fn find<'a>(subject: &Subject, paths: impl Iterator<Item = &'a Path>) -> BTr
     let mut limits = BTreeSet::new();
     for events in paths.map(Path::events) {
         let [Event::Apply(first), Event::Apply(second)] = &events[..] else { continue };
-        if first.pause_ms.or(second.pause_ms).is_some() {
+        if first.issued_after_ms.or(second.issued_after_ms).is_some() {
             continue;
         }
 

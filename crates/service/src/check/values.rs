@@ -131,8 +131,7 @@ pub struct Findings {
 pub struct Node {
     /// The distinct values that different orders lead to. There is at least one, and all give the same
     /// answers.
-    #[deprecated = "values"]
-    pub variants: Vec<ReachedValue>,
+    pub values: Vec<ReachedValue>,
     /// The values of the earlier version, if all records come from that version.
     pub old: Vec<ReachedValue>,
     pub answers: Vec<ErasedAnswer>,
@@ -210,7 +209,7 @@ impl Values {
             return Ok(());
         }
 
-        let first = &node.variants[0];
+        let first = &node.values[0];
         for named in &self.properties {
             if matches!(named.1, Property::Finally(_) | Property::Reference(_)) {
                 self.check_property(named, first)?;
@@ -251,7 +250,7 @@ impl Values {
 
     /// Returns the values after a set of records, which must be causally closed.
     pub fn node(&mut self, history: &History, set: RecordSet) -> Result<Rc<Node>, Failure> {
-        let key = history.key_of(set);
+        let key = history.set_hash(set);
         if let Some(node) = self.recent.get(&key).or_else(|| self.nodes.get(&key)) {
             return Ok(Rc::clone(node));
         }
@@ -270,7 +269,7 @@ impl Values {
     fn compute_in_one_order(&mut self, history: &History, set: RecordSet) -> Result<Node, Failure> {
         let candidates = || history.records_in(history.maximal_records(set)).rev();
         let is_cached =
-            |(bit, _): &(RecordSet, _)| self.recent.contains_key(&history.key_of(set & !bit));
+            |(bit, _): &(RecordSet, _)| self.recent.contains_key(&history.set_hash(set & !bit));
         let last = candidates().find(is_cached).or_else(|| candidates().next());
         let (bit, record) = last.expect("the empty set does not count as confluent");
 
@@ -327,10 +326,10 @@ impl Values {
         let has_new_kinds =
             is_thorough && is_exhaustive && self.findings.early_kinds.insert(kinds.collect());
         if has_new_kinds || self.findings.early.len() < EARLY_VALUES {
-            self.findings.early.push((node.variants[0].path.clone(), node.answers.clone()));
+            self.findings.early.push((node.values[0].path.clone(), node.answers.clone()));
         }
 
-        let has_one_value = is_exhaustive && node.variants.len() == 1 && node.old.is_empty();
+        let has_one_value = is_exhaustive && node.values.len() == 1 && node.old.is_empty();
         if has_one_value && set != 0 && !is_thorough && self.confluent.len() < CONFLUENT_MAX {
             self.confluent.insert(key);
         }
@@ -391,12 +390,12 @@ impl Values {
         let record = event.record().expect("a set grows by a record");
         let form = if is_thorough { OpForm::Decoded } else { OpForm::Original };
         let restarted = if is_thorough { before.restarted.as_ref() } else { None };
-        for reached in before.variants.iter().chain(restarted).filter(|v| v.can_receive(record)) {
+        for reached in before.values.iter().chain(restarted).filter(|v| v.can_receive(record)) {
             let next = self.after(reached, event.clone(), form)?;
             self.add_value(node, next, is_thorough)?;
         }
 
-        if record.decided.old.is_some() {
+        if record.decided.unmigrated.is_some() {
             for reached in &before.old {
                 let next = self.after(reached, event.clone(), OpForm::Old)?;
                 if node.old.len() < VALUES_MAX
@@ -442,7 +441,7 @@ impl Values {
         reached: ReachedValue,
         is_thorough: bool,
     ) -> Result<(), Failure> {
-        let is_known = node.variants.iter().any(|known| known.subsumes(&reached));
+        let is_known = node.values.iter().any(|known| known.subsumes(&reached));
         if is_known && !is_thorough {
             return Ok(());
         }
@@ -471,8 +470,8 @@ impl Values {
         }
 
         let values_max = if self.mode == Mode::Random { RANDOM_VALUES_MAX } else { VALUES_MAX };
-        if node.variants.len() < values_max {
-            node.variants.push(reached);
+        if node.values.len() < values_max {
+            node.values.push(reached);
         } else if self.mode == Mode::Exhaustive {
             self.findings.notes.insert(
                 "Some updates lead to more than 64 unequal values with equal answers. Further updates were \
@@ -486,7 +485,7 @@ impl Values {
     fn compare_answers(&self, node: &mut Node, reached: &ReachedValue) -> Result<(), Failure> {
         let answers = watch(&reached.path, "answer", || self.subject.answers(&reached.value));
         let answers = answers.map_err(|reason| self.failure(&reached.path, reason))?;
-        let Some(first) = node.variants.first() else {
+        let Some(first) = node.values.first() else {
             node.answers = answers;
             return Ok(());
         };
@@ -507,7 +506,7 @@ impl Values {
     /// The search continues after a difference, because a wrong answer in a longer history would tell more
     /// about the cause.
     fn audit(&mut self, node: &Node, reached: &ReachedValue) {
-        let Some(first) = node.variants.first() else { return };
+        let Some(first) = node.values.first() else { return };
         let events = reached.path.events();
         let records = || events.iter().filter_map(Event::record);
         let shortest = &mut self.findings.divergence;
@@ -536,8 +535,8 @@ impl Values {
     ) -> Result<(), Failure> {
         let each = history.records_in(set).map(|(_, record)| record.ts.clone());
         for ts in each.chain((set.count_ones() > 1).then(|| history.timestamp_of(set))) {
-            for index in 0..node.variants.len() {
-                let before = &node.variants[index];
+            for index in 0..node.values.len() {
+                let before = &node.values[index];
                 let settled = self.after(before, Event::Settle(ts.clone()), OpForm::Original)?;
                 if !is_same(&settled.value, &before.value) {
                     self.settles = true;
@@ -550,7 +549,7 @@ impl Values {
 
     /// Tests that the value and the answers survive their encoding.
     fn test_encoding(&self, node: &mut Node) -> Result<(), Failure> {
-        let first = node.variants[0].clone();
+        let first = node.values[0].clone();
         let restarted = self.after(&first, Event::Restart, OpForm::Original)?;
         self.compare_answers(node, &restarted)?;
 
@@ -568,7 +567,7 @@ impl Values {
     /// because only linearizable reads and leaders send it.
     fn test_fence(&self, history: &History, set: RecordSet, node: &Node) -> Result<(), Failure> {
         let Some(fence) = ErasedService::fence() else { return Ok(()) };
-        let first = &node.variants[0];
+        let first = &node.values[0];
         let fence = Operation::new(fence, None, Order::Forced);
         let fence = Arc::new(fence.map_err(|reason| self.failure(&first.path, reason.into()))?);
 
@@ -579,8 +578,8 @@ impl Values {
             ts: prev.with(ReplicaId::SEQUENCER, prev.ordered() + 1),
             prev,
             time_ms: 0,
-            author: 0,
-            pause_ms: None,
+            client_number: 0,
+            issued_after_ms: None,
             sent: Arc::clone(&fence),
             decided: fence,
         });
@@ -603,7 +602,7 @@ impl Values {
         after: &[ErasedAnswer],
     ) -> Result<(), Failure> {
         let op = &record.decided.op;
-        let path = before.variants[0].path.then(Event::Apply(Arc::clone(record)));
+        let path = before.values[0].path.then(Event::Apply(Arc::clone(record)));
         let is_declined = record.is_ordered() && reason_to_decline::<ErasedService>(op).is_some();
 
         for (query, (old, new)) in self.subject.queries.iter().zip(before.answers.iter().zip(after))

@@ -177,9 +177,9 @@ impl Store {
         let mut changes = so_far.iter().flat_map(StoreOp::changes).rev();
         match changes.find(|change| change.changed_keys().contains(key)) {
             Some(last) => KeyState::after(last),
-            None => {
-                Some(self.content(key).map_or_else(KeyState::default, |row| KeyState::new(&row)))
-            }
+            None => Some(
+                self.visible_row(key).map_or_else(KeyState::default, |row| KeyState::new(&row)),
+            ),
         }
     }
 }

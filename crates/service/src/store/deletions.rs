@@ -116,14 +116,12 @@ impl Store {
     }
 
     /// Returns the row of a key without the changes that tombstones hide, or `None` if nothing is left.
-    #[deprecated = "visible_row"]
-    pub(super) fn content(&self, key: &str) -> Option<Cow<'_, KeyRow>> {
+    pub(super) fn visible_row(&self, key: &str) -> Option<Cow<'_, KeyRow>> {
         self.visible(key, self.keys.rows.get(key)?)
     }
 
     /// Returns the keys in a range, each with its [`Store::visible_row`].
-    #[deprecated = "visible_rows"]
-    pub(super) fn contents(
+    pub(super) fn visible_rows(
         &self,
         keys: (Bound<String>, Bound<String>),
     ) -> impl Iterator<Item = (String, Cow<'_, KeyRow>)> {
@@ -302,7 +300,7 @@ impl Serialize for VisibleStore<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Store { collections: Collections { counters, sets, maps, lists }, marks, .. } = self.0;
         let entries =
-            self.0.contents((Bound::Unbounded, Bound::Unbounded)).map(|(key, key_row)| {
+            self.0.visible_rows((Bound::Unbounded, Bound::Unbounded)).map(|(key, key_row)| {
                 let rows = key_row.tallies.as_ref().map(|stats| {
                     (
                         counters.serialized(

@@ -77,7 +77,7 @@ impl Store {
         after: Option<Rank>,
         limit: Option<u32>,
     ) -> Elements {
-        let Some(key_row) = self.content(key) else { return Elements::default() };
+        let Some(key_row) = self.visible_row(key) else { return Elements::default() };
         let all = key_row.text.ranks().map(Some).zip(key_row.text.values());
         let values = all.filter(|(rank, _)| *rank > after).map(|(rank, timed)| {
             (ElementCursor::Value(rank), timed.value.clone().into(), timed.ttl_ms)

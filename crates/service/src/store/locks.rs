@@ -91,7 +91,7 @@ impl Store {
     /// Returns the queue of a key after the earlier operations of the same proposal.
     pub(super) fn queue(&self, so_far: &[StoreOp], key: &str) -> LockQueue {
         let mut queue =
-            self.content(key).map_or_else(LockQueue::default, |row| LockQueue::new(&row));
+            self.visible_row(key).map_or_else(LockQueue::default, |row| LockQueue::new(&row));
 
         let changes = so_far.iter().flat_map(StoreOp::changes);
         for change in changes.filter(|change| change.changed_keys().contains(key)) {

@@ -645,7 +645,7 @@ impl Service for Store {
         match query {
             StoreQuery::Get(key) => StoreAnswer::Value(self.value(key)),
             StoreQuery::Lookup(key) => {
-                let values = self.content(key).map(|key_row| self.values(key, &key_row));
+                let values = self.visible_row(key).map(|key_row| self.values(key, &key_row));
                 StoreAnswer::Values(values.unwrap_or_default())
             }
             // Without tombstones, every stored key is visible, so no value has to be read.
@@ -654,16 +654,16 @@ impl Service for Store {
                 StoreAnswer::Keys(page.take(keys, String::len))
             }
             StoreQuery::Keys(page) => {
-                let keys = self.contents(page.keys()).map(|(key, _)| key);
+                let keys = self.visible_rows(page.keys()).map(|(key, _)| key);
                 StoreAnswer::Keys(page.take(keys, String::len))
             }
             StoreQuery::Entries(page) => {
-                let rows = self.contents(page.keys());
+                let rows = self.visible_rows(page.keys());
                 let entries = rows.map(|(key, row)| (key.clone(), self.values(&key, &row)));
                 StoreAnswer::Entries(page.take(entries, entry_bytes))
             }
             StoreQuery::Scan(page) => {
-                let items = self.contents(page.keys()).map(|(key, row)| self.item(&key, &row));
+                let items = self.visible_rows(page.keys()).map(|(key, row)| self.item(&key, &row));
                 StoreAnswer::Items(page.take(items, Item::bytes))
             }
             StoreQuery::Read(keys) => StoreAnswer::Items(self.read(keys)),
@@ -859,7 +859,7 @@ impl Store {
         let mut items = Vec::new();
         let mut bytes = 0;
         for key in BTreeSet::from_iter(keys) {
-            let Some(key_row) = self.content(key) else { continue };
+            let Some(key_row) = self.visible_row(key) else { continue };
             let item = self.item(key, &key_row);
             let is_full = bytes > WHOLE_BYTES_MAX;
             bytes += item.bytes() as i128;
@@ -884,7 +884,7 @@ impl Store {
 
     /// Returns the single value that answers a [`StoreQuery::Get`].
     fn value(&self, key: &str) -> Option<StoreValue> {
-        let key_row = self.content(key)?;
+        let key_row = self.visible_row(key)?;
 
         // Take the latest ordinary value. Without one, index 0 is the holder of the lock, because the places
         // in a queue sort after all ordinary values.
@@ -928,7 +928,7 @@ impl Store {
     }
 
     fn elements(&self, ElementPage { key, after, limit }: &ElementPage) -> Elements {
-        let stats = self.content(key).and_then(|key_row| key_row.tallies.clone());
+        let stats = self.visible_row(key).and_then(|key_row| key_row.tallies.clone());
         let stats = stats.unwrap_or_default();
         let KeyStats { set, map, list, .. } = &*stats;
         let Collections { sets, maps, lists, .. } = &self.collections;

@@ -85,14 +85,16 @@ impl Store {
             Keys::One(key) => Some(key),
             Keys::Prefix(_) => None,
         });
-        let with_digest = |key| Some((key, self.content(key)?.digest_if_expiring()?));
+        let with_digest = |key| Some((key, self.visible_row(key)?.digest_if_expiring()?));
         BTreeSet::from_iter(keys).into_iter().filter_map(with_digest).collect()
     }
 
     /// Remembers those of the [renewable](Store::renewable) keys that the update has not changed.
     pub(super) fn note_renewals(&mut self, update: RequestId, before: Vec<(&str, u64)>) {
         for (key, digest) in before {
-            if self.content(key).and_then(|key_row| key_row.digest_if_expiring()) == Some(digest) {
+            if self.visible_row(key).and_then(|key_row| key_row.digest_if_expiring())
+                == Some(digest)
+            {
                 self.renewals.insert(update, key);
             }
         }
@@ -153,7 +155,7 @@ impl DraftAnswer<'_> {
 
             // A deletion leaves the values that its client had not seen.
             let survivors =
-                self.store.contents(Page { prefix: part.into(), ..Page::default() }.keys());
+                self.store.visible_rows(Page { prefix: part.into(), ..Page::default() }.keys());
             for (key, _) in survivors.take_while(|(key, _)| is_copied(key)) {
                 self.reserve(key.len())?;
                 keys.insert(key);
@@ -161,7 +163,7 @@ impl DraftAnswer<'_> {
         }
 
         for key in keys {
-            if let Some(key_row) = self.store.content(&key) {
+            if let Some(key_row) = self.store.visible_row(&key) {
                 let (item, bytes) = self.fit_item(self.store.item(&key, &key_row));
                 self.reserve(bytes)?;
                 self.changes.items.push(item);
@@ -182,7 +184,7 @@ impl DraftAnswer<'_> {
         let page = Page { prefix: prefix.into(), after: after.clone(), limit: None };
         let (store, start) = (self.store, self.bytes);
 
-        for (key, key_row) in store.contents(page.keys()) {
+        for (key, key_row) in store.visible_rows(page.keys()) {
             if self.bytes - start >= PAGE_BYTES {
                 return after;
             }

@@ -69,8 +69,8 @@ impl Writer {
         self.writes_at = cluster.now + self.random.pick(&PAUSES_MS) * 1_000;
     }
 
-    /// Tells the oracle that an acknowledged write must have replaced the values of `latest`. A checked update
-    /// that was retried after a timeout is exempt.
+    /// Tells the oracle that an acknowledged write must have replaced the values of `latest`. A checked
+    /// update that was retried after a timeout is exempt.
     fn on_success(&mut self, cluster: &mut Replicas, oracle: &mut Oracle, tag: u32, latest: Tags) {
         let attempts = self.connection.update_attempts();
         if !attempts.is_checked || !attempts.have_overlapped {

@@ -58,7 +58,7 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
     client.catch_up().map_err(|error| to_cli_error(&error))?;
 
     let bar = Bar::new();
-    bar.begin_without_end("exporting");
+    bar.begin_without_total("exporting");
     let output = BufWriter::new(bar.counting_writes(io::stdout().lock()));
     let result = export::export(&args.prefix, |query| client.query(query), output);
     bar.clear();
@@ -124,7 +124,7 @@ impl ClusterArgs {
 
 fn open(path: &Path, bar: &Bar) -> io::Result<Box<dyn Read>> {
     if path == Path::new("-") {
-        bar.begin_without_end("importing");
+        bar.begin_without_total("importing");
         return Ok(Box::new(io::stdin()));
     }
 

@@ -53,8 +53,7 @@ const VERIFY_BUFFER_BYTES: usize = 256 << 10;
 
 /// An immutable file of the tree, with its expected checksum.
 #[derive(Clone, Debug)]
-#[deprecated = "ListedFile"]
-pub struct Listed {
+pub struct ListedFile {
     /// The path inside the directory of the tree.
     pub name: String,
     pub checksum: u128,
@@ -64,12 +63,12 @@ pub struct Listed {
 #[derive(Default)]
 pub struct List {
     /// The sorted runs, newest first. Each lists its files in key order.
-    pub runs: Vec<Vec<Listed>>,
-    pub blobs: Vec<Listed>,
+    pub runs: Vec<Vec<ListedFile>>,
+    pub blobs: Vec<ListedFile>,
 }
 
 impl List {
-    pub fn into_files(self) -> Vec<Listed> {
+    pub fn into_files(self) -> Vec<ListedFile> {
         self.runs.into_iter().flatten().chain(self.blobs).collect()
     }
 }
@@ -92,7 +91,7 @@ pub struct TreeFiles {
     is_replaced: AtomicBool,
 }
 
-impl Listed {
+impl ListedFile {
     pub fn new(folder: &str, number: u64, checksum: u128) -> Self {
         Self { name: format!("{folder}/{number}"), checksum }
     }
@@ -188,7 +187,7 @@ impl TreeFiles {
     }
 
     /// Reads [`CURRENT`], and returns the version number and the file of the list that it points to.
-    pub fn current(&self) -> Result<(u64, Listed), StorageError> {
+    pub fn current(&self) -> Result<(u64, ListedFile), StorageError> {
         let path = self.directory.join(CURRENT);
         let bytes = fs::read(&path).map_err(|error| unreadable(&path, error))?;
 
@@ -197,12 +196,12 @@ impl TreeFiles {
             return Err(damaged(&path, "it is too short").into());
         };
         let number = u64::from_le_bytes(number);
-        Ok((number, Listed::list(number, u128::from_le_bytes(checksum))))
+        Ok((number, ListedFile::list(number, u128::from_le_bytes(checksum))))
     }
 
     /// Verifies or repairs the list of files and [`CURRENT`], and returns the list. No other thread may write
     /// meanwhile.
-    pub fn repair_list(&self) -> Result<Listed, StorageError> {
+    pub fn repair_list(&self) -> Result<ListedFile, StorageError> {
         let named = self.current().and_then(|(_, list)| self.try_repair(&list).map(|_| list));
         let Err(StorageError::Unreadable(failure)) = named else { return named };
 
@@ -218,7 +217,7 @@ impl TreeFiles {
             let reason = format!("{} names a list of files: {failure}", path.display());
             return Err(ReadFailure::new(reason).into());
         };
-        let list = Listed::list(number, parity.checksum());
+        let list = ListedFile::list(number, parity.checksum());
         self.try_repair(&list)?;
 
         let content = [&number.to_le_bytes()[..], &list.checksum.to_le_bytes(), &[0]].concat();
@@ -228,13 +227,13 @@ impl TreeFiles {
     }
 
     /// Returns the files in a verified list, without opening the tree.
-    pub fn read_list(&self, list: &Listed) -> Result<List, StorageError> {
+    pub fn read_list(&self, list: &ListedFile) -> Result<List, StorageError> {
         let path = self.directory.join(&list.name);
         parse_list(&path).ok_or_else(|| io_error("read it", &path)(ErrorKind::Interrupted.into()))
     }
 
     /// Prepares for opening the tree: moves foreign files away, and checks that each file is the listed one.
-    pub fn prepare_start(&self, listed: &[Listed]) -> Result<(), StorageError> {
+    pub fn prepare_start(&self, listed: &[ListedFile]) -> Result<(), StorageError> {
         for folder in [INDEX_FOLDER, BLOB_FOLDER] {
             let path = self.directory.join(folder);
             fs::create_dir_all(&path).map_err(io_error("make it", &path))?;
@@ -281,7 +280,7 @@ impl TreeFiles {
     // ---- parity ----
 
     /// Writes the parity of those files that are new, and of the list.
-    pub fn protect<'a>(&self, files: impl Iterator<Item = &'a Listed>) {
+    pub fn protect<'a>(&self, files: impl Iterator<Item = &'a ListedFile>) {
         let list = self.current().ok().map(|(_, list)| list);
         for file in list.into_iter().chain(files.cloned()) {
             let is_new = lock(&self.protected).insert(file.name.clone());
@@ -309,7 +308,7 @@ impl TreeFiles {
     }
 
     /// Reads a file and its parity, and repairs either one from the other.
-    pub fn scrub(&self, file: &Listed) -> Result<(), StorageError> {
+    pub fn scrub(&self, file: &ListedFile) -> Result<(), StorageError> {
         if !self.open_with_parity(file).is_some_and(|(data, parity)| parity.is_intact(&data)) {
             self.repair(file)?;
             self.write_parity(file);
@@ -318,7 +317,7 @@ impl TreeFiles {
     }
 
     /// Compares a file with its checksum, and returns whether it had to be repaired.
-    pub fn repair(&self, file: &Listed) -> Result<bool, StorageError> {
+    pub fn repair(&self, file: &ListedFile) -> Result<bool, StorageError> {
         if let Some(known) = lock(&self.damage).get(&file.name) {
             return Err(known.clone().into());
         }
@@ -333,7 +332,7 @@ impl TreeFiles {
     /// Repairs files as far as possible. [`TreeFiles::damage`] reports the others.
     pub fn repair_each<'a>(
         &self,
-        files: impl IntoIterator<Item = &'a Listed>,
+        files: impl IntoIterator<Item = &'a ListedFile>,
     ) -> Result<(), StorageError> {
         for file in files {
             match self.repair(file) {
@@ -344,7 +343,7 @@ impl TreeFiles {
         Ok(())
     }
 
-    fn try_repair(&self, file: &Listed) -> Result<bool, StorageError> {
+    fn try_repair(&self, file: &ListedFile) -> Result<bool, StorageError> {
         let _repairing = lock(&self.repairing);
         self.check_current()?;
 
@@ -401,7 +400,7 @@ impl TreeFiles {
         );
     }
 
-    fn verify(&self, file: &Listed) -> Result<(), StorageError> {
+    fn verify(&self, file: &ListedFile) -> Result<(), StorageError> {
         let path = self.directory.join(&file.name);
         let mut buffer = vec![0; VERIFY_BUFFER_BYTES];
         let mut hash = Xxh3::new();
@@ -417,7 +416,7 @@ impl TreeFiles {
     }
 
     /// Writes the parity of a file. If that fails, for example on a full disk, the next scrub retries.
-    fn write_parity(&self, file: &Listed) {
+    fn write_parity(&self, file: &ListedFile) {
         let path = self.parity_path(&file.name);
         let _ = fs::create_dir(self.directory.join(PARITY_FOLDER));
         let data = File::open(self.directory.join(&file.name));
@@ -430,11 +429,11 @@ impl TreeFiles {
         }
     }
 
-    fn open_with_parity(&self, file: &Listed) -> Option<(File, Parity)> {
+    fn open_with_parity(&self, file: &ListedFile) -> Option<(File, Parity)> {
         File::open(self.directory.join(&file.name)).ok().zip(self.open_parity(file))
     }
 
-    fn open_parity(&self, file: &Listed) -> Option<Parity> {
+    fn open_parity(&self, file: &ListedFile) -> Option<Parity> {
         Parity::open(&self.parity_path(&file.name))
             .filter(|parity| parity.checksum() == file.checksum)
     }
@@ -463,7 +462,11 @@ fn parse_list(path: &Path) -> Option<List> {
 }
 
 /// Parses a count and that many file entries. Each entry ends with `skipped_bytes` that are not needed here.
-fn parse_entries(from: &mut impl Read, folder: &str, skipped_bytes: usize) -> Option<Vec<Listed>> {
+fn parse_entries(
+    from: &mut impl Read,
+    folder: &str,
+    skipped_bytes: usize,
+) -> Option<Vec<ListedFile>> {
     let count = u32::from_le_bytes(take(from)?);
     let mut files = Vec::new();
     for _ in 0..count {
@@ -471,7 +474,7 @@ fn parse_entries(from: &mut impl Read, folder: &str, skipped_bytes: usize) -> Op
         let _checksum_kind = take::<1>(from)?;
         let checksum = u128::from_le_bytes(take(from)?);
         from.read_exact(&mut vec![0; skipped_bytes]).ok()?;
-        files.push(Listed::new(folder, number, checksum));
+        files.push(ListedFile::new(folder, number, checksum));
     }
     Some(files)
 }

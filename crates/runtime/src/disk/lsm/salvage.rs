@@ -5,7 +5,7 @@
 //! of a large row (a *blob*) in a separate file.
 
 use super::{
-    files::{Listed, TreeFiles, is_damage},
+    files::{ListedFile, TreeFiles, is_damage},
     view::{blob_location, read_blob},
 };
 use chinwag_node::storage::{
@@ -49,7 +49,7 @@ type Items<'a> = Box<dyn DoubleEndedIterator<Item = (Vec<u8>, InternalValue)> + 
 
 /// Finds the intact rows and the lost key ranges in `runs`, which are ordered newest first. A *run* is a list
 /// of files in key order. Unwinds on a read error other than corruption.
-pub fn salvage(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> SurvivingRows {
+pub fn salvage(files: &Arc<TreeFiles>, runs: &[Vec<ListedFile>]) -> SurvivingRows {
     let mut blocks =
         IntactBlocks { files: Arc::clone(files), runs: Vec::new(), lost_blobs: Vec::new() };
     let mut lost = Vec::new();
@@ -70,7 +70,7 @@ pub fn salvage(files: &Arc<TreeFiles>, runs: &[Vec<Listed>]) -> SurvivingRows {
 
 impl IntactBlocks {
     /// Returns the intact blocks of a run, and the key ranges that its damaged blocks may have held.
-    fn find_spans(&self, run: &[Listed]) -> (Vec<Span>, KeyRanges) {
+    fn find_spans(&self, run: &[ListedFile]) -> (Vec<Span>, KeyRanges) {
         let mut spans: Vec<Span> = Vec::new();
         let mut gaps = Vec::new();
         let mut next_key = vec![0];

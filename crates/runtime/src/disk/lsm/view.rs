@@ -4,7 +4,7 @@
 //! of a large row (a *blob*) in a separate file. An *ingestion* writes one checkpoint into the tree.
 
 use super::{
-    files::{BLOB_FOLDER, INDEX_FOLDER, Listed, TreeFiles},
+    files::{BLOB_FOLDER, INDEX_FOLDER, ListedFile, TreeFiles},
     lock, system_error,
 };
 use chinwag_node::storage::StorageError;
@@ -49,8 +49,8 @@ pub struct View {
     range: Box<dyn Fn(Range<Vec<u8>>) -> Items + Send + Sync>,
     files: Arc<TreeFiles>,
     /// The files with the keys and the small rows, in the order of their first keys.
-    index: Vec<(KeyRange, Listed)>,
-    blobs: BTreeMap<u64, Listed>,
+    index: Vec<(KeyRange, ListedFile)>,
+    blobs: BTreeMap<u64, ListedFile>,
     pub index_bytes: u64,
     pub blob_bytes: u64,
     /// Key ranges that hold only tombstones and were slow to scan. Later scans skip them.
@@ -83,14 +83,14 @@ impl View {
         };
 
         let listed =
-            |file: &Table| Listed::new(INDEX_FOLDER, file.id(), file.checksum().into_u128());
+            |file: &Table| ListedFile::new(INDEX_FOLDER, file.id(), file.checksum().into_u128());
         let mut index: Vec<_> = version
             .iter_tables()
             .map(|file| (file.metadata.key_range.clone(), listed(file)))
             .collect();
         index.sort_by_key(|(keys, _)| keys.min().clone());
         let blobs = version.blob_files.iter().map(|file| {
-            (file.id(), Listed::new(BLOB_FOLDER, file.id(), file.checksum().into_u128()))
+            (file.id(), ListedFile::new(BLOB_FOLDER, file.id(), file.checksum().into_u128()))
         });
 
         Arc::new(Self {
@@ -117,7 +117,7 @@ impl View {
         })
     }
 
-    pub fn listed(&self) -> impl Iterator<Item = &Listed> {
+    pub fn listed(&self) -> impl Iterator<Item = &ListedFile> {
         self.index.iter().map(|(_, file)| file).chain(self.blobs.values())
     }
 
@@ -131,7 +131,7 @@ impl View {
     /// with a [`ReadFailure`] if a repair fails or no suspect is left.
     fn read<'a, T>(
         &self,
-        mut suspects: impl Iterator<Item = &'a Listed>,
+        mut suspects: impl Iterator<Item = &'a ListedFile>,
         mut read: impl FnMut() -> lsm_tree::Result<T>,
     ) -> T {
         let error = loop {
@@ -165,7 +165,7 @@ impl View {
         &self,
         first: &[u8],
         last: &[u8],
-    ) -> impl DoubleEndedIterator<Item = &Listed> {
+    ) -> impl DoubleEndedIterator<Item = &ListedFile> {
         let overlaps = move |keys: &KeyRange| **keys.min() <= *last && *first <= **keys.max();
         self.index.iter().filter(move |(keys, _)| overlaps(keys)).map(|(_, file)| file)
     }

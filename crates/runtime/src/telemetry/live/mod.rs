@@ -29,8 +29,8 @@ pub const WANTED_FOR: Duration = Duration::from_secs(5);
 /// The minimum interval between snapshots.
 pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A function that describes a replica's value in a short text. It runs on the replica's thread, so it must be
-/// fast and must not panic.
+/// A function that describes a replica's value in a short text. It runs on the replica's thread, so it must
+/// be fast and must not panic.
 pub type DescribeValue = fn(&ErasedService) -> String;
 
 /// The latest snapshot, shared between the thread of the replica and that of the HTTP server.

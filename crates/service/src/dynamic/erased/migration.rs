@@ -79,8 +79,7 @@ impl EarlierVersion {
     }
 
     /// Returns the vtable that decodes the data: that of the earlier version, or of a later, compatible one.
-    #[deprecated = "vtable"]
-    pub fn table(&self) -> &'static ServiceVTable {
+    pub fn vtable(&self) -> &'static ServiceVTable {
         self.table
     }
 
@@ -108,7 +107,7 @@ impl EarlierVersion {
 
     /// Decodes and migrates an operation, and returns it with the remaining bytes.
     pub fn take_op<'a>(&self, bytes: &'a [u8], origin: Origin) -> Taken<'a, ErasedOp> {
-        let (op, rest) = self.table().take(bytes, origin)?;
+        let (op, rest) = self.vtable().take(bytes, origin)?;
         Ok((self.migrate_op(op)?, rest))
     }
 
@@ -118,7 +117,7 @@ impl EarlierVersion {
         bytes: &'a [u8],
         origin: Origin,
     ) -> Taken<'a, Option<ErasedQuery>> {
-        let (query, rest) = self.table().take(bytes, origin)?;
+        let (query, rest) = self.vtable().take(bytes, origin)?;
         Ok((self.migrate_query(query)?, rest))
     }
 

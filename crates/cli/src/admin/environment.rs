@@ -24,8 +24,7 @@ use std::{
 };
 
 /// The real [`Environment`] of an operator's command, with the system's clock, network and terminal.
-#[deprecated = "AdminEnvironment"]
-pub struct Terminal {
+pub struct AdminEnvironment {
     config: Config,
     /// How long to wait for each reply.
     wait: Duration,
@@ -39,7 +38,7 @@ pub struct Terminal {
 
 /// Asks the cluster for its current members. `wait` is the timeout for each address.
 pub fn fetch_cluster_view(config: &Config, wait: Duration) -> Result<ClusterView, CliError> {
-    Ok(ClusterView::fetch(&mut Terminal::new(config.clone(), wait, /* yes */ false))?)
+    Ok(ClusterView::fetch(&mut AdminEnvironment::new(config.clone(), wait, /* yes */ false))?)
 }
 
 /// Checks that the key ring is the operator's, so that a command fails before it asks or does anything.
@@ -50,7 +49,7 @@ pub fn check_keys(config: &Config) -> Result<(), CommandError> {
         .map_err(|reason| CommandError::new(exit::USAGE, format!("--keys: {reason}")))
 }
 
-impl Terminal {
+impl AdminEnvironment {
     /// Reads the config file that the options name. With `yes`, the command asks for no confirmation.
     pub fn open(args: &StatusArgs, yes: bool) -> Result<Self, CliError> {
         let config = config_with(&args.config, args.keys.as_ref())?;
@@ -64,7 +63,7 @@ impl Terminal {
     }
 }
 
-impl Environment for Terminal {
+impl Environment for AdminEnvironment {
     fn config(&self) -> &Config {
         &self.config
     }
