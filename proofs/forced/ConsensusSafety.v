@@ -403,7 +403,7 @@ Proof.
       injection X. auto.
 Qed.
 
-(** The same without a vote. *)
+(** A variant of the previous lemma, without a vote. *)
 Lemma plain_inv s i v l : Inv s -> next SEQ (rms s i) v l ->
   let s' := changes s i (CLog v l) (seats s i) [] in
   (forall r, In r l -> In r (made s) \/ r_org r < nR /\ shaped SEQ r /\ (is_ordered r = true -> elect s r)) -> Inv s'.

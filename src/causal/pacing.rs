@@ -73,7 +73,7 @@ impl Pacing<'_> {
         replica.log.count_between(known, &replica.replica_ts) > self.limits.batch_lag
     }
 
-    /// Returns the part of the records in `upto` that one step may remove from the log.
+    /// Returns the timestamp up to which one step may discard records. It is at most `upto`.
     pub fn discardable_part<S: Service>(
         &self,
         upto: &Timestamp,
@@ -82,7 +82,7 @@ impl Pacing<'_> {
         replica.log.limit_discard(upto, self.limits.discard_records, self.limits.discard_bytes)
     }
 
-    /// Returns whether the log does not fit into a message with this number of records.
+    /// Returns whether the log exceeds `records_max` records, or the byte limit of a gossip message.
     pub(crate) fn is_long<S: Service>(&self, replica: &Replica<S>, records_max: usize) -> bool {
         replica.log.len() > records_max || replica.log.bytes() > self.limits.gossip_bytes
     }

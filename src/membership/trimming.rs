@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl ReplicaNode {
-    /// Returns the part of the records in `wanted` that the replica may remove from its log.
+    /// Returns the timestamp up to which the replica may trim its log. It is at most `wanted`.
     pub fn trimmable<S: Service>(
         &self,
         replica: &DurableState<S>,

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 /// Maximum number of held replies. Further ones are dropped, and their clients retry the requests.
 const HELD_REPLIES_MAX: usize = 10_000;
 
-/// The replies to updates that too few replicas are known to have. A crash loses them.
+/// The replies that wait until enough replicas have confirmed their updates. A crash loses these replies.
 ///
 /// The runtime attaches a `Note` to each reply, such as the time at which it began to wait.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -1,7 +1,7 @@
 //! Sends the same requests to chinwag, Valkey or etcd, and prints their number and durations as JSON.
 //! `crates/bench/run.py` starts this program and the servers, and measures the servers' costs.
 //!
-//! Usage: `load SYSTEM ADDRESS WORK [NAME=NUMBER]...`. The system is `chinwag`, with a configuration file as
+//! Usage: `load SYSTEM ADDRESS WORK [NAME=NUMBER]...`. The system is `chinwag`, with a config file as
 //! its address, or `http` for chinwag's HTTP API, `valkey` or `etcd`. The numbers are fields of `Load`. All
 //! clients are tasks of one thread. For TLS, the address of Valkey is `HOST:PORT,CERTIFICATE_FILE`.
 //!

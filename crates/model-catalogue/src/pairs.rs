@@ -24,8 +24,8 @@ pub struct Feature {
     pub name: &'static str,
     /// The requests of each client: see [`Model::with_requests`].
     requests: &'static [&'static str],
-    /// Applies a fault, a setting or a limit to a model. It is `None` if the feature is a kind of request,
-    /// whose requests then take precedence in a pair.
+    /// Applies a fault, a setting or a limit to a model. It is `None` if the feature is a kind of request.
+    /// Paired with a setting, such a feature supplies the clients' scripts.
     change: Option<fn(&mut Model)>,
 }
 

@@ -609,7 +609,7 @@ impl ModelReplica {
     }
 }
 
-/// Returns the timers that a replica needs after a step, and that neither still run nor were started.
+/// Returns the timers that should be running after a step, but are not.
 fn stopped_timers(
     node: &ReplicaNode,
     state: &ReplicaState<Application>,

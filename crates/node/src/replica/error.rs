@@ -14,7 +14,7 @@ pub enum HostError {
     /// The storage failed.
     #[error(transparent)]
     Storage(StorageError),
-    /// The replica cannot be encoded, decoded or replayed.
+    /// The replica's state cannot be encoded, decoded or replayed.
     #[error(transparent)]
     State(#[from] StateError),
     /// The service uses the compact encoding, but the structure of the named part of its types is unknown.
@@ -97,7 +97,7 @@ pub enum HostError {
          instead"
     )]
     Superseded {
-        /// The address of a present member.
+        /// The address of a current member.
         address: String,
     },
     /// This read replica has updates that its cluster has lost, and installing a snapshot would destroy them.

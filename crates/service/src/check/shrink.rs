@@ -17,7 +17,7 @@ use super::{
 use chinwag_proto::causal::RequestId;
 use std::slice;
 
-/// A client number that no random history uses. This client has written nothing that it would have to see, so
+/// A client number that no random history uses. This client has no writes of its own to read back, so
 /// it may read any causally closed subset of the history.
 const UNUSED_CLIENT: u64 = 199;
 

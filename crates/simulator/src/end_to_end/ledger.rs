@@ -217,7 +217,7 @@ pub const POISON: &str = "this update needs a corrected service";
 impl<const VERSION: u32> Service for Versioned<VERSION> {
     const NAME: &str = "Ledger";
     const VERSION: u32 = VERSION;
-    /// Sessions opt out of this in runs whose service is neither the store nor the registers.
+    /// Only the store and the registers need replacing writes. With other services, sessions turn them off.
     const REPLACES_LATEST: bool = true;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = Entry;

@@ -386,7 +386,7 @@ impl Node {
         self.host.as_ref().map(|host| &host.state().durable)
     }
 
-    /// Returns the name that its data directory has in a configuration, if it is a member there.
+    /// Returns this machine's member name, if the configuration lists its data directory as a member's.
     pub fn name_in(&self, configuration: &Configuration) -> Option<MemberName> {
         let name = configuration.owner_of(self.directory)?;
         (self.host.is_some() || self.disk.is_some()).then_some(name)
@@ -510,8 +510,8 @@ impl Node {
         conversion::migrate_in(self.service, storage, &replica_node, &next)
     }
 
-    /// Returns its wall-clock time, in milliseconds since 1970. Simulated clients have no wall clock, so
-    /// their time is far behind this.
+    /// Returns the machine's wall-clock time, in milliseconds since 1970. Simulated clients have no wall
+    /// clock, so their time is far behind this.
     pub fn time_of_day_ms(&self, now: u64) -> u64 {
         (START_TIME_MS + now / 1_000).saturating_add_signed(self.clock_error_ms)
     }

@@ -56,7 +56,7 @@ const ADDRESS_FILE: &str = "watch";
 
 /// The last snapshot and its time. All open pages share it, so that more pages cost the replicas nothing.
 struct SnapshotCache {
-    /// The path of the cluster's configuration file.
+    /// The path of the cluster's config file.
     main: PathBuf,
     links: Links,
     clock: SystemClock,
@@ -65,7 +65,7 @@ struct SnapshotCache {
     client: Mutex<QuicConnection>,
 }
 
-/// Serves the page on a free loopback port, and returns its address. `main` is the configuration of the
+/// Serves the page on a free loopback port, and returns its address. `main` is the config file of the
 /// cluster, in the same directory as those of the replicas.
 pub fn serve(main: &Path, links: Links) -> io::Result<SocketAddr> {
     let clock = SystemClock::default();
