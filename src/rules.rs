@@ -28,7 +28,7 @@ pub const STANDARD: Rules = Rules {
     ordered: OrderedRules::STANDARD,
 };
 
-/// What a replica already knows about the identifier of an arriving update.
+/// A replica's knowledge of the identifier of an arriving update.
 #[derive(Clone, Copy, Debug)]
 pub struct UpdateKnowledge {
     /// The client has said that it will never retry the update.

@@ -39,7 +39,7 @@ TARGET = os.path.abspath(os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "
 PROGRAMS = os.path.join(TARGET, "debug")
 
 # Seconds for all commands of a page.
-PATIENCE = 300
+TIMEOUT = 300
 
 # Output that differs between runs, and its placeholder.
 MASKS = [
@@ -103,10 +103,10 @@ def run_page(page, commands, complain, root=ROOT):
                          "NO_COLOR": "1", "LC_ALL": "C.UTF-8"})
     said = ""
     try:
-        said = shell.communicate(timeout=PATIENCE)[1]
+        said = shell.communicate(timeout=TIMEOUT)[1]
     except subprocess.TimeoutExpired:
         at = int(read(directory, "now") or 0)
-        complain(f"{commands[at].place}: $ {commands[at].text}\n  did not end within {PATIENCE} s of the page")
+        complain(f"{commands[at].place}: $ {commands[at].text}\n  did not end within {TIMEOUT} s of the page")
     finally:
         try:
             os.killpg(shell.pid, signal.SIGKILL)

@@ -10,7 +10,7 @@ import tempfile
 import time
 
 # Timeout in seconds. It is long because the machine may be busy.
-PATIENCE = 90
+TIMEOUT = 90
 
 
 def says(where, words):
@@ -51,7 +51,7 @@ class Chromium:
         if self.session:
             message["sessionId"] = self.session
         os.write(self.out, json.dumps(message).encode() + b"\0")
-        until = time.monotonic() + PATIENCE
+        until = time.monotonic() + TIMEOUT
         while True:
             answer = self.next(until)
             if answer.get("id") == self.number:
@@ -91,7 +91,7 @@ class Chromium:
 
     def wait(self, script):
         """Waits until an expression is true. While a page loads, it may have no value."""
-        until, why = time.monotonic() + PATIENCE, ""
+        until, why = time.monotonic() + TIMEOUT, ""
         while time.monotonic() < until:
             try:
                 if self.evaluate(f"!!({script})"):

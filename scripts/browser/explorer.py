@@ -5,7 +5,7 @@ import json
 import subprocess
 import threading
 
-from chromium import PATIENCE
+from chromium import TIMEOUT
 
 
 class Explorer:
@@ -15,7 +15,7 @@ class Explorer:
         self.process = subprocess.Popen(
             [program, "explore", *args, "--port", "0"],
             stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        silent = threading.Timer(PATIENCE, self.process.kill)
+        silent = threading.Timer(TIMEOUT, self.process.kill)
         silent.start()
         printed = []
         while len(printed) < addresses:

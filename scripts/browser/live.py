@@ -11,7 +11,7 @@ import sys
 import tempfile
 import threading
 
-from chromium import PATIENCE, Chromium
+from chromium import TIMEOUT, Chromium
 
 # How long to wait for a process, which a failed test may have left stopped.
 END_WITHIN = 20
@@ -25,7 +25,7 @@ class Cluster:
         words = ["cluster", "--replicas", "3", "--service", "set", "--watch", "--json", "--dir", directory]
         self.process = subprocess.Popen(
             [program, *words], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        silent = threading.Timer(PATIENCE, self.process.kill)
+        silent = threading.Timer(TIMEOUT, self.process.kill)
         silent.start()
         started = json.loads(self.process.stdout.readline())
         silent.cancel()
@@ -59,7 +59,7 @@ class Cluster:
             stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
 
     def add(self, at, element, of="ann"):
-        said = self.command("update", at, "add", element, of=of).communicate(timeout=PATIENCE)[0]
+        said = self.command("update", at, "add", element, of=of).communicate(timeout=TIMEOUT)[0]
         assert said.startswith("recorded at"), said
 
     def close(self):
@@ -130,7 +130,7 @@ def a_held_back_query_is_seen_and_leaves(page, cluster):
     assert "BLOCKED QUERIES" in text(page, "[data-party=rm1]").upper()
     assert "holds 1" in text(page, "#ring"), text(page, "#ring")
     cluster.go_on(0, 2)
-    said = query.communicate(timeout=PATIENCE)[0].split()
+    said = query.communicate(timeout=TIMEOUT)[0].split()
     assert said == ["bread", "milk", "oil", "salt"], said
     page.wait(says("#about", "3 of 3 replicas answer"))
     page.wait(says("#about", "0 queries are blocked"))
@@ -169,7 +169,7 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
             page.picture(os.path.join(pictures, f"live{name}.png"))
     page.look(1280, 960)
     page.click("#rm0-rm2 [name=heal]")
-    assert "milk" in query.communicate(timeout=PATIENCE)[0]
+    assert "milk" in query.communicate(timeout=TIMEOUT)[0]
     loaded = page.evaluate("performance.getEntriesByType('resource').map((entry) => entry.name).join(' ')")
     assert all(name.startswith(cluster.base) for name in loaded.split()), loaded
 

@@ -12,7 +12,7 @@ import sys
 import urllib.error
 import urllib.request
 
-from chromium import PATIENCE, Chromium, says
+from chromium import TIMEOUT, Chromium, says
 from servers import FULL_TOKEN, LIMITED_TOKEN, ROOT, Servers, until
 
 sys.path.insert(0, os.path.join(ROOT, "clients", "python"))
@@ -27,7 +27,7 @@ DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 def status_of(url):
     try:
-        return DIRECT.open(url, timeout=PATIENCE).status
+        return DIRECT.open(url, timeout=TIMEOUT).status
     except urllib.error.HTTPError as error:
         return error.code
 

@@ -9,7 +9,7 @@ import tempfile
 import time
 from contextlib import ExitStack
 
-from chromium import PATIENCE
+from chromium import TIMEOUT
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
@@ -24,7 +24,7 @@ TOKENS = f"""tokens = [
 
 def until(condition):
     """Waits until a function returns a true value, and returns it."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while not (value := condition()):
         assert time.monotonic() < end, f"never true: line {condition.__code__.co_firstlineno}"
         time.sleep(0.05)
@@ -41,7 +41,7 @@ class Servers(ExitStack):
 
     def start(self, *command, **options):
         process = subprocess.Popen(command, text=True, **options)
-        self.callback(process.wait, PATIENCE)
+        self.callback(process.wait, TIMEOUT)
         self.callback(process.terminate)
         return process
 

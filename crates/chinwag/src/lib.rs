@@ -75,18 +75,19 @@ pub use chinwag_service::dynamic::erased::migrations_from;
 #[doc(inline)]
 pub use chinwag_service::{crdt, data_fields, impl_data};
 
-/// The ready-made services that come with chinwag, and the CRDTs in [`crdt`] for building your own. A
-/// *service* is the replicated state machine that a cluster runs.
-///
-/// | service | value | concurrent updates |
-/// |---|---|---|
-/// | [`Counter`] | a number | add up |
-/// | [`OrSet`] | a set of strings | an addition survives a removal that did not see it |
-/// | [`Store`] | texts, counters, sets, maps and lists by key | merge; concurrent texts are all kept |
-/// | [`BulletinBoard`] | posts and replies | are all shown, replies after their posts |
-/// | [`BankAccount`] | a balance | deposits commute; withdrawals have one order |
-/// | [`NaiveAccount`] | a balance | **diverge**: a counterexample |
 pub mod services {
+    //! The ready-made services that come with chinwag, and the CRDTs in [`crdt`](crate::crdt) for building
+    //! your own. A *service* is the replicated state machine that a cluster runs.
+    //!
+    //! | service | value | concurrent updates |
+    //! |---|---|---|
+    //! | [`Counter`] | a number | add up |
+    //! | [`OrSet`] | a set of strings | an addition survives a removal that did not see it |
+    //! | [`Store`] | texts, counters, sets, maps and lists by key | merge; concurrent texts are all kept |
+    //! | [`BulletinBoard`] | posts and replies | are all shown, replies after their posts |
+    //! | [`BankAccount`] | a balance | deposits commute; withdrawals have one order |
+    //! | [`NaiveAccount`] | a balance | **diverge**: a counterexample |
+
     #[doc(inline)]
     pub use chinwag_service::{crdt::Stamps, demos::*, store::*};
 }

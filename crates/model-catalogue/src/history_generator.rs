@@ -103,12 +103,12 @@ pub struct HistoryGenerator<S: Service> {
     operations: Operations<S>,
     /// All records made, in the order of acceptance.
     pub records: Vec<Record<S::Op>>,
-    replicas: Vec<Replica<S>>,
+    replicas: Vec<GeneratedReplica<S>>,
     sessions: Vec<Session<S>>,
 }
 
 #[derive(Clone)]
-struct Replica<S> {
+struct GeneratedReplica<S> {
     /// The number of records that this replica has created.
     accepted: u64,
     /// Indexes into [`HistoryGenerator::records`].
@@ -131,7 +131,7 @@ impl<S: Service> HistoryGenerator<S> {
     /// Creates replicas and sessions without any updates.
     pub fn new(replicas: usize, sessions: usize, operations: Operations<S>) -> Self {
         let ts = Timestamp::zero(replicas);
-        let replica = Replica {
+        let replica = GeneratedReplica {
             accepted: 0,
             received: BTreeSet::new(),
             order: Vec::new(),
@@ -279,7 +279,7 @@ where
     value
 }
 
-impl<S: Service> Replica<S> {
+impl<S: Service> GeneratedReplica<S> {
     /// Applies all stable records. Taking the one with the fewest dependencies first gives a causal order.
     fn execute_all(&mut self, records: &[Record<S::Op>]) {
         let next_stable = |replica: &Self| {

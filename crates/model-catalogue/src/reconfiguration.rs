@@ -17,7 +17,7 @@ pub enum ConfigurationChange {
     /// This founding member leaves.
     Leave(u16),
     /// This founding member is removed as lost, but keeps running until it learns of its removal.
-    Expel(u16),
+    RemoveRunning(u16),
     /// This founding member stops forever at any moment, and is removed as lost.
     Lose(u16),
     /// The cluster is restored from this founding member alone. The others keep running until they learn of
@@ -73,7 +73,7 @@ impl ConfigurationChange {
     pub fn removed(self) -> Option<u16> {
         match self {
             Self::Join | Self::Restore(_) | Self::Renew | Self::EndPeriod => None,
-            Self::Leave(member) | Self::Expel(member) | Self::Lose(member) => Some(member),
+            Self::Leave(member) | Self::RemoveRunning(member) | Self::Lose(member) => Some(member),
         }
     }
 
@@ -153,10 +153,10 @@ impl Changes {
     }
 
     /// Returns whether a founding member is removed as lost, although it runs.
-    pub fn expels(&self, founder: u16) -> bool {
+    pub fn removes_running(&self, founder: u16) -> bool {
         self.requests.iter().any(|request| match request.change {
             ConfigurationChange::Restore(survivor) => survivor != founder,
-            change => change == ConfigurationChange::Expel(founder),
+            change => change == ConfigurationChange::RemoveRunning(founder),
         })
     }
 
@@ -186,7 +186,7 @@ impl fmt::Display for Changes {
             match request.change {
                 ConfigurationChange::Join => f.write_str("a replica joins")?,
                 ConfigurationChange::Leave(member) => write!(f, "rm{member} leaves")?,
-                ConfigurationChange::Expel(member) => {
+                ConfigurationChange::RemoveRunning(member) => {
                     write!(f, "rm{member} is removed although it runs")?
                 }
                 ConfigurationChange::Lose(member) => write!(f, "rm{member} is lost and removed")?,

@@ -78,14 +78,16 @@ fn random_model(random: &mut Xoshiro256PlusPlus) -> Model {
             0 | 1 if !has_failure || member + 1 < replicas => {
                 Some(ConfigurationChange::Leave(member).at(member))
             }
-            2 if member + 1 < replicas => Some(ConfigurationChange::Expel(member).at(other)),
+            2 if member + 1 < replicas => {
+                Some(ConfigurationChange::RemoveRunning(member).at(other))
+            }
             3 if member == 0 && replicas >= 3 => Some(ConfigurationChange::Lose(member).at(other)),
             _ => None,
         });
     }
 
     let is_lost = |r: &ChangeRequest| {
-        matches!(r.change, ConfigurationChange::Expel(_) | ConfigurationChange::Lose(_))
+        matches!(r.change, ConfigurationChange::RemoveRunning(_) | ConfigurationChange::Lose(_))
     };
     if requests.iter().any(is_lost) {
         requests.retain(|request| request.change != ConfigurationChange::Leave(replicas - 1));

@@ -9,7 +9,7 @@ use crate::{
 };
 use std::sync::Arc;
 
-/// What a trace should lead to. A property is identified by its bit in an [`Evaluation`].
+/// The goal of a trace. A property is identified by its bit in an [`Evaluation`].
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum Target {
     /// A state that violates the property with this bit, which can also be the built-in

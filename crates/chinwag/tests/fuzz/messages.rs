@@ -94,7 +94,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
     };
     let record =
         Some(Configuration { epoch: 1, ..Configuration::founding(Membership::new(3), &[]) }.into());
-    let group = ConfigurationReport {
+    let configuration = ConfigurationReport {
         leaving: Default::default(),
         sender: MemberEpoch { timeline, epoch: 1, generation: 0 },
         record,
@@ -141,7 +141,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ("audit-report", replica, Packet::Audit(AuditMessage::Report(7, value_report(&ts)))),
         ("audit-outcome", replica, Packet::Audit(AuditMessage::Outcome(digests))),
         (
-            "recovering",
+            "heartbeat",
             replica,
             Packet::Heartbeat { replica_ts: ts.clone(), sent_at: Default::default() },
         ),
@@ -159,15 +159,15 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         ),
         ("removed", replica, Packet::Removed { to, members: 3, kept: 7, changes: 2 }),
         (
-            "group-request",
+            "configuration-request",
             replica,
             Packet::ConfigurationRequest(ConfigurationRequest::Submit(timeline, command)),
         ),
-        ("group-reply", replica, Packet::ConfigurationReply(ConfigurationReply::Submitted)),
+        ("configuration-reply", replica, Packet::ConfigurationReply(ConfigurationReply::Submitted)),
         (
-            "gossip-group",
+            "gossip-configuration",
             replica,
-            message(Message::Gossip(Gossip { configuration: group, ..gossip(1, false) })),
+            message(Message::Gossip(Gossip { configuration: configuration, ..gossip(1, false) })),
         ),
         ("rejected", replica, rejected),
     ]

@@ -100,7 +100,7 @@ enum KeysCommand {
         name: String,
         /// The file to write.
         file: PathBuf,
-        /// What the holder may do.
+        /// The permissions of the key's holder.
         #[arg(long, default_value = "client")]
         role: Role,
     },

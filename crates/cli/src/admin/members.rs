@@ -18,7 +18,7 @@ use clap::Args;
 use serde_json::json;
 use std::time::Duration;
 
-/// What a removal does and what it can lose, for `remove --help`.
+/// Explains what a removal does and what it can lose, for `remove --help`.
 pub const ABOUT: &str =
     "A member that answers stops taking updates, hands over its records, and exits. Nothing is lost.
 A member that does not answer is removed by the others. Updates that only this member had are lost,

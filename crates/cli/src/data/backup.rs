@@ -34,7 +34,7 @@ use std::{
     time::Duration,
 };
 
-/// What a backup contains, for `backup --help`.
+/// Explains what a backup contains, for `backup --help`.
 pub const ABOUT: &str =
     "The backup has everything that any client had seen at that replica. The replica keeps serving.
 `chinwag verify FILE` checks a backup, and `chinwag restore FILE` starts a new cluster from it.";

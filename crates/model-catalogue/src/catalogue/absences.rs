@@ -12,7 +12,7 @@ use crate::{
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
     reconfiguration::{
         Changes,
-        ConfigurationChange::{EndPeriod, Expel, Join, Leave, Renew},
+        ConfigurationChange::{EndPeriod, Join, Leave, RemoveRunning, Renew},
     },
 };
 
@@ -158,7 +158,7 @@ pub const PERIODS_MEMBERS: Model = Model {
         EndPeriod.at(1),
         EndPeriod.at(1),
         EndPeriod.at(1),
-        Expel(0).at(1),
+        RemoveRunning(0).at(1),
         Join.at(1).after(1),
     ])
     .with_gossip(&[])

@@ -12,7 +12,7 @@ use crate::{
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
     reconfiguration::{
         Changes,
-        ConfigurationChange::{Expel, Join, Leave, Lose, Renew, Restore},
+        ConfigurationChange::{Join, Leave, Lose, RemoveRunning, Renew, Restore},
     },
 };
 
@@ -163,7 +163,7 @@ pub const LEAVE_ONLY_COPY: Model = Model {
     replicas: 3,
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[0]),
-    changes: Changes::new(&[Renew.at(2), Leave(1).at(1), Expel(0).at(2).after(1)])
+    changes: Changes::new(&[Renew.at(2), Leave(1).at(1), RemoveRunning(0).at(2).after(1)])
         .with_gossip(&[(0, 1)])
         .with_instant_consensus(),
     trials: true,
@@ -177,7 +177,7 @@ pub const REMOVE: Model = Model {
     purpose: "a running member that is removed as lost, while a session uses both members",
     scripts: &["uuq"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1, 1]]),
-    changes: Changes::new(&[Expel(0).at(1)]),
+    changes: Changes::new(&[RemoveRunning(0).at(1)]),
     expected_size: (27_616, 30),
     ..DEFAULTS
 };
@@ -211,7 +211,7 @@ pub const REMOVE_FOUR: Model = Model {
     name: "remove-four",
     purpose: "one of four members is removed, and its gossip to one other is late",
     replicas: 4,
-    changes: Changes::new(&[Expel(0).at(1)])
+    changes: Changes::new(&[RemoveRunning(0).at(1)])
         .with_gossip(&[(0, 3), (3, 1), (2, 1)])
         .with_instant_consensus(),
     expected_size: (258, 17),
@@ -235,7 +235,7 @@ pub const REMOVE_DUPLICATES: Model = Model {
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
-    changes: Changes::new(&[Expel(0).at(1)]).with_instant_consensus(),
+    changes: Changes::new(&[RemoveRunning(0).at(1)]).with_instant_consensus(),
     pulls: false,
     relays: false,
     expected_size: (60_141, 25),
@@ -252,7 +252,7 @@ pub const REMOVE_IMMEDIATE: Model = Model {
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     service: ServiceKind::Bank("di"),
-    changes: Changes::new(&[Expel(0).at(1)])
+    changes: Changes::new(&[RemoveRunning(0).at(1)])
         .with_gossip(&[(0, 3), (1, 3)])
         .with_instant_consensus(),
     trials: true,
@@ -267,7 +267,7 @@ pub const REMOVE_TWICE: Model = Model {
     replicas: 3,
     has_read_replica: true,
     scripts: &[],
-    changes: Changes::new(&[Expel(0).at(2), Expel(1).at(2).after(1)])
+    changes: Changes::new(&[RemoveRunning(0).at(2), RemoveRunning(1).at(2).after(1)])
         .with_gossip(&[(1, 2)])
         .with_instant_consensus(),
     trials: true,
@@ -282,7 +282,7 @@ pub const REPLACE: Model = Model {
     purpose: "a new replica that takes the entry of a removed member",
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 2]),
-    changes: Changes::new(&[Expel(0).at(1), Join.at(1).after(1)])
+    changes: Changes::new(&[RemoveRunning(0).at(1), Join.at(1).after(1)])
         .with_gossip(&[(0, 2), (1, 2)])
         .with_instant_consensus(),
     trials: true,
@@ -363,7 +363,7 @@ pub const REPLACE_EARLY: Model = Model {
     purpose: "a join while a member has not confirmed a removal",
     replicas: 3,
     scripts: &[],
-    changes: Changes::new(&[Expel(0).at(1), Join.at(1).after(1)])
+    changes: Changes::new(&[RemoveRunning(0).at(1), Join.at(1).after(1)])
         .with_gossip(&[])
         .with_instant_consensus(),
     trials: true,
@@ -393,7 +393,8 @@ pub const RESTORE_AFTER_REMOVE: Model = Model {
     purpose: "a restore before or after the entry of a removed member is closed",
     replicas: 3,
     scripts: &[],
-    changes: Changes::new(&[Expel(0).at(2), Restore(2).at(2).after(1)]).with_gossip(&[(1, 2)]),
+    changes: Changes::new(&[RemoveRunning(0).at(2), Restore(2).at(2).after(1)])
+        .with_gossip(&[(1, 2)]),
     trials: true,
     expected_size: (198, 19),
     ..DEFAULTS

@@ -104,7 +104,7 @@ impl ChangeRole {
             Goal::ReadReplica
         } else if id == ReplicaId::READ_REPLICA {
             Goal::Member
-        } else if self.changes.expels(self.node_index) || has(ConfigurationChange::Lose) {
+        } else if self.changes.removes_running(self.node_index) || has(ConfigurationChange::Lose) {
             Goal::Lost
         } else {
             Goal::Member
@@ -172,10 +172,11 @@ impl ChangeRole {
                 Some(ConfigurationAction::Renew { epoch: configuration.epoch, ends_period })
             }
             ConfigurationChange::Restore(_) => None,
-            ConfigurationChange::Expel(_) if !is_safe => None,
-            ConfigurationChange::Expel(member) | ConfigurationChange::Lose(member) => (member
-                != self.node_index)
-                .then_some(ConfigurationAction::RemoveLost { id: ReplicaId(member) }),
+            ConfigurationChange::RemoveRunning(_) if !is_safe => None,
+            ConfigurationChange::RemoveRunning(member) | ConfigurationChange::Lose(member) => {
+                (member != self.node_index)
+                    .then_some(ConfigurationAction::RemoveLost { id: ReplicaId(member) })
+            }
         }
     }
 }
@@ -230,7 +231,7 @@ impl ModelReplica {
         }
 
         let may_be_removed =
-            is_leaving || state.goal == Goal::Lost && role.changes.expels(role.node_index);
+            is_leaving || state.goal == Goal::Lost && role.changes.removes_running(role.node_index);
         if may_be_removed && (is_fair || role.changes.early_end && !state.has_sent_heartbeats) {
             events.push(MembershipEvent::Heartbeat);
         }

@@ -94,7 +94,7 @@ pub(super) struct Replicas {
     next_to_probe: usize,
 }
 
-/// What the session has measured and heard of one replica.
+/// The session's measurements of one replica, and its last reported status.
 #[derive(Default)]
 struct ReplicaStats {
     /// The smoothed response time.

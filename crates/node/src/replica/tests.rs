@@ -130,9 +130,8 @@ fn idle_replica_writes_its_changed_rows_once() {
 fn ends_for_timeline(host: &mut Host, now: Duration, to: InstanceId, start: u64) -> bool {
     let mut configuration = Box::new(Configuration::founding(MEMBERS, &[]));
     configuration.timelines.current.start = start;
-    let bytes = config()
-        .codec
-        .encode(Sender::Replica(PEER), &Packet::Superseded { to, configuration: configuration });
+    let bytes =
+        config().codec.encode(Sender::Replica(PEER), &Packet::Superseded { to, configuration });
     host.handle(now, Input::Message { from: address(2).into(), bytes: &bytes.unwrap() }).is_err()
 }
 

@@ -74,7 +74,7 @@ pub struct Backup {
     progress: Progress,
 }
 
-/// What the operator has chosen for the single member with which a restored cluster starts.
+/// The operator's choices for the single member with which a restored cluster starts.
 #[derive(Debug)]
 pub struct FirstMember<'a> {
     /// The address at which others reach the member: `host:port`.

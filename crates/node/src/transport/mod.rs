@@ -109,11 +109,11 @@ pub struct SenderKey {
     /// The identifier by which the key can be revoked. Zero for an unnamed key, which only a key rotation
     /// invalidates.
     pub id: KeyId,
-    /// What the holder may do.
+    /// The permissions of the key's holder.
     pub role: KeyRole,
 }
 
-/// What the holder of a key may do.
+/// The permissions of the key's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum KeyRole {

@@ -107,7 +107,7 @@ fn kind_and_name(packet: &Packet) -> (Kind, &'static str) {
         Packet::Relay(Relay::ToClient { .. }) => (Kind::ToClient, "status"),
         Packet::Stopped => (Kind::ToPeer, "stopped"),
         Packet::Audit(_) => (Kind::ToPeer, "audit"),
-        Packet::Heartbeat { .. } => (Kind::ToPeer, "recovering"),
+        Packet::Heartbeat { .. } => (Kind::ToPeer, "heartbeat"),
         Packet::HeartbeatReply(_) => (Kind::ToPeerWithFlow, "known"),
         Packet::ReadReplicaPoll(_) => (Kind::ToPeer, "read replica poll"),
         Packet::SnapshotRequest(_) => (Kind::ToPeer, "snapshot request"),

@@ -223,19 +223,19 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
             replica_ts,
             value_ts,
             discarded,
-            [log, pending, waiting, dedup_entries, dropped, other_versions],
+            [log, pending, waiting, executed_operations, dropped, other_versions],
         )| {
             Packet::Status(
                 log as u32,
                 Box::new(Status {
-                    leads: dedup_entries % 2 == 1,
+                    leads: executed_operations % 2 == 1,
                     replica_ts,
                     value_ts,
                     discarded,
                     log,
                     pending,
                     waiting,
-                    executed_operations: dedup_entries,
+                    executed_operations,
                     dropped,
                     other_versions,
                     ack_replicas: pending as u16,
@@ -244,8 +244,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     unreachable: vec![ReplicaId(1), ReplicaId::SEQUENCER],
                     needs_snapshot: false,
                     cannot_acknowledge: false,
-                    recovering: dedup_entries % 2 == 1,
-                    updates: dedup_entries,
+                    recovering: executed_operations % 2 == 1,
+                    updates: executed_operations,
                     queries: waiting,
                     lag: vec![log as u32; (pending % 64) as usize],
                     data_problem: (log % 2 == 0).then(|| "a problem".into()),
@@ -271,7 +271,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     has_wrong_clock: false,
                     divergence: (log % 2 == 1)
                         .then(|| Divergence { peers: vec![ReplicaId(2)], is_outvoted: true }),
-                    lost: vec![lost_peer(log as u32); (dedup_entries % 8) as usize],
+                    lost: vec![lost_peer(log as u32); (executed_operations % 8) as usize],
                     conflicts: vec![
                         (ReplicaId(log as u16), Conflict::OtherCluster);
                         (dropped % 64) as usize

@@ -37,12 +37,12 @@ pub struct Empty {}
 /// The response of `/v1/replicas`.
 #[derive(Serialize, Deserialize)]
 pub struct Replicas {
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<ReplicaStatus>,
 }
 
 /// One entry of [`Replicas`].
 #[derive(Serialize, Deserialize)]
-pub struct Replica {
+pub struct ReplicaStatus {
     pub replica: u16,
     pub answers: bool,
     /// Whether the replica has applied all updates that the client's session has seen.

@@ -7,7 +7,7 @@
 
 use crate::http::{
     access::Rights,
-    bodies::{Answered, Empty, Recorded, Replica, Replicas},
+    bodies::{Answered, Empty, Recorded, ReplicaStatus, Replicas},
     data_page, description, idempotency,
     middleware::BODY_TIMEOUT,
     preconditions::{self, has_preconditions},
@@ -335,7 +335,7 @@ async fn replicas(State(api): Api, rights: Rights, headers: HeaderMap) -> Result
     let state = |id: ReplicaId| {
         let status = statuses.get(id.index())?.as_ref();
         let has_session = status.is_some_and(|status| status.value_ts.covers(&session.seen()));
-        Some(Replica { replica: id.0, answers: status.is_some(), has_session })
+        Some(ReplicaStatus { replica: id.0, answers: status.is_some(), has_session })
     };
     let known = session.with_session(|session| session.known_replicas());
     let replicas = known.iter().filter_map(|replica| state(replica.name.id)).collect();

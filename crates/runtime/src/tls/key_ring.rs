@@ -45,7 +45,7 @@ pub struct NamedKey {
     pub id: KeyId,
     /// The name of the holder.
     pub name: String,
-    /// What the holder may do.
+    /// The permissions of the key's holder.
     pub role: KeyRole,
     /// Whether the operator has revoked the key. The entry stays, so that a restore keeps the revocation.
     pub revoked: bool,

@@ -101,7 +101,7 @@ pub struct Coverage {
 /// The statistics of one finished search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Searched {
-    /// What was searched, such as `model two-editors`.
+    /// The subject of the search, such as `model two-editors`.
     pub name: String,
     /// The number of updates in the longest history, including duplicates.
     pub updates: usize,

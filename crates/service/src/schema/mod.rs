@@ -254,7 +254,7 @@ fn next_choices(mut choices: Vec<Choice>) -> Option<Vec<Choice>> {
 /// The names of a struct's fields or of an enum's variants.
 type Names = &'static [&'static str];
 
-/// What a type asks its deserializer for at one place.
+/// The kind of data that a type asks its deserializer for at one place.
 #[derive(Clone, Copy)]
 enum Shape {
     Scalar(&'static str),

@@ -54,7 +54,7 @@ pub const INBOX_MAX: usize = 256;
 const START_TIME_MS: u64 = 1_000_000_000_000;
 
 /// The name of heartbeats in the metrics.
-const HEARTBEAT: &str = "recovering";
+const HEARTBEAT: &str = "heartbeat";
 
 /// The messages of a host since the last check.
 #[derive(Clone, Debug, Default)]

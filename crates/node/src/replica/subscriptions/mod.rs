@@ -509,14 +509,14 @@ mod tests {
     }
 
     /// A test harness that plays the replica's part towards its subscribers.
-    pub(super) struct Replica {
+    pub(super) struct TestReplica {
         pub subscribers: Subscribers,
         local: Subscriptions,
         pub codec: Codec,
         pub now: Duration,
     }
 
-    impl Replica {
+    impl TestReplica {
         pub fn new() -> Self {
             let codec = Codec::new(
                 ClusterId(7),
@@ -578,7 +578,7 @@ mod tests {
 
     #[test]
     fn replica_forgets_a_subscriber_until_it_reads() {
-        let mut replica = Replica::new();
+        let mut replica = TestReplica::new();
         let mut slow = replica.subscribe(0);
 
         for _ in 0..MAILBOX_MAX + 2 {
@@ -593,7 +593,7 @@ mod tests {
 
     #[test]
     fn dropping_unread_notifications_loses_no_update() {
-        let mut replica = Replica::new();
+        let mut replica = TestReplica::new();
         let mut slow: Vec<_> = (0..10).map(|key| replica.subscribe(key)).collect();
 
         for key in (0..10).chain([0]) {
@@ -611,7 +611,7 @@ mod tests {
 
     #[test]
     fn update_skips_subscribers_of_other_keys() {
-        let mut replica = Replica::new();
+        let mut replica = TestReplica::new();
         let mut all: Vec<_> = (100..200).map(|key| replica.subscribe(key)).collect();
         CALLS.set(0);
 
@@ -626,7 +626,7 @@ mod tests {
     #[test]
     fn update_reaches_every_prefix_of_its_key() {
         let long = "ä".repeat(200);
-        let mut replica = Replica::new();
+        let mut replica = TestReplica::new();
         let mut all = ["", "a", "ab", "abc", "b", &long].map(|prefix| replica.subscribe(prefix));
 
         for key in ["ab", "", "abcd", &long] {
@@ -639,7 +639,7 @@ mod tests {
 
     #[test]
     fn idle_subscriber_outlasts_the_feed() {
-        let mut replica = Replica::new();
+        let mut replica = TestReplica::new();
         let mut idle = replica.subscribe(0);
         replica.put(1, 1);
         replica.subscribers.feed.evict_while(&STANDARD, |_| true);
@@ -651,7 +651,7 @@ mod tests {
 
     #[test]
     fn idle_subscriber_learns_of_a_replaced_state() {
-        let mut replica = Replica::new();
+        let mut replica = TestReplica::new();
         let mut idle = replica.subscribe(0);
         let feed = Feed::starting_at(&STANDARD, &Timestamp::from_iter([5]));
 
@@ -664,7 +664,7 @@ mod tests {
     #[test]
     fn session_that_waits_for_a_lost_update_fails() {
         for is_snapshot in [false, true] {
-            let mut replica = Replica::new();
+            let mut replica = TestReplica::new();
             let mut state = empty_replica(ServiceVTable::for_service::<Counted>(), 1);
             state.history.secret = Some(ClusterSecret::new([1; 24]));
             replica.subscribers.set_issuer(&state);
@@ -688,7 +688,7 @@ mod tests {
 
     #[test]
     fn panic_for_a_key_loses_no_update() {
-        let mut replica = Replica::new();
+        let mut replica = TestReplica::new();
         let mut all = ["6", PANICS].map(|prefix| replica.subscribe(prefix));
 
         replica.put(PANICS, 1);
@@ -702,7 +702,7 @@ mod tests {
 
     #[test]
     fn progress_reaches_all_at_a_limited_rate() {
-        let mut replica = Replica::new();
+        let mut replica = TestReplica::new();
         let mut all: Vec<_> = (0..300).map(|key| replica.subscribe(key)).collect();
         let mut sent_during = |updates| {
             for _ in 0..updates {
@@ -722,7 +722,7 @@ mod tests {
 
     #[test]
     fn departed_subscribers_leave_the_index() {
-        let mut replica = Replica::new();
+        let mut replica = TestReplica::new();
         drop((0..300).map(|key| replica.subscribe(key)).collect::<Vec<_>>());
         let mut again = replica.subscribe(7);
 

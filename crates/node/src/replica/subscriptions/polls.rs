@@ -257,7 +257,7 @@ mod tests {
     use super::*;
     use crate::{
         protocol::{Change, ServiceVTable, empty_replica},
-        replica::subscriptions::tests::{CALLS, Counted, Replica as Harness},
+        replica::subscriptions::tests::{CALLS, Counted, TestReplica as Harness},
     };
     use chinwag_proto::{
         Sender,

@@ -54,7 +54,7 @@ pub struct ServiceVTable {
     pub decisions: fn() -> schema::Decisions,
     /// The format of the service's data.
     pub encoding: Encoding,
-    /// The decoders of the service's four types, indexed by [`Part::INDEX`](super::Part::INDEX).
+    /// The decoders of the service's four types, indexed by [`Part::INDEX`].
     pub(super) decoders: [Decoder; 4],
     name: fn() -> &'static str,
     default: fn() -> ErasedService,
