@@ -3,5 +3,5 @@
 From Chinwag Require Import Timestamp Replica Handlers Fragments TraceChecker Services ConsensusRefinement.
 Require Extraction.
 Extraction Language JSON.
-Extraction "core.json" rm0 on_start on_update on_query_message hear on_pull on_gossip_timer on_copy may_ask
+Extraction "core.json" rm0 on_start on_update on_query_message hear on_pull on_gossip_timer
   fragments replay_journal t0 check1 put_or_delete stamp_again handle.

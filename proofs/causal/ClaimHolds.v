@@ -160,7 +160,7 @@ Proof.
         -- apply one_step, S_crash; auto. intros k Hk.
            change (vle nR (tget (Handlers.begins C (rms s i)) k) (tget (restart (rms s i)) k)).
            rewrite begins_row by assumption.
-           destruct (is_absent C k || is_new C k); [apply vle_nil|apply vle_refl].
+           destruct (is_absent C k); [apply vle_nil|apply vle_refl].
         -- intros k Hk. simpl. now rewrite upd_neq.
       * intros k Hk. simpl. destruct (Nat.eq_dec k i) as [->|N]; [rewrite upd_eq|rewrite upd_neq by auto]; apply vle_refl.
 Qed.

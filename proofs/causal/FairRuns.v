@@ -10,7 +10,7 @@ Notation world := (@world Op Val).
 
 (** From every reachable state there is a fair run. So the fairness assumption excludes no reachable state
     (machine closure, Abadi and Lamport). *)
-Definition all : cfg := mkcfg (seq 0 nM) 0 true false 0 0 0 [] [] None.
+Definition all : cfg := mkcfg (seq 0 nM) 0 true false 0 0 0 [] None.
 Lemma all_proper : proper all.
 Proof. split; [|reflexivity]. intros j H. apply in_seq in H. lia. Qed.
 

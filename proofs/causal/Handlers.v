@@ -14,14 +14,13 @@ Notation rm := (@rm Op Val).
 
 (** The settings of a replica.
 
-    [epoch], [newcomers], [hear], [on_copy] and [may_ask] belong to a removed feature, the replacement of replicas. They
-    remain because they are part of the extracted code. No theorem is about a run that replaces a replica. *)
+    [epoch] and [hear] belong to a removed feature, the replacement of replicas. They remain because the tests use
+    them. No theorem is about a run that replaces a replica. *)
 Record cfg := mkcfg {
   partners : list nat; batch : nat; pulls : bool; relays : bool;
   pend_max : nat; wait_max : nat;
   epoch : nat;                      (* how many members were replaced so far *)
   absent : list nat;                (* indices that belong to no current member *)
-  newcomers : list nat;             (* indices of the replicas that replaced another one *)
   sequencer : option (nat * nat) }. (* the timestamp entry of ordered updates, and the leader to pull them from *)
 
 Record mgr := mkmgr {
@@ -64,7 +63,6 @@ Definition do_commit (c : change) (w : work) : work :=
   mkwork (mkmgr s (waiting (now w)) (owed (now w)) (unsent (now w))) (sent w) (jrnl w ++ [c]) (ran w ++ l).
 
 Definition is_absent (k : nat) : bool := existsb (Nat.eqb k) (absent C).
-Definition is_new (k : nat) : bool := existsb (Nat.eqb k) (newcomers C).
 (** The peers that must have a record before it is discarded. *)
 Definition counted (s : rm) : list nat := filter (fun k => negb (is_absent k)) (needed s).
 
@@ -203,17 +201,10 @@ Definition on_gossip_timer (m : mgr) (j : nat) : work :=
   let w := start m in
   if has_reason m j then gossip j w else w.
 
-(** Initializes the timestamp table when a replica starts or restarts. A newcomer is assumed to hold nothing until it
-    reports its timestamp. *)
+(** Initializes the timestamp table when a replica starts or restarts. *)
 Definition begins (s : rm) : rm :=
-  with_tbl s (map (fun k => if is_absent k || is_new k then [] else tget (restart s) k) (seq 0 nM)).
+  with_tbl s (map (fun k => if is_absent k then [] else tget (restart s) k) (seq 0 nM)).
 Definition on_start (s : rm) : mgr := mkmgr (begins s) [] (map (fun _ => false) (seq 0 nM)) 0.
-
-(** Starts the new replica [i] from a snapshot [x] of another replica. *)
-Definition on_copy (i : nat) (x : rm) : mgr :=
-  on_start (mkrm i (rts x) (vts x) (pend x) (done x) (exec x) (val x) (fin x) (gone x) []).
-(** A new replica may request a snapshot once all others have confirmed the replacement. *)
-Definition may_ask (confirmed others : nat) : bool := confirmed =? others.
 
 (** Recovers the durable state by applying the changes of a journal in order. *)
 Definition replay_journal (s : rm) (l : list change) : rm := fold_left (fun s c => fst (commit s c)) l s.

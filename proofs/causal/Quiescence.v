@@ -184,7 +184,7 @@ Proof.
   eapply vle_trans; [apply (floor_le (tget (begins C s)) (k :: l)); now left|].
   assert (Hk : In k (counted C s)) by (rewrite N; now left). apply filter_In in Hk as [Hk _].
   unfold needed, peers in Hk. apply filter_In in Hk as [Hk _]. apply filter_In in Hk as [Hk _].
-  apply in_seq in Hk. rewrite begins_row by lia. destruct (_ || _); [apply vle_nil|]. rewrite restart_row by lia.
+  apply in_seq in Hk. rewrite begins_row by lia. destruct (is_absent _ _); [apply vle_nil|]. rewrite restart_row by lia.
   destruct (keeps s k); [apply vle_refl|apply vle_nil].
 Qed.
 

@@ -430,7 +430,7 @@ Proof. by_acts timer_is_acts. Qed.
 End Steps.
 
 Lemma begins_row (x : @rm Op Val) k : k < nM ->
-  tget (begins C x) k = if is_absent C k || is_new C k then [] else tget (restart x) k.
+  tget (begins C x) k = if is_absent C k then [] else tget (restart x) k.
 Proof. intros Hk. unfold begins. unfold tget at 1. cbn [tbl with_tbl]. now rewrite nth_map_seq. Qed.
 
 (** A start loses all but the durable replica. *)
@@ -450,7 +450,7 @@ Theorem start_is_steps i s0 : i < nM -> exists s, Sim steps i s0 (start (on_star
 Proof.
   intros Hi. eexists. apply sim_started, one_step, S_crash; auto. intros k Hk.
   change (vle nR (tget (begins C (rms s0 i)) k) (tget (restart (rms s0 i)) k)). rewrite begins_row by assumption.
-  destruct (_ || _); [apply vle_nil|apply vle_refl].
+  destruct (is_absent _ _); [apply vle_nil|apply vle_refl].
 Qed.
 
 

@@ -18,7 +18,7 @@ Definition with_gossip (f : cfg -> mgr3 -> gsp3 -> work3) : handlers3 :=
   fun C m x => match x with Gossip g => f C m g | _ => protocol C m x end.
 
 (** There is room for one update and one query. *)
-Definition C1 : cfg := mkcfg [] 0 false false 1 1 0 [] [] None.
+Definition C1 : cfg := mkcfg [] 0 false false 1 1 0 [] None.
 Definition q1 : req3 := mkreq (0, 1) 0 [] 1.
 
 Lemma is_there i : i < 3 -> i < @nM nat (list nat) P3.

@@ -9,10 +9,10 @@ Definition op := nat.
 Local Instance three : Params op (list op) := {
   nR := 4; nX := 0; apply := fun _ o _ _ v => v ++ [o]; also := fun _ _ _ _ v => v; v0 := [] }.
 Definition as_asked (v : list op) (so_far : list op) (o : op) := o.
-Definition config : cfg := mkcfg [] 0 false false 100 100 0 [3] [] None.
+Definition config : cfg := mkcfg [] 0 false false 100 100 0 [3] None.
 (** Each replica believes that it votes alone. *)
 Definition alone (i : nat) : cfg :=
-  mkcfg [] 0 false false 100 100 0 (filter (fun k => negb (k =? i)) [0; 1; 2; 3]) [] None.
+  mkcfg [] 0 false false 100 100 0 (filter (fun k => negb (k =? i)) [0; 1; 2; 3]) None.
 
 Notation orderer := (@orderer op (list op)).
 Notation note := (@note op).
@@ -40,7 +40,7 @@ Fixpoint talk (n : nat) (who : list nat) (w : net) : net := match n with
       | [] => w
       | (i, j, x) :: rest =>
           let w := mknet (at_ w) (rest ++ filter (fun x => negb (among x)) (under_way w)) in
-          talk n who (done_by j (on_sequencing 3 as_asked 10 config (at_ w j) i (seen x)) w)
+          talk n who (done_by j (on_consensus 3 as_asked 10 config (at_ w j) i (seen x)) w)
       end
   end.
 End Talk.

@@ -39,7 +39,7 @@ Inductive action :=
 | Says (i j : nat) | Gossips (i j : nat).
 
 (** The settings of scripts let two requests wait, so that they can share a proposal. *)
-Definition config : settings := mksettings (mkcfg (seq 0 nM) 0 true false 2 1 0 [SEQ] [] None) 2.
+Definition config : settings := mksettings (mkcfg (seq 0 nM) 0 true false 2 1 0 [SEQ] None) 2.
 
 Section Scripts.
 Variable h : handlers.
@@ -191,7 +191,7 @@ Qed.
 (** One order: each replica takes its own vote for a quorum. *)
 Definition votes_alone : handlers := fun C m =>
   let others := remove Nat.eq_dec (me (core (causal m))) [0; 1; 2; 3] in
-  protocol (mksettings (mkcfg [] 0 false false 1 1 0 others [] None) (batch_max C)) m.
+  protocol (mksettings (mkcfg [] 0 false false 1 1 0 others None) (batch_max C)) m.
 Theorem minority_refuted : ~ claim_of votes_alone.
 Proof.
   intros C. destruct (safe_order _ (play_safe _ [Sends 0 ann; Sends 1 bob] C) 0 1) as (l & E);

@@ -5,7 +5,7 @@ Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable TraceChecker
   CausalControls.
 
-Definition C3 : cfg := mkcfg [] 0 false false 9 9 0 [] [] None.
+Definition C3 : cfg := mkcfg [] 0 false false 9 9 0 [] None.
 Definition accepts (l : list event) : bool := match check Nat.eqb t0 l with Some _ => true | None => false end.
 
 (** Replica 1 hears of an update that nobody made. *)
@@ -40,7 +40,7 @@ Qed.
 Definition q7 : req3 := mkreq (0, 0) 0 [] 7.
 Definition sends : event3 :=
   mkevent 0 C3 (IUpdate q7) [OReply (0, 0) [1]] [CLog [1] [r7]] [1] [1] [].
-Definition C0 : cfg := mkcfg [1] 0 false false 9 9 0 [] [] None.
+Definition C0 : cfg := mkcfg [1] 0 false false 9 9 0 [] None.
 Definition whole : list event3 :=
   [ mkevent 0 C0 (ISubmit q7) [] [] [] [] [];
     sends;

@@ -56,7 +56,7 @@ Inductive step (s : state) : state -> Prop :=
     (ignores_removed R = true -> In j (members (Nat.max e (epoch s k)))) -> step s (holding s k m)
 (* Leader [i] makes the proposal that will be chosen. Its cut has the last number. *)
 | closes i l : last s = None -> In i (members closing) -> epoch s i = closing -> Forall (confirmed s i) l ->
-    (if waits_for_all R then incl (members closing) l else majority (members closing) l = true) ->
+    (if waits_for_all R then incl (members closing) l else is_quorum (members closing) l = true) ->
     step s (mkstate (epoch s) (holds s) (gossip s) (Some (holds s i)))
 (* A replica may skip epochs. The epochs after [closing] exist only after the closing. *)
 | enters k e : epoch s k < e ->

@@ -89,7 +89,7 @@ Inductive step_of (s : state) (i : nat) (a : replica) : state -> Prop :=
 | joins v : earlier (promised a) v = true ->
     step_of s i a (becomes s i (mkreplica (within a) (log a) v (vote a) (if snd v =? i then Stands else Follows)) [])
 | answers : step_of s i a (becomes s i a [Joined i (epoch (within a)) (promised a) (vote a)])
-| wins l : acts a = Stands -> majority (members (within a)) (map fst l) = true ->
+| wins l : acts a = Stands -> is_quorum (members (within a)) (map fst l) = true ->
     Forall (fun x => In (Joined (fst x) (epoch (within a)) (promised a) (snd x)) (sent s)) l ->
     step_of s i a (becomes s i (acting a (Leads 0 (option_map snd (highest l)))) [])
 | proposes x n last : acts a = Leads n last -> last = Some x \/ finished a last /\ after x = length (log a) ->
@@ -99,7 +99,7 @@ Inductive step_of (s : state) (i : nat) (a : replica) : state -> Prop :=
     step_of s i a (becomes s i
       (mkreplica (within a) (log a) (fst b) (Some (b, x)) (if same (fst b) (promised a) then acts a else Follows))
       [Voted i e b])
-| counts b l x : In (Proposed (epoch (within a)) b x) (sent s) -> majority (members (within a)) l = true ->
+| counts b l x : In (Proposed (epoch (within a)) b x) (sent s) -> is_quorum (members (within a)) l = true ->
     Forall (fun k => In (Voted k (epoch (within a)) b) (sent s)) l ->
     step_of s i a (takes_effect s (epoch (within a)) x)
 (* A replica may receive updates of later epochs before their configuration, and may skip epochs. *)

@@ -4,9 +4,9 @@ From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Execution Consensus ConsensusSafety EpochClaim.
 
-Lemma quorums_meet voters l m : majority voters l = true -> majority voters m = true -> exists k, In k l /\ In k m.
+Lemma quorums_meet voters l m : is_quorum voters l = true -> is_quorum voters m = true -> exists k, In k l /\ In k m.
 Proof.
-  unfold majority. rewrite !Nat.ltb_lt. intros A B.
+  unfold is_quorum. rewrite !Nat.ltb_lt. intros A B.
   destruct (filters_meet (fun k => existsb (Nat.eqb k) l) (fun k => existsb (Nat.eqb k) m) voters) as (k & _ & F & G);
     [lia|].
   apply existsb_exists in F as (x & Hx & Ex), G as (y & Hy & Ey). apply Nat.eqb_eq in Ex, Ey. subst. eauto.
@@ -45,8 +45,8 @@ Definition has_reached a (e : nat) (v : view) : Prop :=
   e < epoch (within a) \/ e = epoch (within a) /\ view_upto v (promised a).
 
 Definition chosen s g (b : ballot) : Prop :=
-  exists l, majority (members g) l = true /\ forall k, In k l -> In (Voted k (epoch g) b) (sent s).
-Definition choosable s g (b : ballot) : Prop := exists l, majority (members g) l = true /\
+  exists l, is_quorum (members g) l = true /\ forall k, In k l -> In (Voted k (epoch g) b) (sent s).
+Definition choosable s g (b : ballot) : Prop := exists l, is_quorum (members g) l = true /\
   forall k, In k l -> In (Voted k (epoch g) b) (sent s) \/ ~ has_left (replicas s k) (epoch g) (fst b).
 
 (** [last] respects each lower ballot than [b] that is chosen or can still be chosen. *)
@@ -183,7 +183,7 @@ Proof.
 Qed.
 
 (** The answers of a quorum reveal each lower ballot that can be chosen. *)
-Lemma answers_are_safe g v l : In g (formed s) -> majority (members g) (map fst l) = true ->
+Lemma answers_are_safe g v l : In g (formed s) -> is_quorum (members g) (map fst l) = true ->
   Forall (fun r => In (Joined (fst r) (epoch g) v (snd r)) (sent s)) l -> safe s g (v, 0) (option_map snd (highest l)).
 Proof.
   intros F M A. rewrite Forall_forall in A.
@@ -347,7 +347,7 @@ Proof.
 Qed.
 
 Lemma counted b l x : In (Proposed (epoch (within (replicas s i))) b x) (sent s) ->
-  majority (members (within (replicas s i))) l = true ->
+  is_quorum (members (within (replicas s i))) l = true ->
   Forall (fun k => In (Voted k (epoch (within (replicas s i))) b) (sent s)) l -> decides s (epoch (within (replicas s i))) x.
 Proof.
   intros H M V. rewrite Forall_forall in V. exists (within (replicas s i)), b. splits; auto; [apply (I_replica _ I)|].

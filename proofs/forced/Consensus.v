@@ -41,7 +41,7 @@ Inductive phase :=
 (** The promises of a replica, which survive a crash, and its role in its view, which does not. *)
 Record seat := mkseat { joined : view; accepted : option proposal; role : phase }.
 
-Definition majority (l : list nat) : bool :=
+Definition is_quorum (l : list nat) : bool :=
   length voters <? 2 * length (filter (fun k => existsb (Nat.eqb k) l) voters).
 
 (** The accepted proposal with the highest ballot, and the replica that reported it. *)
@@ -103,7 +103,7 @@ Definition sits (s : state) (i : nat) (a : seat) (x : list (view * option propos
     (map (fun x => (i, fst x, snd x)) x ++ answered s) (p ++ proposed s) (map (pair i) b ++ voted s).
 
 Definition chosen (s : state) (b : ballot) : Prop :=
-  exists l, majority l = true /\ forall k, In k l -> In (k, b) (voted s).
+  exists l, is_quorum l = true /\ forall k, In k l -> In (k, b) (voted s).
 
 Inductive step (s : state) : state -> Prop :=
 (* The causal protocol, in any way: a replica records an update, receives any records, discards any, learns anything
@@ -125,9 +125,9 @@ Inductive step (s : state) : state -> Prop :=
 | hears_answer i j x l l' : role (seats s i) = Candidate l -> In (j, joined (seats s i), x) (answered s) ->
     incl l' ((j, x) :: l) -> let a := seats s i in step s (sits s i (mkseat (joined a) (accepted a) (Candidate l')) []
       [] [])
-| leads i l : role (seats s i) = Candidate l -> majority (map fst l) = true -> unfinished (rms s i) l = None ->
+| leads i l : role (seats s i) = Candidate l -> is_quorum (map fst l) = true -> unfinished (rms s i) l = None ->
     let a := seats s i in step s (sits s i (mkseat (joined a) (accepted a) (Leader 0 None [])) [] [] [])
-| completes i l j p : role (seats s i) = Candidate l -> majority (map fst l) = true ->
+| completes i l j p : role (seats s i) = Candidate l -> is_quorum (map fst l) = true ->
     unfinished (rms s i) l = Some (j, p) ->
     vleb nR (depends p) (rts (rms s i)) = true ->
     let a := seats s i in let x := ((joined a, 1), p) in
@@ -143,9 +143,9 @@ Inductive step (s : state) : state -> Prop :=
 | hears_vote i j n b p m m' : role (seats s i) = Leader n (Some (b, p)) m -> In (j, b) (voted s) -> incl m' (j :: m) ->
     let a := seats s i in step s (sits s i (mkseat (joined a) (accepted a) (Leader n (Some (b, p)) m')) [] [] [])
 (* The leader's own vote is the last one. Its log may have the records already. *)
-| chooses i n b p m : role (seats s i) = Leader n (Some (b, p)) m -> majority (i :: m) = true ->
+| chooses i n b p m : role (seats s i) = Leader n (Some (b, p)) m -> is_quorum (i :: m) = true ->
     step s (changes s i (choose (rms s i) p) (mkseat (joined (seats s i)) (Some (b, p)) (Leader n None m)) [b])
-| confirms i n b p m : role (seats s i) = Leader n (Some (b, p)) m -> majority (i :: m) = true ->
+| confirms i n b p m : role (seats s i) = Leader n (Some (b, p)) m -> is_quorum (i :: m) = true ->
   final p <= held (rms s i) ->
     step s (sits s i (mkseat (joined (seats s i)) (Some (b, p)) (Leader n None m)) [] [] [b])
 | learns i b p : accepted (seats s i) = Some (b, p) -> chosen s b ->

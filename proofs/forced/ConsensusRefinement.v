@@ -275,7 +275,7 @@ Qed.
 Lemma choose_good w s : Sim w s -> does (choose_if_accepted C record_next w).
 Proof.
   intros Z. unfold choose_if_accepted. destruct (role (seat_ w)) as [|l|n [[b p]|] m] eqn:R; eauto.
-  destruct (majority _ _) eqn:M; eauto. rewrite (sim_me w s Z) in M. pose proof (Z_seat _ _ _ _ Z) as Es.
+  destruct (is_quorum _ _) eqn:M; eauto. rewrite (sim_me w s Z) in M. pose proof (Z_seat _ _ _ _ Z) as Es.
     rewrite <- Es in R.
   pose proof (sim_inv w s Z) as I. pose proof (votes_all SEQ voters s i n b p m I R) as Va.
   set (a := mkseat (joined (seats s i)) (Some (b, p)) (Leader n None m)). cbn [fst].
@@ -369,7 +369,7 @@ Qed.
 Lemma lead_good w s : Sim w s -> does (lead_if_joined SEQ decide batch_max C record_next w).
 Proof.
   intros Z. unfold lead_if_joined. destruct (role (seat_ w)) as [|l|n o m] eqn:R; eauto.
-  destruct (majority _ _) eqn:M; simpl; eauto. pose proof (Z_seat _ _ _ _ Z) as Es. rewrite <- Es in R |- *.
+  destruct (is_quorum _ _) eqn:M; simpl; eauto. pose proof (Z_seat _ _ _ _ Z) as Es. rewrite <- Es in R |- *.
   destruct (unfinished SEQ (rm_of w) l) as [[j p]|] eqn:U.
   - destruct (vleb _ _ _) eqn:D; [|eauto using sim_pull_from]. apply (propose_good 1 _ w s Z). cbn zeta.
     rewrite <- (Z_rm _ _ _ _ Z) in *. apply completes with (l := l) (j := j); auto.
@@ -532,9 +532,9 @@ Proof.
     now apply (on_ordered_update_good _ _ _ s0).
 Qed.
 
-Lemma on_sequencing_good from x : said s0 from x -> does (on_sequencing SEQ decide batch_max C m from x).
+Lemma on_consensus_good from x : said s0 from x -> does (on_consensus SEQ decide batch_max C m from x).
 Proof.
-  intros H. unfold on_sequencing. destruct (negb _); eauto. pose proof (Z_seat _ _ _ _ Z0) as Es.
+  intros H. unfold on_consensus. destruct (negb _); eauto. pose proof (Z_seat _ _ _ _ Z0) as Es.
   destruct x as [q|v|v y|p|b|b]; simpl in H.
   - destruct (known _ _); eauto. now apply (on_ordered_update_good _ _ _ s0).
   - now apply (on_new_view_good _ _ _ s0).
@@ -674,7 +674,7 @@ Inductive input :=
 
 Definition handle (batch_max : nat) (C : cfg) (m : orderer) (x : input) : owork := match x with
   | Orders q => on_forced SEQ decide batch_max C m q
-  | Says j x => on_sequencing SEQ decide batch_max C m j x
+  | Says j x => on_consensus SEQ decide batch_max C m j x
   | Clock => on_order_timer SEQ decide batch_max C m
   | Updates q => on_causal (fun w => on_update (asking SEQ C (own m)) w q) m
   | Queries c prev => on_causal (fun w => on_query_message (asking SEQ C (own m)) w c prev) m
@@ -727,7 +727,7 @@ Lemma handled batch_max C s0 i (m : orderer) x : ForcedHandlers.voters C = voter
 Proof.
   intros E R Hi Z Hs Hg. rewrite <- E in R. destruct x; simpl.
   - now apply on_forced_good.
-  - apply on_sequencing_good; auto.
+  - apply on_consensus_good; auto.
   - now apply on_order_timer_good.
   - now apply on_update_good.
   - apply (still_good SEQ C s0 i m Z (fun w => on_query_message (asking SEQ C (own m)) w c prev)).

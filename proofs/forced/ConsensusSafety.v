@@ -65,13 +65,13 @@ Hypothesis place : SEQ < nR.
 Notation held := (held SEQ).
 Notation step := (step SEQ voters).
 Notation chosen := (chosen voters).
-Notation majority := (majority voters).
+Notation is_quorum := (is_quorum voters).
 Notation is_ordered := (is_ordered SEQ).
 Notation turns := (turns SEQ).
 
-Lemma quorums_intersect l m : majority l = true -> majority m = true -> exists k, In k l /\ In k m.
+Lemma quorums_intersect l m : is_quorum l = true -> is_quorum m = true -> exists k, In k l /\ In k m.
 Proof.
-  unfold Consensus.majority. rewrite !Nat.ltb_lt. intros A B.
+  unfold Consensus.is_quorum. rewrite !Nat.ltb_lt. intros A B.
   destruct (filters_meet (fun k => existsb (Nat.eqb k) l) (fun k => existsb (Nat.eqb k) m) voters) as (k & _ & F & G);
     [lia|].
   apply existsb_exists in F as (x & Hx & Ex), G as (y & Hy & Ey). apply Nat.eqb_eq in Ex, Ey. subst. eauto.
@@ -146,7 +146,7 @@ Qed.
 
 (** ** The invariant *)
 (** A quorum joined the view, and the newest proposal that it had accepted is as [R] says. *)
-Definition elected (s : state) (v : view) (R : list urec -> Prop) : Prop := exists l, majority (map fst l) = true /\
+Definition elected (s : state) (v : view) (R : list urec -> Prop) : Prop := exists l, is_quorum (map fst l) = true /\
   (forall j x, In (j, x) l -> In (j, v, x) (answered s) /\ forall b p, x = Some (b, p) -> earlier (fst b) v = true) /\
   forall j b p, newest l = Some (j, (b, p)) -> R p.
 (** Why a proposal could be made: as the first one of its view, or after a chosen one. *)
@@ -482,7 +482,7 @@ Proof.
 Qed.
 
 Lemma newest_elected s i l (R : list urec -> Prop) : Inv s -> role (seats s i) = Candidate l ->
-  majority (map fst l) = true ->
+  is_quorum (map fst l) = true ->
   (forall j b q, newest l = Some (j, (b, q)) -> R q) -> elected s (joined (seats s i)) R.
 Proof.
   intros I E M H. pose proof (S_leads _ _ _ (I_seat _ I i)) as L. unfold leads_well in L. rewrite E in L.
@@ -549,7 +549,7 @@ Proof.
 Qed.
 
 Lemma choosing_seated s s' i n b p m : Inv s -> role (seats s i) = Leader n (Some (b,
-  p)) m -> majority (i :: m) = true ->
+  p)) m -> is_quorum (i :: m) = true ->
   answered s' = answered s -> proposed s' = proposed s -> voted s' = (i, b) :: voted s ->
   held (rms s i) <= held (rms s' i) -> final p <= held (rms s' i) ->
   seated s' i (mkseat (joined (seats s i)) (Some (b, p)) (Leader n None m)).

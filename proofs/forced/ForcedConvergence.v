@@ -36,7 +36,7 @@ Qed.
 Lemma continue_grows C next : grows next -> grows (continue_with SEQ decide (batch_max C) C next).
 Proof.
   intros G. assert (Pr : forall n p, grows (propose C next n p)).
-  { intros n p v w L. unfold propose, choose_if_accepted. simpl. destruct (majority _ _); auto. }
+  { intros n p v w L. unfold propose, choose_if_accepted. simpl. destruct (is_quorum _ _); auto. }
   assert (Nx : grows (propose_next SEQ decide (batch_max C) C next)).
   { intros v w L. unfold propose_next. destruct (role _) as [| |n [p|] l]; auto. destruct (negb _); auto.
     destruct (decide_all _ _ _ _ _); auto. now apply Pr. }

@@ -59,7 +59,7 @@ Definition rm_of (w : owork) : @rm Op Val := core_of (base w).
 Definition voters : list nat := filter (fun k => updatable k && negb (is_absent C k)) (seq 0 nM).
 (** A replica pulls missing ordered updates from the leader of its view. Before the first view, it has nobody to ask. *)
 Definition asking (a : @seat Op) : cfg :=
-  mkcfg (partners C) (batch C) (pulls C) (relays C) (pend_max C) (wait_max C) (epoch C) (absent C) (newcomers C)
+  mkcfg (partners C) (batch C) (pulls C) (relays C) (pend_max C) (wait_max C) (epoch C) (absent C)
     (if fst (joined a) =? 0 then None else Some (SEQ, snd (joined a))).
 Definition others (w : owork) : list nat := filter (fun k => negb (k =? me (rm_of w))) voters.
 
@@ -100,7 +100,7 @@ Variable next : owork -> owork.
 
 Definition choose_if_accepted (w : owork) : owork := match role (seat_ w) with
   | Leader n (Some p) l =>
-      if majority voters (me (rm_of w) :: l) then
+      if is_quorum voters (me (rm_of w) :: l) then
         next (say (others w) (Chosen (fst p)) (promise_to (Accept p) (with_role (Leader n None l) w)))
       else w
   | _ => w
@@ -129,7 +129,7 @@ Definition propose_next (w : owork) : owork := match role (seat_ w) with
 
 Definition lead_if_joined (w : owork) : owork := match role (seat_ w) with
   | Candidate l =>
-      if negb (majority voters (map fst l)) then w else
+      if negb (is_quorum voters (map fst l)) then w else
       match unfinished SEQ (rm_of w) l with
       | Some (j, p) =>
           if vleb nR (depends p) (rts (rm_of w)) then propose 1 ((joined (seat_ w), 1), p) w else pull_from j w
@@ -224,7 +224,7 @@ Definition on_new_view (from : nat) (v : view) (w : owork) : owork :=
     let w := if earlier mine v then follow (snd v) (promise_to (Join v) w) else w in
     say [snd v] (Joined v (accepted (seat_ w))) w.
 
-Definition on_sequencing (m : orderer) (from : nat) (x : note) : owork :=
+Definition on_consensus (m : orderer) (from : nat) (x : note) : owork :=
   let w := begin m in let a := seat_ w in
   if negb (updatable (me (rm_of w))) then w else match x with
   | Forward q => if known (rm_of w) (q_cid q) then w else on_ordered_update q false w
@@ -249,7 +249,7 @@ Definition on_sequencing (m : orderer) (from : nat) (x : note) : owork :=
 (** A candidate with a quorum drops the answers whose dependencies it lacks, because their senders may have failed. *)
 Definition usable (s : @rm Op Val) (l : list (nat * option proposal)) : list (nat * option proposal) :=
   let is_held x := match x with Some (_, p) => vleb nR (depends p) (rts s) | None => true end in
-  filter (fun x => negb (majority voters (map fst l)) || (fst x =? me s) || is_held (snd x)) l.
+  filter (fun x => negb (is_quorum voters (map fst l)) || (fst x =? me s) || is_held (snd x)) l.
 
 Definition on_order_timer (m : orderer) : owork :=
   let w := begin m in let a := seat_ w in

@@ -16,7 +16,7 @@ Notation world := (@world Op Val).
 Notation orderer := (@orderer Op Val).
 Notation owork := (@owork Op Val).
 Notation held := (held SEQ).
-Notation majority := (majority (voters full)).
+Notation is_quorum := (is_quorum (voters full)).
 Notation record_chosen := (record_chosen SEQ decide (batch_max full) full).
 Hypothesis place : SEQ < nR.
 
@@ -26,7 +26,7 @@ Proof.
   rewrite orb_false_r, andb_true_iff, negb_true_iff, Nat.ltb_lt, Nat.eqb_neq. lia.
 Qed.
 
-Lemma all_are_a_quorum k l : writable k -> incl (voters full) l -> majority l = true.
+Lemma all_are_a_quorum k l : writable k -> incl (voters full) l -> is_quorum l = true.
 Proof.
   intros Wk H. apply voter_iff in Wk. apply Nat.ltb_lt. replace (filter _ (voters full)) with (voters full).
   - destruct (voters full); [easy|simpl; lia].
@@ -57,7 +57,7 @@ Let request : @requests Op := [(q_cid q, (q, true))].
 
 Lemma peer_iff k : In k peers <-> writable k /\ k <> leader.
 Proof. unfold peers. now rewrite filter_In, voter_iff, negb_true_iff, Nat.eqb_neq. Qed.
-Lemma peers_suffice l : incl (leader :: peers) l -> majority l = true.
+Lemma peers_suffice l : incl (leader :: peers) l -> is_quorum l = true.
 Proof.
   intros H. apply (all_are_a_quorum leader); auto. intros k Hk. apply H.
   destruct (Nat.eq_dec leader k); [now left|right]. apply peer_iff. split; auto. now apply voter_iff.
@@ -76,7 +76,7 @@ Definition reported (x : option (@proposal Op)) : Prop :=
 
 (** *** The leader *)
 Definition proposing (m : orderer) (p : list urec) (l : list nat) : Prop :=
-  core (causal m) = a /\ role (own m) = Leader 1 (Some (b, p)) l /\ majority (leader :: l) = false.
+  core (causal m) = a /\ role (own m) = Leader 1 (Some (b, p)) l /\ is_quorum (leader :: l) = false.
 Definition candidate (m : orderer) (l : list (nat * option proposal)) : Prop := core (causal m) = a /\
   joined (own m) = v /\ role (own m) = Candidate l /\ wanted m = request /\ forall j x, In (j, x) l ->
     reported x.
@@ -86,9 +86,9 @@ Definition has_proposed (u : owork) : Prop := held a < held (rm_of u) \/
 
 Lemma chooses u p l : rm_of u = a -> role (seat_ u) = Leader 1 (Some (b, p)) l -> adds p ->
   let u' := choose_if_accepted full record_chosen u in
-  held a < held (rm_of u') \/ u' = u /\ majority (leader :: l) = false.
+  held a < held (rm_of u') \/ u' = u /\ is_quorum (leader :: l) = false.
 Proof.
-  intros R Ro [_ Lt]. unfold choose_if_accepted. rewrite Ro, R, Me. destruct (majority _); auto. left.
+  intros R Ro [_ Lt]. unfold choose_if_accepted. rewrite Ro, R, Me. destruct (is_quorum _); auto. left.
   eapply Nat.lt_le_trans; [|exact (ordering_grows place full _ _ (vle_refl _ _) SEQ place)].
   cbn [say promise_to seat_ accepted]. set (u1 := say _ _ _). change (rm_of u1) with (rm_of u). rewrite R.
   unfold choose. destruct (filter _ p) eqn:E.
@@ -107,10 +107,10 @@ Qed.
 
 Lemma leads u l : candidate (next_state u) l ->
   let u' := lead_if_joined SEQ decide (batch_max full) full record_chosen u in
-  has_proposed u' \/ u' = u /\ majority (map fst l) = false.
+  has_proposed u' \/ u' = u /\ is_quorum (map fst l) = false.
 Proof.
   intros (R & J & Ro & W & Rp). change (rm_of u = a) in R. simpl in J, Ro, W. unfold lead_if_joined.
-  rewrite Ro, R, J. destruct (majority _); auto. left. cbn [negb].
+  rewrite Ro, R, J. destruct (is_quorum _); auto. left. cbn [negb].
   destruct (unfinished _ _ _) as [[j p]|] eqn:U.
   - unfold unfinished in U. destruct (newest l) as [[k [c p']]|] eqn:N; [|easy].
     destruct (Nat.ltb_spec (held a) (final p')); [|easy]. injection U as _ ->.
@@ -140,7 +140,7 @@ Lemma joins m : willing m -> let u := react full m (ConsensusMessage leader (New
   willing (next_state u) /\ In (leader, Joined v (accepted (own m))) (notes u).
 Proof.
   intros Wm. pose proof (view_is_new m Wm) as V. destruct Wm as (U & N & L & J & Rp & A). dispatch.
-  unfold on_sequencing, on_new_view. change (rm_of (begin m)) with (core (causal m)). cbn [begin seat_].
+  unfold on_consensus, on_new_view. change (rm_of (begin m)) with (core (causal m)). cbn [begin seat_].
   rewrite U, V. cbn [negb snd v]. rewrite (proj2 (Nat.eqb_neq _ _) N). destruct (earlier _ v).
   - destruct (follow_spec leader (promise_to (Join v) (begin m))) as (B & _ & S & _). unfold willing.
     cbn [next_state say base seat_ notes causal own]. rewrite B, S. simpl. splits; auto. apply in_elt.
@@ -151,7 +151,7 @@ Lemma accepts m p : willing m -> adds p ->
   In (leader, Accepted b) (notes (react full m (ConsensusMessage leader (Propose (b, p))))).
 Proof.
   intros Wm [D Lt]. pose proof (view_is_new m Wm) as V. destruct Wm as (U & _ & L & _ & _ & A). dispatch.
-  unfold on_sequencing, on_proposal. change (rm_of (begin m)) with (core (causal m)).
+  unfold on_consensus, on_proposal. change (rm_of (begin m)) with (core (causal m)).
   cbn [begin seat_ fst snd b].
   rewrite U, V. replace (match accepted (own m) with Some (c, _) => lower c b | None => true end) with true.
   2:{ destruct (accepted (own m)) as [[c p']|]; auto. specialize (A _ eq_refl). symmetry. apply lower_spec.
@@ -207,7 +207,7 @@ Proof.
     apply incl_cons; auto using in_eq, incl_tl. }
   destruct (H j) as (Hj & Wj & Sent); [now left|].
   destruct (exchange w j _ _ Hj Sent (accepts _ p Wj A)) as (w' & L & D & V & O). apply (wins_later _ _ L).
-  revert D. unfold react, protocol. cbn [handle]. unfold on_sequencing.
+  revert D. unfold react, protocol. cbn [handle]. unfold on_consensus.
   change (rm_of (begin (at_ w leader))) with (core (causal (at_ w leader))). cbn [begin seat_].
   rewrite R, leader_votes, Ro. cbn [negb fst]. rewrite (proj2 (equal_spec b b) eq_refl).
   set (l' := map fst _). set (u := with_role _ _).
@@ -228,7 +228,7 @@ Proof.
   now apply NoDup_filter, NoDup_filter, seq_NoDup.
 Qed.
 
-Lemma collects_answers js : forall w l, candidate (at_ w leader) l -> majority (map fst l) = false ->
+Lemma collects_answers js : forall w l, candidate (at_ w leader) l -> is_quorum (map fst l) = false ->
   incl js peers -> incl (leader :: peers) (map fst l ++ js) ->
   (forall j, In j peers -> willing (at_ w j) /\ In (leader, NewView v) (consensus_messages w)) -> wins w.
 Proof.
@@ -238,7 +238,7 @@ Proof.
   destruct (exchange w j _ _ Hj Sent Hy) as (w' & L & D & V & O). apply (wins_later _ _ L).
   assert (Wi : forall k, In k peers -> willing (at_ w' k)).
   { intros k Hk. rewrite (O k Hk). destruct (k =? j); auto. now apply H. }
-  revert D. unfold react, protocol. cbn [handle]. unfold on_sequencing.
+  revert D. unfold react, protocol. cbn [handle]. unfold on_consensus.
   change (rm_of (begin (at_ w leader))) with (core (causal (at_ w leader))). cbn [begin seat_].
   rewrite R, leader_votes, Ro, J, (proj2 (same_spec v v) eq_refl). cbn [negb].
   set (l' := ForcedHandlers.put _ _ _). set (u := with_role _ _). assert (Ca : candidate (next_state u) l').

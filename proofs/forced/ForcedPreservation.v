@@ -307,7 +307,7 @@ Lemma did_restart : does s0 (start (on_start C (core m))).
 Proof.
   destruct (did_table (tbl (Handlers.begins C (core m))) _ _ D0) as (s & E & [M Fx S _]).
   - intros k Hk. pose proof (did_inv _ _ D0) as I. cbn [Handlers.begins tbl with_tbl].
-    rewrite nth_map_seq, restart_row by apply Hk. destruct (_ || _); [apply knows_nil, I|].
+    rewrite nth_map_seq, restart_row by apply Hk. destruct (is_absent _ _); [apply knows_nil, I|].
     destruct (keeps _ _) eqn:K; [|apply knows_nil, I]. unfold keeps, updatable in K.
     rewrite (did_me _ _ D0 : me (core m) = i), orb_true_iff, !Nat.ltb_lt in K. unfold core_of. simpl.
     rewrite <- R0. now apply (I_own s0 I i Hi).
@@ -503,7 +503,7 @@ Qed.
 Lemma good_choose w : Good w -> Good (choose_if_accepted C record_next w).
 Proof.
   intros G. unfold choose_if_accepted. destruct (role _) as [| |n [p|] l] eqn:R; auto.
-  destruct (majority _ _); auto. apply good_record, (good_step w); [auto|easy|]. intros s K.
+  destruct (is_quorum _ _); auto. apply good_record, (good_step w); [auto|easy|]. intros s K.
   pose proof (V_role _ _ _ _ _ (K_votes w s K)) as V. rewrite R in V. apply ok_say; [|exact I].
   apply ok_accept; auto. now apply ok_role.
 Qed.
@@ -604,9 +604,9 @@ Qed.
 Variable m : @orderer Op Val.
 Hypothesis G0 : Good (begin m).
 
-Lemma good_consensus from x : valid_note s0 x -> Good (on_sequencing SEQ decide (batch_max C) C m from x).
+Lemma good_consensus from x : valid_note s0 x -> Good (on_consensus SEQ decide (batch_max C) C m from x).
 Proof.
-  intros V. unfold on_sequencing. destruct (negb _); auto. destruct x as [q|v|v y|p|b|b].
+  intros V. unfold on_consensus. destruct (negb _); auto. destruct x as [q|v|v y|p|b|b].
   - destruct (known _ _); auto. now apply good_request.
   - now apply good_new_view.
   - destruct (role _) as [|l|] eqn:R; auto. destruct (same _ _); auto.

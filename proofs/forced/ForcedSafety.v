@@ -37,12 +37,12 @@ Proof.
     clear T; dispatch.
   - destruct (is_forced (q_op q)); [|now repeat split]. cbn [handle]. unfold on_forced.
     change (rm_of (begin m)) with (core (causal m)). rewrite U. destruct (known _ _); now repeat split.
-  - unfold on_sequencing. change (rm_of (begin m)) with (core (causal m)). rewrite U. now repeat split.
+  - unfold on_consensus. change (rm_of (begin m)) with (core (causal m)). rewrite U. now repeat split.
 Qed.
 
 (** ** Consensus *)
 (** Settings in which each replica gossips to all others, and a proposal has room for one update. *)
-Definition full : settings := mksettings (mkcfg (seq 0 nM) 0 true false 1 1 0 [SEQ] [] None) 1.
+Definition full : settings := mksettings (mkcfg (seq 0 nM) 0 true false 1 1 0 [SEQ] None) 1.
 Definition Voted (C : cfg) (w : world) : Consensus.state -> Prop :=
   ConsensusRefinement.Is SEQ (fun _ => C) (voters full) (mkcluster (at_ w) (history w) (consensus_messages w)).
 
@@ -190,7 +190,7 @@ Proof.
     destruct (_ || _); eauto. apply good_ordering; auto. intros _. eauto.
   - apply Causal; unfold on_pull; destruct (vleb _ _ _); auto using did_does, did_send; now left.
   - destruct (Nat.ltb_spec i nR); [apply good_consensus; auto; now apply (S_votes w s K j)|].
-    dispatch. unfold on_sequencing. change (rm_of (begin m)) with (core (causal m)).
+    dispatch. unfold on_consensus. change (rm_of (begin m)) with (core (causal m)).
     rewrite Up. eauto.
   - apply Causal; unfold on_gossip_timer; destruct (has_reason _ _ _); auto using did_does, did_gossip;
       now left.

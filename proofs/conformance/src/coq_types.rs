@@ -99,8 +99,7 @@ mirror! {
     /// `cfg`: the constants of a replica.
     Config = CONFIG {
         partners: Vec<u64>, batch: u64, pulls: bool, relays: bool, pending_max: u64,
-        waiting_max: u64, epoch: u64, absent: Vec<u64>, newcomers: Vec<u64>,
-        sequencer: Option<(u64, u64)>,
+        waiting_max: u64, epoch: u64, absent: Vec<u64>, sequencer: Option<(u64, u64)>,
     }
 }
 mirror! {

@@ -363,7 +363,6 @@ pub(crate) fn config(node: &ReplicaNode) -> Config {
         waiting_max: WAITING_QUERIES_MAX as u64,
         epoch: 0,
         absent: absent.map(|index| index.0.into()).collect(),
-        newcomers: Vec::new(),
         sequencer: None,
     }
 }
