@@ -205,7 +205,7 @@ fn lost_identity_file_is_no_first_start() {
 
 /// If this test fails, the format on disk has changed and needs a new version number.
 #[test]
-fn format_of_version_16_is_unchanged() {
+fn format_of_version_17_is_unchanged() {
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::open_on(&mut disk, &identity(), Some(9)).unwrap();
     storage.load().unwrap();
@@ -216,8 +216,8 @@ fn format_of_version_16_is_unchanged() {
         journal[..FIRST_FRAME + FRAME_OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         hex,
-        "43574a0a100001000700000000000000090000000000000000000000000000000fde254c\
-         050000000100000000000000000000000f8f30c06261746368ad8f9ade"
+        "43574a0a110001000700000000000000090000000000000000000000000000001223904d\
+         050000000100000000000000000000006db718ea62617463685e1f68e8"
     );
     assert!(journal[FIRST_FRAME + FRAME_OVERHEAD + 5..].iter().all(|byte| *byte == 0));
 }

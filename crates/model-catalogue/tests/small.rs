@@ -130,7 +130,7 @@ pub struct SearchResult {
 /// Runs a textbook breadth-first search, which compares whole states, and calls `visit` for each state.
 ///
 /// Stateright's search is unsuitable, because it reports the last violating state instead of the first (see
-/// its `checker/bfs.rs`). So its paths are not the shortest, even with one thread.
+/// its `checker::bfs`). So its paths are not the shortest, even with one thread.
 pub fn explore<M: stateright::Model>(model: &M, mut visit: impl FnMut(&M::State)) -> SearchResult
 where
     M::State: Eq + Hash + Clone,
