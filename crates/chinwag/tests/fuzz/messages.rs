@@ -167,7 +167,7 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         (
             "gossip-configuration",
             replica,
-            message(Message::Gossip(Gossip { configuration: configuration, ..gossip(1, false) })),
+            message(Message::Gossip(Gossip { configuration, ..gossip(1, false) })),
         ),
         ("rejected", replica, rejected),
     ]
