@@ -14,13 +14,14 @@ use crate::{
     services,
 };
 use chinwag_node::{
+    admin::BackupTarget,
     client::KnownReplica,
     config::{Config, ReplicaConfig},
     protocol::{DurableState, ServiceVTable},
     storage::{Backup, BackupError, BackupHeader, BackupWriter, FirstMember},
-    wire::{Description, Readiness, Status},
+    wire::{Description, Status},
 };
-use chinwag_proto::causal::ReplicaId;
+use chinwag_proto::causal::{ReplicaId, Timestamp};
 use chinwag_runtime::{
     client::QuicConnection,
     disk::{self, BackupFile},
@@ -31,12 +32,14 @@ use serde_json::json;
 use std::{
     io::{self, Write},
     path::{Path, PathBuf},
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 /// Explains what a backup contains, for `backup --help`.
 pub const ABOUT: &str =
     "The backup has everything that any client had seen at that replica. The replica keeps serving.
+If it lacks an update that a majority is known to have confirmed, the file is kept, but the exit code is 1.
 `chinwag verify FILE` checks a backup, and `chinwag restore FILE` starts a new cluster from it.";
 
 /// How to create a cluster, for `init --help`.
@@ -58,6 +61,9 @@ const RESTORE_WARNING: &str = "warning: all updates that are missing from the re
     acknowledged ones, and locks can be granted again. The old members must stay stopped: if a quorum of \
     them runs, there are two clusters. Revoke the keys of lost machines with `chinwag keys revoke`";
 
+/// How often to check whether the member that provides a backup has received the updates of its peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Options of `chinwag backup`.
 #[derive(Args)]
 pub struct BackupArgs {
@@ -69,7 +75,7 @@ pub struct BackupArgs {
     /// The key ring, instead of `key_file` in the config file.
     #[arg(long, env = "CHINWAG_KEYS")]
     keys: Option<PathBuf>,
-    /// The replica to back up. The default is the one with the most updates.
+    /// The replica to back up. The default is an up-to-date member of the majority.
     #[arg(long = "replica", value_name = "NUMBER")]
     at: Option<u16>,
     /// How long to wait for data, in milliseconds.
@@ -122,20 +128,26 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     let service = services::select_for(&config, &args.config)?.table;
     let wait = Duration::from_millis(args.timeout_ms);
     let mut client = status::data_client(service, &config, wait)?;
+
+    let statuses = ask_replicas(&mut client, wait);
+    let target = BackupTarget::new(&statuses);
     let at = match args.at {
-        Some(at) => status::find_replica(&mut client, at, wait / 10)?,
-        None => {
-            let statuses = status::ask_all(&mut client, wait / 10);
-            most_advanced(&status::with_replicas(&mut client, &statuses))?
-        }
+        Some(at) => wait_for_replica(&mut client, &target, at, wait)?,
+        None => wait_for_source(&mut client, &target, statuses.clone(), wait)?,
     };
 
     let (header, bytes) = save(&mut client, &config, at, &args.file, wait)?;
 
+    let warnings = backup_warnings(&header.holds, &statuses);
+    for warning in &warnings {
+        eprintln!("warning: {warning}");
+    }
+
     let at = status::names(&client).get(at);
     let file = args.file.display();
     let summary = if args.json {
-        json!({ "file": file.to_string(), "backup": header, "bytes": bytes }).to_string()
+        json!({ "file": file.to_string(), "backup": header, "bytes": bytes, "warnings": warnings })
+            .to_string()
     } else {
         format!("{file}: backup of {at:?} at {:?}, {bytes} bytes", header.holds)
     };
@@ -143,6 +155,14 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
         eprintln!("{summary}");
     } else {
         println!("{summary}");
+    }
+
+    if !header.holds.covers(&target.confirmed) {
+        return Err(CliError::failed(format!(
+            "{file}: written, but incomplete: a majority had confirmed the updates {:?}, and {at} has only \
+             {:?}. Take another backup without --replica, and see `chinwag doctor` if that fails too",
+            target.confirmed, header.holds
+        )));
     }
     Ok(())
 }
@@ -184,18 +204,71 @@ fn save(
     Ok((header, bytes))
 }
 
-/// Returns the ready member that holds the most updates.
-fn most_advanced(statuses: &[(KnownReplica, Option<Status>)]) -> Result<ReplicaId, CliError> {
-    let members = statuses.iter().filter(|(replica, _)| !replica.is_read_replica);
-    let reachable =
-        members.filter_map(|(replica, status)| Some((replica.name.id, status.as_ref()?)));
-    let ready = reachable.filter(|(_, status)| {
-        !matches!(status.readiness(), Readiness::Recovering | Readiness::Diverged)
-    });
+/// Asks all replicas for their status. `wait` is the timeout of the whole command.
+fn ask_replicas(
+    client: &mut QuicConnection,
+    wait: Duration,
+) -> Vec<(KnownReplica, Option<Status>)> {
+    let statuses = status::ask_all(client, wait / 10);
+    status::with_replicas(client, &statuses)
+}
 
-    let most = ready.max_by_key(|(_, status)| status.replica_ts.weight());
-    most.map(|(id, _)| id)
-        .ok_or_else(|| CliError::failed("no replica is reachable and ready; see `chinwag status`"))
+/// Returns the best member for the backup, once it has the updates of its peers or half of `wait` has passed.
+fn wait_for_source(
+    client: &mut QuicConnection,
+    target: &BackupTarget,
+    mut statuses: Vec<(KnownReplica, Option<Status>)>,
+    wait: Duration,
+) -> Result<ReplicaId, CliError> {
+    let start = Instant::now();
+    loop {
+        let Some(source) = target.choose_source(&statuses) else {
+            return Err(CliError::failed(
+                "no replica is reachable and ready; see `chinwag status`",
+            ));
+        };
+        if !source.awaits_gossip || start.elapsed() >= wait / 2 {
+            return Ok(source.id);
+        }
+
+        thread::sleep(POLL_INTERVAL);
+        statuses = ask_replicas(client, wait);
+    }
+}
+
+/// Returns the replica that the operator has named, and waits for it like [`wait_for_source`].
+fn wait_for_replica(
+    client: &mut QuicConnection,
+    target: &BackupTarget,
+    number: u16,
+    wait: Duration,
+) -> Result<ReplicaId, CliError> {
+    let id = status::find_replica(client, number, wait / 10)?;
+
+    let start = Instant::now();
+    while start.elapsed() < wait / 2
+        && client.status(id, wait / 10).is_some_and(|status| target.awaits_gossip(&status))
+    {
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(id)
+}
+
+/// Returns a warning for each replica that had, or may have had, updates beyond those that a backup `holds`.
+fn backup_warnings(holds: &Timestamp, statuses: &[(KnownReplica, Option<Status>)]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (KnownReplica { name, address, is_read_replica }, status) in statuses {
+        match status {
+            Some(Status { replica_ts, .. }) if !holds.covers(replica_ts) => warnings.push(format!(
+                "the backup lacks updates that {name} at {address} has: {replica_ts:?}"
+            )),
+            None if !is_read_replica => warnings.push(format!(
+                "{name} at {address} does not answer, and may have updates that the backup lacks"
+            )),
+            _ => {}
+        }
+    }
+    warnings
 }
 
 fn to_cli_error(error: &BackupError) -> CliError {

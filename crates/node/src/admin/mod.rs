@@ -6,13 +6,16 @@
 //!
 //! Each command starts by discovering the members, in `cluster_view.rs`. `remove.rs` removes a member,
 //! `configure.rs` changes settings and revokes keys, and `restore.rs` chooses the data to restore after the
-//! loss of a quorum. The checks of `doctor` are in `crates/cli/src/admin/doctor.rs`.
+//! loss of a quorum. `backup.rs` chooses the member that provides a backup. The checks of `doctor` are in
+//! `crates/cli/src/admin/doctor.rs`.
 
+mod backup;
 mod cluster_view;
 mod configure;
 mod remove;
 mod restore;
 
+pub use backup::{BackupSource, BackupTarget};
 pub use cluster_view::{ClusterView, ClusterViewBuilder};
 pub use configure::Configure;
 pub use remove::Remove;

@@ -40,12 +40,19 @@ impl RestoreAdvice {
         replicas.extend(members.filter_map(|name| view.address_and_answer(name).cloned()));
 
         // Prefer data whose digest agrees with the other replicas, then the latest configuration, then the
-        // most updates, and finally a member.
+        // most ordered updates, which a majority has confirmed, then the most updates, and finally a member.
         let intact =
             replicas.iter().filter(|(_, answer)| !answer.is_damaged && !answer.awaits_data);
         let best = intact.max_by_key(|(_, answer)| {
             let is_member = answer.replica != ReplicaId::READ_REPLICA;
-            (!answer.is_outvoted, answer.configuration.epoch, answer.replica_ts.weight(), is_member)
+            let held = &answer.replica_ts;
+            (
+                !answer.is_outvoted,
+                answer.configuration.epoch,
+                held.ordered(),
+                held.weight(),
+                is_member,
+            )
         });
         let ahead = replicas.iter().filter(|(_, other)| {
             best.is_some_and(|(_, best)| !best.replica_ts.covers(&other.replica_ts))

@@ -48,7 +48,7 @@ fn session(port: Option<u16>) -> Session {
 }
 
 /// Returns the status of a single replica without updates.
-fn empty_status() -> Status {
+pub(crate) fn empty_status() -> Status {
     let node = ReplicaNode::new(ReplicaId(0), Membership::new(1));
     let config = HostConfig { grace: Duration::ZERO, ..HostConfig::new(node, setup(None).codec) };
     Host::open(config, MemoryStorage::default(), (), START).unwrap().status()
