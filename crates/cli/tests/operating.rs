@@ -249,7 +249,7 @@ fn cluster_without_replicas_reports_cause_and_remedy() {
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(said.contains("rm0: ended (exit status: 2)"), "{said}");
     assert!(said.contains("rm0.toml` starts it again"), "{said}");
-    assert!(said.contains("all 1 replicas have ended"), "{said}");
+    assert!(said.contains("all replicas have ended"), "{said}");
     assert!(said.contains("chinwag cluster --dir"), "{said}");
 }
 

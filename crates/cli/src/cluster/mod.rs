@@ -143,6 +143,11 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         children.push((*id, command.spawn().map_err(io)?));
     }
     wait_until_ready(&configs, &mut children, &stop)?;
+    if children.iter_mut().all(|(_, child)| matches!(child.try_wait(), Ok(Some(_)))) {
+        // There is no cluster to announce, so only report the exits.
+        supervise(&mut children, &args.dir, &links, &stop, &reload)?;
+        return final_result(args, &configs, &mut children, &stop);
+    }
 
     let watch = args.watch.then(|| live::serve(&main, links.clone())).transpose().map_err(io)?;
     if args.json {
@@ -156,11 +161,30 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     }
 
     supervise(&mut children, &args.dir, &links, &stop, &reload)?;
+    final_result(args, &configs, &mut children, &stop)
+}
+
+/// Returns the result of the command after all replicas have exited.
+fn final_result(
+    args: &ClusterArgs,
+    configs: &[(ReplicaId, PathBuf)],
+    children: &mut [(ReplicaId, Child)],
+    stop: &AtomicBool,
+) -> Result<(), CliError> {
     if stop.load(Ordering::Relaxed) || configs.iter().all(|(_, path)| has_left(path)) {
-        Ok(())
-    } else {
-        Err(CliError::failed(all_exited_message(args, children.len())))
+        return Ok(());
     }
+
+    let mut codes = children.iter_mut().map(|(_, child)| child.wait().ok()?.code());
+    if codes.all(|code| code == Some(exit::USAGE.into())) {
+        return Err(CliError::usage("no replica can start; see the errors above"));
+    }
+
+    let dir = args.dir.display();
+    Err(CliError::failed(format!(
+        "all replicas have ended; see their errors above. Their data is in {dir}: \
+         `chinwag cluster --dir {dir}` serves it again"
+    )))
 }
 
 /// Tells the user how to reach the cluster that has just started. `watch` is the address of the live view.
@@ -169,7 +193,12 @@ fn print_instructions(
     configs: &[(ReplicaId, PathBuf)],
     watch: Option<SocketAddr>,
 ) -> Result<(), CliError> {
-    println!("{} replicas, each a process; Ctrl-C stops them. In another terminal:", configs.len());
+    match configs.len() {
+        1 => println!("1 replica; Ctrl-C stops it. In another terminal:"),
+        count => {
+            println!("{count} replicas, each a process; Ctrl-C stops them. In another terminal:")
+        }
+    }
     println!("  export CHINWAG_CONFIG={}", main.display());
     let program = program_name();
     println!("  {program} status");
@@ -272,14 +301,6 @@ fn example_requests(service: &str) -> (&'static str, &'static str) {
     }
 }
 
-fn all_exited_message(args: &ClusterArgs, count: usize) -> String {
-    let dir = args.dir.display();
-    format!(
-        "all {count} replicas have ended; see their errors above. Their data is in {dir}: \
-         `chinwag cluster --dir {dir}` serves it again"
-    )
-}
-
 /// Returns whether the replica with this config file has left its cluster.
 fn has_left(config: &Path) -> bool {
     config.with_extension(LEFT_EXTENSION).exists()
@@ -317,7 +338,6 @@ fn exit_message(replica: ReplicaId, dir: &Path, links: &Links, status: ExitStatu
         None => "killed",
         Some(exit::SUCCESS) => "asked to stop",
         Some(exit::USAGE) => "fix the error above first",
-        Some(exit::INTERNAL) => "its disk failed; see the error above",
         Some(exit::DATA_LOST) => "it had lost state that its peers know of; see docs/recovery.md",
         Some(_) => "see the error above",
     };
@@ -420,8 +440,11 @@ fn existing_configs(
     }
 
     let paths = config_paths(main, found.replica_count());
-    for (_, path) in &paths {
+    for (id, path) in &paths {
         check_origins(path, &args.api_origin)?;
+        if let Some(first) = args.api {
+            check_api_port(path, first.saturating_add(id.0))?;
+        }
     }
     Ok(paths)
 }
@@ -497,6 +520,18 @@ fn create_cluster(args: &ClusterArgs, main: &Path) -> Result<Vec<(ReplicaId, Pat
     config.replica = None;
     write(main, &config)?;
     Ok(paths)
+}
+
+/// Refuses a port that an existing replica does not use, because the option would have no effect.
+fn check_api_port(path: &Path, wanted: u16) -> Result<(), CliError> {
+    let address = read_config(path)?.replica.and_then(|replica| replica.api_address());
+    if address.is_some_and(|address| address.port() == wanted) {
+        return Ok(());
+    }
+    Err(CliError::usage(format!(
+        "--api: {} exists already, and does not have the port {wanted}. Change `api` there",
+        path.display()
+    )))
 }
 
 /// Refuses an origin that an existing replica does not allow, because the option would have no effect.

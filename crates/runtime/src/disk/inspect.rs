@@ -239,7 +239,12 @@ impl fmt::Debug for Inspection {
 /// if the lock file cannot be opened.
 fn lock(directory: &Path) -> Result<Option<Locked>, StorageError> {
     let path: PathBuf = directory.join("lock");
-    let Ok(file) = File::open(&path) else { return Ok(None) };
+    let file = match File::open(&path) {
+        Ok(file) => file,
+        Err(_) if !path.exists() => return Ok(None),
+        Err(error) => return Err(io_error("open it", &path)(error)),
+    };
+
     match file.try_lock_shared() {
         Ok(()) => Ok(Some(Locked(file))),
         Err(TryLockError::WouldBlock) => Err(StorageError::Locked { path }),
