@@ -206,6 +206,30 @@ fn live_page_shows_the_beginning_of_each_value() {
 }
 
 #[test]
+fn backup_during_a_partition_reports_what_it_lacks() {
+    let cluster = Watched::start();
+    text(&cluster.change(&["cut", "rm2"]));
+    let run = |words: &str| {
+        let mut command = chinwag();
+        command.current_dir(cluster.directory.path()).env("CHINWAG_CONFIG", "cluster.toml");
+        command.args(words.split(' ')).output().unwrap()
+    };
+    for replica in [2, 2, 0] {
+        text(&run(&format!("update --replica {replica} put door open")));
+    }
+    cluster.until("rm1 has the update of rm0", |all| state(all, 1)["value_text"] == "door: open");
+
+    let chosen: Value = text(&run("backup chosen --json")).parse().unwrap();
+    let isolated = run("backup isolated --replica 2");
+
+    assert_eq!(chosen["backup"]["holds"], json!([1, 0, 0]));
+    assert!(chosen["warnings"].to_string().contains("rm2 at"), "{chosen}");
+    let said = String::from_utf8_lossy(&isolated.stderr);
+    assert!(isolated.status.code() == Some(1) && said.contains("incomplete"), "{said}");
+    text(&run("verify isolated"));
+}
+
+#[test]
 fn live_page_follows_the_members() {
     let cluster = Watched::start();
     cluster.until("all answer", |all| (0..3).all(|i| state(all, i).is_object()));

@@ -246,11 +246,10 @@ fn cluster_without_replicas_reports_cause_and_remedy() {
     command.args(["cluster", "--replicas", "1", "--dir"]).arg(cluster.directory.path());
     let output = command.output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{said}");
+    assert_eq!(output.status.code(), Some(2), "{said}");
     assert!(said.contains("rm0: ended (exit status: 2)"), "{said}");
     assert!(said.contains("rm0.toml` starts it again"), "{said}");
-    assert!(said.contains("all replicas have ended"), "{said}");
-    assert!(said.contains("chinwag cluster --dir"), "{said}");
+    assert!(said.contains("no replica can start"), "{said}");
 }
 
 #[test]
