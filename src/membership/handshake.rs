@@ -11,7 +11,7 @@
 //! the meantime would be lost.
 
 use crate::{
-    Message, Rules, Sender,
+    Destination, Message, Rules, Sender,
     causal::{RecordKey, ReplicaId, Timestamp},
     node::{DurableState, ReplicaState},
     ordered::{Ballot, ConsensusMessage, View},
@@ -106,8 +106,21 @@ impl Handshake {
 
     /// Returns whether the replica may send this message. A starting replica sends no gossip, not even to
     /// answer a pull, because it may be running on an old copy and claim records that it no longer has.
-    pub fn may_send<S: Service>(accepts_updates: bool, message: &Message<S>) -> bool {
-        accepts_updates || !matches!(message, Message::Gossip(_))
+    ///
+    /// After the grace period, it still sends none to a peer that has not answered. An old copy can record
+    /// the retry of an update whose identifier that peer has discarded, and the peer would apply it again.
+    pub fn may_send<S: Service>(
+        &self,
+        accepts_updates: bool,
+        to: Destination,
+        message: &Message<S>,
+    ) -> bool {
+        match (to, message) {
+            (Destination::Replica(peer), Message::Gossip(_)) => {
+                accepts_updates && !self.unanswered.contains(&peer)
+            }
+            _ => true,
+        }
     }
 
     /// Returns whether the sender has answered the handshake, which shows that this replica has forgotten no

@@ -59,6 +59,7 @@ fn small_campaign_exercises_every_feature() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn seeds_that_once_failed_pass() {
     for (seed, situation) in [
+        (5_216, "an old copy records a late duplicate, and gossips before its peer has answered"),
         (204_255, "a member moves back while a replica joins"),
         (700_613, "the only member moves before a joiner learns of its admission"),
         (720_073, "a late packet of the restored machine reaches the other old member"),

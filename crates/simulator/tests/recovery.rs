@@ -33,24 +33,6 @@ fn replica_ts(cluster: &Cluster, replica: u16) -> Timestamp {
     cluster.host(replica).state().durable.replica_ts().clone()
 }
 
-/// If a replica with an old copy of its data sent gossip, its peers would believe that gossip forever.
-#[test]
-fn restarted_replica_waits_before_it_gossips() {
-    let cluster = cluster();
-    cluster.cut(1, 0);
-    cluster.cut(2, 0);
-    cluster.isolate(&[0]);
-    assert!(takes_update(&cluster, 0));
-
-    cluster.restart(0);
-    cluster.isolate(&[]);
-
-    cluster.pass(2 * ROUND);
-    assert_eq!(replica_ts(&cluster, 1).weight(), 0);
-    cluster.pass(30 * ROUND);
-    assert_eq!(replica_ts(&cluster, 1).weight(), 1);
-}
-
 /// The operator has lost a directory, and has run `init` again while the peers were unreachable.
 #[test]
 fn empty_second_cluster_stops_before_it_serves() {
@@ -185,12 +167,13 @@ fn old_copy_stops_however_late_it_meets_peers() {
     }
 }
 
+/// The copy has forgotten none of its own updates, so no digest would make the peers refuse its gossip.
 #[test]
-fn peers_refuse_an_old_copy_that_hears_nobody() {
+fn old_copy_that_hears_nobody_keeps_its_updates_to_itself() {
     let cluster = cluster();
     write(&cluster, 0, 1);
     let old = cluster.disk(0);
-    write(&cluster, 0, 1);
+    write(&cluster, 1, 1);
     cluster.pass(10 * ROUND);
 
     cluster.cut(1, 0);
@@ -200,7 +183,32 @@ fn peers_refuse_an_old_copy_that_hears_nobody() {
     cluster.pass(50 * ROUND);
 
     assert_eq!(replica_ts(&cluster, 1).weight(), 2);
-    assert_eq!(cluster.host(1).status().conflicts, [(ReplicaId(0), Conflict::OldCopy)]);
+}
+
+/// rm2 answers the handshake before it gets the forgotten update from rm1.
+#[test]
+fn peer_refuses_an_old_copy_that_no_longer_hears_it() {
+    let cluster = Cluster::new(3);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+    let old = cluster.disk(0);
+
+    cluster.isolate(&[2]);
+    write(&cluster, 0, 1);
+    cluster.pass(10 * ROUND);
+    cluster.isolate(&[1]);
+    cluster.restart_on(0, old);
+    cluster.pass(10 * ROUND);
+
+    cluster.isolate(&[]);
+    cluster.cut(1, 0);
+    cluster.cut(2, 0);
+    cluster.pass(50 * ROUND);
+    write(&cluster, 0, 5);
+    cluster.pass(50 * ROUND);
+
+    assert_eq!(replica_ts(&cluster, 2).weight(), 2);
+    assert_eq!(cluster.host(2).status().conflicts, [(ReplicaId(0), Conflict::OldCopy)]);
 }
 
 #[test]

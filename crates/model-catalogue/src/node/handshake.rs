@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{application::Application, view::Record};
 use chinwag_proto::{
-    Message, Sender,
+    Destination, Message, Sender,
     causal::{RecordKey, ReplicaId, Timestamp},
     membership::{Digests, Handshake, LossFinding, PeerEvidence, Promises},
     node::Change,
@@ -167,9 +167,11 @@ impl ModelReplica {
         let accepts_updates = self.accepts_updates(next);
         let is_waiting = must_wait(next);
 
-        sends.retain(|(_, message)| {
-            let is_sent = Handshake::may_send(accepts_updates, message);
-            let must_stay = is_waiting && matches!(message, Message::Gossip(_));
+        sends.retain(|(to, message)| {
+            let is_sent = self.handshake(next).may_send(accepts_updates, *to, message);
+            let mut silent = questions(next).into_iter().flat_map(|open| &open.silent);
+            let is_silent = silent.any(|peer| *to == Destination::Replica(*peer));
+            let must_stay = (is_waiting || is_silent) && matches!(message, Message::Gossip(_));
             if self.step_properties && is_sent == must_stay {
                 next.violations |= violation::STARTING;
             }

@@ -143,7 +143,7 @@ impl Host {
                 }
                 !is_held
             }
-            (_, message) if !self.lifecycle.may_send(now, message) => false,
+            (_, message) if !self.lifecycle.may_send(now, to, message) => false,
             // Gossip to a silent peer is normally throttled when its timer fires. A full batch of records
             // triggers gossip without the timer, so check here too.
             (Destination::Replica(peer), Message::Gossip(gossip)) => {

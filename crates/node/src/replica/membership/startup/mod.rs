@@ -19,9 +19,9 @@ use crate::{
     replica::{HostConfig, state_machine::StateMachine},
 };
 use chinwag_proto::{
-    Rules, Sender,
+    Destination, Rules, Sender,
     causal::ReplicaId,
-    membership::{Handshake, Membership},
+    membership::Membership,
     node::ReplicaNode,
 };
 use handshake::TimedHandshake;
@@ -91,8 +91,8 @@ impl Lifecycle {
     }
 
     /// Returns whether the start has advanced far enough for this message to leave.
-    pub fn may_send(&self, now: Duration, message: &Message) -> bool {
-        Handshake::may_send(self.accepts_updates(now), message)
+    pub fn may_send(&self, now: Duration, to: Destination, message: &Message) -> bool {
+        self.handshake.answers().may_send(self.accepts_updates(now), to, message)
     }
 
     /// Begins to serve if the wait is over. Each commit calls this.
