@@ -172,7 +172,7 @@ def metrics(text):
                     "partition, `chinwag_peer_silent_seconds` shows how long each peer has been silent. "
                     "[Monitoring](monitoring.md#alerts) recommends the alerts to begin with.")
     yield paragraph("A replica serves these metrics at `/metrics`, in the OpenMetrics format. A gateway serves only those "
-                    "of the HTTP API. Each name has the prefix `chinwag_`, which the table omits.")
+                    "of the HTTP API and `build_info`. Each name has the prefix `chinwag_`, which the table omits.")
     yield table(("Metric", "Type", "Meaning"), rows)
 
 

@@ -10,7 +10,7 @@ use chinwag_node::{
     replica::{Host, HostError, Input},
     storage::{
         Checkpoint, Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, SavedState, Storage,
-        StorageError, with_checksum, without_checksum,
+        StorageError,
     },
     wire::ClusterId,
 };
@@ -201,45 +201,6 @@ fn lost_identity_file_is_no_first_start() {
     for init in [false, true] {
         assert!(disk::open_storage(directory.path(), &identity(), init).is_err());
     }
-}
-
-/// If this test fails, the format on disk has changed and needs a new version number.
-#[test]
-fn format_of_version_17_is_unchanged() {
-    let mut disk = FaultyDisk::default();
-    let mut storage = FileStorage::open_on(&mut disk, &identity(), Some(9)).unwrap();
-    storage.load().unwrap();
-    storage.append(b"batch").unwrap();
-
-    let journal = disk.read("journal.1").unwrap().unwrap();
-    let hex: String =
-        journal[..FIRST_FRAME + FRAME_OVERHEAD + 5].iter().map(|b| format!("{b:02x}")).collect();
-    assert_eq!(
-        hex,
-        "43574a0a110001000700000000000000090000000000000000000000000000001223904d\
-         050000000100000000000000000000006db718ea62617463685e1f68e8"
-    );
-    assert!(journal[FIRST_FRAME + FRAME_OVERHEAD + 5..].iter().all(|byte| *byte == 0));
-}
-
-/// This happens when an operator goes back to an earlier version of the program.
-#[test]
-fn directory_of_a_later_version_is_rejected_unchanged() {
-    let (directory, _) = directory_with(&[b"one"]);
-    let identity = directory.path().join("identity");
-    let text = fs::read_to_string(&identity).unwrap();
-    let later =
-        with_checksum(&without_checksum(&text).unwrap().replace("format = 17", "format = 18"));
-    fs::write(&identity, &later).unwrap();
-    let journal = fs::read(directory.path().join("journal.1")).unwrap();
-
-    let refused = open(directory.path()).unwrap_err().to_string();
-
-    let both =
-        "written in format 18, and this program reads format 17 only. Use the program that wrote";
-    assert!(refused.contains("identity") && refused.contains(both), "{refused}");
-    assert_eq!(fs::read_to_string(&identity).unwrap(), later);
-    assert_eq!(fs::read(directory.path().join("journal.1")).unwrap(), journal);
 }
 
 #[test]

@@ -11,8 +11,12 @@ use crate::{
     server::{gateway, serve},
     services,
 };
+use chinwag_node::wire::Versions;
 use clap::{FromArgMatches, Subcommand};
-use std::process::{ExitCode, Termination};
+use std::{
+    process::{ExitCode, Termination},
+    sync::LazyLock,
+};
 
 /// Declares the enum of the commands, and runs the selected one. An entry has the help text, the name, the
 /// type of the options, the function, and perhaps the feature that the command needs.
@@ -120,6 +124,14 @@ const HEADINGS: [(&str, &str); 5] = [
 const ABOUT: &str =
     "A replicated data service that stays available when replicas cannot reach each other";
 
+/// The output of `--version`, after the name of the program.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let tables = services::all().iter().map(|service| service.table);
+    let services: Vec<_> =
+        tables.map(|table| format!("{} {}", table.name(), table.version)).collect();
+    format!("{}, with {}", Versions::current(), services.join(", "))
+});
+
 /// The commands that only a program with the store has. `gossip` is a command of `bench`.
 const STORE_COMMANDS: [&str; 5] = ["lock", "lease-guardian", "export", "import", "gossip"];
 
@@ -128,7 +140,7 @@ pub fn command_line() -> clap::Command {
     let all = Command::augment_subcommands(clap::Command::new("chinwag")).about(ABOUT);
     let lock_codes = if services::has_store() { LOCK_EXIT_CODES } else { "" };
     let command = with_offered_commands("chinwag", &all)
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(VERSION.as_str())
         .after_help([EXIT_CODES, lock_codes].concat());
     #[cfg(feature = "bench")]
     let command = command.mut_subcommands(|own| match own.get_name() {

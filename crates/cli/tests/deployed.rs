@@ -8,6 +8,7 @@ mod changes;
 mod checking;
 mod cli;
 mod comparison;
+mod compatibility;
 mod connections;
 mod directory;
 mod end_to_end;

@@ -20,8 +20,7 @@ use chinwag_node::{
 use chinwag_proto::{
     Refusal, Sender,
     causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
-    membership::{Digests, ReadReplicaProgress},
-    node::Change,
+    membership::ReadReplicaProgress,
     service::{AppliedUpdate, Encoding, Service},
 };
 use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
@@ -271,46 +270,6 @@ fn message_of_a_later_version_is_only_counted() {
 
     assert_eq!((host.status().other_versions, host.status().dropped), (1, 1));
     assert_eq!(*host.state(), before);
-}
-
-/// The bytes of an update, and of gossip with three records. After the first release, a change here requires
-/// a new version of the wire format.
-#[test]
-fn wire_format_is_unchanged() {
-    let hex = |sender, packet: &Packet| {
-        let bytes = codec().encode(sender, packet).unwrap();
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>()
-    };
-
-    let update = records_with_lengths(&[2])[0].update.clone();
-    let sender = Sender::FrontEnd(update.id.client);
-    assert_eq!(
-        hex(sender, &Packet::Message(Message::Update(update))),
-        "0000de9598d5ebf6b78c7001070700000000000000000000000000000000070001000000000100040000000000016b\
-         027676"
-    );
-
-    let log = records_with_lengths(&[2, 0, 1]);
-    let ts = Timestamp::from_iter([3, 0, 0]);
-    let gossip = Gossip { log, ts, ..empty_gossip() };
-    assert_eq!(
-        hex(Sender::Replica(ReplicaId(1)), &Packet::Message(Message::Gossip(gossip))),
-        "0700de9598d5ebf6b78c70000107000000000000000000000000000000050004030000000100000000000000000000034001\
-         0700010000000000016b02767600f0000200016b0000f0000300016b01760000"
-    );
-}
-
-/// Replicas store and compare digests, so a change here requires new formats for the wire, the disk and
-/// backups. Otherwise an upgraded replica would seem to have lost its data.
-#[test]
-fn digest_of_records_is_unchanged() {
-    let mut replica = host().state().durable.clone();
-    let records = records_with_lengths(&[2, 0]);
-    let change = Change::Log { replica_ts: records[1].ts.clone(), records };
-
-    Digests::add(&mut replica, &[change]);
-
-    assert_eq!(replica.history.digests, [0, 2_470_296_061_480_155_682]);
 }
 
 #[test]

@@ -1,29 +1,32 @@
 //! Valid messages of every kind, which serve as seed inputs for the fuzz targets.
+//! `crates/cli/tests/compatibility/formats.rs` compares their bytes with those of each release.
 
-use chinwag::{
-    ReplicaId, RequestId, Service, Timestamp,
-    services::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
-};
 use chinwag_node::{
     protocol::{
-        ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message, ServiceVTable, Update,
+        ConsensusMessage, ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message,
+        Proposal, ReadReplicaReply, ServiceVTable, Update,
     },
     wire::{
         AuditMessage, Chunk, ChunkRequest, ClusterId, Codec, ConfigurationReply,
         ConfigurationRequest, Conflict, Divergence, Flow, InstanceId, LinkError, LostPeer,
-        NoDigest, Packet, PeerLink, PeerReport, Rejection, Schema, Status, TRANSFER_ID_BYTES,
-        ValueReport,
+        NoDigest, Packet, PeerLink, PeerReport, Poll, ReadReplicaAnswer, Rejection, Schema, Status,
+        TRANSFER_ID_BYTES, ValueReport, Versions,
     },
 };
 use chinwag_proto::{
     Refusal, Sender,
-    causal::{ClientId, RecordKey, Serial},
+    causal::{ClientId, RecordKey, ReplicaId, RequestId, Serial, Timestamp},
     membership::{
         Configuration, ConfigurationAction, ConfigurationCommand, ConfigurationReport, MemberEpoch,
-        Membership, Promises, Timeline, Timelines,
+        Membership, Promises, ReadReplicaProgress, Timeline, Timelines,
     },
+    ordered::{Ballot, View},
+    service::Service,
 };
-use chinwag_service::dynamic::ValueDigest;
+use chinwag_service::{
+    dynamic::ValueDigest,
+    store::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+};
 use std::sync::Arc;
 
 /// The membership of the cluster that the messages belong to.
@@ -101,6 +104,28 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
         trimmed: None,
     };
 
+    let poll = Poll {
+        id,
+        types: Schema::for_service::<Store>().types(),
+        ts: ts.clone(),
+        answer: Some(3),
+        proof: 4,
+        query: vec![5],
+        last_key: Some("door".into()),
+    };
+    let records = ReadReplicaAnswer {
+        asked: ts.clone(),
+        secret: None,
+        member: ReadReplicaProgress {
+            replica_ts: ts.clone(),
+            discarded: MEMBERSHIP.zero(),
+            epoch: 1,
+            timeline,
+        },
+        digests: Vec::new(),
+        reply: Some(ReadReplicaReply::Records(gossip(1, false))),
+    };
+
     vec![
         ("update", Sender::FrontEnd(update(300).id.client), message(Message::Update(update(300)))),
         (
@@ -170,7 +195,24 @@ fn packets() -> Vec<(&'static str, Sender, Packet)> {
             message(Message::Gossip(Gossip { configuration, ..gossip(1, false) })),
         ),
         ("rejected", replica, rejected),
+        ("poll", client, Packet::Poll(poll)),
+        ("read-replica-answer", replica, Packet::ReadReplicaAnswer(records.into())),
+        ("propose", replica, message(Message::Consensus(ConsensusMessage::Propose(proposal())))),
     ]
+}
+
+/// Returns a proposal whose records have all the fields that the encoding of [`gossip`] can omit.
+pub fn proposal() -> Arc<Proposal> {
+    let origin = ReplicaId::SEQUENCER;
+    let record = |seq| {
+        let mut update = Update { period: 3, time_ms: 1_000 * seq, ..update(seq) };
+        update.acknowledged.number = 0;
+        update.prev.set(origin, seq - 1);
+        Arc::new(LogRecord { origin, ts: update.prev.with(origin, seq), is_void: seq == 2, update })
+    };
+
+    let ballot = Ballot { view: View { round: 4, leader: ReplicaId(1) }, count: 5 };
+    Arc::new(Proposal { ballot, records: (1..=2).map(record).collect(), configuration: None })
 }
 
 fn value_report(ts: &Timestamp) -> ValueReport {
@@ -237,6 +279,12 @@ fn status(ts: &Timestamp) -> Status {
         data_problem: None,
         panic: None,
         service_version: 2,
+        versions: Versions {
+            chinwag: "1.2.3".into(),
+            wire_format: 4,
+            disk_format: 5,
+            backup_format: 6,
+        },
         lost: vec![LostPeer {
             peer: ReplicaId(2),
             generation: 1,

@@ -110,6 +110,10 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
             && !json
         {
             print_links(status, &names(&client));
+            println!(
+                "  version {}, with {} {}",
+                status.versions, config.service, status.service_version
+            );
         }
     }
 

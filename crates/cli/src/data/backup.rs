@@ -18,7 +18,7 @@ use chinwag_node::{
     config::{Config, ReplicaConfig},
     protocol::{DurableState, ServiceVTable},
     storage::{Backup, BackupError, BackupHeader, BackupWriter, FirstMember},
-    wire::{Description, Readiness, Status},
+    wire::{Description, Readiness, StateError, Status},
 };
 use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::{
@@ -200,6 +200,7 @@ fn most_advanced(statuses: &[(KnownReplica, Option<Status>)]) -> Result<ReplicaI
 
 fn to_cli_error(error: &BackupError) -> CliError {
     let code = match error {
+        BackupError::State(StateError::OtherVersion { .. }) => exit::USAGE,
         BackupError::TimedOut(_) | BackupError::Aborted(_) | BackupError::State(_) => exit::FAILED,
         _ => exit::USAGE,
     };
@@ -390,6 +391,9 @@ pub fn inspect(path: &Path, json: bool, all: bool) -> Result<(), CliError> {
         )
     });
 
-    let replica = backup.replica(service).map_err(CliError::failed)?;
+    let replica = backup.replica(service).map_err(|error| match error {
+        BackupError::State(StateError::OtherVersion { .. }) => CliError::usage(error),
+        error => CliError::failed(error),
+    })?;
     contents::verify_and_print(replica, &bar, backup.bytes(), json, all)
 }

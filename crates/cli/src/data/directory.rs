@@ -15,7 +15,7 @@ use crate::{
 };
 use chinwag_node::{
     protocol::{Change, ServiceVTable},
-    storage::{StorageError, journal_name},
+    storage::{StorageError, journal_name, migration::find_migration},
 };
 use chinwag_runtime::disk::{Inspection, inspect};
 use clap::Args;
@@ -63,6 +63,8 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     bar.clear();
 
     let service = services::select(&inspection.identity.service).map_err(CliError::usage)?.table;
+    find_migration(service, &inspection.identity.types).map_err(CliError::usage)?;
+
     let json = args.json;
     print(json, "directory", &summary_json(&inspection), || summary_text(&inspection));
     if all {

@@ -344,7 +344,7 @@ fn unsuitable_backup_is_rejected() {
         (good[..good.len() - 1].to_vec(), "its end is missing"),
         (good[..40].to_vec(), "damaged in its first lines"),
         (flipped, "damaged: the block at byte"),
-        (replaced("format = 13", "format = 2"), "format 2"),
+        (replaced("format = 14", "format = 2"), "format 2"),
         (replaced("cluster = \"test\"", "cluster = \"tent\""), "damaged in its first lines"),
         (b"something else".to_vec(), "not a backup"),
     ];

@@ -95,8 +95,8 @@ pub enum ClientError {
     Refused(Refusal),
     /// The replicas speak another version of the protocol, so the request has no effect.
     #[error(
-        "refused, without effect: the replica speaks version {replica} of the protocol, and this program \
-         version {WIRE_VERSION}. Upgrade the older program"
+        "refused, without effect: the replica speaks wire format {replica}, and this program \
+         {WIRE_VERSION}. Upgrade the older program, one release at a time"
     )]
     OtherWireVersion {
         /// The version of a replica.

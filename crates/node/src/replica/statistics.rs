@@ -4,7 +4,9 @@
 use super::{DropReason, Observer};
 use crate::{
     protocol::{Change, DurableState, Event, Message, ReplicaState},
-    wire::{DecodeError, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Readiness, Status},
+    wire::{
+        DecodeError, LAGS_MAX, LOST_PEERS_MAX, LostPeer, PanicReport, Readiness, Status, Versions,
+    },
 };
 use chinwag_proto::{
     Destination,
@@ -75,6 +77,7 @@ impl Statistics {
             leads: matches!(consensus.phase, Phase::Leader { .. }),
             lag: lags.map(|lag| u32::try_from(lag).unwrap_or(u32::MAX)).collect(),
             service_version: replica.value().service().version,
+            versions: Versions::current(),
             dropped: self.dropped + self.transport_drops,
             other_versions: self.other_versions,
             updates: self.updates,

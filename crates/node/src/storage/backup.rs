@@ -11,6 +11,7 @@ use crate::{
         Storage, StorageError,
         background::catch_panic,
         checkpoint::FrozenChanges,
+        interface::describe_format,
         migration::{check_sound, find_migration, recover_from, recover_rows},
         no_progress,
         progress::with_progress,
@@ -36,7 +37,7 @@ use std::{
 };
 
 /// The version of the file format. A file of another version is refused.
-pub const BACKUP_VERSION: u16 = 13;
+pub const BACKUP_VERSION: u16 = 14;
 
 const TITLE: &str = "chinwag backup\n";
 
@@ -118,10 +119,7 @@ pub enum BackupError {
     #[error("{0}: {1}. Use another backup")]
     Damaged(PathBuf, String),
     /// The file has another format version.
-    #[error(
-        "{0}: a backup in format {1}, and this program reads format {BACKUP_VERSION} only. Use the \
-         program that made it, or a newer one"
-    )]
+    #[error("{path}: {}", describe_format("backup", *.1, BACKUP_VERSION), path = .0.display())]
     Version(PathBuf, u16),
     /// The backup belongs to a different service.
     #[error("the backup is of service {found:?}, and the config file says service = {expected:?}")]

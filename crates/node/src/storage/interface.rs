@@ -13,7 +13,7 @@ use chinwag_proto::{
 use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 17;
+pub const FORMAT_VERSION: u16 = 18;
 
 /// The advice for a damaged data directory.
 pub const REMEDY: &str = "A running replica repairs itself from an intact member. If it does not, and a \
@@ -210,10 +210,7 @@ pub enum StorageError {
         change: String,
     },
     /// The directory has another disk format version.
-    #[error(
-        "{path}: written in format {found}, and this program reads format {FORMAT_VERSION} only. Use \
-         the program that wrote it; nothing was changed"
-    )]
+    #[error("{path}: {}", describe_format("disk", *found, FORMAT_VERSION))]
     Version {
         /// The file that names the version.
         path: PathBuf,
@@ -263,6 +260,20 @@ impl StorageError {
     pub fn is_rolled_back(&self) -> bool {
         matches!(self, Self::NoSpace { .. } | Self::State(_) | Self::Unreadable(_))
     }
+}
+
+/// Explains why this program refuses data in the format `found`, and how to continue.
+pub(super) fn describe_format(kind: &str, found: u16, own: u16) -> String {
+    let remedy = if found > own {
+        "A newer version of chinwag has written it. Use that version, or restore a backup from before the \
+         upgrade"
+    } else {
+        "It is older than chinwag 0.1. Serve it with the program that wrote it, and copy the data to a new \
+         cluster: those of the store with `chinwag export` and `chinwag import`, and others with a client"
+    };
+    format!(
+        "has {kind} format {found}, and this program reads {own}. Nothing was changed. {remedy}"
+    )
 }
 
 fn describe_types(service: &str, written: u32, now: u32, change: &str) -> String {

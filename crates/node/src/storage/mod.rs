@@ -48,8 +48,8 @@ mod snapshot_format;
 
 pub use background::{Background, catch_read_failure};
 pub use backup::{
-    Backup, BackupError, BackupHeader, BackupWriter, FirstMember, StoredReplica, create_on,
-    write_initial_state,
+    BACKUP_VERSION, Backup, BackupError, BackupHeader, BackupWriter, FirstMember, StoredReplica,
+    create_on, write_initial_state,
 };
 pub use batch::{CHANGE_BYTES_EXTRA, decode_changes, encode_changes};
 pub use checkpoint::{Checkpoint, RowSink, verify_tables};

@@ -115,12 +115,11 @@ pub struct SenderKey {
 
 /// The permissions of the key's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum KeyRole {
     /// Read and change the data.
     Client,
     /// Serve as a read replica: follow the members, and answer queries.
-    #[serde(rename = "reader")] // The name in existing key rings.
     ReadReplica,
     /// Join the cluster and serve as a member, until this member is removed.
     Member,

@@ -43,9 +43,6 @@ pub struct Codec {
     pub(crate) identity: Option<[u8; 8]>,
 }
 
-/// The version of the wire format. The two ends of a connection agree on it in their handshake (ALPN).
-pub const WIRE_VERSION: u8 = 19;
-
 impl Codec {
     /// Creates a codec for a cluster, with the default limits and without a secret.
     pub const fn new(

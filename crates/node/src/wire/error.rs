@@ -128,7 +128,8 @@ pub enum StateError {
     /// The stored data belongs to another version of the service.
     #[error(
         "the data were written by {service} {found}, and this is {service} {expected}, which cannot \
-         read them. Use a program of version {found}, or return a migration in `Service::migrations`"
+         read them. Use a program of version {found}{}",
+        if found < expected { ", or return a migration in `Service::migrations`" } else { "" }
     )]
     OtherVersion {
         /// The service's name.

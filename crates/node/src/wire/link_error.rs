@@ -120,8 +120,8 @@ impl fmt::Display for LinkError {
             Self::OtherVersion { theirs, ours } => {
                 return write!(
                     f,
-                    "it speaks version {theirs} of the protocol, and this program version {ours}. Upgrade \
-                     the older program"
+                    "it speaks wire format {theirs}, and this program {ours}. Upgrade the older program, \
+                     one release at a time"
                 );
             }
             Self::NewerService => {
@@ -141,7 +141,6 @@ pub struct LostPeer {
     /// Seconds since its last answer, or since the start of this replica if it has never answered.
     pub seconds: u32,
     /// The reason.
-    #[serde(rename = "obstacle")]
     pub link_error: LinkError,
 }
 

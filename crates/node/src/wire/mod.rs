@@ -6,7 +6,7 @@
 //! | Subject | Files |
 //! |---|---|
 //! | the layout of a message | `packet.rs`, `header.rs`, `payload.rs`, `outline.rs`, `flow.rs` |
-//! | encoding | `codec.rs`, `encoding.rs`, `fields.rs`, `compact.rs` |
+//! | encoding | `codec.rs`, `encoding.rs`, `fields.rs`, `compact.rs`, `versions.rs` |
 //! | checks and errors | `validate.rs`, `limits.rs`, `schema.rs`, `error.rs` |
 //! | session tokens | `token.rs`, `signature.rs` |
 //! | subscriptions | `poll.rs`, `notification.rs`, `watch_cursor.rs` |
@@ -49,6 +49,7 @@ mod status;
 mod tests;
 mod token;
 pub(crate) mod validate;
+mod versions;
 pub(crate) mod watch_cursor;
 
 pub use audit::{AuditMessage, NoDigest, ValueReport};
@@ -58,7 +59,7 @@ pub use chunks::{
     TRANSFER_ID_BYTES, TransferId,
 };
 pub use cluster_id::{ClusterId, ENTRIES_MAX};
-pub use codec::{Codec, WIRE_VERSION};
+pub use codec::Codec;
 pub use conflict::{Conflict, Rejection};
 pub use description::Description;
 pub use error::{DecodeError, EncodeError, StateError};
@@ -72,7 +73,7 @@ pub use notification::{
     Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,
 };
 pub use packet::{ClockReading, Direction, LAGS_MAX, Losses, Packet, PeerReport};
-pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll};
+pub use poll::{POLL_HELD_FOR, POLL_QUERY_BYTES_MAX, Poll, PollError, PollResult};
 pub use read_replicas::{Pace, ReadReplicaAnswer, ReadReplicaPoll};
 pub use reconfiguration::{
     ConfigurationReply, ConfigurationRequest, NameProbe, configuration_bytes_max,
@@ -81,12 +82,13 @@ pub use relay::{Relay, Requester};
 pub use schema::Schema;
 pub use status::{DATA_PROBLEM_BYTES_MAX, Divergence, PanicReport, PeerLink, Readiness, Status};
 pub use token::{SessionError, SessionToken, TokenTime};
+pub use versions::{Versions, WIRE_VERSION, WIRE_VERSIONS};
 pub use watch_cursor::WatchCursor;
 
 pub(crate) use encoding::Unreadable;
 pub(crate) use fields::{Reader, Writer};
 pub(crate) use notification::PROGRESS_INTERVAL_MIN;
-pub(crate) use poll::{Cursor, PollError, PollResult};
+pub(crate) use poll::Cursor;
 pub(crate) use signature::{Signature, Signer};
 pub use token::Claim;
 pub(crate) use watch_cursor::{ResumePoint, digest};

@@ -58,9 +58,10 @@ pub struct Poll {
 
 /// The beginning of the reply to a poll, which clients of every version of a service can read.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum PollResult {
+pub enum PollResult {
     /// The notification follows, in the encoding of the service.
     Served,
+    /// No notification follows.
     Failed(PollError),
     /// The notification follows, from a replica without contact to a quorum.
     ServedInIsolation,
@@ -68,9 +69,14 @@ pub(crate) enum PollResult {
 
 /// The reason why a replica sends no notification.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum PollError {
+pub enum PollError {
+    /// The replica refuses the poll.
     Refused(Refusal),
-    AnswerTooLarge { bytes: u64 },
+    /// The answer does not fit into a message.
+    AnswerTooLarge {
+        /// The size of the answer, in bytes.
+        bytes: u64,
+    },
 }
 
 impl Poll {

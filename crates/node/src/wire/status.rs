@@ -6,7 +6,7 @@
 
 use crate::{
     transport::Link,
-    wire::{Conflict, LostPeer, Names},
+    wire::{Conflict, LostPeer, Names, Versions},
 };
 use chinwag_proto::{
     causal::{RecordKey, ReplicaId, Timestamp},
@@ -63,6 +63,8 @@ pub struct Status {
     pub lag: Vec<u32>,
     /// The version of the service's types.
     pub service_version: u32,
+    /// The release and the formats of the replica's program.
+    pub versions: Versions,
     /// The first [`LOST_PEERS_MAX`](crate::wire::LOST_PEERS_MAX) peers without contact.
     pub lost: Vec<LostPeer>,
     /// The members whose further updates this replica cannot get, either directly or through a peer.

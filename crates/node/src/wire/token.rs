@@ -205,8 +205,11 @@ impl SessionToken {
         while !reader.is_empty() {
             let [first, cluster @ ..] = reader.array::<9>().map_err(SessionError::Malformed)?;
             let kind = first & !(HAS_TIMELINE | HAS_PERIOD | HAS_TIME | IS_FOR_UPDATE);
-            if codec.cluster.0.to_le_bytes() != cluster || !TOKEN_KINDS.contains(&kind) {
+            if codec.cluster.0.to_le_bytes() != cluster {
                 return Err(SessionError::Foreign);
+            }
+            if !TOKEN_KINDS.contains(&kind) {
+                return Err(SessionError::OtherFormat);
             }
 
             reader.set_ordered(kind == TOKEN_KINDS[1]);
@@ -288,6 +291,12 @@ pub enum SessionError {
     /// The token is damaged.
     #[error("the session token is damaged: {0}")]
     Malformed(DecodeError),
+    /// The token has a format that this program does not know.
+    #[error(
+        "the session token is damaged, or comes from a newer version of chinwag. Use that version, or start \
+         a new session"
+    )]
+    OtherFormat,
     /// The session belongs to another cluster.
     #[error(
         "this session belongs to another cluster, perhaps one that was deleted. To start a new session, \

@@ -9,6 +9,7 @@ use chinwag_node::{
         COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, ConfigurationReply, ConfigurationRequest,
         Conflict, Divergence, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet,
         PanicReport, PeerLink, PeerReport, Poll, Rejection, Status, TRANSFER_ID_BYTES, ValueReport,
+        Versions,
     },
 };
 use chinwag_proto::{
@@ -256,6 +257,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                             .into()
                     }),
                     service_version: log as u32,
+                    versions: Versions::current(),
                     links: vec![
                         PeerLink {
                             peer: ReplicaId(1),

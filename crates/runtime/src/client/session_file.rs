@@ -28,7 +28,10 @@ pub enum SessionFileError {
     #[error(transparent)]
     Io(io::Error),
     /// The file is not a session, for this reason.
-    #[error("not a session file: {0}. To start a new session, name another file")]
+    #[error(
+        "not a session file: {0}. If a newer version of chinwag has written it, use that version. To start \
+         a new session, name another file"
+    )]
     NotASession(String),
     /// The token in the file cannot be used in this cluster.
     #[error(transparent)]

@@ -5,10 +5,10 @@
 
 use crate::disk::lsm::LsmEngine;
 use chinwag_node::storage::{
-    Disk, Engine, FileStorage, Identity, ReadAt, StorageError, TABLES,
+    Disk, Engine, FileStorage, Identity, ReadAt, StorageError, TABLES, copy_name,
     disk::{io_error, write_zeros},
     file_storage::{IDENTITY, NEXT_IDENTITY, finish_identity_change, is_data_file},
-    read_original_or_copy,
+    has_checksum, read_original_or_copy,
 };
 use std::{
     collections::BTreeMap,
@@ -33,6 +33,7 @@ pub fn open_storage(
 
 /// Reads the identity of a data directory, if it has one.
 pub(crate) fn read_identity(directory: &Path) -> Result<Option<Identity>, StorageError> {
+    check_format(directory)?;
     if directory.join(NEXT_IDENTITY).exists() {
         finish_identity_change(&mut DirectoryDisk::open(directory, /* init */ false)?)?;
     }
@@ -45,9 +46,27 @@ pub(crate) fn read_identity(directory: &Path) -> Result<Option<Identity>, Storag
     Ok(Some(identity))
 }
 
+/// Fails if a directory has another disk format, or if another version has begun to convert it.
+///
+/// Call this before any other access, because the files of another format look like corruption or like
+/// leftovers, which a replica repairs and deletes. All other problems are left to that access.
+pub(crate) fn check_format(directory: &Path) -> Result<(), StorageError> {
+    for name in [IDENTITY, &copy_name(IDENTITY), NEXT_IDENTITY] {
+        let path = directory.join(name);
+        if let Ok(bytes) = fs::read(&path)
+            && has_checksum(&bytes)
+            && let Err(error @ StorageError::Version { .. }) = Identity::read(&path, &bytes)
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
 /// Checks that a directory is empty or missing. The lock file, `lost+found`, temporary files and the
 /// leftovers of a failed restore do not count.
 pub fn check_empty(directory: &Path) -> Result<(), StorageError> {
+    check_format(directory)?;
     let names = match names_in(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         names => names.map_err(io_error("read it", directory))?,
@@ -82,8 +101,9 @@ pub struct DirectoryDisk {
 impl DirectoryDisk {
     /// Opens and locks a directory. With `init`, creates it if necessary.
     ///
-    /// Errors: the directory is missing, inaccessible or already locked.
+    /// Errors: the directory is missing, inaccessible, already locked, or of another format.
     pub fn open(directory: &Path, init: bool) -> Result<Self, StorageError> {
+        check_format(directory)?;
         if init {
             create_durably(directory).map_err(io_error("make it", directory))?;
         } else if !directory.is_dir() {

@@ -6,7 +6,7 @@
 
 use crate::disk::{
     Locked,
-    directory::{names_in, read_if_exists},
+    directory::{check_format, names_in, read_if_exists},
     lsm::{self, ReadOnlyTree},
 };
 use chinwag_node::{
@@ -117,6 +117,8 @@ pub fn salvage_directory(
 
 /// Returns the directory's identity, and the random number that distinguishes it from other directories.
 fn read_identity(directory: &Path) -> Result<(Identity, u64), StorageError> {
+    check_format(directory)?;
+
     let path = directory.join(IDENTITY);
     let found = read_original_or_copy(IDENTITY, |name| read_if_exists(&directory.join(name)));
     match found.map_err(io_error("read it", &path))? {

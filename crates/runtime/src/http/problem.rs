@@ -166,7 +166,9 @@ impl From<SessionError> for Problem {
         let reason = error.to_string();
         match error {
             SessionError::Foreign => SessionError::NotIssued.into(),
-            SessionError::NotIssued | SessionError::Lost => Self::session_lost(reason),
+            SessionError::NotIssued | SessionError::Lost | SessionError::OtherFormat => {
+                Self::session_lost(reason)
+            }
             SessionError::Unverified => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
             }

@@ -12,7 +12,10 @@ pub(crate) use transport::lookups;
 pub use transport::{client_options, key_file, replica_options};
 
 use crate::{
-    disk::{directory::read_if_exists, replace_file},
+    disk::{
+        directory::{check_format, read_if_exists},
+        replace_file,
+    },
     net::{SystemClock, describe_with_addresses, locate},
     quic::{ClientOptions, ClientTransport},
 };
@@ -156,9 +159,8 @@ fn store_text(path: &Path, text: &[u8]) -> io::Result<()> {
 /// other.
 pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     // An unusable directory is reported later, when the storage is opened.
-    if !path.parent().is_some_and(Path::is_dir) {
-        return Ok(None);
-    }
+    let Some(directory) = path.parent().filter(|parent| parent.is_dir()) else { return Ok(None) };
+    check_format(directory).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
 
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let found = read_original_or_copy(&name, |name| read_if_exists(&path.with_file_name(name)));

@@ -1,5 +1,7 @@
-//! The metrics of the HTTP API, at a replica or a gateway. `metrics.rs` has those of the replica itself.
+//! The metrics of the HTTP API and the version, at a replica or a gateway. `metrics.rs` has those of the
+//! replica itself.
 
+use chinwag_node::wire::Versions;
 use prometheus_client::{
     encoding::text,
     metrics::{
@@ -68,7 +70,23 @@ impl ApiMetrics {
         let help = "Time from the head of a request until its response is ready";
         registry.register_with_unit("api_request", help, Unit::Seconds, self.durations.clone());
         registry.register("api_watches", "Open watches of the HTTP API", self.watches.clone());
+        register_versions(registry);
     }
+}
+
+/// Registers a gauge instead of a metric of the type `info`, which Prometheus's older text format lacks.
+fn register_versions(registry: &mut Registry) {
+    let Versions { chinwag, wire_format, disk_format, backup_format } = Versions::current();
+    let labels = [
+        ("version", chinwag),
+        ("wire_format", wire_format.to_string()),
+        ("disk_format", disk_format.to_string()),
+        ("backup_format", backup_format.to_string()),
+    ];
+
+    let info = Family::<_, Gauge>::default();
+    info.get_or_create(&labels).set(1);
+    registry.register("build_info", "Always 1; the labels show the release and its formats", info);
 }
 
 impl Drop for OpenWatch {

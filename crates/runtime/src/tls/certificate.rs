@@ -201,7 +201,7 @@ impl Identity {
 
         let role = match attribute(subject, ROLE_OID)? {
             "client" => KeyRole::Client,
-            "reader" => KeyRole::ReadReplica,
+            "read-replica" => KeyRole::ReadReplica,
             "member" => KeyRole::Member,
             "operator" => KeyRole::Operator,
             _ => return None,
@@ -227,7 +227,7 @@ pub(crate) fn client_verifier(roots: Vec<TrustAnchor<'static>>) -> Arc<dyn Clien
 fn role_attribute(role: KeyRole) -> &'static str {
     match role {
         KeyRole::Client => "client",
-        KeyRole::ReadReplica => "reader",
+        KeyRole::ReadReplica => "read-replica",
         KeyRole::Member => "member",
         KeyRole::Operator => "operator",
     }

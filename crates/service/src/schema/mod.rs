@@ -74,6 +74,13 @@ pub fn describe_service<S: Service>() -> String {
     format!("encoding: {:?}\n{}", S::encoding(), walk_service::<S>(None).text)
 }
 
+/// Returns the text of the schema of any type in the compact encoding. Its places begin with `name`.
+pub fn describe_type<T: DeserializeOwned>(name: &str) -> String {
+    let mut walk = Walk::new(run::<T>, Encoding::Compact);
+    walk.visit(name, &[], Vec::new());
+    walk.text
+}
+
 /// Returns the places of all fields that have a default, such as `operation.Add.urgent`.
 pub fn optional_fields<S: Service>() -> Vec<String> {
     walk_service::<S>(Some(Vec::new())).optional_fields.unwrap_or_default()

@@ -125,9 +125,9 @@ impl Condition {
 impl KeyRow {
     pub(super) fn version(&self) -> Version {
         let collections =
-            self.tallies.iter().flat_map(|all| [&all.counter, &all.set, &all.map, &all.list]);
+            self.stats.iter().flat_map(|all| [&all.counter, &all.set, &all.map, &all.list]);
         let rows: Wrapping<u64> = collections.map(|stats| stats.version).sum();
-        let folded = self.tallies.as_ref().and_then(|all| all.folded.latest());
+        let folded = self.stats.as_ref().and_then(|all| all.folded.latest());
         let folded = folded.map_or(Wrapping(0), |folded| folded.version);
         let texts: Wrapping<u64> = self.text_versions().map(Wrapping).sum();
 
@@ -139,7 +139,7 @@ impl KeyRow {
     pub(super) fn digest_if_expiring(&self) -> Option<u64> {
         let expires = self.text.values().any(|timed| timed.ttl_ms.is_some());
         let chain = |digest, version: u64| xxh3_64_with_seed(&version.to_le_bytes(), digest);
-        (expires && self.tallies.is_none()).then(|| self.text_versions().fold(0, chain))
+        (expires && self.stats.is_none()).then(|| self.text_versions().fold(0, chain))
     }
 
     fn text_versions(&self) -> impl Iterator<Item = u64> {
@@ -187,7 +187,7 @@ impl Store {
 impl KeyState {
     fn new(key_row: &KeyRow) -> Self {
         let mut values = key_row.text.values().map(|timed| &timed.value);
-        let text = match (values.next(), values.next(), &key_row.tallies) {
+        let text = match (values.next(), values.next(), &key_row.stats) {
             (Some(Blob::Text(text)), None, None) => Some(text.clone()),
             _ => None,
         };

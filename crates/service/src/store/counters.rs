@@ -130,10 +130,10 @@ impl Store {
     fn next_fold(&self) -> Option<Fold> {
         let (key, after) = self.next_to_fold()?;
         let old = self.folding.old.clone()?;
-        let key_stats = self.keys.rows.get(&key)?.tallies.clone()?;
+        let key_stats = self.keys.rows.get(&key)?.stats.clone()?;
 
         // Start from the sum of the earlier folds, unless a tombstone hides it.
-        let hidden = self.marks.hiding(&key, ValueKind::Counter);
+        let hidden = self.tombstones.hiding(&key, ValueKind::Counter);
         let mut additions = key_stats.folded;
         hidden.iter().for_each(|seen| additions.forget(seen));
         let earlier = additions.latest().cloned().unwrap_or_default();
@@ -182,10 +182,10 @@ impl Store {
     pub(super) fn apply_fold(&mut self, fold: &Fold) {
         let Fold { key, first, last, old, sum, witnesses } = fold;
         let hidden: Vec<_> =
-            self.marks.hiding(key, ValueKind::Counter).into_iter().cloned().collect();
+            self.tombstones.hiding(key, ValueKind::Counter).into_iter().cloned().collect();
 
         self.change(key, |key_row, collections| {
-            let Some(key_stats) = &mut key_row.tallies else { return };
+            let Some(key_stats) = &mut key_row.stats else { return };
             let mut additions: Register<FoldedSum> = std::mem::take(&mut key_stats.folded);
             let names = (0, *first)..=(0, *last);
             for row in collections.counters.take(key, &mut key_stats.counter, names, old) {

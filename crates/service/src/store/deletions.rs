@@ -6,7 +6,7 @@
 //! before the deletion, so it does not matter when a row is freed, and writes can ignore tombstones.
 //!
 //! A *change* in a row is one stored write with its timestamps: see `crdt/mod.rs`. The tombstones are kept in
-//! `Store::marks`, and `Limits` in `mod.rs` sets the size of a step.
+//! `Store::tombstones`, and `Limits` in `mod.rs` sets the size of a step.
 
 use super::{
     Collections, KeyRow, KeyStats, Store, ValueKind, collection::Name, counters::AdditionName,
@@ -71,7 +71,9 @@ impl Store {
     pub(super) fn budget(&self, id: RequestId, changes: usize) -> Budget {
         // A service that contains the store can apply several operations with one update.
         let own = self.last_update.filter(|last| *last == id);
-        if own.is_some() || self.marks.prefixes.len() + self.marks.keys.len() >= TOMBSTONES_MAX {
+        if own.is_some()
+            || self.tombstones.prefixes.len() + self.tombstones.keys.len() >= TOMBSTONES_MAX
+        {
             return Budget { rows: usize::MAX, own };
         }
 
@@ -105,9 +107,9 @@ impl Store {
     /// Frees the next rows of one tombstone. Returns `false` if there is no tombstone.
     pub(super) fn free_some_rows(&mut self) -> bool {
         let budget = &mut Budget { rows: self.limits.step_rows.max(1), own: None };
-        if let Some((key, tombstone)) = take_tombstone(&mut self.marks.keys) {
+        if let Some((key, tombstone)) = take_tombstone(&mut self.tombstones.keys) {
             self.free_collections(&key, tombstone, budget);
-        } else if let Some((prefix, tombstone)) = take_tombstone(&mut self.marks.prefixes) {
+        } else if let Some((prefix, tombstone)) = take_tombstone(&mut self.tombstones.prefixes) {
             self.free_prefix(&prefix, tombstone, budget);
         } else {
             return false;
@@ -126,7 +128,7 @@ impl Store {
         keys: (Bound<String>, Bound<String>),
     ) -> impl Iterator<Item = (String, Cow<'_, KeyRow>)> {
         let deleted = |key: &String| {
-            let prefixes = self.marks.matching_prefixes(key);
+            let prefixes = self.tombstones.matching_prefixes(key);
             prefixes
                 .map(|(prefix, seen)| DeletedRange { seen, end: end_of_prefix(prefix) })
                 .collect()
@@ -135,21 +137,21 @@ impl Store {
     }
 
     fn visible<'a>(&self, key: &str, row: Cow<'a, KeyRow>) -> Option<Cow<'a, KeyRow>> {
-        let hidden = self.marks.hiding(key, ValueKind::Whole);
-        if hidden.is_empty() && !self.marks.keys.contains_key(key) {
+        let hidden = self.tombstones.hiding(key, ValueKind::Whole);
+        if hidden.is_empty() && !self.tombstones.keys.contains_key(key) {
             return Some(row);
         }
 
         let mut key_row = row.into_owned();
         hidden.iter().for_each(|seen| key_row.text.forget(seen));
-        if let Some(stats) = &mut key_row.tallies {
+        if let Some(stats) = &mut key_row.stats {
             let Collections { counters, sets, maps, lists } = &self.collections;
             let KeyStats { counter, folded, set, map, list } = &mut **stats;
             hidden.iter().for_each(|seen| folded.forget(seen));
-            counters.recount(key, counter, self.marks.hiding(key, ValueKind::Counter));
-            sets.recount(key, set, self.marks.hiding(key, ValueKind::Set));
-            maps.recount(key, map, self.marks.hiding(key, ValueKind::Map));
-            lists.recount(key, list, self.marks.hiding(key, ValueKind::List));
+            counters.recount(key, counter, self.tombstones.hiding(key, ValueKind::Counter));
+            sets.recount(key, set, self.tombstones.hiding(key, ValueKind::Set));
+            maps.recount(key, map, self.tombstones.hiding(key, ValueKind::Map));
+            lists.recount(key, list, self.tombstones.hiding(key, ValueKind::List));
         }
 
         key_row.drop_empty_stats();
@@ -166,7 +168,7 @@ impl Store {
         for key in keys {
             if !budget.take_row(key.len()) {
                 tombstone.next = key;
-                add_tombstone(&mut self.marks.prefixes, prefix, tombstone);
+                add_tombstone(&mut self.tombstones.prefixes, prefix, tombstone);
                 // Scan the freed range once, so that the table remembers that it is empty. Otherwise every
                 // later listing would step over the removed rows.
                 self.keys.rows.range_keys(range).next();
@@ -192,7 +194,7 @@ impl Store {
         let mut remaining = NextRows::default();
 
         self.change(key, |key_row, Collections { counters, sets, maps, lists }| {
-            let Some(stats) = &mut key_row.tallies else { return };
+            let Some(stats) = &mut key_row.stats else { return };
             if next.counter.is_some() {
                 stats.folded.forget(seen);
             }
@@ -206,7 +208,11 @@ impl Store {
         });
 
         if remaining != NextRows::default() {
-            add_tombstone(&mut self.marks.keys, key, Tombstone { next: remaining, ..tombstone });
+            add_tombstone(
+                &mut self.tombstones.keys,
+                key,
+                Tombstone { next: remaining, ..tombstone },
+            );
         }
     }
 }
@@ -298,19 +304,24 @@ impl<T: Ord> PartialOrd for Tombstone<T> {
 /// Writes a map from each key to its row and the rows of its collections.
 impl Serialize for VisibleStore<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Store { collections: Collections { counters, sets, maps, lists }, marks, .. } = self.0;
+        let Store { collections: Collections { counters, sets, maps, lists }, tombstones, .. } =
+            self.0;
         let entries =
             self.0.visible_rows((Bound::Unbounded, Bound::Unbounded)).map(|(key, key_row)| {
-                let rows = key_row.tallies.as_ref().map(|stats| {
+                let rows = key_row.stats.as_ref().map(|stats| {
                     (
                         counters.serialized(
                             &key,
                             &stats.counter,
-                            marks.hiding(&key, ValueKind::Counter),
+                            tombstones.hiding(&key, ValueKind::Counter),
                         ),
-                        sets.serialized(&key, &stats.set, marks.hiding(&key, ValueKind::Set)),
-                        maps.serialized(&key, &stats.map, marks.hiding(&key, ValueKind::Map)),
-                        lists.serialized(&key, &stats.list, marks.hiding(&key, ValueKind::List)),
+                        sets.serialized(&key, &stats.set, tombstones.hiding(&key, ValueKind::Set)),
+                        maps.serialized(&key, &stats.map, tombstones.hiding(&key, ValueKind::Map)),
+                        lists.serialized(
+                            &key,
+                            &stats.list,
+                            tombstones.hiding(&key, ValueKind::List),
+                        ),
                     )
                 });
                 (key, (key_row, rows))

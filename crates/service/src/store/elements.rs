@@ -99,7 +99,7 @@ impl Store {
                 key,
                 counter,
                 after,
-                self.marks.hiding(key, ValueKind::Counter),
+                self.tombstones.hiding(key, ValueKind::Counter),
             )
         };
 

@@ -46,7 +46,7 @@ impl Store {
     pub(super) fn apply_expiry(&mut self, update: AppliedUpdate<'_, Expiry<Expired>>) {
         for Expired { key, part } in &update.op.expired {
             self.change(key, |key_row, Collections { counters, sets, maps, lists }| {
-                match (part, &mut key_row.tallies) {
+                match (part, &mut key_row.stats) {
                     (Part::Value, _) => key_row.text.expire(update),
                     (Part::Addition(name), Some(stats)) => {
                         counters.expire(update, key, &mut stats.counter, name)

@@ -119,7 +119,7 @@ impl Store {
 
 impl LockQueue {
     fn new(key_row: &KeyRow) -> Self {
-        let mut queue = Self { is_blocked: key_row.tallies.is_some(), places: Vec::new() };
+        let mut queue = Self { is_blocked: key_row.stats.is_some(), places: Vec::new() };
         for (time_ms, timed) in key_row.text.times().zip(key_row.text.values()) {
             match time_ms.checked_sub(PLACES_FROM_MS) {
                 None => queue.is_blocked = true,

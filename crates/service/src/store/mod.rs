@@ -136,7 +136,7 @@ pub struct Store {
     #[serde(with = "crate::crdt::rows")]
     leases: Table<(u64, u64, String), ()>,
     /// The tombstones of deletions whose rows are not all freed yet.
-    marks: Tombstones,
+    tombstones: Tombstones,
     /// Invariant: the keys whose counters have more than [`Limits::counter_rows`] rows that never expire.
     long_counters: Table<String, ()>,
     #[serde(skip)]
@@ -179,7 +179,7 @@ struct KeyRow {
     text: Register<Timed<Blob>>,
     /// The statistics of the key's collections, or `None` if it has no rows in them. Boxed, because most keys
     /// have only a text.
-    tallies: Option<Box<KeyStats>>,
+    stats: Option<Box<KeyStats>>,
 }
 
 /// The statistics of one key in each collection. More than one is in use only after concurrent operations of
@@ -205,7 +205,7 @@ struct Collections {
 
 impl Service for Store {
     const NAME: &str = "kv";
-    const VERSION: u32 = 7;
+    const VERSION: u32 = 8;
     const REPLACES_LATEST: bool = true;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = StoreOp;
@@ -330,7 +330,7 @@ impl Service for Store {
             for lease in locks::leases(&key_row.text) {
                 self.leases.insert((lease.position, lease.after_ms, key.to_string()), ());
             }
-            if let Some(stored) = &key_row.tallies {
+            if let Some(stored) = &key_row.stats {
                 written.merge(&stored.folded.covering_ts());
                 stats_by_key.entry(key.into_owned()).or_default().folded = stored.folded.clone();
             }
@@ -343,7 +343,7 @@ impl Service for Store {
                 self.long_counters.insert(key.clone(), ());
             }
             let key_row = self.keys.rows.or_default(key.clone());
-            key_row.tallies = Some(Box::new(stats));
+            key_row.stats = Some(Box::new(stats));
             key_row.drop_empty_stats();
             if key_row.is_empty() {
                 self.keys.rows.remove(&key);
@@ -619,7 +619,7 @@ impl Service for Store {
                 return false;
             };
             let row = self.keys.rows.get(key);
-            row.is_none_or(|row| row.tallies.is_none() && row.text.is_seen_by(prev))
+            row.is_none_or(|row| row.stats.is_none() && row.text.is_seen_by(prev))
         })
     }
 
@@ -649,7 +649,7 @@ impl Service for Store {
                 StoreAnswer::Values(values.unwrap_or_default())
             }
             // Without tombstones, every stored key is visible, so no value has to be read.
-            StoreQuery::Keys(page) if self.marks.is_empty() => {
+            StoreQuery::Keys(page) if self.tombstones.is_empty() => {
                 let keys = self.keys.rows.range_keys(page.keys()).map(Cow::into_owned);
                 StoreAnswer::Keys(page.take(keys, String::len))
             }
@@ -673,9 +673,9 @@ impl Service for Store {
             StoreQuery::Elements(page) => StoreAnswer::Elements(self.elements(page)),
             StoreQuery::Element { key, name } => {
                 let Collections { sets, maps, .. } = &self.collections;
-                let element = sets.get(key, name, &self.marks.hiding(key, ValueKind::Set));
+                let element = sets.get(key, name, &self.tombstones.hiding(key, ValueKind::Set));
                 let element = element.map(|()| StoreValue::Set(vec![name.clone()]));
-                let field = maps.get(key, name, &self.marks.hiding(key, ValueKind::Map));
+                let field = maps.get(key, name, &self.tombstones.hiding(key, ValueKind::Map));
                 let field = field.map(|text| [(name.clone(), text)].into());
                 StoreAnswer::Values(element.into_iter().chain(field.map(StoreValue::Map)).collect())
             }
@@ -762,7 +762,7 @@ impl Store {
         let mut has_collections = false;
         self.change(key, |key_row, collections| {
             key_row.apply(update, seen, collections, zone_rows);
-            has_collections = key_row.tallies.is_some();
+            has_collections = key_row.stats.is_some();
         });
 
         if let Some(kept) = kind.filter(|_| has_collections) {
@@ -776,7 +776,7 @@ impl Store {
         let Some(key_row) = self.keys.rows.get_mut(key) else { return };
         let counter_rows = self.limits.counter_rows;
         let is_long = |key_row: &KeyRow| {
-            key_row.tallies.as_ref().is_some_and(|stats| stats.foldable_rows() > counter_rows)
+            key_row.stats.as_ref().is_some_and(|stats| stats.foldable_rows() > counter_rows)
         };
         let was_long = is_long(key_row);
         let old_deadlines = key_row.text.deadlines();
@@ -823,7 +823,7 @@ impl Store {
             StoreOp::Add { key, ttl_ms, .. } => {
                 counters.merge_duplicate(update, key, &(ttl_ms.unwrap_or(0), update.id));
                 let key_row = self.keys.rows.get_mut(key);
-                if let Some(stats) = key_row.and_then(|key_row| key_row.tallies.as_mut()) {
+                if let Some(stats) = key_row.and_then(|key_row| key_row.stats.as_mut()) {
                     stats.folded.merge_duplicate(update.id, update.ts);
                 }
             }
@@ -878,7 +878,7 @@ impl Store {
             values: self.values(key, key_row),
             ttl_ms,
             earlier_ttls_ms: if earlier.iter().any(Option::is_some) { earlier } else { Vec::new() },
-            has_expiring_parts: key_row.tallies.as_deref().is_some_and(KeyStats::has_expiring_rows),
+            has_expiring_parts: key_row.stats.as_deref().is_some_and(KeyStats::has_expiring_rows),
         }
     }
 
@@ -899,11 +899,11 @@ impl Store {
     /// Returns all values of a key: its counter, set, map and list, and then its texts and bytes.
     fn values(&self, key: &str, key_row: &KeyRow) -> Vec<StoreValue> {
         let texts = key_row.text.values().map(|timed| timed.value.clone().into());
-        let Some(stats) = &key_row.tallies else { return texts.collect() };
+        let Some(stats) = &key_row.stats else { return texts.collect() };
 
         let KeyStats { counter, folded, set, map, list } = &**stats;
         let Collections { sets, maps, lists, .. } = &self.collections;
-        let hidden = |kind| self.marks.hiding(key, kind);
+        let hidden = |kind| self.tombstones.hiding(key, kind);
         let elements = || {
             sets.values_after(key, set, None, hidden(ValueKind::Set)).map(|(element, _)| element)
         };
@@ -928,7 +928,7 @@ impl Store {
     }
 
     fn elements(&self, ElementPage { key, after, limit }: &ElementPage) -> Elements {
-        let stats = self.visible_row(key).and_then(|key_row| key_row.tallies.clone());
+        let stats = self.visible_row(key).and_then(|key_row| key_row.stats.clone());
         let stats = stats.unwrap_or_default();
         let KeyStats { set, map, list, .. } = &*stats;
         let Collections { sets, maps, lists, .. } = &self.collections;
@@ -946,7 +946,7 @@ impl Store {
             Some(ElementCursor::Value(rank)) => return self.concurrent_values(key, *rank, *limit),
         };
 
-        let hidden = |kind| self.marks.hiding(key, kind);
+        let hidden = |kind| self.tombstones.hiding(key, kind);
         let elements = in_set
             .into_iter()
             .flat_map(|after| sets.values_after(key, set, after, hidden(ValueKind::Set)));
@@ -1044,32 +1044,32 @@ impl KeyRow {
                 collections.lists.write(update, (key, &place), stats, zone_rows, |_| value.clone());
             }
             StoreOp::Remove { key, element } => {
-                let Some(stats) = &mut self.tallies else { return };
+                let Some(stats) = &mut self.stats else { return };
                 collections.sets.remove(update, key, &mut stats.set, element);
             }
             StoreOp::DeleteField { key, field } => {
-                let Some(stats) = &mut self.tallies else { return };
+                let Some(stats) = &mut self.stats else { return };
                 collections.maps.remove(update, key, &mut stats.map, field);
             }
             StoreOp::Pull { key, place } => {
-                let Some(stats) = &mut self.tallies else { return };
+                let Some(stats) = &mut self.stats else { return };
                 collections.lists.remove(update, key, &mut stats.list, place);
             }
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.text.is_empty() && self.tallies.is_none()
+        self.text.is_empty() && self.stats.is_none()
     }
 
     fn drop_empty_stats(&mut self) {
-        self.tallies.take_if(|stats| **stats == KeyStats::default());
+        self.stats.take_if(|stats| **stats == KeyStats::default());
     }
 
     /// Removes the texts and bytes that the client had seen, and returns the key's statistics for writing.
     fn clear_text_for_collection(&mut self, update: AppliedUpdate<'_, StoreOp>) -> &mut KeyStats {
         self.text.clear(update);
-        self.tallies.get_or_insert_default()
+        self.stats.get_or_insert_default()
     }
 }
 

@@ -227,7 +227,7 @@ fn counter_keeps_only_its_recent_additions() {
         next = next_fold(&store);
     }
 
-    let rows = store.keys.rows.get(&key()).unwrap().tallies.as_ref().unwrap().counter.rows;
+    let rows = store.keys.rows.get(&key()).unwrap().stats.as_ref().unwrap().counter.rows;
     assert_eq!((read(&store), rows), (before, 10));
 }
 
@@ -293,7 +293,7 @@ fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
         let mut store = filled(4_000, add);
         let early = first_fold(&mut store, 4_000);
         let rows = |store: &Store| {
-            store.keys.rows.get(&key()).unwrap().tallies.as_ref().unwrap().counter.rows
+            store.keys.rows.get(&key()).unwrap().stats.as_ref().unwrap().counter.rows
         };
 
         with_update(4_001, 0, &add(0), |update| store.apply(update));

@@ -1,0 +1,244 @@
+//! Finds a format that has changed without a new number.
+//!
+//! A *listing* is a text file whose name has the numbers of the formats that it describes. Listings of types
+//! have every field and variant that serde encodes. Listings of bytes cover the handwritten encodings.
+
+#[allow(dead_code, reason = "the fuzz targets use the rest")]
+#[path = "../../../chinwag/tests/fuzz/messages.rs"]
+mod messages;
+
+use super::RELEASES;
+use chinwag_node::{
+    client::pool::parse_idempotency_key,
+    protocol::{Change, ErasedOp, LogRecord, ServiceVTable, empty_replica},
+    storage::{
+        BACKUP_VERSION, BackupHeader, Disk, FORMAT_VERSION, FaultyDisk, FileStorage, Identity,
+        SavedState, SnapshotWriter, Storage, encode_changes,
+    },
+    wire::{
+        Claim, Description, Header, Notification, Packet, PollResult, ReadReplicaAnswer, Schema,
+        SessionToken, TokenTime, WIRE_VERSION, WIRE_VERSIONS,
+    },
+};
+use chinwag_proto::{
+    Message,
+    causal::{ReplicaId, Timestamp},
+    membership::{
+        ClusterSecret, Configuration, ConfigurationAction, ConfigurationCommand, Digests, Gap,
+        ReadReplicaReply, Timeline,
+    },
+    node::{self, DurableState},
+    rules::STANDARD,
+    service::{AppliedUpdate, Service},
+    storage::Table,
+};
+use chinwag_service::{
+    crdt::{DataTable, Expiring, Expiry, List, Set, Sum},
+    demos::{BankAccount, BulletinBoard, Counter, OrSet},
+    dynamic::ValueDigest,
+    schema::describe_type,
+    store::Store,
+};
+use messages::{MEMBERSHIP, codec, gossip, proposal};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
+
+const REMEDY: &str = "see docs/contributing.md#changes-to-a-format";
+
+#[test]
+fn no_format_changes_without_its_number() {
+    for (name, current) in listings() {
+        let mut paths: Vec<_> = RELEASES.iter().map(|release| release.join(&name)).collect();
+        paths.retain(|path| path.exists());
+        assert!(!paths.is_empty(), "no release has {name}: {REMEDY}");
+
+        for path in paths {
+            let stored = fs::read_to_string(&path).unwrap();
+            // The empty text after the last line reveals a listing that is only longer.
+            for (stored, current) in stored.split('\n').zip(current.split('\n')) {
+                assert_eq!(stored, current, "{} has changed: {REMEDY}", path.display());
+            }
+        }
+    }
+}
+
+#[test]
+fn program_speaks_the_previous_wire_format() {
+    for release in RELEASES.iter().take(2) {
+        let mut listings =
+            WIRE_VERSIONS.map(|version| release.join(format!("wire-{version}.types")));
+
+        assert!(listings.any(|path| path.exists()), "{}: {REMEDY}", release.display());
+    }
+}
+
+/// Writes the listings of this program into the folder of a release.
+pub fn write(release: &Path) {
+    for (name, text) in listings() {
+        fs::write(release.join(name), text).unwrap();
+    }
+}
+
+/// Returns the name and the text of each listing.
+fn listings() -> Vec<(String, String)> {
+    // A replica's state is part of three formats, because peers also send it to each other as a snapshot.
+    let state = describe_type::<DurableState<Counter>>("state")
+        + &Schema::for_service::<Custom>().to_string();
+    let snapshots = snapshot::<Store>(gossip(1, false).log[0].update.op.clone())
+        + &snapshot::<Custom>(custom_op());
+    let formats = [
+        (format!("wire-{WIRE_VERSION}"), wire_types(), wire_bytes()),
+        (
+            format!("disk-{FORMAT_VERSION}"),
+            describe_type::<node::Change<Counter>>("change"),
+            disk_bytes(),
+        ),
+        (
+            format!("backup-{BACKUP_VERSION}"),
+            describe_type::<BackupHeader>("header"),
+            String::new(),
+        ),
+    ];
+
+    let mut all = vec![
+        service::<Store>(),
+        service::<Counter>(),
+        service::<OrSet>(),
+        service::<BulletinBoard>(),
+        service::<BankAccount>(),
+    ];
+    for (name, types, bytes) in formats {
+        all.push((format!("{name}.types"), types + &state));
+        all.push((format!("{name}-kv-{}.bytes", Store::VERSION), bytes + &snapshots));
+    }
+    all
+}
+
+fn service<S: Service>() -> (String, String) {
+    (format!("{}-{}.types", S::name(), S::VERSION), Schema::for_service::<S>().to_string())
+}
+
+fn wire_types() -> String {
+    let types = [
+        describe_type::<Header>("header"),
+        describe_type::<Packet>("packet"),
+        describe_type::<Message<Counter>>("message"),
+        describe_type::<ReadReplicaAnswer>("read_replica_answer"),
+        describe_type::<ReadReplicaReply<Counter>>("read_replica_reply"),
+        describe_type::<Description>("description"),
+        describe_type::<PollResult>("poll_result"),
+        describe_type::<Notification<Counter>>("notification"),
+    ];
+    types.concat()
+}
+
+/// Lists messages, a session token with all optional parts, and the digest by which a retry is recognised.
+fn wire_bytes() -> String {
+    let mut text = String::new();
+    for (name, bytes) in messages::seeds() {
+        assert_eq!(codec().decode(&bytes).err(), None, "{name}");
+        text += &line(&name, &bytes);
+    }
+
+    let claim = Claim::new(Some(ClusterSecret::new([1; 24])), &proposal().records[0].ts)
+        .in_timeline(Timeline { start: 2, random: 3 })
+        .in_period(4)
+        .with_time(TokenTime { ms: 5, is_for_update: true });
+    text += &format!("token: {}\n", SessionToken::from_claims(codec().cluster, &[claim]));
+
+    let key = parse_idempotency_key("order", "ann", &custom_op(), None).unwrap();
+    text + &line("idempotency", &key.operation)
+}
+
+/// Lists the files of a directory whose journal has every kind of change.
+fn disk_bytes() -> String {
+    let ts = Timestamp::from_iter([1, 2, 3]);
+    let action = ConfigurationAction::Leave { id: ReplicaId(1), replica_ts: ts.clone() };
+    let changes = [
+        Change::Log { replica_ts: ts.clone(), records: gossip(2, false).log },
+        Change::Log { replica_ts: ts.clone(), records: proposal().records.to_vec() },
+        Change::Discard { upto: ts.clone() },
+        Change::JoinView { view: proposal().ballot.view },
+        Change::Accept { proposal: proposal() },
+        Change::RaiseBarrier { position: 4 },
+        Change::PassGap { gap: Gap { origin: ReplicaId(1), last: 5, end: 6 } },
+        Change::EnterEpoch {
+            configuration: Configuration::founding(MEMBERSHIP, &[]).into(),
+            is_member: true,
+        },
+        Change::Leave { command: ConfigurationCommand { changes: 7, action }.into() },
+        Change::Trim { upto: ts },
+    ];
+    let identity = Identity {
+        cluster: "test".into(),
+        service: "kv".into(),
+        cluster_id: codec().cluster,
+        replica: ReplicaId(1),
+        types: Schema::default(),
+    };
+
+    let mut storage =
+        FileStorage::open_on(FaultyDisk::default(), &identity, Some(9)).unwrap().with_extent(64);
+    storage.load().unwrap();
+    storage.append(&encode_changes(&changes).unwrap()).unwrap();
+    storage.append_summary(b"summary").unwrap();
+    storage.close(b"last summary").unwrap();
+
+    let file = |name| line(name, &storage.disk().read(name).unwrap().unwrap());
+    ["identity", "journal.1", "stopped"].map(file).concat()
+}
+
+/// Lists the snapshot of a replica with one update. It includes the digests of the records and of the value,
+/// because an upgraded replica that computed others would seem to have wrong data.
+fn snapshot<S: Service>(op: ErasedOp) -> String {
+    let mut update = gossip(1, false).log[0].update.clone();
+    update.prev = MEMBERSHIP.zero();
+    update.op = op;
+    let ts = update.prev.with(ReplicaId(0), 1);
+    let records = vec![Arc::new(LogRecord::new(ReplicaId(0), ts.clone(), update))];
+    let change = Change::Log { replica_ts: ts.clone(), records };
+
+    let service = ServiceVTable::for_service::<S>();
+    let mut replica = empty_replica(service, MEMBERSHIP.replicas.into());
+    service.scope(|| replica.commit(&STANDARD, &change));
+    Digests::add(&mut replica, &[change]);
+
+    let digest = ValueDigest::compute(replica.value().get::<S>(), &ts).unwrap();
+    let mut writer = SnapshotWriter::new(&mut replica, &SavedState::default().rows).unwrap();
+    line("snapshot", &writer.read(usize::MAX).unwrap())
+        + &format!("digest: {}\n", serde_json::to_string(&digest).unwrap())
+}
+
+fn line(name: &str, bytes: &[u8]) -> String {
+    format!("{name}: {}\n", bytes.escape_ascii())
+}
+
+/// Stands for the services of users. Unlike the ready-made ones, it has the self-describing encoding.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Custom {
+    rows: Table<(i16, Vec<u8>, bool, String), CustomOp>,
+    list: List<String>,
+    set: Set<String>,
+    sums: DataTable<String, Sum>,
+    expiring: Expiring<String>,
+    expiry: Option<Expiry>,
+}
+
+type CustomOp = (i128, f64, char, Option<u8>, Vec<Result<(), String>>, BTreeMap<String, bool>);
+
+impl Service for Custom {
+    type Op = CustomOp;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, update: AppliedUpdate<'_, CustomOp>) {
+        self.rows.insert((-1, vec![0, 255], true, "a\0".into()), update.op.clone());
+    }
+
+    fn answer(&self, (): &()) {}
+}
+
+fn custom_op() -> ErasedOp {
+    let results = vec![Ok(()), Err("no".into())];
+    ErasedOp::new::<Custom>((i128::MIN, 0.5, 'ü', None, results, [("yes".into(), true)].into()))
+}
