@@ -195,6 +195,7 @@ fn newer_backup_and_session_are_refused_untouched() {
 pub fn write(release: &Path) {
     for sample in SAMPLES {
         let mut cluster = (sample.cluster)(1).with_keys();
+        cluster.config.key_file = Some("ring".into());
         cluster.configure(|_| {});
         // The storage engine keeps a value of this size in a separate file.
         fs::write(cluster.file("large"), [0xff; 5_000]).unwrap();

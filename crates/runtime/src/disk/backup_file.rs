@@ -7,7 +7,7 @@ use chinwag_node::{
     protocol::ServiceVTable,
     storage::{
         Backup, BackupError, BackupHeader, FirstMember, Identity, Progress, TABLES, journal_name,
-        no_progress,
+        migration::find_migration, no_progress,
     },
 };
 use chinwag_proto::membership::{ClusterSecret, Timeline};
@@ -40,6 +40,7 @@ pub fn backup_from_directory(
     progress: &Progress,
 ) -> Result<Backup, BackupError> {
     let mut inspection = inspect(path, progress)?;
+    find_migration(service, &inspection.identity.types)?;
     if let Some(damage) = inspection.damage.take() {
         return Err(damage.into());
     }

@@ -1,6 +1,8 @@
 //! Tests that a replica itself refuses wrong certificates and versions, whatever the other end checks.
 
-use super::{Keys, TIMEOUT, client, expect_drop, pull, replica, request, send, wait_until};
+use super::{
+    Keys, TIMEOUT, client, expect_drop, pull, receive, replica, request, send, wait_until,
+};
 use crate::{
     net::background_runtime,
     quic::{
@@ -29,15 +31,13 @@ fn member_of(keys: &mut Keys) -> Key {
     keys.0.issue(&name, KeyRole::Member).unwrap().primary().clone()
 }
 
-/// Presents an arbitrary certificate to a replica, and returns how the replica ended the connection. The
-/// connecting side trusts the root certificate, so it never aborts the handshake itself.
-fn call(
-    replica: &ReplicaTransport,
+/// Returns the settings of a caller that presents an arbitrary certificate, and offers these protocols.
+fn caller_config(
     cluster: &Keys,
     shown: Option<Arc<CertifiedKey>>,
-    protocol: Vec<u8>,
-) -> Option<Refused> {
-    let Key { root, identity, .. } = cluster.0.primary();
+    protocols: Vec<Vec<u8>>,
+) -> ClientConfig {
+    let root = &cluster.0.primary().root;
     let builder = rustls::ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -46,8 +46,20 @@ fn call(
         Some(shown) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown))),
         None => builder.with_no_client_auth(),
     };
-    tls.alpn_protocols = vec![protocol];
-    let config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
+    tls.alpn_protocols = protocols;
+    ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()))
+}
+
+/// Presents an arbitrary certificate to a replica, and returns how the replica ended the connection. The
+/// connecting side trusts the root certificate, so it never aborts the handshake itself.
+fn call(
+    replica: &ReplicaTransport,
+    cluster: &Keys,
+    shown: Option<Arc<CertifiedKey>>,
+    protocol: Vec<u8>,
+) -> Option<Refused> {
+    let config = caller_config(cluster, shown, vec![protocol]);
+    let identity = &cluster.0.primary().identity;
 
     let error = background_runtime().block_on(async {
         let endpoint = Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
@@ -147,6 +159,30 @@ fn replica_tells_its_version_to_other_versions() {
 
     assert_eq!(refused, [Some(Refused::Version(WIRE_VERSION)); 2]);
     expect_drop(&mut replica, TransportDrop::OtherVersion);
+}
+
+/// The framing is spelled out, because a change of it needs a new wire version.
+#[test]
+fn replica_serves_a_caller_with_the_next_version_too() {
+    let mut keys = Keys::new();
+    let member = member_of(&mut keys);
+    let mut replica = replica(keys.replica_key());
+    let protocols =
+        [WIRE_VERSION + 1, WIRE_VERSION].map(|version| Caller::Client.protocol(version));
+    let config = caller_config(&keys, Some(Arc::clone(&member.certified)), protocols.into());
+    let length = u8::try_from(request(0).len()).unwrap();
+    let frame = [vec![1, 0, 0, 0, length, 0, 0, 0], request(0)].concat();
+
+    let _open_stream = background_runtime().block_on(async {
+        let endpoint = Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+        let connecting =
+            endpoint.connect_with(config, replica.address(), &member.identity.root_name);
+        let mut stream = connecting.unwrap().await.unwrap().open_uni().await.unwrap();
+        stream.write_all(&frame).await.unwrap();
+        stream
+    });
+
+    assert_eq!(receive(&mut replica).1, request(0));
 }
 
 #[test]
