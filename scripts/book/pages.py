@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass, field
 
 FENCE = re.compile(r"^ *```(\S*)")
-NOTE = re.compile(r"^<!-- (not run|run by \.ci/run|output varies): (.+) -->$")
+NOTE = re.compile(r"^<!-- (not run|run on|run by \.ci/run|output varies): (.+) -->$")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 CODE = re.compile(r"`([^`]+)`")
 REPOSITORY_PATH = re.compile(r"^[\w.-]+(/[\w.-]+)+\.(rs|md|sh|py|toml|yaml|jsonl|txt|v)$")

@@ -15,6 +15,7 @@ One of these HTML comments can precede a block:
 
     <!-- not run: WHY -->                 CI does not run it
     <!-- run by .ci/run: LINE; LINE -->   another part of the gate does: these words are in .ci/parts
+    <!-- run on: MACHINE, MACHINE -->     machines.py does, on each of these machines
     <!-- output varies: WHY -->           it runs, but its output is not compared
 
 Also: links lead somewhere, files that are named exist, SUMMARY.md is complete, and commands within a sentence
@@ -220,7 +221,8 @@ def check(root, only=(), rewrite=False):
 
 def list_them(commands):
     """Prints each command with its location and how it is run, and returns the totals."""
-    verbs = {None: "run", "output varies": "run", "run by .ci/run": "by the gate", "not run": "NOT RUN"}
+    verbs = {None: "run", "output varies": "run", "run by .ci/run": "by the gate", "run on": "by the gate",
+             "not run": "NOT RUN"}
     for command in commands:
         kind, why = command.note
         reason = f"   ({kind}: {why})" if kind else ""

@@ -84,7 +84,7 @@ commands! {
     Backup(backup::BackupArgs) => backup::backup;
     /// Make the data directories of a new cluster.
     #[command(after_help = backup::ABOUT_INIT)]
-    Init(backup::FirstMemberArgs) => backup::init;
+    Init(backup::InitArgs) => backup::init;
     /// Create a cluster of one member from a backup or a data directory.
     #[command(after_help = backup::STEPS)]
     Restore(backup::RestoreArgs) => backup::restore;

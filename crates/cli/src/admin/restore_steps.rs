@@ -45,25 +45,26 @@ pub fn explain(config: &Config, view: &ClusterView, advice: &RestoreAdvice) -> S
         ));
     }
 
-    let index = config.replicas.iter().position(|listed| listed == address);
-    if index.is_none() {
+    if !config.replicas.iter().any(|listed| listed == address) {
         lines.push(format!("First add {address} to the end of `replicas`."));
     }
-    lines.push(on_machines(address, index.unwrap_or(config.replicas.len()), &suffix));
+    lines.push(on_machines(address, &suffix));
     lines.push(in_kubernetes(address, &suffix));
     lines.join("\n  ")
 }
 
 /// Returns the steps for replicas that run directly on their machines.
-fn on_machines(address: &str, id: usize, suffix: &str) -> String {
+fn on_machines(address: &str, suffix: &str) -> String {
     format!(
         "Stop the clients and all members. At {address}, with its data directory DIR:
     mv DIR DIR.{suffix}
-    chinwag restore DIR.{suffix} --config FILE --id {id} --data-dir DIR --keys OPERATOR_RING
-    chinwag serve --config FILE --id {id} --data-dir DIR --keys RING
+    chinwag restore DIR.{suffix} --config FILE --advertise {address} --data-dir DIR --keys OPERATOR_RING
+    chinwag serve --config FILE --advertise {address} --data-dir DIR --keys RING
   On each other machine:
     mv DIR DIR.{suffix}
-    chinwag serve --join {address} --listen HOST:PORT --data-dir DIR --keys RING"
+    chinwag init --config FILE --join {address} --advertise HOST:PORT --data-dir DIR
+    chinwag serve --config FILE --data-dir DIR --keys RING
+  With systemd, replace each `serve` by: chown -R chinwag: DIR; systemctl start chinwag"
     )
 }
 

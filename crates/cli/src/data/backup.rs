@@ -15,7 +15,7 @@ use crate::{
 };
 use chinwag_node::{
     client::KnownReplica,
-    config::{Config, ReplicaConfig},
+    config::{Config, ReplicaConfig, address_problem},
     protocol::{DurableState, ServiceVTable},
     storage::{Backup, BackupError, BackupHeader, BackupWriter, FirstMember},
     wire::{Description, Readiness, Status},
@@ -24,7 +24,7 @@ use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::{
     client::QuicConnection,
     disk::{self, BackupFile},
-    server::{creation, joining::Invitation},
+    server::{creation, is_read_replica, joining::Invitation},
 };
 use clap::Args;
 use serde_json::json;
@@ -41,17 +41,18 @@ pub const ABOUT: &str =
 
 /// How to create a cluster, for `init --help`.
 pub const ABOUT_INIT: &str =
-    "Run this command once on each machine, and then `chinwag serve` with the same options.
-The first replica in `replicas` creates the cluster, and the others join it when they start.";
+    "Run this command once on each machine, with the same config file, and then `chinwag serve`.
+Each machine finds its own address in `replicas`. The first one creates the cluster, and the others
+join it when they start. To add or replace a machine later, use --join.";
 
 /// The steps of a restore, for `restore --help`.
 pub const STEPS: &str = "To restore a cluster that has lost its quorum:
   1  stop its clients. `chinwag doctor` then names the best data directory
   2  stop its remaining members, and move their data directories away
   3  restore this directory or a backup for one replica, and start it
-  4  start the others with --join and its address
+  4  run `chinwag init --join` with its address for the others, and start them
 The command needs the operator's key ring. The old members must stay stopped.
-To replace one replica of a cluster that still works, use `chinwag remove` and `chinwag serve --join`.";
+To replace one replica of a cluster that still works, use `chinwag remove` and `chinwag init --join`.";
 
 /// Warns about the risks of a restore that the command cannot detect by itself.
 const RESTORE_WARNING: &str = "warning: all updates that are missing from the restored data are lost, even \
@@ -80,6 +81,16 @@ pub struct BackupArgs {
     json: bool,
 }
 
+/// Options of `chinwag init`.
+#[derive(Args)]
+pub struct InitArgs {
+    #[command(flatten)]
+    member: FirstMemberArgs,
+    /// Never create a cluster, but join the one of this member. The addresses in `replicas` are tried too.
+    #[arg(long, value_name = "HOST:PORT")]
+    join: Option<String>,
+}
+
 /// Options of `chinwag restore`.
 #[derive(Args)]
 pub struct RestoreArgs {
@@ -99,7 +110,11 @@ pub struct FirstMemberArgs {
     /// The data directory, instead of `data_dir` in the config file.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The index of the replica's address in `replicas`, from 0. Overrides `id` in the config file.
+    /// This replica's entry in `replicas`, if it cannot find that itself, as behind a NAT. The data directory
+    /// remembers it.
+    #[arg(long, value_name = "HOST:PORT")]
+    advertise: Option<String>,
+    /// The index of this replica's entry in `replicas`, from 0, for example if several are on this machine.
     #[arg(long, value_name = "NUMBER")]
     id: Option<u16>,
     /// The key ring, instead of `key_file` in the config file. It is used to check that the cluster is not
@@ -206,19 +221,36 @@ fn to_cli_error(error: &BackupError) -> CliError {
     CliError::new(code, error)
 }
 
-/// Creates the data directories of a new cluster.
-pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
+/// Creates the data directories of new members.
+pub fn init(InitArgs { member: args, join }: &InitArgs) -> Result<(), CliError> {
     let failed = |error| serve::to_cli_error(&args.config[0], error);
-    let configs = args.configs()?;
+    if let Some(problem) = join.as_deref().and_then(address_problem) {
+        return Err(CliError::usage(format!("--join: {problem}")));
+    }
+    let mut configs = args.configs()?;
     let service = services::select_for(&configs[0], &args.config[0])?.table;
 
-    let replicas = creation::check_new_replicas(&configs).map_err(failed)?;
-    if configs.iter().any(creation::creates_cluster) {
-        creation::check_stopped(&configs[0]).map_err(failed)?;
+    if let [only] = &configs[..]
+        && is_read_replica(only).map_err(|error| failed(error.into()))?
+    {
+        let text = "a read replica creates its data directory when it starts";
+        println!(
+            "{}",
+            if args.json { json!({ "member": false }).to_string() } else { text.into() }
+        );
+        return Ok(());
     }
 
-    let members = creation::create(service, &configs).map_err(failed)?;
-    for replica in replicas {
+    creation::prepare(&mut configs).map_err(failed)?;
+    let members = if let Some(member) = join {
+        invite(&configs, member)?;
+        creation::finish(&configs).map_err(failed)?;
+        0
+    } else {
+        creation::init(service, &configs).map_err(failed)?
+    };
+
+    for replica in configs.iter().map(replica_of) {
         let directory = replica.data_dir.display().to_string();
         let is_member = replica.id < members;
         if args.json {
@@ -238,11 +270,21 @@ pub fn init(args: &FirstMemberArgs) -> Result<(), CliError> {
 /// All directories are checked before any of them is written.
 pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(), CliError> {
     let failed = |error| serve::to_cli_error(&args.config[0], error);
-    let configs = args.configs()?;
-    let config = &configs[0];
-    environment::check_keys(config)?;
-    let replicas = creation::check_new_replicas(&configs).map_err(failed)?;
-    let (replica, others) = replicas.split_first().expect("one file is required");
+    let mut configs = args.configs()?;
+    environment::check_keys(&configs[0])?;
+    let is_chosen = !replica_of(&configs[0]).has_no_role();
+    creation::prepare(&mut configs).map_err(failed)?;
+
+    let (config, others) = configs.split_first().expect("one file is required");
+    let replica = replica_of(config);
+    let address = replica.address(config).expect("it was prepared");
+    if !is_chosen && replica.id != 0 {
+        return Err(CliError::usage(format!(
+            "nothing is restored, because each restore creates a cluster of its own. Restore at {0}, and run \
+             `chinwag init --join {0}` here. To restore only here instead, add --advertise {address}",
+            config.replicas[0]
+        )));
+    }
     let service = services::select_for(config, &args.config[0])?.table;
 
     let bar = Bar::new();
@@ -257,7 +299,6 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
     // A member that joined later has no index into `replicas` in its file, so it becomes replica 0.
     let id =
         ReplicaId(if usize::from(replica.id) < config.replicas.len() { replica.id } else { 0 });
-    let address = replica.address(config).expect("a checked configuration has it");
     let secret = disk::new_secret().map_err(CliError::failed)?;
     let mut first = FirstMember { address, settings: replica.shared_settings(), secret };
     first.settings.revoked.extend(keys::revoked_in(config).iter().map(|key| key.id));
@@ -267,10 +308,8 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
         .map_err(|error| to_cli_error(&error))?;
     bar.clear();
 
-    for other in others {
-        let invitation = Invitation { members: vec![address.into()] };
-        invitation.store(&other.data_dir).map_err(CliError::usage)?;
-    }
+    invite(others, address)?;
+    creation::finish(&configs).map_err(failed)?;
 
     for loss in losses {
         eprintln!("warning: {loss}");
@@ -292,10 +331,25 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
         config.cluster, header.holds
     );
     for other in others {
-        println!("{}: joins when it starts", other.data_dir.display());
+        println!("{}: joins when it starts", replica_of(other).data_dir.display());
     }
-    println!("Do not repeat this for further replicas: start them with --join {address}");
+    println!(
+        "Do not repeat this for further replicas: run `chinwag init --join {address}` for them"
+    );
     Ok(())
+}
+
+/// Lets the replicas of these config files join the member at `address` when they start.
+fn invite(configs: &[Config], address: &str) -> Result<(), CliError> {
+    let invitation = Invitation { members: vec![address.into()] };
+    for config in configs {
+        invitation.store(&replica_of(config).data_dir).map_err(CliError::usage)?;
+    }
+    Ok(())
+}
+
+fn replica_of(config: &Config) -> &ReplicaConfig {
+    config.replica.as_ref().expect("`FirstMemberArgs::configs` adds the section")
 }
 
 /// Returns a warning for each loss that is evident from the restored data or from the running read replicas.
@@ -331,15 +385,12 @@ impl FirstMemberArgs {
         let mut configs = Vec::new();
         for path in &self.config {
             let mut config = config_with(path, self.keys.as_ref())?;
-            if self.id.is_some() || self.data_dir.is_some() {
-                // Default to replica 0 only if it is the only one. Otherwise, every machine would consider
-                // itself the first replica and create a cluster of its own.
-                let id = if config.replicas.len() == 1 { 0 } else { ReplicaId::READ_REPLICA.0 };
-                let replica = config.replica.get_or_insert(ReplicaConfig::new(id, PathBuf::new()));
-                replica.id = self.id.unwrap_or(replica.id);
-                replica.data_dir = self.data_dir.as_ref().unwrap_or(&replica.data_dir).clone();
-                config.check(path).map_err(CliError::usage)?;
-            }
+            let replica = config.replica.get_or_insert_default();
+            replica.id = self.id.unwrap_or(replica.id);
+            replica.advertise = self.advertise.clone().or(replica.advertise.take());
+            replica.data_dir = self.data_dir.as_ref().unwrap_or(&replica.data_dir).clone();
+
+            config.check(path).map_err(CliError::usage)?;
             configs.push(config);
         }
         Ok(configs)

@@ -7,7 +7,7 @@ use crate::{
     CliError, cluster::live, error::exit, logs, read_config, reload_flag, services, stop_flag,
 };
 use chinwag_node::{
-    config::{Config, ReplicaConfig, advertise_problem},
+    config::{Config, advertise_problem},
     protocol::ServiceVTable,
     replica::HostError,
     storage::StorageError,
@@ -50,7 +50,8 @@ pub struct ReplicaArgs {
     /// other members switch to the new address.
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// The index of this replica's address in `replicas`, from 0. Overrides `id` in the config file.
+    /// The index of this replica's address in `replicas`, from 0. By default, the replica finds its own
+    /// address, or uses the one that its data directory remembers.
     #[arg(long, value_name = "NUMBER")]
     id: Option<u16>,
     /// The data directory, instead of `data_dir` in the config file. A read replica can do without one.
@@ -170,33 +171,21 @@ impl ReplicaArgs {
 
     /// Overrides the settings with the command-line options, and validates the result.
     fn override_config(&self, mut config: Config, path: &Path) -> Result<Config, CliError> {
-        if let (None, Some(id), Some(data_dir)) = (&config.replica, self.id, &self.data_dir) {
-            config.replica = Some(ReplicaConfig::new(id, data_dir.clone()));
-        }
-        if let (None, Some(member)) = (&config.replica, &self.follow) {
-            config.replica = Some(ReplicaConfig::read_replica(member.clone()));
-        }
-        if let (None, Some(member)) = (&config.replica, &self.join) {
-            config.replica = Some(ReplicaConfig::joining(member.clone(), PathBuf::new()));
-        }
-
         config.key_file = self.keys.clone().or(config.key_file);
-        if let Some(replica) = &mut config.replica {
-            replica.id = self.id.unwrap_or(replica.id);
-            override_setting(&mut replica.follow, &self.follow);
-            override_setting(&mut replica.join, &self.join);
-            override_setting(&mut replica.advertise, &self.advertise);
-            // Advertise our own address, because the file may be a copy whose `id` refers to another member.
-            if self.join.is_some() && replica.advertise.is_none() {
-                replica.advertise =
-                    self.listen.clone().filter(|own| advertise_problem(own).is_none());
-            }
-            override_setting(&mut replica.listen, &self.listen);
-            override_setting(&mut replica.http_listen, &self.http);
-            override_setting(&mut replica.api, &self.api);
-            if let Some(data_dir) = &self.data_dir {
-                replica.data_dir = data_dir.clone();
-            }
+        let replica = config.replica.get_or_insert_default();
+        replica.id = self.id.unwrap_or(replica.id);
+        override_setting(&mut replica.follow, &self.follow);
+        override_setting(&mut replica.join, &self.join);
+        override_setting(&mut replica.advertise, &self.advertise);
+        // Advertise our own address, because the file may be a copy whose `id` refers to another member.
+        if self.join.is_some() && replica.advertise.is_none() {
+            replica.advertise = self.listen.clone().filter(|own| advertise_problem(own).is_none());
+        }
+        override_setting(&mut replica.listen, &self.listen);
+        override_setting(&mut replica.http_listen, &self.http);
+        override_setting(&mut replica.api, &self.api);
+        if let Some(data_dir) = &self.data_dir {
+            replica.data_dir = data_dir.clone();
         }
 
         config.check(path).map_err(CliError::usage)?;

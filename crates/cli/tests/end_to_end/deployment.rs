@@ -238,7 +238,8 @@ impl Deployment {
     pub fn begin_join(&mut self, machine: u16, through: u16) {
         let replica = ReplicaConfig {
             advertise: Some(self.public[usize::from(machine)].to_string()),
-            ..ReplicaConfig::joining(self.public[usize::from(through)].to_string(), PathBuf::new())
+            join: Some(self.public[usize::from(through)].to_string()),
+            ..ReplicaConfig::default()
         };
         self.configure(machine, replica);
         self.spawn(machine, Role::Joining, self.command(machine));

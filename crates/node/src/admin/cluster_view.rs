@@ -308,8 +308,8 @@ impl ClusterViewBuilder {
         for (address, answer) in self.answers() {
             if let Some(name) = answer.configuration.name_of(answer.replica) {
                 return Some(format!(
-                    "{name} still runs at {address}. To keep its data, start this replica with --join \
-                     {address}. If the quorum is lost, follow `chinwag doctor`. To give these data up, stop \
+                    "{name} still runs at {address}. To keep its data, run `chinwag init --join {address}` \
+                     instead. If the quorum is lost, follow `chinwag doctor`. To give these data up, stop \
                      all members"
                 ));
             }

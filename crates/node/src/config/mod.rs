@@ -104,13 +104,15 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
-    /// The index of this replica's address in `replicas`, from 0. It is required without `join` or `follow`.
+    /// The index of this replica's address in `replicas`, from 0. Leave it out of a file that several
+    /// machines share, because each of them finds its own address.
     ///
     /// If it is absent, it is [`ReplicaId::READ_REPLICA`]. A server replaces it by the number in the member's
     /// data directory.
     #[serde(default = "no_id", skip_serializing_if = "is_no_id")]
     pub id: u16,
-    /// Makes this process a read replica: the address of the member that it polls first.
+    /// Makes this process a read replica: the address of the member that it polls first. With a
+    /// read-replica key, the default is one of `replicas`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follow: Option<String>,
     /// Makes this process a new member: the address of any present one. If that does not answer, the
@@ -306,9 +308,7 @@ impl Config {
         if let Some(problem) = self.client.problem() {
             return Some(problem);
         }
-        self.replica
-            .as_ref()
-            .and_then(|replica| replica.role_problem(self).or_else(|| replica.problem()))
+        self.replica.as_ref().and_then(ReplicaConfig::problem)
     }
 
     /// Returns the membership that `replicas` implies. It is only a guess, for use until the cluster
@@ -403,6 +403,12 @@ impl Config {
     }
 }
 
+impl Default for ReplicaConfig {
+    fn default() -> Self {
+        Self::new(no_id(), PathBuf::new())
+    }
+}
+
 impl ReplicaConfig {
     /// Creates the default settings for the replica with this number and data directory.
     pub fn new(id: u16, data_dir: PathBuf) -> Self {
@@ -432,13 +438,7 @@ impl ReplicaConfig {
     /// Creates the default settings for a read replica that follows the member at this address. The caller
     /// must still set [`ReplicaConfig::listen`].
     pub fn read_replica(follow: String) -> Self {
-        Self { follow: Some(follow), ..Self::new(no_id(), PathBuf::new()) }
-    }
-
-    /// Creates the default settings for a replica that joins through the member at this address. It still
-    /// needs [`ReplicaConfig::listen`].
-    pub fn joining(join: String, data_dir: PathBuf) -> Self {
-        Self { join: Some(join), ..Self::new(no_id(), data_dir) }
+        Self { follow: Some(follow), ..Self::default() }
     }
 
     /// Returns the address at which others reach a replica that joins.
@@ -450,6 +450,19 @@ impl ReplicaConfig {
     pub fn address<'a>(&'a self, config: &'a Config) -> Option<&'a str> {
         let listed = config.replicas.get(usize::from(self.id));
         self.advertise.as_ref().or(listed).or(self.listen.as_ref()).map(String::as_str)
+    }
+
+    /// Returns `listen`, unless it stands for all addresses of the machine.
+    pub fn specific_listen(&self) -> Option<&str> {
+        self.listen.as_deref().filter(|own| advertise_problem(own).is_none())
+    }
+
+    /// Returns whether the settings leave it open if this is a member or a read replica.
+    pub fn has_no_role(&self) -> bool {
+        is_no_id(&self.id)
+            && self.follow.is_none()
+            && self.join.is_none()
+            && self.advertise.is_none()
     }
 
     /// Returns the cluster-wide settings that this section sets explicitly.
@@ -476,36 +489,27 @@ impl ReplicaConfig {
         parse_http_address(self.api.as_deref()?)
     }
 
-    /// Validates the settings that depend on the role: founding member, joining member or read replica.
-    fn role_problem(&self, config: &Config) -> Option<(String, String)> {
-        let invalid =
-            |key: &str, problem: &str| Some((format!("replica.{key}"), problem.to_string()));
+    /// Validates the settings that depend on the role: member or read replica. Reading a file does not do
+    /// this, because options can still complete it.
+    pub fn check_role(&self, config: &Config) -> Result<(), String> {
+        let invalid = |key: &str, problem: &str| Err(format!("replica.{key}: {problem}"));
 
-        if let Some(address) = &self.join {
-            return self
-                .join_problem(address, config)
-                .and_then(|(key, problem)| invalid(key, &problem));
-        }
-        if let Some(problem) = self.advertise.as_deref().and_then(advertise_problem) {
-            return invalid("advertise", &problem);
-        }
-
-        let Some(address) = &self.follow else {
+        if self.follow.is_none() {
             let most = config.replicas.len() - 1;
-            return if usize::from(self.id) > most {
-                invalid(
+            if self.join.is_none() && !is_no_id(&self.id) && usize::from(self.id) > most {
+                return invalid(
                     "id",
-                    &format!("use 0 to {most}, its place in `replicas`; --id overrides it"),
-                )
-            } else if is_no_path(&self.data_dir) {
-                invalid("data_dir", "missing; name a directory")
-            } else {
-                None
-            };
-        };
+                    &format!("use 0 to {most}, its place in `replicas`, or leave it out"),
+                );
+            }
+            if is_no_path(&self.data_dir) {
+                return invalid("data_dir", "missing; name a directory, here or as --data-dir");
+            }
+            return Ok(());
+        }
 
-        if let Some(problem) = address_problem(address) {
-            invalid("follow", &problem)
+        if self.join.is_some() {
+            invalid("follow", "not together with `join`; a replica is a read replica or a member")
         } else if !is_no_id(&self.id) {
             invalid("id", "a read replica has no number; leave it out")
         } else if self.advertise.is_some() {
@@ -513,36 +517,23 @@ impl ReplicaConfig {
         } else if self.listen.is_none() {
             invalid("listen", "missing; a read replica needs its own address, here or as --listen")
         } else {
-            None
+            Ok(())
         }
-    }
-
-    fn join_problem(&self, member: &str, config: &Config) -> Option<(&'static str, String)> {
-        let (key, problem) = match self.address(config) {
-            _ if let Some(problem) = address_problem(member) => return Some(("join", problem)),
-            _ if self.follow.is_some() => {
-                ("follow", "not together with `join`; a replica is a read replica or a member")
-            }
-            _ if is_no_path(&self.data_dir) => {
-                ("data_dir", "missing; name a directory, here or as --data-dir")
-            }
-            _ if self.listen.is_none() && usize::from(self.id) >= config.replicas.len() => {
-                ("listen", "missing; a new replica needs its own address, here or as --listen")
-            }
-            Some(own) if let Some(problem) = advertise_problem(own) => {
-                return Some(("advertise", problem));
-            }
-            _ => return None,
-        };
-        Some((key, problem.into()))
     }
 
     /// Returns the key of the first invalid setting and an error message, if there is one.
     fn problem(&self) -> Option<(String, String)> {
         let invalid = |key: &str, problem: String| Some((format!("replica.{key}"), problem));
 
-        if let Some(problem) = self.listen.as_deref().and_then(address_problem) {
-            return invalid("listen", problem);
+        for (key, address) in
+            [("listen", &self.listen), ("join", &self.join), ("follow", &self.follow)]
+        {
+            if let Some(problem) = address.as_deref().and_then(address_problem) {
+                return invalid(key, problem);
+            }
+        }
+        if let Some(problem) = self.advertise.as_deref().and_then(advertise_problem) {
+            return invalid("advertise", problem);
         }
         for (key, text) in [("http_listen", &self.http_listen), ("api", &self.api)] {
             if text.as_deref().is_some_and(|text| parse_http_address(text).is_none()) {
@@ -612,11 +603,9 @@ mod tests {
             ("127.0.0.1:1", "127.0.0.1:0", "f.toml: replicas[0]: port 0"),
             ("[::1]:2", "127.0.0.1:1", "f.toml: replicas[1]: 127.0.0.1:1 is listed twice"),
             ("[replica]", "no_such_setting = 1\n[replica]", "unknown"),
-            ("id = 1", "join = 'a:1'\nlisten = '0.0.0.0:1'", "--advertise"),
-            ("id = 1", "join = 'a:1'", "replica.listen: missing"),
+            ("id = 1", "advertise = '0.0.0.0:1'", "--advertise"),
             ("[replica]", "client.update_copies = 9\n[replica]", "copies: use 1 to 8, not 9"),
             ("[replica]", "value_bytes_max = 9\n[replica]", "use 16384 to 8388608, not 9"),
-            ("id = 1", "id = 2", "f.toml: replica.id: use 0 to 1"),
             ("id = 1", "id = 1\ngossip_interval_ms = 0", "f.toml: replica.gossip_interval_ms"),
             ("id = 1", "id = 1\ndurability.ack_replicas = 17", "ack_replicas: use 1 to 16"),
             ("id = 1", "id = 1\ndurability.level = 'os'", "unknown field `level`"),

@@ -240,7 +240,7 @@ impl Host {
                         self.on_snapshot_progress(progress);
                         Ok(None)
                     }
-                    ReadReplicaOutcome::Unexpected => Ok(Some(DropReason::Unexpected)),
+                    ReadReplicaOutcome::Dropped(reason) => Ok(Some(reason)),
                 }
             }
             (Role::Member(_), Sender::Replica(ReplicaId::READ_REPLICA)) => {

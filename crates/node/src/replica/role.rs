@@ -4,7 +4,7 @@
 //! A host never changes its role: a read replica that has joined the cluster stops, and restarts as a member.
 
 use super::{
-    Envelope, HostConfig, HostError, HostParts,
+    DropReason, Envelope, HostConfig, HostError, HostParts,
     membership::commands::{Departure, Relocation},
     read_replicas::{Following, Joining, ReadReplicas},
     snapshot::installer::{SnapshotInstaller, SnapshotProgress},
@@ -52,7 +52,7 @@ pub(super) enum ReadReplicaOutcome {
     Gossip(Gossip),
     Snapshot(SnapshotProgress),
     /// Read replicas do not handle this kind of packet.
-    Unexpected,
+    Dropped(DropReason),
 }
 
 impl Role {
@@ -153,7 +153,9 @@ impl ReadReplica {
                 joining.on_configuration_reply(cx.now, cx.machine.name_of(member), reply);
                 ReadReplicaOutcome::Done
             }
-            _ => ReadReplicaOutcome::Unexpected,
+            // The members treat a joining replica as their peer a moment before it learns that it is one.
+            _ if self.joining.is_some() => ReadReplicaOutcome::Dropped(DropReason::Starting),
+            _ => ReadReplicaOutcome::Dropped(DropReason::Unexpected),
         })
     }
 

@@ -155,7 +155,7 @@ pub enum StorageError {
     /// The directory contains no replica, and initialisation was not requested.
     #[error(
         "{path}: no replica is here. Mount the directory. A new replica, or one that has lost its data, \
-         needs --join ADDRESS. Only a new cluster needs `chinwag init`"
+         needs `chinwag init --join ADDRESS` first. Leave out --join only for a new cluster"
     )]
     Uninitialised {
         /// The directory.

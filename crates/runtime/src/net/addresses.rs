@@ -38,6 +38,21 @@ pub fn locate(name: &str) -> Option<SocketAddr> {
     choose(&lookup_all(name, /* is_ipv6 */ true))
 }
 
+/// Returns whether `host:port` resolves to an address of this machine.
+pub fn is_local(name: &str) -> bool {
+    lookup_all(name, /* is_ipv6 */ true).into_iter().any(|mut address| {
+        address.set_port(0);
+        UdpSocket::bind(address).is_ok()
+    })
+}
+
+/// Returns an address of one of these names at which a replica has opened its port, even if it does not serve
+/// yet.
+pub fn find_listening(names: &[String], timeout: Duration) -> Option<SocketAddr> {
+    let all: Vec<_> = names.iter().flat_map(|name| lookup_all(name, /* is_ipv6 */ true)).collect();
+    first_to_answer(&all, timeout)
+}
+
 /// Returns `host:port` with its present addresses, for a message: `tokyo:4001 (2001:db8::1, 192.0.2.1)`.
 pub fn describe_with_addresses(name: &str) -> String {
     describe(name, &lookup_all(name, /* is_ipv6 */ true))

@@ -15,6 +15,7 @@ mod resolve;
 pub(crate) mod socket;
 
 pub use addresses::{describe_with_addresses, locate, lookup};
+pub(crate) use addresses::{find_listening, is_local};
 pub use clock::{STOP_POLL, SystemClock};
 pub use ports::free_addresses;
 pub(crate) use process::Process;

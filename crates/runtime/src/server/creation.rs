@@ -1,8 +1,9 @@
 //! Creates a cluster. Apart from a restore, this is the only way to become a member without consensus.
 
-use super::{ServerError, check_service, invalid, joining::Invitation};
+use super::{EarlierStarts, ServerError, check_service, invalid, joining::Invitation, own_address};
 use crate::{
     disk::{self, DirectoryDisk, directory::random_number},
+    net::find_listening,
     settings::{self, FETCH_TIMEOUT, MembersFile},
     tls::KeyRing,
 };
@@ -15,7 +16,37 @@ use chinwag_node::{
     transport::KeyRole,
     wire::Description,
 };
-use chinwag_proto::membership::{ClusterSecret, Configuration, Membership};
+use chinwag_proto::membership::{ClusterSecret, Configuration, Membership, Timeline};
+use std::io;
+
+/// Finds the address of each new member, and checks that its data directory can be created.
+pub fn prepare(configs: &mut [Config]) -> Result<(), ServerError> {
+    configs.iter_mut().try_for_each(own_address::identify)?;
+    // Several files describe one cluster together, and their directories may be meant for other machines.
+    if let [only] = configs {
+        own_address::verify(only)?;
+    }
+    check_new_replicas(configs).map(drop)
+}
+
+/// Calls [`create`] for config files from [`prepare`], unless this would duplicate a running cluster.
+pub fn init(service: &'static ServiceVTable, configs: &[Config]) -> Result<u16, ServerError> {
+    if configs.iter().any(creates_cluster) {
+        check_stopped(&configs[0])?;
+    }
+
+    let members = create(service, configs)?;
+    finish(configs)?;
+    Ok(members)
+}
+
+/// Lets each new data directory remember the address of its member.
+pub fn finish(configs: &[Config]) -> Result<(), ServerError> {
+    for config in configs {
+        EarlierStarts::create(config, config.replica.as_ref().expect("it was prepared"))?;
+    }
+    Ok(())
+}
 
 /// Creates the data directories for these config files, and returns the number of founding members.
 ///
@@ -46,7 +77,7 @@ pub fn create(service: &'static ServiceVTable, configs: &[Config]) -> Result<u16
 }
 
 /// Returns whether [`create`] makes a cluster with this config file.
-pub fn creates_cluster(config: &Config) -> bool {
+fn creates_cluster(config: &Config) -> bool {
     config.replica.as_ref().is_some_and(|replica| {
         replica.id == 0
             && replica.join.as_deref().is_none_or(|member| Some(member) == replica.address(config))
@@ -70,14 +101,55 @@ pub fn check_stopped(config: &Config) -> Result<Vec<(String, Description)>, Serv
     }
 }
 
+/// Checks, before the only member of a new cluster first serves, that no other machine in `replicas` has
+/// created a cluster too. [`check_stopped`] cannot notice one that has not started yet.
+///
+/// The caller has already opened its port, so of two that start together, at least one notices the other.
+pub(super) fn check_only_cluster(
+    config: &Config,
+    replica: &ReplicaConfig,
+    configuration: &Configuration,
+) -> Result<(), ServerError> {
+    if configuration.members().count() > 1 {
+        return Ok(());
+    }
+
+    let own = replica.address(config).expect("a member has an address");
+    let aliases = own_address::local_entries(config, replica);
+    let mut others = config.replicas.clone();
+    others.retain(|entry| entry != own && !aliases.contains(&entry.as_str()));
+    let Some(other) = find_listening(&others, FETCH_TIMEOUT) else { return Ok(()) };
+
+    let remedy = format!(
+        "Give all machines the same `replicas`. To join that cluster, move {} away, and run `chinwag init \
+         --join {other}`",
+        replica.data_dir.display()
+    );
+    let answer = settings::describe(&other.to_string(), config.key_file.as_deref(), FETCH_TIMEOUT)
+        .map_err(|error| {
+            io::Error::other(format!(
+                "a second cluster may be starting at {other}: {error}. {remedy}"
+            ))
+        })?;
+
+    // The members from before a restore contact this address by themselves, and stop if they have no quorum.
+    let is_predecessor =
+        configuration.timeline() != Timeline::FIRST && answer.configuration.find(own).is_some();
+    if is_predecessor || answer.configuration.name_of(answer.replica).is_none() {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "this would start a second cluster, because one runs at {other}. {remedy}"
+    )))
+}
+
 /// Returns the `[replica]` section of each config file. Fails unless they describe distinct members of one
 /// cluster, all with empty data directories.
-pub fn check_new_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerError> {
+fn check_new_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, ServerError> {
     let mut replicas: Vec<&ReplicaConfig> = Vec::new();
     for config in configs {
         let Some(replica) = config.replica.as_ref().filter(|own| own.follow.is_none()) else {
-            let reason =
-                "replica: missing, or a read replica; name the file of a member, or add --data-dir";
+            let reason = "replica.follow: this is a read replica; name the file of a member";
             return Err(invalid(reason.into()));
         };
 
@@ -94,7 +166,7 @@ pub fn check_new_replicas(configs: &[Config]) -> Result<Vec<&ReplicaConfig>, Ser
         }
 
         let conflicts = |other: &&ReplicaConfig| {
-            other.data_dir == replica.data_dir || other.id == replica.id && replica.join.is_none()
+            other.data_dir == replica.data_dir || other.address(config) == replica.address(config)
         };
         if replicas.iter().any(conflicts) {
             return refuse("give each replica its own `id` and `data_dir`");

@@ -6,7 +6,7 @@
 
 use super::{ServerError, invalid};
 use crate::{net::lookup, settings};
-use chinwag_node::config::{Config, ReplicaConfig, advertise_problem};
+use chinwag_node::config::{Config, ReplicaConfig};
 use chinwag_proto::membership::Settings;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, io};
@@ -17,6 +17,11 @@ const FILE: &str = "starts.toml";
 /// The parts of earlier config files that a data directory remembers.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct EarlierStarts {
+    /// The address at which others have last reached this member, or the one that `chinwag init` has found.
+    pub address: Option<String>,
+    /// Whether `chinwag init` or `chinwag restore` has prepared the directory, and it has never served.
+    #[serde(default)]
+    pub is_new: bool,
     /// The addresses in `replicas` that this member has bound directly, which shows that no NAT was involved.
     direct_addresses: BTreeSet<String>,
     /// The values of shared settings in earlier config files.
@@ -28,15 +33,21 @@ impl EarlierStarts {
         Ok(settings::read_stored(&replica.data_dir.join(FILE))?.unwrap_or_default())
     }
 
+    /// Records the member's address in a new data directory, so that `chinwag serve` needs no option for it.
+    pub fn create(config: &Config, replica: &ReplicaConfig) -> io::Result<()> {
+        let address = replica.address(config).map(String::from);
+        let first = Self { address, is_new: true, ..Self::default() };
+        settings::store(&replica.data_dir.join(FILE), &first)
+    }
+
     /// Returns `listen` if the member has moved there from the address that `replicas` still has for it.
     pub fn new_address(&self, config: &Config, replica: &ReplicaConfig) -> Option<String> {
         let listed = config.replicas.get(usize::from(replica.id))?;
-        let listen = replica.listen.as_ref()?;
+        let listen = replica.specific_listen()?;
         let has_moved = self.direct_addresses.contains(listed)
             && listen != listed
-            && advertise_problem(listen).is_none()
             && lookup(listen) != lookup(listed);
-        has_moved.then(|| listen.clone())
+        has_moved.then(|| listen.into())
     }
 
     fn record_address(&mut self, config: &Config, replica: &ReplicaConfig) {
@@ -57,6 +68,8 @@ impl EarlierStarts {
         cluster_settings: &Settings,
     ) -> Result<(), ServerError> {
         self.record_address(config, replica);
+        self.address.clone_from(&replica.advertise);
+        self.is_new = false;
 
         for (setting, value) in replica.shared_settings().values {
             let is_new = self.accepted.values.insert(setting, value) != Some(value);

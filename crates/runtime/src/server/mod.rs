@@ -6,6 +6,7 @@
 //!
 //! - `typed.rs` has the public [`Server`].
 //! - `creation.rs` creates a cluster, and `joining.rs` joins one.
+//! - `own_address.rs` finds this machine in a shared config file.
 //! - `migration.rs` and `read_replica_directory.rs` prepare the data directory.
 //! - `earlier_starts.rs` detects edits of the config file.
 //! - `http.rs` starts the HTTP servers.
@@ -20,11 +21,13 @@ pub(crate) mod event_loop;
 mod http;
 pub mod joining;
 pub mod migration;
+pub mod own_address;
 mod read_replica_directory;
 mod typed;
 
 use chinwag_node::protocol::ServiceVTable;
 pub use event_loop::{RECEIVE_FAILURES_MAX, ServerError, listen, open, serve};
+pub use read_replica_directory::is_read_replica;
 pub use typed::{Server, Subscription, Subscriptions};
 
 #[cfg(feature = "http")]
@@ -93,10 +96,12 @@ impl ErasedServer {
     /// See [`Server::start`].
     pub fn start(
         service: &'static ServiceVTable,
-        config: Config,
+        mut config: Config,
         start: ServerOptions,
     ) -> Result<Self, ServerError> {
         check_service(service, &config)?;
+        read_replica_directory::choose_member(&mut config, &start.stop)?;
+        own_address::identify(&mut config)?;
 
         let mut hints = config.replicas.clone();
         if let Some(replica) = &config.replica {
@@ -124,11 +129,7 @@ impl ErasedServer {
             read_replica_directory::learn_members(&mut config, is_new_read_replica, &start.stop)?;
         }
 
-        let Some(replica) = &config.replica.clone() else {
-            let reason = "replica: missing; a replica needs `id` and `data_dir`, here or as --id and \
-                          --data-dir";
-            return Err(invalid(reason.into()));
-        };
+        let replica = &config.replica.clone().expect("the replica was identified");
         check_http_feature(replica)?;
         let id = ReplicaId(replica.id);
         let book = address_book(&config, replica, &start.peers);
@@ -138,8 +139,8 @@ impl ErasedServer {
         let key = transport.key();
         if key.role == KeyRole::ReadReplica && (replica.follow.is_none() || replica.join.is_some())
         {
-            let reason =
-                "key_file: a read replica's key can only --follow. Issue one with --role member";
+            let reason = "key_file: a read replica's key can only follow. Leave out `id`, `join` and \
+                          `advertise`, or issue a key with --role member";
             return Err(invalid(reason.into()));
         }
 
@@ -185,7 +186,11 @@ impl ErasedServer {
             telemetry,
             &clock,
         )?;
-        EarlierStarts::read(replica)?.accept(&config, replica, &host.configuration().settings)?;
+        let earlier = EarlierStarts::read(replica)?;
+        if earlier.is_new && replica.follow.is_none() {
+            creation::check_only_cluster(&config, replica, host.configuration())?;
+        }
+        earlier.accept(&config, replica, &host.configuration().settings)?;
 
         let subscriptions = host.subscriptions(transport.waker());
         #[cfg(feature = "http")]

@@ -1,13 +1,51 @@
 //! Prepares the data directory of a read replica. Unlike a member, a read replica may create its own, because
 //! it only holds a copy of the members' data.
 
-use crate::{disk, settings};
-use chinwag_node::{config::Config, replica::HostError};
+use super::ServerError;
+use crate::{disk, settings, tls::Role};
+use chinwag_node::{
+    config::{Config, ReplicaConfig},
+    replica::HostError,
+    transport::KeyRole,
+};
 use std::{io, slice, sync::atomic::AtomicBool, time::Duration};
 use tempfile::TempDir;
 
 /// How long a read replica waits for the current membership before it starts with the members that it knows.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns whether this process is a read replica. If the settings leave that open, its key decides.
+pub fn is_read_replica(config: &Config) -> io::Result<bool> {
+    let Some(replica) = &config.replica else { return Ok(false) };
+    if !replica.has_no_role() {
+        return Ok(replica.follow.is_some());
+    }
+
+    let keys = settings::key_file(config, Role::Client)?;
+    Ok(keys.is_some_and(|keys| keys.ring().sender_key().role == KeyRole::ReadReplica))
+}
+
+/// Sets `follow` for a read replica that lacks it. The choice is random, to spread the load over the members.
+pub(super) fn choose_member(config: &mut Config, stop: &AtomicBool) -> Result<(), ServerError> {
+    let Some(replica) = config.replica.clone() else { return Ok(()) };
+    if replica.follow.is_some() || !is_read_replica(config)? {
+        return Ok(());
+    }
+
+    let mut members = config.replicas.clone();
+    let random = getrandom::u32().map_err(io::Error::other)?;
+    members.rotate_left(random as usize % config.replicas.len());
+
+    // Only a read replica that has data can start while this member is away, because it knows the others.
+    let member = if is_new(config)? {
+        let fetched = settings::fetch_config_until(&members, config.key_file.as_deref(), stop)?;
+        fetched.ok_or(io::Error::from(io::ErrorKind::Interrupted))?.0
+    } else {
+        members.swap_remove(0)
+    };
+    config.replica = Some(ReplicaConfig { follow: Some(member), ..replica });
+    Ok(())
+}
 
 /// Gives a read replica without a data directory a temporary one, which is deleted when the result is
 /// dropped.

@@ -1,7 +1,7 @@
 //! The public interface of a replica, typed by its service. This layer is thin, because it is compiled once
 //! for each service. `mod.rs` does the work.
 
-use super::{ErasedServer, ServerError, ServerOptions, creation, invalid};
+use super::{ErasedServer, ServerError, ServerOptions, creation, invalid, is_read_replica};
 use crate::settings::file_error;
 use chinwag_node::{
     config::Config,
@@ -57,21 +57,24 @@ impl<S: Service> Server<S> {
     /// Any other replica joins, and returns only when it is a member.
     pub fn create(config: impl AsRef<Path>) -> Result<Self, ServerError> {
         Self::read(config.as_ref(), |config| {
-            if creation::creates_cluster(config) {
-                creation::check_stopped(config)?;
+            if is_read_replica(config)? {
+                return Ok(());
             }
-            creation::create(ServiceVTable::for_service::<S>(), slice::from_ref(config)).map(drop)
+            let configs = slice::from_mut(config);
+            creation::prepare(configs)?;
+            creation::init(ServiceVTable::for_service::<S>(), configs).map(drop)
         })
     }
 
     /// Reads a config file, calls `prepare`, and starts the replica. I/O errors name the file.
     fn read(
         path: &Path,
-        prepare: fn(&Config) -> Result<(), ServerError>,
+        prepare: fn(&mut Config) -> Result<(), ServerError>,
     ) -> Result<Self, ServerError> {
-        let config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
+        let mut config = Config::read(path).map_err(|error| invalid(error.to_string()))?;
 
-        let started = prepare(&config).and_then(|()| Self::start(config, ServerOptions::default()));
+        let started =
+            prepare(&mut config).and_then(|()| Self::start(config, ServerOptions::default()));
         match started {
             Err(ServerError::Io(error)) => Err(file_error(path, &error).into()),
             started => started,

@@ -1,0 +1,218 @@
+"""Follows docs/operations.md on several machines, and then tries the mistakes that could create several clusters.
+
+A machine is a network namespace with its own /etc, /var and /run. The config file and the commands come from the
+page, and `systemctl.py` stands in for systemd. Without root, this runs in a user namespace, which has only one user,
+so the permissions of files are then not tested.
+"""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pages as book
+from run import PROGRAMS, ROOT, agrees
+
+PAGE = "docs/operations.md"
+TEXT = Path(ROOT, PAGE).read_text()
+COMMANDS = [command for command in book.parse(PAGE, TEXT, sys.exit) if command.note[0] == "run on"]
+CONFIG = re.search(r"```toml\n(.*?)```", TEXT, re.S)[1]
+INIT = next(command.text for command in COMMANDS if "chinwag init" in command.text)
+CONFIG_PATH = INIT.split()[-1]
+DATA = re.search(r'data_dir = "(.*)"', CONFIG)[1]
+START = "systemctl start chinwag"
+NAMES = ["paris", "ohio", "tokyo", "lima", "desk"]
+
+# Seconds for one command.
+TIMEOUT = 90
+
+
+def shell(script):
+    subprocess.run(["sh", "-ec", script], check=True)
+
+
+class Machine:
+    """All machines share the working directory, which stands for the copying of files between them."""
+
+    def __init__(self, name):
+        self.name = name
+        self.address = f"{name}.example.net:4001"
+        holder = subprocess.Popen(["unshare", "-nm", "sh", "-c", "echo; exec sleep infinity"], stdout=subprocess.PIPE)
+        holder.stdout.readline()
+        self.enter = ["nsenter", "-t", str(holder.pid), "-n", "-m", "env", "-C", os.getcwd(), f"NAME={name}"]
+
+        shell(f"ip link add {name} type veth peer eth0 netns {holder.pid}; ip link set {name} master lan up")
+        self.run(f"""
+            ip link set lo up; ip link set eth0 up; ip address add 10.7.0.{NAMES.index(name) + 1}/24 dev eth0
+            mkdir -p {name}/etc/systemd/system {name}/var/lib {name}/run
+            for file in passwd group login.defs alternatives ld.so.cache; do
+                [ ! -e /etc/$file ] || cp -r /etc/$file {name}/etc
+            done
+            sed -i /^chinwag:/d {name}/etc/passwd {name}/etc/group
+            for directory in etc var run; do mount -n --bind {name}/$directory /$directory; done""")
+        # Like Debian, Paris and Ohio resolve their own names to a loopback address.
+        self.resolve_own_name("127.0.1.1" if name in NAMES[:2] else None)
+
+    def resolve_own_name(self, own):
+        addresses = {name: f"10.7.0.{number}" for number, name in enumerate(NAMES, 1)}
+        addresses[self.name] = own or addresses[self.name]
+        lines = [f"{address} {name}.example.net\n" for name, address in addresses.items()]
+        Path(self.name, "etc/hosts").write_text("127.0.0.1 localhost\n" + "".join(lines))
+
+    def attempt(self, script):
+        return subprocess.run([*self.enter, "sh", "-ec", script], text=True, timeout=TIMEOUT,
+                              stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+
+    def run(self, script):
+        done = self.attempt(script)
+        assert done.returncode == 0, f"{self.name}: $ {script}\n{done.stdout}"
+        return done.stdout
+
+    def refuses(self, script, reason):
+        done = self.attempt(script)
+        assert done.returncode != 0 and reason in done.stdout, f"{self.name} must refuse: $ {script}\n{done.stdout}"
+
+    def wait_for(self, script, shown=()):
+        deadline = time.monotonic() + TIMEOUT
+        while (done := self.attempt(script)).returncode or shown and not agrees(shown, done.stdout.splitlines()):
+            assert time.monotonic() < deadline, f"{self.name}: $ {script}\n{done.stdout}"
+            time.sleep(0.2)
+
+    def lose_disk(self, config=CONFIG):
+        self.run(f"systemctl kill chinwag; rm -rf {DATA}")
+        Path(self.name + CONFIG_PATH).write_text(config)
+
+
+def follow(machines, heading):
+    """Runs the commands below a heading of the page."""
+    before, _, rest = TEXT.partition(f"\n## {heading}\n")
+    first = before.count("\n")
+    last = first + rest.split("\n## ")[0].count("\n") + 2
+    commands = [command for command in COMMANDS if first < command.line <= last]
+    assert commands, f"{PAGE} has no commands below {heading!r}"
+
+    for command in commands:
+        for name in command.note[1].split(", "):
+            print(f"{name:6}$ {command.text}", flush=True)
+            # A reader is slower than this script, so the replicas have time to notice the previous step.
+            if re.search("chinwag (doctor|members|remove)|curl", command.text):
+                machines[name].wait_for(command.text, command.shown)
+            else:
+                printed = machines[name].run(command.text)
+                assert not command.shown or agrees(command.shown, printed.splitlines()), f"{command.place}\n{printed}"
+
+
+def follow_page(machines):
+    for heading in "Install", "Create a cluster", "Add a read replica":
+        follow(machines, heading)
+    for log in Path().glob("*/var/journal"):
+        assert "unexpected message" not in log.read_text(), f"{log} has a warning"
+
+    follow(machines, "Stop and restart")
+    machines["lima"].run("systemctl reload chinwag")
+    machines["lima"].wait_for("curl -fs localhost:8080/v1/kv/door | grep open")
+
+    paris = machines["paris"]
+    paris.lose_disk()
+    paris.refuses(START, "no replica is here")
+    paris.refuses(INIT, "chinwag init --join")
+    follow(machines, "Add or replace a member")
+    paris.wait_for("curl -fs localhost:8080/v1/kv/door | grep open")
+
+
+def copied_id(paris, ohio):
+    ohio.refuses(f"{INIT} --id 0", f"this replica is {ohio.address}")
+    ohio.refuses(f"{INIT} --advertise {paris.address}", f"this replica is {ohio.address}")
+
+    ohio.lose_disk(CONFIG + "id = 0\n")
+    ohio.refuses(INIT, f"this replica is {ohio.address}")
+    ohio.run(f"{INIT} --id 1")
+    ohio.refuses(START, f"this replica is {ohio.address}")
+
+
+def listening_only_on_loopback(paris, _):
+    paris.lose_disk(re.sub(r"\nlisten = .*", "", CONFIG))
+    paris.refuses(INIT, "resolves to 127.0.1.1")
+
+
+def each_lists_itself_first(paris, ohio):
+    ohio.lose_disk(CONFIG.replace("paris", "OTHER").replace("ohio", "paris").replace("OTHER", "ohio"))
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda machine: machine.run(INIT), [paris, ohio]))
+        starts = list(pool.map(lambda machine: machine.attempt(START), [paris, ohio]))
+    assert any(start.returncode and "second cluster" in start.stdout for start in starts), starts
+
+
+def restore_everywhere(paris, ohio):
+    restore = f"chinwag restore backup --config {CONFIG_PATH} --keys ring"
+    ohio.refuses(restore, "nothing is restored")
+
+    paris.run(f"{restore}; chown -R chinwag: {DATA}")
+    ohio.run(f"{restore} --id 1; chown -R chinwag: {DATA}; {START}")
+    paris.refuses(START, "second cluster")
+
+
+def behind_a_nat(paris, _):
+    paris.resolve_own_name("192.0.2.1")
+    paris.refuses(INIT, "--advertise")
+    paris.refuses(f"{INIT} --id 0", "--advertise")
+    paris.run(f"{INIT} --advertise {paris.address}; {START}")
+
+
+def set_up(is_root):
+    """Creates the network and the working directory, and keeps all changes away from the real /usr/bin."""
+    os.umask(0o022)
+    shell("mount -n -t tmpfs -o mode=755 tmpfs .")
+    os.chdir(os.getcwd())
+    shell(f"""
+        mkdir -p bin upper work .cargo/bin
+        mount -n -t overlay -o lowerdir=/usr/bin,upperdir=upper,workdir=work overlay /usr/bin
+        ln -s '{PROGRAMS}/chinwag' .cargo/bin; cp -r '{ROOT}/packaging' '{ROOT}/scripts/book/systemctl.py' .
+        ip link add lan type bridge; ip link set lan up""")
+    Path("cluster.toml").write_text(CONFIG)
+
+    programs = {
+        "systemctl": f'exec {sys.executable} -S systemctl.py "$@"',
+        "sudo": '[ "$1" != -u ] || { user=$2; shift 2; set -- setpriv --reuid $user --regid $user --init-groups "$@"; }'
+                '\nexec "$@"',
+    }
+    if not is_root:
+        programs["sudo"] = '[ "$1" != -u ] || shift 2\nexec "$@"'
+        programs["useradd"] = "echo chinwag:x:0:0::/: >>/etc/passwd; echo chinwag:x:0: >>/etc/group"
+    for name, script in programs.items():
+        Path("bin", name).write_text(f"#!/bin/sh\n{script}\n")
+        Path("bin", name).chmod(0o755)
+
+
+def main(is_root):
+    set_up(is_root)
+    machines = {name: Machine(name) for name in NAMES}
+    try:
+        follow_page(machines)
+        machines["desk"].wait_for("chinwag backup backup --config cluster.toml --keys ring")
+        for name in "lima", "tokyo":
+            machines[name].lose_disk()
+
+        for test in copied_id, listening_only_on_loopback, each_lists_itself_first, restore_everywhere, behind_a_nat:
+            print(test.__name__, flush=True)
+            for name in "paris", "ohio":
+                machines[name].lose_disk()
+            test(machines["paris"], machines["ohio"])
+    except Exception:
+        shell("tail -n 20 */var/journal || true")
+        raise
+
+
+if __name__ == "__main__":
+    if os.getpid() == 1 and len(sys.argv) == 2:
+        main(is_root=sys.argv[1] == "0")
+    else:
+        unshare = ["unshare", "--kill-child", "--mount-proc", "-rnmpf" if os.getuid() else "-nmpf"]
+        with tempfile.TemporaryDirectory(dir="/tmp") as home:
+            env = {"HOME": home, "PATH": f"{home}/bin:/usr/sbin:/usr/bin", "CARGO_TARGET_DIR": os.path.dirname(PROGRAMS)}
+            again = [sys.executable, "-B", os.path.abspath(__file__), str(os.getuid())]
+            sys.exit(subprocess.run([*unshare, *again], cwd=home, env=env).returncode)
