@@ -151,6 +151,22 @@ fn clients_follow_from_one_to_five_to_three() {
 }
 
 #[test]
+fn doctor_compares_the_config_file_with_the_members() {
+    let cluster = Cluster::start::<Counter>(2, 0);
+    let alias = cluster.config.replicas[0].replace(':', ":0");
+    let absent = free_address();
+
+    let [doctor, members] = ["doctor", "members"]
+        .map(|word| command(&cluster, &[&alias, &absent], &[word]).output().unwrap());
+
+    let found = String::from_utf8_lossy(&doctor.stdout);
+    assert_eq!(failure(&doctor), (Some(1), "chinwag: 1 problem\n".into()), "{found}");
+    assert!(found.contains(&format!("{absent}: is listed in `replicas`, but is not a")), "{found}");
+    assert!(found.contains("rm1: note: is a member, but") && !found.contains("rm0: "), "{found}");
+    assert!(failure(&members).1.starts_with(&absent), "{members:?}");
+}
+
+#[test]
 fn commands_need_only_one_address_of_a_member() {
     let mut cluster = Cluster::start::<Counter>(2, 0);
     let [gone, second] = [0, 1].map(|id| cluster.config.replicas[id].clone());
@@ -164,7 +180,7 @@ fn commands_need_only_one_address_of_a_member() {
 
     assert_eq!(fields(&run(&["status", "--json"]), "address"), [&*new.address, &second]);
     assert!(text(&run(&["status"])).contains("rm0.1 "));
-    assert!(text(&run(&["doctor"])).contains("rm0.1 is healthy"));
+    assert!(String::from_utf8_lossy(&run(&["doctor"]).stdout).contains("rm0.1 is healthy"));
     assert!(
         text(&run(&["backup", backup.to_str().unwrap(), "--replica", "0"])).contains("rm0.1 at [1")
     );

@@ -77,7 +77,7 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
     (cluster, pages.parse().unwrap())
 }
 
-fn page(at: SocketAddr, path: &str) -> String {
+pub fn page(at: SocketAddr, path: &str) -> String {
     let mut stream = TcpStream::connect(at).unwrap();
     stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).unwrap();
     let mut answer = String::new();

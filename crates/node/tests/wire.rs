@@ -193,7 +193,8 @@ fn invalid_message_is_rejected_with_its_reason() {
     let changed =
         |change: fn(&mut Header)| codec().decode(&with_header(&good, change)).unwrap_err();
     let beyond = MEMBERSHIP.zero().with(ReplicaId(0), COUNT_MAX + 1);
-    let flow = Flow { number: 0, seen: 0, replica_ts: beyond, wanted: Default::default() };
+    let flow =
+        Flow { sync_ms: 0, number: 0, seen: 0, replica_ts: beyond, wanted: Default::default() };
     let with_flow = with_header(&good, |header| header.flow = Some(flow));
     let padded = |bytes| codec().decode(&[good.clone(), vec![0; bytes]].concat());
 

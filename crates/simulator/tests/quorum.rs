@@ -4,12 +4,13 @@
 //! interest, additionally needs every member.
 
 use crate::support::blocking::SharedCluster;
-use chinwag_node::replica::QUERY_TIMEOUT;
+use chinwag_node::replica::{LEADER_STAGGER, LEADER_TIMEOUT, QUERY_TIMEOUT};
 use chinwag_proto::{
     causal::{ClientId, RequestId, Serial, Timestamp, Update},
     service::{AppliedUpdate, Order, Service},
 };
 use chinwag_service::demos::{BankAccount, BankOp};
+use chinwag_simulator::machine::disk::SimStorage;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -72,6 +73,52 @@ fn slow_links_do_not_replace_leaders_forever() {
     cluster.pass(60_000 * MS);
 
     assert_eq!([positions(&cluster, 1), positions(&cluster, 2)], [3, 3]);
+}
+
+/// Gives the disks these sync times, and lets each replica in turn take withdrawals. Returns the number of
+/// changes of the leader.
+fn withdraw_with_syncs(cluster: &SharedCluster<BankAccount>, sync_ms: &[u32]) -> u64 {
+    let before = cluster.host(0).status().leader_changes;
+    for (replica, ms) in (0..).zip(sync_ms) {
+        cluster.host(replica).storage_mut::<SimStorage>().sync_time = *ms * MS;
+    }
+
+    for replica in (0..sync_ms.len() as u16).cycle().take(10) {
+        let mut client = cluster.client_of(replica, 12 * TIMEOUT);
+        client.update(BankOp::Deposit(1)).unwrap();
+        client.update(BankOp::Withdraw(1)).unwrap();
+    }
+    cluster.host(0).status().leader_changes - before
+}
+
+#[test]
+fn leader_changes_only_for_a_faster_disk() {
+    let cases: [&[u32]; 5] =
+        [&[300; 3], &[1_000; 3], &[0, 0, 1_000], &[0, 0, 1_000, 1_000, 1_000], &[1_000, 0, 0]];
+
+    let changes = cases.map(|sync_ms| {
+        let cluster = SharedCluster::new(sync_ms.len() as u16);
+        cluster.client_of(0, TIMEOUT).update(BankOp::Withdraw(0)).unwrap();
+        withdraw_with_syncs(&cluster, sync_ms)
+    });
+
+    assert!(matches!(changes, [0, 0, 0, 0..=1, 1..=2]), "{changes:?}");
+}
+
+#[test]
+fn recovered_disks_delay_no_failover() {
+    let cluster = bank();
+    let reported = [[300; 3], [0, 0, 40]].map(|sync_ms| {
+        withdraw_with_syncs(&cluster, &sync_ms);
+        cluster.host(2).status().slow_sync_ms
+    });
+
+    cluster.cut_off(0);
+    cluster.send_update(1, update(0, 0, BankOp::Withdraw(5)));
+    cluster.pass(LEADER_TIMEOUT + LEADER_STAGGER + 150 * MS);
+
+    assert_eq!(reported, [Some(300), None]);
+    assert!(cluster.host(1).status().leads);
 }
 
 /// Another client keeps abandoning withdrawals, each before the leader's timeout expires. This must not keep

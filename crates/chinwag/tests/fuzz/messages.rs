@@ -56,7 +56,7 @@ pub fn seeds() -> Vec<(String, Vec<u8>)> {
 fn with_flow() -> (String, Vec<u8>) {
     let gossip = gossip(2, false);
     let wanted = [ReplicaId(0), ReplicaId::SEQUENCER].into_iter().collect();
-    let flow = Flow { number: 9, seen: 1, replica_ts: gossip.ts.clone(), wanted };
+    let flow = Flow { sync_ms: 0, number: 9, seen: 1, replica_ts: gossip.ts.clone(), wanted };
     let packet = Packet::Message(Message::Gossip(gossip));
     let bytes = codec().encode_for_peer(ReplicaId(1), ReplicaId(0), &packet, || flow, vec![7]);
     ("gossip-flow".into(), bytes.expect("it is small"))
@@ -254,6 +254,7 @@ fn status(ts: &Timestamp) -> Status {
         leader_changes: 3,
         time_ms: None,
         has_wrong_clock: false,
+        slow_sync_ms: Some(300),
         divergence: Some(Divergence { peers: vec![ReplicaId(1)], is_outvoted: true }),
     }
 }

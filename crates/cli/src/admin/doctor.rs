@@ -1,15 +1,15 @@
 //! `chinwag doctor`: finds the problems of a cluster, and prints their remedies.
 //!
 //! The command asks each replica for its status. `Probe::problems` has the checks of a single replica, and
-//! `cluster_problems` those of the whole cluster. `comparison.rs` compares the replicas' values, and
-//! `restore_steps.rs` prints the way out of a lost quorum.
+//! `cluster_problems` those of the whole cluster. `comparison.rs` compares the replicas' values, `listing.rs`
+//! checks the config file, and `restore_steps.rs` prints the way out of a lost quorum.
 
 use crate::{
     CliError,
     admin::{
         comparison,
         environment::AdminEnvironment,
-        keys, restore_steps,
+        keys, listing, restore_steps,
         status::{self, StatusArgs},
     },
     config_with,
@@ -22,7 +22,7 @@ use chinwag_node::{
     replica::Verdict,
     storage::REMEDY,
     transport::CongestionControl,
-    wire::{LinkError, LostPeer, Names, PanicReport, Readiness, Status},
+    wire::{LinkError, LostPeer, Names, PanicReport, Readiness, SLOW_DISK_REMEDY, Status},
 };
 use chinwag_proto::{causal::ReplicaId, membership::MemberName};
 use chinwag_runtime::{client::QuicConnection, net};
@@ -81,6 +81,9 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
             status,
             took: start.elapsed(),
             refusal: client.explain_refusal(name.id),
+            waits_for_disk: client.has_slow_disk(name.id)
+                || view.as_ref().is_ok_and(|view| view.has_slow_disk(*name)),
+            is_heard: view.as_ref().is_ok_and(|view| view.is_heard(*name)),
         }
     });
     let probes: Vec<_> = probes.collect();
@@ -98,22 +101,30 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
         if !json && found.is_empty() {
             println!("{:?} is healthy, and answers in {:.1?}", probe.member, probe.took);
         }
-        probe.print_notes(&config, json);
-        problems.extend(found.into_iter().map(|problem| (Some(probe.replica), problem)));
+        for note in probe.request_panic().into_iter().chain(probe.lossy_link(&config, &probes)) {
+            print_note(&name.to_string(), &note, json);
+        }
+        problems.extend(found.into_iter().map(|problem| (name.to_string(), problem)));
     }
 
     let statuses = probes.iter().filter_map(|probe| Some((probe.replica, probe.status.as_ref()?)));
     let statuses: Vec<_> = statuses.collect();
     if let Ok(view) = view {
+        if view.check_one_cluster().is_ok() {
+            for (who, note) in listing::notes(&config, &view) {
+                print_note(&who, &note, json);
+            }
+            problems.extend(listing::non_members(&config, &view));
+        }
         let found = cluster_problems(&config, &mut terminal, &view);
-        problems.extend(found.into_iter().map(|problem| (None, problem)));
+        problems.extend(found.into_iter().map(|problem| ("all".into(), problem)));
     }
-    problems
-        .extend(outdated_replicas(&statuses).map(|(replica, problem)| (Some(replica), problem)));
+    problems.extend(
+        outdated_replicas(&statuses)
+            .map(|(replica, problem)| (names.get(replica).to_string(), problem)),
+    );
 
-    for (replica, problem) in &problems {
-        let probe = probes.iter().find(|probe| Some(probe.replica) == *replica);
-        let who = probe.map_or("all".into(), |probe| probe.member.to_string());
+    for (who, problem) in &problems {
         if json {
             println!("{}", json!({ "of": who, "problem": problem }))
         } else {
@@ -147,6 +158,11 @@ fn cluster_problems(
     }
 
     found.extend(view.split_brain_warnings());
+    if view.has_quorum() && !view.hears_quorum() {
+        let problem = "a quorum is running, but no member that answers has contact with one, so ordered \
+                       updates, fresh reads and reconfigurations fail. Resolve the problems above";
+        found.push(problem.into());
+    }
     if let Some(advice) = RestoreAdvice::find(terminal, view.clone()) {
         found.push(restore_steps::explain(config, view, &advice));
     }
@@ -168,6 +184,15 @@ fn compare(client: &mut QuicConnection, probes: &[Probe<'_>], within: Duration) 
         verdicts.push(Verdict::NotCompared(silent, "no answer".into()));
     }
     verdicts
+}
+
+/// Prints an observation that does not count as a problem.
+fn print_note(who: &str, note: &str, json: bool) {
+    if json {
+        println!("{}", json!({ "of": who, "note": note }));
+    } else {
+        println!("{who}: note: {note}");
+    }
 }
 
 fn print_verdict(verdict: &Verdict, names: &Names, json: bool) {
@@ -206,19 +231,15 @@ struct Probe<'a> {
     took: Duration,
     /// Why the connection to the replica was refused, if it was.
     refusal: Option<String>,
+    /// Whether the replica has told this command that it is waiting for its disk.
+    waits_for_disk: bool,
+    /// Whether a member has had contact with the replica in the last seconds.
+    is_heard: bool,
 }
 
 impl Probe<'_> {
-    /// Prints the observations that do not count as problems.
-    fn print_notes(&self, config: &Config, json: bool) {
-        let who = self.member.to_string();
-        for note in self.request_panic().into_iter().chain(self.lossy_link(config)) {
-            if json {
-                println!("{}", json!({ "of": who, "note": note }));
-            } else {
-                println!("{who}: note: {note}");
-            }
-        }
+    fn has_slow_disk(&self) -> bool {
+        self.status.as_ref().map_or(self.waits_for_disk, |status| status.slow_sync_ms.is_some())
     }
 
     /// Describes the last panic if it only failed a request, which leaves the replica healthy.
@@ -228,9 +249,15 @@ impl Probe<'_> {
     }
 
     /// Suggests another congestion control if a distant link loses many packets.
-    fn lossy_link(&self, config: &Config) -> Option<String> {
+    fn lossy_link(&self, config: &Config, all: &[Self]) -> Option<String> {
+        // A replica acknowledges packets late when it begins to wait for its disk, which looks like loss.
+        if all.iter().any(Self::has_slow_disk) {
+            return None;
+        }
+
         let links = self.status.as_ref()?.links.iter();
-        let distant = links.filter(|link| link.round_trip() >= LOSSY_ROUND_TRIP_MIN);
+        let distant =
+            links.filter(|link| link.is_distant && link.round_trip() >= LOSSY_ROUND_TRIP_MIN);
         let worst = distant.max_by_key(|link| link.loss_permille)?;
         let is_lossy = worst.loss_permille >= LOSSY_PERMILLE_MIN;
         (is_lossy && config.congestion_control != Some(CongestionControl::Bbr)).then(|| {
@@ -254,6 +281,9 @@ impl Probe<'_> {
                 "its disk {since}, and it refuses updates while there is no space. Free some space; a \
                  restart is not necessary"
             ));
+        }
+        if let Some(ms) = status.slow_sync_ms {
+            found.push(format!("its disk is slow: syncs take {ms} ms. {SLOW_DISK_REMEDY}"));
         }
         if status.needs_snapshot {
             found.push(format!("{}. {REMEDY}", Readiness::Behind));
@@ -338,6 +368,10 @@ impl Probe<'_> {
         }
 
         let name = net::describe_with_addresses(name);
+        if self.waits_for_disk {
+            return format!("does not answer at {name} within {wait:?}: {}", LinkError::SlowDisk);
+        }
+
         let statuses = all.iter().filter_map(|probe| Some((probe.member, probe.status.as_ref()?)));
         let reports =
             statuses.flat_map(|(by, status)| status.lost.iter().map(move |lost| (by, lost)));
@@ -351,11 +385,18 @@ impl Probe<'_> {
         if let Some(refusal) = &self.refusal {
             return refusal.clone();
         }
+        if self.is_heard {
+            return format!(
+                "does not answer at {name} within {wait:?}, but has answered a peer in the last seconds. \
+                 Unless it has just stopped, only this machine cannot reach it. Run this command at its \
+                 site, or raise --timeout-ms"
+            );
+        }
 
         let since = reports.first().map_or(String::new(), |(by, lost)| {
             format!(", and has not answered {by:?} for {} s", lost.seconds)
         });
-        let remedy = if all.iter().any(|probe| probe.status.is_some()) {
+        let remedy = if all.iter().any(|probe| probe.status.is_some() || probe.waits_for_disk) {
             "If a member is gone for good and a quorum is left, run `chinwag remove`"
         } else {
             "If all members are gone for good, run `chinwag restore` with a data directory or a backup"

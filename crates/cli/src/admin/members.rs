@@ -8,8 +8,10 @@ use crate::{
     CliError,
     admin::{
         environment::{AdminEnvironment, check_keys},
+        listing,
         status::StatusArgs,
     },
+    config_with,
 };
 use chinwag_node::admin::{ClusterView, Remove, to_strings};
 use chinwag_proto::membership::{MemberName, MemberState};
@@ -61,7 +63,7 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
             _ if is_lost => {
                 ("lost", format!("was removed as lost; {}", explain_open_entry(&waits_for)))
             }
-            None => ("member", "does not answer".into()),
+            None => ("member", view.describe_silence(name).into()),
             Some(own) if own.is_leaving => ("leaving", "answers, and leaves".into()),
             Some(own) if own.configuration.epoch < configuration.epoch => {
                 ("member", format!("answers, and is still in epoch {}", own.configuration.epoch))
@@ -74,6 +76,12 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
             "answers": answer.is_some(), "epoch": configuration.epoch, "waits_for": to_strings(&waits_for),
         });
         if args.json { println!("{object}") } else { println!("{name} {address} {text}") }
+    }
+
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let addresses: Vec<_> = view.members().into_iter().map(|name| view.address_of(name)).collect();
+    if !args.json {
+        listing::warn_of_non_members(&config, &addresses, Duration::from_millis(args.timeout_ms));
     }
     Ok(())
 }

@@ -13,7 +13,8 @@ pub fn explain(config: &Config, view: &ClusterView, advice: &RestoreAdvice) -> S
     let answering = view.answering();
     let mut lines = vec![format!(
         "ordered updates, fresh reads and reconfigurations need {} of the {} members, and have only {}. \
-         Start the others. Only if they are lost for good, restore the cluster:",
+         Start the others. If they are running, repeat this command on their machines, because they may \
+         have a quorum among themselves. Only if they are lost for good, restore the cluster:",
         members.len() / 2 + 1,
         members.len(),
         answering.len()

@@ -2,12 +2,12 @@
 //!
 //! Other commands share the options and the functions here that connect to a cluster and ask its replicas.
 
-use crate::{CliError, config_with};
+use crate::{CliError, admin::listing, config_with};
 use chinwag_node::{
     client::KnownReplica,
     config::Config,
     protocol::ServiceVTable,
-    wire::{Names, Status},
+    wire::{LinkError, Names, Status},
 };
 use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::client::QuicConnection;
@@ -95,6 +95,9 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
                 });
                 println!("{line}");
             }
+            None if client.has_slow_disk(name.id) => {
+                println!("{name} {address}{role} does not answer: {}", LinkError::SlowDisk)
+            }
             None => match client.explain_refusal(name.id) {
                 Some(reason) => println!("{name} {address}{role} does not answer: {reason}"),
                 None => {
@@ -111,6 +114,11 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
         {
             print_links(status, &names(&client));
         }
+    }
+
+    if !json {
+        let addresses: Vec<_> = members.iter().map(|(known, _)| known.address.as_str()).collect();
+        listing::warn_of_non_members(&config, &addresses, wait);
     }
 
     let lost: usize = statuses.iter().flatten().map(|status| status.lost.len()).sum();
@@ -143,6 +151,7 @@ fn summary(status: &Status) -> String {
         (status.leads, " LEADER"),
         (status.recovering, " RECOVERING"),
         (status.full, " DISK FULL"),
+        (status.slow_sync_ms.is_some(), " SLOW DISK"),
         (status.divergence.is_some(), " VALUES DIFFER (see `chinwag doctor`)"),
         (!status.conflicts.is_empty(), " IDENTITY CONFLICT (see `chinwag doctor`)"),
     ];

@@ -1,5 +1,6 @@
 // Preloaded into a test: counts the calls that open or change files, in all threads. The call with the number
 // FAIL_AT fails with FAIL_ERRNO, and that with the number KILL_AT ends the process.
+// While the file HANG_WHILE exists, each sync of a journal hangs.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -8,6 +9,8 @@
 #include <sys/types.h>
 
 int dprintf(int, const char *, ...);
+int access(const char *, int);
+int usleep(unsigned);
 
 static atomic_int calls;
 
@@ -36,3 +39,8 @@ WRAP(int, unlink, (const char *path), (path), 1)
 WRAP(int, fsync, (int file), (file), 1)
 WRAP(ssize_t, write, (int file, const void *bytes, size_t count), (file, bytes, count), file > 2)
 WRAP(ssize_t, pwrite64, (int file, const void *bytes, size_t count, off64_t at), (file, bytes, count, at), 1)
+
+int fdatasync(int file) {
+  while (getenv("HANG_WHILE") && access(getenv("HANG_WHILE"), 0) == 0) usleep(10000);
+  return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasync"))(file);
+}

@@ -1,13 +1,22 @@
 //! Tests that the storage engine loses no data when a system call fails. A preloaded library
 //! (`failing_calls.c`) fails each file operation in turn, and kills the process there or soon afterwards.
+//! The same library also makes the disk of a replica hang.
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
-use crate::common::processes::copy_directory;
-use chinwag_node::storage::{Disk, Ingestion};
-use chinwag_runtime::disk::DirectoryDisk;
+use super::said;
+use crate::{
+    common::processes::{Cluster, copy_directory, open_log, text, wait_until},
+    wrong_value::page,
+};
+use chinwag_node::{
+    storage::{Disk, Ingestion},
+    wire::LinkError,
+};
+use chinwag_runtime::{disk::DirectoryDisk, net::free_addresses};
+use chinwag_service::demos::Counter;
 use rustix::io::Errno;
 use std::{
-    env,
+    env, fs,
     io::{self, Write},
     path::Path,
     process::Command,
@@ -92,14 +101,19 @@ fn run(place: &Path, fail_at: usize, errno: Errno, kill_at: usize) -> String {
     said
 }
 
-fn fail_calls(step: usize) {
-    let place = tempfile::tempdir().unwrap();
+/// Compiles the preloaded library into the file `library` in this directory.
+fn compile_library(place: &Path) {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/changes/failing_calls.c");
     let compiled = Command::new("cc")
         .args(["-shared", "-fPIC", source, "-ldl", "-o", "library"])
-        .current_dir(&place)
+        .current_dir(place)
         .status();
     assert!(compiled.unwrap().success());
+}
+
+fn fail_calls(step: usize) {
+    let place = tempfile::tempdir().unwrap();
+    compile_library(place.path());
     let mut disk = DirectoryDisk::open(&place.path().join("data"), true).unwrap();
     for round in 1..=PREPARED {
         let mut engine = disk.engine(true).unwrap();
@@ -127,4 +141,35 @@ fn some_failed_calls_lose_nothing() {
 #[ignore = "slow: it restarts real processes after each of many faults"]
 fn no_failed_call_loses_anything() {
     fail_calls(1);
+}
+
+#[test]
+fn hanging_disk_is_not_called_a_network_fault() {
+    let mut cluster = Cluster::start::<Counter>(2, 0);
+    compile_library(cluster.directory.path());
+    let files = [("LD_PRELOAD", cluster.file("library")), ("HANG_WHILE", cluster.file("hang"))];
+    let log = open_log(cluster.directory.path(), "rm1");
+    let pages = free_addresses(1).unwrap()[0];
+    cluster.kill(1);
+    cluster.run_with(1, |serve| {
+        serve.envs(files).envs([("FAIL_AT", "0"), ("KILL_AT", "0")]);
+        serve.args(["--http", &pages.to_string()]).stderr(log);
+    });
+    cluster.wait_until_ready::<Counter>(1);
+
+    fs::write(cluster.file("hang"), "").unwrap();
+    text(&cluster.call(&["update", "--replica", "0", "add", "1"]));
+
+    wait_until("the peer names the disk", || {
+        let lost = cluster.status::<Counter>(0).and_then(|status| status.lost.first().copied());
+        lost.is_some_and(|lost| lost.link_error == LinkError::SlowDisk)
+    });
+    for command in [&["doctor"][..], &["status"], &["remove", "rm1", "--yes"]] {
+        let (code, found) = said(&cluster.call(command));
+        let misleads = ["firewall", "chinwag re"].iter().any(|advice| found.contains(advice));
+        assert!(code == Some(1) && found.contains("disk is slow") && !misleads, "{found}");
+    }
+    assert!(fs::read_to_string(cluster.file("rm1.log")).unwrap().contains("disk is slow or hangs"));
+    let metrics = page(pages, "/metrics");
+    assert!(metrics.contains("chinwag_members 2") && !metrics.contains("disk_wait_seconds 0"));
 }

@@ -5,14 +5,18 @@
 //! *timelines*: each restore from a backup begins a new one, and replicas of the old one may still be
 //! running.
 
-use super::{CommandError, EXIT_FAILED, EXIT_USAGE, Environment};
-use crate::{config::Config, wire::Description};
+use super::{CHECK_INTERVAL, CommandError, EXIT_FAILED, EXIT_USAGE, Environment};
+use crate::{
+    config::Config,
+    replica::{HEARTBEAT_INTERVAL, LOST_AFTER},
+    wire::{Description, LinkError},
+};
 use chinwag_proto::{
     causal::{ReplicaId, Timestamp},
     membership::{Configuration, MemberName, Timeline},
 };
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     path::Path,
 };
@@ -27,6 +31,19 @@ pub struct ClusterView {
     pub configuration: Configuration,
     /// The address and the description of each replica that has answered.
     answers: Vec<(String, Description)>,
+    /// The addresses at which a replica is running but has given no usable answer.
+    obstacles: BTreeMap<String, Obstacle>,
+}
+
+/// The reason why a running replica has given no usable answer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    /// The replica is waiting for its disk.
+    #[error("{}. To wait longer, raise --timeout-ms", LinkError::SlowDisk)]
+    SlowDisk,
+    /// The replica rejects the key of this command, or belongs to another cluster.
+    #[error("{0}")]
+    Refusal(String),
 }
 
 /// Collects the answers for a [`ClusterView`], and tells its caller which addresses to ask next.
@@ -42,8 +59,7 @@ pub struct ClusterViewBuilder {
     view: Option<ClusterView>,
     /// The last error that was neither a timeout nor a refusal.
     problem: Option<String>,
-    /// The last error which proves that a replica is running, such as a rejected key.
-    refusal: Option<String>,
+    obstacles: BTreeMap<String, Obstacle>,
 }
 
 impl ClusterView {
@@ -147,21 +163,73 @@ impl ClusterView {
 
     /// Returns whether the members that have answered form a quorum. A replica that has lost its data does
     /// not count.
-    pub(super) fn has_quorum(&self) -> bool {
+    pub fn has_quorum(&self) -> bool {
         2 * self.member_answers().count() > self.configuration.members().count()
     }
 
     /// Returns whether any member that has answered has contact with a quorum.
-    pub(super) fn hears_quorum(&self) -> bool {
+    pub fn hears_quorum(&self) -> bool {
         self.member_answers().any(|answer| {
             answer.configuration.changes == self.configuration.changes
                 && 2 * (answer.heard.len() + 1) > self.members().len()
         })
     }
 
+    /// Returns whether a quorum is running. A member may reach one although this command does not. Its report
+    /// can be stale, though, so this waits until the member would have noticed dead peers.
+    pub(super) fn confirm_quorum(&mut self, env: &mut dyn Environment) -> bool {
+        let deadline = env.now() + LOST_AFTER + HEARTBEAT_INTERVAL;
+        while !self.has_quorum() && self.hears_quorum() && env.now() < deadline {
+            env.sleep(CHECK_INTERVAL);
+            self.refresh(env);
+        }
+        self.has_quorum() || self.hears_quorum()
+    }
+
+    /// Returns whether a quorum would answer if no member were waiting for its disk.
+    pub(super) fn has_slow_quorum(&self) -> bool {
+        let slow = self.members().into_iter().filter(|name| self.has_slow_disk(*name));
+        2 * (slow.count() + self.member_answers().count()) > self.members().len()
+    }
+
+    /// Returns whether a member has not answered because it is waiting for its disk.
+    pub fn has_slow_disk(&self, name: MemberName) -> bool {
+        self.members().contains(&name)
+            && self.obstacle_at(self.address_of(name)) == Some(&Obstacle::SlowDisk)
+    }
+
+    /// Returns why the replica that runs at this address has given no usable answer.
+    pub fn obstacle_at(&self, address: &str) -> Option<&Obstacle> {
+        self.obstacles.get(address)
+    }
+
+    /// Returns the description that has come from this address.
+    pub fn answer_at(&self, address: &str) -> Option<&Description> {
+        self.answers.iter().find(|(at, _)| at == address).map(|(_, answer)| answer)
+    }
+
+    /// Says what is known of a member that has not answered.
+    pub fn describe_silence(&self, name: MemberName) -> &'static str {
+        if self.has_slow_disk(name) {
+            "does not answer in time, because its disk is slow"
+        } else if self.is_heard(name) {
+            "does not answer here, but has answered a peer in the last seconds"
+        } else {
+            "does not answer"
+        }
+    }
+
     /// Returns the error for a command that needs consensus but finds no quorum. `outcome` begins the
     /// message, for example "nothing has changed".
     pub(super) fn no_quorum_error(&self, outcome: &str) -> CommandError {
+        if self.has_slow_quorum() {
+            let reason = format!(
+                "{outcome}: no quorum answers in time. The members are {}. Raise --timeout-ms",
+                self.describe_members()
+            );
+            return CommandError::new(EXIT_FAILED, reason);
+        }
+
         let reason = format!(
             "{outcome}: no quorum is available. The members are {}. Start them. If they are gone for good, \
              `chinwag doctor` shows the steps of `chinwag restore`",
@@ -171,7 +239,7 @@ impl ClusterView {
     }
 
     /// Returns whether a member has answered this command, or is in contact with a peer that has.
-    pub(super) fn is_heard(&self, name: MemberName) -> bool {
+    pub fn is_heard(&self, name: MemberName) -> bool {
         self.answer_of(name).is_some()
             || self.member_answers().any(|peer| peer.heard.contains(&name.id))
     }
@@ -220,7 +288,7 @@ impl ClusterView {
     }
 
     /// Returns the descriptions that members have given.
-    pub(super) fn member_answers(&self) -> impl Iterator<Item = &Description> {
+    pub fn member_answers(&self) -> impl Iterator<Item = &Description> {
         self.configuration.members().filter_map(|(name, _)| self.answer_of(name))
     }
 
@@ -267,8 +335,11 @@ impl ClusterView {
     /// Lists the members for a message, for example `rm0 at a:7400, rm1 at b:7400 (does not answer)`.
     pub(super) fn describe_members(&self) -> String {
         let entry = |name: MemberName| {
-            let silence = if self.answer_of(name).is_some() { "" } else { " (does not answer)" };
-            format!("{name} at {}{silence}", self.address_of(name))
+            let address = self.address_of(name);
+            match self.answer_of(name) {
+                Some(_) => format!("{name} at {address}"),
+                None => format!("{name} at {address} ({})", self.describe_silence(name)),
+            }
         };
         self.members().into_iter().map(entry).collect::<Vec<_>>().join(", ")
     }
@@ -298,7 +369,7 @@ impl ClusterViewBuilder {
             finished_count: 0,
             view: None,
             problem: None,
-            refusal: None,
+            obstacles: BTreeMap::new(),
         }
     }
 
@@ -314,7 +385,11 @@ impl ClusterViewBuilder {
                 ));
             }
         }
-        self.refusal.as_ref().map(|refusal| format!("a replica runs at {refusal}"))
+        self.first_obstacle().map(|obstacle| format!("a replica runs at {obstacle}"))
+    }
+
+    fn first_obstacle(&self) -> Option<String> {
+        self.obstacles.first_key_value().map(|(address, obstacle)| format!("{address}: {obstacle}"))
     }
 
     /// Returns the address and the description of each replica that has answered so far.
@@ -348,17 +423,25 @@ impl ClusterViewBuilder {
         debug!(peer = %address, error = ?answer.as_ref().err(), "asked a replica for its description");
         self.finished_count += 1;
 
-        match answer {
+        let is_slow_disk = |error: &io::Error| {
+            error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&LinkError::SlowDisk)
+        };
+        let obstacle = match answer {
             Ok(answer) => match parse_settings(&answer, &self.config) {
-                Ok(settings) => self.add(settings, address, answer),
-                Err(reason) => self.refusal = Some(format!("{address}: {reason}")),
+                Ok(settings) => return self.add(settings, address, answer),
+                Err(reason) => Obstacle::Refusal(reason),
             },
-            Err(error) if error.kind() == ErrorKind::TimedOut => {}
+            Err(error) if is_slow_disk(&error) => Obstacle::SlowDisk,
+            Err(error) if error.kind() == ErrorKind::TimedOut => return,
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                self.refusal = Some(format!("{address}: {error}"))
+                Obstacle::Refusal(error.to_string())
             }
-            Err(error) => self.problem = Some(format!("{address}: {error}")),
-        }
+            Err(error) => {
+                self.problem = Some(format!("{address}: {error}"));
+                return;
+            }
+        };
+        self.obstacles.insert(address, obstacle);
     }
 
     /// Builds a cluster view from the addresses in `unasked` and in the config file. With `awaits_all`, it
@@ -372,15 +455,16 @@ impl ClusterViewBuilder {
         builder.unasked.splice(..0, unasked);
         env.describe(&mut builder);
 
-        let Self { asked, view, problem, refusal, .. } = builder;
-        view.ok_or_else(|| {
+        let obstacle = builder.first_obstacle();
+        let Self { asked, view, problem, obstacles, .. } = builder;
+        view.map(|view| ClusterView { obstacles, ..view }).ok_or_else(|| {
             let silence = format!(
                 "no replica answers at {}. Check that `replicas` names a current member, and that this \
                  command has the right key ring and version. For slow replicas or links, raise \
                  --timeout-ms. If all members are lost, use `chinwag restore`",
                 Vec::from_iter(asked).join(", ")
             );
-            match refusal.or(problem) {
+            match obstacle.or(problem) {
                 Some(reason) => CommandError::new(EXIT_FAILED, reason),
                 None => CommandError { advises_restore: true, ..CommandError::new(EXIT_FAILED, silence) },
             }
@@ -392,8 +476,13 @@ impl ClusterViewBuilder {
         let configuration = answer.configuration.clone();
         let mut newest = match self.view.take() {
             Some(known) if !configuration.is_after(&known.configuration) => known,
-            Some(known) => ClusterView { settings, configuration, answers: known.answers },
-            None => ClusterView { settings, configuration, answers: Vec::new() },
+            Some(known) => ClusterView { settings, configuration, ..known },
+            None => ClusterView {
+                settings,
+                configuration,
+                answers: Vec::new(),
+                obstacles: BTreeMap::new(),
+            },
         };
 
         newest.answers.push((address, answer));

@@ -32,6 +32,9 @@ impl Configure {
         timeout: Duration,
     ) -> Result<ClusterView, CommandError> {
         view.check_one_cluster()?;
+        if !self.is_applied_in(&view.configuration.settings) {
+            view.confirm_quorum(env);
+        }
 
         let began = env.now();
         // Once a member may have accepted the command, a later refusal no longer proves that nothing has
@@ -39,7 +42,7 @@ impl Configure {
         let mut may_be_submitted = false;
         let mut failures = 0;
         while !self.is_applied_in(&view.configuration.settings) {
-            if !may_be_submitted && !view.has_quorum() {
+            if !may_be_submitted && !view.has_quorum() && !view.hears_quorum() {
                 return Err(view.no_quorum_error("nothing has changed"));
             }
 

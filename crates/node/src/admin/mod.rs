@@ -13,7 +13,7 @@ mod configure;
 mod remove;
 mod restore;
 
-pub use cluster_view::{ClusterView, ClusterViewBuilder};
+pub use cluster_view::{ClusterView, ClusterViewBuilder, Obstacle};
 pub use configure::Configure;
 pub use remove::Remove;
 pub use restore::RestoreAdvice;

@@ -74,8 +74,9 @@ impl Remove {
         // A member can reach peers that this command does not.
         let hears_quorum =
             view.answer_of(name).is_some_and(|answer| 2 * answer.heard.len() >= others.len());
-        if !view.has_quorum() && !hears_quorum {
-            return Err(view.no_quorum_error(&format!("{name} is not removed")));
+        let mut latest = view.clone();
+        if !hears_quorum && !latest.confirm_quorum(env) {
+            return Err(latest.no_quorum_error(&format!("{name} is not removed")));
         }
 
         match view.answer_of(name) {
@@ -84,6 +85,10 @@ impl Remove {
                  value, stop all members, and use `chinwag restore` with its data directory",
             )),
             Some(_) => Ok(()),
+            None if view.has_slow_disk(name) => Err(refused(
+                "it is running, but its disk is slow. Raise --timeout-ms, so that it can hand over its \
+                 updates. If its disk hangs for good, stop it or switch its machine off first",
+            )),
             None => {
                 env.tell(&format!(
                     "{name} does not answer at {address}. If it can start again, start it, and nothing is \

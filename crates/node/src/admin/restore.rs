@@ -1,10 +1,7 @@
 //! Chooses the data directory to restore after the loss of a quorum. `chinwag doctor` prints the commands.
 
-use super::{CHECK_INTERVAL, ClusterView, Environment};
-use crate::{
-    replica::{HEARTBEAT_INTERVAL, LOST_AFTER},
-    wire::Description,
-};
+use super::{ClusterView, Environment};
+use crate::wire::Description;
 use chinwag_proto::causal::ReplicaId;
 
 /// The recommendation of which replica's data to restore, for a cluster that has lost its quorum.
@@ -19,14 +16,8 @@ pub struct RestoreAdvice {
 impl RestoreAdvice {
     /// Returns the advice, or `None` if the cluster has a quorum.
     pub fn find(env: &mut dyn Environment, mut view: ClusterView) -> Option<Self> {
-        // A member may reach a quorum although this command does not. Its report can be stale, though, so
-        // wait until it would have noticed dead peers.
-        let deadline = env.now() + LOST_AFTER + HEARTBEAT_INTERVAL;
-        while !view.has_quorum() && view.hears_quorum() && env.now() < deadline {
-            env.sleep(CHECK_INTERVAL);
-            view.refresh(env);
-        }
-        if view.has_quorum() || view.hears_quorum() {
+        // Slow disks need no restore. They can also come to light while the quorum is being confirmed.
+        if view.has_slow_quorum() || view.confirm_quorum(env) || view.has_slow_quorum() {
             return None;
         }
 

@@ -57,6 +57,7 @@ impl Host {
         self.lifecycle.set_round_trip(now, longest);
 
         let state = self.cx.machine.state();
+        self.timers.set_sync_time(self.peers.consensus_sync_time(now), state);
         if state.consensus.phase == Phase::Follower
             && self.peers.link(state.durable.acceptor().view.leader).is_busy()
         {

@@ -28,6 +28,7 @@ impl Host {
             has_wrong_clock: time.is_some_and(|time| time.is_own_clock_wrong),
             ack_replicas: self.cx.machine.settings().ack_replicas(),
             full: self.cx.journal.is_disk_full(),
+            slow_sync_ms: self.cx.journal.sync_times().slow_sync_ms(self.cx.now),
             was_full: self.cx.journal.was_disk_full(),
             recovering: !self.lifecycle.is_serving() || self.role.is_joining(),
             needs_snapshot: self.needs_snapshot(),

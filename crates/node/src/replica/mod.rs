@@ -79,6 +79,7 @@ pub use durability::{
         SPACE_RETRY_INTERVAL,
     },
     retention::BACKLOG_BYTES_MAX,
+    sync_times::SLOW_SYNC,
 };
 pub use error::HostError;
 pub use membership::{commands::COMMAND_KEPT_FOR, handover::HANDOVER_TIMEOUT};
@@ -125,7 +126,7 @@ use std::{any::Any, task::Waker, time::Duration};
 use subscriptions::Subscribers;
 use timers::Timers;
 
-/// Maximum number of inputs that share one write to the journal.
+/// Maximum number of inputs that share one write to the journal, unless the disk is slow.
 pub const BATCH_INPUTS_MAX: usize = 64;
 
 /// A batch that changes nothing ends after this many replies. Such replies gain nothing from sharing a sync,
@@ -397,6 +398,11 @@ impl Host {
         let HostParts { journal, outbox, .. } = &self.cx;
         let replies = outbox.messages().len() + self.clients.status_request_count();
         journal.has_full_batch() || journal.queued().is_empty() && replies >= READ_BATCH_REPLIES_MAX
+    }
+
+    /// Returns how long the next sync is likely to take.
+    pub fn sync_time(&self) -> Duration {
+        self.cx.journal.sync_times().expected()
     }
 
     /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its

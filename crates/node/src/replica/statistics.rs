@@ -94,6 +94,7 @@ impl Statistics {
             leader_changes: self.leader_changes,
             time_ms: None,
             has_wrong_clock: false,
+            slow_sync_ms: None,
             divergence: None,
         }
     }

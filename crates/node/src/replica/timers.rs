@@ -23,6 +23,15 @@ pub const LEADER_TIMEOUT: Duration = Duration::from_millis(400);
 /// proposal in progress, and for its own proposal.
 const LEADER_ROUND_TRIPS: u32 = 4;
 
+/// On slow disks, the time of this many syncs takes the place of [`LEADER_TIMEOUT`]. An ordered update waits
+/// for the disks of its replica, of the leader, of an acceptor, and of the leader again. Each of them may
+/// have to finish another sync first.
+const LEADER_SYNCS: u32 = 8;
+
+/// Timeouts allow at most this long for a sync, so that one stall of a disk cannot put off the next election
+/// for minutes.
+const SYNC_TIME_MAX: Duration = Duration::from_secs(2);
+
 /// The leader timeout grows by this time plus half a round trip from each replica id to the next, so that two
 /// replicas rarely start an election concurrently.
 pub const LEADER_STAGGER: Duration = Duration::from_millis(60);
@@ -50,6 +59,8 @@ pub(super) struct Timers {
     gossip_interval: Duration,
     /// The round-trip time to the most distant acceptor.
     round_trip: Duration,
+    /// The time that slow disks add to the leader timeout. It is zero for syncs of up to 50 ms.
+    disk_allowance: Duration,
     deadlines: BTreeMap<Timer, Duration>,
     backoff: LeaderBackoff,
     /// The end of the last interval that was measured for timeouts.
@@ -74,6 +85,7 @@ impl Timers {
             me,
             gossip_interval,
             round_trip: Duration::ZERO,
+            disk_allowance: Duration::ZERO,
             deadlines: BTreeMap::new(),
             backoff,
             clock_read_at: Duration::ZERO,
@@ -83,6 +95,20 @@ impl Timers {
 
     pub fn set_round_trip(&mut self, longest: Duration) {
         self.round_trip = longest;
+    }
+
+    /// Sets how long consensus has to wait for a sync. This also moves a running leader timeout, because the
+    /// sync that reveals a slow disk comes after the step that has started the timer.
+    pub fn set_sync_time(&mut self, sync_time: Duration, state: &ReplicaState) {
+        let allowance =
+            (sync_time.min(SYNC_TIME_MAX) * LEADER_SYNCS).saturating_sub(LEADER_TIMEOUT);
+        let earlier = mem::replace(&mut self.disk_allowance, allowance);
+
+        if state.consensus.phase == Phase::Follower
+            && let Some(deadline) = self.deadlines.get_mut(&Timer::Order)
+        {
+            *deadline = (*deadline + allowance).saturating_sub(earlier);
+        }
     }
 
     pub fn gossip_interval(&self) -> Duration {
@@ -96,6 +122,7 @@ impl Timers {
             CLOCK_INTERVAL + CLOCK_INTERVAL_PER_TIMEOUT * timeouts.try_into().unwrap_or(u32::MAX);
         self.backoff.update(state.durable.replica_ts().ordered(), state.durable.acceptor().view);
 
+        let retry_interval = VOTE_RETRY_INTERVAL + self.disk_allowance / LEADER_SYNCS;
         for timer in fx.start_timers.drain(..) {
             let duration = match (timer, &state.consensus.phase) {
                 (Timer::Order, Phase::Follower) => self.leader_timeout(),
@@ -103,10 +130,10 @@ impl Timers {
                 // gives up after a fixed number of these intervals, which together allow for five round
                 // trips.
                 (Timer::Order, Phase::Leader { barrier: Some(_), .. }) => {
-                    VOTE_RETRY_INTERVAL + self.round_trip / 4
+                    retry_interval + self.round_trip / 4
                 }
                 (Timer::Order, Phase::Candidate { .. } | Phase::Leader { .. }) => {
-                    VOTE_RETRY_INTERVAL + self.round_trip * 3 / 2
+                    retry_interval + self.round_trip * 3 / 2
                 }
                 (Timer::Gossip { .. } | Timer::Retry { .. }, _) => self.gossip_interval,
             };
@@ -171,7 +198,8 @@ impl Timers {
 
     fn leader_timeout(&self) -> Duration {
         let stagger = (LEADER_STAGGER + self.round_trip / 2) * u32::from(self.me.0);
-        (LEADER_TIMEOUT + self.round_trip * LEADER_ROUND_TRIPS + stagger) * self.backoff.factor()
+        let timeout = LEADER_TIMEOUT + self.round_trip * LEADER_ROUND_TRIPS + stagger;
+        timeout * self.backoff.factor() + self.disk_allowance
     }
 }
 

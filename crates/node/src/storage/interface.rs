@@ -10,7 +10,7 @@ use chinwag_proto::{
     service::ServiceTypes,
     storage::{ReadFailure, Rows},
 };
-use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
+use std::{cmp::Ordering, io, path::PathBuf, sync::Arc, time::Duration};
 
 /// The version of the disk format. A directory of another version is refused.
 pub const FORMAT_VERSION: u16 = 17;
@@ -74,6 +74,11 @@ pub trait Storage {
     /// Returns when all batches would survive a power failure. After an error the replica must stop. A
     /// failed sync is never retried, because the system may have discarded the data.
     fn sync(&mut self) -> Result<(), StorageError>;
+
+    /// Returns how long the last [`Storage::sync`] took, or zero if this storage has no clock.
+    fn last_sync_time(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Syncs the journal, and starts writing a checkpoint that supersedes the previous one and all batches so
     /// far. Batches can be appended meanwhile, but only one checkpoint may run at a time.

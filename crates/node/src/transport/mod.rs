@@ -186,6 +186,8 @@ pub struct Link {
     /// Whether the other end is at another site: even without load, the round trip exceeds
     /// [`SITE_ROUND_TRIP_MAX`].
     pub is_distant: bool,
+    /// Whether the other end has said in the last seconds that it is waiting for its disk.
+    pub has_slow_disk: bool,
 }
 
 /// The longest round trip between two machines of one site.

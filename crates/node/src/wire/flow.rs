@@ -17,6 +17,8 @@ pub struct Flow {
     pub replica_ts: Timestamp,
     /// The origins whose records the sender wants from the receiver.
     pub wanted: Origins,
+    /// How long the sender expects a sync of its disk to take, in milliseconds.
+    pub sync_ms: u16,
 }
 
 /// A bit set of record origins. An origin is a member, or the sequencer, which is the virtual origin of

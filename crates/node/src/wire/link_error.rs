@@ -8,6 +8,10 @@ use std::{fmt, net::SocketAddr};
 /// How many peers without contact a replica's status can list.
 pub const LOST_PEERS_MAX: u16 = 8;
 
+/// The advice in every message about a slow disk.
+pub const SLOW_DISK_REMEDY: &str =
+    "Check the load, the I/O limits and the health of the volume, or move the data to a faster one";
+
 /// Why a replica has no contact with a peer, as far as the replica can see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -50,6 +54,10 @@ pub enum LinkError {
         /// The types of this replica.
         ours: ServiceTypes,
     },
+    /// The peer is waiting for its disk.
+    SlowDisk,
+    /// The disk of this replica is so slow that it handles the answers of the peer late.
+    OwnSlowDisk,
 }
 
 impl LinkError {
@@ -64,6 +72,8 @@ impl LinkError {
         }
     }
 }
+
+impl std::error::Error for LinkError {}
 
 /// The reason and the remedy.
 impl fmt::Display for LinkError {
@@ -91,6 +101,10 @@ impl fmt::Display for LinkError {
                      changed a type. Increase `Service::VERSION` there, and write a migration"
                 );
             }
+            Self::SlowDisk => {
+                return write!(f, "it is running, but its disk is slow or hangs. {SLOW_DISK_REMEDY}");
+            }
+            Self::OwnSlowDisk => "its messages arrive, but have to wait for the slow disk of this replica",
             Self::OneWay => {
                 "its messages arrive, but it does not answer. Check its log, its key ring and its \
                  `replicas`, and that no firewall drops UDP towards it"

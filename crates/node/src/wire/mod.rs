@@ -66,7 +66,7 @@ pub use fields::COUNT_MAX;
 pub use flow::{Flow, Origins};
 pub use header::{Header, InstanceId};
 pub use limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
-pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer};
+pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer, SLOW_DISK_REMEDY};
 pub use names::Names;
 pub use notification::{
     Notification, NotificationKind, SUBSCRIBERS_MAX, SeenUpdate, Since, SubscribeError,

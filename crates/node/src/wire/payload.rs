@@ -33,6 +33,9 @@ pub enum Kind {
     DescriptionRequest,
     /// A [`Description`](super::Description).
     Description,
+    /// Says that the sender cannot answer yet, because it is waiting for its disk. This byte is the whole
+    /// message, and the transports exchange it by themselves.
+    SlowDisk,
 }
 
 impl Kind {
@@ -45,7 +48,9 @@ impl Kind {
     pub fn direction(self) -> Direction {
         match self {
             Self::ToReplica | Self::Read | Self::DescriptionRequest => Direction::ToReplica,
-            Self::ToClient | Self::BackupChunk | Self::Description => Direction::ToClient,
+            Self::ToClient | Self::BackupChunk | Self::Description | Self::SlowDisk => {
+                Direction::ToClient
+            }
             Self::ToPeer | Self::ToPeerWithFlow | Self::Notice | Self::Gossip => {
                 Direction::BetweenReplicas
             }

@@ -80,6 +80,8 @@ pub struct Status {
     pub time_ms: Option<u64>,
     /// Whether the member's clock differs from those of most peers that it hears.
     pub has_wrong_clock: bool,
+    /// How long recent syncs have taken, in milliseconds, if the replica's disk is slow.
+    pub slow_sync_ms: Option<u32>,
     // The optional fields must be the last ones: see `Status::serialize_all_fields`.
     /// Why the replica cannot make a checkpoint or cannot read the data of a peer, in at most
     /// [`DATA_PROBLEM_BYTES_MAX`] bytes.

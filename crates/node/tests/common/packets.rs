@@ -269,6 +269,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     leader_changes: dropped,
                     time_ms: None,
                     has_wrong_clock: false,
+                    slow_sync_ms: None,
                     divergence: (log % 2 == 1)
                         .then(|| Divergence { peers: vec![ReplicaId(2)], is_outvoted: true }),
                     lost: vec![lost_peer(log as u32); (executed_operations % 8) as usize],

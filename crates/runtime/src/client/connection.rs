@@ -205,6 +205,13 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.current_refusal(replica).or_else(|| self.refusals.get(&replica).cloned())
     }
 
+    /// Returns whether a replica has said in the last seconds that it is waiting for its disk.
+    pub fn has_slow_disk(&self, replica: ReplicaId) -> bool {
+        let link =
+            self.session.address_of(replica).and_then(|address| self.transport.link(address));
+        link.is_some_and(|link| link.has_slow_disk)
+    }
+
     fn current_refusal(&self, replica: ReplicaId) -> Option<String> {
         let address = self.session.address_of(replica)?;
         if let Some(theirs) = self.transport.other_wire_version(address) {

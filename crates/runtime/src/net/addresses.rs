@@ -53,7 +53,7 @@ pub(super) fn describe(name: &str, addresses: &[SocketAddr]) -> String {
 }
 
 /// Returns the addresses of a name that a socket can reach. An IPv6 socket also reaches IPv4 addresses.
-pub(super) fn lookup_all(name: &str, is_ipv6: bool) -> Vec<SocketAddr> {
+pub fn lookup_all(name: &str, is_ipv6: bool) -> Vec<SocketAddr> {
     let all = name.to_socket_addrs().into_iter().flatten();
     all.filter(|address| is_ipv6 || address.is_ipv4()).take(ADDRESSES_MAX).collect()
 }

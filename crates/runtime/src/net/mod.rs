@@ -14,7 +14,7 @@ mod process;
 mod resolve;
 pub(crate) mod socket;
 
-pub use addresses::{describe_with_addresses, locate, lookup};
+pub use addresses::{describe_with_addresses, locate, lookup, lookup_all};
 pub use clock::{STOP_POLL, SystemClock};
 pub use ports::free_addresses;
 pub(crate) use process::Process;

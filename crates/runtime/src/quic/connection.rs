@@ -12,7 +12,10 @@ use super::{
 };
 use crate::tls::Identity;
 use bytes::Bytes;
-use chinwag_node::transport::{CongestionControl, Link, RESPONSE_TIMEOUT};
+use chinwag_node::{
+    transport::{CongestionControl, Link, RESPONSE_TIMEOUT},
+    wire::payload::Kind,
+};
 use quinn_proto::{ConnectionError, Event, TransportConfig, VarInt};
 use std::{
     net::SocketAddr,
@@ -52,6 +55,13 @@ const WIDER_BY_BYTES: usize = 1 << 20;
 /// The number of packets that must have been sent before the loss rate is meaningful.
 const LOSS_PACKETS_MIN: u64 = 200;
 
+/// The answer of the transport to messages that arrive while its replica is waiting for a slow disk.
+pub(super) const SLOW_DISK_NOTICE: [u8; 1] = [Kind::SlowDisk as u8];
+
+/// How often a connection sends [`SLOW_DISK_NOTICE`] at most, and how long the receiver believes it.
+const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(1);
+const SLOW_DISK_BELIEVED_FOR: Duration = Duration::from_secs(5);
+
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Remote {
@@ -84,6 +94,9 @@ pub(super) struct Connection {
     pub began_at: Instant,
     pub established_at: Option<Instant>,
     pub used_at: Instant,
+    /// When [`SLOW_DISK_NOTICE`] last arrived, and when this end may send its next one.
+    pub slow_disk_heard_at: Option<Instant>,
+    announce_slow_disk_from: Instant,
     /// Whether this end has noticed the end of the connection.
     has_ended: bool,
     is_rejected: bool,
@@ -138,6 +151,8 @@ impl Connection {
             began_at: now,
             established_at: None,
             used_at: now,
+            slow_disk_heard_at: None,
+            announce_slow_disk_from: now,
             has_ended: false,
             is_rejected: false,
             wait: None,
@@ -151,6 +166,15 @@ impl Connection {
     pub fn send(&mut self, now: Instant, session: u32, bytes: &[u8]) -> Result<(), TransportDrop> {
         self.expect_answer(now);
         self.streams.send(&mut self.quic, session, bytes)
+    }
+
+    /// Returns whether to send [`SLOW_DISK_NOTICE`] now, and if so, postpones the next one.
+    pub fn may_announce_slow_disk(&mut self, now: Instant) -> bool {
+        let is_due = now >= self.announce_slow_disk_from && !self.quic.is_closed();
+        if is_due {
+            self.announce_slow_disk_from = now + SLOW_DISK_INTERVAL;
+        }
+        is_due
     }
 
     /// Passes the queued messages to QUIC.
@@ -282,6 +306,9 @@ impl Connection {
             is_receiving_gossip: self.streams.is_receiving_gossip(),
             loss_permille: u16::try_from(loss).unwrap_or(1_000),
             is_distant: is_distant(&self.quic),
+            has_slow_disk: self
+                .slow_disk_heard_at
+                .is_some_and(|at| at.elapsed() < SLOW_DISK_BELIEVED_FOR),
         }
     }
 

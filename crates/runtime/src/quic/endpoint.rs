@@ -11,13 +11,14 @@
 
 use super::{
     TransportDrop,
-    connection::{Change, Connection, Remote, WINDOW_BYTES, settings},
+    connection::{Change, Connection, Remote, SLOW_DISK_NOTICE, WINDOW_BYTES, settings},
     inbox::Inbox,
     streams::{Arrival, Limits, SharedMemory, Streams},
     tls::{Caller, Hello, Refused, Rejection, Tls},
 };
 use crate::{
     net::socket::{ReadBuffer, UdpSocket},
+    telemetry::DiskWatch,
     tls::KeyFile,
 };
 use chinwag_node::{
@@ -115,6 +116,8 @@ pub(super) struct Endpoint {
     read_buffer: Option<ReadBuffer>,
     write_buffer: Vec<u8>,
     pub problems: Problems,
+    /// The disk of the replica. A client never waits for one.
+    pub disk: DiskWatch,
 }
 
 struct Entry {
@@ -236,6 +239,7 @@ impl Endpoint {
             read_buffer: None,
             write_buffer: Vec::new(),
             problems: Problems::default(),
+            disk: DiskWatch::default(),
         }
     }
 
@@ -454,8 +458,16 @@ impl Endpoint {
             }
         }
 
+        if !arrivals.is_empty()
+            && self.disk.is_slow()
+            && self.connection(handle).may_announce_slow_disk(now)
+        {
+            self.send_on(now, handle, REPLICA_SESSION, &SLOW_DISK_NOTICE);
+        }
         for arrival in arrivals {
-            if let Err(reason) = self.deliver(handle, arrival) {
+            if arrival.as_ref().is_ok_and(|(_, bytes)| *bytes == SLOW_DISK_NOTICE) {
+                self.connection(handle).slow_disk_heard_at = Some(now);
+            } else if let Err(reason) = self.deliver(handle, arrival) {
                 self.problems.count(reason);
             }
         }

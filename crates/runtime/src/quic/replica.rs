@@ -10,7 +10,7 @@ use super::{
     inbox::IN_PROCESS,
     lock,
 };
-use crate::{net::socket::UdpSocket, tls::KeyFile};
+use crate::{net::socket::UdpSocket, telemetry::DiskWatch, tls::KeyFile};
 use chinwag_node::{
     transport::{Address, CongestionControl, Link, SenderKey, Transport},
     wire::LinkError,
@@ -100,6 +100,11 @@ impl ReplicaTransport {
     /// metrics.
     pub fn on_drop(&mut self, notify: impl FnMut(TransportDrop) + Send + 'static) {
         self.driver.with(|endpoint| endpoint.problems.on_drop = Some(Box::new(notify)));
+    }
+
+    /// Tells the senders of messages when the replica cannot answer, because it is waiting for this disk.
+    pub(crate) fn announce_waits(&mut self, disk: DiskWatch) {
+        self.driver.with(|endpoint| endpoint.disk = disk);
     }
 
     /// Returns the number of drops for each reason.

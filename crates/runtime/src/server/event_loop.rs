@@ -15,6 +15,7 @@ use chinwag_node::{
     protocol::ServiceVTable,
     replica::{
         Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer,
+        SLOW_SYNC,
     },
     storage::{Background, Storage, StorageError},
     transport::{Address, Clock, Transport},
@@ -232,8 +233,14 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
     fn handle_batch(&mut self, first: Received) -> Result<(), ServerError> {
         let mut next = Some(first);
         let mut now = self.clock.now();
-        let end = now + BATCH_DURATION_MAX;
         let mut count = 0;
+
+        // More messages arrive during a slow sync than an ordinary batch takes, so a backlog would grow.
+        let (end, count_max) = if self.host.sync_time() >= SLOW_SYNC {
+            (now + SLOW_SYNC, usize::MAX)
+        } else {
+            (now + BATCH_DURATION_MAX, BATCH_INPUTS_MAX)
+        };
 
         while let Some((from, bytes)) = next {
             self.host.handle_input(now, Input::Message { from, bytes: &bytes })?;
@@ -243,7 +250,7 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
 
             count += 1;
             now = self.clock.now();
-            if count == BATCH_INPUTS_MAX || now > end || self.host.has_full_batch() {
+            if count == count_max || now > end || self.host.has_full_batch() {
                 break;
             }
             next = self.receive(Duration::ZERO)?;

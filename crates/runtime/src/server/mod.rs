@@ -163,6 +163,8 @@ impl ErasedServer {
         let health = Arc::<Health>::default();
         metrics.watch_engine(storage.stats());
         metrics.watch_transport(&mut transport);
+        metrics.disk.watch.log_long_waits()?;
+        transport.announce_waits(metrics.disk.watch.clone());
         let storage = TimedStorage::new(storage, clock, &metrics);
         let mut telemetry = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
         telemetry.set_on_status(start.on_status);

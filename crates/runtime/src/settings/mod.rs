@@ -255,6 +255,9 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
         }
     }
 
+    if transport.link(socket).is_some_and(|link| link.has_slow_disk) {
+        return Err(io::Error::new(ErrorKind::TimedOut, LinkError::SlowDisk));
+    }
     let reason = format!(
         "it does not answer. Check that the replica runs at {}, and that both keys are from one ring",
         describe_with_addresses(address)

@@ -1,6 +1,9 @@
 //! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/metrics.md.
 
-use crate::{quic::ReplicaTransport, telemetry::ApiMetrics};
+use crate::{
+    quic::ReplicaTransport,
+    telemetry::{ApiMetrics, DiskWatch},
+};
 use chinwag_node::{
     protocol::ReplicaState,
     replica::lags,
@@ -73,6 +76,8 @@ fn label_value(text: &str) -> String {
 pub(crate) struct DiskMetrics {
     pub sync: Histogram,
     pub checkpoint: Histogram,
+    pub watch: DiskWatch,
+    waited: FloatGauge,
 }
 
 /// The metrics of a replica. Clones share them, and any thread can read them.
@@ -136,6 +141,7 @@ impl Collector for EngineMetrics {
 
 #[derive(Clone, Debug, Default)]
 struct Gauges {
+    members: Gauge,
     waiting: Gauge,
     log: Gauge,
     pending: Gauge,
@@ -253,15 +259,27 @@ fn register_batches(r: &mut Registry) -> (Histogram, Histogram) {
 }
 
 fn register_disk(r: &mut Registry) -> DiskMetrics {
-    let disk = DiskMetrics { sync: latency_histogram(), checkpoint: latency_histogram() };
+    let disk = DiskMetrics {
+        sync: latency_histogram(),
+        checkpoint: latency_histogram(),
+        watch: DiskWatch::default(),
+        waited: FloatGauge::default(),
+    };
     r.register_with_unit("fsync", "How long a sync took", Unit::Seconds, disk.sync.clone());
     let help = "How long a checkpoint took";
     r.register_with_unit("checkpoint_time", help, Unit::Seconds, disk.checkpoint.clone());
+    let help = "How long the replica has been blocked by its current write or sync";
+    r.register_with_unit("disk_wait", help, Unit::Seconds, disk.waited.clone());
     disk
 }
 
 fn register_gauges(r: &mut Registry) -> Gauges {
     let all = Gauges::default();
+    r.register(
+        "members",
+        "Members of the cluster, whether or not they answer",
+        all.members.clone(),
+    );
     r.register("queries_waiting", "Queries blocked on missing dependencies", all.waiting.clone());
     r.register("log_records", "Records in the log", all.log.clone());
     r.register("pending_records", "Records blocked on missing dependencies", all.pending.clone());
@@ -311,6 +329,8 @@ impl Metrics {
 
     /// Returns all metrics in the OpenMetrics text format.
     pub fn text(&self) -> String {
+        self.disk.waited.set(self.disk.watch.waited().as_secs_f64());
+
         let mut text = String::new();
         text::encode(&mut text, &self.registry).expect("a string takes everything");
         text
@@ -374,6 +394,7 @@ impl Metrics {
     ) {
         let gauges = &self.gauges;
         let replica = &state.durable;
+        gauges.members.set(gauge_value(membership.members().count() as u64));
         gauges.waiting.set(gauge_value(state.causal.waiting.len() as u64));
         gauges.log.set(gauge_value(replica.log_len() as u64));
         gauges.failed.set(gauge_value(replica.failed_records().count() as u64));

@@ -9,12 +9,14 @@ pub use observer::{HEALTHY_WITHIN, Health, SAMPLE_INTERVAL, Telemetry};
 pub use timed_storage::TimedStorage;
 
 mod api_metrics;
+mod disk_watch;
 pub mod live;
 pub(crate) mod metrics;
 mod observer;
 pub mod pages;
 mod warnings;
 
+pub(crate) use disk_watch::DiskWatch;
 pub(crate) use metrics::DiskMetrics;
 pub use metrics::{Metrics, OPENMETRICS};
 

@@ -3,7 +3,7 @@
 
 use crate::{
     net::SystemClock,
-    telemetry::{Health, Metrics, OPENMETRICS},
+    telemetry::{HEALTHY_WITHIN, Health, Metrics, OPENMETRICS},
 };
 use chinwag_node::{transport::Clock, wire::Readiness};
 use std::sync::Arc;
@@ -40,6 +40,9 @@ impl Pages {
     pub fn get(&self, path: &str) -> Response {
         match path {
             "/metrics" => Response::ok(OPENMETRICS, self.metrics.text()),
+            "/healthz" | "/readyz" if self.metrics.disk.watch.waited() >= HEALTHY_WITHIN => {
+                Response::text(503, "the disk of the replica hangs")
+            }
             "/healthz" if self.health.is_alive(self.clock.now()) => Response::text(200, "alive"),
             "/healthz" => Response::text(503, "the replica hangs, or has not started"),
             "/readyz" => match self.health.readiness() {

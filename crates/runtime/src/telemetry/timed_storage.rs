@@ -15,12 +15,24 @@ pub struct TimedStorage<D, C> {
     clock: C,
     times: DiskMetrics,
     checkpoint_began: Duration,
+    last_sync_time: Duration,
 }
 
 impl<D: Storage, C: Clock> TimedStorage<D, C> {
     /// Wraps a storage, and reports its durations to these metrics.
     pub fn new(storage: D, clock: C, metrics: &Metrics) -> Self {
-        Self { storage, clock, times: metrics.disk.clone(), checkpoint_began: Duration::ZERO }
+        Self {
+            storage,
+            clock,
+            times: metrics.disk.clone(),
+            checkpoint_began: Duration::ZERO,
+            last_sync_time: Duration::ZERO,
+        }
+    }
+
+    /// Runs an operation that writes, and lets other threads see how long it blocks.
+    fn watched<T>(&mut self, operation: impl FnOnce(&mut D) -> T) -> T {
+        self.times.watch.during(self.last_sync_time, || operation(&mut self.storage))
     }
 }
 
@@ -45,39 +57,49 @@ impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
     }
 
     fn append_summary(&mut self, summary: &[u8]) -> Result<(), StorageError> {
-        self.storage.append_summary(summary)
+        self.watched(|storage| storage.append_summary(summary))
     }
 
     fn close(&mut self, summary: &[u8]) -> Result<(), StorageError> {
-        self.storage.close(summary)
+        self.watched(|storage| storage.close(summary))
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
-        self.storage.reserve(bytes)
+        self.watched(|storage| storage.reserve(bytes))
     }
 
     fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
-        self.storage.reserve_for_update(bytes)
+        self.watched(|storage| storage.reserve_for_update(bytes))
     }
 
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
-        self.storage.append(batch)
+        self.watched(|storage| storage.append(batch))
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
         let start = self.clock.now();
-        let synced = self.storage.sync();
-        self.times.sync.observe(self.clock.now().saturating_sub(start).as_secs_f64());
+        let synced = self.watched(D::sync);
+        self.last_sync_time = self.clock.now().saturating_sub(start);
+        self.times.sync.observe(self.last_sync_time.as_secs_f64());
         synced
+    }
+
+    fn last_sync_time(&self) -> Duration {
+        self.last_sync_time
     }
 
     fn begin_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), StorageError> {
         self.checkpoint_began = self.clock.now();
-        self.storage.begin_checkpoint(checkpoint)
+        self.watched(|storage| storage.begin_checkpoint(checkpoint))
     }
 
     fn finish_checkpoint(&mut self, wait: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
-        let rows = self.storage.finish_checkpoint(wait)?;
+        // A whole checkpoint can take long even on a fast disk.
+        let rows = if wait {
+            self.storage.finish_checkpoint(wait)?
+        } else {
+            self.watched(|storage| storage.finish_checkpoint(wait))?
+        };
         if rows.is_some() {
             let took = self.clock.now().saturating_sub(self.checkpoint_began);
             self.times.checkpoint.observe(took.as_secs_f64());

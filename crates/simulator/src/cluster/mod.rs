@@ -15,7 +15,8 @@ use crate::{
     checker::{CheckPhase, Checker, HostStep, Recovery, Workload},
     driver::Driver,
     machine::{
-        ClusterConfig, INBOX_MAX, Maintenance, Node, Suspect, damage, disk::SimDisk,
+        ClusterConfig, INBOX_MAX, Maintenance, Node, Suspect, damage,
+        disk::{SimDisk, SimStorage},
         update_addresses,
     },
     network::{Endpoint, Network, Parcel},
@@ -66,6 +67,8 @@ const FNV_PRIME: u64 = 0x0100_0000_01b3;
 enum Scheduled {
     /// A message arrives at an address.
     Message { to: SocketAddr, from: Address, bytes: Vec<u8> },
+    /// A message leaves a replica, after the slow sync for which it has waited.
+    Send { from: ReplicaId, to: SocketAddr, bytes: Vec<u8> },
     /// A connection transmits and delivers messages in this direction.
     Transmit((Endpoint, Endpoint)),
     /// A replica handles the messages that have arrived, and checks its timers.
@@ -271,6 +274,7 @@ impl<C: Checker> Cluster<C> {
         match event {
             Scheduled::Message { to, from, bytes } => self.deliver(to, from, bytes),
             Scheduled::Transmit(link) => self.on_transmit(link),
+            Scheduled::Send { from, to, bytes } => self.send(node_address(from), to, bytes),
             Scheduled::Step(id) => self.step(id),
             Scheduled::Start(id) => self.restart(id),
             Scheduled::Fault(number) => self.begin_fault(self.plan.faults[number]),
@@ -503,6 +507,9 @@ impl<C: Checker> Cluster<C> {
             host.commit(time)
         };
         let result = damage::as_host(handle);
+        let waited = std::mem::take(&mut host.storage_mut::<SimStorage>().waited);
+        let synced_at = now + waited.as_micros() as u64;
+        node.idle_until = node.idle_until.max(synced_at);
 
         self.counts.steps += 1;
         self.counts.batched += u64::from(inputs.len() > 1);
@@ -516,7 +523,15 @@ impl<C: Checker> Cluster<C> {
                     output.messages.truncate(1);
                 }
                 for (to, bytes) in output.messages {
-                    if !suspect || self.is_harmless(&bytes) {
+                    if suspect && !self.is_harmless(&bytes) {
+                        continue;
+                    }
+                    if synced_at > now {
+                        self.schedule(
+                            synced_at,
+                            Scheduled::Send { from: id, to: to.socket, bytes },
+                        );
+                    } else {
                         self.send(node_address(id), to.socket, bytes);
                     }
                 }

@@ -21,6 +21,7 @@ use std::{
     io,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 /// A disk that can report a sync that it did not perform.
@@ -187,6 +188,10 @@ pub struct SimStorage {
     pub me: (ReplicaId, Membership),
     /// The written changes.
     pub written: Written,
+    /// How long each sync of the journal takes.
+    pub sync_time: Duration,
+    /// The time that the current step has spent in syncs.
+    pub waited: Duration,
     /// The batch that a seeded bug holds back.
     pub delayed_batch: Option<Vec<u8>>,
     /// Decides how long each checkpoint takes.
@@ -299,7 +304,12 @@ impl Storage for SimStorage {
         }
     }
 
+    fn last_sync_time(&self) -> Duration {
+        self.sync_time
+    }
+
     fn sync(&mut self) -> Result<(), StorageError> {
+        self.waited += self.sync_time;
         match self.bug {
             Some(StorageBug::NeverSyncs) => {
                 self.file.disk().dirty = false;

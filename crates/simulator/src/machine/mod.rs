@@ -444,6 +444,8 @@ impl Node {
             bug,
             me: (self.entry(), cluster.membership),
             written: self.written.clone(),
+            sync_time: Duration::ZERO,
+            waited: Duration::ZERO,
             delayed_batch: None,
             random: Random::from_seeds(&[now, self.id.0.into()]),
             polls_left: 0,

@@ -42,6 +42,7 @@ impl Host {
         // Take the messages out of the outbox first, so that they are dropped if the write fails.
         let mut messages = mem::take(self.cx.outbox.messages_mut());
         self.cx.journal.write(now, &mut self.cx.observer)?;
+        self.peers.set_own_sync_time(self.sync_time());
         if self.may_store() {
             self.audits.store_verdict(&mut self.cx)?;
         }

@@ -9,6 +9,7 @@
 //!
 //! `commit.rs` calls the journal before it releases any message. A *step* is one call of a protocol handler.
 
+use super::sync_times::SyncTimes;
 use crate::{
     protocol::{
         Change, ConsensusMessage, DurableState, ErasedService, Message, Proposal, ReplicaState,
@@ -88,6 +89,7 @@ impl<D: Storage + Any + Send> OwnedStorage for D {}
 /// The storage of a replica, and the changes that are waiting to be written to it.
 pub(crate) struct Journal {
     storage: Box<dyn OwnedStorage>,
+    sync_times: SyncTimes,
     /// The changes of all steps since the last write.
     queued: Vec<Change>,
     /// The disk space that is reserved for the queued changes, in bytes.
@@ -158,6 +160,7 @@ impl Journal {
     pub fn new(storage: Box<dyn OwnedStorage>, config: &HostConfig, now: Duration) -> Self {
         Self {
             storage,
+            sync_times: SyncTimes::default(),
             queued: Vec::new(),
             reserved: 0,
             reserved_for_consensus: 0,
@@ -287,10 +290,12 @@ impl Journal {
         self.storage.append(&batch)?;
         observer.journalled(&self.queued, batch.len());
         self.storage.sync()?;
+        self.sync_times.record(now, self.storage.last_sync_time());
 
         self.batch_bytes += batch.len();
         self.must_recount = true;
-        self.written_at = now;
+        // Count from the end of the sync, or a replica with a slow disk would seem idle after each batch.
+        self.written_at = now + self.storage.last_sync_time();
         self.is_end_marked = false;
         self.bytes_until_summary = self.bytes_until_summary.saturating_sub(batch.len());
         for change in self.queued.drain(..) {
@@ -305,6 +310,10 @@ impl Journal {
             }
         }
         Ok(())
+    }
+
+    pub fn sync_times(&self) -> &SyncTimes {
+        &self.sync_times
     }
 
     // ---- space ----

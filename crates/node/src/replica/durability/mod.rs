@@ -3,6 +3,7 @@
 //!
 //! - `commit.rs` syncs the journal, and only then releases the replies and other messages.
 //! - `journal.rs` writes the changes, reserves disk space and schedules checkpoints.
+//! - `sync_times.rs` finds out whether the disk is slow.
 //! - `outbox.rs` holds the messages until the commit, and encodes them.
 //! - `deferred.rs` queues incoming updates while checkpoints cannot keep up.
 //! - `retention.rs` schedules the garbage collection of the log and the executed operation table.
@@ -12,3 +13,4 @@ pub(crate) mod deferred;
 pub(crate) mod journal;
 pub(crate) mod outbox;
 pub(crate) mod retention;
+pub(crate) mod sync_times;

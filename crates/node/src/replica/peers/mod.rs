@@ -28,7 +28,7 @@ pub use pulls::{PULL_INTERVAL, PULLS_MAX};
 pub use replication::{QUIET_GOSSIP_INTERVAL, SILENT_AFTER, WINDOW_BYTES_MIN};
 
 use super::{
-    DropReason, Envelope, HostConfig, HostError, HostParts, Observer,
+    DropReason, Envelope, HostConfig, HostError, HostParts, Observer, SLOW_SYNC,
     durability::outbox::Outbox,
     membership::{commands, startup::Lifecycle},
     state_machine::StateMachine,
@@ -86,6 +86,7 @@ pub(super) struct Peers {
     me: ReplicaId,
     is_read_replica: bool,
     gossip_interval: Duration,
+    own_sync_time: Duration,
     sources: Sources,
     /// The addresses from the config file. They are tried when a peer is silent, because it may have moved.
     hints: Vec<SocketAddr>,
@@ -119,6 +120,8 @@ struct Peer {
     /// from the peer's last heartbeat reply.
     overdue: Vec<RecordKey>,
     link: Link,
+    /// How long the peer expects a sync of its disk to take.
+    sync_time: Duration,
     identity: PeerIdentity,
     history: History,
     liveness: Liveness,
@@ -194,6 +197,7 @@ impl Peers {
             me,
             is_read_replica,
             gossip_interval: config.gossip_interval,
+            own_sync_time: Duration::ZERO,
             sources: Sources::new(me, !is_read_replica, membership.zero(), config.gossip_interval),
             verifies_identities: directory != 0,
             sweep_conflicts_at: now + CONFLICT_SWEEP_INTERVAL,
@@ -504,6 +508,9 @@ impl Peers {
         let peer = &mut self.all[arrival.peer.index()];
         peer.heard = Some((now, from));
         peer.early.take_if(|early| early.instance != arrival.instance);
+        if let Some(flow) = &flow {
+            peer.sync_time = Duration::from_millis(flow.sync_ms.into());
+        }
 
         let has_records = matches!(
             arrival.packet,
@@ -676,9 +683,44 @@ impl Peers {
         }
 
         if is_due {
-            let lost: Vec<_> = self.active().filter_map(|peer| peer.lost(now)).collect();
+            let lost: Vec<_> = self
+                .active()
+                .filter_map(|peer| peer.lost(now))
+                .map(|lost| self.blame_disks(lost))
+                .collect();
             self.report_lost_at = (!lost.is_empty()).then_some(now + LOST_REPORT_INTERVAL);
             observer.peers_lost(&lost);
+        }
+    }
+
+    // ---- slow disks ----
+
+    pub fn set_own_sync_time(&mut self, time: Duration) {
+        self.own_sync_time = time;
+    }
+
+    /// Returns the slowest sync for which this replica would have to wait if it were the leader itself.
+    /// Replacing a leader that is no slower would gain nothing.
+    pub fn consensus_sync_time(&self, now: Duration) -> Duration {
+        let voters = self.active().filter(|peer| peer.liveness.may_vote(now));
+        let mut times: Vec<_> = voters.map(|peer| peer.sync_time).collect();
+        times.sort_unstable();
+
+        let votes_needed = self.active().count().div_ceil(2);
+        times.into_iter().take(votes_needed).fold(self.own_sync_time, Duration::max)
+    }
+
+    /// Corrects the reason for a lost contact, if a slow disk explains what looks like a network fault.
+    fn blame_disks(&self, lost: LostPeer) -> LostPeer {
+        let peer = &self.all[lost.peer.index()];
+        let is_late = matches!(lost.link_error, LinkError::OneWay | LinkError::Stalled);
+
+        if peer.link.has_slow_disk || is_late && peer.sync_time >= SLOW_SYNC {
+            LostPeer { link_error: LinkError::SlowDisk, ..lost }
+        } else if is_late && self.own_sync_time >= SLOW_SYNC {
+            LostPeer { link_error: LinkError::OwnSlowDisk, ..lost }
+        } else {
+            lost
         }
     }
 
@@ -854,6 +896,7 @@ impl Peers {
             seen: self.all[to.index()].replication.seen(),
             replica_ts: replica_ts.clone(),
             wanted: self.sources.wanted_from(to),
+            sync_ms: self.own_sync_time.as_millis().try_into().unwrap_or(u16::MAX),
         }
     }
 
@@ -1022,6 +1065,7 @@ impl Peer {
             hints: Vec::new(),
             overdue: Vec::new(),
             link: Link::default(),
+            sync_time: Duration::ZERO,
             identity: PeerIdentity::default(),
             history: History::default(),
             liveness: Liveness::new(now),

@@ -304,7 +304,7 @@ impl Replication {
     /// Handles the report in a message from the peer, and schedules lost records for retransmission. Returns
     /// whether the report acknowledges new gossip.
     pub fn on_flow(&mut self, now: Duration, flow: Flow) -> bool {
-        let Flow { number, seen, replica_ts: peer_ts, wanted } = flow;
+        let Flow { number, seen, replica_ts: peer_ts, wanted, .. } = flow;
         if number != 0 {
             self.seen = number;
         }
@@ -421,7 +421,13 @@ mod tests {
 
     fn report(seen: u64, count: u64) -> Flow {
         let peer_ts = MEMBERS.zero().with(ME, count);
-        Flow { number: 0, seen, replica_ts: peer_ts, wanted: [ME].into_iter().collect() }
+        Flow {
+            number: 0,
+            seen,
+            replica_ts: peer_ts,
+            wanted: [ME].into_iter().collect(),
+            sync_ms: 0,
+        }
     }
 
     #[test]

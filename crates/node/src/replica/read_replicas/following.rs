@@ -222,7 +222,11 @@ impl Following {
             peer: id,
             generation,
             seconds: u32::try_from(waited.as_secs()).unwrap_or(u32::MAX),
-            link_error: error.unwrap_or(silence),
+            link_error: if link.has_slow_disk {
+                LinkError::SlowDisk
+            } else {
+                error.unwrap_or(silence)
+            },
         });
 
         if std::mem::replace(&mut self.reported_lost, lost) != lost {
