@@ -16,7 +16,7 @@ mod remove;
 mod restore;
 
 pub use backup::{BackupSource, BackupTarget};
-pub use cluster_view::{ClusterView, ClusterViewBuilder};
+pub use cluster_view::{ClusterView, ClusterViewBuilder, Obstacle};
 pub use configure::Configure;
 pub use remove::Remove;
 pub use restore::RestoreAdvice;

@@ -10,10 +10,10 @@ use chinwag_proto::{
     service::ServiceTypes,
     storage::{ReadFailure, Rows},
 };
-use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
+use std::{cmp::Ordering, io, path::PathBuf, sync::Arc, time::Duration};
 
 /// The version of the disk format. A directory of another version is refused.
-pub const FORMAT_VERSION: u16 = 17;
+pub const FORMAT_VERSION: u16 = 18;
 
 /// The advice for a damaged data directory.
 pub const REMEDY: &str = "A running replica repairs itself from an intact member. If it does not, and a \
@@ -74,6 +74,11 @@ pub trait Storage {
     /// Returns when all batches would survive a power failure. After an error the replica must stop. A
     /// failed sync is never retried, because the system may have discarded the data.
     fn sync(&mut self) -> Result<(), StorageError>;
+
+    /// Returns how long the last [`Storage::sync`] took, or zero if this storage has no clock.
+    fn last_sync_time(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Syncs the journal, and starts writing a checkpoint that supersedes the previous one and all batches so
     /// far. Batches can be appended meanwhile, but only one checkpoint may run at a time.
@@ -155,7 +160,7 @@ pub enum StorageError {
     /// The directory contains no replica, and initialisation was not requested.
     #[error(
         "{path}: no replica is here. Mount the directory. A new replica, or one that has lost its data, \
-         needs --join ADDRESS. Only a new cluster needs `chinwag init`"
+         needs `chinwag init --join ADDRESS` first. Leave out --join only for a new cluster"
     )]
     Uninitialised {
         /// The directory.
@@ -210,10 +215,7 @@ pub enum StorageError {
         change: String,
     },
     /// The directory has another disk format version.
-    #[error(
-        "{path}: written in format {found}, and this program reads format {FORMAT_VERSION} only. Use \
-         the program that wrote it; nothing was changed"
-    )]
+    #[error("{path}: {}", describe_format("disk", *found, FORMAT_VERSION))]
     Version {
         /// The file that names the version.
         path: PathBuf,
@@ -263,6 +265,20 @@ impl StorageError {
     pub fn is_rolled_back(&self) -> bool {
         matches!(self, Self::NoSpace { .. } | Self::State(_) | Self::Unreadable(_))
     }
+}
+
+/// Explains why this program refuses data in the format `found`, and how to continue.
+pub(super) fn describe_format(kind: &str, found: u16, own: u16) -> String {
+    let remedy = if found > own {
+        "A newer version of chinwag has written it. Use that version, or restore a backup from before the \
+         upgrade"
+    } else {
+        "It is older than chinwag 0.1. Serve it with the program that wrote it, and copy the data to a new \
+         cluster: those of the store with `chinwag export` and `chinwag import`, and others with a client"
+    };
+    format!(
+        "has {kind} format {found}, and this program reads {own}. Nothing was changed. {remedy}"
+    )
 }
 
 fn describe_types(service: &str, written: u32, now: u32, change: &str) -> String {

@@ -115,12 +115,11 @@ pub struct SenderKey {
 
 /// The permissions of the key's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum KeyRole {
     /// Read and change the data.
     Client,
     /// Serve as a read replica: follow the members, and answer queries.
-    #[serde(rename = "reader")] // The name in existing key rings.
     ReadReplica,
     /// Join the cluster and serve as a member, until this member is removed.
     Member,
@@ -186,6 +185,8 @@ pub struct Link {
     /// Whether the other end is at another site: even without load, the round trip exceeds
     /// [`SITE_ROUND_TRIP_MAX`].
     pub is_distant: bool,
+    /// Whether the other end has said in the last seconds that it is waiting for its disk.
+    pub has_slow_disk: bool,
 }
 
 /// The longest round trip between two machines of one site.
