@@ -75,7 +75,7 @@ fn slow_links_do_not_replace_leaders_forever() {
     assert_eq!([positions(&cluster, 1), positions(&cluster, 2)], [3, 3]);
 }
 
-/// Gives the disks these sync times, and lets each replica in turn take withdrawals. Returns the number of
+/// Gives the disks these sync times, and lets each replica in turn take a withdrawal. Returns the number of
 /// changes of the leader.
 fn withdraw_with_syncs(cluster: &SharedCluster<BankAccount>, sync_ms: &[u32]) -> u64 {
     let before = cluster.host(0).status().leader_changes;
@@ -83,7 +83,7 @@ fn withdraw_with_syncs(cluster: &SharedCluster<BankAccount>, sync_ms: &[u32]) ->
         cluster.host(replica).storage_mut::<SimStorage>().sync_time = *ms * MS;
     }
 
-    for replica in (0..sync_ms.len() as u16).cycle().take(10) {
+    for replica in 0..sync_ms.len() as u16 {
         let mut client = cluster.client_of(replica, 12 * TIMEOUT);
         client.update(BankOp::Deposit(1)).unwrap();
         client.update(BankOp::Withdraw(1)).unwrap();
@@ -99,16 +99,17 @@ fn leader_changes_only_for_a_faster_disk() {
     let changes = cases.map(|sync_ms| {
         let cluster = SharedCluster::new(sync_ms.len() as u16);
         cluster.client_of(0, TIMEOUT).update(BankOp::Withdraw(0)).unwrap();
-        withdraw_with_syncs(&cluster, sync_ms)
+        [(); 2].map(|()| withdraw_with_syncs(&cluster, sync_ms))
     });
 
-    assert!(matches!(changes, [0, 0, 0, 0..=1, 1..=2]), "{changes:?}");
+    // In the fourth case, the two fast members compete until the first slow sync has ended.
+    assert!(matches!(changes, [[0, 0], [0, 0], [0, 0], [_, 0], [1, 0]]), "{changes:?}");
 }
 
 #[test]
 fn recovered_disks_delay_no_failover() {
     let cluster = bank();
-    let reported = [[300; 3], [0, 0, 40]].map(|sync_ms| {
+    let reported = [[300; 3], [0; 3], [0, 0, 40]].map(|sync_ms| {
         withdraw_with_syncs(&cluster, &sync_ms);
         cluster.host(2).status().slow_sync_ms
     });
@@ -117,7 +118,7 @@ fn recovered_disks_delay_no_failover() {
     cluster.send_update(1, update(0, 0, BankOp::Withdraw(5)));
     cluster.pass(LEADER_TIMEOUT + LEADER_STAGGER + 150 * MS);
 
-    assert_eq!(reported, [Some(300), None]);
+    assert!(matches!(reported, [Some(300), _, None]), "{reported:?}");
     assert!(cluster.host(1).status().leads);
 }
 

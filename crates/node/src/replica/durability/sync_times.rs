@@ -9,6 +9,9 @@ use tracing::warn;
 /// A sync that takes this long is slow. Even a rotating disk needs only a tenth of it.
 pub const SLOW_SYNC: Duration = Duration::from_millis(200);
 
+/// If the latest sync has taken this long, the disk counts as slow without a second sample.
+const VERY_SLOW_SYNC: Duration = Duration::from_secs(1);
+
 /// The number of syncs by which the disk is judged.
 const SAMPLES: usize = 8;
 
@@ -55,7 +58,8 @@ impl SyncTimes {
 
     /// Returns how long recent syncs have taken, if the disk is slow.
     pub fn slow_sync_ms(&self, now: Duration) -> Option<u32> {
-        let is_slow = self.recurring >= SLOW_SYNC && now < self.last_slow_at + REPORTED_FOR;
-        is_slow.then(|| self.recurring.as_millis().try_into().unwrap_or(u32::MAX))
+        let is_slow = self.recurring >= SLOW_SYNC || self.samples[0] >= VERY_SLOW_SYNC;
+        let is_recent = now < self.last_slow_at + REPORTED_FOR;
+        (is_slow && is_recent).then(|| self.expected().as_millis().try_into().unwrap_or(u32::MAX))
     }
 }
