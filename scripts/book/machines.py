@@ -28,7 +28,7 @@ START = "systemctl start chinwag"
 NAMES = ["paris", "ohio", "tokyo", "lima", "desk"]
 
 # Seconds for one command.
-TIMEOUT = 90
+TIMEOUT = 60
 
 
 def shell(script):
@@ -110,7 +110,7 @@ def follow_page(machines):
     for heading in "Install", "Create a cluster", "Add a read replica":
         follow(machines, heading)
     for log in Path().glob("*/var/journal"):
-        assert "unexpected message" not in log.read_text(), f"{log} has a warning"
+        assert not re.search("WARN.* dropped", log.read_text()), log.read_text()
 
     follow(machines, "Stop and restart")
     machines["lima"].run("systemctl reload chinwag")

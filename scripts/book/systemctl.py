@@ -36,6 +36,8 @@ def start():
     while service.poll() is None:
         if select.select([notifications], [], [], 0.05)[0] and b"READY=1" in notifications.recv(4096):
             PID.write_text(str(service.pid))
+            # The service goes on to report its status.
+            subprocess.Popen(["cat"], stdin=notifications, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             return
     sys.exit(JOURNAL.read_text())
 

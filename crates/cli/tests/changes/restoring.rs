@@ -266,12 +266,13 @@ fn old_member_ends_and_second_restore_is_reported() {
         cluster.kill(id);
     }
 
-    // The config files of the restored replicas list fewer addresses. Each restore begins a separate history
-    // of updates, called a timeline.
+    // Each restore begins a separate history of updates, called a timeline. The config file of a restored
+    // replica lists only itself, because it would not start if it noticed the other one.
     for id in [0, 1] {
         fs::remove_dir_all(data_dir(&cluster, id)).unwrap();
         let mut config = Config::read(cluster.path(id)).unwrap();
-        config.replicas.pop();
+        config.replicas = vec![config.replicas.remove(id.into())];
+        config.replica.as_mut().unwrap().id = 0;
         fs::write(cluster.path(id), toml_of(&config)).unwrap();
         text(&run(&cluster, &["restore", "monday", "--config", &format!("rm{id}.toml")]));
     }
@@ -281,7 +282,7 @@ fn old_member_ends_and_second_restore_is_reported() {
 
     assert_eq!(cluster.exit(2).code(), Some(5));
     wait_until("doctor reports both", || {
-        let (code, report) = said(&run(&cluster, &["doctor", "--config", "rm0.toml"]));
+        let (code, report) = said(&run(&cluster, &["doctor", "--config", "rm2.toml"]));
         code == Some(1) && report.contains("another cluster or timeline")
     });
 }

@@ -318,10 +318,12 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         self.metrics.dropped.add(reason, 1);
 
         // These drops need no warning here. `conflict` logs the peer and the remedy, and the socket loop logs
-        // system errors. Early messages are normal at each start, and their senders retry.
+        // system errors. Early messages are normal at each start, and their senders retry. So is a name that
+        // is not resolved yet; if it stays so, the peer is reported as unreachable.
         if let DropReason::Conflict(_)
         | DropReason::Unconfirmed
         | DropReason::NotReceived
+        | DropReason::NoAddress
         | DropReason::Starting = cause
         {
             return;
