@@ -2,17 +2,18 @@
 FROM rust:1.95-slim-trixie AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --locked --release --package chinwag-cli --no-default-features
+RUN cargo install --locked --path crates/cli --root /installed
 
 FROM debian:trixie-slim
-COPY --from=build /src/target/release/chinwag /usr/bin/chinwag
-COPY packaging/start.sh packaging/healthy.sh /usr/libexec/chinwag/
-RUN useradd --system --uid 10001 --home-dir /var/lib/chinwag --create-home chinwag \
-  && install --directory --owner 10001 --mode 700 /etc/chinwag-ring
+COPY --from=build /installed/bin/chinwag /usr/bin/chinwag
+COPY packaging/start.sh packaging/healthy.sh packaging/keys.sh /usr/libexec/chinwag/
+COPY LICENSE-APACHE LICENSE-MIT /usr/share/doc/chinwag/
+RUN useradd --uid 10001 --user-group --home-dir /var/lib/chinwag chinwag \
+  && install --directory --owner chinwag --group chinwag --mode 700 /var/lib/chinwag
 USER 10001:10001
+WORKDIR /var/lib/chinwag
 VOLUME /var/lib/chinwag
-EXPOSE 4001/udp 9464/tcp
-# The configuration and the keys are for clients, for example `docker exec NAME chinwag status`.
-ENV CHINWAG_LOG_FORMAT=json CHINWAG_CONFIG=/etc/chinwag/cluster.toml CHINWAG_KEYS=/etc/chinwag-ring/ring
+EXPOSE 4001/udp 8080/tcp 9464/tcp
+ENV CHINWAG_LOG_FORMAT=json CHINWAG_CONFIG=/etc/chinwag/cluster.toml
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/libexec/chinwag/start.sh"]

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Checks the packages with validators from PyPI. Then it starts one replica as the container does, and reads its metrics
-# with the parser of Prometheus. It builds no image, because that needs a Docker daemon.
+# Checks the files in this folder with validators from PyPI. Then it starts one replica as a container does,
+# uses its API, and reads its metrics with the parser of Prometheus. It needs no container engine.
 set -euo pipefail
 cd "$(dirname "$0")"
+../scripts/install.sh curl=curl
 work=$(mktemp -d)
 pid=
 end() {
@@ -17,7 +18,7 @@ python3 -m venv "$work/venv"
 python=$work/venv/bin/python
 validate=("$work/venv/bin/kubernetes-validate" --strict --quiet)
 
-"${validate[@]}" kubernetes.yaml
+"${validate[@]}" kubernetes.yaml admin-pod.yaml check-job.yaml
 # Make sure that the validation can fail.
 for bad in 's/serviceName/servicename/' 's/replicas: 3/replicas: three/' 's/clusterIP: None/clusterIP: [None]/'; do
   sed "$bad" kubernetes.yaml >"$work/bad.yaml"
@@ -29,7 +30,7 @@ done
 echo "kubernetes.yaml: valid by the schemas of Kubernetes 1.37"
 
 "$python" - <<'EOF'
-import compose_spec, yaml
+import compose_spec, tomllib, yaml
 
 def check(change=lambda _: None):
     content = yaml.safe_load(open("compose.yaml"))
@@ -37,16 +38,22 @@ def check(change=lambda _: None):
     compose_spec.PyCompose.from_yaml(yaml.safe_dump(content)).validate()
 
 check()
-for bad in (lambda c: c["services"]["rm0"].update(restrat="no"), lambda c: c["services"]["rm0"].update(healthcheck=5)):
+for bad in (lambda c: c["services"]["ohio"].update(restrat="no"), lambda c: c["services"]["ohio"].update(healthcheck=5)):
     try:
         check(bad)
     except Exception:
         continue
     raise SystemExit("compose_spec accepts invalid input")
 print("compose.yaml: valid by the Compose specification")
+
+# The test below uses the config file of Compose, so that of Kubernetes may differ only in its names.
+config_map = next(yaml.safe_load_all(open("kubernetes.yaml")))
+texts = open("cluster.toml").read(), config_map["data"]["cluster.toml"]
+compose, kubernetes = (tomllib.loads(text) | {"cluster": "", "replicas": []} for text in texts)
+assert compose == kubernetes, (compose, kubernetes)
 EOF
 
-bash -n start.sh healthy.sh
+sh -n keys.sh
 if command -v systemd-analyze >/dev/null; then
   sed 's#/usr/bin/chinwag#/bin/true#' chinwag.service >"$work/chinwag.service"
   systemd-analyze verify --recursive-errors=no "$work/chinwag.service"
@@ -56,14 +63,21 @@ fi
 # One replica, started by the script of the container.
 cargo build --locked --quiet --workspace --bin chinwag --manifest-path ../Cargo.toml
 PATH=$(cd .. && realpath "${CARGO_TARGET_DIR:-target}")/debug:$PATH
-port=$("$python" -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
-printf 'cluster = "check"\nservice = "kv"\nreplicas = ["127.0.0.1:%s"]\n' "$port" >"$work/cluster.toml"
+read -r port api_port < <("$python" -c 'import socket
+servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(2)]
+print(*(server.getsockname()[1] for server in servers))')
+sed -E "s|^replicas = .*|replicas = [\"127.0.0.1:4001\"]|; s|/etc/chinwag-[a-z]+/||
+  s/:(4001|9464)\"/:$port\"/; s/:8080/:$api_port/" cluster.toml >"$work/cluster.toml"
 mkdir "$work/data"
 chinwag keygen "$work/ring"
-export CHINWAG_KEYS=$work/ring
+chinwag keys issue "$work/ring" paris "$work/keys.pem" --role member
+token=$("$python" -c 'import secrets; print(secrets.token_hex())')
+printf '[[tokens]]\nname = "shop"\ntoken = "%s"\nread = [""]\nwrite = [""]\n' "$token" >"$work/tokens.toml"
+chmod 600 "$work/tokens.toml"
+export CHINWAG_CONFIG=$work/cluster.toml
+
 start() {
-  env HOSTNAME=chinwag-0 CHINWAG_CLUSTER="$work/cluster.toml" CHINWAG_DATA="$work/data" CHINWAG_RING="$work/ring" \
-    CHINWAG_LISTEN="[::]:$port" CHINWAG_HTTP="[::]:$port" CHINWAG_ADDRESS="127.0.0.1:$port" ./start.sh "$@" 2>>"$work/log" &
+  CHINWAG_DATA="$work/data" CHINWAG_ADDRESS="127.0.0.1:$port" ./start.sh "$@" 2>>"$work/log" &
   pid=$!
 }
 healthy() {
@@ -77,11 +91,15 @@ healthy() {
 start init >/dev/null && wait "$pid"
 start
 healthy
-chinwag update --config "$work/cluster.toml" put door open >/dev/null
+put() {
+  curl -s -o /dev/null -w '%{http_code}' -X PUT -d open "$@" "127.0.0.1:$api_port/v1/kv/door"
+}
+test "$(put)" = 401
+test "$(put -H "Authorization: Bearer $token")" = 200
 kill "$pid" && wait "$pid"
 start
 healthy
-test "$(chinwag query --config "$work/cluster.toml" get door)" = open
+test "$(chinwag query get door)" = open
 "$python" - "$port" <<'EOF'
 import sys, urllib.request
 from prometheus_client.openmetrics.parser import text_string_to_metric_families

@@ -1,62 +1,88 @@
-# Three replicas on one machine, and a client.
-# The service `keys` creates the key ring, once.
-#   docker compose -f packaging/compose.yaml build
-#   docker compose -f packaging/compose.yaml run --rm rm0 init      (only the first time)
-#   docker compose -f packaging/compose.yaml up --detach
-#   docker compose -f packaging/compose.yaml run --rm client update put door open
-#   docker compose -f packaging/compose.yaml run --rm client status
+# Three members and a read replica on one machine. docs/containers.md explains it. In this directory:
+#   docker compose build
+#   docker compose run --rm keys             (only the first time)
+#   docker compose run --rm paris init       (only the first time)
+#   docker compose up --wait
 name: chinwag
 
-x-replica: &replica
+x-config: &config ./cluster.toml:/etc/chinwag/cluster.toml:ro
+x-tokens: &tokens tokens:/etc/chinwag-tokens:ro
+
+x-image: &image
   image: chinwag
-  build:
-    context: ..
-    dockerfile: packaging/Dockerfile
-  restart: on-failure
-  depends_on:
-    keys: { condition: service_completed_successfully }
+  # An image of this name in a registry would be a stranger's.
+  pull_policy: never
+
+x-replica: &replica
+  <<: *image
+  restart: unless-stopped
   stop_grace_period: 10s
+  read_only: true
+  cap_drop: [ALL]
+  mem_reservation: 384m
+  mem_limit: 1g
   healthcheck:
     test: ["CMD", "/usr/libexec/chinwag/healthy.sh"]
-    interval: 10s
+    interval: 5s
     timeout: 3s
-    retries: 3
-    start_period: 5s
+    start_period: 1m
 
 services:
+  paris:
+    <<: *replica
+    build: { context: .., dockerfile: packaging/Dockerfile }
+    environment: { CHINWAG_ADDRESS: "paris:4001" }
+    ports: ["127.0.0.1:8080:8080", "127.0.0.1:9464:9464"]
+    volumes: [*config, *tokens, "paris-key:/etc/chinwag-keys:ro", "paris:/var/lib/chinwag"]
+  ohio:
+    <<: *replica
+    environment: { CHINWAG_ADDRESS: "ohio:4001" }
+    ports: ["127.0.0.1:8081:8080", "127.0.0.1:9465:9464"]
+    volumes: [*config, *tokens, "ohio-key:/etc/chinwag-keys:ro", "ohio:/var/lib/chinwag"]
+  tokyo:
+    <<: *replica
+    environment: { CHINWAG_ADDRESS: "tokyo:4001" }
+    ports: ["127.0.0.1:8082:8080", "127.0.0.1:9466:9464"]
+    volumes: [*config, *tokens, "tokyo-key:/etc/chinwag-keys:ro", "tokyo:/var/lib/chinwag"]
+  # Its key makes this one a read replica.
+  edge:
+    <<: *replica
+    ports: ["127.0.0.1:8083:8080", "127.0.0.1:9467:9464"]
+    volumes: [*config, *tokens, "edge-key:/etc/chinwag-keys:ro", "edge:/var/lib/chinwag"]
+
+  # Only these two services get the operator's ring, and they run only with `docker compose run`.
   keys:
-    image: chinwag
-    entrypoint: ["sh", "-c", "[ -e /etc/chinwag-ring/ring ] || chinwag keygen /etc/chinwag-ring/ring"]
-    volumes: ["ring:/etc/chinwag-ring"]
-  rm0:
-    <<: *replica
-    environment:
-      CHINWAG_ID: "0"
-      CHINWAG_ADDRESS: rm0:4001
-    ports: ["127.0.0.1:9464:9464"]
-    volumes: ["./cluster.toml:/etc/chinwag/cluster.toml:ro", "ring:/etc/chinwag-ring:ro", "rm0:/var/lib/chinwag"]
-  rm1:
-    <<: *replica
-    environment:
-      CHINWAG_ID: "1"
-      CHINWAG_ADDRESS: rm1:4001
-    ports: ["127.0.0.1:9465:9464"]
-    volumes: ["./cluster.toml:/etc/chinwag/cluster.toml:ro", "ring:/etc/chinwag-ring:ro", "rm1:/var/lib/chinwag"]
-  rm2:
-    <<: *replica
-    environment:
-      CHINWAG_ID: "2"
-      CHINWAG_ADDRESS: rm2:4001
-    ports: ["127.0.0.1:9466:9464"]
-    volumes: ["./cluster.toml:/etc/chinwag/cluster.toml:ro", "ring:/etc/chinwag-ring:ro", "rm2:/var/lib/chinwag"]
-  client:
-    image: chinwag
-    profiles: ["client"]
-    entrypoint: ["chinwag"]
-    volumes: ["./cluster.toml:/etc/chinwag/cluster.toml:ro", "ring:/etc/chinwag-ring:ro"]
+    <<: *image
+    profiles: [operator]
+    entrypoint: /usr/libexec/chinwag/keys.sh
+    # New volumes belong to root.
+    user: root
+    network_mode: none
+    volumes:
+      - operator:/var/lib/chinwag
+      - tokens:/etc/chinwag-tokens
+      - paris-key:/keys/member/paris
+      - ohio-key:/keys/member/ohio
+      - tokyo-key:/keys/member/tokyo
+      - edge-key:/keys/read-replica/edge
+  operator:
+    <<: *image
+    profiles: [operator]
+    entrypoint: env
+    command: bash
+    environment: { CHINWAG_KEYS: /var/lib/chinwag/ring }
+    # Its output can be a backup or a secret.
+    logging: { driver: none }
+    volumes: [*config, "operator:/var/lib/chinwag", "tokens:/etc/chinwag-tokens"]
 
 volumes:
-  ring:
-  rm0:
-  rm1:
-  rm2:
+  operator:
+  tokens:
+  paris:
+  paris-key:
+  ohio:
+  ohio-key:
+  tokyo:
+  tokyo-key:
+  edge:
+  edge-key:

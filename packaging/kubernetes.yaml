@@ -1,12 +1,6 @@
-# Three replicas. Build the Dockerfile, push the image, and set `image` below.
-# Create a key ring, and store it as a secret. Its certificates never need a renewal:
-#   chinwag keygen ring && kubectl create secret generic chinwag-ring --from-file=ring
-# Apply this file, and then create the cluster, once:
-#   kubectl exec chinwag-0 -- /usr/libexec/chinwag/start.sh init && kubectl delete pod chinwag-0
-# The other pods join by themselves. All have the operator's ring. After the loss of a volume, see docs/lost.md.
-# Before you scale down, let the last pod leave: chinwag remove chinwag-2.chinwag:4001
-# The network policy admits only the replicas themselves, and pods of this namespace with
-# the label chinwag/client.
+# Three members and a read replica. Build the Dockerfile, push the image, and set each `image` below.
+# docs/containers.md has the commands that create the secrets `chinwag-keys` and `chinwag-tokens`, and then
+# the cluster. The operator's ring is in no secret.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -16,6 +10,13 @@ data:
     cluster = "kubernetes"
     service = "kv"
     replicas = ["chinwag-0.chinwag:4001", "chinwag-1.chinwag:4001", "chinwag-2.chinwag:4001"]
+    key_file = "/etc/chinwag-keys/keys.pem"
+
+    [replica]
+    listen = "[::]:4001"
+    http_listen = "[::]:9464"
+    api = "[::]:8080"
+    api_tokens = "/etc/chinwag-tokens/tokens.toml"
 ---
 apiVersion: v1
 kind: Service
@@ -29,6 +30,7 @@ spec:
   selector: { app: chinwag }
   ports:
     - { name: gossip, port: 4001, protocol: UDP }
+    - { name: api, port: 8080, protocol: TCP }
     - { name: metrics, port: 9464, protocol: TCP }
 ---
 apiVersion: apps/v1
@@ -53,11 +55,12 @@ spec:
         prometheus.io/port: "9464"
     spec:
       terminationGracePeriodSeconds: 10
+      automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
-        # Lets the replica read its key ring, which root owns.
+        # Lets the replica read its key, which root owns.
         fsGroup: 10001
         # Otherwise each start opens the private data directory to the group.
         fsGroupChangePolicy: OnRootMismatch
@@ -72,13 +75,14 @@ spec:
                   matchLabels: { app: chinwag }
       containers:
         - name: chinwag
-          image: chinwag
+          image: chinwag:0.1.0
           env:
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - { name: CHINWAG_ADDRESS, value: "$(POD).chinwag:4001" }
           ports:
             - { name: gossip, containerPort: 4001, protocol: UDP }
+            - { name: api, containerPort: 8080, protocol: TCP }
             - { name: metrics, containerPort: 9464, protocol: TCP }
           startupProbe:
             httpGet: { path: /healthz, port: metrics }
@@ -94,7 +98,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
           resources:
-            requests: { cpu: 100m, memory: 64Mi }
+            # docs/containers.md#memory gives the measurements.
+            requests: { cpu: 100m, memory: 384Mi }
             limits: { memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false
@@ -102,19 +107,23 @@ spec:
             capabilities: { drop: ["ALL"] }
           volumeMounts:
             - { name: config, mountPath: /etc/chinwag, readOnly: true }
-            - { name: ring, mountPath: /etc/chinwag-ring, readOnly: true }
+            # The container sees only its own key.
+            - { name: keys, mountPath: /etc/chinwag-keys/keys.pem, subPathExpr: $(POD), readOnly: true }
+            - { name: tokens, mountPath: /etc/chinwag-tokens, readOnly: true }
             - { name: data, mountPath: /var/lib/chinwag }
       volumes:
         - name: config
           configMap: { name: chinwag }
-        - name: ring
-          secret: { secretName: chinwag-ring, defaultMode: 0440 }
+        - name: keys
+          secret: { secretName: chinwag-keys, defaultMode: 0440 }
+        - name: tokens
+          secret: { secretName: chinwag-tokens, defaultMode: 0440 }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
         accessModes: ["ReadWriteOnce"]
         resources:
-          requests: { storage: 1Gi }
+          requests: { storage: 10Gi }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -125,16 +134,77 @@ spec:
   selector:
     matchLabels: { app: chinwag }
 ---
+# The key makes these pods read replicas. Each new pod fetches a snapshot.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: chinwag-read
+spec:
+  replicas: 1
+  selector:
+    matchLabels: { app: chinwag-read }
+  template:
+    metadata:
+      labels: { app: chinwag-read, chinwag/client: "true" }
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "9464"
+    spec:
+      terminationGracePeriodSeconds: 10
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 10001
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: chinwag
+          image: chinwag:0.1.0
+          readinessProbe:
+            httpGet: { path: /readyz, port: 9464 }
+            periodSeconds: 2
+            timeoutSeconds: 3
+          resources:
+            requests: { cpu: 100m, memory: 384Mi }
+            limits: { memory: 1Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: ["ALL"] }
+          volumeMounts:
+            - { name: config, mountPath: /etc/chinwag, readOnly: true }
+            - { name: keys, mountPath: /etc/chinwag-keys/keys.pem, subPath: read-replica, readOnly: true }
+            - { name: tokens, mountPath: /etc/chinwag-tokens, readOnly: true }
+            - { name: data, mountPath: /var/lib/chinwag }
+      volumes:
+        - name: config
+          configMap: { name: chinwag }
+        - name: keys
+          secret: { secretName: chinwag-keys, defaultMode: 0440 }
+        - name: tokens
+          secret: { secretName: chinwag-tokens, defaultMode: 0440 }
+        - name: data
+          emptyDir: {}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: chinwag-read
+spec:
+  selector: { app: chinwag-read }
+  ports:
+    - { name: api, port: 8080, protocol: TCP }
+---
+# Admits only the replicas themselves, and the pods of this namespace with the label chinwag/client.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: chinwag
 spec:
   podSelector:
-    matchLabels: { app: chinwag }
+    matchExpressions: [{ key: app, operator: In, values: [chinwag, chinwag-read] }]
   policyTypes: ["Ingress"]
   ingress:
-    - ports: [{ port: 4001, protocol: UDP }]
+    - ports: [{ port: 4001, protocol: UDP }, { port: 8080, protocol: TCP }]
       from:
         - podSelector: { matchLabels: { app: chinwag } }
         - podSelector: { matchLabels: { chinwag/client: "true" } }

@@ -77,7 +77,8 @@ fn in_kubernetes(address: &str, suffix: &str) -> String {
     for pod in $pods; do kubectl exec $pod -- touch $volume/paused; done
     kubectl delete $pods  # and wait until they run again
     for pod in $pods; do kubectl exec $pod -- mv $volume/data $volume/data.{suffix}; done
-    kubectl exec {pod} -- /usr/libexec/chinwag/start.sh restore $volume/data.{suffix}
+    kubectl exec -i {pod} -- env CHINWAG_RING=- /usr/libexec/chinwag/start.sh \
+        restore $volume/data.{suffix} < OPERATOR_RING
     for pod in $pods; do kubectl exec $pod -- rm $volume/paused; done"
     )
 }

@@ -2,7 +2,7 @@
 #![cfg(target_os = "linux")]
 
 use super::{free_address, run, spawn, wait_for_members};
-use crate::common::processes::{Cluster, Process, program, text, toml_of};
+use crate::common::processes::{Cluster, Process, chinwag, program, text, toml_of};
 use chinwag_node::config::Config;
 use chinwag_service::store::Store;
 use std::{env, fs, path::Path, process::Command};
@@ -20,18 +20,28 @@ fn script(cluster: &Cluster, number: u16, address: &str) -> Command {
 
     let mut start =
         Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging/start.sh"));
-    start
-        .env("PATH", path)
-        .env("HOSTNAME", format!("chinwag-{number}"))
-        .env("CHINWAG_DATA", volume);
+    start.env("PATH", path).env("CHINWAG_DATA", volume);
     start
         .env("CHINWAG_CLUSTER", cluster.file("cluster.toml"))
-        .env("CHINWAG_RING", cluster.file("ring"));
+        .env("CHINWAG_RING", cluster.file(&format!("key{number}")));
     start
         .env("CHINWAG_ADDRESS", address)
         .env("CHINWAG_LISTEN", address)
         .env("CHINWAG_HTTP", address);
     start
+}
+
+/// Gives the pod with this number a member's key.
+fn issue_key(cluster: &Cluster, number: u16, name: &str) {
+    let words = ["keys", "issue", "ring", name, &format!("key{number}"), "--role", "member"];
+    text(&chinwag().args(words).current_dir(cluster.directory.path()).output().unwrap());
+}
+
+/// Restores `source` in the last pod of `replicas`, with the operator's ring on standard input.
+fn restore(cluster: &Cluster, source: &Path) {
+    let mut start = script(cluster, 2, &cluster.config.replicas[2]);
+    start.env("CHINWAG_RING", "-").stdin(fs::File::open(cluster.file("ring")).unwrap());
+    text(&start.arg("restore").arg(source).output().unwrap());
 }
 
 #[test]
@@ -46,6 +56,10 @@ fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
     fs::create_dir(cluster.file("bin")).unwrap();
     std::os::unix::fs::symlink(fs::canonicalize(program()).unwrap(), cluster.file("bin/chinwag"))
         .unwrap();
+    for number in 0..4 {
+        issue_key(&cluster, number, &format!("pod{number}"));
+    }
+
     let listed = &cluster.config.replicas;
     text(&script(&cluster, 0, &listed[0]).arg("init").output().unwrap());
     let mut pods = Vec::new();
@@ -64,6 +78,7 @@ fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
 
     drop(pods.remove(0));
     fs::remove_dir_all(cluster.file("volume0")).unwrap();
+    issue_key(&cluster, 0, "successor");
     pods.insert(0, pod(&cluster, 0, &listed[0]));
     text(&run(&cluster, &["remove", "rm0", "--yes"]));
     wait_for_members(&cluster, &listed[0], &["rm0.1", "rm1", "rm2", "rm3"]);
@@ -91,26 +106,14 @@ fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
         // An empty pod may not have made its directory yet.
         let _ = fs::rename(volume.join("data"), volume.join("old"));
     }
-    text(
-        &script(&cluster, 2, &listed[2])
-            .arg("restore")
-            .arg(volumes[2].join("old"))
-            .output()
-            .unwrap(),
-    );
+    restore(&cluster, &volumes[2].join("old"));
     volumes.iter().for_each(|volume| fs::remove_file(volume.join("paused")).unwrap());
     wait_for_members(&cluster, &listed[2], &["rm0.2", "rm1.1", "rm2"]);
     assert_eq!(get("0"), "open");
 
     text(&run(&cluster, &["backup", "night"]));
     lose_volumes(&mut pods, 3);
-    text(
-        &script(&cluster, 2, &listed[2])
-            .arg("restore")
-            .arg(cluster.file("night"))
-            .output()
-            .unwrap(),
-    );
+    restore(&cluster, &cluster.file("night"));
     drop(pods.pop());
     pods.push(pod(&cluster, 2, &listed[2]));
     wait_for_members(&cluster, &listed[2], &["rm0.3", "rm1.2", "rm2"]);
