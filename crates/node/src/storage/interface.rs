@@ -10,7 +10,7 @@ use chinwag_proto::{
     service::ServiceTypes,
     storage::{ReadFailure, Rows},
 };
-use std::{cmp::Ordering, io, path::PathBuf, sync::Arc};
+use std::{cmp::Ordering, io, path::PathBuf, sync::Arc, time::Duration};
 
 /// The version of the disk format. A directory of another version is refused.
 pub const FORMAT_VERSION: u16 = 17;
@@ -74,6 +74,11 @@ pub trait Storage {
     /// Returns when all batches would survive a power failure. After an error the replica must stop. A
     /// failed sync is never retried, because the system may have discarded the data.
     fn sync(&mut self) -> Result<(), StorageError>;
+
+    /// Returns how long the last [`Storage::sync`] took, or zero if this storage has no clock.
+    fn last_sync_time(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Syncs the journal, and starts writing a checkpoint that supersedes the previous one and all batches so
     /// far. Batches can be appended meanwhile, but only one checkpoint may run at a time.
@@ -155,7 +160,7 @@ pub enum StorageError {
     /// The directory contains no replica, and initialisation was not requested.
     #[error(
         "{path}: no replica is here. Mount the directory. A new replica, or one that has lost its data, \
-         needs --join ADDRESS. Only a new cluster needs `chinwag init`"
+         needs `chinwag init --join ADDRESS` first. Leave out --join only for a new cluster"
     )]
     Uninitialised {
         /// The directory.
