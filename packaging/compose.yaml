@@ -19,7 +19,7 @@ x-replica: &replica
   stop_grace_period: 10s
   read_only: true
   cap_drop: [ALL]
-  mem_reservation: 384m
+  mem_reservation: 256m
   mem_limit: 1g
   healthcheck:
     test: ["CMD", "/usr/libexec/chinwag/healthy.sh"]

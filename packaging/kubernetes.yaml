@@ -99,7 +99,7 @@ spec:
             timeoutSeconds: 3
           resources:
             # docs/containers.md#memory gives the measurements.
-            requests: { cpu: 100m, memory: 384Mi }
+            requests: { cpu: 100m, memory: 256Mi }
             limits: { memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false
@@ -164,7 +164,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
           resources:
-            requests: { cpu: 100m, memory: 384Mi }
+            requests: { cpu: 100m, memory: 256Mi }
             limits: { memory: 1Gi }
           securityContext:
             allowPrivilegeEscalation: false
