@@ -15,5 +15,7 @@ WORKDIR /var/lib/chinwag
 VOLUME /var/lib/chinwag
 EXPOSE 4001/udp 8080/tcp 9464/tcp
 ENV CHINWAG_LOG_FORMAT=json CHINWAG_CONFIG=/etc/chinwag/cluster.toml
+# `restore` needs temporary files, and the root file system can be read-only.
+ENV TMPDIR=/var/lib/chinwag
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/libexec/chinwag/start.sh"]
