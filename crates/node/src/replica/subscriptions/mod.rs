@@ -49,6 +49,14 @@ use std::{
 /// an update does not grow with the number of subscribers.
 const UPDATES_PER_PROGRESS: u64 = 4;
 
+/// An update leaves the feed after one to two times this duration. With only a limit on the feed's size, the
+/// memory of a lightly loaded replica would grow for hours.
+const FEED_KEPT_FOR: Duration = Duration::from_secs(300);
+
+/// This many updates stay in the feed regardless of their age, because the cursor of an idle subscriber
+/// advances only with a progress notification.
+const FEED_UPDATES_MIN: u64 = 4 * PROGRESS_INTERVAL_MIN;
+
 /// The subscribers of a replica.
 pub(super) struct Subscribers {
     feed: Feed,
@@ -57,6 +65,8 @@ pub(super) struct Subscribers {
     unsynced: Vec<ProcessedRecord>,
     /// The number of updates that were ever added to the feed.
     applied: u64,
+    /// When old updates were last evicted from the feed, and `applied` at that time.
+    last_eviction: Option<(Duration, u64)>,
     shared: Arc<SharedState>,
     /// The subscribers of each query. All subscribers in a group share one cursor.
     groups: Schedule<GroupId, QueryGroup>,
@@ -115,6 +125,7 @@ impl Subscribers {
             feed,
             unsynced: Vec::new(),
             applied: 0,
+            last_eviction: None,
             shared: Arc::new(shared),
             groups: Schedule::new(),
             group_ids: BTreeMap::new(),
@@ -204,6 +215,7 @@ impl Subscribers {
     /// Adds the processed records to the feed, because they are durable now, and sends notifications.
     pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &ErasedService) {
         self.extend_feed(rules);
+        self.evict_old_updates(now, rules);
         if let Some((value_ts, gaps)) = self.after_gap.take() {
             self.groups.wake_all(self.feed.reached());
             self.polls.wake_all(self.feed.reached());
@@ -258,6 +270,18 @@ impl Subscribers {
         // An update can have several records. Only the first is applied, and the others are duplicates.
         self.applied += processed.iter().filter(|record| record.is_first).count() as u64;
         self.feed.append_within_limit(rules, &processed);
+    }
+
+    /// Periodically evicts the updates that were already in the feed at the previous eviction.
+    fn evict_old_updates(&mut self, now: Duration, rules: &Rules) {
+        let (evicted_at, applied_then) = *self.last_eviction.get_or_insert((now, self.applied));
+        if now < evicted_at + FEED_KEPT_FOR {
+            return;
+        }
+
+        let kept = FEED_UPDATES_MIN.max(self.applied - applied_then);
+        self.feed.evict_while(rules, |feed| feed.len() as u64 > kept);
+        self.last_eviction = Some((now, self.applied));
     }
 
     /// Schedules progress notifications, round-robin, for groups that have not been notified recently.
@@ -635,6 +659,23 @@ mod tests {
 
         let expected: [&[u64]; 6] = [&[1, 2, 3, 4], &[1, 2, 3], &[1, 2, 3], &[2, 3], &[2], &[2, 4]];
         assert_eq!(all.each_mut().map(read), expected);
+    }
+
+    #[test]
+    fn feed_evicts_old_updates_down_to_a_minimum() {
+        let mut replica = TestReplica::new();
+        replica.publish();
+
+        let lengths = [FEED_UPDATES_MIN + 2, FEED_UPDATES_MIN + 1, 0].map(|updates| {
+            for _ in 0..updates {
+                replica.put(0, 1);
+            }
+            replica.now += FEED_KEPT_FOR;
+            replica.publish();
+            replica.subscribers.feed.len() as u64
+        });
+
+        assert_eq!(lengths, [FEED_UPDATES_MIN + 2, FEED_UPDATES_MIN + 1, FEED_UPDATES_MIN]);
     }
 
     #[test]
