@@ -22,7 +22,7 @@ import traceback
 import types
 
 sys.dont_write_bytecode = True
-from benchmarks import kills, loopback, operation, sites, size, size_rows, table, tools
+from benchmarks import kills, loopback, mixed, operation, sites, size, size_rows, table, tools
 from benchmarks.servers import Bench, Chinwag, Etcd, Valkey
 
 # Set when the script has started itself again in a network namespace of its own.
@@ -37,11 +37,12 @@ SIZES = {
     "elements": (10**6, 1000), "kills": (200, 2), "power": (0, 0), "sessions": (10**7, 3000),
     "expiring_keys": (10**6, 200), "ttl_s": (300, 2), "fill_clients": (512, 8),
     "processes": (16, 2), "few_keys": (1000, 20), "etcd_keys_max": (10**6, 2000),
+    "mixed_s": (3600, 6), "mixed_rate": (10, 1),
 }
 
 WITH_SERVERS = [loopback.python, loopback.javascript, loopback.one_replica, loopback.ycsb,
                 loopback.three_replicas, loopback.replicated_ycsb, loopback.clones, loopback.instructions,
-                operation.soak, operation.expiry, operation.subscribers, operation.members]
+                operation.soak, operation.expiry, operation.subscribers, operation.members, mixed.mixed]
 # The parts of `size.py`, each with the systems that it measures.
 BY_SIZE = {size.keys: [Chinwag, Valkey, Etcd], size.large: [Chinwag, Etcd]} | {
     part: [Chinwag] for part in [size.limit, size.churn, size.backlog, size.watches, size.counter, size.collections,
