@@ -82,7 +82,7 @@ struct Cli {
     #[arg(long)]
     story: bool,
     /// Simulate this seeded bug: its name, or a unique part of the name. Many need the feature `seeded-bugs`.
-    #[arg(long, alias = "mutant", value_name = "NAME")]
+    #[arg(long, value_name = "NAME")]
     seeded_bug: Option<String>,
     /// Search for each seeded bug, with at most --seeds runs each. Needs the feature `seeded-bugs`.
     #[arg(long, conflicts_with_all = ["seeded_bug", "plan"])]

@@ -68,7 +68,7 @@ struct ModelOptions {
     #[arg(long)]
     model: Vec<String>,
     /// Put this seeded bug into the protocol; a part of its name is enough
-    #[arg(long, alias = "mutant", value_name = "BUG")]
+    #[arg(long, value_name = "BUG")]
     seeded_bug: Option<String>,
     /// Let gossip timers fire until N gossip messages are in flight, instead of each model's own bound
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]

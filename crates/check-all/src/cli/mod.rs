@@ -66,7 +66,7 @@ pub struct Cli {
     #[arg(long, value_name = "NAME", hide_possible_values = true)]
     pub engine: Option<Engine>,
     /// Verify with this seeded bug
-    #[arg(long, alias = "mutant", value_name = "BUG", conflicts_with_all = ["list", "print_expected"])]
+    #[arg(long, value_name = "BUG", conflicts_with_all = ["list", "print_expected"])]
     pub seeded_bug: Option<String>,
     /// Verify only a share of the models, to split the work over machines
     #[arg(long, value_name = "I/N")]
@@ -158,7 +158,7 @@ impl CommonArgs {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Check that the properties find each seeded bug
-    #[command(allow_negative_numbers = true, alias = "mutants")]
+    #[command(allow_negative_numbers = true)]
     SeededBugs {
         /// Show how this bug is found; a part of its name is enough
         name: Option<String>,
@@ -175,7 +175,7 @@ pub enum Command {
         /// The property or reachability check, or a part of its name; otherwise the first violation
         property: Option<String>,
         /// Enable this seeded bug
-        #[arg(long, alias = "mutant", value_name = "BUG")]
+        #[arg(long, value_name = "BUG")]
         seeded_bug: Option<String>,
     },
     /// Click through the states of a model in a browser
@@ -201,7 +201,7 @@ pub struct ExploreArgs {
     #[arg(default_value = FIRST_MODEL)]
     pub model: String,
     /// Enable this seeded bug
-    #[arg(long, alias = "mutant", value_name = "BUG")]
+    #[arg(long, value_name = "BUG")]
     pub seeded_bug: Option<String>,
     /// The port on 127.0.0.1; 0: any
     #[arg(long, default_value_t = 3000, value_parser = parse_number::<u16>)]

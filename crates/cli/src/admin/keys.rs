@@ -125,7 +125,6 @@ enum Role {
     /// Reads and changes the data.
     Client,
     /// Follows the members, and answers queries.
-    #[value(alias = "reader")]
     ReadReplica,
     /// Joins, and serves until it is removed.
     Member,

@@ -215,13 +215,6 @@ impl KeyRing {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        if text.contains("[[keys]]") {
-            let problem = "the ring is from an earlier version, and has no X.509 certificates. Move it away, \
-                           make a new one with `chinwag keygen`, and issue all keys again. The data stays \
-                           valid";
-            return Err(problem.into());
-        }
-
         let start = text.find("-----BEGIN").ok_or(
             "this is not a key ring, because it has no certificate in PEM. `chinwag keygen` makes a ring",
         )?;

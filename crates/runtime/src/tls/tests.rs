@@ -29,13 +29,6 @@ fn name_keeps_its_key_until_it_is_revoked() {
 }
 
 #[test]
-fn earlier_ring_is_refused() {
-    let text = format!("[[keys]]\nid = 1\nprimary = true\nsecret = '{:064}'", 0);
-
-    assert!(KeyRing::parse(&text).unwrap_err().contains("earlier version"));
-}
-
-#[test]
 fn certificate_is_valid_whatever_the_clock_says() {
     let ring = KeyRing::generate().unwrap().issue("paris", KeyRole::Member).unwrap();
     let Key { root, certified, .. } = ring.primary();
