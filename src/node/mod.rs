@@ -1,4 +1,4 @@
-//! Replicas and clients behind one interface, for the model checker, the simulator and the runtime.
+//! The inputs and steps of replicas and clients, for the model checker, the simulator and the runtime.
 //!
 //! The other files of this folder join `causal`, `ordered` and `membership` into one replica:
 //!
@@ -44,26 +44,6 @@ use crate::{
     service::{Hashable, Request, Service},
 };
 use derive_where::derive_where;
-
-/// A replica or a client.
-#[derive(Clone, Debug)]
-pub enum Node {
-    /// A replica.
-    Replica(ReplicaNode),
-    /// A client.
-    FrontEnd(FrontEnd),
-}
-
-/// The variables of a node.
-#[expect(clippy::large_enum_variant, reason = "each node has one state, so a box saves nothing")]
-#[derive(Clone, Debug, PartialEq)]
-#[derive_where(Eq, Hash; S: Hashable)]
-pub enum NodeState<S: Service> {
-    /// The state of a replica.
-    Replica(ReplicaState<S>),
-    /// The state of a client.
-    FrontEnd(FrontEndState<S>),
-}
 
 /// An input of a node.
 #[derive(Clone, Debug, PartialEq)]
@@ -128,46 +108,6 @@ pub trait Steps<S: Service> {
 pub struct Handlers;
 
 impl<S: Service> Steps<S> for Handlers {}
-
-impl Node {
-    /// Returns the first state, or the state after a crash. A client starts without its old state.
-    pub fn start<S: Service>(
-        &self,
-        saved: Option<DurableState<S>>,
-        fx: &mut Effects<S>,
-    ) -> NodeState<S> {
-        match self {
-            Node::Replica(node) => {
-                let entries = usize::from(node.membership.replicas);
-                let replica = saved.unwrap_or_else(|| DurableState::empty(entries));
-                NodeState::Replica(node.start(replica, fx))
-            }
-            Node::FrontEnd(front_end) => {
-                let zero = Timestamp::zero(front_end.membership.replicas.into());
-                NodeState::FrontEnd(front_end.start(zero))
-            }
-        }
-    }
-
-    /// Handles one input in one atomic step. An input that makes no sense for this kind of node is ignored,
-    /// because anybody can send any message.
-    pub fn handle<S: Service>(
-        &self,
-        state: &mut NodeState<S>,
-        input: Input<S>,
-        fx: &mut Effects<S>,
-    ) {
-        match (self, state) {
-            (Node::Replica(node), NodeState::Replica(state)) => {
-                node.handle(state, input, fx);
-            }
-            (Node::FrontEnd(front_end), NodeState::FrontEnd(state)) => {
-                front_end.handle(state, input, fx);
-            }
-            _ => unreachable!("the state belongs to this node"),
-        }
-    }
-}
 
 impl ReplicaNode {
     /// Handles one input of a replica in one atomic step.

@@ -1,12 +1,9 @@
-//! Fragments of messages, the order of messages, and the common interface of replicas and clients.
+//! Fragments of messages, and the order of messages.
 
 use crate::common::*;
 use chinwag_proto::{
-    Destination, Effects, Gossip, Message, Refusal, Sender,
-    causal::{ClientId, FrontEnd, LogRecord, RequestId, Routing, Serial, Timestamp, Update},
-    membership::Membership,
-    node::{Input, Node, NodeState, ReplicaNode},
-    service::Request,
+    Gossip, Message, Refusal,
+    causal::{ClientId, LogRecord, RequestId, Serial, Timestamp, Update},
 };
 use std::{cmp::Ordering, sync::Arc};
 
@@ -153,31 +150,4 @@ fn sort_order_distinguishes_all_messages() {
         }
     }
     assert_eq!(messages[0].total_cmp(&messages[0]), Ordering::Equal);
-}
-
-#[test]
-fn replicas_and_clients_share_one_interface() {
-    let membership = Membership::new(1);
-    let mut fx = Effects::<Transcript>::default();
-    let node = Node::Replica(ReplicaNode::new(rm(0), membership));
-    let home = Routing::Home(rm(0));
-    let client = Node::FrontEnd(FrontEnd::new(ClientId(0), 0, membership, home));
-    let [mut replica_state, mut client_state] =
-        [&node, &client].map(|node| node.start(None, &mut fx));
-
-    client.handle(&mut client_state, Input::Request(Request::Update("a".into())), &mut fx);
-    let (to, request) = fx.sends.pop().expect("the update");
-    assert_eq!(to, Destination::Replica(rm(0)));
-
-    node.handle(
-        &mut replica_state,
-        Input::Message(Sender::FrontEnd(ClientId(0)), request),
-        &mut fx,
-    );
-
-    let (_, reply) = fx.sends.pop().expect("its reply");
-    client.handle(&mut client_state, Input::Message(Sender::Replica(rm(0)), reply), &mut fx);
-
-    let NodeState::FrontEnd(client) = client_state else { panic!("a client stays a client") };
-    assert_eq!(client.ts, ts([1]));
 }

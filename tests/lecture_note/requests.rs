@@ -5,7 +5,6 @@ use chinwag_proto::{
     Effects, Message,
     causal::{ClientId, FrontEnd, Routing},
     membership::Membership,
-    node::{Node, NodeState},
     service::Request,
 };
 
@@ -154,10 +153,8 @@ fn consistency_holds_while_replicas_cannot_communicate() {
 #[test]
 fn a_timestamp_has_one_entry_for_each_member() {
     let mut cluster = Cluster::build(Membership::new(3), |_| ());
-    for replica in &cluster.replicas {
-        let node = Node::Replica(replica.node.clone());
-        let state = node.start::<Transcript>(None, &mut Effects::default());
-        let NodeState::Replica(state) = state else { panic!("{state:?}") };
+    for member in cluster.membership.members() {
+        let state = cluster.state(member);
         assert_eq!(*state.durable.replica_ts(), ts([0, 0, 0]));
         assert_eq!(
             state.causal.timestamp_table,

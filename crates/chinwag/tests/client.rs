@@ -310,28 +310,6 @@ fn late_status_does_not_end_a_later_round() {
 }
 
 #[test]
-fn identifier_of_a_key_covers_the_dependencies() {
-    run(async |site| {
-        let key =
-            IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], version: None };
-        let first = site.client_of(0, 1).await;
-        let later = site.client_of(1, 2).await;
-        later.update(5).await.unwrap();
-
-        let original =
-            first.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)).await.unwrap();
-        first.connection().restart();
-        let retried =
-            first.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)).await.unwrap();
-        let changed =
-            later.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)).await.unwrap();
-
-        assert_eq!(retried, original);
-        assert_ne!(changed.id, original.id);
-    });
-}
-
-#[test]
 fn dropped_update_with_key_leaves_no_identifier() {
     run(async |site| {
         let key =
@@ -339,7 +317,9 @@ fn dropped_update_with_key_leaves_no_identifier() {
         let client = site.client_of(0, 1).await;
         let before = client.update(1).await.unwrap().id;
 
-        poll_once(client.connection().update_with_key(&key, ErasedOp::new::<Counter>(1)));
+        let op = ErasedOp::new::<Counter>(1);
+        let keyed = Operation::Keyed { key, op, reuse: Default::default() };
+        poll_once(client.connection().execute(keyed));
 
         let after = client.update(1).await.unwrap().id;
         assert!(after.client == before.client && after > before, "{after:?}");

@@ -31,14 +31,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::Value;
 
 /// One run: the participants, the steps in their order, and the result.
 ///
 /// Strings can have any content, also from the network. Every renderer escapes or replaces characters that
 /// its format does not allow. Invalid indices are not drawn.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Run {
     /// A headline, such as "a replica forgets an acknowledged update".
     pub title: String,
@@ -58,17 +58,17 @@ pub struct Run {
     /// [`StepKind::Start`].
     pub steps: Vec<RunStep>,
     /// The steps from this index on repeat forever (the lasso of a liveness counterexample).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub repeats_from: Option<usize>,
     /// The legend for abbreviations, or an empty text if there are none.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub notation: String,
     /// The command that replays the run.
     pub replay: String,
 }
 
 /// The kind of result. It only affects the emphasis.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RunOutcome {
     /// A counterexample: the claim does not hold.
@@ -81,19 +81,18 @@ pub enum RunOutcome {
 }
 
 /// One participant and its lifeline.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Lane {
     /// A short name, such as `rm0`; unique in the run.
     pub name: String,
     /// The kind of participant, which determines its colour and its place in the legend.
     pub kind: LaneKind,
     /// The whole state before the first step.
-    #[serde(default)]
     pub start: Value,
 }
 
 /// The kind of a participant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LaneKind {
     /// A replica.
@@ -105,37 +104,34 @@ pub enum LaneKind {
 }
 
 /// One thing that happened, at one participant.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct RunStep {
     /// Index of the participant. For [`StepKind::Loss`], of the one that will not get the message.
     pub lane: usize,
     /// The action, with the participant as the subject: "receives update fe0#1 from fe0".
     pub action: String,
     /// Whether the participant acted or was acted upon.
-    #[serde(default)]
     pub kind: StepKind,
     /// The message that this step received.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub received: Option<MessageRef>,
     /// The messages that this step sent.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sent: Vec<SentMessage>,
     /// The changes in the participant's state; see [`diff`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<Change>,
     /// The participant's whole state afterwards; null when it is not known, or did not change.
-    #[serde(default)]
     pub state: Value,
     /// How the claim is violated here, in words.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub violates: Option<String>,
     /// True if the step belongs to the *fair continuation*: the fault-free end of a liveness counterexample.
-    #[serde(default)]
     pub fair: bool,
 }
 
 /// Whether a participant acted or was acted upon.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StepKind {
     /// The participant followed its program.
@@ -150,37 +146,37 @@ pub enum StepKind {
 }
 
 /// A message as its receiver sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MessageRef {
     /// The `id` of the [`SentMessage`]. The latest earlier step that sent it is its origin.
     pub id: u64,
     /// The text of the message. It is used only if no step of the run sent the message.
     pub label: String,
     /// The sender, if no step of the run sent the message.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<usize>,
 }
 
 /// A message as its sender sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SentMessage {
     /// The identifier of the message in the run. A duplicated message is received twice, and one that is
     /// still in flight at the end is never received.
     pub id: u64,
     /// Index of the addressee; `None` when any participant may take it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<usize>,
     /// The message in a few words: `gossip [0,0]..[1,0] +1`.
     pub label: String,
 }
 
 /// One difference between two states.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Change {
     /// The path of the changed field, such as `value_ts` or `timestamp_table[1]`.
     pub path: String,
     /// The readable name, if it differs: "value timestamp".
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// The previous content, if any.
     pub before: Option<String>,

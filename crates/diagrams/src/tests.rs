@@ -47,15 +47,6 @@ fn samples_match_the_golden_files() {
 }
 
 #[test]
-fn a_run_reads_back_from_json() {
-    for run in all_runs() {
-        let json = serde_json::to_string(&run).expect("a run is JSON");
-
-        assert_eq!(serde_json::from_str::<Run>(&json).expect("and JSON is a run"), run);
-    }
-}
-
-#[test]
 fn an_empty_run_says_that_nothing_happened() {
     let run = Run::default();
 

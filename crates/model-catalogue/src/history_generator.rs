@@ -7,7 +7,6 @@ use chinwag_proto::{
     causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
     service::{AppliedUpdate, Service},
 };
-use quickcheck::{Arbitrary, Gen};
 use std::{collections::BTreeSet, fmt, rc::Rc};
 
 /// A function that lists the operations which a client may send after it has read a value.
@@ -38,33 +37,6 @@ pub enum Move {
         /// The receiver.
         to: u8,
     },
-}
-
-impl Arbitrary for Move {
-    fn arbitrary(g: &mut Gen) -> Self {
-        let small = |g: &mut Gen| u8::arbitrary(g) % 3;
-        if u8::arbitrary(g) % 3 == 0 {
-            return Self::Gossip { from: small(g), to: small(g) };
-        }
-
-        let also = bool::arbitrary(g).then(|| small(g));
-        let reads = bool::arbitrary(g);
-        let choice = u16::arbitrary(g);
-        Self::Update { session: small(g), at: small(g), also, reads, choice }
-    }
-
-    fn shrink(&self) -> Box<dyn Iterator<Item = Self>> {
-        let Self::Update { session, at, also, reads, choice } = self.clone() else {
-            return quickcheck::empty_shrinker();
-        };
-
-        let with = move |(also, reads, choice)| Self::Update { session, at, also, reads, choice };
-        Box::new(
-            (also.map(|_| ()), reads, choice)
-                .shrink()
-                .map(move |(kept, reads, choice)| with((kept.and(also), reads, choice))),
-        )
-    }
 }
 
 /// A log record: an update as one replica accepted it.
@@ -146,17 +118,18 @@ impl<S: Service> HistoryGenerator<S> {
         Self { operations, records: Vec::new(), replicas, sessions }
     }
 
-    /// Takes one step. Returns the value that a session saw, if any.
-    pub fn step(&mut self, step: &Move) -> Option<S> {
+    /// Takes one step.
+    pub fn step(&mut self, step: &Move) {
         let replica_index = |number: u8| usize::from(number) % self.replicas.len();
         match *step {
             Move::Update { session, at, also, reads, choice } => {
                 let session = usize::from(session) % self.sessions.len();
                 let at = replica_index(at);
                 let also = also.map(replica_index).filter(|m| *m != at);
-                let shown = reads.then(|| self.read(session, at)).flatten();
+                if reads {
+                    self.read(session, at);
+                }
                 self.update(session, at, also, choice);
-                shown
             }
             Move::Gossip { from, to } => {
                 let from = replica_index(from);
@@ -164,21 +137,19 @@ impl<S: Service> HistoryGenerator<S> {
                 let received = self.replicas[from].received.clone();
                 self.replicas[to].received.extend(received);
                 self.replicas[to].execute_all(&self.records);
-                None
             }
         }
     }
 
-    fn read(&mut self, session: usize, at: usize) -> Option<S> {
+    fn read(&mut self, session: usize, at: usize) {
         let client = &mut self.sessions[session];
         let replica = &self.replicas[at];
         if !replica.value_ts.covers(&client.ts) {
-            return None; // The session would wait, and meanwhile read elsewhere.
+            return; // The session would wait, and meanwhile read elsewhere.
         }
 
         client.ts = replica.value_ts.clone();
         client.shown = replica.value.clone();
-        Some(replica.value.clone())
     }
 
     fn update(&mut self, session: usize, at: usize, also: Option<usize>, choice: u16) {

@@ -47,8 +47,9 @@ impl ModelOptions {
     }
 }
 
-/// The bounds of a search.
-#[derive(Clone, Debug)]
+/// The bounds of a search. By default, it has none, uses all processors, does not check liveness, and stops
+/// at the first violation.
+#[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The number of worker threads, or 0 for one per processor.
     pub threads: usize,
@@ -58,30 +59,12 @@ pub struct Options {
     pub liveness: bool,
     /// Stop soon after this many unique states.
     pub states_max: Option<u64>,
-    /// Do not take more than this many steps from the start.
-    pub depth_max: Option<usize>,
     /// Stop after this time.
     pub time_max: Option<Duration>,
     /// Stop when the model checker's tables or the process's resident memory exceed this many bytes.
     pub memory_max: Option<u64>,
     /// Stop soon after this becomes true.
     pub stop: Option<&'static AtomicBool>,
-}
-
-impl Default for Options {
-    /// Uses all processors, has no bounds, does not check liveness, and stops at the first violation.
-    fn default() -> Self {
-        Options {
-            threads: 0,
-            keep_going: false,
-            liveness: false,
-            states_max: None,
-            depth_max: None,
-            time_max: None,
-            memory_max: None,
-            stop: None,
-        }
-    }
 }
 
 impl Options {

@@ -31,8 +31,6 @@ pub enum SearchEnd {
     Violation,
     /// The bound on states was reached.
     States,
-    /// The bound on depth was reached.
-    Depth,
     /// The bound on time was reached.
     Time,
     /// The bound on memory was reached.
@@ -94,8 +92,6 @@ pub struct Report {
     pub fair_states: u64,
     /// Wall-clock seconds.
     pub seconds: f64,
-    /// Bytes of the visited set.
-    pub visited_bytes: u64,
     /// The peak resident memory of the process during this search, divided by the distinct states. It
     /// includes the program, and memory that earlier searches have not returned to the system.
     pub bytes_per_state: f64,
@@ -128,23 +124,9 @@ impl Report {
         self.findings.iter().filter(|finding| finding.is_violation())
     }
 
-    /// The witnesses that were not seen.
-    pub fn unseen_witnesses(&self) -> impl Iterator<Item = &Finding> {
-        let is_witness = |f: &&Finding| f.property.expectation == Expectation::Sometimes;
-        self.findings.iter().filter(is_witness).filter(|finding| finding.depth.is_none())
-    }
-
     /// The finding on the property of this name.
     pub fn finding(&self, name: &str) -> Option<&Finding> {
         self.findings.iter().find(|finding| finding.property.name == name)
-    }
-
-    /// Whether the search was exhaustive, checked everything, violated nothing and saw every witness.
-    pub fn is_proof(&self) -> bool {
-        self.is_exhaustive()
-            && self.violations().next().is_none()
-            && self.unseen_witnesses().next().is_none()
-            && self.findings.iter().all(|finding| finding.checked)
     }
 }
 

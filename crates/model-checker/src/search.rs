@@ -104,9 +104,6 @@ impl<'a, S: System> Run<'a, S> {
             if self.findings.iter().any(Finding::is_violation) && !self.options.keep_going {
                 return SearchEnd::Violation;
             }
-            if self.options.depth_max.is_some_and(|max| self.depth >= max) {
-                return SearchEnd::Depth;
-            }
 
             self.tick();
             self.expand_level(workers, blocks);
@@ -224,7 +221,6 @@ impl<'a, S: System> Run<'a, S> {
             eager_conflicts: workers.iter().map(Worker::eager_conflicts).sum(),
             fair_states: self.shared.fair_visited.as_ref().map_or(0, Visited::len),
             seconds: self.budget.elapsed().as_secs_f64(),
-            visited_bytes: self.shared.visited.bytes(),
             bytes_per_state: peak_bytes as f64 / unique as f64,
             own_bytes,
             peak_rss: peak_resident_bytes(),

@@ -69,8 +69,7 @@ impl<S: System> Finder<'_, S> {
         let mut global_steps = Vec::new();
         let mut index = 0;
         let mut next = PackedState::default();
-        let mut depth = 0;
-        while !level.is_empty() && options.depth_max.is_none_or(|max| depth < max) {
+        while !level.is_empty() {
             let mut next_level = Vec::new();
             let mut bytes = &level[..];
             while !bytes.is_empty() {
@@ -101,10 +100,9 @@ impl<S: System> Finder<'_, S> {
             }
 
             level = next_level;
-            depth += 1;
         }
 
-        if level.is_empty() { Ok(None) } else { Err(SearchEnd::Depth) }
+        Ok(None)
     }
 
     /// Returns the size of all tables in bytes, with a frontier of this length.

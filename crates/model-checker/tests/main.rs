@@ -249,7 +249,6 @@ fn search_reports_reaching_a_limit() {
     let toy = Toy { crashes: 2, ..Toy::new(3, &[2, 2]) };
     let rules = ModelOptions::plain(Network::Once);
     let ends = [
-        (Options { depth_max: Some(3), ..options(2) }, SearchEnd::Depth),
         (Options { states_max: Some(1000), ..options(2) }, SearchEnd::States),
         (Options { time_max: Some(Duration::ZERO), ..options(2) }, SearchEnd::Time),
         (Options { memory_max: Some(1), ..options(2) }, SearchEnd::Memory),
@@ -259,7 +258,7 @@ fn search_reports_reaching_a_limit() {
     for (options, end) in ends {
         let report = run(&toy, rules, &options);
         assert_eq!(report.end, end);
-        assert!(!report.is_exhaustive() && !report.is_proof());
+        assert!(!report.is_exhaustive());
     }
 }
 
@@ -269,7 +268,6 @@ fn shortest_path_search_reports_reaching_a_limit() {
     let toy = Toy { crashes: 2, ..Toy::new(3, &[2, 2]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Once));
     let ends = [
-        (Options { depth_max: Some(3), ..options(1) }, SearchEnd::Depth),
         (Options { states_max: Some(1000), ..options(1) }, SearchEnd::States),
         (Options { time_max: Some(Duration::ZERO), ..options(1) }, SearchEnd::Time),
         (Options { memory_max: Some(1), ..options(1) }, SearchEnd::Memory),
@@ -288,8 +286,8 @@ fn unreached_bound_leaves_a_search_exhaustive() {
     let rules = ModelOptions::plain(Network::Once);
     let free = run(&toy, rules, &options(1));
 
-    let depth_max = Some(free.depth + 1);
-    let bound = run(&toy, rules, &Options { depth_max, ..options(1) });
+    let states_max = Some(free.unique + 1);
+    let bound = run(&toy, rules, &Options { states_max, ..options(1) });
 
     assert!(bound.is_exhaustive());
 }
@@ -353,7 +351,6 @@ fn skipped_liveness_is_reported_as_unchecked() {
 
     let unchecked: Vec<_> = report.findings.iter().filter(|f| !f.checked).collect();
     assert_eq!(unchecked.len(), 2);
-    assert!(!report.is_proof());
 }
 
 #[test]

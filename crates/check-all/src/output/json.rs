@@ -115,7 +115,6 @@ fn search_statistics(report: &Report) -> Value {
         SearchEnd::Exhaustive => "exhaustive",
         SearchEnd::Violation => "violation",
         SearchEnd::States => "states",
-        SearchEnd::Depth => "depth",
         SearchEnd::Time => "time",
         SearchEnd::Memory => "memory",
         SearchEnd::Stopped => "interrupted",

@@ -145,11 +145,7 @@ fn end_label(end: SearchEnd) -> &'static str {
     match end {
         SearchEnd::Exhaustive => "exhaustive",
         SearchEnd::Violation => "stopped",
-        SearchEnd::States
-        | SearchEnd::Depth
-        | SearchEnd::Time
-        | SearchEnd::Memory
-        | SearchEnd::Stopped => "CUT OFF",
+        SearchEnd::States | SearchEnd::Time | SearchEnd::Memory | SearchEnd::Stopped => "CUT OFF",
     }
 }
 
@@ -159,9 +155,7 @@ pub fn describe_limit(end: SearchEnd) -> &'static str {
         SearchEnd::Time => "no time left",
         SearchEnd::Memory => "no memory left",
         SearchEnd::Stopped => "interrupted",
-        SearchEnd::States | SearchEnd::Depth | SearchEnd::Exhaustive | SearchEnd::Violation => {
-            "bound met"
-        }
+        SearchEnd::States | SearchEnd::Exhaustive | SearchEnd::Violation => "bound met",
     }
 }
 

@@ -3,9 +3,7 @@
 use super::Site;
 use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag_node::{
-    client::{ClientError, IdempotencyKey, Route},
-    protocol::ErasedOp,
-    transport::KeyRole,
+    client::{ClientError, Route},
     wire::{Notification, NotificationKind, Since},
 };
 use chinwag_proto::{causal::ReplicaId, service::Service};
@@ -159,34 +157,4 @@ fn commands_treat_no_other_service_as_the_store() {
     assert_eq!(total, json!(0));
     let error = String::from_utf8_lossy(&refused.stderr);
     assert!(error.contains("--ttl is for the service"), "{error}");
-}
-
-#[test]
-fn named_key_carries_long_updates_and_notifications() {
-    use chinwag_node::config::Config;
-    use chinwag_runtime::{client::Client, tls::KeyRing};
-    let cluster = Cluster::start_with_keys::<Store>(1);
-    let [all, own] = ["ring", "own"].map(|name| cluster.directory.path().join(name));
-    let mut ring = KeyRing::read(&all).unwrap();
-    ring.issue("gateway", KeyRole::Client).unwrap().write(&own).unwrap();
-    let config = Config { key_file: Some(own), ..cluster.config.clone() };
-    let put = StoreOp::Put { key: "key".into(), value: "a".repeat(5_000) };
-
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let news = runtime.block_on(async {
-        let client = Client::<Store>::builder(&config).timeout(TIMEOUT).connect().await.unwrap();
-        client.subscribe(&StoreQuery::Get("key".into()), Since::Now).unwrap();
-        let position = client.next_notification().await.unwrap().unwrap().position;
-        client.connection().restart();
-        let key = IdempotencyKey { name: "a".into(), number: 2, operation: [3; 32], version: None };
-        client
-            .connection()
-            .update_with_key(&key, ErasedOp::new::<Store>(put.clone()))
-            .await
-            .unwrap();
-        client.subscribe(&StoreQuery::Get("key".into()), Since::Position(position)).unwrap();
-        client.next_notification().await.unwrap().unwrap()
-    });
-
-    assert!(news.updates.iter().map(|update| &*update.op).eq([&put]));
 }

@@ -16,8 +16,8 @@ use super::{
 use crate::net::LOOKUP_POLL;
 use chinwag_node::{
     client::{
-        Acknowledged, CausalContext, ClientError, IdempotencyKey, Operation, Output, Route, Scope,
-        Session, SessionKind,
+        Acknowledged, CausalContext, ClientError, Operation, Output, Route, Scope, Session,
+        SessionKind,
     },
     config::Config,
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService},
@@ -195,21 +195,6 @@ impl AsyncConnection {
     pub(crate) async fn update(&self, op: ErasedOp) -> Result<Acknowledged<ErasedOp>, ClientError> {
         self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
         self.execute(Operation::Update(op)).await.map(expect_acknowledgement)
-    }
-
-    /// Sends an update that any client can retry: all attempts with the same key and the same session token
-    /// take effect at most once.
-    ///
-    /// The update depends on exactly the updates that the session has seen. The session does not retry it
-    /// after an error. No other call may use the session concurrently.
-    pub async fn update_with_key(
-        &self,
-        key: &IdempotencyKey,
-        op: ErasedOp,
-    ) -> Result<Acknowledged<ErasedOp>, ClientError> {
-        self.wait_for_posted(0).await.map_err(ClientError::for_later_request)?;
-        let operation = Operation::Keyed { key: key.clone(), op, reuse: Default::default() };
-        self.execute(operation).await.map(expect_acknowledgement)
     }
 
     pub(crate) async fn query(&self, query: ErasedQuery) -> Result<ErasedAnswer, ClientError> {

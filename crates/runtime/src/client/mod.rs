@@ -124,7 +124,7 @@ impl<S: Service> fmt::Debug for Client<S> {
 }
 
 impl<S: Service> Client<S> {
-    /// Returns the connection, which has the requests of the HTTP API, such as `update_with_key`.
+    /// Returns the connection, which gives access to the session.
     #[doc(hidden)]
     pub fn connection(&self) -> &AsyncConnection {
         &self.connection

@@ -420,17 +420,6 @@ impl<K: Datum + Ord, V: Data> Map<K, V> {
         }
     }
 
-    /// Adds the timestamp of a duplicate record to one entry and to everything nested in it. Call it for each
-    /// key that the update has passed to [`Map::entry`].
-    ///
-    /// This is faster than [`Data::merge_duplicate`], which visits all entries. If an update has pushed a
-    /// single element to a [`List`], its key is [`Place::end`].
-    pub fn merge_duplicate_at<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
-        let Some(entry) = self.0.get_mut(key) else { return };
-        entry.used.merge_duplicate(update.id, update.ts);
-        entry.value.merge_duplicate(update.id, update.ts);
-    }
-
     /// Returns the number of entries, in constant time.
     pub fn len(&self) -> usize {
         self.0.len()
@@ -590,29 +579,4 @@ macro_rules! data_fields {
             $($crate::crdt::Field::add_to(&mut self.$field, tables, stringify!($field));)+
         }
     };
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn duplicate_by_key_equals_duplicate_for_all_entries() {
-        let [nothing, ts, duplicate] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
-        let id = |key| RequestId::in_model(0, key);
-        let update =
-            |key, ts| AppliedUpdate { op: &(), id: id(key), prev: &nothing, ts, time_ms: 0 };
-        let mut by_key = Map::<u64, Register<()>>::default();
-        for key in 1..=3 {
-            by_key.entry(update(key, &ts), key).set(update(key, &ts), ());
-        }
-        let mut for_all = by_key.clone();
-
-        by_key.merge_duplicate_at(update(2, &duplicate), &2);
-        for_all.merge_duplicate(id(2), &duplicate);
-
-        assert_eq!(by_key, for_all);
-        assert_eq!(by_key.len(), 3);
-        assert_eq!(by_key.range(2..).map(|(key, _)| *key).collect::<Vec<_>>(), [2, 3]);
-    }
 }
