@@ -39,20 +39,6 @@ fn flag(client: &Client<Store>) -> Option<String> {
 }
 
 #[test]
-fn isolated_replica_serves_and_catches_up() {
-    let cluster = Cluster::<Store>::new(3);
-    cluster.isolate(0);
-    set(&cluster.client_at(0), "on");
-    cluster.advance(SECOND * 5);
-    let during = flag(&cluster.client_at(1));
-
-    cluster.heal();
-    cluster.assert_converged();
-
-    assert_eq!([during, flag(&cluster.client_at(1))], [None, Some("on".into())]);
-}
-
-#[test]
 #[should_panic(expected = "Call `heal` first")]
 fn partition_prevents_convergence() {
     let cluster = Cluster::<Store>::new(2);

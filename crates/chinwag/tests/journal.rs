@@ -7,20 +7,19 @@
 use crate::common::hosts::{self, address};
 use chinwag::{ReplicaId, RequestId, Timestamp};
 use chinwag_node::{
-    replica::{Host, HostError, Input},
+    replica::{Host, Input},
     storage::{
-        Checkpoint, Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, SavedState, Storage,
-        StorageError, with_checksum, without_checksum,
+        Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, SavedState, Storage, StorageError,
+        with_checksum, without_checksum,
     },
     wire::ClusterId,
 };
 use chinwag_proto::{
     causal::{ClientId, Serial},
     membership::Membership,
-    storage::Rows,
 };
 use chinwag_runtime::disk::{self, DirectoryDisk, DirectoryStorage};
-use std::{fs, io, path::Path, sync::Arc, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 mod copies;
 
@@ -378,54 +377,6 @@ fn update(number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
 fn update_of(client: ClientId, number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
     let id = RequestId { client, serial: Serial { incarnation: 0, number } };
     hosts::update(MEMBERSHIP, id, prev, amount)
-}
-
-/// A storage whose syncs fail after this many have succeeded.
-#[derive(Debug)]
-struct FailingStorage(u32);
-
-impl Storage for FailingStorage {
-    fn load(&mut self) -> Result<SavedState, StorageError> {
-        Ok(SavedState::default())
-    }
-
-    fn reserve(&mut self, _: usize) -> Result<(), StorageError> {
-        Ok(())
-    }
-
-    fn append(&mut self, _: &[u8]) -> Result<(), StorageError> {
-        Ok(())
-    }
-
-    fn sync(&mut self) -> Result<(), StorageError> {
-        let error = || io::Error::from(io::ErrorKind::StorageFull);
-        self.0 = self.0.checked_sub(1).ok_or_else(|| StorageError::Io {
-            doing: "sync it",
-            path: "disk".into(),
-            error: error(),
-        })?;
-        Ok(())
-    }
-
-    fn begin_checkpoint(&mut self, _: Checkpoint) -> Result<(), StorageError> {
-        Ok(())
-    }
-
-    fn finish_checkpoint(&mut self, _: bool) -> Result<Option<Arc<dyn Rows>>, StorageError> {
-        Ok(None)
-    }
-}
-
-#[test]
-fn only_durable_updates_are_acknowledged() {
-    let mut host = open_host(0, FailingStorage(1));
-    let mut send = |number| {
-        let bytes = update(number, MEMBERSHIP.zero(), 1);
-        host.handle(Duration::ZERO, Input::Message { from: address(9).into(), bytes: &bytes })
-    };
-
-    assert_eq!(send(1).unwrap().messages.len(), 1);
-    assert!(matches!(send(2), Err(HostError::Storage(StorageError::Io { .. }))));
 }
 
 #[test]

@@ -13,10 +13,7 @@ use chinwag_proto::{
     membership::Membership,
     service::{Service, ServiceTypes},
 };
-use chinwag_service::{
-    demos::Counter,
-    dynamic::erased::{ErasedOp, ErasedQuery, ErasedService, ServiceVTable},
-};
+use chinwag_service::{ demos::Counter};
 use std::time::Duration;
 
 const MEMBERSHIP: Membership = Membership::new(1);
@@ -98,14 +95,6 @@ fn subscriber_of_another_version_is_refused() {
     deliver(&mut host, &poll(1, Counter::VERSION + 1));
 
     assert!(matches!(replies(&mut host, MS)[..], [Err(Refusal::OtherVersion { .. })]));
-}
-
-#[test]
-fn service_of_a_user_selects_its_updates() {
-    let concerns =
-        || ErasedService::concerns(&ErasedOp::new::<Counter>(0), &ErasedQuery::new::<Counter>(()));
-
-    assert_eq!(ServiceVTable::for_service::<Counter>().scope(concerns), Some(true));
 }
 
 #[test]

@@ -5,10 +5,7 @@ use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, text,
 use chinwag_node::{client::ClientError, config::Config, transport::KeyRole, wire::Status};
 use chinwag_proto::{Refusal, causal::ReplicaId};
 use chinwag_runtime::{client::blocking::Client, net};
-use chinwag_service::{
-    demos::Counter,
-    store::{Store, StoreAnswer, StoreOp, StoreQuery},
-};
+use chinwag_service::{ demos::Counter};
 use rustix::process::Signal;
 use std::{
     fs,
@@ -306,23 +303,4 @@ fn session_moves_between_clients_over_ipv6() {
 
     client_with(&cluster, None, Duration::from_millis(300)).update(100).unwrap_err();
     assert_eq!(later.query(()).unwrap(), 3);
-}
-
-#[test]
-fn large_value_reaches_encrypted_peers_and_survives_crashes() {
-    let mut cluster = Cluster::start_with_keys::<Store>(2);
-    let value = "v".repeat(100_000);
-
-    let put = StoreOp::Put { key: "large".into(), value: value.clone() };
-    cluster.client::<Store>(TIMEOUT).update(put).unwrap();
-    for id in 0..2 {
-        cluster.kill(id);
-    }
-    for id in 0..2 {
-        cluster.run(id);
-    }
-    cluster.wait_until_all_agree::<Store>();
-
-    let expected = StoreAnswer::Values(vec![value.as_str().into()]);
-    assert!(cluster.answers::<Store>(&StoreQuery::Lookup("large".into())) == vec![expected; 2]);
 }

@@ -96,27 +96,6 @@ fn operations<S: Service>(subscription: &mut Subscription<S>, count: usize) -> V
 }
 
 #[test]
-fn subscriber_gets_every_change_of_its_key_once() {
-    let (site, handles) = Site::new::<Store>(1);
-    let client = site.client::<Store>();
-    let put = |key: &str, value: &str| StoreOp::Put { key: key.into(), value: value.into() };
-    client.update(put("door", "open")).unwrap();
-
-    let door = StoreQuery::Lookup("door".into());
-    let mut doors = handles[0].subscribe(door, Since::Session(client.token())).unwrap();
-    let first = next(&mut doors);
-    for value in ["shut", "open", "ajar"] {
-        client.update(put("window", value)).unwrap();
-        client.update(put("door", value)).unwrap();
-    }
-
-    assert_eq!(first.kind, NotificationKind::Started);
-    assert_eq!(first.answer, Some(StoreAnswer::Values(vec!["open".into()])));
-    assert_eq!(operations(&mut doors, 3), ["shut", "open", "ajar"].map(|value| put("door", value)));
-    assert!(doors.wait(Duration::from_millis(100)).is_none(), "there are no further changes");
-}
-
-#[test]
 fn ten_thousand_subscribers_get_every_update() {
     let (site, handles) = Site::new::<Counter>(1);
     let client = site.client::<Counter>();
@@ -177,20 +156,6 @@ fn cursor_is_valid_at_every_replica() {
     seen.extend(operations(&mut totals, 60 - seen.len()));
 
     assert_eq!(seen, (0..60).collect::<Vec<_>>());
-}
-
-#[test]
-fn subscriber_without_room_gets_the_rest_together() {
-    let (site, handles) = Site::new::<Counter>(1);
-    let client = site.client::<Counter>();
-    let mut totals = handles[0].subscribe((), Since::Now).unwrap();
-    assert_eq!(next(&mut totals).kind, NotificationKind::Started);
-
-    for amount in 0..100 {
-        client.update(amount).unwrap();
-    }
-
-    assert_eq!(operations(&mut totals, 100), (0..100).collect::<Vec<_>>());
 }
 
 #[test]

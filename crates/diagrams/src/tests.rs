@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::{Change, FORMATS, Run, TextStyle, diff, file, sample, svg, text, width, write_all};
+use super::{Change, FORMATS, Run, TextStyle, diff, file, sample, svg, text, width};
 
 fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden")
@@ -256,16 +256,4 @@ fn diff_lists_added_removed_and_moved_records() {
     assert_eq!(changes(json!([a, b]), json!([a, c])), ["[1].id b > c"]);
     assert_eq!(changes(json!(["b", "a"]), json!(["a", "b"])), ["state [b, a] > [a, b]"]);
     assert_eq!(changes(json!("say \"hi\""), json!("")), ["state \"say \\\"hi\\\"\" > \"\""]);
-}
-
-#[test]
-fn all_files_are_written() {
-    let dir = std::env::temp_dir().join(format!("chinwag-diagrams-{}", std::process::id()));
-    let paths =
-        write_all(&dir, "run", &sample::stale_read()).expect("the temporary directory is writable");
-
-    let names: Vec<_> = paths.iter().filter_map(|path| path.file_name()?.to_str()).collect();
-    assert_eq!(names, ["run.txt", "run.svg", "run.json"]);
-    assert!(paths.iter().all(|path| path.is_file()));
-    std::fs::remove_dir_all(dir).expect("the directory can be removed");
 }

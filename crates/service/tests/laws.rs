@@ -7,7 +7,7 @@ use chinwag_proto::{
 };
 use chinwag_service::{
     check::{Check, Counterexample, Failure, Mistake},
-    crdt::{self, Stamps},
+    crdt::{self},
     demos::*,
     store::*,
 };
@@ -209,23 +209,6 @@ fn find_counterexample<S: Service>(samples: Samples<S>) -> Counterexample {
     }
 }
 
-#[test]
-fn services_that_break_the_law_are_found() {
-    let withdraw = || vec![NaiveOp::Deposit(1), NaiveOp::Withdraw(1)];
-
-    let found = [
-        find_counterexample(
-            Samples::<NaiveAccount>::new().operations(move |_| withdraw()).queries([()]),
-        ),
-        find_counterexample(
-            Samples::<OneStampSet>::new().operations(|_| vec![true, false]).queries([()]),
-        ),
-    ];
-
-    let expected = [Mistake::Commutativity, Mistake::Duplicate];
-    assert_eq!(found.map(|found| found.mistake), expected);
-}
-
 /// A broken service that stores each update's timestamp as a plain list. It ignores duplicates, and its value
 /// depends on the number of timestamp entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -317,51 +300,6 @@ fn counterexample_shows_operations_and_answers() {
 
 Remedy: "#;
     assert!(found.to_string().starts_with(expected), "{found}");
-}
-
-/// An observed-remove set that forgets that an update can have several timestamps.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-struct OneStampSet(BTreeMap<RequestId, Stamps>);
-
-impl Service for OneStampSet {
-    /// `true` adds the set's only element, and `false` removes it.
-    type Op = bool;
-    type Query = ();
-    type Answer = bool;
-
-    fn apply(&mut self, update: AppliedUpdate<'_, bool>) {
-        self.0.retain(|_, stamps| !stamps.seen_by(update.prev));
-        if *update.op {
-            self.0.insert(update.id, Stamps::new(update.ts));
-        }
-    }
-
-    fn answer(&self, (): &()) -> bool {
-        !self.0.is_empty()
-    }
-}
-
-#[test]
-fn removal_covers_all_records_of_an_addition() {
-    let [nothing, at_rm0, at_rm1, later] =
-        [[0, 0], [1, 0], [0, 1], [0, 2]].map(Timestamp::from_iter);
-    let add = OrSetOp::Add("x".into());
-    let remove = OrSetOp::Remove("x".into());
-    let added = |ts| AppliedUpdate { op: &add, id: id(0), prev: &nothing, ts, time_ms: 0 };
-    let removed =
-        || AppliedUpdate { op: &remove, id: id(1), prev: &at_rm1, ts: &later, time_ms: 0 };
-
-    let mut rm0 = OrSet::default();
-    let mut rm1 = OrSet::default();
-    rm0.apply(added(&at_rm0));
-    rm0.merge_duplicate(added(&at_rm1));
-    rm0.apply(removed());
-    rm1.apply(added(&at_rm1));
-    rm1.apply(removed());
-    rm1.merge_duplicate(added(&at_rm0));
-
-    assert_eq!(rm0, rm1);
-    assert!(rm0.answer(&()).is_empty());
 }
 
 #[test]

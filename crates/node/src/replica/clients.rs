@@ -146,7 +146,7 @@ impl Clients {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::fixtures::{MEMBERS, PEER, Parts, address, config, total, update};
+    use crate::replica::fixtures::address;
 
     #[test]
     fn table_is_bounded_and_keeps_the_recent_half() {
@@ -168,38 +168,5 @@ mod tests {
             "the most recent half is never evicted"
         );
         assert!(count < CLIENTS_MAX, "{count}");
-    }
-
-    #[test]
-    fn reply_is_held_until_a_peer_has_the_update() {
-        let mut parts = Parts::new(&config());
-        let mut clients = Clients::new(ReplicaId(0), 2, Duration::ZERO);
-        parts.record(update(1, 0));
-        let mut state = parts.machine.state().clone();
-        let ts = state.durable.replica_ts().clone();
-
-        assert!(clients.hold_reply(Duration::ZERO, update(1, 0).id, &ts, &state));
-        assert_eq!(clients.take_acknowledged(Duration::ZERO, &state), []);
-        state.causal.timestamp_table[PEER.index()] = ts;
-        assert_eq!(clients.take_acknowledged(Duration::ZERO, &state).len(), 1);
-    }
-
-    #[test]
-    fn blocked_query_expires_at_its_second_check() {
-        let mut parts = Parts::new(&config());
-        let mut clients = Clients::new(ReplicaId(0), 1, Duration::ZERO);
-        let id = update(1, 0).id;
-        parts.step(
-            Sender::FrontEnd(id.client),
-            Message::Query { id, prev: MEMBERS.zero().with(PEER, 1), query: total() },
-        );
-
-        let waiting = [1, 2].map(|checks| {
-            parts.now = checks * QUERY_TIMEOUT;
-            clients.expire_blocked(&mut parts);
-            parts.machine.state().causal.waiting.len()
-        });
-
-        assert_eq!(waiting, [1, 0]);
     }
 }

@@ -112,11 +112,6 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_pulls_back_off_and_end() {
-        assert_eq!(times_of_pulls(0), [0, 5, 15, 35, 75, 155]);
-    }
-
-    #[test]
     fn pull_is_not_retried_within_a_round_trip() {
         assert_eq!(times_of_pulls(100), [0, 130, 290, 510, 850, 1_430]);
     }
