@@ -107,6 +107,7 @@ pub enum Event<S: Service> {
 /// The runtime must follow one law: **everything in `journal` is durable before any message in `sends`
 /// leaves.** A replica can then never forget anything that it has told others.
 #[derive(Debug, PartialEq)]
+#[derive_where(Default)]
 pub struct Effects<S: Service> {
     /// Changes to the replica's durable state, in order.
     pub journal: Vec<Change<S>>,
@@ -121,19 +122,6 @@ pub struct Effects<S: Service> {
     pub cancel_timers: Vec<Timer>,
     /// Information for the program or the operator.
     pub events: Vec<Event<S>>,
-}
-
-impl<S: Service> Default for Effects<S> {
-    fn default() -> Self {
-        Self {
-            journal: Vec::new(),
-            processed: Vec::new(),
-            sends: Vec::new(),
-            start_timers: Vec::new(),
-            cancel_timers: Vec::new(),
-            events: Vec::new(),
-        }
-    }
 }
 
 impl<S: Service> Effects<S> {

@@ -65,6 +65,7 @@ impl<S> Hashable for S where
 /// Store and compare timestamps whole. A new member can add an entry to later timestamps, and after a restore
 /// into a smaller cluster, the index of an entry need not match the number of a replica.
 #[derive(Debug)]
+#[derive_where(Clone, Copy)]
 pub struct AppliedUpdate<'a, Op> {
     /// The operation that the client sent.
     pub op: &'a Op,
@@ -94,13 +95,6 @@ impl<'a, Op> AppliedUpdate<'a, Op> {
 }
 
 // Derived implementations would require `Op: Copy`.
-impl<Op> Clone for AppliedUpdate<'_, Op> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<Op> Copy for AppliedUpdate<'_, Op> {}
 
 /// The order in which replicas apply an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

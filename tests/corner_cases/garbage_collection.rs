@@ -158,14 +158,8 @@ fn identifier_stays_while_a_record_of_it_is_blocked() {
         let serial = |number| Serial { incarnation: 0, number };
         let id = RequestId { client: ClientId(0), serial: serial(number) };
         let acknowledged = serial(acknowledged);
-        let update = Update {
-            id,
-            period: 0,
-            acknowledged,
-            prev: prev.clone(),
-            op: format!("{number}"),
-            time_ms: 0,
-        };
+        let op = format!("{number}");
+        let update = Update::new(op, prev.clone(), id, acknowledged, Default::default());
         Arc::new(LogRecord::new(rm(origin), prev.with(rm(origin), seq), update))
     };
 
@@ -223,14 +217,8 @@ fn add(
     let seq = replica.count_of(rm(origin)) + 1;
     let id = RequestId { client: ClientId(client), serial: Serial { incarnation: 0, number } };
     let ts = prev.with(rm(origin), seq);
-    let update = Update {
-        id,
-        period: 0,
-        acknowledged: id.serial,
-        prev,
-        op: 10 * client + number,
-        time_ms: 0,
-    };
+    let op = 10 * client + number;
+    let update = Update::new(op, prev, id, id.serial, Default::default());
 
     let records = vec![Arc::new(LogRecord::new(rm(origin), ts, update))];
     let replica_ts = replica.replica_ts().with(rm(origin), seq);

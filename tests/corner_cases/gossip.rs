@@ -138,14 +138,7 @@ fn pair_with_backlog(count: usize) -> ([ReplicaNode; 2], [ReplicaState<Transcrip
 
     for n in 0..count as u64 {
         let id = RequestId { client: ClientId(n), serial: Serial::default() };
-        let update = Update {
-            id,
-            period: 0,
-            acknowledged: id.serial,
-            prev: ts([0, 0]),
-            op: String::new(),
-            time_ms: 0,
-        };
+        let update = Update::new(String::new(), ts([0, 0]), id, id.serial, Default::default());
         nodes[0].on_update(&mut states[0], update, &mut Effects::default());
     }
     (nodes, states)

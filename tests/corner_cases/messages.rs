@@ -13,14 +13,8 @@ fn id(number: u64) -> RequestId {
 
 fn update(number: u64, acknowledged: u64, prev: [u64; 2], op: &str) -> Update<Transcript> {
     let acknowledged = id(acknowledged).serial;
-    Update {
-        id: id(number),
-        period: 0,
-        acknowledged,
-        prev: prev.into_iter().collect(),
-        op: op.into(),
-        time_ms: 0,
-    }
+    let prev = prev.into_iter().collect();
+    Update::new(op.into(), prev, id(number), acknowledged, Default::default())
 }
 
 fn record(origin: u16, at: [u64; 2], update: Update<Transcript>) -> Arc<LogRecord<Transcript>> {

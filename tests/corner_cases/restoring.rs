@@ -41,14 +41,8 @@ pub fn restored<S: Service>(saved: &DurableState<S>, founders: u16) -> ReplicaSt
 fn update<S: Service>(client: u64, prev: Timestamp, op: S::Op) -> Update<S> {
     let client = ClientId(client);
     let serial = Serial { incarnation: 0, number: 0 };
-    Update {
-        id: RequestId { client, serial },
-        period: 0,
-        acknowledged: serial,
-        prev,
-        op,
-        time_ms: 0,
-    }
+    let id = RequestId { client, serial };
+    Update::new(op, prev, id, serial, Default::default())
 }
 
 /// Sends an update to rm0, and returns the timestamp of the reply.

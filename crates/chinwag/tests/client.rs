@@ -8,7 +8,7 @@ use chinwag::{
     blocking, services::Counter, subscription::Since,
 };
 use chinwag_node::{
-    client::{IdempotencyKey, MissingUpdates},
+    client::{IdempotencyKey, MissingUpdates, Operation},
     config::ClientConfig,
     protocol::{ErasedOp, ServiceVTable},
     replica::{Counters, Host, HostConfig, Input},

@@ -6,13 +6,13 @@ mod socket;
 mod space;
 
 use crate::common::hosts::{self, MS, address, open, request};
-use chinwag::{ReplicaId, Timestamp, services::Counter};
+use chinwag::{ReplicaId, Timestamp};
 use chinwag_node::{
-    protocol::{ErasedQuery, Message},
+    protocol::Message,
     replica::{Host, HostConfig, HostError, Input, Output},
-    storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, StorageError},
+    storage::{FaultyDisk, FileStorage, MemoryStorage, StorageError},
     transport::Address,
-    wire::{ClusterId, Codec, Packet},
+    wire::{Codec, Packet},
 };
 use chinwag_proto::{
     Sender,
@@ -32,16 +32,9 @@ fn config(id: u16) -> HostConfig {
     hosts::config(id, MEMBERSHIP)
 }
 
-fn identity() -> Identity {
-    let cluster = "test".into();
-    let service = "counter".into();
-    let cluster_id = ClusterId(7);
-    let replica = ReplicaId(0);
-    Identity { cluster, service, cluster_id, replica, types: Default::default() }
-}
-
 fn on_disk() -> Host {
-    let storage = FileStorage::open_on(FaultyDisk::default(), &identity(), Some(1)).unwrap();
+    let storage =
+        FileStorage::open_on(FaultyDisk::default(), &hosts::identity(0), Some(1)).unwrap();
     let mut host = open(config(0), storage.with_extent(4_096), Duration::ZERO);
     // Discard the messages that the host sends to its peers at startup.
     host.handle(Duration::ZERO, Input::Tick).unwrap();
@@ -51,7 +44,7 @@ fn on_disk() -> Host {
 /// Returns the replica timestamp that rm0 would recover if the power failed now.
 fn durable(host: &mut Host) -> Timestamp {
     let disk = host.storage_mut::<OnDisk>().disk().lose_power(8, || false);
-    let storage = FileStorage::open_on(disk, &identity(), None).unwrap();
+    let storage = FileStorage::open_on(disk, &hosts::identity(0), None).unwrap();
     open(config(0), storage, Duration::ZERO).state().durable.replica_ts().clone()
 }
 
@@ -60,13 +53,7 @@ fn update(number: u64) -> Vec<u8> {
 }
 
 fn query(number: u64) -> Vec<u8> {
-    let id = request(number);
-    let packet = Packet::Message(Message::Query {
-        id,
-        prev: MEMBERSHIP.zero(),
-        query: ErasedQuery::new::<Counter>(()),
-    });
-    codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
+    hosts::query(MEMBERSHIP, request(number), MEMBERSHIP.zero())
 }
 
 fn send(
@@ -138,17 +125,7 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
     let sent = send(&mut host, MS, &update(1)).unwrap();
     assert!(!sent.iter().any(|(_, packet)| is_reply(packet)), "no peer has the update");
 
-    let replica_ts = Timestamp::from_iter([1, 0]);
-    let log = Vec::new();
-    let table = Vec::new();
-    let gossip = chinwag_proto::Gossip {
-        log,
-        ts: replica_ts,
-        complete: true,
-        asks: false,
-        table,
-        configuration: Default::default(),
-    };
+    let gossip = chinwag_proto::Gossip::new(Vec::new(), Timestamp::from_iter([1, 0]));
     let packet = Packet::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(1)), &packet).unwrap();
 

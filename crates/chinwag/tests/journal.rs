@@ -5,19 +5,15 @@
 //! as its votes in consensus. The *remains* are whatever can still be read from a corrupted directory.
 
 use crate::common::hosts::{self, address};
-use chinwag::{ReplicaId, RequestId, Timestamp};
+use chinwag::ReplicaId;
 use chinwag_node::{
     replica::{Host, Input},
     storage::{
         Disk, FaultyDisk, FileStorage, Identity, MemoryStorage, SavedState, Storage, StorageError,
         with_checksum, without_checksum,
     },
-    wire::ClusterId,
 };
-use chinwag_proto::{
-    causal::{ClientId, Serial},
-    membership::Membership,
-};
+use chinwag_proto::membership::Membership;
 use chinwag_runtime::disk::{self, DirectoryDisk, DirectoryStorage};
 use std::{fs, path::Path, time::Duration};
 
@@ -33,15 +29,7 @@ const FRAME_OVERHEAD: usize = 24;
 const FIRST_FRAME: usize = HEADER_BYTES;
 
 pub fn identity() -> Identity {
-    let cluster = "test".into();
-    let service = "counter".into();
-    Identity {
-        cluster,
-        service,
-        cluster_id: ClusterId(7),
-        replica: ReplicaId(1),
-        types: Default::default(),
-    }
+    hosts::identity(1)
 }
 
 fn open(directory: &Path) -> Result<(DirectoryStorage, SavedState), StorageError> {
@@ -370,20 +358,11 @@ fn open_host(id: u16, storage: impl Storage + Send + 'static) -> Host {
     host
 }
 
-fn update(number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
-    update_of(ClientId(number % 3), number, prev, amount)
-}
-
-fn update_of(client: ClientId, number: u64, prev: Timestamp, amount: i64) -> Vec<u8> {
-    let id = RequestId { client, serial: Serial { incarnation: 0, number } };
-    hosts::update(MEMBERSHIP, id, prev, amount)
-}
-
 #[test]
 fn replies_wait_for_the_common_append() {
     let mut host = open_host(0, MemoryStorage::default());
     for number in 1..=5 {
-        let bytes = update(number, MEMBERSHIP.zero(), 1);
+        let bytes = hosts::update(MEMBERSHIP, hosts::request(number), MEMBERSHIP.zero(), 1);
         host.handle_input(
             Duration::ZERO,
             Input::Message { from: address(9).into(), bytes: &bytes },

@@ -160,14 +160,9 @@ fn send<S: Service>(host: &mut Host, number: u64, op: S::Op) {
     let client = ClientId(5);
     let serial = Serial { incarnation: 0, number };
     let id = RequestId { client, serial };
-    let update = Update {
-        id,
-        period: 0,
-        acknowledged: serial,
-        prev: Membership::new(1).zero(),
-        op: ErasedOp::new::<S>(op),
-        time_ms: 0,
-    };
+    let op = ErasedOp::new::<S>(op);
+    let prev = Membership::new(1).zero();
+    let update = Update::new(op, prev, id, serial, Default::default());
 
     let packet = Packet::Message(Message::Update(update));
     let bytes = codec_of::<S>().encode(Sender::FrontEnd(client), &packet).unwrap();
@@ -280,14 +275,9 @@ fn interrupted_migration_is_repeated() {
 fn earlier_version_with_other_types_is_refused() {
     let id = crate::common::hosts::request(1);
     let op = variants_sorted::Op::Check(7);
-    let update = Update {
-        period: 0,
-        time_ms: 0,
-        id,
-        acknowledged: id.serial,
-        prev: Membership::new(1).zero(),
-        op: ErasedOp::new::<variants_sorted::List>(op),
-    };
+    let op = ErasedOp::new::<variants_sorted::List>(op);
+    let prev = Membership::new(1).zero();
+    let update = Update::new(op, prev, id, id.serial, Default::default());
     let bytes = codec_of::<variants_sorted::List>()
         .with_types()
         .encode(Sender::FrontEnd(id.client), &Packet::Message(Message::Update(update)));

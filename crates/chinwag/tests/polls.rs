@@ -13,7 +13,7 @@ use chinwag_proto::{
     membership::Membership,
     service::{Service, ServiceTypes},
 };
-use chinwag_service::{ demos::Counter};
+use chinwag_service::demos::Counter;
 use std::time::Duration;
 
 const MEMBERSHIP: Membership = Membership::new(1);

@@ -1,7 +1,7 @@
 //! Tests `chinwag verify` and `chinwag dump` on intact and damaged data directories, and a replica on a real
 //! disk that fills up.
 
-use crate::common::processes;
+use crate::common::{hosts, processes};
 use chinwag_node::{
     protocol::{ErasedOp, Message, ServiceVTable, Update},
     replica::{Host, HostConfig, Input, SPACE_RETRY_INTERVAL},
@@ -10,9 +10,8 @@ use chinwag_node::{
 };
 use chinwag_proto::{
     Refusal, Sender,
-    causal::{ClientId, ReplicaId, RequestId, Serial},
+    causal::{ClientId, RequestId, Serial},
     membership::Membership,
-    node::ReplicaNode,
 };
 use chinwag_runtime::disk::{self, DirectoryDisk};
 use chinwag_service::demos::Counter;
@@ -27,8 +26,6 @@ use std::{
 const MEMBERSHIP: Membership = Membership::new(1);
 const HEADER: usize = 36;
 
-type DiskHost = Host;
-
 fn codec() -> Codec {
     Codec::new(
         ClusterId::new("test", "counter"),
@@ -37,37 +34,20 @@ fn codec() -> Codec {
     )
 }
 
-fn open(directory: &Path, init: bool) -> DiskHost {
-    let cluster = "test".into();
-    let service = "counter".into();
-    let replica = ReplicaId(0);
-    let identity = Identity {
-        cluster,
-        service,
-        cluster_id: codec().cluster,
-        replica,
-        types: Default::default(),
-    };
-    let config = HostConfig {
-        grace: Duration::ZERO,
-        ..HostConfig::new(ReplicaNode::new(ReplicaId(0), MEMBERSHIP), codec())
-    };
+fn open(directory: &Path, init: bool) -> Host {
+    let identity = Identity { cluster_id: codec().cluster, ..hosts::identity(0) };
+    let config = HostConfig { codec: codec(), ..hosts::config(0, MEMBERSHIP) };
+
     let storage = disk::open_storage(directory, &identity, init).unwrap();
     Host::open(config, storage, (), Duration::ZERO).unwrap()
 }
 
-fn add(host: &mut DiskHost, now: Duration, number: u64) -> Message {
+fn add(host: &mut Host, now: Duration, number: u64) -> Message {
     let client = ClientId(5);
     let serial = Serial { incarnation: 0, number };
     let id = RequestId { client, serial };
-    let update = Update {
-        id,
-        period: 0,
-        acknowledged: serial,
-        prev: MEMBERSHIP.zero(),
-        op: ErasedOp::new::<Counter>(7),
-        time_ms: 0,
-    };
+    let op = ErasedOp::new::<Counter>(7);
+    let update = Update::new(op, MEMBERSHIP.zero(), id, serial, Default::default());
 
     let packet = Packet::Message(Message::Update(update));
     let bytes = codec().encode(Sender::FrontEnd(client), &packet).unwrap();

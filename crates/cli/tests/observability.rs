@@ -1,21 +1,19 @@
 //! Tests that metrics count the right events, that the monitoring pages show them, and that idle HTTP
 //! connections are closed.
 
-use crate::common::openmetrics;
+use crate::common::{
+    hosts::{self, address},
+    openmetrics,
+};
 use chinwag_node::{
     config::Config,
-    protocol::{ErasedOp, ErasedQuery, Message, ServiceVTable, Update},
+    protocol::Message,
     replica::{Host, HostConfig, Input},
-    storage::{FaultyDisk, FileStorage, Identity, MemoryStorage, Storage},
+    storage::{FaultyDisk, FileStorage, MemoryStorage, Storage},
     transport::{Address, Clock, Transport},
-    wire::{ClusterId, Codec, Packet, PeerReport},
+    wire::{Codec, Packet, PeerReport},
 };
-use chinwag_proto::{
-    Sender,
-    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
-    membership::Membership,
-    node::ReplicaNode,
-};
+use chinwag_proto::{Sender, causal::ReplicaId, membership::Membership};
 use chinwag_runtime::{
     http::pages::{
         BODY_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEADERS_MAX, TRANSFER_TIMEOUT,
@@ -29,7 +27,6 @@ use chinwag_runtime::{
     },
     tls::KeyRing,
 };
-use chinwag_service::demos::Counter;
 use std::{
     collections::BTreeMap,
     io::{Read, Write},
@@ -61,11 +58,7 @@ struct Bench {
 }
 
 fn codec() -> Codec {
-    Codec::new(ClusterId(7), MEMBERSHIP, ServiceVTable::for_service::<Counter>())
-}
-
-fn address(id: u16) -> SocketAddr {
-    ([127, 0, 0, 1], 1_000 + id).into()
+    hosts::codec(MEMBERSHIP)
 }
 
 impl Bench {
@@ -77,11 +70,7 @@ impl Bench {
         let watch = Telemetry::new(me, clock.clone(), metrics.clone(), Arc::clone(&health));
         let storage = TimedStorage::new(storage, clock.clone(), &metrics);
 
-        let config = HostConfig {
-            gossip_interval: SECOND / 10,
-            grace,
-            ..HostConfig::new(ReplicaNode::new(me, MEMBERSHIP), codec())
-        };
+        let config = HostConfig { grace, ..hosts::config(id, MEMBERSHIP) };
         let mut host = Host::open(config, storage, watch, clock.now()).unwrap();
         for peer in MEMBERSHIP.members() {
             host.set_peer(peer, address(peer.0));
@@ -137,39 +126,16 @@ impl Bench {
     }
 }
 
-fn id(number: u64) -> RequestId {
-    RequestId { client: ClientId(number), serial: Serial { incarnation: 0, number } }
-}
-
 fn update(number: u64) -> Vec<u8> {
-    let id = id(number);
-    let acknowledged = id.serial;
-    let update = Update {
-        id,
-        period: 0,
-        acknowledged,
-        prev: MEMBERSHIP.zero(),
-        op: ErasedOp::new::<Counter>(1),
-        time_ms: 0,
-    };
-    let packet = Packet::Message(Message::Update(update));
-    codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
+    hosts::update(MEMBERSHIP, hosts::request(number), MEMBERSHIP.zero(), 1)
 }
 
 fn query(number: u64, prev: &[u64]) -> Vec<u8> {
-    let id = id(number);
-    let prev = prev.iter().copied().collect::<Timestamp>();
-    let packet =
-        Packet::Message(Message::Query { id, prev, query: ErasedQuery::new::<Counter>(()) });
-    codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
+    hosts::query(MEMBERSHIP, hosts::request(number), prev.iter().copied().collect())
 }
 
 fn on_disk() -> Bench {
-    let cluster = "test".into();
-    let service = "counter".into();
-    let cluster_id = ClusterId(7);
-    let replica = ReplicaId(0);
-    let identity = Identity { cluster, service, cluster_id, replica, types: Default::default() };
+    let identity = hosts::identity(0);
     let storage = FileStorage::open_on(FaultyDisk::default(), &identity, Some(1)).unwrap();
     Bench::new(0, storage.with_extent(4_096), Duration::ZERO)
 }

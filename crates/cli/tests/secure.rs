@@ -5,7 +5,7 @@ use crate::common::processes::{Cluster, TIMEOUT, chinwag, config, connect, text,
 use chinwag_node::{client::ClientError, config::Config, transport::KeyRole, wire::Status};
 use chinwag_proto::{Refusal, causal::ReplicaId};
 use chinwag_runtime::{client::blocking::Client, net};
-use chinwag_service::{ demos::Counter};
+use chinwag_service::demos::Counter;
 use rustix::process::Signal;
 use std::{
     fs,

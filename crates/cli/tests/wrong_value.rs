@@ -46,14 +46,8 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
         let mut host = Host::open(alone, storage, (), Duration::ZERO).unwrap();
 
         let id = RequestId { client: ClientId(1), serial: Serial::default() };
-        let update = Update {
-            id,
-            period: 0,
-            acknowledged: id.serial,
-            prev: Timestamp::zero(3),
-            op: ErasedOp::new::<Counter>(op),
-            time_ms: 0,
-        };
+        let op = ErasedOp::new::<Counter>(op);
+        let update = Update::new(op, Timestamp::zero(3), id, id.serial, Default::default());
 
         let packet = Packet::Message(Message::Update(update));
         let bytes = &config

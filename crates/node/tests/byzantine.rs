@@ -45,14 +45,8 @@ fn update(client: u64, number: u64, prev: [u64; 2]) -> (Sender, Message) {
     let client = ClientId(client);
     let id = RequestId { client, serial: Serial { incarnation: 0, number } };
     let prev = Timestamp::from_iter(prev);
-    let update = Update {
-        id,
-        period: 0,
-        acknowledged: Serial::default(),
-        prev,
-        op: ErasedOp::new::<Counter>(1),
-        time_ms: 0,
-    };
+    let op = ErasedOp::new::<Counter>(1);
+    let update = Update::new(op, prev, id, Serial::default(), Default::default());
     (Sender::FrontEnd(client), Message::Update(update))
 }
 

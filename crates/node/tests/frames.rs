@@ -1,22 +1,13 @@
 //! Tests the size limit of a journal frame. This is not among the journal's unit tests, because they use a
 //! counting allocator that would really write all 4 GiB.
 
-use chinwag_node::{
-    storage::{FRAME_BYTES_MAX, FaultyDisk, FileStorage, Identity, Storage, StorageError},
-    wire::ClusterId,
-};
-use chinwag_proto::causal::ReplicaId;
+use crate::common::hosts;
+use chinwag_node::storage::{FRAME_BYTES_MAX, FaultyDisk, FileStorage, Storage, StorageError};
 
 /// The huge buffer costs no memory, because the operating system maps zeroed pages lazily.
 #[test]
 fn frame_of_four_gibibytes_is_refused_without_loss() {
-    let identity = Identity {
-        cluster: "test".into(),
-        service: "counter".into(),
-        cluster_id: ClusterId(7),
-        replica: ReplicaId(1),
-        types: Default::default(),
-    };
+    let identity = hosts::identity(1);
     let mut disk = FaultyDisk::default();
     let mut storage = FileStorage::open_on(&mut disk, &identity, Some(9)).unwrap();
     storage.load().unwrap();

@@ -34,14 +34,7 @@ impl<S: Service> Leader<S> {
     }
 
     fn update(&mut self, id: RequestId, op: S::Op) {
-        let update = Update {
-            id,
-            period: 0,
-            acknowledged: id.serial,
-            prev: MEMBERSHIP.zero(),
-            op,
-            time_ms: 0,
-        };
+        let update = Update::new(op, MEMBERSHIP.zero(), id, id.serial, Default::default());
         self.step(Input::Message(Sender::FrontEnd(id.client), Message::Update(update)));
     }
 

@@ -3,7 +3,7 @@
 
 use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address, codec, config, open, request};
 use chinwag_node::{
-    protocol::{ErasedQuery, Message},
+    protocol::Message,
     replica::{
         Counters, DropReason, Host, Input, Output, PULLS_MAX, QUIET_GOSSIP_INTERVAL,
         READ_REPLICAS_MAX, WINDOW_BYTES_MIN,
@@ -18,7 +18,6 @@ use chinwag_proto::{
     membership::{Membership, ReadReplicaProgress},
     node::{BACKLOG_RECORDS_MIN, STEP_RECORDS_MAX},
 };
-use chinwag_service::demos::Counter;
 use std::time::Duration;
 
 const MEMBERSHIP: Membership = Membership::new(2);
@@ -237,11 +236,7 @@ fn query(host: &mut Host, now: Duration, number: u64, depends_on: u64) -> Messag
 }
 
 fn query_beyond(host: &mut Host, now: Duration, number: u64, depends_on: [u64; 2]) -> Output {
-    let id = request(number);
-    let prev = depends_on.into_iter().collect();
-    let packet =
-        Packet::Message(Message::Query { id, prev, query: ErasedQuery::new::<Counter>(()) });
-    let bytes = codec(MEMBERSHIP).encode(Sender::FrontEnd(id.client), &packet).unwrap();
+    let bytes = hosts::query(MEMBERSHIP, request(number), depends_on.into_iter().collect());
     host.handle(now, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap()
 }
 

@@ -48,14 +48,8 @@ impl Service for Blanks {
 /// Sends the first update of the client with this number.
 fn send(host: &mut Host, client: u64, op: (u64, u32)) {
     let id = hosts::request(client);
-    let update = Update {
-        id,
-        period: 0,
-        acknowledged: id.serial,
-        prev: MEMBERSHIP.zero(),
-        op: ErasedOp::new::<Blanks>(op),
-        time_ms: 0,
-    };
+    let op = ErasedOp::new::<Blanks>(op);
+    let update = Update::new(op, MEMBERSHIP.zero(), id, id.serial, Default::default());
 
     let packet = Packet::Message(Message::Update(update));
     let bytes = hosts::codec_for::<Blanks>(MEMBERSHIP)

@@ -116,14 +116,8 @@ fn records_with_lengths(lengths: &[usize]) -> Vec<Arc<LogRecord>> {
         let op = StoreOp::Put { key: "k".into(), value: "v".repeat(*length) };
         let serial = Serial { incarnation: 0, number: seq };
         let id = RequestId { client: ClientId(7), serial };
-        let update = Update {
-            id,
-            period: 0,
-            acknowledged: serial,
-            prev: MEMBERSHIP.zero(),
-            op: ErasedOp::new::<Store>(op),
-            time_ms: 0,
-        };
+        let op = ErasedOp::new::<Store>(op);
+        let update = Update::new(op, MEMBERSHIP.zero(), id, serial, Default::default());
         let origin = ReplicaId(0);
         Arc::new(LogRecord::new(origin, update.prev.with(origin, seq), update))
     };
@@ -585,14 +579,7 @@ fn update() -> Update {
 }
 
 fn empty_gossip() -> Gossip {
-    Gossip {
-        log: Vec::new(),
-        ts: MEMBERSHIP.zero(),
-        complete: true,
-        asks: false,
-        table: Vec::new(),
-        configuration: Default::default(),
-    }
+    Gossip::new(Vec::new(), MEMBERSHIP.zero())
 }
 
 /// Returns the packets that have both the identifier of a request and a timestamp.

@@ -26,14 +26,8 @@ fn cluster() -> SharedCluster<Counter> {
 /// Returns an update that adds 1,000, and depends on the first `count` updates of rm0.
 fn after_rm0(client: u64, count: u64) -> Update<Counter> {
     let id = RequestId { client: ClientId(1_000 + client), serial: Serial::default() };
-    Update {
-        id,
-        period: 0,
-        acknowledged: id.serial,
-        prev: Timestamp::from_iter([count, 0, 0, 0]),
-        op: 1_000,
-        time_ms: 0,
-    }
+    let prev = Timestamp::from_iter([count, 0, 0, 0]);
+    Update::new(1_000, prev, id, id.serial, Default::default())
 }
 
 /// Adds 1 at rm1, 300 times.

@@ -52,14 +52,8 @@ fn query(client: ClientId, number: u64) -> Input<Counter> {
 
 fn update(client: ClientId, number: u64) -> Input<Counter> {
     let acknowledged = Serial::default();
-    let update = Update {
-        id: id(client, number),
-        period: 0,
-        acknowledged,
-        prev: missing_dependency(),
-        op: 1,
-        time_ms: 0,
-    };
+    let prev = missing_dependency();
+    let update = Update::new(1, prev, id(client, number), acknowledged, Default::default());
     Input::Message(Sender::FrontEnd(client), Message::Update(update))
 }
 

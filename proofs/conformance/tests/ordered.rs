@@ -223,14 +223,7 @@ fn start<'a>(oracle: &'a Oracle, replicas: u16, variant: Variant) -> Cluster<'a>
     let membership = Membership::new(replicas);
     let client = |number: usize| {
         let id = RequestId { client: ClientId(number as u64), serial: Serial::default() };
-        let update = Update {
-            id,
-            period: 0,
-            acknowledged: id.serial,
-            prev: membership.zero(),
-            op: 0,
-            time_ms: 0,
-        };
+        let update = Update::new(0, membership.zero(), id, id.serial, Default::default());
         Client { update, seen: membership.zero() }
     };
 

@@ -3,6 +3,7 @@
 //! A removed row leaves a tombstone until the next checkpoint and compaction. Without this cache, every scan
 //! would step over all of those tombstones again.
 
+use derive_where::derive_where;
 use std::{
     collections::BTreeMap,
     ops::Bound,
@@ -14,6 +15,7 @@ const EMPTY_RANGES_MAX: usize = 256;
 
 /// Ranges in which an ordered map has no rows. The mutex lets read-only scans add what they discover.
 #[derive(Debug)]
+#[derive_where(Default)]
 pub struct EmptyRanges<K>(Mutex<BTreeMap<K, EmptyRange<K>>>);
 
 /// An empty range, stored in the map under its start key. Invariant: no two ranges overlap.
@@ -104,11 +106,5 @@ impl<K> EmptyRanges<K> {
 impl<K: Clone> Clone for EmptyRanges<K> {
     fn clone(&self) -> Self {
         Self(Mutex::new(self.lock().clone()))
-    }
-}
-
-impl<K> Default for EmptyRanges<K> {
-    fn default() -> Self {
-        Self(Mutex::default())
     }
 }

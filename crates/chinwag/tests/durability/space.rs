@@ -38,14 +38,7 @@ fn fill(host: &mut Host, now: Duration, first: u64) -> u64 {
 /// Delivers gossip of a peer with this replica timestamp and these records.
 fn gossip(host: &mut Host, from: u16, replica_ts: [u64; 2], log: Vec<Arc<LogRecord>>) {
     let ts = Timestamp::from_iter(replica_ts);
-    let gossip = Gossip {
-        log,
-        ts,
-        complete: true,
-        asks: false,
-        table: Vec::new(),
-        configuration: Default::default(),
-    };
+    let gossip = Gossip::new(log, ts);
 
     let packet = Packet::Message(Message::Gossip(gossip));
     let bytes = codec().encode(Sender::Replica(ReplicaId(from)), &packet).unwrap();
@@ -82,14 +75,8 @@ fn gossip_is_taken_although_the_disk_is_full() {
 
     let id = request(9_999);
     let prev = MEMBERSHIP.zero();
-    let update = Update {
-        id,
-        period: 0,
-        acknowledged: id.serial,
-        prev: prev.clone(),
-        op: ErasedOp::new::<Counter>(1),
-        time_ms: 0,
-    };
+    let op = ErasedOp::new::<Counter>(1);
+    let update = Update::new(op, prev.clone(), id, id.serial, Default::default());
     let record = LogRecord::new(ReplicaId(1), prev.with(ReplicaId(1), 1), update);
     gossip(&mut host, 1, [0, 1], vec![Arc::new(record)]);
 

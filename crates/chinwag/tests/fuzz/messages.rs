@@ -182,14 +182,9 @@ fn update(number: u64) -> Update {
     let serial = Serial { incarnation: 1, number };
     let id = RequestId { client: ClientId(77), serial };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(number as usize % 9) };
-    Update {
-        id,
-        period: 0,
-        acknowledged: serial,
-        prev: Timestamp::from_iter([0, 600, 1]),
-        op: ErasedOp::new::<Store>(op),
-        time_ms: 0,
-    }
+    let op = ErasedOp::new::<Store>(op);
+    let prev = Timestamp::from_iter([0, 600, 1]);
+    Update::new(op, prev, id, serial, Default::default())
 }
 
 /// Returns gossip with this many records of rm0, and optionally with a timestamp table.

@@ -71,14 +71,8 @@ fn decodes<S: Service>(bytes: &[u8]) -> bool {
 fn long_update() -> Vec<u8> {
     let id = RequestId { client: ClientId(7), serial: Serial::default() };
     let op = StoreOp::Put { key: "door".into(), value: "open".repeat(400) };
-    let update = Update {
-        id,
-        period: 0,
-        acknowledged: id.serial,
-        prev: MEMBERSHIP.zero(),
-        op: ErasedOp::new::<Store>(op),
-        time_ms: 0,
-    };
+    let op = ErasedOp::new::<Store>(op);
+    let update = Update::new(op, MEMBERSHIP.zero(), id, id.serial, Default::default());
     let packet = Packet::Message(Message::Update(update));
     codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }

@@ -3,7 +3,7 @@
 use chinwag_node::{
     client::ClientSetup,
     protocol::ServiceVTable,
-    replica::{Counters, Host, HostConfig},
+    replica::{Host, HostConfig},
     storage::Identity,
     transport::{Address, Link, Transport},
     wire::{ClusterId, Codec, Schema},
@@ -60,7 +60,7 @@ pub struct Cluster {
     stop: Arc<AtomicBool>,
     /// One channel to each replica, through which it learns the addresses of its peers.
     address_senders: Vec<Sender<(ReplicaId, SocketAddr)>>,
-    running: Vec<JoinHandle<Result<Counters, String>>>,
+    running: Vec<JoinHandle<Result<(), String>>>,
 }
 
 impl Cluster {
@@ -185,12 +185,13 @@ impl Cluster {
         }
     }
 
-    /// Stops the cluster. Returns the counters of each replica.
-    pub fn stop(mut self) -> Result<Vec<Counters>, Box<dyn Error>> {
+    /// Stops the cluster. Fails if a replica has failed.
+    pub fn stop(mut self) -> Result<(), Box<dyn Error>> {
         self.stop.store(true, Ordering::Relaxed);
-        let join = |running: JoinHandle<_>| running.join().map_err(|_| "a replica panicked")?;
-        let running = std::mem::take(&mut self.running);
-        running.into_iter().map(|one| Ok(join(one)?)).collect()
+        for running in self.running.drain(..) {
+            running.join().map_err(|_| "a replica panicked")??;
+        }
+        Ok(())
     }
 }
 
@@ -209,15 +210,13 @@ fn serve(
     mut transport: CountingTransport,
     peer_addresses: &Receiver<(ReplicaId, SocketAddr)>,
     stop: &AtomicBool,
-) -> Result<Counters, String> {
+) -> Result<(), String> {
     let clock = SystemClock::default();
-    let counters = Counters::default();
-    let host = Host::open(config, storage, counters, Duration::ZERO);
+    let host = Host::open(config, storage, (), Duration::ZERO);
     let mut host = host.map_err(|error| error.to_string())?;
 
     server::serve(&mut host, &mut transport, &clock, peer_addresses, stop)
-        .map_err(|e| e.to_string())?;
-    Ok(host.observer::<Counters>().clone())
+        .map_err(|e| e.to_string())
 }
 
 /// A transport that counts the messages to peers.

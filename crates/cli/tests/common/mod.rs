@@ -1,6 +1,9 @@
 //! Helpers for all tests of the program.
 
 pub mod history;
+#[allow(dead_code, reason = "the tests of other packages use the rest")]
+#[path = "../../../node/tests/common/hosts.rs"]
+pub mod hosts;
 pub mod namespaces;
 pub mod openmetrics;
 pub mod processes;

@@ -64,14 +64,8 @@ pub fn config() -> HostConfig {
 /// Returns the first update of a client, which depends on this number of the peer's updates.
 pub fn update(client: u64, peer_updates: u64) -> Update {
     let id = RequestId { client: ClientId(client), serial: Serial::default() };
-    Update {
-        id,
-        period: 0,
-        acknowledged: id.serial,
-        prev: MEMBERS.zero().with(PEER, peer_updates),
-        op: add(1),
-        time_ms: 0,
-    }
+    let prev = MEMBERS.zero().with(PEER, peer_updates);
+    Update::new(add(1), prev, id, id.serial, Default::default())
 }
 
 /// Returns the change that logs the peer's update with this number, which depends on all earlier ones.

@@ -337,51 +337,21 @@ impl From<Refusal> for DropReason {
     }
 }
 
-/// An observer that only counts events.
+/// An observer for tests, which counts dropped messages and checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Bytes of a torn last batch that recovery dropped.
-    pub torn_bytes: u64,
     /// Messages dropped, by reason.
     pub dropped: BTreeMap<DropReason, u64>,
-    /// Messages received, by kind.
-    pub received: BTreeMap<&'static str, u64>,
-    /// Messages sent, by kind of the message.
-    pub sent: BTreeMap<&'static str, u64>,
-    /// Batches made durable.
-    pub batches: u64,
-    /// Changes in these batches.
-    pub changes: u64,
-    /// The total size of these batches, in bytes.
-    pub journal_bytes: u64,
     /// Checkpoints taken.
     pub checkpoints: u64,
 }
 
 impl Observer for Counters {
-    fn recovered(&mut self, saved: &SavedState) {
-        self.torn_bytes += saved.torn_bytes;
-    }
-
-    fn received(&mut self, _from: Sender, message: &Message) {
-        *self.received.entry(message.kind()).or_default() += 1;
-    }
-
     fn dropped(&mut self, reason: DropReason) {
         *self.dropped.entry(reason).or_default() += 1;
     }
 
-    fn journalled(&mut self, changes: &[Change], bytes: usize) {
-        self.batches += 1;
-        self.changes += changes.len() as u64;
-        self.journal_bytes += bytes as u64;
-    }
-
     fn checkpointed(&mut self, _bytes: usize) {
         self.checkpoints += 1;
-    }
-
-    fn sent(&mut self, _to: Destination, message: &Message, fragments: usize) {
-        *self.sent.entry(message.kind()).or_default() += fragments as u64;
     }
 }

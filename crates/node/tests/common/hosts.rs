@@ -2,7 +2,7 @@
 //! whole clusters use the simulator instead.
 
 use chinwag_node::{
-    protocol::{DurableState, ErasedOp, Message, ServiceVTable, Update},
+    protocol::{DurableState, ErasedOp, ErasedQuery, Message, ServiceVTable, Update},
     replica::{Counters, Host, HostConfig},
     storage::{
         BackupWriter, Identity, MemoryStorage, SavedState, SnapshotWriter, Storage,
@@ -50,6 +50,17 @@ pub fn config_for<S: Service>(id: u16, membership: Membership) -> HostConfig {
     }
 }
 
+/// Returns the identity of a data directory in a cluster of counters.
+pub fn identity(id: u16) -> Identity {
+    Identity {
+        cluster: "test".into(),
+        service: "counter".into(),
+        cluster_id: ClusterId(7),
+        replica: ReplicaId(id),
+        types: Default::default(),
+    }
+}
+
 /// Starts a host that knows the addresses of its peers.
 pub fn open(config: HostConfig, storage: impl Storage + Send + 'static, now: Duration) -> Host {
     let membership = config.node.membership;
@@ -84,6 +95,13 @@ pub fn update(membership: Membership, id: RequestId, prev: Timestamp, op: i64) -
     let op = ErasedOp::new::<Counter>(op);
     let update = Update { id, period: 0, acknowledged: id.serial, prev, op, time_ms: 0 };
     let packet = Packet::Message(Message::Update(update));
+    codec(membership).encode(Sender::FrontEnd(id.client), &packet).unwrap()
+}
+
+/// Encodes a query for the total of the counter.
+pub fn query(membership: Membership, id: RequestId, prev: Timestamp) -> Vec<u8> {
+    let query = ErasedQuery::new::<Counter>(());
+    let packet = Packet::Message(Message::Query { id, prev, query });
     codec(membership).encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 

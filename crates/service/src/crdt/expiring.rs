@@ -80,6 +80,7 @@ pub(crate) const NEVER_MS: u64 = 1 << 63;
 /// }
 /// ```
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive_where(Default)]
 #[serde(bound = "T: Datum, K: Key + Datum")]
 pub struct Expiring<T: Datum, K: Key + Datum = String> {
     entries: DataTable<K, Register<Timed<T>>>,
@@ -163,12 +164,6 @@ impl<T: Datum, K: Key + Datum> Expiring<T, K> {
             change(register);
             self.deadlines.replace(key, &before, &register.deadlines());
         });
-    }
-}
-
-impl<T: Datum, K: Key + Datum> Default for Expiring<T, K> {
-    fn default() -> Self {
-        Self { entries: DataTable::default(), deadlines: Deadlines::default() }
     }
 }
 

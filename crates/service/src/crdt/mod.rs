@@ -85,6 +85,7 @@ use chinwag_proto::{
     service::{AppliedUpdate, Datum},
     storage::{Key, Table, Tables},
 };
+use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -192,13 +193,8 @@ mod weight {
 
 /// The surviving changes, in the same order at every replica.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive_where(Default)]
 struct Changes<T>(Vec<Change<T>>);
-
-impl<T> Default for Changes<T> {
-    fn default() -> Self {
-        Self(Vec::new())
-    }
-}
 
 impl<T> Changes<T> {
     fn add<Op>(&mut self, update: AppliedUpdate<'_, Op>, value: T) {
@@ -238,14 +234,9 @@ impl<T> Changes<T> {
 /// replica (last writer wins), and [`Register::values`] returns all, so that a person or a program can merge
 /// them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive_where(Default)]
 #[serde(bound = "T: Datum")]
 pub struct Register<T>(Changes<T>);
-
-impl<T> Default for Register<T> {
-    fn default() -> Self {
-        Self(Changes::default())
-    }
-}
 
 impl<T: Datum> Register<T> {
     /// Writes a value.
@@ -383,6 +374,7 @@ impl<T: Datum> Data for Register<T> {
 /// A removal deletes the changes of the entry that its client had seen. If another client changes the entry
 /// concurrently, the entry stays, with that change only.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive_where(Default)]
 #[serde(bound = "K: Datum + Ord, V: Data")]
 pub struct Map<K: Ord, V>(BTreeMap<K, Entry<V>>);
 
@@ -392,12 +384,6 @@ struct Entry<V> {
     /// one.
     used: Changes<()>,
     value: V,
-}
-
-impl<K: Ord, V> Default for Map<K, V> {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
 }
 
 impl<K: Datum + Ord, V: Data> Map<K, V> {

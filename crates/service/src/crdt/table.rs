@@ -9,6 +9,7 @@ use chinwag_proto::{
     service::{AppliedUpdate, Datum},
     storage::{Key, Table, Tables},
 };
+use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, ops::Deref};
 
@@ -55,6 +56,7 @@ use std::{collections::BTreeSet, fmt, ops::Deref};
 /// }
 /// ```
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive_where(Default)]
 #[serde(bound = "K: Key + Datum, V: Datum")]
 pub struct DataTable<K: Key + Clone, V: Clone> {
     /// Invariant: no row is empty.
@@ -130,12 +132,6 @@ impl<K: Key + Clone, V: Clone> Deref for DataTable<K, V> {
 
     fn deref(&self) -> &Table<K, V> {
         &self.rows
-    }
-}
-
-impl<K: Key + Clone, V: Clone> Default for DataTable<K, V> {
-    fn default() -> Self {
-        Self { rows: Table::new(), updates: Table::new() }
     }
 }
 

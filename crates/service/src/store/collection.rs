@@ -17,6 +17,7 @@ use chinwag_proto::{
     service::{AppliedUpdate, Datum},
     storage::{Key, Tables},
 };
+use derive_where::derive_where;
 use serde::{Deserialize, Serialize, Serializer};
 use std::{
     borrow::Cow,
@@ -32,6 +33,7 @@ use std::{
 /// statistics still include deleted changes that are not yet freed (see `deletions.rs`). Each read therefore
 /// takes `hidden`, the timestamps of the relevant tombstones, and skips the changes that they cover.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive_where(Default)]
 #[serde(bound = "N: Name, T: Datum")]
 pub(super) struct Collection<N: Name, T: Clone> {
     table: ZonedTable<RowKey<N>, Register<Timed<T>>>,
@@ -417,11 +419,5 @@ impl Measured<String> for String {
 impl Measured<Place> for String {
     fn measure(&self, _: &Place) -> i128 {
         (PLACE_BYTES + self.len()) as i128
-    }
-}
-
-impl<N: Name, T: Clone> Default for Collection<N, T> {
-    fn default() -> Self {
-        Self { table: ZonedTable::default(), deadlines: Deadlines::default() }
     }
 }

@@ -76,14 +76,8 @@ pub fn update<const N: usize>(
 ) -> Input<Transcript> {
     let id = RequestId { client, serial: serial(number) };
     let acknowledged = serial(acknowledged);
-    let update = Update {
-        id,
-        period: 0,
-        acknowledged,
-        prev: ts(prev),
-        op: (10 * client.0 + number) as u8,
-        time_ms: 0,
-    };
+    let op = (10 * client.0 + number) as u8;
+    let update = Update::new(op, ts(prev), id, acknowledged, Default::default());
     Input::Message(Sender::FrontEnd(client), Message::Update(update))
 }
 

@@ -554,14 +554,9 @@ mod tests {
             let serial = Serial { incarnation: 0, number };
             let id = RequestId { client: ClientId(0), serial };
             let op = StoreOp::Put { key: key.to_string(), value: "v".repeat(bytes) };
-            let update = Update {
-                id,
-                period: 0,
-                acknowledged: serial,
-                prev: self.codec.membership.zero(),
-                op: ErasedOp::new::<Counted>(op),
-                time_ms: 0,
-            };
+            let op = ErasedOp::new::<Counted>(op);
+            let prev = self.codec.membership.zero();
+            let update = Update::new(op, prev, id, serial, Default::default());
             let record =
                 Arc::new(LogRecord::new(ReplicaId(0), Timestamp::from_iter([number]), update));
 

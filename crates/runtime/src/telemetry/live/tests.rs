@@ -54,14 +54,8 @@ fn sent(updates: u64, waiting: u64) -> ReplicaState {
         let mut prev = membership.zero();
         prev.set(ReplicaId(1), u64::from(number > updates - waiting));
         let id = id(number);
-        let update = Update {
-            id,
-            period: 0,
-            acknowledged: id.serial,
-            prev,
-            op: ErasedOp::new::<Counter>(1),
-            time_ms: 0,
-        };
+        let op = ErasedOp::new::<Counter>(1);
+        let update = Update::new(op, prev, id, id.serial, Default::default());
         let input = Input::Message(Sender::FrontEnd(id.client), Message::Update(update));
         service.scope(|| node.handle(&mut state, input, &mut Default::default()));
     }

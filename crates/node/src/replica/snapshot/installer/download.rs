@@ -196,14 +196,7 @@ mod tests {
             let client = ClientId(number);
             let serial = Serial { incarnation: 0, number };
             let id = RequestId { client, serial };
-            let update = Update {
-                id,
-                period: 0,
-                acknowledged: serial,
-                prev: CLUSTER.zero(),
-                op: add(1),
-                time_ms: 0,
-            };
+            let update = Update::new(add(1), CLUSTER.zero(), id, serial, Default::default());
             let input = Input::Message(Sender::FrontEnd(client), Message::Update(update));
             COUNTER.scope(|| node.handle(&mut state, input, &mut Default::default()));
         }
