@@ -85,6 +85,7 @@ use chinwag_proto::{
     service::{AppliedUpdate, Datum},
     storage::{Key, Table, Tables},
 };
+use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -192,13 +193,8 @@ mod weight {
 
 /// The surviving changes, in the same order at every replica.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive_where(Default)]
 struct Changes<T>(Vec<Change<T>>);
-
-impl<T> Default for Changes<T> {
-    fn default() -> Self {
-        Self(Vec::new())
-    }
-}
 
 impl<T> Changes<T> {
     fn add<Op>(&mut self, update: AppliedUpdate<'_, Op>, value: T) {
@@ -238,14 +234,9 @@ impl<T> Changes<T> {
 /// replica (last writer wins), and [`Register::values`] returns all, so that a person or a program can merge
 /// them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive_where(Default)]
 #[serde(bound = "T: Datum")]
 pub struct Register<T>(Changes<T>);
-
-impl<T> Default for Register<T> {
-    fn default() -> Self {
-        Self(Changes::default())
-    }
-}
 
 impl<T: Datum> Register<T> {
     /// Writes a value.
@@ -383,6 +374,7 @@ impl<T: Datum> Data for Register<T> {
 /// A removal deletes the changes of the entry that its client had seen. If another client changes the entry
 /// concurrently, the entry stays, with that change only.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive_where(Default)]
 #[serde(bound = "K: Datum + Ord, V: Data")]
 pub struct Map<K: Ord, V>(BTreeMap<K, Entry<V>>);
 
@@ -392,12 +384,6 @@ struct Entry<V> {
     /// one.
     used: Changes<()>,
     value: V,
-}
-
-impl<K: Ord, V> Default for Map<K, V> {
-    fn default() -> Self {
-        Self(BTreeMap::new())
-    }
 }
 
 impl<K: Datum + Ord, V: Data> Map<K, V> {
@@ -418,17 +404,6 @@ impl<K: Datum + Ord, V: Data> Map<K, V> {
         if entry.used.0.is_empty() {
             self.0.remove(key);
         }
-    }
-
-    /// Adds the timestamp of a duplicate record to one entry and to everything nested in it. Call it for each
-    /// key that the update has passed to [`Map::entry`].
-    ///
-    /// This is faster than [`Data::merge_duplicate`], which visits all entries. If an update has pushed a
-    /// single element to a [`List`], its key is [`Place::end`].
-    pub fn merge_duplicate_at<Op>(&mut self, update: AppliedUpdate<'_, Op>, key: &K) {
-        let Some(entry) = self.0.get_mut(key) else { return };
-        entry.used.merge_duplicate(update.id, update.ts);
-        entry.value.merge_duplicate(update.id, update.ts);
     }
 
     /// Returns the number of entries, in constant time.
@@ -590,29 +565,4 @@ macro_rules! data_fields {
             $($crate::crdt::Field::add_to(&mut self.$field, tables, stringify!($field));)+
         }
     };
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn duplicate_by_key_equals_duplicate_for_all_entries() {
-        let [nothing, ts, duplicate] = [[0, 0], [1, 0], [0, 1]].map(Timestamp::from_iter);
-        let id = |key| RequestId::in_model(0, key);
-        let update =
-            |key, ts| AppliedUpdate { op: &(), id: id(key), prev: &nothing, ts, time_ms: 0 };
-        let mut by_key = Map::<u64, Register<()>>::default();
-        for key in 1..=3 {
-            by_key.entry(update(key, &ts), key).set(update(key, &ts), ());
-        }
-        let mut for_all = by_key.clone();
-
-        by_key.merge_duplicate_at(update(2, &duplicate), &2);
-        for_all.merge_duplicate(id(2), &duplicate);
-
-        assert_eq!(by_key, for_all);
-        assert_eq!(by_key.len(), 3);
-        assert_eq!(by_key.range(2..).map(|(key, _)| *key).collect::<Vec<_>>(), [2, 3]);
-    }
 }
