@@ -17,7 +17,7 @@ use chinwag_node::{
     },
     wire::{
         Claim, Description, Header, Notification, Packet, PollResult, ReadReplicaAnswer, Schema,
-        SessionToken, TokenTime, WIRE_VERSION, WIRE_VERSIONS,
+        SessionToken, TokenTime, WIRE_VERSION, WIRE_VERSIONS, WatchCursor,
     },
 };
 use chinwag_proto::{
@@ -37,7 +37,7 @@ use chinwag_service::{
     demos::{BankAccount, BulletinBoard, Counter, OrSet},
     dynamic::ValueDigest,
     schema::describe_type,
-    store::Store,
+    store::{ReadContext, Store},
 };
 use messages::{MEMBERSHIP, codec, gossip, proposal};
 use serde::{Deserialize, Serialize};
@@ -132,7 +132,7 @@ fn wire_types() -> String {
     types.concat()
 }
 
-/// Lists messages, a session token with all optional parts, and the digest by which a retry is recognised.
+/// Lists messages, the texts that clients keep, and the identifier by which a retry is recognised.
 fn wire_bytes() -> String {
     let mut text = String::new();
     for (name, bytes) in messages::seeds() {
@@ -144,10 +144,17 @@ fn wire_bytes() -> String {
         .in_timeline(Timeline { start: 2, random: 3 })
         .in_period(4)
         .with_time(TokenTime { ms: 5, is_for_update: true });
-    text += &format!("token: {}\n", SessionToken::from_claims(codec().cluster, &[claim]));
+    let token = SessionToken::from_claims(codec().cluster, &[claim]);
+    text += &format!("token: {token}\n");
+
+    let cursor: WatchCursor = format!("{token}-{:016x}{:032x}-6b", 6, 7).parse().unwrap();
+    text += &format!("watch cursor: {cursor}\n");
+    let context: ReadContext = "4.17.0.2".parse().unwrap();
+    text += &format!("context {context}: {context:?}\n");
 
     let key = parse_idempotency_key("order", "ann", &custom_op(), None).unwrap();
-    text + &line("idempotency", &key.operation)
+    let id = key.identifier(&proposal().records[0].ts, 4, 5, 6);
+    text + &format!("idempotency: {id}\n")
 }
 
 /// Lists the files of a directory whose journal has every kind of change.

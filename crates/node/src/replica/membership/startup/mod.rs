@@ -19,10 +19,7 @@ use crate::{
     replica::{HostConfig, state_machine::StateMachine},
 };
 use chinwag_proto::{
-    Destination, Rules, Sender,
-    causal::ReplicaId,
-    membership::Membership,
-    node::ReplicaNode,
+    Destination, Rules, Sender, causal::ReplicaId, membership::Membership, node::ReplicaNode,
 };
 use handshake::TimedHandshake;
 use std::time::Duration;
