@@ -92,11 +92,7 @@ fn eager_messages_are_delivered_and_intermediate_states_checked() {
             let report = search(&tables, &Options::default(), &mut |_| {});
 
             assert_eq!((report.unique, report.depth), (2, 1));
-            assert_eq!(
-                report.unseen_witnesses().count(),
-                0,
-                "the intermediate state was not checked"
-            );
+            assert!(report.findings[0].depth.is_some(), "the intermediate state was not checked");
             assert_eq!(report.eager_conflicts, 0);
             assert_eq!(report.kinds, [("deliver", 2), ("fire", 1)]);
 

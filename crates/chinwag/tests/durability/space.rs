@@ -1,6 +1,7 @@
 //! Tests how a replica behaves while its disk is full, and that it recovers once there is space again.
 
 use super::*;
+use chinwag::services::Counter;
 use chinwag_node::{
     protocol::{ErasedOp, Gossip, LogRecord, Update},
     replica::{CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL},

@@ -101,6 +101,11 @@ impl ClientTransport {
         Self { driver, inbox, number, options, has_queued: false, process }
     }
 
+    /// Returns the address of the socket.
+    pub fn address(&self) -> SocketAddr {
+        self.driver.socket().address()
+    }
+
     /// Calls `waker` whenever a message arrives.
     pub fn set_waker(&mut self, waker: Waker) {
         self.inbox.set_waker(Some(waker));
