@@ -60,14 +60,24 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let config = config_with(&args.config, args.keys.as_ref())?;
     let wait = Duration::from_millis(args.timeout_ms);
     let json = args.json;
-    let mut client = status::client(&config, wait)?;
+    let mut terminal = AdminEnvironment::open(args, /* yes */ false)?;
+    let view = ClusterView::fetch_from_all(&mut terminal);
+
+    // Until the first reconfiguration, a client takes `replicas` for the members, even if it is wrong.
+    let mut seeds = config.clone();
+    if let Ok(view) = &view
+        && view.configuration.epoch == 0
+        && view.check_one_cluster().is_ok()
+    {
+        seeds.replicas = view.members().iter().map(|name| view.address_of(*name).into()).collect();
+        seeds.members_file = None;
+    }
+    let mut client = status::client(&seeds, wait)?;
 
     // Connect and measure the round trips first, so that this does not add to the first replica's latency.
     status::ask_all(&mut client, wait / 2);
     let known = client.known_replicas();
     let names = status::names(&client);
-    let mut terminal = AdminEnvironment::open(args, /* yes */ false)?;
-    let view = ClusterView::fetch_from_all(&mut terminal);
     let is_displaced = |name| view.as_ref().is_ok_and(|view| view.is_displaced(name));
 
     let probes = known.iter().map(|KnownReplica { name, address, .. }| {
