@@ -2,6 +2,9 @@
 
 The amount of live data is constant, but keys, locks, sessions, connections and watches come and go. So
 whatever keeps growing is a leak.
+
+Each unit of `mixed_rate` makes about six updates a second. A verdict needs a run that reaches its first
+checkpoint, after about 40,000 updates, within two thirds of its time.
 """
 
 import collections
