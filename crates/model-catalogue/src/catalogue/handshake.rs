@@ -13,7 +13,7 @@ pub const CRASH: Model = Model {
     scripts: &["uq"],
     crashes: &[1, 1],
     restart: Restart::Handshake,
-    expected_size: (33_174, 21),
+    expected_size: (18_998, 20),
     ..DEFAULTS
 };
 
