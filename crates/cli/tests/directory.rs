@@ -211,7 +211,8 @@ fn real_full_disk_refuses_updates_until_space_returns() {
     let refused = add(&mut host, Duration::ZERO, 1);
     assert!(matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. }), "{refused:?}");
     assert!(host.status().was_full);
-    fs::remove_file(&filler).unwrap();
+    // Deleting the file would free nothing while the forked child of another test still has it open.
+    fs::write(&filler, []).unwrap();
     let taken = add(&mut host, SPACE_RETRY_INTERVAL, 1);
     assert!(matches!(taken, Message::UpdateReply { .. }), "{taken:?}");
     drop(host);
