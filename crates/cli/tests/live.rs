@@ -230,6 +230,21 @@ fn backup_during_a_partition_reports_what_it_lacks() {
 }
 
 #[test]
+fn doctor_reports_running_members_without_a_quorum() {
+    let cluster = Watched::start();
+
+    for member in ["rm1", "rm2"] {
+        text(&cluster.change(&["cut", member]));
+    }
+
+    wait_until("doctor misses the quorum", || {
+        let doctor =
+            chinwag().args(["doctor", "--config"]).arg(cluster.file("cluster.toml")).output();
+        String::from_utf8_lossy(&doctor.unwrap().stdout).contains("a quorum is running, but")
+    });
+}
+
+#[test]
 fn live_page_follows_the_members() {
     let cluster = Watched::start();
     cluster.until("all answer", |all| (0..3).all(|i| state(all, i).is_object()));

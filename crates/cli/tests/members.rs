@@ -2,7 +2,10 @@
 //! reconfigurations.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
-use chinwag_node::{config::Config, wire::Since};
+use chinwag_node::{
+    config::{Config, ReplicaConfig},
+    wire::Since,
+};
 use chinwag_runtime::net;
 use chinwag_service::demos::Counter;
 use serde_json::Value;
@@ -148,6 +151,55 @@ fn clients_follow_from_one_to_five_to_three() {
         ["rm2", "rm3", "rm4"]
     );
     assert_eq!(text(&call(&cluster, &first, &["query"])), sent.into_inner().to_string());
+}
+
+#[test]
+fn init_finds_its_entry_by_the_port() {
+    let cluster = Cluster::on_free_ports::<Counter>(2);
+    cluster.configure(|replica| {
+        replica.id = ReplicaConfig::default().id;
+        replica.listen = Some(cluster.config.replicas[1].clone());
+    });
+
+    assert!(text(&cluster.call(&["init"])).ends_with("joins when it starts"));
+}
+
+#[test]
+fn init_refuses_an_address_that_would_not_work() {
+    let cases = [
+        (Some("[::]:1"), "", false),
+        (Some("127.0.0.1:1"), "--join 127.0.0.1:2", false),
+        (None, "--join 127.0.0.1:2", false),
+        (Some("[::]:1"), "--join 127.0.0.1:2", true),
+    ];
+
+    for (listen, join, works) in cases {
+        let cluster = Cluster::on_free_ports::<Counter>(1);
+        cluster.configure(|replica| {
+            replica.id = ReplicaConfig::default().id;
+            replica.listen = listen.map(String::from);
+        });
+
+        let mut init = cluster.command(&["init", "--advertise", "192.0.2.1:1"]);
+        let (_, said) = failure(&init.args(join.split_whitespace()).output().unwrap());
+
+        assert_eq!(said.contains("is not in `replicas`"), !works, "{listen:?} {join}: {said}");
+        assert_eq!(cluster.file("rm0").exists(), works);
+    }
+}
+
+#[test]
+fn backup_waits_for_the_updates_of_all_members() {
+    let cluster = Cluster::on_free_ports::<Counter>(2)
+        .launch::<Counter>(|replica| replica.gossip_interval_ms = 2_000);
+    for replica in ["0", "1", "0", "1"] {
+        text(&cluster.call(&["update", "--replica", replica, "add", "1"]));
+    }
+
+    let file = cluster.file("backup");
+    let said = text(&cluster.call(&["backup", file.to_str().unwrap(), "--timeout-ms", "60000"]));
+
+    assert!(said.contains(" at [2,2]"), "{said}");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod common;
 
+mod admin;
 mod byzantine;
 mod captures;
 mod erased;

@@ -107,6 +107,17 @@ fn leader_changes_only_for_a_faster_disk() {
 }
 
 #[test]
+fn idle_replica_stops_reporting_a_slow_disk() {
+    let cluster = bank();
+    withdraw_with_syncs(&cluster, &[300; 3]);
+
+    cluster.host(2).storage_mut::<SimStorage>().sync_time = Duration::ZERO;
+    cluster.pass(61_000 * MS);
+
+    assert_eq!(cluster.host(2).status().slow_sync_ms, None);
+}
+
+#[test]
 fn recovered_disks_delay_no_failover() {
     let cluster = bank();
     let reported = [[300; 3], [0; 3], [0, 0, 40]].map(|sync_ms| {

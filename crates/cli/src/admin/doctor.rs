@@ -398,8 +398,8 @@ impl Probe<'_> {
         if self.is_heard {
             return format!(
                 "does not answer at {name} within {wait:?}, but has answered a peer in the last seconds. \
-                 Unless it has just stopped, only this machine cannot reach it. Run this command at its \
-                 site, or raise --timeout-ms"
+                 Unless it has just stopped, run this command at its site, or raise --timeout-ms. If it has \
+                 moved, set `advertise` to its new address"
             );
         }
 
@@ -409,7 +409,8 @@ impl Probe<'_> {
         let remedy = if all.iter().any(|probe| probe.status.is_some() || probe.waits_for_disk) {
             "If a member is gone for good and a quorum is left, run `chinwag remove`"
         } else {
-            "If all members are gone for good, run `chinwag restore` with a data directory or a backup"
+            "If all members are gone for good, run `chinwag restore` with a data directory or a backup. A \
+             new cluster starts only when the first machine in `replicas` does"
         };
         format!(
             "does not answer at {name} within {wait:?}{since}. Check that `chinwag serve` runs there, that \

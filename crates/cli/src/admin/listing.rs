@@ -20,8 +20,9 @@ pub fn non_members(config: &Config, view: &ClusterView) -> Vec<(String, String)>
             "it is a read replica, or is still joining. In the first case, move it to `read_replicas`. In \
              the second, its log shows what it is waiting for"
         } else {
-            "it has never joined, or was removed. If it should be a member, check that `chinwag serve` runs \
-             there, read its log, and let UDP pass in both directions. Otherwise delete it from `replicas`"
+            "it has never joined, has moved, or was removed. If it should be a member, check that `chinwag \
+             serve` runs there, read its log, and let UDP pass in both directions. Otherwise delete it from \
+             `replicas`"
         };
         (address.clone(), format!("is listed in `replicas`, but is not a member: {reason}"))
     };

@@ -25,7 +25,7 @@ use chinwag_proto::causal::{ReplicaId, Timestamp};
 use chinwag_runtime::{
     client::QuicConnection,
     disk::{self, BackupFile},
-    server::{creation, is_read_replica, joining::Invitation},
+    server::{creation, is_read_replica, joining::Invitation, own_address},
 };
 use clap::Args;
 use serde_json::json;
@@ -316,6 +316,10 @@ pub fn init(InitArgs { member: args, join }: &InitArgs) -> Result<(), CliError> 
     }
 
     creation::prepare(&mut configs).map_err(failed)?;
+    if let Some(own) = &args.advertise {
+        own_address::check_advertised(&configs[0], own, join.is_some()).map_err(failed)?;
+    }
+
     let members = if let Some(member) = join {
         invite(&configs, member)?;
         creation::finish(&configs).map_err(failed)?;

@@ -288,6 +288,23 @@ fn old_member_ends_and_second_restore_is_reported() {
 }
 
 #[test]
+fn restored_member_starts_after_an_old_one() {
+    let mut cluster = Cluster::start::<Counter>(2, 0);
+    text(&run(&cluster, &["backup", "monday", "--config", "rm0.toml"]));
+    cluster.kill(0);
+    cluster.kill(1);
+    fs::remove_dir_all(data_dir(&cluster, 0)).unwrap();
+    text(&run(&cluster, &["restore", "monday", "--config", "rm0.toml"]));
+
+    cluster.run(1);
+    cluster.wait_for::<Counter>(1);
+    cluster.run(0);
+
+    assert_eq!(cluster.exit(1).code(), Some(5));
+    assert!(!cluster.has_ended(0));
+}
+
+#[test]
 fn copy_of_a_live_directory_seeds_a_different_cluster() {
     let cluster = Cluster::start::<Counter>(3, 0);
     text(&run(&cluster, &["update", "--config", "rm0.toml", "--replica", "0", "add", "7"]));

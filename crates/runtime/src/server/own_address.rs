@@ -106,6 +106,27 @@ pub fn verify(config: &Config) -> Result<(), ServerError> {
     Ok(())
 }
 
+/// Checks the address that `chinwag init --advertise` gives a new member, in case `replicas` lacks it.
+///
+/// Unless the member is told to join, that is probably another spelling of an entry, and no machine might
+/// create the cluster. Also, a start without the option must not conclude that the member has moved.
+pub fn check_advertised(config: &Config, own: &str, joins: bool) -> Result<(), ServerError> {
+    let Some(replica) = &config.replica else { return Ok(()) };
+    if config.replicas.iter().any(|entry| entry == own) {
+        return Ok(());
+    }
+
+    let would_move = replica.specific_listen().is_some_and(|listen| listen != own)
+        || local_entries(config, replica).len() == 1;
+    if would_move || !joins && replica.join.is_none() {
+        return Err(invalid(format!(
+            "--advertise: {own} is not in `replicas`. Add it there, or use one of {}",
+            config.replicas.join(", ")
+        )));
+    }
+    Ok(())
+}
+
 /// Fails if the member would listen only on loopback although its peers are elsewhere. Debian, for example,
 /// resolves a machine's own name to 127.0.1.1.
 fn check_reachable(config: &Config, replica: &ReplicaConfig, own: &str) -> Result<(), ServerError> {
