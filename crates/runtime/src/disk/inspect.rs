@@ -238,7 +238,7 @@ impl fmt::Debug for Inspection {
 }
 
 /// Takes a shared lock, so that no replica can start and change the files while they are read. Returns `None`
-/// if the lock file cannot be opened.
+/// if there is no lock file.
 fn lock(directory: &Path) -> Result<Option<Locked>, StorageError> {
     let path: PathBuf = directory.join("lock");
     let file = match File::open(&path) {
