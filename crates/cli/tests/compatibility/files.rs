@@ -10,7 +10,7 @@ use chinwag_node::{
     storage::{with_checksum, without_checksum},
     wire::Versions,
 };
-use chinwag_proto::service::Service;
+use chinwag_proto::{causal::ReplicaId, service::Service};
 use chinwag_runtime::{telemetry::Metrics, tls::KeyRing};
 use chinwag_service::{
     demos::{BankAccount, BulletinBoard, Counter, OrSet},
@@ -152,6 +152,10 @@ fn newer_directory_is_refused_untouched() {
         for file in files {
             fs::write(directory.join(file), with_checksum(&newer)).unwrap();
         }
+        // Not even a repair may happen.
+        for copy in ["cluster.toml.copy", "starts.toml.copy"] {
+            fs::remove_file(directory.join(copy)).unwrap();
+        }
 
         let join = format!(
             "serve --stop-on-eof --join 127.0.0.1:1 --listen {} --data-dir rm0",
@@ -170,6 +174,39 @@ fn newer_directory_is_refused_untouched() {
         for command in ["init", "restore backup"] {
             assert_refuses(&cluster, command, "rm0", "Nothing was changed");
         }
+    }
+}
+
+#[test]
+fn directory_of_another_role_is_refused_untouched() {
+    let cluster = STORE.unpack(&RELEASES[0]);
+    let follow = "serve --stop-on-eof --follow 127.0.0.1:1 --listen 127.0.0.1:2 --data-dir rm0";
+    assert_refuses(&cluster, follow, "rm0", "belongs to a member");
+
+    let path = cluster.file("rm0/identity");
+    let identity = fs::read_to_string(&path).unwrap();
+    let read_replica = format!("replica = {}", ReplicaId::READ_REPLICA.0);
+    let identity = without_checksum(&identity).unwrap().replacen("replica = 0", &read_replica, 1);
+    fs::write(path, with_checksum(&identity)).unwrap();
+
+    assert_refuses(&cluster, "serve --stop-on-eof", "rm0", "belongs to a read replica");
+}
+
+#[test]
+fn start_repairs_the_copies_of_small_files() {
+    let mut cluster = STORE.unpack(&RELEASES[0]);
+    let directory = cluster.file("rm0");
+    fs::write(directory.join("join.copy"), with_checksum("members = []\n")).unwrap();
+    let names = ["identity", "cluster.toml", "starts.toml", "join"];
+    for name in names {
+        fs::write(directory.join(name), "damaged").unwrap();
+    }
+
+    start(&mut cluster);
+
+    for name in names {
+        let text = fs::read_to_string(directory.join(name)).unwrap();
+        assert!(without_checksum(&text).is_some(), "{name}");
     }
 }
 

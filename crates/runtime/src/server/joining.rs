@@ -34,6 +34,15 @@ impl Invitation {
             .map_err(|error| settings::file_error(directory, &error))?;
         settings::store(&directory.join(JOIN_FILE), self)
     }
+
+    /// Rewrites the invitation of a data directory if one of its two copies is damaged.
+    pub(super) fn repair(directory: &Path) {
+        let path = directory.join(JOIN_FILE);
+        if let Ok(Some(invitation)) = settings::read_stored::<Self>(&path) {
+            // If the repair fails, the next start tries again.
+            let _ = settings::store(&path, &invitation);
+        }
+    }
 }
 
 /// Joins the cluster if the replica is not a member yet, and returns `config` with the member's ID and

@@ -131,6 +131,7 @@ impl ErasedServer {
 
         let replica = &config.replica.clone().expect("the replica was identified");
         check_http_feature(replica)?;
+        read_replica_directory::check_role(replica)?;
         let id = ReplicaId(replica.id);
         let book = address_book(&config, replica, &start.peers);
 
@@ -158,6 +159,7 @@ impl ErasedServer {
         );
         let storage = storage.map_err(HostError::Storage)?;
         settings::store_config(&replica.data_dir, &config)?;
+        joining::Invitation::repair(&replica.data_dir);
         let applicant = joining::applicant(replica, storage.number())?;
 
         let metrics = Metrics::default();

@@ -1,13 +1,14 @@
 //! Prepares the data directory of a read replica. Unlike a member, a read replica may create its own, because
 //! it only holds a copy of the members' data.
 
-use super::ServerError;
+use super::{ServerError, invalid};
 use crate::{disk, settings, tls::Role};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     replica::HostError,
     transport::KeyRole,
 };
+use chinwag_proto::causal::ReplicaId;
 use std::{io, slice, sync::atomic::AtomicBool, time::Duration};
 use tempfile::TempDir;
 
@@ -89,6 +90,26 @@ pub(super) fn learn_members(
     config.described_by = fetched.as_ref().and_then(|settings| settings.described_by);
     config.configuration = fetched.and_then(|settings| settings.configuration);
     Ok(())
+}
+
+/// Fails if a read replica would start on the directory of a member, or a member on that of a read replica.
+pub(super) fn check_role(replica: &ReplicaConfig) -> Result<(), ServerError> {
+    let found = disk::read_identity(&replica.data_dir).map_err(HostError::from)?;
+    let Some(found) = found else { return Ok(()) };
+
+    let follows = replica.follow.is_some();
+    if follows == (found.replica == ReplicaId::READ_REPLICA) {
+        return Ok(());
+    }
+
+    let reason = if follows {
+        "belongs to a member, but this is a read replica. Name another directory with --data-dir, or start \
+         the member with its own key and without --follow"
+    } else {
+        "belongs to a read replica, but this is a member. Use the read replica's key or --follow, or turn \
+         it into a member with --join HOST:PORT"
+    };
+    Err(invalid(format!("{}: {reason}", replica.data_dir.display())))
 }
 
 /// Returns whether the directory of a read replica holds no replica yet.

@@ -141,22 +141,20 @@ pub fn stored_config(data_dir: &Path) -> io::Result<Option<Config>> {
 /// Writes a value as TOML with a checksum, to a file and to its copy. A file that is up to date is not
 /// rewritten, so that a replica can restart on a full disk.
 pub(crate) fn store(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let text = toml::to_string(value).map_err(io::Error::other)?;
-    store_text(path, with_checksum(&text).as_bytes())
-}
+    let text = with_checksum(&toml::to_string(value).map_err(io::Error::other)?).into_bytes();
 
-fn store_text(path: &Path, text: &[u8]) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     for file in [&path.with_file_name(copy_name(&name)), path] {
         if !fs::read(file).is_ok_and(|stored| stored == text) {
-            replace_file(file, text).map_err(|error| file_error(file, &error))?;
+            replace_file(file, &text).map_err(|error| file_error(file, &error))?;
         }
     }
     Ok(())
 }
 
-/// Reads the value that [`store`] wrote, if any. If the file or its copy is damaged, repairs it from the
-/// other.
+/// Reads the value that [`store`] wrote, if any. If the file is damaged, reads its copy.
+///
+/// This repairs nothing, because the directory may yet be refused. The next [`store`] does.
 pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     // An unusable directory is reported later, when the storage is opened.
     let Some(directory) = path.parent().filter(|parent| parent.is_dir()) else { return Ok(None) };
@@ -167,9 +165,6 @@ pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option
     let Some(bytes) = found.map_err(|error| file_error(path, &error))? else { return Ok(None) };
     let value = parse_stored::<T>(&bytes)
         .map_err(|reason| file_error(path, &io::Error::new(ErrorKind::InvalidData, reason)))?;
-
-    // If the repair fails, the next start tries again.
-    let _ = store_text(path, &bytes);
     Ok(Some(value))
 }
 
