@@ -3,7 +3,7 @@
 
 use crate::fuzz::{
     TARGETS,
-    messages::{codec, named},
+    messages::{codec, seeds},
 };
 use chinwag_proto::storage::encoding::take_from_bytes;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
@@ -93,7 +93,7 @@ fn damaged(seeds: &[Vec<u8>], rng: &mut impl RngExt) -> Vec<u8> {
 
 /// Returns an encoded answer full of empty strings, which need far more space in memory than on the wire.
 fn many_strings() -> Vec<u8> {
-    let answer = named("answer");
+    let (_, answer) = seeds().into_iter().find(|(name, _)| name == "answer").unwrap();
     let strings = [&answer[..answer.len() - 13], &[0xfa, 0x03], &[0; 1_012][..]].concat();
     assert!(codec().decode(&strings).is_ok(), "{answer:02x?}");
     strings

@@ -42,11 +42,6 @@ pub fn codec_of<S: Service>() -> Codec {
     Codec::new(ClusterId::new("test", "kv"), MEMBERSHIP, ServiceVTable::for_service::<S>())
 }
 
-/// Returns the message with this name.
-pub fn named(name: &str) -> Vec<u8> {
-    seeds().into_iter().find(|(found, _)| found == name).expect("it is listed").1
-}
-
 /// Returns at least one message of each kind, with its name.
 pub fn seeds() -> Vec<(String, Vec<u8>)> {
     let encoded = |(name, sender, packet): (&str, Sender, Packet)| {
