@@ -18,3 +18,4 @@ mod restoring;
 mod snapshots;
 mod subscribers;
 mod takeover;
+mod timeouts;

@@ -3,7 +3,12 @@
 
 use crate::common::{rm, variant};
 use chinwag_models::test_cluster::{Hook, TestCluster};
-use chinwag_proto::{Timer, membership::Membership, node::Input};
+use chinwag_proto::{
+    Message, Sender, Timer,
+    membership::Membership,
+    node::Input,
+    ordered::{ConsensusMessage, View},
+};
 use chinwag_service::demos::{BankAccount, BankOp};
 
 struct Unobserved;
@@ -63,4 +68,18 @@ fn missing_dependencies_delay_nothing_else() {
     assert!(cluster.acknowledged_ts(independent).is_some());
     assert_eq!(cluster.acknowledged_ts(dependent), None);
     assert_eq!(cluster.state(rm(0)).consensus.requests.len(), 1, "the dependent update waits");
+}
+
+/// A replica that starts from an old copy of its data can hear of a view that it has led. It must not lead
+/// that view again, because it has forgotten its proposals.
+#[test]
+fn leader_of_a_forgotten_view_starts_a_newer_one() {
+    let mut cluster = TestCluster::new(Membership::new(3), variant(), Unobserved, |_| ());
+    let view = View { round: 5, leader: rm(0) };
+    let correction = Message::Consensus(ConsensusMessage::NewView { view });
+
+    cluster.step_replica(rm(0), Input::Message(Sender::Replica(rm(1)), correction));
+    cluster.deliver_all();
+
+    assert_eq!(cluster.replica(rm(1)).acceptor().view, View { round: 6, ..view });
 }

@@ -3,7 +3,7 @@
 
 use chinwag_proto::{
     causal::{ClientId, RequestId, Serial, Timestamp},
-    service::{AppliedUpdate, Samples, Service},
+    service::{AppliedUpdate, Samples, Service, Timeout},
 };
 use chinwag_service::{
     check::{Check, Counterexample, Failure, Mistake},
@@ -389,4 +389,55 @@ fn misspelt_compare_and_set_is_no_deletion() {
     let read = serde_json::from_str::<StoreOp>(r#"{"compare_and_set":{"key":"k","new":"b"}}"#);
 
     assert!(read.unwrap_err().to_string().contains("unknown field `new`"));
+}
+
+/// Applies the first update of a client, which has seen no other update.
+fn apply_concurrently(store: &mut Store, client: u64, op: &StoreOp) {
+    let [prev, ts] = [[0], [client]].map(Timestamp::from_iter);
+    store.apply(AppliedUpdate { op, id: id(client), prev: &prev, ts: &ts, time_ms: 0 });
+}
+
+/// Reads what follows a cursor in the key `k`, in at most ten pages of one value each.
+fn values_in_pages(store: &Store, start: Cursor) -> Vec<StoreValue> {
+    let read = |after| {
+        let query = ElementPage { key: "k".into(), after: Some(after), limit: Some(1) };
+        let StoreAnswer::Elements(page) = store.answer(&StoreQuery::Elements(query)) else {
+            panic!()
+        };
+        page
+    };
+
+    let pages = std::iter::successors(Some(read(start)), |page| page.next.clone().map(read));
+    pages.take(10).flat_map(|page| page.values).collect()
+}
+
+#[test]
+fn pages_have_each_concurrent_value_once() {
+    let mut store = Store::default();
+
+    apply_concurrently(&mut store, 1, &put("k", "a"));
+    apply_concurrently(&mut store, 2, &put("k", "b"));
+
+    assert_eq!(values_in_pages(&store, Cursor::before_values()), ["a".into(), "b".into()]);
+}
+
+#[test]
+fn pages_of_a_counter_have_its_lasting_sum_once() {
+    let add = |amount, ttl_ms| StoreOp::Add { key: "k".into(), amount, ttl_ms };
+    let parts = |store: &Store| values_in_pages(store, Cursor::before_counter());
+    let mut store = Store::with_smallest_steps();
+
+    apply_concurrently(&mut store, 1, &add(1, Some(1_000)));
+    assert_eq!(parts(&store), [StoreValue::Counter(1)]);
+
+    apply_concurrently(&mut store, 2, &add(5, None));
+    assert_eq!(parts(&store), [5, 1].map(StoreValue::Counter));
+
+    // Two ticks let the lasting addition age, and the third one folds it.
+    store.settled(&Timestamp::from_iter([2]));
+    for (client, after_ms) in (3..).zip([FOLD_AFTER_MS, FOLD_AFTER_MS, 0]) {
+        let tick = store.tick(&[Timeout { position: 0, after_ms }]).unwrap();
+        apply_concurrently(&mut store, client, &tick);
+    }
+    assert_eq!(parts(&store), [5, 1].map(StoreValue::Counter));
 }
