@@ -126,7 +126,8 @@ impl Explorer {
 
 fn has_counterexample(seeded_bug: &SeededBug) -> bool {
     let Expected::Killed { model, by } = seeded_bug.expected else { return true };
-    Explorer::open(&[model, "--seeded-bug", seeded_bug.name]).finds(by)
+    println!("{}", seeded_bug.name);
+    Explorer::open(&[model, "--seeded-bug", seeded_bug.name, "--memory-limit", "4GiB"]).finds(by)
 }
 
 #[test]

@@ -50,7 +50,7 @@ pub fn serve(
 }
 
 /// Returns the properties that are worth listing for a model: those whose premise occurs in it, and those
-/// that the seeded bug violates. For a model that is too large to search here, returns all properties.
+/// that reveal the seeded bug. For a model that is too large to search here, returns all properties.
 fn applicable_properties(
     model: &Model,
     seeded_bug: Option<&SeededBug>,
@@ -61,32 +61,38 @@ fn applicable_properties(
         return properties;
     }
 
-    let search = |tables: &Tables<System>, states_max| {
-        let options = Options {
-            liveness: true,
-            keep_going: true,
-            states_max: Some(states_max),
-            ..Options::default()
-        };
-        system::search(tables, &options, &mut |_| {})
+    let options = Options {
+        liveness: true,
+        keep_going: true,
+        states_max: Some(SMALL_STATES_MAX + 1),
+        ..Options::default()
     };
-    let mut reports = vec![search(&runner::tables(model, None), SMALL_STATES_MAX + 1)];
+    let mut reports = vec![system::search(&runner::tables(model, None), &options, &mut |_| {})];
     if !reports[0].is_exhaustive() {
         return properties;
     }
+
     if seeded_bug.is_some() {
-        // A seeded bug can make the state space infinite, so this search needs a limit.
-        reports.push(search(tables, (2 * reports[0].unique).max(50_000)));
+        // A seeded bug can make the state space infinite, so this search needs a limit. It also ends at the
+        // first violation, because each further state could have an endless fair continuation.
+        let states_max = Some((2 * reports[0].unique).max(50_000));
+        let options = Options { keep_going: false, states_max, ..options };
+        reports.push(system::search(tables, &options, &mut |_| {}));
     }
+    let expected = match seeded_bug {
+        Some(SeededBug { expected: Expected::Killed { by, .. }, .. }) => Some(*by),
+        _ => None,
+    };
 
     // With a seeded bug, checks of single transitions may be disabled, and then they cannot fail.
     let checks_steps = seeded_bug.is_none() || tables.system().model.step_properties;
     properties.retain(|property| {
-        reports.iter().any(|report| {
-            report.finding(property.name).is_some_and(|finding| finding.depth.is_some())
-                || vacuity::is_premise_met(report, property.name)
-                    && (checks_steps || !is_step_property(property.name))
-        })
+        expected == Some(property.name)
+            || reports.iter().any(|report| {
+                report.finding(property.name).is_some_and(|finding| finding.depth.is_some())
+                    || vacuity::is_premise_met(report, property.name)
+                        && (checks_steps || !is_step_property(property.name))
+            })
     });
     properties
 }

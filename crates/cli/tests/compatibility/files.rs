@@ -4,7 +4,7 @@
 //! keys, data directory, backup and session, and the answer that the release gave to a query.
 
 use super::RELEASES;
-use crate::common::processes::{Cluster, text, wait_until};
+use crate::common::processes::{Cluster, text, toml_of, wait_until};
 use chinwag_node::{
     config::Config,
     storage::{with_checksum, without_checksum},
@@ -180,7 +180,9 @@ fn newer_directory_is_refused_untouched() {
 #[test]
 fn directory_of_another_role_is_refused_untouched() {
     let cluster = STORE.unpack(&RELEASES[0]);
-    let follow = "serve --stop-on-eof --follow 127.0.0.1:1 --listen 127.0.0.1:2 --data-dir rm0";
+    fs::write(cluster.file("shared.toml"), toml_of(&cluster.config)).unwrap();
+    let follow = "serve --stop-on-eof --config shared.toml --keys read-replica --listen 127.0.0.1:1 \
+                  --data-dir rm0";
     assert_refuses(&cluster, follow, "rm0", "belongs to a member");
 
     let path = cluster.file("rm0/identity");
