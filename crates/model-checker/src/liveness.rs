@@ -17,7 +17,10 @@ use crate::{
 };
 
 /// A fair continuation with more steps than this is reported as non-terminating.
-pub const FAIR_STEPS_MAX: usize = 10_000;
+///
+/// The states of an endless continuation can grow with each step, so its cost is quadratic in this limit. A
+/// limit that is too low can fail a correct model, but never pass a wrong one.
+pub const FAIR_STEPS_MAX: usize = 1_000;
 
 /// A step of a fair continuation.
 #[derive(Clone, Copy, Debug)]
