@@ -84,7 +84,8 @@ fn check_path(args: &DirectoryArgs, all: bool) -> Result<(), CliError> {
     }
     let files = files.join(", ");
     Err(CliError::failed(format!(
-        "{files}: damaged, but nothing is lost: the replica repairs this by itself"
+        "{files}: damaged, but nothing is lost: the replica repairs this by itself. If neither a file nor \
+         its `.copy` is intact, delete both first"
     )))
 }
 

@@ -11,7 +11,7 @@ use chinwag_node::{
     wire::Versions,
 };
 use chinwag_proto::{causal::ReplicaId, service::Service};
-use chinwag_runtime::{telemetry::Metrics, tls::KeyRing};
+use chinwag_runtime::{net, telemetry::Metrics, tls::KeyRing};
 use chinwag_service::{
     demos::{BankAccount, BulletinBoard, Counter, OrSet},
     store::Store,
@@ -181,9 +181,11 @@ fn newer_directory_is_refused_untouched() {
 fn directory_of_another_role_is_refused_untouched() {
     let cluster = STORE.unpack(&RELEASES[0]);
     fs::write(cluster.file("shared.toml"), toml_of(&cluster.config)).unwrap();
-    let follow = "serve --stop-on-eof --config shared.toml --keys read-replica --listen 127.0.0.1:1 \
-                  --data-dir rm0";
-    assert_refuses(&cluster, follow, "rm0", "belongs to a member");
+    let follow = format!(
+        "serve --stop-on-eof --config shared.toml --keys read-replica --listen {} --data-dir rm0",
+        net::free_addresses(1).unwrap()[0]
+    );
+    assert_refuses(&cluster, &follow, "rm0", "belongs to a member");
 
     let path = cluster.file("rm0/identity");
     let identity = fs::read_to_string(&path).unwrap();
@@ -192,6 +194,7 @@ fn directory_of_another_role_is_refused_untouched() {
     fs::write(path, with_checksum(&identity)).unwrap();
 
     assert_refuses(&cluster, "serve --stop-on-eof", "rm0", "belongs to a read replica");
+    assert_refuses(&cluster, "serve --stop-on-eof --keys read-replica", "rm0", "can only follow");
 }
 
 #[test]
@@ -210,6 +213,23 @@ fn start_repairs_the_copies_of_small_files() {
         let text = fs::read_to_string(directory.join(name)).unwrap();
         assert!(without_checksum(&text).is_some(), "{name}");
     }
+}
+
+#[test]
+fn settings_without_an_intact_copy_can_be_deleted() {
+    let mut cluster = STORE.unpack(&RELEASES[0]);
+    let files = ["rm0/starts.toml", "rm0/starts.toml.copy"].map(|name| cluster.file(name));
+    for file in &files {
+        fs::write(file, "damaged").unwrap();
+    }
+    assert_refuses(&cluster, "serve --stop-on-eof", "rm0", "delete both");
+
+    for file in files {
+        fs::remove_file(file).unwrap();
+    }
+    start(&mut cluster);
+
+    STORE.assert_continues(&cluster);
 }
 
 #[test]

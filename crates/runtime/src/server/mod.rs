@@ -131,7 +131,6 @@ impl ErasedServer {
 
         let replica = &config.replica.clone().expect("the replica was identified");
         check_http_feature(replica)?;
-        read_replica_directory::check_role(replica)?;
         let id = ReplicaId(replica.id);
         let book = address_book(&config, replica, &start.peers);
 
@@ -144,6 +143,7 @@ impl ErasedServer {
                           `advertise`, or issue a key with --role member";
             return Err(invalid(reason.into()));
         }
+        read_replica_directory::check_role(replica)?;
 
         if let Some(version) = migration::migrate(service, &config)? {
             info!(

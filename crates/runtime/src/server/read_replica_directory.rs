@@ -106,8 +106,8 @@ pub(super) fn check_role(replica: &ReplicaConfig) -> Result<(), ServerError> {
         "belongs to a member, but this is a read replica. Name another directory with --data-dir, or start \
          the member with its own key and without --follow"
     } else {
-        "belongs to a read replica, but this is a member. Use the read replica's key or --follow, or turn \
-         it into a member with --join HOST:PORT"
+        "belongs to a read replica, or to a replica that was still joining. Finish joining with `chinwag \
+         serve --join HOST:PORT`. If it should remain a read replica, use its own key or --follow"
     };
     Err(invalid(format!("{}: {reason}", replica.data_dir.display())))
 }

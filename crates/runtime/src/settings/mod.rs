@@ -171,8 +171,8 @@ pub(crate) fn read_stored<T: DeserializeOwned>(path: &Path) -> io::Result<Option
 /// Verifies the checksum of a stored file and parses it. The error tells the operator how to continue.
 fn parse_stored<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let Some(text) = str::from_utf8(bytes).ok().and_then(without_checksum) else {
-        let problem = "it and its copy are damaged, or an earlier version has written it. Use that \
-                       version, or start with an empty directory and --join";
+        let problem = "it and its `.copy` are damaged. They hold only settings, so delete both, and start \
+                       again. If the directory is older than chinwag 0.1, use its own program instead";
         return Err(problem.to_owned());
     };
 
