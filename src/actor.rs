@@ -33,7 +33,7 @@
 
 use crate::{
     Destination, Effects, Event, Message, Sender, Timer,
-    causal::{ClientId, FrontEnd, FrontEndState, ReplicaId, Routing, Timestamp},
+    causal::{ClientId, FrontEnd, FrontEndState, ReplicaId, Routing, Timestamp, Update},
     membership::Membership,
     node::{DurableState, Handlers, Input, ReplicaNode, ReplicaState, Steps},
     service::{Hashable, Request, Service},
@@ -41,7 +41,9 @@ use crate::{
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use stateright::actor::{Actor, Id, Out};
-use std::{borrow::Cow, cmp::Ordering, fmt, ops::Range, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow, cmp::Ordering, collections::BTreeSet, fmt, ops::Range, sync::Arc, time::Duration,
+};
 
 /// The durations of the timers of spawned actors. They vary, so that replicas do not all try to lead at the
 /// same time. The checker ignores them, and fires a timer at any moment.
@@ -207,22 +209,17 @@ impl<S: Hashable> GossipActor<S> {
             unreachable!("this is a client")
         };
         let state = &mut client.front_end;
-        let FrontEndState { next, contact, .. } = *state;
+        let first_unsent = state.next;
+        let is_retry = matches!(input, Input::Timer(_));
 
-        // The script can name the replica for a request. Any step except a retry may send the next queued
-        // request, so point the front end at that request's replica before the step.
-        let mut front_end = front_end.clone();
-        let first_choice =
-            if let Input::Timer(_) = input { None } else { first_choice(script, next) };
-        if let Some(replica) = first_choice {
-            front_end.routing = Routing::Home(replica);
-            state.contact = replica;
-        }
+        let mut fx = self.steps.client(front_end, state, input);
 
-        let mut fx = self.steps.client(&front_end, state, input);
-        if first_choice.is_some() && state.next == next {
-            // The step has not sent the request, so restore the previous contact.
-            state.contact = contact;
+        // One step can send several new requests, and the script can name a replica for each of them.
+        for number in first_unsent..state.next {
+            if !is_retry && let Some(replica) = first_choice(script, number) {
+                state.contact = replica;
+                redirect(&mut fx, number, replica, front_end.membership);
+            }
         }
 
         let events = std::mem::take(&mut fx.events);
@@ -252,6 +249,7 @@ impl<S: Hashable> GossipActor<S> {
 
     /// Translates the messages and timers of a step into stateright's commands.
     fn emit(&self, fx: Effects<S>, o: &mut Out<Self>) {
+        let mut keys = BTreeSet::new();
         for (to, message) in fx.sends {
             match to {
                 Destination::Replica(id) => self.send(id.index(), message, o),
@@ -259,10 +257,16 @@ impl<S: Hashable> GossipActor<S> {
                     self.send(self.replica_count().saturating_add(id.0 as usize), message, o);
                 }
                 Destination::AnyReplica | Destination::AnyMember => {
-                    // Stateright keeps one pending choice per key, so each message needs a key of its own.
+                    // Stateright keeps one pending choice per key, so each copy of each message needs its
+                    // own.
+                    let mut key = format!("{message:?}");
+                    while !keys.insert(key.clone()) {
+                        key += " again";
+                    }
+
                     let choices =
                         (0..self.replica_count()).map(|index| (index, Sortable(message.clone())));
-                    o.choose_random(format!("{message:?}"), choices.collect());
+                    o.choose_random(key, choices.collect());
                 }
             }
         }
@@ -295,6 +299,20 @@ fn first_choice<S: Service>(script: &[Line<S>], number: u64) -> Option<ReplicaId
         Line::Send { to, .. } => Some(*to),
     });
     numbered.nth(number as usize)?
+}
+
+/// Addresses the request with this number to the replica `first`, and any further copies to the following
+/// ones.
+fn redirect<S: Service>(fx: &mut Effects<S>, number: u64, first: ReplicaId, members: Membership) {
+    let copies = fx.sends.iter_mut().filter(|(_, message)| match message {
+        Message::Update(Update { id, .. }) | Message::Query { id, .. } => {
+            id.serial.number == number
+        }
+        _ => false,
+    });
+    for (copy, (to, _)) in (0..).zip(copies) {
+        *to = Destination::Replica(members.after(first, copy));
+    }
 }
 
 // ANCHOR: actor_types
