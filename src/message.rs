@@ -303,10 +303,10 @@ fn gossip_cmp<S: Hashable>(a: &Gossip<S>, b: &Gossip<S>) -> Ordering {
         .then_with(tables)
 }
 
-/// Prints `gossip [2,0] +1 [rm0:2]`. A fragment that is not the last has `..` after its timestamp.
+/// Prints `gossip [2,0] +1 [rm0:2]`, with `(more follows)` in a fragment that is not the last.
 impl<S: Service> fmt::Debug for Gossip<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let more = if self.complete { "" } else { ".." };
+        let more = if self.complete { "" } else { " (more follows)" };
         write!(f, "gossip {:?}{more}", self.ts)?;
         if !self.log.is_empty() {
             let keys: Vec<_> = self.log.iter().map(|r| r.key()).collect();

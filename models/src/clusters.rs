@@ -54,14 +54,47 @@ pub enum Feature {
     Fragments,
     /// A front end sends each update to two replicas.
     Copies,
-    /// Replicas crash and recover, any number of times.
+    /// In each run, any one replica can crash and recover, at any moment.
     Crashes,
+    /// Replicas crash and recover, any number of times. With three replicas, this has far more states.
+    RepeatedCrashes,
     /// Until the faults stop, gossip reaches only replicas with higher numbers.
     OneWayLinks,
     /// Each replica has already accepted 2³² - 1 updates.
     LargeCounts,
     /// The client fe0 claims to have seen the first update of rm0, which need not exist yet.
     ForgedTimestamp,
+}
+
+impl Feature {
+    /// Each feature, with its name on the command line and a short description.
+    pub const ALL: [(Self, &str, &str); 11] = [
+        (Self::Pulls, "pulls", "a replica asks a peer for an update that it is missing"),
+        (Self::Relays, "relays", "gossip includes the timestamp table"),
+        (Self::Ring, "ring", "a replica gossips only to the next one; needs relays"),
+        (Self::Batches, "batches", "a replica gossips as soon as it has accepted two updates"),
+        (Self::Fragments, "fragments", "each record travels in a message of its own"),
+        (Self::Copies, "copies", "a front end sends each update to two replicas"),
+        (Self::Crashes, "crashes", "in each run, any one replica can crash once, and recovers"),
+        (
+            Self::RepeatedCrashes,
+            "repeated-crashes",
+            "replicas crash and recover any number of times",
+        ),
+        (Self::OneWayLinks, "one-way-links", "gossip reaches only replicas with higher numbers"),
+        (Self::LargeCounts, "large-counts", "each replica has already accepted 2^32 - 1 updates"),
+        (
+            Self::ForgedTimestamp,
+            "forged-timestamp",
+            "fe0 claims to have seen the first update of rm0",
+        ),
+    ];
+
+    /// Returns the name of the feature on the command line.
+    pub fn name(self) -> &'static str {
+        let entry = Self::ALL.iter().find(|(feature, ..)| *feature == self);
+        entry.expect("the list has all features").1
+    }
 }
 
 /// The models of the program `check`.
@@ -237,7 +270,7 @@ pub const CLUSTERS: &[Cluster] = &[
         clients: &["write:1@rm0 write:2"],
         gossip_in_flight: 2,
         retries: 0,
-        features: &[Feature::Crashes],
+        features: &[Feature::RepeatedCrashes],
     },
     Cluster {
         name: "crash-retry",
@@ -246,7 +279,7 @@ pub const CLUSTERS: &[Cluster] = &[
         clients: &["write:1@rm0 read@rm1"],
         gossip_in_flight: 1,
         retries: 1,
-        features: &[Feature::Crashes],
+        features: &[Feature::RepeatedCrashes],
     },
     Cluster {
         name: "large-counts",
@@ -342,10 +375,29 @@ impl Cluster {
         self.features.contains(&feature)
     }
 
+    /// Returns whether replicas can crash, once or repeatedly.
+    pub fn has_crashes(&self) -> bool {
+        self.has(Feature::Crashes) || self.has(Feature::RepeatedCrashes)
+    }
+
+    /// Returns whether clients retry their requests once the faults have stopped. They must do so if the
+    /// network loses requests, and also after a crash, which loses the queries that were waiting.
+    pub fn has_retrying_clients(&self) -> bool {
+        self.retries > 0 || self.has_crashes()
+    }
+
+    /// Returns the number of steps after which a run counts as endless. The correct protocol needs far fewer:
+    /// a few rounds of gossip between all pairs of replicas, for each request and for each hop around a ring.
+    pub fn run_length_max(&self) -> usize {
+        let replicas = usize::from(self.replicas);
+        let words: usize = self.clients.iter().map(|words| words.split_whitespace().count()).sum();
+        10 * replicas * replicas * (words + usize::from(self.retries) + replicas)
+    }
+
     /// Returns the replicas and then the clients, which run this variant of the protocol.
     pub fn actors(&self, variant: Variant) -> Vec<GossipActor<Transcript>> {
         let scripts = self.clients.iter().map(|words| {
-            let lines = words.split(' ').map(|word| script::parse(word, self.replicas));
+            let lines = words.split_whitespace().map(|word| script::parse(word, self.replicas));
             lines
                 .collect::<Option<_>>()
                 .unwrap_or_else(|| panic!("the script `{words}` is malformed"))
@@ -354,7 +406,7 @@ impl Cluster {
         let mut actors = GossipActor::cluster(self.replicas, scripts.collect());
         for actor in &mut actors {
             actor.steps = Arc::new(variant.driver);
-            actor.uses_storage = self.has(Feature::Crashes);
+            actor.uses_storage = self.has_crashes();
             if self.has(Feature::Fragments) {
                 actor.fragment_records = 1;
             }
@@ -391,17 +443,20 @@ impl Cluster {
     }
 }
 
-/// Describes the cluster in several lines: its name, its bounds, and the script of each client.
+/// Describes the cluster in several lines: its bounds, its features, and the script of each client.
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, replicas, gossip_in_flight, retries, features, .. } = self;
-        writeln!(f, "Model `{name}`: {}", self.witness.name)?;
+        let Self { replicas, gossip_in_flight, retries, features, .. } = self;
         write!(
             f,
             "  replicas: {replicas}, gossip in flight: {gossip_in_flight}, retries: {retries}"
         )?;
+        if self.has(Feature::Crashes) {
+            write!(f, ", crashes in a run: 1")?;
+        }
         if !features.is_empty() {
-            write!(f, ", features: {features:?}")?;
+            let names: Vec<_> = features.iter().map(|feature| feature.name()).collect();
+            write!(f, ", with: {}", names.join(","))?;
         }
 
         for (client, script) in self.clients.iter().enumerate() {

@@ -8,9 +8,6 @@
 use crate::model::{Action, ClusterModel, State};
 use stateright::Model;
 
-/// A continuation that needs more steps counts as endless. Those of the correct protocol are far shorter.
-const STEPS_MAX: usize = 200;
-
 /// A run without faults, up to the point at which nothing changes any more.
 pub struct FairRun {
     /// The steps, in order.
@@ -19,12 +16,15 @@ pub struct FairRun {
     pub end: State,
     /// Whether the actors would go on sending messages forever.
     pub is_endless: bool,
+    steps_max: usize,
 }
 
 impl FairRun {
     /// Continues from a state that [`is_quiet`].
     pub fn new(model: &ClusterModel, start: &State) -> Self {
-        let mut run = Self { actions: Vec::new(), end: start.clone(), is_endless: false };
+        let steps_max = model.cluster.run_length_max();
+        let mut run =
+            Self { actions: Vec::new(), end: start.clone(), is_endless: false, steps_max };
         let mut visited = Vec::new();
         loop {
             visited.push(run.end.clone());
@@ -43,10 +43,9 @@ impl FairRun {
         model.system.actions(&self.end, &mut actions);
 
         for action in actions {
-            // In a model with retries, ignore the limit on their number from here on, so that no request
-            // stays lost.
+            // Ignore the limit on the number of retries from here on, so that no request stays lost.
             if let Action::Timeout(id, _) = action
-                && (model.is_replica(id) || model.cluster.retries > 0)
+                && (model.is_replica(id) || model.cluster.has_retrying_clients())
                 && !self.must_stop()
             {
                 self.take(model, action);
@@ -75,7 +74,7 @@ impl FairRun {
     }
 
     fn must_stop(&self) -> bool {
-        self.actions.len() >= STEPS_MAX || self.end.history.panic.is_some()
+        self.actions.len() >= self.steps_max || self.end.history.panic.is_some()
     }
 }
 

@@ -10,13 +10,16 @@
 //! 5. [`seeded_bugs`] has deliberate bugs, which show that the properties can fail.
 //!
 //! [`script`] parses the requests of the clients, [`Transcript`] is the service that the models replicate,
-//! and `fair_run.rs` checks liveness. [`test_cluster`] serves tests that deliver messages by hand.
+//! `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it fails. [`memory`] tells a search when to
+//! give up, and [`test_cluster`] serves tests that deliver messages by hand.
 //!
 //! The models of consensus, reconfiguration and the store are in `crates/model-catalogue`, and their
 //! properties are listed in its `src/properties/mod.rs`.
 
 pub mod clusters;
+mod diagnosis;
 mod fair_run;
+pub mod memory;
 pub mod model;
 pub mod properties;
 pub mod script;

@@ -53,9 +53,19 @@ pub struct ClusterModel {
     pub system: ActorModel<GossipActor<Transcript>, (), History>,
     /// A search gives up after trying this number of steps, because a bug can make a model infinite.
     pub steps_max: usize,
-    /// Counts the steps of this model and its clones, so that a watchdog can detect a handler that never
-    /// returns.
-    pub progress: Arc<AtomicUsize>,
+    /// The number of threads that search this model.
+    pub threads: usize,
+    /// The progress of the search, which all clones of this model share.
+    pub progress: Arc<Progress>,
+}
+
+/// Counters that another thread can watch during a search.
+#[derive(Default)]
+pub struct Progress {
+    /// The number of different states that the search has reached.
+    pub states: AtomicUsize,
+    /// The number of calls of [`Model::next_state`]. It stands still if a handler never returns.
+    pub calls: AtomicUsize,
 }
 
 /// Bookkeeping that is part of each state, but that no actor can see.
@@ -63,6 +73,8 @@ pub struct ClusterModel {
 pub struct History {
     /// How often the clients may still time out.
     pub retries_left: u8,
+    /// Whether a replica may still crash.
+    pub may_crash: bool,
     /// The panic message, if a handler has panicked. Such a state has no successors.
     pub panic: Option<String>,
 }
@@ -70,15 +82,15 @@ pub struct History {
 impl ClusterModel {
     /// Creates the model of a cluster that runs this variant of the protocol.
     pub fn new(cluster: Cluster, variant: Variant) -> Self {
-        let history = History { retries_left: cluster.retries, panic: None };
+        let history = History { retries_left: cluster.retries, may_crash: true, panic: None };
         // ANCHOR: actor_model
         let system = ActorModel::new((), history)
             .actors(cluster.actors(variant))
             .init_network(Network::new_unordered_nonduplicating([]))
             .lossy_network(LossyNetwork::Yes)
-            .max_crashes(cluster.has(Feature::Crashes).into());
+            .max_crashes(cluster.has_crashes().into());
         // ANCHOR_END: actor_model
-        Self { cluster, system, steps_max: STEPS_MAX, progress: Arc::default() }
+        Self { cluster, system, steps_max: STEPS_MAX, threads: 1, progress: Arc::default() }
     }
 
     /// Returns the name of an actor, such as `rm0` or `fe1`.
@@ -88,6 +100,20 @@ impl ClusterModel {
 
     pub(crate) fn is_replica(&self, id: Id) -> bool {
         usize::from(id) < self.cluster.replicas.into()
+    }
+
+    /// Formats a message, and marks a fragment of gossip. The last one looks like a whole message.
+    fn format_message(&self, Sortable(message): &Sortable<Transcript>) -> String {
+        let mark = match message {
+            Message::Gossip(gossip) if !gossip.complete => ", a fragment",
+            Message::Gossip(gossip)
+                if self.cluster.has(Feature::Fragments) && !gossip.log.is_empty() =>
+            {
+                ", the last or only fragment"
+            }
+            _ => "",
+        };
+        format!("{message:?}{mark}")
     }
 
     /// Returns whether the cluster's bounds on timers and faults allow an action.
@@ -106,7 +132,7 @@ impl ClusterModel {
                 (true, false) | (false, true) => self.cluster.retries > 0,
                 (false, false) => false,
             },
-            Action::Crash(id) => self.is_replica(*id),
+            Action::Crash(id) => self.is_replica(*id) && state.history.may_crash,
             Action::Deliver { .. } | Action::Recover(_) | Action::SelectRandom { .. } => true,
         }
     }
@@ -157,13 +183,17 @@ impl Model for ClusterModel {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        self.progress.fetch_add(1, Relaxed);
+        self.progress.calls.fetch_add(1, Relaxed);
 
         // Turn a handler's panic into a state, so that the checker can show the run that leads to it.
         let step = AssertUnwindSafe(|| self.system.next_state(state, action.clone()));
         match (panic::catch_unwind(step), action) {
             (Ok(Some(mut next)), Action::Timeout(_, Timer::Retry { .. })) => {
                 next.history.retries_left = next.history.retries_left.saturating_sub(1);
+                Some(next)
+            }
+            (Ok(Some(mut next)), Action::Crash(_)) => {
+                next.history.may_crash = self.cluster.has(Feature::RepeatedCrashes);
                 Some(next)
             }
             // Stateright would leave a message in the network if its receiver ignores it.
@@ -189,10 +219,12 @@ impl Model for ClusterModel {
     fn format_action(&self, action: &Action) -> String {
         match action {
             Action::Deliver { src, dst, msg } => {
-                format!("{} receives from {}: {msg:?}", self.name(*dst), self.name(*src))
+                let message = self.format_message(msg);
+                format!("{} receives from {}: {message}", self.name(*dst), self.name(*src))
             }
             Action::Drop(Envelope { dst, msg, .. }) => {
-                format!("the network loses a message to {}: {msg:?}", self.name(*dst))
+                let message = self.format_message(msg);
+                format!("the network loses a message to {}: {message}", self.name(*dst))
             }
             Action::Timeout(id, timer) => format!("a timer of {} fires: {timer:?}", self.name(*id)),
             Action::Crash(id) => format!("{} crashes", self.name(*id)),

@@ -12,11 +12,13 @@
 use crate::{
     Transcript,
     clusters::Feature,
+    diagnosis,
     fair_run::{FairRun, is_quiet},
     model::{ClusterModel, State},
+    script,
 };
 use chinwag_proto::{
-    actor::{ActorState, Line, Role},
+    actor::{ActorState, ClientState, Line, Role},
     causal::{ClientId, ReplicaId},
     node::DurableState,
     service::Request,
@@ -26,19 +28,21 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The first guarantee: each client gets a consistent service.
 pub const CONSISTENCY: &str =
     "each client reads all that it has written or seen before, at any replica";
+/// Without this promise, a replica could keep the first guarantee by never answering.
+pub const AVAILABILITY: &str = "every request gets its response once the faults stop";
 /// The second guarantee: the replicas converge.
 pub const CONVERGENCE: &str =
     "replicas converge: each applies every update, once and in causal order";
 /// A further promise, without which a long-running cluster would exhaust its network or its disks.
 pub const QUIESCENCE: &str = "after that, gossip ends and the logs become empty";
 /// All guarantees, in the order in which `check` reports them.
-pub const PROMISES: [&str; 3] = [CONSISTENCY, CONVERGENCE, QUIESCENCE];
+pub const PROMISES: [&str; 4] = [CONSISTENCY, AVAILABILITY, CONVERGENCE, QUIESCENCE];
 
 /// Describes how a state violates a property.
 #[derive(Debug)]
 pub struct Violation {
-    /// Those of the [`PROMISES`] that fail.
-    pub breaks: &'static [&'static str],
+    /// The one of the [`PROMISES`] that fails. A panic ends the run before any of them does.
+    pub breaks: Option<&'static str>,
     /// The mistake, in terms of the run's clients, replicas and updates.
     pub reason: String,
 }
@@ -99,7 +103,7 @@ pub(crate) fn for_stateright() -> Vec<stateright::Property<ClusterModel>> {
 fn no_handler_panics(_: &ClusterModel, state: &State) -> Result<(), Violation> {
     match &state.history.panic {
         Some(message) => {
-            Err(Violation { breaks: &PROMISES, reason: format!("the last step panics: {message}") })
+            Err(Violation { breaks: None, reason: format!("the last step panics: {message}") })
         }
         None => Ok(()),
     }
@@ -109,9 +113,10 @@ fn no_handler_panics(_: &ClusterModel, state: &State) -> Result<(), Violation> {
 /// Checks that each answer contains every update that its client had seen before it asked.
 fn answers_are_consistent(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     for Read { client, seen, answer } in Causality::new(model, state).reads {
+        let Some(answer) = answer else { continue };
         if let Some(missing) = seen.iter().find(|update| !answer.contains(update)) {
             return Err(Violation {
-                breaks: &[CONSISTENCY],
+                breaks: Some(CONSISTENCY),
                 reason: format!("{client:?} knows of update {missing}, but then reads {answer:?}"),
             });
         }
@@ -130,20 +135,20 @@ fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(),
             let earlier = &applied[..index];
             if earlier.contains(update) {
                 return Err(Violation {
-                    breaks: &[CONVERGENCE],
+                    breaks: Some(CONVERGENCE),
                     reason: format!("{id:?} has applied update {update} twice"),
                 });
             }
 
             let Some(causes) = causality.causes.get(update) else {
                 return Err(Violation {
-                    breaks: &[CONVERGENCE],
+                    breaks: Some(CONVERGENCE),
                     reason: format!("{id:?} has applied update {update}, which nobody has written"),
                 });
             };
             if let Some(cause) = causes.iter().find(|cause| !earlier.contains(cause)) {
                 return Err(Violation {
-                    breaks: &[CONVERGENCE],
+                    breaks: Some(CONVERGENCE),
                     reason: format!(
                         "{id:?} has applied update {update} before its cause, update {cause}"
                     ),
@@ -154,19 +159,19 @@ fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(),
     Ok(())
 }
 
-/// Checks that every client finishes its script once the faults stop. Without this property, a replica could
-/// keep the first guarantee by never answering.
+/// Checks that every client finishes its script once the faults stop.
 fn requests_are_answered(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    if !is_quiet(state) || waiting_client(model, state).is_none() {
+    if !is_quiet(state) || clients(model, state).all(|client| client.is_done()) {
         return Ok(());
     }
 
     let FairRun { end, .. } = FairRun::new(model, state);
     no_handler_panics(model, &end)?;
-    match waiting_client(model, &end) {
-        Some(client) => {
-            Err(Violation { breaks: &[CONSISTENCY], reason: format!("{client:?} waits forever") })
-        }
+    match clients(model, &end).find(|client| !client.is_done()) {
+        Some(client) => Err(Violation {
+            breaks: Some(AVAILABILITY),
+            reason: format!("{:?} never finishes its script", client.id),
+        }),
         None => Ok(()),
     }
 }
@@ -180,41 +185,44 @@ fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violatio
     let FairRun { end, is_endless, .. } = FairRun::new(model, state);
     no_handler_panics(model, &end)?;
 
-    // The search already checks causal order in every state within its bounds. Check it here only if the
+    // The search already checks safety in every state within its bounds. Check it here only if the
     // continuation can exceed those bounds, by using more retries or links.
-    if model.cluster.retries > 0 || model.cluster.has(Feature::OneWayLinks) {
+    if model.cluster.has_retrying_clients() || model.cluster.has(Feature::OneWayLinks) {
         values_are_in_causal_order(model, &end)?;
+        answers_are_consistent(model, &end)?;
     }
 
     // A client that waits forever violates another property, and may not have sent all of its updates.
-    let clients_are_done = waiting_client(model, &end).is_none();
-    let updates: BTreeSet<u8> = if clients_are_done {
-        Causality::new(model, &end).causes.into_keys().collect()
-    } else {
-        replicas(&end).flat_map(|(_, replica)| replica.value().0.clone()).collect()
-    };
+    let mut updates = BTreeSet::new();
+    updates.extend(clients(model, &end).flat_map(|client| client.finished_updates()));
+    updates.extend(replicas(&end).flat_map(|(_, replica)| &replica.value().0));
     for (id, replica) in replicas(&end) {
-        if let Some(missing) = updates.iter().find(|update| !replica.value().0.contains(update)) {
+        if let Some(&missing) = updates.iter().find(|update| !replica.value().0.contains(update)) {
+            let cause = diagnosis::unapplied_update(&end, id, missing);
             return Err(Violation {
-                breaks: &[CONVERGENCE],
-                reason: format!("{id:?} never applies update {missing}"),
+                breaks: Some(CONVERGENCE),
+                reason: format!("{id:?} never applies update {missing}.\n{cause}"),
             });
         }
     }
 
-    if is_endless && clients_are_done {
+    if is_endless && clients(model, &end).all(|client| client.is_done()) {
         return Err(Violation {
-            breaks: &[QUIESCENCE],
+            breaks: Some(QUIESCENCE),
             reason: "the replicas have all updates, but never stop gossiping".into(),
         });
     }
-    match replicas(&end).find(|(_, replica)| replica.log_len() > 0) {
-        Some((id, _)) => Err(Violation {
-            breaks: &[QUIESCENCE],
-            reason: format!("the log of {id:?} never becomes empty"),
-        }),
-        None => Ok(()),
+    for (id, replica) in replicas(&end) {
+        if let Some(record) = replica.log().next() {
+            let key = record.key();
+            let cause = diagnosis::kept_log(&end, id);
+            return Err(Violation {
+                breaks: Some(QUIESCENCE),
+                reason: format!("{id:?} never discards the record {key:?}.\n{cause}"),
+            });
+        }
     }
+    Ok(())
 }
 
 /// Returns the durable state of each replica.
@@ -224,55 +232,81 @@ pub(crate) fn replicas(
     (0..).map(ReplicaId).zip(state.actor_states.iter().filter_map(|actor| actor.replica()))
 }
 
-/// Returns a client that has not finished its script.
-fn waiting_client(model: &ClusterModel, state: &State) -> Option<ClientId> {
-    for (actor, actor_state) in model.system.actors.iter().zip(&state.actor_states) {
-        let (Role::Client { front_end, script, .. }, ActorState::Client(client)) =
-            (&actor.role, &**actor_state)
-        else {
-            continue;
-        };
+/// A client in one state of a model.
+pub(crate) struct Client<'a> {
+    pub id: ClientId,
+    pub script: &'a [Line<Transcript>],
+    pub state: &'a ClientState<Transcript>,
+}
 
-        let reads = script
-            .iter()
-            .filter(|line| matches!(line, Line::Send { request: Request::Query(()), .. }));
-        let is_done = client.next_line == script.len()
-            && client.answers.len() >= reads.count()
-            && client.front_end.outbox.is_empty()
-            && client.front_end.in_flight.is_empty();
-        if !is_done {
-            return Some(front_end.id);
+/// Returns each client.
+pub(crate) fn clients<'a>(
+    model: &'a ClusterModel,
+    state: &'a State,
+) -> impl Iterator<Item = Client<'a>> {
+    let actors = model.system.actors.iter().zip(&state.actor_states);
+    actors.filter_map(|(actor, state)| match (&actor.role, &**state) {
+        (Role::Client { front_end, script, .. }, ActorState::Client(state)) => {
+            Some(Client { id: front_end.id, script, state })
         }
+        _ => None,
+    })
+}
+
+impl Client<'_> {
+    /// Returns whether the client has finished its script.
+    pub fn is_done(&self) -> bool {
+        let ClientState { front_end, answers, next_line } = self.state;
+        let reads = self.script.iter().filter(|line| script::is_read(line));
+
+        *next_line == self.script.len()
+            && answers.len() >= reads.count()
+            && front_end.outbox.is_empty()
+            && front_end.in_flight.is_empty()
     }
-    None
+
+    /// Returns the updates that the client has made, and for which its front end no longer waits.
+    fn finished_updates(&self) -> Vec<u8> {
+        let ClientState { front_end, next_line, .. } = self.state;
+        let in_flight = front_end.in_flight.values().map(|sent| &sent.request);
+        let open: Vec<_> = in_flight.chain(&front_end.outbox).collect();
+
+        let mut finished = Vec::new();
+        for line in &self.script[..*next_line] {
+            if let Line::Send { request, .. } = line
+                && !open.contains(&request)
+            {
+                finished.extend(script::written(line));
+            }
+        }
+        finished
+    }
 }
 
 /// The happened-before relation of a run. A client has *seen* an update if it has written or read it, or has
 /// had a message from a client that had seen it.
 #[derive(Default)]
-struct Causality<'a> {
+pub(crate) struct Causality<'a> {
     /// For each update of the scripts, the updates that its client had seen before.
     causes: BTreeMap<u8, Vec<u8>>,
-    /// The queries that have their answers.
-    reads: Vec<Read<'a>>,
+    /// The queries of the scripts.
+    pub reads: Vec<Read<'a>>,
 }
 
-/// An answered query, with the updates that its client had seen before.
-struct Read<'a> {
-    client: ClientId,
-    seen: Vec<u8>,
-    answer: &'a [u8],
+/// A query, with the updates that its client had seen before, and its answer if that has arrived.
+pub(crate) struct Read<'a> {
+    pub client: ClientId,
+    pub seen: Vec<u8>,
+    pub answer: Option<&'a Vec<u8>>,
 }
 
 impl<'a> Causality<'a> {
-    fn new(model: &ClusterModel, state: &'a State) -> Self {
+    pub fn new(model: &'a ClusterModel, state: &'a State) -> Self {
         let mut causality = Self::default();
         let mut told = BTreeMap::<ClientId, Vec<u8>>::new();
 
-        for (actor, actor_state) in model.system.actors.iter().zip(&state.actor_states) {
-            let Role::Client { front_end, script, .. } = &actor.role else { continue };
-            let client = front_end.id;
-            let mut answers = actor_state.answers().iter();
+        for Client { id: client, script, state } in clients(model, state) {
+            let mut answers = state.answers.iter();
             let mut seen = Vec::new();
             let mut heard = Vec::new();
 
@@ -294,9 +328,9 @@ impl<'a> Causality<'a> {
                         seen.push(*update);
                     }
                     Request::Query(()) => {
-                        let Some(answer) = answers.next() else { continue };
+                        let answer = answers.next();
                         causality.reads.push(Read { client, seen: seen.clone(), answer });
-                        seen.extend(answer);
+                        seen.extend(answer.into_iter().flatten());
                     }
                     Request::Tell { to, .. } => {
                         told.insert(*to, seen.clone());

@@ -1,5 +1,5 @@
-//! A tiny language for the requests of a client, such as `write:7@rm0 read@rm1`. The models and the command
-//! line of `check spawn` use it.
+//! A tiny language for the requests of a client, such as `write:7@rm0 read@rm1`. The models use it, and
+//! so do the commands `check --client` and `check spawn`.
 //!
 //! | Word | The client |
 //! |---|---|
@@ -44,4 +44,17 @@ pub fn parse(word: &str, replicas: u16) -> Option<Line<Transcript>> {
 /// Returns whether a line is a `write` or a `read`.
 pub fn is_write_or_read(line: &Line<Transcript>) -> bool {
     matches!(line, Line::Send { request: Request::Update(_) | Request::Query(()), .. })
+}
+
+/// Returns whether a line is a `read`.
+pub fn is_read(line: &Line<Transcript>) -> bool {
+    matches!(line, Line::Send { request: Request::Query(()), .. })
+}
+
+/// Returns the number that a line appends, if it is a `write` or an `independent`.
+pub fn written(line: &Line<Transcript>) -> Option<u8> {
+    match line {
+        Line::Send { request: Request::Update(op) | Request::Independent(op), .. } => Some(*op),
+        Line::Send { .. } | Line::Listen => None,
+    }
 }

@@ -7,15 +7,13 @@
 //! rest of a run after all faults have stopped (`fair_run.rs`).
 
 use crate::{
+    diagnosis,
     fair_run::FairRun,
     model::{Action, ClusterModel, State},
-    properties::{PROPERTIES, Property, Violation},
+    properties::{AVAILABILITY, PROPERTIES, Property, Violation},
 };
 use stateright::{Checker, HasDiscoveries, Model, Path, actor::Id};
-use std::{fmt, net::SocketAddr};
-
-/// Maximum number of steps in one run. The correct protocol reaches each of its states in far fewer.
-const RUN_LENGTH_MAX: usize = 100;
+use std::{fmt, net::SocketAddr, sync::atomic::Ordering::Relaxed, thread, time::Duration};
 
 /// The result of a search.
 pub struct Report {
@@ -33,39 +31,62 @@ pub enum Outcome {
     Violated(Box<Counterexample>),
     /// All properties hold, but the situation of the witness never occurs.
     Vacuous,
-    /// The search has given up, for this reason.
-    Unfinished(&'static str),
+    /// The search has given up, so nothing is known.
+    Unfinished(Obstacle),
 }
 
-/// A shortest run to a violation. `Display` prints its steps, and the reason why it is wrong.
+/// The reason why a search has given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// It has tried [`ClusterModel::steps_max`] steps.
+    StepLimit,
+    /// A single run reaches ever new states, so the model is infinite.
+    EndlessRun,
+    /// The memory is nearly full.
+    Memory,
+    /// A handler does not return.
+    Hang,
+    /// Code outside the handlers has panicked.
+    Panic,
+}
+
+/// A shortest run to a violation. `Display` prints its steps, and the reasons why it is wrong.
 pub struct Counterexample {
     /// The violated property.
     pub property: &'static Property,
-    /// The mistake at the end of the run.
-    pub violation: Violation,
+    /// The mistakes at the end of the run. There are several if it violates further properties.
+    pub violations: Vec<Violation>,
     model: ClusterModel,
-    /// The steps that stateright has found.
-    actions: Vec<Action>,
-    /// For a liveness property, the fault-free steps that follow `actions`.
-    continuation: Vec<Action>,
+    /// The steps that stateright has found. For a liveness property, the continuation follows them.
+    steps: Vec<Step>,
+    /// The number of steps before the continuation.
+    searched: usize,
+}
+
+/// An action, and the state after it.
+pub(crate) struct Step {
+    pub action: Action,
+    pub state: State,
 }
 
 /// Searches all states of a model breadth first, stopping at the first violation.
 pub fn search(model: &ClusterModel) -> Report {
-    let checker = run_checker(model, RUN_LENGTH_MAX);
+    let length_max = model.cluster.run_length_max();
+    let checker = run_checker(model, length_max, model.threads);
 
     let outcome = if let Some(mut found) = Counterexample::from_checker(&checker) {
         // Stateright keeps the last path that it found, which need not be the shortest. Search again with a
-        // lower depth limit until no shorter one exists.
-        while let Some(shorter) =
-            Counterexample::from_checker(&run_checker(model, found.actions.len()))
-        {
+        // lower depth limit until no shorter one exists. A single thread finds the same one every time.
+        let mut length = if model.threads > 1 { found.searched + 1 } else { found.searched };
+        while let Some(shorter) = Counterexample::from_checker(&run_checker(model, length, 1)) {
+            length = shorter.searched;
             found = shorter;
         }
-        found.end_at_first_mistake();
         Outcome::Violated(Box::new(found))
-    } else if checker.state_count() >= model.steps_max || checker.max_depth() > RUN_LENGTH_MAX {
-        Outcome::Unfinished("the model is too large. Does a variable grow without a limit?")
+    } else if checker.max_depth() > length_max {
+        Outcome::Unfinished(Obstacle::EndlessRun)
+    } else if checker.state_count() >= model.steps_max {
+        Outcome::Unfinished(Obstacle::StepLimit)
     } else if checker.discovery(model.cluster.witness.name).is_none() {
         Outcome::Vacuous
     } else {
@@ -80,61 +101,100 @@ pub fn explore(model: ClusterModel, address: SocketAddr) {
     model.checker().target_state_count(steps_max).serve(address);
 }
 
-// ANCHOR: checker
 /// Searches the runs that have fewer steps than `length`.
-fn run_checker(model: &ClusterModel, length: usize) -> impl Checker<ClusterModel> + use<> {
-    model
+fn run_checker(
+    model: &ClusterModel,
+    length: usize,
+    threads: usize,
+) -> impl Checker<ClusterModel> + use<> {
+    // ANCHOR: checker
+    let checker = model
         .clone()
         .checker()
+        .threads(threads)
         .target_max_depth(length + 1)
         .target_state_count(model.steps_max)
         .finish_when(HasDiscoveries::AnyFailures)
-        .spawn_bfs()
-        .join()
+        .spawn_bfs();
+    // ANCHOR_END: checker
+
+    while !checker.is_done() {
+        model.progress.states.store(checker.unique_state_count(), Relaxed);
+        thread::sleep(Duration::from_millis(5));
+    }
+    checker.join()
 }
-// ANCHOR_END: checker
 
 impl Counterexample {
     fn from_checker(checker: &impl Checker<ClusterModel>) -> Option<Self> {
         let found = PROPERTIES.iter().filter_map(|property| {
             Some(Self::new(checker.model(), property, checker.discovery(property.name)?))
         });
-        found.min_by_key(|counterexample| counterexample.actions.len())
+        found.min_by_key(|counterexample| counterexample.searched)
     }
 
     fn new(model: &ClusterModel, property: &'static Property, path: Path<State, Action>) -> Self {
-        let last = path.last_state();
-        let violation =
-            (property.check)(model, last).expect_err("stateright has found a violation here");
-        let continuation =
-            if property.is_eventual { FairRun::new(model, last).actions } else { Vec::new() };
-
-        Self {
+        let last = path.last_state().clone();
+        let actions = path.into_actions();
+        let mut run = Self {
             property,
+            violations: Vec::new(),
             model: model.clone(),
-            violation,
-            actions: path.into_actions(),
-            continuation,
+            steps: Vec::new(),
+            searched: actions.len(),
+        };
+        for action in actions {
+            run.take(action);
+        }
+
+        if property.is_eventual {
+            // End the continuation at the first step that violates a safety property, and report that
+            // property instead. The steps after it would only distract the reader.
+            for action in FairRun::new(model, &last).actions {
+                let state = run.take(action);
+                let mut safety = PROPERTIES.iter().filter(|property| !property.is_eventual);
+                if let Some(violated) = safety.find(|safe| (safe.check)(model, &state).is_err()) {
+                    run.property = violated;
+                    run.find_violations(&state);
+                    return run;
+                }
+            }
+        }
+        run.find_violations(&last);
+        run
+    }
+
+    /// Appends a step, and returns the state after it.
+    fn take(&mut self, action: Action) -> State {
+        let before = self.state_before(self.steps.len());
+        let state =
+            self.model.next_state(&before, action.clone()).expect("the search has taken this step");
+        self.steps.push(Step { action, state: state.clone() });
+        state
+    }
+
+    fn state_before(&self, index: usize) -> State {
+        match self.steps[..index].last() {
+            Some(step) => step.state.clone(),
+            None => self.model.init_states().remove(0),
         }
     }
 
-    /// Truncates the continuation at the first step that violates a safety property, and reports that
-    /// property instead. The steps after it would only distract the reader.
-    fn end_at_first_mistake(&mut self) {
-        let mut state = self.model.init_states().remove(0);
-        for action in &self.actions {
-            state = self.after(&state, action);
-        }
+    /// Checks all safety properties, or all liveness properties, because one mistake can violate several. For
+    /// example, a query waits forever because its replica never converges.
+    fn find_violations(&mut self, state: &State) {
+        let end = self.state_before(self.steps.len());
 
-        for index in 0..self.continuation.len() {
-            state = self.after(&state, &self.continuation[index]);
-            for property in PROPERTIES.iter().filter(|property| !property.is_eventual) {
-                if let Err(violation) = (property.check)(&self.model, &state) {
-                    self.property = property;
-                    self.violation = violation;
-                    self.continuation.truncate(index + 1);
-                    return;
+        for property in &PROPERTIES {
+            if property.is_eventual == self.property.is_eventual
+                && let Err(mut violation) = (property.check)(&self.model, state)
+            {
+                if violation.breaks == Some(AVAILABILITY)
+                    && let Some(reason) = diagnosis::stuck_request(&self.model, &self.steps, &end)
+                {
+                    violation.reason = reason;
                 }
+                self.violations.push(violation);
             }
         }
     }
@@ -143,30 +203,24 @@ impl Counterexample {
     /// ends early if the continuation needs more retries than the model offers.
     pub fn url_fragment(&self) -> String {
         let mut fragment = String::from("#/steps/0");
-        let mut state = self.model.init_states().remove(0);
 
-        for action in self.actions.iter().chain(&self.continuation) {
+        for (index, step) in self.steps.iter().enumerate() {
             let mut offered = Vec::new();
-            self.model.actions(&state, &mut offered);
-            let Some(index) = offered.iter().position(|other| other == action) else { break };
+            self.model.actions(&self.state_before(index), &mut offered);
+            let Some(choice) = offered.iter().position(|other| *other == step.action) else {
+                break;
+            };
 
-            fragment += &format!("/{index}");
-            state = self.after(&state, action);
+            fragment += &format!("/{choice}");
         }
         fragment
-    }
-
-    fn after(&self, state: &State, action: &Action) -> State {
-        self.model.next_state(state, action.clone()).expect("the search has taken this step")
     }
 }
 
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut state = self.model.init_states().remove(0);
-
-        for (index, action) in self.actions.iter().chain(&self.continuation).enumerate() {
-            if index == self.actions.len() {
+        for (index, Step { action, state }) in self.steps.iter().enumerate() {
+            if index == self.searched {
                 writeln!(
                     f,
                     "     From here on, every timer fires in turn, and every message arrives."
@@ -174,15 +228,21 @@ impl fmt::Display for Counterexample {
             }
             writeln!(f, "{:>3}. {}", index + 1, self.model.format_action(action))?;
 
-            let next = self.after(&state, action);
-            for (actor, actor_state) in next.actor_states.iter().enumerate() {
-                if *actor_state != state.actor_states[actor] {
+            let before = self.state_before(index);
+            for (actor, actor_state) in state.actor_states.iter().enumerate() {
+                if *actor_state != before.actor_states[actor] {
                     writeln!(f, "       {}: {actor_state:?}", self.model.name(Id::from(actor)))?;
                 }
             }
-            state = next;
+        }
+        if self.property.is_eventual && self.steps.len() == self.searched {
+            writeln!(
+                f,
+                "     From here on, nothing happens: no message is in flight, and no timer sends one."
+            )?;
         }
 
-        write!(f, "\nWhy: {}.", self.violation.reason)
+        let reasons: Vec<_> = self.violations.iter().map(|violation| &*violation.reason).collect();
+        write!(f, "\nWhy: {}.", reasons.join(".\n").replace('\n', "\n     "))
     }
 }

@@ -24,6 +24,12 @@ pub struct Witness {
     pub occurs: fn(&ClusterModel, &State) -> bool,
 }
 
+/// The witness of a cluster from the command line, whose purpose we do not know.
+pub const APPLIED_UPDATE: Witness = Witness {
+    name: "a replica applies an update",
+    occurs: |_, state| replicas(state).any(|(_, replica)| !replica.value().0.is_empty()),
+};
+
 // ---- hard cases for a consistent service ----
 
 // ANCHOR: witness

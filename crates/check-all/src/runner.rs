@@ -10,10 +10,12 @@ use chinwag_model_catalogue::{
     node::is_panic_caught,
     system::{System, search, shortest},
 };
-use chinwag_models::seeded_bugs::{SeededBug, Variant};
+use chinwag_models::{
+    memory,
+    seeded_bugs::{SeededBug, Variant},
+};
 use std::{
     collections::BTreeMap,
-    fs,
     panic::{self, AssertUnwindSafe},
     sync::{
         Arc, Mutex,
@@ -232,17 +234,9 @@ impl SearchRunner {
 }
 
 /// Returns three quarters of the memory that is available now, so that a search stops before the system kills
-/// the process. Falls back to 4 GiB if neither `/proc` nor the cgroup tells the amount.
+/// the process. Falls back to 4 GiB if the system does not tell the amount.
 fn default_memory_limit() -> u64 {
-    let read = |path| fs::read_to_string(path).ok();
-    let machine_bytes = read("/proc/meminfo").and_then(|text| {
-        let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
-        Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
-    });
-    let container_bytes =
-        read("/sys/fs/cgroup/memory.max").and_then(|text| text.trim().parse().ok());
-
-    machine_bytes.into_iter().chain(container_bytes).min().map_or(4 << 30, |bytes| bytes / 4 * 3)
+    memory::free_bytes().map_or(4 << 30, |bytes| bytes / 4 * 3)
 }
 
 /// Creates the tables in which the model checker caches a model's transitions, with an optional seeded bug.

@@ -2,14 +2,17 @@
 //! runs them over UDP. The program `check-all` has the models for the rest of chinwag.
 //!
 //! `verify.rs` runs the checker and the explorer, and `spawn.rs` runs an actor, whose state `state_file.rs`
-//! saves. The models themselves are in `models/src/`.
+//! saves. `own_cluster.rs` reads a cluster from the command line. The models themselves are in `models/src/`.
 
+mod notation;
+mod own_cluster;
 mod spawn;
 mod state_file;
 mod verify;
+mod watch;
 
 use chinwag_models::{
-    clusters::{CLUSTERS, Cluster},
+    clusters::{CLUSTERS, Cluster, Feature},
     model::ClusterModel,
     seeded_bugs::{
         self, Variant,
@@ -18,21 +21,35 @@ use chinwag_models::{
 };
 use clap::{Args, Parser, Subcommand};
 use std::{
+    env,
     error::Error,
     io::{self, Write},
+    num::NonZeroUsize,
     panic,
-    process::ExitCode,
+    process::{self, ExitCode},
     sync::Once,
 };
 
 const EXAMPLES: &str = "\
 Examples:
-  check --seeded-bug \"answers too early\"            see a counterexample
-  check explore --seeded-bug \"answers too early\"    open it in a browser
+  check --seeded-bug \"answers too early\"              see a counterexample
+  check explore --seeded-bug \"answers too early\"      open it in a browser
+  check --client \"write:1@rm0 read\" --with crashes    verify a cluster of your own
 
 Exit codes: 0 passed, 1 failed, 2 wrong command or file, 3 unknown outcome";
 
-/// Maximum number of steps in a search with `--in-flight`, which can take minutes and gigabytes.
+const SCRIPTS: &str = "\
+Requests, for --client. The first client is fe0, and the replicas are rm0, rm1 and so on:
+
+  write:7          appends 7 to the value, after the responses to all earlier requests
+  independent:7    appends 7, without waiting for them
+  read             reads the value
+  write:7@rm1      goes to rm1 first. Without `@`, the search tries every replica
+  tell:1           sends a message to the later client fe1, which passes on all that this one has seen
+  listen           waits for such a message";
+
+/// Maximum number of steps in a search with `--client` or `--in-flight`, which can take minutes and
+/// gigabytes.
 const WIDER_STEPS_MAX: usize = 50_000_000;
 
 /// Verifies with stateright that clients get a consistent service, and that replicas converge.
@@ -41,7 +58,7 @@ const WIDER_STEPS_MAX: usize = 50_000_000;
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
-    /// List the models and the seeded bugs
+    /// List the models, the seeded bugs, and the parts of a cluster of your own
     #[arg(long, exclusive = true)]
     list: bool,
     #[command(flatten)]
@@ -52,11 +69,11 @@ struct Cli {
 enum Command {
     /// Open the actors in stateright's explorer, at the counterexample if there is one
     Explore {
-        #[command(flatten)]
-        options: ModelOptions,
         /// The port on 127.0.0.1, or 0 for any free one
         #[arg(long, default_value_t = 3000)]
         port: u16,
+        #[command(flatten)]
+        options: ModelOptions,
     },
     /// Run one of the actors as a process, over UDP
     Spawn(spawn::Options),
@@ -70,9 +87,15 @@ struct ModelOptions {
     /// Put this seeded bug into the protocol; a part of its name is enough
     #[arg(long, value_name = "BUG")]
     seeded_bug: Option<String>,
-    /// Let gossip timers fire until N gossip messages are in flight, instead of each model's own bound
+    /// Let gossip timers fire until N gossip messages are in flight, instead of each model's own bound, or 1
+    /// for a cluster of your own
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     in_flight: Option<u8>,
+    /// Give up after trying N steps in one model [default: 50000000 with --client or --in-flight]
+    #[arg(long, value_name = "N")]
+    steps_max: Option<NonZeroUsize>,
+    #[command(flatten)]
+    own_cluster: own_cluster::Options,
 }
 
 /// The exit code of the process.
@@ -93,7 +116,7 @@ fn main() -> ExitCode {
     let first_panic = Once::new();
     panic::set_hook(Box::new(move |panic| first_panic.call_once(|| print_panic(panic))));
 
-    let exit = run(Cli::parse()).unwrap_or_else(|error| {
+    let exit = run(parse_arguments()).unwrap_or_else(|error| {
         let kind = error.downcast_ref().map(io::Error::kind);
         if kind != Some(io::ErrorKind::BrokenPipe) {
             eprintln!("error: {error}");
@@ -101,6 +124,18 @@ fn main() -> ExitCode {
         Exit::Error
     });
     ExitCode::from(exit as u8)
+}
+
+/// Parses the command line. After a mistake, it prints clap's error and an example, and ends the process.
+fn parse_arguments() -> Cli {
+    Cli::try_parse().unwrap_or_else(|error| {
+        if !error.use_stderr() || env::args_os().nth(1).is_some_and(|command| command == "spawn") {
+            error.exit();
+        }
+
+        eprintln!("{error}For example: check {}", own_cluster::EXAMPLE);
+        process::exit(Exit::Error as i32)
+    })
 }
 
 fn run(cli: Cli) -> Result<Exit> {
@@ -117,7 +152,7 @@ fn list() -> Result<Exit> {
 
     writeln!(out, "Models, for --model:")?;
     for cluster in CLUSTERS {
-        writeln!(out, "\n{cluster}")?;
+        writeln!(out, "\n{}", verify::describe(cluster))?;
     }
 
     writeln!(out, "\nSeeded bugs, for --seeded-bug:\n")?;
@@ -129,6 +164,11 @@ fn list() -> Result<Exit> {
             }
         }
     }
+
+    writeln!(out, "\n{SCRIPTS}\n\nFeatures, for --with:\n")?;
+    for (_, name, description) in Feature::ALL {
+        writeln!(out, "  {name:<16} {description}")?;
+    }
     Ok(Exit::Passed)
 }
 
@@ -139,7 +179,10 @@ impl ModelOptions {
             Some(bug) => find_bug(bug)?,
             None => Variant::CORRECT,
         };
-        let clusters = if self.model.is_empty() {
+        let own_cluster = self.own_cluster.cluster()?;
+        let clusters = if let Some(cluster) = own_cluster {
+            vec![cluster]
+        } else if self.model.is_empty() {
             CLUSTERS.to_vec()
         } else {
             self.model.iter().map(|name| find_cluster(name)).collect::<Result<_>>()?
@@ -147,8 +190,15 @@ impl ModelOptions {
 
         let models = clusters.into_iter().map(|cluster| {
             let mut model = ClusterModel::new(cluster, variant);
+            if own_cluster.is_some() {
+                model.threads = watch::threads();
+            }
             if let Some(bound) = self.in_flight {
                 model.cluster.gossip_in_flight = bound.into();
+            }
+            if let Some(steps_max) = self.steps_max {
+                model.steps_max = steps_max.get();
+            } else if own_cluster.is_some() || self.in_flight.is_some() {
                 model.steps_max = WIDER_STEPS_MAX;
             }
             model
@@ -156,14 +206,17 @@ impl ModelOptions {
         Ok(models.collect())
     }
 
-    /// Formats the selected seeded bug and gossip bound as arguments, to append to a suggested command.
+    /// Formats all options except `--model` as arguments, to append to a suggested command.
     fn to_arguments(&self) -> String {
-        let mut arguments = String::new();
+        let mut arguments = self.own_cluster.to_arguments();
         if let Some(bug) = &self.seeded_bug {
             arguments += &format!(" --seeded-bug \"{bug}\"");
         }
         if let Some(bound) = self.in_flight {
             arguments += &format!(" --in-flight {bound}");
+        }
+        if let Some(steps_max) = self.steps_max {
+            arguments += &format!(" --steps-max {steps_max}");
         }
         arguments
     }

@@ -1,87 +1,115 @@
 //! The two commands that run the model checker: `verify` prints a verdict, and `explore` serves stateright's
 //! explorer.
 
-use crate::{Exit, Result};
+use crate::{Exit, Result, notation, own_cluster, watch};
 use chinwag_models::{
-    clusters::CLUSTERS,
+    clusters::{CLUSTERS, Cluster},
     model::ClusterModel,
     properties::PROMISES,
-    search::{self, Outcome, Report},
+    search::{self, Counterexample, Obstacle, Outcome, Report},
 };
 use std::{
     io::{self, Write},
     net::{Ipv4Addr, TcpListener},
-    sync::{
-        Arc, Mutex,
-        atomic::Ordering::Relaxed,
-        mpsc::{self, RecvTimeoutError},
-    },
     thread,
-    time::Duration,
 };
 
-/// A step normally takes microseconds, so one that runs for this many seconds is assumed to hang.
-const STEP_SECONDS_MAX: u32 = 10;
+const SHRINK: &str = "\
+Or search a smaller cluster of your own. Each of these saves a large factor:
+  - name the replica of a request, as in `read@rm1`, because the search otherwise tries all of them
+  - take away a replica, a request, or a feature
+  - lower --retries or --in-flight";
 
 /// Searches the models, and prints the verdict. After a violation, it suggests an `explore` command that ends
 /// with `arguments`.
 pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
     let mut out = io::stdout();
 
-    let (model, outcome) = search_all(models)?;
+    let (model, outcome) = match models {
+        [model] if is_own(&model.cluster) => (model, search_own(model)?),
+        _ => search_all(models)?,
+    };
     let cluster = &model.cluster;
+    if !is_own(cluster) && !matches!(outcome, Outcome::Holds) {
+        writeln!(out, "\n{}", describe(cluster))?;
+    }
     match &outcome {
         Outcome::Holds => {}
-        Outcome::Violated(run) => {
-            writeln!(out, "\nViolated: {}.\n\n{cluster}", run.property.name)?;
-            writeln!(out, "\nThe shortest run:\n{run}")?;
-            writeln!(
-                out,
-                "To see it in a browser: cargo run --bin check -- explore --model {}{arguments}",
-                cluster.name
-            )?;
-        }
+        Outcome::Violated(run) => print_counterexample(cluster, run, arguments)?,
         Outcome::Vacuous => {
-            writeln!(
-                out,
-                "\nThis model never reaches its situation, so it shows nothing:\n{cluster}"
-            )?;
+            writeln!(out, "\nThis model never reaches its situation, so it shows nothing.")?
         }
-        Outcome::Unfinished(reason) => {
-            writeln!(out, "\nThe search has given up, because {reason}\n{cluster}")?;
-        }
+        Outcome::Unfinished(obstacle) => writeln!(out, "\n{}", explain(*obstacle, model))?,
     }
 
     writeln!(out, "\nThe guarantees of the gossip architecture:")?;
     for promise in PROMISES {
+        let is_broken = |run: &Counterexample| {
+            run.violations.iter().any(|violation| violation.breaks == Some(promise))
+        };
         let verdict = match &outcome {
             Outcome::Holds => "HOLDS",
-            Outcome::Violated(run) if run.violation.breaks.contains(&promise) => "FAILS",
+            Outcome::Violated(run) if is_broken(run) => "FAILS",
             Outcome::Violated(_) | Outcome::Vacuous | Outcome::Unfinished(_) => "UNKNOWN",
         };
         writeln!(out, "  {verdict:<7} {promise}")?;
     }
 
-    let exit = match outcome {
-        Outcome::Holds => Exit::Passed,
-        Outcome::Violated(_) | Outcome::Vacuous => Exit::Failed,
-        Outcome::Unfinished(_) => Exit::Unknown,
+    let place = match outcome {
+        _ if is_own(cluster) => cluster.name.to_owned(),
+        Outcome::Holds => format!("{} of {} models", models.len(), CLUSTERS.len()),
+        _ => format!("the model `{}`", cluster.name),
     };
-    if let Exit::Passed = exit {
-        let searched = models.len();
-        writeln!(
-            out,
-            "\nPASSED in {searched} of {} models. This says nothing about larger clusters.",
-            CLUSTERS.len()
-        )?;
-    } else {
-        writeln!(out, "\nFAILED in the model `{}`.", cluster.name)?;
-    }
+    let (exit, verdict) = match outcome {
+        Outcome::Holds => {
+            (Exit::Passed, format!("PASSED in {place}. This says nothing about larger clusters."))
+        }
+        Outcome::Violated(_) | Outcome::Vacuous => (Exit::Failed, format!("FAILED in {place}.")),
+        Outcome::Unfinished(_) => {
+            (Exit::Unknown, format!("UNKNOWN: the search of {place} is not complete."))
+        }
+    };
+    writeln!(out, "\n{verdict}")?;
     writeln!(
         out,
         "For the rest of the protocol and the store, run check-all: cargo run -p chinwag-check-all"
     )?;
     Ok(exit)
+}
+
+fn print_counterexample(cluster: &Cluster, run: &Counterexample, arguments: &str) -> Result<()> {
+    let mut out = io::stdout();
+    let steps = run.to_string();
+    let model = if is_own(cluster) { String::new() } else { format!(" --model {}", cluster.name) };
+
+    writeln!(out, "\nViolated: {}.", run.property.name)?;
+    writeln!(out, "\nNotation, by example:\n{}", notation::explain(&steps))?;
+    writeln!(out, "The shortest run, with the new state of an actor below each step:\n{steps}")?;
+    writeln!(out, "To see it in a browser: cargo run --bin check -- explore{model}{arguments}")?;
+    Ok(())
+}
+
+/// Says why a search has given up, and how to go on.
+fn explain(obstacle: Obstacle, model: &ClusterModel) -> String {
+    let steps_max = model.steps_max;
+    let reason = match obstacle {
+        Obstacle::StepLimit => format!(
+            "it has reached its limit of {steps_max} steps without a violation.\n\
+             If you have changed the protocol, look for a variable that grows without a limit.\n\
+             To go on, raise the limit, for example with --steps-max {}.\n{SHRINK}",
+            steps_max.saturating_mul(10)
+        ),
+        Obstacle::Memory => format!(
+            "the memory is nearly full. It has reported no violation so far.\n\
+             To go on, close other programs, or use a machine with more memory.\n{SHRINK}"
+        ),
+        Obstacle::EndlessRun => {
+            "a run reaches ever new states.\nLook for a variable that grows without a limit.".into()
+        }
+        Obstacle::Hang => "a handler does not return.\nLook for an endless loop.".into(),
+        Obstacle::Panic => "of the panic above.".into(),
+    };
+    format!("The search has given up, because {reason}")
 }
 
 /// Serves stateright's explorer for the model that fails, or else for the first one.
@@ -93,25 +121,48 @@ pub fn explore(models: &[ClusterModel], port: u16) -> Result<Exit> {
         .map_err(|error| format!("cannot listen on port {port}: {error}; try --port"))?;
     let address = reserved.local_addr()?;
 
-    let (model, outcome) = search_all(models)?;
-    if let Outcome::Unfinished(reason) = outcome {
-        return Err(format!(
-            "the search of `{}` has given up, because {reason}",
-            model.cluster.name
-        )
-        .into());
-    }
+    let (model, outcome) = match models {
+        // The explorer needs no search, so a single model opens at once, even if its search takes long.
+        [model] => (model, None),
+        _ => {
+            let (model, outcome) = search_all(models)?;
+            (model, Some(outcome))
+        }
+    };
     drop(reserved);
 
-    writeln!(out, "\n{}\n", model.cluster)?;
-    if let Outcome::Violated(run) = outcome {
-        writeln!(out, "Violated: {}.", run.property.name)?;
-        writeln!(out, "The counterexample:    http://{address}/{}", run.url_fragment())?;
-    }
+    let served = model.clone();
+    let explorer = thread::spawn(move || search::explore(served, address));
+    writeln!(out, "\n{}\n", describe(&model.cluster))?;
     writeln!(out, "Stateright's explorer: http://{address}/#/steps/0  (Ctrl-C to stop)")?;
 
-    search::explore(model.clone(), address);
+    match outcome.unwrap_or_else(|| watch::search(model).outcome) {
+        Outcome::Holds | Outcome::Vacuous => writeln!(out, "The search has found no violation.")?,
+        Outcome::Violated(run) => {
+            writeln!(out, "Violated: {}.", run.property.name)?;
+            writeln!(out, "The counterexample:    http://{address}/{}", run.url_fragment())?;
+        }
+        Outcome::Unfinished(obstacle) => {
+            writeln!(out, "{}", explain(obstacle, model))?;
+            if must_exit(obstacle) {
+                writeln!(out, "To explore this model without a long search, add --steps-max 1.")?;
+                return Ok(Exit::Unknown);
+            }
+        }
+    }
+
+    explorer.join().map_err(|_| "the explorer has stopped, because of the panic above")?;
     Ok(Exit::Passed)
+}
+
+/// Prints a cluster from the command line, and the number of its states.
+fn search_own(model: &ClusterModel) -> Result<Outcome> {
+    let mut out = io::stdout();
+    writeln!(out, "{}\n", describe(&model.cluster))?;
+
+    let Report { states, outcome } = watch::search(model);
+    writeln!(out, "Stateright has reached {states} states.")?;
+    Ok(outcome)
 }
 
 /// Prints a line for each model, up to the first violation. Returns the model with the worst outcome.
@@ -128,14 +179,15 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
     )?;
 
     let mut worst = (&models[0], Outcome::Holds);
-    for (model, report) in models.iter().zip(start_searches(models)) {
+    for (model, report) in models.iter().zip(watch::start_searches(models)) {
         let cluster = &model.cluster;
-        let Report { states, outcome } = match wait_for(model, &report) {
-            Ok(report) => report,
-            Err(reason) => return Ok((model, Outcome::Unfinished(reason))),
-        };
+        let Report { states, outcome } = watch::wait_for(model, &report);
 
-        let result = if let Outcome::Holds = outcome { "ok" } else { "failed" };
+        let result = match outcome {
+            Outcome::Holds => "ok",
+            Outcome::Violated(_) | Outcome::Vacuous => "failed",
+            Outcome::Unfinished(_) => "?",
+        };
         writeln!(
             out,
             "  {:<15} {:>8} {states:>7}  {result:<6} {}",
@@ -145,6 +197,7 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
         match outcome {
             Outcome::Holds => {}
             Outcome::Violated(_) => return Ok((model, outcome)),
+            Outcome::Unfinished(obstacle) if must_exit(obstacle) => return Ok((model, outcome)),
             // Keep going, because a later model may have a counterexample, which is more informative.
             Outcome::Vacuous | Outcome::Unfinished(_) => worst = (model, outcome),
         }
@@ -152,51 +205,22 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
     Ok(worst)
 }
 
-/// Waits for the report of a running search. If the search panics or hangs, the error is a clause that can
-/// follow "because".
-fn wait_for(
-    model: &ClusterModel,
-    report: &mpsc::Receiver<Report>,
-) -> std::result::Result<Report, &'static str> {
-    let mut idle_seconds = 0;
-    while idle_seconds < STEP_SECONDS_MAX {
-        let before = model.progress.load(Relaxed);
-        match report.recv_timeout(Duration::from_secs(1)) {
-            Ok(report) => return Ok(report),
-            Err(RecvTimeoutError::Disconnected) => return Err("of the panic above."),
-            Err(RecvTimeoutError::Timeout) if model.progress.load(Relaxed) == before => {
-                idle_seconds += 1
-            }
-            Err(RecvTimeoutError::Timeout) => idle_seconds = 0,
-        }
+/// Returns whether a search that has given up is still running, or has taken its thread with it.
+fn must_exit(obstacle: Obstacle) -> bool {
+    match obstacle {
+        Obstacle::StepLimit | Obstacle::EndlessRun => false,
+        Obstacle::Memory | Obstacle::Hang | Obstacle::Panic => true,
     }
-    Err("a handler does not return. Does it have an endless loop?")
 }
 
-/// Searches the models in parallel, and returns a receiver for each report. Once the receivers are dropped,
-/// each thread stops after its current search.
-///
-/// Each search has one thread, so that it finds the same counterexample every time.
-fn start_searches(models: &[ClusterModel]) -> Vec<mpsc::Receiver<Report>> {
-    let mut jobs = Vec::new();
-    let mut reports = Vec::new();
-    for model in models {
-        let (sender, receiver) = mpsc::channel();
-        jobs.push((model.clone(), sender));
-        reports.push(receiver);
-    }
+fn is_own(cluster: &Cluster) -> bool {
+    cluster.name == own_cluster::NAME
+}
 
-    let jobs = Arc::new(Mutex::new(jobs.into_iter()));
-    for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-        let jobs = Arc::clone(&jobs);
-        thread::spawn(move || {
-            let next_job = || jobs.lock().expect("taking a job cannot panic").next();
-            while let Some((model, sender)) = next_job() {
-                if sender.send(search::search(&model)).is_err() {
-                    return;
-                }
-            }
-        });
+/// Describes a cluster in several lines, below a heading.
+pub fn describe(cluster: &Cluster) -> String {
+    if is_own(cluster) {
+        return format!("Your cluster:\n{cluster}");
     }
-    reports
+    format!("Model `{}`: {}\n{cluster}", cluster.name, cluster.witness.name)
 }

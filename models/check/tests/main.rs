@@ -3,5 +3,6 @@
 mod process;
 
 mod explorer;
+mod own_cluster;
 mod udp;
 mod verdict;

@@ -1,12 +1,15 @@
 //! Runs the program `check`.
 
 use std::{
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Read},
     process::{Child, Command, Stdio},
     sync::mpsc::{self, Receiver},
     thread,
     time::{Duration, Instant},
 };
+
+/// The path of the program `check`.
+pub const PROGRAM: &str = env!("CARGO_BIN_EXE_check");
 
 /// How long a test waits for an event before it fails.
 pub const TIMEOUT: Duration = Duration::from_secs(300);
@@ -14,10 +17,16 @@ pub const TIMEOUT: Duration = Duration::from_secs(300);
 /// Runs `check` to completion, asserts its exit code, and returns its stdout followed by its stderr.
 #[track_caller]
 pub fn check(args: &[&str], exit_code: i32) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_check")).args(args).output().unwrap();
+    run(Command::new(PROGRAM).args(args), exit_code)
+}
+
+/// Runs a command to completion, asserts its exit code, and returns its stdout followed by its stderr.
+#[track_caller]
+pub fn run(command: &mut Command, exit_code: i32) -> String {
+    let output = command.output().unwrap();
 
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert_eq!(output.status.code(), Some(exit_code), "{args:?}: {text}");
+    assert_eq!(output.status.code(), Some(exit_code), "{command:?}: {text}");
     text
 }
 
@@ -29,10 +38,14 @@ pub struct Process {
 
 impl Process {
     pub fn start(args: &[&str]) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_check"));
-        let mut child = command.args(args).stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = Command::new(PROGRAM).args(args).stdout(Stdio::piped()).spawn().unwrap();
+        let output = child.stdout.take().unwrap();
+        Self::watch(child, output)
+    }
 
-        let output = BufReader::new(child.stdout.take().unwrap());
+    /// Takes over a child whose lines arrive at `output`.
+    pub fn watch(child: Child, output: impl Read + Send + 'static) -> Self {
+        let output = BufReader::new(output);
         let (sender, lines) = mpsc::channel();
         thread::spawn(move || {
             output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))

@@ -51,6 +51,9 @@ fn each_bug_that_breaks_a_guarantee_fails() {
         let text = check(&["--model", model, "--seeded-bug", bug], 1);
 
         assert!(text.contains("\n  FAILS ") && !text.contains("panics"), "{bug}: {text}");
+        let has_wrong_answer = text.contains(", but then reads ");
+        assert_eq!(text.contains("FAILS   each client reads"), has_wrong_answer, "{bug}: {text}");
+        assert!(!text.contains("never finishes its script"), "{bug} has no diagnosis: {text}");
     }
 }
 
@@ -97,6 +100,60 @@ fn failure_shows_its_shortest_run() {
 }
 
 #[test]
+fn stuck_query_is_named_with_the_missing_update() {
+    assert_eq!(
+        check(&["--model=session", "--seeded-bug", "assumes that sent messages arrive"], 1),
+        include_str!("expected/stuck.txt")
+    );
+}
+
+#[test]
+fn each_way_to_get_stuck_is_explained() {
+    for (model, bug, reason) in [
+        (
+            "session",
+            "drops queries",
+            "neither responds nor holds it back.\n     rm1 lacks update 1",
+        ),
+        ("session", "blocks every query", "rm1 lacks no update that fe0 has seen"),
+        ("session", "reports no replies", "the front end does not pass it on"),
+        ("session", "never discards records", "its timestamp table is [[1,0], [1,0]]"),
+        ("retry", "never retries", "The network loses the update in step 1"),
+        ("retry", "drops duplicates silently", "does not respond. rm0 has the update"),
+        ("concurrent", "acknowledges unanswered", "believes that its client no longer waits"),
+        ("reply", "scans blocked updates", "stays blocked although the value is at [1,0]"),
+        ("retry", "second record", "stays blocked because the value is at [0,1]"),
+        (
+            "ring",
+            "only its own records",
+            "is in the log of rm0, which believes that rm2 has [0,0,0]",
+        ),
+    ] {
+        let text = check(&["--model", model, "--seeded-bug", bug], 1);
+
+        assert!(text.contains(reason), "{bug}: {text}");
+    }
+}
+
+#[test]
+fn dropped_query_is_not_called_divergence() {
+    let text = check(&["--model=session", "--seeded-bug", "drops queries"], 1);
+
+    let failing: Vec<_> = text.lines().filter(|line| line.starts_with("  FAILS")).collect();
+    assert_eq!(failing, ["  FAILS   every request gets its response once the faults stop"]);
+}
+
+#[test]
+fn fragments_are_marked() {
+    let text = check(&["--model=fragments", "--seeded-bug", "beyond a gap"], 1);
+
+    assert!(
+        text.contains(", a fragment\n") && text.contains(", the last or only fragment\n"),
+        "{text}"
+    );
+}
+
+#[test]
 fn run_ends_with_the_wrong_step() {
     for (model, bug) in [("overtaking", "applies in key order"), ("one-way", "from a fragment")] {
         let text = check(&["--model", model, "--seeded-bug", bug], 1);
@@ -138,13 +195,6 @@ fn infinite_model_gets_no_verdict() {
 }
 
 #[test]
-fn search_that_meets_its_limit_gets_no_verdict() {
-    let model = ClusterModel { steps_max: 1, ..model_named("reply") };
-
-    assert!(matches!(search(&model).outcome, Outcome::Unfinished(_)));
-}
-
-#[test]
 fn bug_that_the_models_would_not_run_is_refused() {
     assert!(check(&["--seeded-bug", "counts one vote as a quorum"], 2).contains("check-all"));
 }
@@ -158,7 +208,7 @@ fn convergence_needs_every_acknowledged_update() {
         actor.steps = Arc::new(Broken::Forgets(Arc::clone(&actor.steps)));
     }
 
-    assert!(counterexample(&model).ends_with("rm0 never applies update 1."));
+    assert!(counterexample(&model).contains("rm0 never applies update 1."));
 }
 
 #[test]

@@ -253,12 +253,11 @@ pub fn label(message: &Message<Application>) -> String {
     }
 }
 
-/// Returns the `Debug` text of a gossip message, with "(more follows)" if it is not the last fragment. A
-/// relayed timestamp table is only mentioned, because the sender's state shows its rows.
+/// Returns the `Debug` text of a gossip message. A relayed timestamp table is only mentioned, because the
+/// sender's state shows its rows.
 pub(super) fn gossip_label(gossip: &Gossip<Application>) -> String {
     let relays = if gossip.table.is_empty() { "" } else { " with its table" };
-    let label = format!("{:?}{relays}", Gossip { table: Vec::new(), ..gossip.clone() });
-    label.replacen("]..", "] (more follows)", 1)
+    format!("{:?}{relays}", Gossip { table: Vec::new(), ..gossip.clone() })
 }
 
 /// Describes a message between clients.

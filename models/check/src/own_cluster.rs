@@ -1,0 +1,247 @@
+//! Builds a cluster from the command line, and refuses one that the models cannot judge. The notation of its
+//! scripts is in `models/src/script.rs`.
+
+use chinwag_models::{
+    Transcript,
+    clusters::{Cluster, Feature},
+    script, witnesses,
+};
+use chinwag_proto::{actor::Line, causal::ReplicaId, membership::MEMBERS_MAX, service::Request};
+use clap::{Args, value_parser};
+
+/// The name of a cluster from the command line.
+pub const NAME: &str = "your cluster";
+
+/// The arguments for a small cluster.
+pub const EXAMPLE: &str = r#"--replicas 2 --client "write:1@rm0 read@rm1" --with crashes"#;
+const TWO_WRITERS: &str = r#"--client "write:1 read" --client "write:2 read""#;
+const TELL: &str = r#"--client "write:1 tell:1" --client "listen read""#;
+const RING: &str = r#"--replicas 3 --client "write:1@rm0 read@rm2" --with ring,relays"#;
+const ONE_WAY: &str = r#"--client "write:1@rm0 read@rm1" --with one-way-links"#;
+const FORGED: &str = r#"--client "write:1@rm1" --client "write:2@rm0" --with forged-timestamp"#;
+
+#[derive(Args, Default, PartialEq)]
+#[group(id = "own_cluster", conflicts_with = "model")]
+#[command(next_help_heading = "A cluster of your own")]
+pub struct Options {
+    /// A client's requests, such as "write:1@rm0 read"; repeat it for each client. --list explains them
+    #[arg(long, value_name = "SCRIPT")]
+    client: Vec<String>,
+    /// The number of replicas [default: 2]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=MEMBERS_MAX as i64))]
+    replicas: Option<u16>,
+    /// How often the clients may time out and retry, in total. With retries, their messages can be lost
+    #[arg(long, value_name = "N")]
+    retries: Option<u8>,
+    /// Faults and settings, such as crashes,pulls. --list names them
+    #[arg(long, value_name = "FEATURES", value_delimiter = ',')]
+    with: Vec<String>,
+}
+
+type Script = Vec<Line<Transcript>>;
+
+impl Options {
+    /// Returns the cluster that the options describe, or `None` if none of them is given.
+    pub fn cluster(&self) -> Result<Option<Cluster>, String> {
+        if *self == Self::default() {
+            return Ok(None);
+        }
+
+        // A `Cluster` borrows its lists for the whole program, because the built-in ones are constants.
+        let clients = self.client.iter().map(|words| &*words.clone().leak());
+        let features = self.with.iter().map(|name| find_feature(name.trim()));
+        let cluster = Cluster {
+            name: NAME,
+            witness: witnesses::APPLIED_UPDATE,
+            replicas: self.replicas.unwrap_or(2),
+            clients: clients.collect::<Vec<_>>().leak(),
+            gossip_in_flight: 1,
+            retries: self.retries.unwrap_or(0),
+            features: features.collect::<Result<Vec<_>, _>>()?.leak(),
+        };
+
+        let scripts = cluster.clients.iter().map(|words| parse_script(words, cluster.replicas));
+        let scripts = scripts.collect::<Result<Vec<_>, _>>()?;
+        validate_writes(&cluster, &scripts)?;
+        validate_messages(&scripts)?;
+        validate_features(&cluster, &scripts)?;
+        Ok(Some(cluster))
+    }
+
+    /// Formats the options as arguments, each after a space.
+    pub fn to_arguments(&self) -> String {
+        let mut arguments = String::new();
+        if let Some(replicas) = self.replicas {
+            arguments += &format!(" --replicas {replicas}");
+        }
+        for words in &self.client {
+            arguments += &format!(" --client \"{words}\"");
+        }
+        if let Some(retries) = self.retries {
+            arguments += &format!(" --retries {retries}");
+        }
+        for name in &self.with {
+            arguments += &format!(" --with {}", name.trim());
+        }
+        arguments
+    }
+}
+
+fn refuse<T>(problem: &str, example: &str) -> Result<T, String> {
+    Err(format!("{problem}.\nFor example: check {example}"))
+}
+
+fn find_feature(name: &str) -> Result<Feature, String> {
+    if let Some((feature, ..)) = Feature::ALL.iter().find(|(_, known, _)| *known == name) {
+        return Ok(*feature);
+    }
+
+    let names = Feature::ALL.map(|(_, name, _)| name).join(", ");
+    refuse(&format!("--with: there is no feature `{name}`. Choose from {names}"), EXAMPLE)
+}
+
+fn parse_script(words: &str, replicas: u16) -> Result<Script, String> {
+    if words.trim().is_empty() {
+        return refuse("--client has an empty script", EXAMPLE);
+    }
+
+    let mut lines = Vec::new();
+    for word in words.split_whitespace() {
+        let problem = match script::parse(word, u16::MAX) {
+            None => format!(
+                "`{word}` is not a request. Separate `write:N`, `independent:N`, `read`, `tell:CLIENT` and \
+                 `listen` by spaces, with N from 0 to 255. A suffix such as `@rm0` chooses the replica"
+            ),
+            Some(Line::Listen | Line::Send { request: Request::Tell { .. }, .. })
+                if word.contains('@') =>
+            {
+                let problem = "is between two clients, so it cannot name a replica";
+                return refuse(&format!("--client: `{word}` {problem}"), TELL);
+            }
+            Some(Line::Send { to: Some(replica), .. }) if replica.0 >= replicas => format!(
+                "`{word}` names a replica that does not exist. With --replicas {replicas}, the last one is \
+                 rm{}",
+                replicas - 1
+            ),
+            Some(line) => {
+                lines.push(line);
+                continue;
+            }
+        };
+        return refuse(&format!("--client: {problem}"), EXAMPLE);
+    }
+    Ok(lines)
+}
+
+/// The properties identify an update by its number, and say nothing about a cluster without updates.
+fn validate_writes(cluster: &Cluster, scripts: &[Script]) -> Result<(), String> {
+    let words = cluster.clients.iter().flat_map(|words| words.split_whitespace());
+    let mut written = Vec::new();
+    for (word, line) in words.zip(scripts.iter().flatten()) {
+        let Some(number) = script::written(line) else { continue };
+        if written.contains(&number) {
+            let problem = format!(
+                "--client: `{word}` writes {number} a second time. Give each update a number of its own, \
+                 because the checks tell updates apart by their numbers"
+            );
+            return refuse(&problem, TWO_WRITERS);
+        }
+        written.push(number);
+    }
+
+    if written.is_empty() {
+        return refuse("no --client has a `write`, so there is nothing to replicate", EXAMPLE);
+    }
+    Ok(())
+}
+
+/// The properties need each `listen` to match exactly one `tell`, of an earlier client.
+fn validate_messages(scripts: &[Script]) -> Result<(), String> {
+    let listens =
+        |script: &Script| script.iter().filter(|line| matches!(line, Line::Listen)).count();
+    let mut told = Vec::new();
+
+    for (client, script) in scripts.iter().enumerate() {
+        if listens(script) > 1 {
+            return refuse(&format!("fe{client} may `listen` only once"), TELL);
+        }
+        if listens(script) == 1 && !told.contains(&client) {
+            let problem = format!(
+                "fe{client} would `listen` forever, because no --client before it has `tell:{client}`"
+            );
+            return refuse(&problem, TELL);
+        }
+
+        for line in script {
+            let Line::Send { request: Request::Tell { to, .. }, .. } = line else { continue };
+            let to = usize::try_from(to.0).unwrap_or(usize::MAX);
+            let problem = match scripts.get(to) {
+                None => format!("the last client is fe{}", scripts.len() - 1),
+                Some(_) if to <= client => "a client may tell only a later --client".into(),
+                Some(receiver) if listens(receiver) == 0 => format!("fe{to} has no `listen`"),
+                Some(_) if told.contains(&to) => format!("fe{to} may be told only once"),
+                Some(_) => {
+                    told.push(to);
+                    continue;
+                }
+            };
+            return refuse(&format!("fe{client} cannot `tell:{to}`, because {problem}"), TELL);
+        }
+    }
+    Ok(())
+}
+
+fn validate_features(cluster: &Cluster, scripts: &[Script]) -> Result<(), String> {
+    use Feature::{
+        Batches, Copies, ForgedTimestamp, LargeCounts, OneWayLinks, Pulls, Relays, Ring,
+    };
+
+    if cluster.replicas == 1
+        && let Some(feature) = [Ring, Copies].into_iter().find(|feature| cluster.has(*feature))
+    {
+        return refuse(&format!("`{}` needs at least two --replicas", feature.name()), RING);
+    }
+    if cluster.has(Ring) && !cluster.has(Relays) {
+        let problem =
+            "`ring` needs `relays`, or a replica would never learn what its distant peers have";
+        return refuse(problem, RING);
+    }
+    if cluster.has(Feature::Crashes) && cluster.has(Feature::RepeatedCrashes) {
+        return refuse(
+            "`crashes` allows only one crash, so it contradicts `repeated-crashes`",
+            EXAMPLE,
+        );
+    }
+    for feature in [Pulls, Batches] {
+        if cluster.has(OneWayLinks) && cluster.has(feature) {
+            let name = feature.name();
+            let problem =
+                format!("`{name}` would send gossip in both directions, against `one-way-links`");
+            return refuse(&problem, ONE_WAY);
+        }
+    }
+
+    if !cluster.has(ForgedTimestamp) {
+        return Ok(());
+    }
+    if cluster.has(LargeCounts) {
+        return refuse("with `large-counts`, the `forged-timestamp` would be a true one", FORGED);
+    }
+
+    // Unless the forged claim comes true in every run, even the correct protocol leaves fe0 waiting.
+    let avoids_rm0 = |line| matches!(line, &Line::Send { to: Some(ReplicaId(1..)), .. });
+    let writes_at_rm0 = |script: &Script| {
+        matches!(script[0], Line::Send { to: Some(ReplicaId(0)), .. })
+            && script::written(&script[0]).is_some()
+    };
+    if cluster.retries > 0
+        || !scripts[0].iter().all(avoids_rm0)
+        || !scripts[1..].iter().any(writes_at_rm0)
+    {
+        let problem = "with `forged-timestamp`, fe0 waits for the first update of rm0. So another client \
+                       must begin with a write at rm0, each request of fe0 must name another replica, and \
+                       nobody may have --retries";
+        return refuse(problem, FORGED);
+    }
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! Runs searches in the background and watches them: shows their progress, and gives up on one that hangs or
+//! fills the memory. `verify.rs` prints their results.
+
+use chinwag_models::{
+    memory,
+    model::ClusterModel,
+    search::{self, Obstacle, Outcome, Report},
+};
+use std::{
+    io::{self, IsTerminal, Write},
+    slice,
+    sync::{
+        Arc, Mutex,
+        atomic::Ordering::Relaxed,
+        mpsc::{self, Receiver, RecvTimeoutError},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+/// More threads could fill the reserve of memory within one [`TICK`].
+const THREADS_MAX: usize = 8;
+
+/// The time between two looks at a search.
+const TICK: Duration = Duration::from_millis(50);
+const TICKS_PER_SECOND: usize = 20;
+
+/// A step normally takes microseconds, so one that runs for this many seconds is assumed to hang.
+const STEP_SECONDS_MAX: usize = 10;
+
+/// A search takes no steps while it frees its states, which it does at least at this rate.
+const FREED_STATES_PER_SECOND: usize = 50_000;
+
+/// Returns the number of threads that search.
+pub fn threads() -> usize {
+    thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX)
+}
+
+/// Searches one model, and waits for its report.
+pub fn search(model: &ClusterModel) -> Report {
+    wait_for(model, &start_searches(slice::from_ref(model))[0])
+}
+
+/// Searches the models in parallel, and returns a receiver for each report. Once the receivers are dropped,
+/// each thread stops after its current search.
+pub fn start_searches(models: &[ClusterModel]) -> Vec<Receiver<Report>> {
+    let mut jobs = Vec::new();
+    let mut reports = Vec::new();
+    for model in models {
+        let (sender, receiver) = mpsc::channel();
+        jobs.push((model.clone(), sender));
+        reports.push(receiver);
+    }
+
+    let jobs = Arc::new(Mutex::new(jobs.into_iter()));
+    for _ in 0..threads().min(models.len()) {
+        let jobs = Arc::clone(&jobs);
+        thread::spawn(move || {
+            let next_job = || jobs.lock().expect("taking a job cannot panic").next();
+            while let Some((model, sender)) = next_job() {
+                if sender.send(search::search(&model)).is_err() {
+                    return;
+                }
+            }
+        });
+    }
+    reports
+}
+
+/// Waits for the report of a running search. Stateright cannot stop a search, so after [`Obstacle::Memory`]
+/// or [`Obstacle::Hang`] the caller must end the process.
+pub fn wait_for(model: &ClusterModel, report: &Receiver<Report>) -> Report {
+    let states = || model.progress.states.load(Relaxed);
+    let mut line = ProgressLine::new(states());
+    let mut idle_ticks = 0;
+
+    let obstacle = loop {
+        let calls = model.progress.calls.load(Relaxed);
+        match report.recv_timeout(TICK) {
+            Ok(report) => return report,
+            Err(RecvTimeoutError::Disconnected) => break Obstacle::Panic,
+            Err(RecvTimeoutError::Timeout) => line.update(model.cluster.name, states()),
+        }
+
+        idle_ticks = if model.progress.calls.load(Relaxed) == calls { idle_ticks + 1 } else { 0 };
+        if idle_ticks / TICKS_PER_SECOND >= STEP_SECONDS_MAX + states() / FREED_STATES_PER_SECOND {
+            break Obstacle::Hang;
+        }
+        if memory::is_nearly_full() {
+            break Obstacle::Memory;
+        }
+    };
+    Report { states: states(), outcome: Outcome::Unfinished(obstacle) }
+}
+
+/// A line that shows the states and the rate of a search once a second, if standard error is a terminal.
+/// Dropping it erases the line.
+struct ProgressLine {
+    began: Instant,
+    updated: Instant,
+    states: usize,
+    is_shown: bool,
+}
+
+impl ProgressLine {
+    fn new(states: usize) -> Self {
+        let now = Instant::now();
+        Self { began: now, updated: now, states, is_shown: false }
+    }
+
+    fn update(&mut self, name: &str, states: usize) {
+        let interval = self.updated.elapsed();
+        if interval < Duration::from_secs(1) || !io::stderr().is_terminal() {
+            return;
+        }
+
+        let rate = states.saturating_sub(self.states) as f64 / interval.as_secs_f64();
+        let seconds = self.began.elapsed().as_secs();
+        replace_line(&format!("  {name}: {states} states after {seconds} s, {rate:.0} states/s"));
+
+        self.updated = Instant::now();
+        self.states = states;
+        self.is_shown = true;
+    }
+}
+
+impl Drop for ProgressLine {
+    fn drop(&mut self) {
+        if self.is_shown {
+            replace_line("");
+        }
+    }
+}
+
+fn replace_line(text: &str) {
+    // The search goes on even if the terminal is gone.
+    let _ = write!(io::stderr(), "\r\x1b[K{text}");
+}

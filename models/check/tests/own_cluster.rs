@@ -1,0 +1,170 @@
+//! Clusters from the command line, and searches that are too large.
+
+use crate::process::{PROGRAM, Process, check, run};
+use chinwag_models::clusters::Feature;
+use std::{
+    fs::File,
+    process::{Command, Stdio},
+};
+
+/// No machine can search this cluster.
+const HUGE: [&str; 2] = ["--replicas=9", "--client=write:1 write:2 write:3 write:4 read"];
+
+#[test]
+fn copy_of_a_model_has_its_states() {
+    let text = check(&["--client=write:1@rm0 read@rm1", "--with=pulls,relays", "--in-flight=3"], 0);
+
+    assert!(text.contains(" 209 states") && text.contains("\nPASSED in your cluster"), "{text}");
+}
+
+#[test]
+fn correct_protocol_passes_with_each_feature() {
+    for (_, name, _) in Feature::ALL {
+        let with = format!("--with={name}{}", if name == "ring" { ",relays" } else { "" });
+
+        check(&["--client=write:1@rm1 read@rm1", "--client=write:2@rm0", &with], 0);
+    }
+}
+
+/// The client has no `--retries`, but a crash loses its waiting query.
+#[test]
+fn crash_with_a_waiting_query_is_no_failure() {
+    check(&["--client=write:1@rm0 read@rm1", "--with=crashes"], 0);
+}
+
+#[test]
+fn one_crash_finds_a_missing_journal() {
+    let script = "--client=write:1@rm0 read@rm1 read@rm1";
+
+    let text = check(&[script, "--with=crashes", "--seeded-bug", "forgets to journal gossip"], 1);
+
+    assert!(text.contains("rm1 crashes"), "{text}");
+}
+
+#[test]
+fn repeated_crashes_reach_other_states() {
+    let states = |with| {
+        let text = check(&["--client=write:1@rm0", with], 0);
+        text.lines().find(|line| line.ends_with(" states.")).unwrap().to_owned()
+    };
+
+    assert_ne!(states("--with=crashes"), states("--with=repeated-crashes"));
+}
+
+#[test]
+fn long_script_is_not_called_endless() {
+    let words: Vec<_> = (0..120).map(|number| format!("write:{number}")).collect();
+
+    check(&["--replicas=1", "--client", &words.join(" ")], 0);
+}
+
+/// The front end sends the last two updates in one step.
+#[test]
+fn each_request_goes_to_the_replica_that_it_names() {
+    let script = "--client=write:1@rm0 write:2@rm0 independent:3@rm1";
+
+    let text = check(&[script, "--seeded-bug", "never has news"], 1);
+
+    assert!(text.contains("rm1 receives from fe0: update fe0#2"), "{text}");
+}
+
+#[test]
+fn both_copies_leave_without_a_named_replica() {
+    check(&["--client=write:1", "--with=copies", "--seeded-bug", "applies duplicates"], 1);
+}
+
+#[test]
+fn suggested_command_repeats_the_cluster() {
+    let cluster = ["--replicas=3", "--client=write:1 read", "--retries=1", "--with=pulls,relays"];
+
+    let text = check(&[&cluster[..], &["--seeded-bug=too early"]].concat(), 1);
+
+    let command = "explore --replicas 3 --client \"write:1 read\" --retries 1 --with pulls --with relays \
+                   --seeded-bug \"too early\"\n";
+    assert!(text.contains(command), "{text}");
+}
+
+#[test]
+fn bad_input_gets_its_word_and_a_working_example() {
+    let forged = "--with=forged-timestamp";
+    let mut examples = Vec::new();
+    for (args, word) in [
+        (&["--client=wirte:1"][..], "`wirte:1`"),
+        (&["--client=write:256"], "`write:256`"),
+        (&["--client=write:1@rm2"], "`write:1@rm2`"),
+        (&["--client= "], "empty script"),
+        (&["--client=read"], "`write`"),
+        (&["--replicas=3"], "--client"),
+        (&["--client=write:1", "read"], "'read'"),
+        (&["--client=write:1", "--replicas=0"], "'0'"),
+        (&["--client=write:1", "--model=session"], "--model"),
+        (&["--client=write:1", "--client=independent:1"], "`independent:1`"),
+        (&["--client=write:1 tell:1@rm0", "--client=listen"], "`tell:1@rm0`"),
+        (&["--client=write:1 tell:1"], "the last client is fe0"),
+        (&["--client=write:1 tell:0"], "only a later"),
+        (&["--client=write:1 tell:1", "--client=read"], "fe1 has no `listen`"),
+        (&["--client=write:1 tell:1 tell:1", "--client=listen"], "told only once"),
+        (&["--client=write:1 tell:1", "--client=listen listen"], "`listen` only once"),
+        (&["--client=listen", "--client=write:1 tell:0"], "`tell:0`"),
+        (&["--client=write:1", "--with=crash"], "`crash`"),
+        (&["--client=write:1", "--with=crashes,repeated-crashes"], "`repeated-crashes`"),
+        (&["--client=write:1", "--with=ring"], "`relays`"),
+        (&["--client=write:1", "--with=copies", "--replicas=1"], "`copies`"),
+        (&["--client=write:1", "--with=pulls,one-way-links"], "`pulls`"),
+        (&["--client=write:1@rm1", "--client=write:2@rm1", forged], "a write at rm0"),
+        (&["--client=write:1@rm1", "--client=read@rm0", forged], "a write at rm0"),
+        (&["--client=write:1", "--client=write:2@rm0", forged], "name another replica"),
+        (&["--client=write:1@rm1", "--client=write:2@rm0", forged, "--retries=1"], "--retries"),
+        (&["--client=write:1", forged, "--with=large-counts"], "`large-counts`"),
+    ] {
+        let text = check(args, 2);
+
+        let (problem, example) = text.split_once("For example: check ").expect(&text);
+        assert!(problem.contains(word), "{args:?}: {text}");
+        examples.push(example.to_owned());
+    }
+
+    examples.sort();
+    examples.dedup();
+    for example in examples {
+        run(Command::new("sh").args(["-c", &format!("\"$0\" {example}"), PROGRAM]), 0);
+    }
+}
+
+#[test]
+fn search_that_meets_its_limit_gets_no_verdict() {
+    let text = check(&["--replicas=3", "--client=write:1 write:2 read", "--steps-max=100"], 3);
+
+    assert_is_unknown(&text, "--steps-max 1000.");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn search_that_fills_the_memory_gets_no_verdict() {
+    for limit in ["-d 120000", "-v 400000"] {
+        let command = format!("ulimit {limit} && exec \"$0\" \"$@\"");
+
+        let text = run(Command::new("sh").args(["-c", &command, PROGRAM]).args(HUGE), 3);
+
+        assert_is_unknown(&text, "the memory is nearly full");
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn long_search_shows_its_progress_on_a_terminal() {
+    // A new terminal echoes all that is written to it.
+    let terminal = File::options().read(true).write(true).open("/dev/ptmx").unwrap();
+    let mut command = Command::new(PROGRAM);
+    command.args(HUGE).stdout(Stdio::null()).stderr(terminal.try_clone().unwrap());
+
+    let search = Process::watch(command.spawn().unwrap(), terminal);
+
+    assert!(search.line_with(" states after ").ends_with(" states/s"));
+}
+
+#[track_caller]
+fn assert_is_unknown(text: &str, remedy: &str) {
+    assert!(text.contains("\nUNKNOWN: ") && text.contains(remedy), "{text}");
+    assert!(!["HOLDS", "PASSED", "FAIL"].iter().any(|word| text.contains(word)), "{text}");
+}

@@ -1,0 +1,221 @@
+//! Explains why a run violates a liveness property: where a request is stuck, or why an update is never
+//! applied.
+//!
+//! These functions only describe a failure, in sentences of which the last has no full stop.
+//! `properties.rs` decides whether there is one.
+
+use crate::{
+    Transcript,
+    model::{Action, ClusterModel, State},
+    properties::{Causality, Client, clients, replicas},
+    script,
+    search::Step,
+};
+use chinwag_proto::{
+    Message,
+    actor::{ActorState, ClientState, Line},
+    causal::{ReplicaId, RequestId, Serial, Timestamp},
+    node::ReplicaState,
+    service::Request,
+};
+use stateright::actor::{Envelope, Id};
+
+/// Returns a sentence that says why a replica has not applied an update at the `end` of a run.
+pub fn unapplied_update(end: &State, at: ReplicaId, update: u8) -> String {
+    let record_at = |id: ReplicaId| {
+        replica_state(end, id.index()).durable.log().find(|record| record.update.op == update)
+    };
+    let replica = &replica_state(end, at.index()).durable;
+
+    if let Some(record) = record_at(at) {
+        let (key, prev, value_ts) = (record.key(), &record.update.prev, replica.value_ts());
+        let link = if prev <= value_ts { "although" } else { "because" };
+        return format!(
+            "Its record {key:?} depends on {prev:?}, and stays blocked {link} the value is at {value_ts:?}"
+        );
+    }
+
+    let holder = replicas(end).find_map(|(id, _)| Some((id, record_at(id)?.key())));
+    let Some((holder, key)) = holder else {
+        return "No log has a record of it any more".into();
+    };
+    format!(
+        "Its record {key:?} is in the log of {holder:?}, which believes that {at:?} has {:?}. \
+         The log of {at:?} is at {:?}",
+        replica_state(end, holder.index()).causal.timestamp_table[at.index()],
+        replica.replica_ts()
+    )
+}
+
+/// Returns a sentence that says what a replica knows when it keeps its log at the `end` of a run.
+pub fn kept_log(end: &State, at: ReplicaId) -> String {
+    let ReplicaState { durable, causal, .. } = replica_state(end, at.index());
+    let (value_ts, table) = (durable.value_ts(), &causal.timestamp_table);
+    format!("Its value is at {value_ts:?}, and its timestamp table is {table:?}")
+}
+
+fn replica_state(state: &State, index: usize) -> &ReplicaState<Transcript> {
+    match &*state.actor_states[index] {
+        ActorState::Replica(replica) => replica,
+        ActorState::Client(_) => unreachable!("the replicas come before the clients"),
+    }
+}
+
+/// Names the request for which a client still waits at the `end` of a run, and tells what has become of it.
+pub fn stuck_request(model: &ClusterModel, steps: &[Step], end: &State) -> Option<String> {
+    let client = clients(model, end).find(|client| !client.is_done())?;
+    let OpenLine { index, number } = first_open_line(&client)?;
+    let word = model.cluster.clients[client.id.0 as usize].split_whitespace().nth(index)?;
+    let Some(number) = number else {
+        return Some(format!("{:?} never gets past `{word}`", client.id));
+    };
+
+    let id = RequestId { client: client.id, serial: Serial { incarnation: 0, number } };
+    let fate = StuckRequest { model, steps, end, id }.fate();
+    Some(format!("{:?} waits forever for its request {id:?}, `{word}`.\n{fate}", client.id))
+}
+
+/// A line of a script that its client has not finished.
+struct OpenLine {
+    index: usize,
+    /// The number of its request. `tell` and `listen` have none.
+    number: Option<u64>,
+}
+
+fn first_open_line(client: &Client<'_>) -> Option<OpenLine> {
+    let ClientState { front_end, answers, next_line } = client.state;
+    let mut numbers = 0..;
+    let mut answers = answers.iter();
+
+    for (index, line) in client.script.iter().enumerate() {
+        let open = match line {
+            Line::Listen if index + 1 == *next_line => OpenLine { index, number: None },
+            Line::Listen => continue,
+            Line::Send { request: request @ Request::Tell { .. }, .. } => {
+                if !front_end.outbox.contains(request) {
+                    continue;
+                }
+                OpenLine { index, number: None }
+            }
+            Line::Send { .. } => {
+                let number = numbers.next()?;
+                let is_complete =
+                    number < front_end.next && !front_end.in_flight.contains_key(&number);
+                if is_complete && (!script::is_read(line) || answers.next().is_some()) {
+                    continue;
+                }
+                OpenLine { index, number: Some(number) }
+            }
+        };
+        return Some(open);
+    }
+    None
+}
+
+/// A request that gets no response in a run.
+struct StuckRequest<'a> {
+    model: &'a ClusterModel,
+    steps: &'a [Step],
+    end: &'a State,
+    id: RequestId,
+}
+
+impl StuckRequest<'_> {
+    /// Describes the last step that delivers or loses the request, or a response to it.
+    fn fate(&self) -> String {
+        let client = self.id.client;
+
+        for (index, step) in self.steps.iter().enumerate().rev() {
+            let number = index + 1;
+            match &step.action {
+                Action::Drop(Envelope { msg, .. }) if self.is_about(&msg.0) => {
+                    let kind = msg.0.kind();
+                    return format!(
+                        "The network loses the {kind} in step {number}, and {client:?} never retries it"
+                    );
+                }
+                Action::Deliver { src, dst, msg } if self.is_about(&msg.0) => {
+                    return match &msg.0 {
+                        Message::Update(_) => self.fate_of_update(*dst, index),
+                        Message::Query { prev, .. } => self.fate_of_query(*dst, index, prev),
+                        Message::Refused { reason, .. } => {
+                            let replica = self.model.name(*src);
+                            format!("In step {number}, {replica} refuses it: {reason:?}")
+                        }
+                        _ => format!(
+                            "The response arrives in step {number}, but the front end does not pass it on"
+                        ),
+                    };
+                }
+                _ => {}
+            }
+        }
+        "The front end never sends it".into()
+    }
+
+    /// Describes what a replica does with the update, which has reached it in the step with this index.
+    fn fate_of_update(&self, at: Id, index: usize) -> String {
+        let known = replica_state(&self.steps[index].state, at.into()).durable.known(self.id);
+        let knowledge = if known.finished {
+            "believes that its client no longer waits for it"
+        } else if known.executed || known.waiting {
+            "has the update"
+        } else {
+            "does not store the update"
+        };
+
+        let name = self.model.name(at);
+        format!(
+            "{name} receives it in step {}, but does not respond. {name} {knowledge}",
+            index + 1
+        )
+    }
+
+    /// Describes what a replica does with the query, which has reached it in the step with this index.
+    fn fate_of_query(&self, at: Id, index: usize, prev: &Timestamp) -> String {
+        let name = self.model.name(at);
+        let arrival = format!("{name} receives it in step {}", index + 1);
+
+        let is_waiting =
+            |state| replica_state(state, at.into()).causal.waiting.contains_key(&self.id);
+        let last = (index..self.steps.len()).find(|later| !is_waiting(&self.steps[*later].state));
+        let (fate, state) = match last {
+            None => ("and holds it back for good".into(), self.end),
+            Some(last) if last == index => {
+                ("but neither responds nor holds it back".into(), &self.steps[last].state)
+            }
+            Some(last) => {
+                let fate = format!("holds it back, and forgets it in step {}", last + 1);
+                (fate, &self.steps[last].state)
+            }
+        };
+
+        let replica = &replica_state(state, at.into()).durable;
+        let client = self.id.client;
+        let reads = Causality::new(self.model, self.end).reads;
+        let read = reads.iter().find(|read| read.client == client && read.answer.is_none());
+        let mut seen = read.into_iter().flat_map(|read| &read.seen);
+        let lack = match seen.find(|update| !replica.value().0.contains(update)) {
+            Some(update) => format!("lacks update {update}, which {client:?} has seen"),
+            None => format!("lacks no update that {client:?} has seen"),
+        };
+        format!(
+            "{arrival}, {fate}.\n{name} {lack}: its value is at {:?}, and the query depends on {prev:?}",
+            replica.value_ts()
+        )
+    }
+
+    fn is_about(&self, message: &Message<Transcript>) -> bool {
+        match message {
+            Message::Update(update) => update.id == self.id,
+            Message::UpdateReply { id, .. }
+            | Message::Query { id, .. }
+            | Message::QueryReply { id, .. }
+            | Message::Refused { id, .. } => *id == self.id,
+            Message::Gossip(_)
+            | Message::Pull { .. }
+            | Message::Consensus(_)
+            | Message::Tell { .. } => false,
+        }
+    }
+}
