@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the Debian packages of each program that is absent.
+# Installs the Debian packages of each program that is absent. Only root may do so: anybody else gets the command.
 #
 #   scripts/install.sh PROGRAM=PACKAGE[,PACKAGE...]...
 set -euo pipefail
@@ -15,7 +15,9 @@ done
 [[ ${#packages[@]} -gt 0 ]] || exit 0
 
 command -v apt-get >/dev/null || { echo "Install these packages first: ${packages[*]}" >&2; exit 1; }
-sudo=
-[[ $(id -u) == 0 ]] || sudo=sudo
-$sudo apt-get update -qq
-$sudo env DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "${packages[@]}" >/dev/null
+if [[ $(id -u) != 0 ]]; then
+  echo "Some programs are missing. Install them as root, and try again: apt-get install ${packages[*]}" >&2
+  exit 1
+fi
+apt-get update -qq
+DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "${packages[@]}" >/dev/null

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Simulates 700 runs, of which 200 are end-to-end, and three of thousands of requests. The seeds are fixed, so that a
-# commit always gets the same verdict. To search for new failures, give another first seed.
+# Simulates 700 runs, of which 200 are end-to-end, and three of thousands of requests. The gate derives the first seed
+# from the code. To search for new failures, give another one.
 #
 #   scripts/simulate.sh [SEED]      SIMULATE can name the program
 set -euo pipefail
