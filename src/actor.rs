@@ -41,9 +41,7 @@ use crate::{
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use stateright::actor::{Actor, Id, Out};
-use std::{
-    borrow::Cow, cmp::Ordering, collections::BTreeSet, fmt, ops::Range, sync::Arc, time::Duration,
-};
+use std::{borrow::Cow, cmp::Ordering, fmt, ops::Range, sync::Arc, time::Duration};
 
 /// The durations of the timers of spawned actors. They vary, so that replicas do not all try to lead at the
 /// same time. The checker ignores them, and fires a timer at any moment.
@@ -215,8 +213,9 @@ impl<S: Hashable> GossipActor<S> {
         let mut fx = self.steps.client(front_end, state, input);
 
         // One step can send several new requests, and the script can name a replica for each of them.
-        for number in first_unsent..state.next {
-            if !is_retry && let Some(replica) = first_choice(script, number) {
+        let new_requests = if is_retry { 0..0 } else { first_unsent..state.next };
+        for number in new_requests {
+            if let Some(replica) = first_choice(script, number) {
                 state.contact = replica;
                 redirect(&mut fx, number, replica, front_end.membership);
             }
@@ -249,8 +248,7 @@ impl<S: Hashable> GossipActor<S> {
 
     /// Translates the messages and timers of a step into stateright's commands.
     fn emit(&self, fx: Effects<S>, o: &mut Out<Self>) {
-        let mut keys = BTreeSet::new();
-        for (to, message) in fx.sends {
+        for (position, (to, message)) in fx.sends.into_iter().enumerate() {
             match to {
                 Destination::Replica(id) => self.send(id.index(), message, o),
                 Destination::FrontEnd(id) => {
@@ -259,11 +257,7 @@ impl<S: Hashable> GossipActor<S> {
                 Destination::AnyReplica | Destination::AnyMember => {
                     // Stateright keeps one pending choice per key, so each copy of each message needs its
                     // own.
-                    let mut key = format!("{message:?}");
-                    while !keys.insert(key.clone()) {
-                        key += " again";
-                    }
-
+                    let key = format!("{message:?}, message {position} of its step");
                     let choices =
                         (0..self.replica_count()).map(|index| (index, Sortable(message.clone())));
                     o.choose_random(key, choices.collect());

@@ -75,7 +75,11 @@ impl Feature {
         (Self::Batches, "batches", "a replica gossips as soon as it has accepted two updates"),
         (Self::Fragments, "fragments", "each record travels in a message of its own"),
         (Self::Copies, "copies", "a front end sends each update to two replicas"),
-        (Self::Crashes, "crashes", "in each run, any one replica can crash once, and recovers"),
+        (
+            Self::Crashes,
+            "crashes",
+            "one replica can crash once in a run; a query that it loses is retried",
+        ),
         (
             Self::RepeatedCrashes,
             "repeated-crashes",
@@ -378,12 +382,6 @@ impl Cluster {
     /// Returns whether replicas can crash, once or repeatedly.
     pub fn has_crashes(&self) -> bool {
         self.has(Feature::Crashes) || self.has(Feature::RepeatedCrashes)
-    }
-
-    /// Returns whether clients retry their requests once the faults have stopped. They must do so if the
-    /// network loses requests, and also after a crash, which loses the queries that were waiting.
-    pub fn has_retrying_clients(&self) -> bool {
-        self.retries > 0 || self.has_crashes()
     }
 
     /// Returns the number of steps after which a run counts as endless. The correct protocol needs far fewer:

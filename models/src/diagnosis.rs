@@ -6,14 +6,14 @@
 
 use crate::{
     Transcript,
-    model::{Action, ClusterModel, State},
+    model::{Action, ClusterModel, State, replica_state},
     properties::{Causality, Client, clients, replicas},
     script,
     search::Step,
 };
 use chinwag_proto::{
     Message,
-    actor::{ActorState, ClientState, Line},
+    actor::{ClientState, Line},
     causal::{ReplicaId, RequestId, Serial, Timestamp},
     node::ReplicaState,
     service::Request,
@@ -47,18 +47,28 @@ pub fn unapplied_update(end: &State, at: ReplicaId, update: u8) -> String {
     )
 }
 
-/// Returns a sentence that says what a replica knows when it keeps its log at the `end` of a run.
-pub fn kept_log(end: &State, at: ReplicaId) -> String {
+/// Returns a sentence that says what a replica knows about the updates and its peers at the `end` of a run.
+pub fn knowledge(end: &State, at: ReplicaId) -> String {
     let ReplicaState { durable, causal, .. } = replica_state(end, at.index());
     let (value_ts, table) = (durable.value_ts(), &causal.timestamp_table);
     format!("Its value is at {value_ts:?}, and its timestamp table is {table:?}")
 }
 
-fn replica_state(state: &State, index: usize) -> &ReplicaState<Transcript> {
-    match &*state.actor_states[index] {
-        ActorState::Replica(replica) => replica,
-        ActorState::Client(_) => unreachable!("the replicas come before the clients"),
+/// Names the replica that has last asked for an acknowledgement in an endless run, and says what it knows.
+pub fn endless_gossip(actions: &[Action], end: &State) -> String {
+    for action in actions.iter().rev() {
+        if let Action::Deliver { src, dst, msg } = action
+            && let Message::Gossip(gossip) = &msg.0
+            && gossip.asks
+        {
+            let (from, to) = (ReplicaId(usize::from(*src) as u16), usize::from(*dst));
+            return format!(
+                "{from:?} is the last to ask rm{to} for an acknowledgement. {}",
+                knowledge(end, from)
+            );
+        }
     }
+    "Nobody asks for this gossip".into()
 }
 
 /// Names the request for which a client still waits at the `end` of a run, and tells what has become of it.
@@ -85,7 +95,7 @@ struct OpenLine {
 fn first_open_line(client: &Client<'_>) -> Option<OpenLine> {
     let ClientState { front_end, answers, next_line } = client.state;
     let mut numbers = 0..;
-    let mut answers = answers.iter();
+    let mut reads = 0;
 
     for (index, line) in client.script.iter().enumerate() {
         let open = match line {
@@ -101,7 +111,8 @@ fn first_open_line(client: &Client<'_>) -> Option<OpenLine> {
                 let number = numbers.next()?;
                 let is_complete =
                     number < front_end.next && !front_end.in_flight.contains_key(&number);
-                if is_complete && (!script::is_read(line) || answers.next().is_some()) {
+                reads += usize::from(script::is_read(line));
+                if is_complete && reads <= answers.len() {
                     continue;
                 }
                 OpenLine { index, number: Some(number) }
@@ -175,34 +186,45 @@ impl StuckRequest<'_> {
     fn fate_of_query(&self, at: Id, index: usize, prev: &Timestamp) -> String {
         let name = self.model.name(at);
         let arrival = format!("{name} receives it in step {}", index + 1);
-
         let is_waiting =
             |state| replica_state(state, at.into()).causal.waiting.contains_key(&self.id);
-        let last = (index..self.steps.len()).find(|later| !is_waiting(&self.steps[*later].state));
-        let (fate, state) = match last {
-            None => ("and holds it back for good".into(), self.end),
-            Some(last) if last == index => {
-                ("but neither responds nor holds it back".into(), &self.steps[last].state)
-            }
-            Some(last) => {
-                let fate = format!("holds it back, and forgets it in step {}", last + 1);
-                (fate, &self.steps[last].state)
-            }
+
+        let Some(last) =
+            (index..self.steps.len()).find(|later| !is_waiting(&self.steps[*later].state))
+        else {
+            let lack = self.lack(at, self.end, prev);
+            return format!("{arrival}, and holds it back for good.\n{name} {lack}");
         };
 
+        let fate = match self.steps[last].action {
+            _ if last == index => "but neither responds nor holds it back".into(),
+            Action::Recover(_) => format!("and loses it in the crash of step {last}"),
+            _ => format!("holds it back, and forgets it in step {}", last + 1),
+        };
+        let lack = self.lack(at, &self.steps[last].state, prev);
+        let client = self.id.client;
+        format!(
+            "{arrival}, {fate}. {client:?} does not send it again.\nAt that time, {name} {lack}"
+        )
+    }
+
+    /// Returns a predicate that says which update a replica lacks for the query.
+    fn lack(&self, at: Id, state: &State, prev: &Timestamp) -> String {
         let replica = &replica_state(state, at.into()).durable;
         let client = self.id.client;
         let reads = Causality::new(self.model, self.end).reads;
         let read = reads.iter().find(|read| read.client == client && read.answer.is_none());
         let mut seen = read.into_iter().flat_map(|read| &read.seen);
-        let lack = match seen.find(|update| !replica.value().0.contains(update)) {
-            Some(update) => format!("lacks update {update}, which {client:?} has seen"),
-            None => format!("lacks no update that {client:?} has seen"),
-        };
-        format!(
-            "{arrival}, {fate}.\n{name} {lack}: its value is at {:?}, and the query depends on {prev:?}",
-            replica.value_ts()
-        )
+
+        let value_ts = replica.value_ts();
+        let timestamps = format!("its value is at {value_ts:?}, and the query depends on {prev:?}");
+        match seen.find(|update| !replica.value().0.contains(update)) {
+            Some(update) => {
+                format!("lacks update {update}, which {client:?} has seen: {timestamps}")
+            }
+            None if prev <= value_ts => format!("lacks nothing: {timestamps}"),
+            None => format!("has all updates that {client:?} has seen, but {timestamps}"),
+        }
     }
 
     fn is_about(&self, message: &Message<Transcript>) -> bool {

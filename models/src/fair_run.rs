@@ -45,7 +45,7 @@ impl FairRun {
         for action in actions {
             // Ignore the limit on the number of retries from here on, so that no request stays lost.
             if let Action::Timeout(id, _) = action
-                && (model.is_replica(id) || model.cluster.has_retrying_clients())
+                && (model.is_replica(id) || self.end.history.clients_retry)
                 && !self.must_stop()
             {
                 self.take(model, action);

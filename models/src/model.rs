@@ -17,7 +17,8 @@ use crate::{
 };
 use chinwag_proto::{
     Message, Timer,
-    actor::{GossipActor, Role, Sortable},
+    actor::{ActorState, GossipActor, Role, Sortable},
+    node::ReplicaState,
     service::panic_message,
 };
 use stateright::{
@@ -75,6 +76,10 @@ pub struct History {
     pub retries_left: u8,
     /// Whether a replica may still crash.
     pub may_crash: bool,
+    /// Whether the clients retry their requests once the faults have stopped. They must do so if the network
+    /// can lose their messages, and after a crash has lost a waiting query. Otherwise a retry would hide a
+    /// bug.
+    pub clients_retry: bool,
     /// The panic message, if a handler has panicked. Such a state has no successors.
     pub panic: Option<String>,
 }
@@ -82,7 +87,12 @@ pub struct History {
 impl ClusterModel {
     /// Creates the model of a cluster that runs this variant of the protocol.
     pub fn new(cluster: Cluster, variant: Variant) -> Self {
-        let history = History { retries_left: cluster.retries, may_crash: true, panic: None };
+        let history = History {
+            retries_left: cluster.retries,
+            may_crash: true,
+            clients_retry: cluster.retries > 0,
+            panic: None,
+        };
         // ANCHOR: actor_model
         let system = ActorModel::new((), history)
             .actors(cluster.actors(variant))
@@ -102,18 +112,16 @@ impl ClusterModel {
         usize::from(id) < self.cluster.replicas.into()
     }
 
-    /// Formats a message, and marks a fragment of gossip. The last one looks like a whole message.
+    /// Formats a message, and marks a fragment of gossip. The last fragment differs from the others only in
+    /// that no more follows, so it looks like a whole message.
     fn format_message(&self, Sortable(message): &Sortable<Transcript>) -> String {
-        let mark = match message {
-            Message::Gossip(gossip) if !gossip.complete => ", a fragment",
-            Message::Gossip(gossip)
-                if self.cluster.has(Feature::Fragments) && !gossip.log.is_empty() =>
-            {
-                ", the last or only fragment"
-            }
-            _ => "",
-        };
-        format!("{message:?}{mark}")
+        if let Message::Gossip(gossip) = message
+            && self.cluster.has(Feature::Fragments)
+            && !gossip.log.is_empty()
+        {
+            return format!("a fragment of {message:?}");
+        }
+        format!("{message:?}")
     }
 
     /// Returns whether the cluster's bounds on timers and faults allow an action.
@@ -192,8 +200,10 @@ impl Model for ClusterModel {
                 next.history.retries_left = next.history.retries_left.saturating_sub(1);
                 Some(next)
             }
-            (Ok(Some(mut next)), Action::Crash(_)) => {
+            (Ok(Some(mut next)), Action::Crash(id)) => {
                 next.history.may_crash = self.cluster.has(Feature::RepeatedCrashes);
+                next.history.clients_retry |=
+                    !replica_state(state, id.into()).causal.waiting.is_empty();
                 Some(next)
             }
             // Stateright would leave a message in the network if its receiver ignores it.
@@ -243,6 +253,14 @@ impl Model for ClusterModel {
 
     fn as_svg(&self, path: Path<State, Action>) -> Option<String> {
         panic::catch_unwind(AssertUnwindSafe(|| self.system.as_svg(path))).ok()?
+    }
+}
+
+/// Returns the state of the replica with this index.
+pub(crate) fn replica_state(state: &State, index: usize) -> &ReplicaState<Transcript> {
+    match &*state.actor_states[index] {
+        ActorState::Replica(replica) => replica,
+        ActorState::Client(_) => unreachable!("the replicas come before the clients"),
     }
 }
 

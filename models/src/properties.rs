@@ -182,12 +182,12 @@ fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violatio
         return Ok(());
     }
 
-    let FairRun { end, is_endless, .. } = FairRun::new(model, state);
+    let FairRun { actions, end, is_endless, .. } = FairRun::new(model, state);
     no_handler_panics(model, &end)?;
 
     // The search already checks safety in every state within its bounds. Check it here only if the
     // continuation can exceed those bounds, by using more retries or links.
-    if model.cluster.has_retrying_clients() || model.cluster.has(Feature::OneWayLinks) {
+    if state.history.clients_retry || model.cluster.has(Feature::OneWayLinks) {
         values_are_in_causal_order(model, &end)?;
         answers_are_consistent(model, &end)?;
     }
@@ -207,15 +207,16 @@ fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violatio
     }
 
     if is_endless && clients(model, &end).all(|client| client.is_done()) {
+        let cause = diagnosis::endless_gossip(&actions, &end);
         return Err(Violation {
             breaks: Some(QUIESCENCE),
-            reason: "the replicas have all updates, but never stop gossiping".into(),
+            reason: format!("the replicas have all updates, but never stop gossiping.\n{cause}"),
         });
     }
     for (id, replica) in replicas(&end) {
         if let Some(record) = replica.log().next() {
             let key = record.key();
-            let cause = diagnosis::kept_log(&end, id);
+            let cause = diagnosis::knowledge(&end, id);
             return Err(Violation {
                 breaks: Some(QUIESCENCE),
                 reason: format!("{id:?} never discards the record {key:?}.\n{cause}"),

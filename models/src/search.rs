@@ -73,16 +73,11 @@ pub(crate) struct Step {
 pub fn search(model: &ClusterModel) -> Report {
     let length_max = model.cluster.run_length_max();
     let checker = run_checker(model, length_max, model.threads);
+    let states = checker.unique_state_count();
 
-    let outcome = if let Some(mut found) = Counterexample::from_checker(&checker) {
-        // Stateright keeps the last path that it found, which need not be the shortest. Search again with a
-        // lower depth limit until no shorter one exists. A single thread finds the same one every time.
-        let mut length = if model.threads > 1 { found.searched + 1 } else { found.searched };
-        while let Some(shorter) = Counterexample::from_checker(&run_checker(model, length, 1)) {
-            length = shorter.searched;
-            found = shorter;
-        }
-        Outcome::Violated(Box::new(found))
+    let outcome = if let Some(found) = Counterexample::from_checker(&checker) {
+        drop(checker);
+        Outcome::Violated(Box::new(shorten(model, found)))
     } else if checker.max_depth() > length_max {
         Outcome::Unfinished(Obstacle::EndlessRun)
     } else if checker.state_count() >= model.steps_max {
@@ -92,13 +87,25 @@ pub fn search(model: &ClusterModel) -> Report {
     } else {
         Outcome::Holds
     };
-    Report { states: checker.unique_state_count(), outcome }
+    Report { states, outcome }
 }
 
 /// Serves stateright's explorer until the process ends. Panics if it cannot listen at this address.
 pub fn explore(model: ClusterModel, address: SocketAddr) {
     let steps_max = model.steps_max;
     model.checker().target_state_count(steps_max).serve(address);
+}
+
+/// Stateright keeps the last path that it has found, which need not be the shortest, and depends on the
+/// timing of its threads. So search again with one thread, and lower the depth limit until no shorter path
+/// exists.
+fn shorten(model: &ClusterModel, mut found: Counterexample) -> Counterexample {
+    let mut length = found.searched + 1;
+    while let Some(shorter) = Counterexample::from_checker(&run_checker(model, length, 1)) {
+        length = shorter.searched;
+        found = shorter;
+    }
+    found
 }
 
 /// Searches the runs that have fewer steps than `length`.

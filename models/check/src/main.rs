@@ -133,7 +133,8 @@ fn parse_arguments() -> Cli {
             error.exit();
         }
 
-        eprintln!("{error}For example: check {}", own_cluster::EXAMPLE);
+        eprintln!("{error}Put quotes around a script or a name that has several words.");
+        eprintln!("For example: check {}", own_cluster::EXAMPLE);
         process::exit(Exit::Error as i32)
     })
 }
@@ -160,7 +161,7 @@ fn list() -> Result<Exit> {
         match effect {
             Effect::FailsIn(model) => writeln!(out, "  {name:<46} fails in `{model}`")?,
             Effect::KeepsGuarantees(reason) => {
-                writeln!(out, "  {name:<46} keeps both guarantees: {reason}")?
+                writeln!(out, "  {name:<46} keeps the guarantees: {reason}")?
             }
         }
     }
@@ -240,7 +241,7 @@ fn find_bug(text: &str) -> Result<Variant> {
     match matches[..] {
         [(name, effect)] => {
             if let Effect::KeepsGuarantees(reason) = effect {
-                eprintln!("note: \"{name}\" should keep both guarantees: {reason}");
+                eprintln!("note: \"{name}\" should keep the guarantees: {reason}");
             }
             Ok(Variant::with_bug(name))
         }

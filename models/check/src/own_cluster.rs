@@ -17,6 +17,7 @@ pub const EXAMPLE: &str = r#"--replicas 2 --client "write:1@rm0 read@rm1" --with
 const TWO_WRITERS: &str = r#"--client "write:1 read" --client "write:2 read""#;
 const TELL: &str = r#"--client "write:1 tell:1" --client "listen read""#;
 const RING: &str = r#"--replicas 3 --client "write:1@rm0 read@rm2" --with ring,relays"#;
+const COPIES: &str = r#"--replicas 2 --client "write:1@rm0 read" --with copies"#;
 const ONE_WAY: &str = r#"--client "write:1@rm0 read@rm1" --with one-way-links"#;
 const FORGED: &str = r#"--client "write:1@rm1" --client "write:2@rm0" --with forged-timestamp"#;
 
@@ -105,32 +106,32 @@ fn parse_script(words: &str, replicas: u16) -> Result<Script, String> {
         return refuse("--client has an empty script", EXAMPLE);
     }
 
-    let mut lines = Vec::new();
-    for word in words.split_whitespace() {
-        let problem = match script::parse(word, u16::MAX) {
-            None => format!(
-                "`{word}` is not a request. Separate `write:N`, `independent:N`, `read`, `tell:CLIENT` and \
-                 `listen` by spaces, with N from 0 to 255. A suffix such as `@rm0` chooses the replica"
-            ),
-            Some(Line::Listen | Line::Send { request: Request::Tell { .. }, .. })
-                if word.contains('@') =>
-            {
-                let problem = "is between two clients, so it cannot name a replica";
-                return refuse(&format!("--client: `{word}` {problem}"), TELL);
-            }
-            Some(Line::Send { to: Some(replica), .. }) if replica.0 >= replicas => format!(
-                "`{word}` names a replica that does not exist. With --replicas {replicas}, the last one is \
-                 rm{}",
-                replicas - 1
-            ),
-            Some(line) => {
-                lines.push(line);
-                continue;
-            }
-        };
-        return refuse(&format!("--client: {problem}"), EXAMPLE);
+    words.split_whitespace().map(|word| parse_word(word, replicas)).collect()
+}
+
+fn parse_word(word: &str, replicas: u16) -> Result<Line<Transcript>, String> {
+    let Some(line) = script::parse(word, u16::MAX) else {
+        let problem = format!(
+            "--client: `{word}` is not a request. Separate `write:N`, `independent:N`, `read`, `tell:CLIENT` \
+             and `listen` by spaces, with N from 0 to 255. A suffix such as `@rm0` chooses the replica"
+        );
+        return refuse(&problem, EXAMPLE);
+    };
+
+    if word.contains('@') && script::written(&line).is_none() && !script::is_read(&line) {
+        let problem =
+            format!("--client: `{word}` is between two clients, so it cannot name a replica");
+        return refuse(&problem, TELL);
     }
-    Ok(lines)
+    if script::parse(word, replicas).is_none() {
+        let problem = format!(
+            "--client: `{word}` names a replica that does not exist. With --replicas {replicas}, the last \
+             one is rm{}",
+            replicas - 1
+        );
+        return refuse(&problem, EXAMPLE);
+    }
+    Ok(line)
 }
 
 /// The properties identify an update by its number, and say nothing about a cluster without updates.
@@ -192,14 +193,12 @@ fn validate_messages(scripts: &[Script]) -> Result<(), String> {
 }
 
 fn validate_features(cluster: &Cluster, scripts: &[Script]) -> Result<(), String> {
-    use Feature::{
-        Batches, Copies, ForgedTimestamp, LargeCounts, OneWayLinks, Pulls, Relays, Ring,
-    };
+    use Feature::{Batches, Copies, ForgedTimestamp, OneWayLinks, Pulls, Relays, Ring};
 
-    if cluster.replicas == 1
-        && let Some(feature) = [Ring, Copies].into_iter().find(|feature| cluster.has(*feature))
-    {
-        return refuse(&format!("`{}` needs at least two --replicas", feature.name()), RING);
+    for (feature, example) in [(Ring, RING), (Copies, COPIES)] {
+        if cluster.replicas == 1 && cluster.has(feature) {
+            return refuse(&format!("`{}` needs at least two --replicas", feature.name()), example);
+        }
     }
     if cluster.has(Ring) && !cluster.has(Relays) {
         let problem =
@@ -221,26 +220,32 @@ fn validate_features(cluster: &Cluster, scripts: &[Script]) -> Result<(), String
         }
     }
 
-    if !cluster.has(ForgedTimestamp) {
-        return Ok(());
+    if cluster.has(ForgedTimestamp) {
+        validate_forgery(cluster, scripts)?;
     }
-    if cluster.has(LargeCounts) {
+    Ok(())
+}
+
+/// Unless the forged claim comes true in every run, even the correct protocol leaves fe0 waiting.
+fn validate_forgery(cluster: &Cluster, scripts: &[Script]) -> Result<(), String> {
+    if cluster.has(Feature::LargeCounts) {
         return refuse("with `large-counts`, the `forged-timestamp` would be a true one", FORGED);
     }
+    if cluster.retries > 0 || cluster.has(Feature::Copies) {
+        let problem = "`forged-timestamp` needs rm0 to accept an update, but with --retries or `copies`, \
+                       another replica may accept it instead";
+        return refuse(problem, FORGED);
+    }
 
-    // Unless the forged claim comes true in every run, even the correct protocol leaves fe0 waiting.
     let avoids_rm0 = |line| matches!(line, &Line::Send { to: Some(ReplicaId(1..)), .. });
     let writes_at_rm0 = |script: &Script| {
         matches!(script[0], Line::Send { to: Some(ReplicaId(0)), .. })
             && script::written(&script[0]).is_some()
     };
-    if cluster.retries > 0
-        || !scripts[0].iter().all(avoids_rm0)
-        || !scripts[1..].iter().any(writes_at_rm0)
-    {
+    if !scripts[0].iter().all(avoids_rm0) || !scripts[1..].iter().any(writes_at_rm0) {
         let problem = "with `forged-timestamp`, fe0 waits for the first update of rm0. So another client \
-                       must begin with a write at rm0, each request of fe0 must name another replica, and \
-                       nobody may have --retries";
+                       must begin with a write at rm0. fe0 may only read and write, and must name another \
+                       replica each time";
         return refuse(problem, FORGED);
     }
     Ok(())

@@ -42,22 +42,35 @@ pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
         Outcome::Unfinished(obstacle) => writeln!(out, "\n{}", explain(*obstacle, model))?,
     }
 
+    print_guarantees(&outcome)?;
+    print_verdict(cluster, &outcome, models.len())
+}
+
+fn print_guarantees(outcome: &Outcome) -> Result<()> {
+    let mut out = io::stdout();
+
     writeln!(out, "\nThe guarantees of the gossip architecture:")?;
     for promise in PROMISES {
         let is_broken = |run: &Counterexample| {
             run.violations.iter().any(|violation| violation.breaks == Some(promise))
         };
-        let verdict = match &outcome {
+        let verdict = match outcome {
             Outcome::Holds => "HOLDS",
             Outcome::Violated(run) if is_broken(run) => "FAILS",
             Outcome::Violated(_) | Outcome::Vacuous | Outcome::Unfinished(_) => "UNKNOWN",
         };
         writeln!(out, "  {verdict:<7} {promise}")?;
     }
+    Ok(())
+}
+
+/// Prints the last lines, for a search of this number of models that has ended with `cluster`.
+fn print_verdict(cluster: &Cluster, outcome: &Outcome, models: usize) -> Result<Exit> {
+    let mut out = io::stdout();
 
     let place = match outcome {
         _ if is_own(cluster) => cluster.name.to_owned(),
-        Outcome::Holds => format!("{} of {} models", models.len(), CLUSTERS.len()),
+        Outcome::Holds => format!("{models} of {} models", CLUSTERS.len()),
         _ => format!("the model `{}`", cluster.name),
     };
     let (exit, verdict) = match outcome {

@@ -33,6 +33,23 @@ fn crash_with_a_waiting_query_is_no_failure() {
 }
 
 #[test]
+fn retry_after_a_crash_hides_no_dropped_query() {
+    for with in ["--with=crashes", "--with=repeated-crashes"] {
+        check(&["--client=write:1@rm0 read@rm1", with, "--seeded-bug", "drops queries"], 1);
+    }
+}
+
+#[test]
+fn query_that_a_crash_loses_is_explained() {
+    let text = check(
+        &["--client=write:1@rm0 read@rm1", "--with=crashes", "--seeded-bug=never retries"],
+        1,
+    );
+
+    assert!(text.contains("  4. rm1 crashes") && text.contains("in the crash of step 4"), "{text}");
+}
+
+#[test]
 fn one_crash_finds_a_missing_journal() {
     let script = "--client=write:1@rm0 read@rm1 read@rm1";
 
@@ -115,6 +132,7 @@ fn bad_input_gets_its_word_and_a_working_example() {
         (&["--client=write:1@rm1", "--client=read@rm0", forged], "a write at rm0"),
         (&["--client=write:1", "--client=write:2@rm0", forged], "name another replica"),
         (&["--client=write:1@rm1", "--client=write:2@rm0", forged, "--retries=1"], "--retries"),
+        (&["--client=write:1@rm1", "--client=write:2@rm0", forged, "--with=copies"], "`copies`"),
         (&["--client=write:1", forged, "--with=large-counts"], "`large-counts`"),
     ] {
         let text = check(args, 2);

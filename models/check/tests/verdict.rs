@@ -110,12 +110,10 @@ fn stuck_query_is_named_with_the_missing_update() {
 #[test]
 fn each_way_to_get_stuck_is_explained() {
     for (model, bug, reason) in [
-        (
-            "session",
-            "drops queries",
-            "neither responds nor holds it back.\n     rm1 lacks update 1",
-        ),
-        ("session", "blocks every query", "rm1 lacks no update that fe0 has seen"),
+        ("session", "drops queries", "again.\n     At that time, rm1 lacks update 1"),
+        ("session", "blocks every query", "rm1 lacks nothing"),
+        ("session", "never advances the value", "has all updates that fe0 has seen, but"),
+        ("session", "never acknowledges gossip", "is the last to ask rm"),
         ("session", "reports no replies", "the front end does not pass it on"),
         ("session", "never discards records", "its timestamp table is [[1,0], [1,0]]"),
         ("retry", "never retries", "The network loses the update in step 1"),
@@ -148,7 +146,7 @@ fn fragments_are_marked() {
     let text = check(&["--model=fragments", "--seeded-bug", "beyond a gap"], 1);
 
     assert!(
-        text.contains(", a fragment\n") && text.contains(", the last or only fragment\n"),
+        text.contains(": a fragment of gossip [") && text.contains(" (more follows) +1"),
         "{text}"
     );
 }
