@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures the blind spots of `check-all` (docs/contributing.md). Installs a parser for Rust into target/tools,
-# and passes its arguments to mutation.py.
+# Measures the blind spots of `check-all` and of the tests (docs/contributing.md). Installs a parser for Rust into
+# target/tools, and passes its arguments to mutation.py.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
