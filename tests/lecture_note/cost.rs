@@ -55,7 +55,6 @@ fn update_costs_two_messages_plus_shared_gossip() {
 /// If all timers fire at once, each replica retransmits its gossip to all others once. That makes R(R-1)
 /// messages, each of which needs at most one acknowledgement.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn gossip_after_load_is_independent_of_its_size() {
     for replicas in [2, 3, 5, 10] {
         let settling = usize::from(2 * replicas * (replicas - 1));

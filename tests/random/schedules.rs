@@ -4,6 +4,7 @@
 //! A failing schedule is shrunk, and printed as the list of its events. To run more schedules:
 //! `PROPTEST_CASES=20000 cargo test --release --test protocol schedules`.
 
+use super::{SEED, config, fresh_seed};
 use crate::common::{Cluster, ClusterExt, InvariantChecker, variant};
 use chinwag_models::test_cluster::{Setting, Step};
 use chinwag_proto::Sender;
@@ -62,31 +63,44 @@ fn heal(cluster: &mut Cluster) {
     panic!("a client is never answered");
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+fn check_schedules(seed: u64) {
+    let schedules = proptest::collection::vec(step(), 0..160);
 
-    #[test]
-    #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-    fn every_schedule_keeps_the_invariants_and_ends_in_agreement(
-        setting in setting(),
-        steps in proptest::collection::vec(step(), 0..160),
-    ) {
-        let mut cluster = build(&setting);
+    proptest!(config(seed), |(setting in setting(), steps in schedules)| {
+        check_schedule(&setting, &steps);
+    });
+}
 
-        for step in &steps {
-            let Ok(()) = cluster.play(step);
+fn check_schedule(setting: &Setting, steps: &[Step]) {
+    let mut cluster = build(setting);
+
+    for step in steps {
+        let Ok(()) = cluster.play(step);
+    }
+    heal(&mut cluster);
+
+    if steps.iter().any(|step| matches!(step, Step::RestartClient(_) | Step::Independent(_))) {
+        // The last update of a client acknowledges only requests that were finished when it was sent.
+        for client in 0..setting.clients {
+            cluster.update(client, format!("last {client}"));
         }
         heal(&mut cluster);
-
-        if steps.iter().any(|step| matches!(step, Step::RestartClient(_) | Step::Independent(_))) {
-            // The last update of a client acknowledges only requests that were finished when it was sent.
-            for client in 0..setting.clients {
-                cluster.update(client, format!("last {client}"));
-            }
-            heal(&mut cluster);
-        }
-        cluster.assert_converged();
-        let is_replica = |s: &Sender| matches!(s, Sender::Replica(_));
-        prop_assert!(!cluster.events.iter().any(|(s, _)| is_replica(s)), "no replica lost state");
     }
+    cluster.assert_converged();
+    let is_replica = |s: &Sender| matches!(s, Sender::Replica(_));
+    assert!(!cluster.events.iter().any(|(s, _)| is_replica(s)), "no replica lost state");
+}
+
+#[test]
+fn every_schedule_keeps_the_invariants_and_ends_in_agreement() {
+    check_schedules(SEED);
+}
+
+#[test]
+#[ignore = "takes a new seed in each run"]
+fn schedules_never_tried_before_end_in_agreement() {
+    let seed = fresh_seed();
+    println!("Unless it is set already, PROPTEST_RNG_SEED={seed} repeats this run.");
+
+    check_schedules(seed);
 }

@@ -7,6 +7,7 @@
 mod invariants;
 mod sample;
 
+use super::{SEED, fresh_seed};
 use chinwag_models::seeded_bugs::Variant;
 use chinwag_proto::{
     causal::{ClientId, LogRecord},
@@ -15,14 +16,10 @@ use chinwag_proto::{
 use invariants::{INVARIANTS, Invariant, Step};
 use quickcheck::{Arbitrary, Gen, QuickCheck, TestResult, Testable};
 use sample::{Action, Case};
-use std::{
-    collections::{BTreeMap, hash_map::RandomState},
-    hash::{BuildHasher, Hasher},
-};
+use std::collections::BTreeMap;
 
 const CASES: u64 = 2_000;
 const SIZE: usize = 8;
-const SEED: u64 = 0x6057;
 /// Environment variable with the seed of a failed run.
 const SEED_VARIABLE: &str = "CHINWAG_INDUCTIVE_SEED";
 
@@ -62,7 +59,6 @@ fn run_from(seed: u64, invariant: &'static Invariant, variant: Variant) -> Resul
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn every_invariant_is_inductive() {
     for invariant in INVARIANTS {
         match run(invariant, Variant::CORRECT) {
@@ -74,11 +70,10 @@ fn every_invariant_is_inductive() {
 
 /// Uses a fresh seed on each run, unless the environment variable names one.
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+#[ignore = "takes a new seed in each run"]
 fn every_invariant_is_inductive_from_states_never_tried_before() {
-    let fresh = || RandomState::new().build_hasher().finish();
     let named = std::env::var(SEED_VARIABLE).map(|seed| seed.parse().expect("a number"));
-    let seed = named.unwrap_or_else(|_| fresh());
+    let seed = named.unwrap_or_else(|_| fresh_seed());
 
     for invariant in INVARIANTS {
         let found = run_from(seed, invariant, Variant::CORRECT);
