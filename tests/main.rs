@@ -2,6 +2,7 @@
 
 mod common;
 
+mod actor;
 mod corner_cases;
 mod lecture_note;
 mod random;

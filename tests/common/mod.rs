@@ -7,12 +7,14 @@
 
 mod cluster;
 mod invariant_checker;
+mod records;
 mod seeded_bug;
 mod transcript;
 
 pub use chinwag_models::test_cluster::{TestReplica, pairs};
 pub use cluster::{Cluster, ClusterExt, Packet, Texts};
 pub use invariant_checker::InvariantChecker;
+pub use records::{DurableStateExt, OP_BYTES, keys, record_after};
 pub use seeded_bug::variant;
 pub use transcript::{Transcript, entries};
 

@@ -13,11 +13,11 @@ use chinwag_proto::{
         ClientId, FrontEnd, LogRecord, ReplicaId, RequestId, Routing, Serial, Timestamp, Update,
     },
     membership::{
-        Configuration, ConfigurationAction, ConfigurationCommand, GAP_NUMBERS, Gap, Membership,
-        Period, SnapshotRefusal,
+        ClusterSecret, Configuration, ConfigurationAction, ConfigurationCommand, GAP_NUMBERS, Gap,
+        MemberName, Membership, Period, SnapshotRefusal, Timeline,
     },
     node::{Change, DurableState, Input, ReplicaNode, ReplicaState},
-    ordered::ConsensusMessage,
+    ordered::{ConsensusMessage, View},
     rules::STANDARD,
     service::{Request, Service},
 };
@@ -219,6 +219,52 @@ fn snapshot_without_a_passed_gap_is_refused() {
     members.0[2].1.durable.commit(&STANDARD, &Change::PassGap { gap });
 
     assert_eq!(members.install(members.replica(0)), Err(SnapshotRefusal::Older));
+    assert_eq!(members.install(members.replica(2)), Ok(()));
+}
+
+#[test]
+fn snapshot_of_another_cluster_or_timeline_is_refused() {
+    let members = Members::three(Variant::CORRECT);
+    let mut foreign = members.replica(0).clone();
+    foreign.history.secret = Some(ClusterSecret::new([1; 24]));
+    let timeline = Timeline { start: 1 << 50, random: 0 };
+    let restored = members.0[0].0.restore(members.replica(0).clone(), timeline, "restored", 1);
+
+    let results = [foreign, restored].map(|snapshot| members.install(&snapshot));
+
+    assert_eq!(results, [Err(SnapshotRefusal::OtherHistory); 2]);
+}
+
+/// The promises and the identity in a snapshot are those of its sender.
+#[test]
+fn member_keeps_its_records_and_promises_with_a_snapshot() {
+    let mut members = Members::three(Variant::CORRECT);
+    members.renew(ALL);
+    members.deposit(&[0, 2], 0);
+    let mut own = members.replica(2).clone();
+    let view = View { leader: rm(1), ..own.acceptor().view };
+    own.commit(&STANDARD, &Change::JoinView { view });
+    let mut snapshot = members.replica(0).clone();
+    members.0[0].0.promote(&mut snapshot, MemberName { id: rm(0), generation: 5 });
+
+    members.0[2].0.install_snapshot(&mut snapshot, &own).unwrap();
+
+    assert_eq!([snapshot.replica_ts(), snapshot.value_ts()], [&ts([1, 0, 1]); 2]);
+    assert_eq!(
+        (snapshot.acceptor(), snapshot.member_epoch()),
+        (own.acceptor(), own.member_epoch())
+    );
+}
+
+#[test]
+fn snapshot_of_a_later_epoch_starts_consensus_afresh() {
+    let mut members = Members::three(Variant::CORRECT);
+    members.renew(QUORUM);
+    let mut snapshot = members.replica(0).clone();
+
+    members.0[2].0.install_snapshot(&mut snapshot, members.replica(2)).unwrap();
+
+    assert_eq!(snapshot.acceptor().view, View::first_in_epoch(1));
 }
 
 #[test]

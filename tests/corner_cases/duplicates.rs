@@ -2,8 +2,8 @@
 
 use crate::common::*;
 use chinwag_proto::{
-    Effects, Event, Gossip, Message, Refusal, Sender,
-    causal::{ClientId, RequestId, Serial, Timestamp, Update},
+    Destination, Effects, Event, Gossip, Message, Refusal, Sender,
+    causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
     membership::Membership,
     node::{DurableState, Input, ReplicaNode, ReplicaState},
     service::Request,
@@ -200,4 +200,66 @@ fn a_finished_request_is_not_answered() {
     cluster.arrive(late);
 
     assert!(cluster.network.is_empty());
+}
+
+/// The client may get only this reply. With a timestamp that covers neither record, such as their minimum, it
+/// could then miss its own update.
+#[test]
+fn reply_to_a_retry_covers_blocked_records() {
+    // The record of rm1 always waits for rm2. That of rm0 has other dependencies, or the same.
+    for prev in [ts([0, 0, 0]), ts([0, 0, 1])] {
+        let first = record_after(prev, rm(0), 1);
+        let update = Update { prev: ts([0, 0, 1]), ..first.update.clone() };
+        let id = update.id;
+        let mut replica = DurableState::empty(3);
+        replica.add(first);
+        replica.add(LogRecord::new(rm(1), ts([0, 1, 1]), update.clone()));
+        let node = ReplicaNode::new(rm(0), Membership::new(3));
+        let mut state = node.start(replica.clone(), &mut Effects::default());
+
+        let mut fx = Effects::default();
+        node.on_update(&mut state, update, &mut fx);
+
+        let reply = Message::UpdateReply { id, ts: ts([1, 1, 1]), decided: None };
+        assert_eq!(fx.sends, [(Destination::FrontEnd(id.client), reply)]);
+        assert_eq!(state.durable, replica);
+    }
+}
+
+/// The record of an ordered update is *void* if the service could not decide its outcome.
+#[test]
+fn retry_of_an_ordered_update_learns_its_outcome() {
+    for prev in [ts([0, 0]), ts([0, 1])] {
+        for is_void in [false, true] {
+            let record =
+                LogRecord { is_void, ..record_after(prev.clone(), ReplicaId::SEQUENCER, 1) };
+            let Update { id, op, .. } = record.update.clone();
+            let is_applied = prev == ts([0, 0]) && !is_void;
+            let (node, mut state, mut fx) = wiped_replica();
+            state.durable.add(record.clone());
+
+            node.on_update(&mut state, Update { op: "other".into(), ..record.update }, &mut fx);
+
+            let expected = if is_void {
+                Message::Refused { id, reason: Refusal::DecisionFailed }
+            } else {
+                Message::UpdateReply { id, ts: record.ts, decided: Some(op) }
+            };
+            assert_eq!(fx.sends, [(Destination::FrontEnd(id.client), expected)]);
+            assert_eq!(state.durable.value().0.len(), usize::from(is_applied));
+        }
+    }
+}
+
+#[test]
+fn late_record_does_not_reopen_finished_requests() {
+    for period in [0, 1] {
+        let mut replica = DurableState::empty(2);
+        replica.add(LogRecord::new(rm(0), ts([1, 0]), request(5, ts([0, 0]))));
+
+        replica.add(LogRecord::new(rm(1), ts([0, 1]), Update { period, ..request(2, ts([0, 0])) }));
+
+        let is_new = [4, 6].map(|number| replica.causal.is_new(RequestId::in_model(0, number)));
+        assert_eq!(is_new, [false, true], "in period {period}");
+    }
 }

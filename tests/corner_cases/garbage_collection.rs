@@ -5,10 +5,10 @@
 
 use crate::common::*;
 use chinwag_proto::{
-    Sender,
-    causal::{ClientId, LogRecord, RequestId, Serial, Timestamp, Update},
+    Effects, Sender,
+    causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
     membership::Membership,
-    node::{Change, DurableState},
+    node::{Change, DurableState, ReplicaNode},
     rules::STANDARD,
     service::{AppliedUpdate, Service},
 };
@@ -302,4 +302,55 @@ fn identifiers_of_trimmed_records_leave_in_steps() {
     ];
 
     assert_eq!(counts, [5_000, 5_000 - 4_096, 1]);
+}
+
+/// No peer reports anything new, so only the late record itself gives a reason to collect.
+#[test]
+fn timer_discards_a_record_that_was_applied_late() {
+    let mut replica = DurableState::empty(2);
+    replica.add_all(ts([1, 0]), rm(1), [1]);
+    replica.discard(ts([0, 1]));
+    replica.add_all(ts([0, 0]), rm(0), [1]);
+    let node = ReplicaNode::new(rm(0), Membership::new(2));
+    let mut state = node.start(replica, &mut Effects::default());
+
+    node.on_gossip_timer(&mut state, rm(1), &mut Effects::default());
+
+    assert_eq!(keys(state.durable.log()), [(0, 1)]);
+}
+
+/// Returns a record with request `number` of fe0, which acknowledges the earlier ones.
+fn numbered(origin: ReplicaId, number: u64) -> LogRecord<Transcript> {
+    let mut record = record_after(ts([0, 0]), origin, 1);
+    record.update.id = RequestId::in_model(0, number);
+    record.update.acknowledged = record.update.id.serial;
+    record
+}
+
+#[test]
+fn highest_acknowledgement_removes_identifiers_and_decisions() {
+    let [first, last] = [0, 9].map(|number| RequestId::in_model(0, number));
+    let mut replica = DurableState::empty(2);
+    replica.add(numbered(rm(0), 9));
+    replica.add(numbered(rm(1), 5));
+    replica.add(numbered(ReplicaId::SEQUENCER, 0));
+
+    replica.discard(replica.replica_ts().clone());
+
+    assert_eq!(replica.executed_in(first..=last).collect::<Vec<_>>(), [last]);
+    assert_eq!(replica.decided(first), None);
+}
+
+#[test]
+fn identifier_that_outlasts_its_period_keeps_its_decision() {
+    let ordered = numbered(ReplicaId::SEQUENCER, 0);
+    let id = ordered.update.id;
+    let mut replica = DurableState::empty(2);
+    replica.add(ordered.clone());
+    replica.add(numbered(rm(0), 1));
+
+    replica.causal.executed.expire(0, [id].into_iter());
+
+    assert_eq!(replica.executed().collect::<Vec<_>>(), [(id, ordered.ts)]);
+    assert_eq!(replica.decided(id), Some(ordered.update.op));
 }

@@ -5,7 +5,7 @@
 
 use crate::common::*;
 use chinwag_proto::{
-    Effects, Message, Sender, Timer,
+    Effects, Gossip, Message, Sender, Timer,
     causal::{ClientId, GossipWindow, LogRecord, RequestId, Routing, Serial, Timestamp, Update},
     membership::Membership,
     node::{
@@ -392,4 +392,58 @@ fn lost_update_blocks_only_clients_that_saw_it() {
     assert_eq!(cluster.ask(ann), None);
     assert_eq!(cluster.ask(bob), Some(vec!["c".to_owned()]));
     assert_eq!(cluster.applied(rm(2)), ["c"]);
+}
+
+#[test]
+fn query_keeps_waiting_through_other_updates() {
+    let mut cluster = Cluster::with_replicas(2);
+    let [ann, bob] = [cluster.client(rm(0)), cluster.client(rm(1))];
+    cluster.post(ann, "a");
+    cluster.turn_to(ann, rm(1));
+    cluster.ask(ann);
+
+    cluster.post(bob, "b");
+    cluster.settle();
+
+    assert_eq!(cluster.clients[ann].answers, [["b", "a"]]);
+}
+
+#[test]
+fn idle_replica_only_restarts_its_timer() {
+    let (nodes, mut states) = pair_with_backlog(0);
+
+    let mut fx = Effects::default();
+    nodes[0].on_gossip_timer(&mut states[0], rm(1), &mut fx);
+    nodes[0].on_pull(&mut states[0], rm(1), ts([0, 0]), &mut fx);
+
+    let start_timers = vec![Timer::Gossip { to: rm(1) }];
+    assert_eq!(fx, Effects { start_timers, ..Effects::default() });
+}
+
+/// A later fragment can carry a duplicate, whose identifier must not be forgotten before it arrives.
+#[test]
+fn only_the_last_fragment_advances_the_timestamp_table() {
+    let rows = [false, true].map(|complete| {
+        let (nodes, mut states) = pair_with_backlog(1);
+        let fragment = Gossip { complete, ..Gossip::new(Vec::new(), ts([1, 0])) };
+
+        nodes[0].on_gossip(&mut states[0], rm(1), fragment, &mut Effects::default());
+        states[0].causal.timestamp_table[1].clone()
+    });
+
+    assert_eq!(rows, [ts([0, 0]), ts([1, 0])]);
+}
+
+#[test]
+fn overtaken_gossip_is_not_acknowledged() {
+    let (nodes, mut states) = pair_with_backlog(1);
+    let mut is_owed_after = |gossip| {
+        nodes[0].on_gossip(&mut states[0], rm(1), gossip, &mut Effects::default());
+        nodes[0].should_gossip(&states[0], rm(1))
+    };
+    let gossip = |count, asks| Gossip { asks, ..Gossip::new(Vec::new(), ts([count, 0])) };
+
+    let owed = [gossip(1, false), gossip(0, true), gossip(1, true)].map(&mut is_owed_after);
+
+    assert_eq!(owed, [false, false, true]);
 }

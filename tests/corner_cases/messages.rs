@@ -48,6 +48,15 @@ fn gossip_that_fits_is_not_cut() {
 }
 
 #[test]
+fn each_fragment_is_filled() {
+    let five = gossip(vec![Arc::clone(&three_records().log[0]); 5]);
+
+    let fragments = five.fragments(2, |_| 1);
+
+    assert_eq!(fragments.iter().map(|part| part.log.len()).collect::<Vec<_>>(), [2, 2, 1]);
+}
+
+#[test]
 fn oversized_record_travels_alone() {
     let alone = gossip(three_records().log[..1].to_vec());
     assert_eq!(alone.clone().fragments(0, |_| 1), [alone]);

@@ -9,10 +9,15 @@
 
 mod absences;
 mod duplicates;
+mod front_end;
+mod gaps;
 mod garbage_collection;
 mod gossip;
+mod identifiers;
 mod limits;
 mod messages;
+mod pacing;
+mod panics;
 mod reconfiguration;
 mod restoring;
 mod snapshots;

@@ -96,6 +96,42 @@ fn new_member_records_behind_earlier_immediate_updates() {
     );
 }
 
+#[test]
+fn new_member_takes_neither_name_nor_promises_from_its_snapshot() {
+    let mut sender = TestNode::first_founder(3);
+    sender.submit(ConfigurationAction::Leave { id: rm(0), replica_ts: ts([0]) });
+    let mut snapshot = sender.state.durable;
+    sender.node.promote(&mut snapshot, MemberName { id: rm(0), generation: 1 });
+    snapshot.commit(&STANDARD, &Change::RaiseBarrier { position: 1 });
+
+    sender.node.adopt_snapshot(&mut snapshot);
+    let as_read_replica = snapshot.clone();
+    sender.node.promote(&mut snapshot, MemberName { id: rm(1), generation: 2 });
+
+    assert_eq!(as_read_replica, DurableState::empty(3));
+    assert_eq!(snapshot.member_epoch().generation, 2);
+}
+
+/// The member whose barrier a record waits behind may have been removed. Another one must then fill that
+/// position, or the record stays blocked forever.
+#[test]
+fn member_inherits_the_barrier_of_a_blocked_record() {
+    let barrier = |awaited, is_member| {
+        let mut replica = DurableState::empty(3);
+        let blocked = |seq, ordered| {
+            record(rm(1), seq, deposit(ts([0, 0, 1]).with(ReplicaId::SEQUENCER, ordered)))
+        };
+        let records = vec![blocked(1, 0), blocked(2, awaited)];
+        replica.commit(&STANDARD, &Change::Log { replica_ts: ts([0, 2, 0]), records });
+
+        let configuration = Configuration { epoch: 1, ..founding(3) }.into();
+        replica.commit(&STANDARD, &Change::EnterEpoch { configuration, is_member });
+        replica.acceptor().barrier
+    };
+
+    assert_eq!([barrier(1, true), barrier(0, true), barrier(1, false)], [1, 0, 0]);
+}
+
 /// A timestamp table relayed from an earlier epoch describes the previous owner of the new member's entry.
 #[test]
 fn table_of_an_earlier_epoch_says_nothing_about_a_new_member() {
@@ -344,4 +380,23 @@ fn identifier_of_an_ordered_update_keeps_its_decision() {
         fx.sends[..],
         [(_, Message::UpdateReply { decided: Some(BankOp::Withdraw(0)), .. })]
     ));
+}
+
+/// After a restore, the value timestamp can count an ordered update that is still blocked. The outcome of the
+/// next one would then be decided from the wrong balance.
+#[test]
+fn leader_waits_for_a_blocked_ordered_update_before_a_gap() {
+    let positions = [ReplicaId::SEQUENCER, rm(1)].map(|origin| {
+        let mut saved = DurableState::empty(1);
+        let records = vec![record(origin, 1, deposit(ts([0, 0, 1])))];
+        saved.commit(&STANDARD, &Change::Log { replica_ts: ts([0]).with(origin, 1), records });
+        let gap = Gap { origin: ReplicaId::SEQUENCER, last: saved.replica_ts().ordered(), end: 10 };
+        saved.commit(&STANDARD, &Change::PassGap { gap });
+        let mut leader = TestNode::start(rm(0), 1, &STANDARD, saved);
+
+        leader.update(2, BankOp::Withdraw(1));
+        leader.state.durable.replica_ts().ordered()
+    });
+
+    assert_eq!(positions, [10, 11]);
 }

@@ -1,8 +1,13 @@
 //! Timestamps form a lattice. The tests check {0..3}^3 exhaustively, and larger timestamps at random.
 
-use chinwag_proto::causal::{ReplicaId, Timestamp};
+use super::{SEED, config};
+use chinwag_proto::causal::{RecordKey, ReplicaId, Timestamp};
 use proptest::prelude::*;
-use std::cmp::Ordering;
+use std::{
+    cmp::Ordering,
+    collections::HashSet,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+};
 
 /// All timestamps of three entries up to 3.
 fn small_timestamps() -> Vec<Timestamp> {
@@ -107,10 +112,42 @@ fn missing_entry_counts_as_zero() {
     let long = short.with(ReplicaId(3), 0);
 
     assert_eq!((short.get(ReplicaId(2)), format!("{long:?}")), (0, "[1,2,0,0;7]".into()));
-    assert_eq!(std::collections::HashSet::from([short, long]).len(), 1);
+    assert_eq!(HashSet::from([short, long]).len(), 1);
+}
+
+#[test]
+fn widening_never_removes_an_entry() {
+    let ts = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, 1);
+
+    let widened = [1, 2, 3].map(|entries| format!("{:?}", ts.widened(entries)));
+
+    assert_eq!(widened, ["[1,2;1]", "[1,2;1]", "[1,2,0;1]"]);
+    assert_eq!(Timestamp::zero(0).widened(0).len(), 1);
+}
+
+#[test]
+fn missing_ordered_update_is_a_missing_dependency() {
+    let known = Timestamp::from_iter([1, 2]);
+
+    let missing = known.with(ReplicaId::SEQUENCER, 1).first_beyond(&known);
+
+    assert_eq!(missing, Some(RecordKey { origin: ReplicaId::SEQUENCER, seq: 1 }));
+}
+
+/// The model checker takes states with equal hashes for the same.
+#[test]
+fn different_timestamps_have_different_hashes() {
+    let hasher = BuildHasherDefault::<DefaultHasher>::new();
+    let all = small_timestamps().into_iter().flat_map(|ts| [ts.with(ReplicaId::SEQUENCER, 1), ts]);
+
+    let hashes: HashSet<_> = all.map(|ts| hasher.hash_one(ts)).collect();
+
+    assert_eq!(hashes.len(), 2 * small_timestamps().len());
 }
 
 proptest! {
+    #![proptest_config(config(SEED))]
+
     #[test]
     fn different_lengths_behave_like_padded_timestamps(
         entries in [proptest::collection::vec(0..2u64, 2..5), proptest::collection::vec(0..2u64, 2..5)],
@@ -140,7 +177,7 @@ fn timestamp_triples() -> impl Strategy<Value = [Timestamp; 3]> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(config(SEED))]
 
     #[test]
     fn timestamps_form_a_lattice_that_weight_extends([a, b, c] in timestamp_triples()) {
