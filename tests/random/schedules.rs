@@ -4,11 +4,15 @@
 //! A failing schedule is shrunk, and printed as the list of its events. To run more schedules:
 //! `PROPTEST_CASES=20000 cargo test --release --test protocol schedules`.
 
-use super::{SEED, config, fresh_seed};
+use super::{config, fresh_seed};
 use crate::common::{Cluster, ClusterExt, InvariantChecker, variant};
 use chinwag_models::test_cluster::{Setting, Step};
 use chinwag_proto::Sender;
 use proptest::prelude::*;
+
+/// One schedule from this seed has a retry at a replica with two records, of which one is blocked. That is
+/// rare, so not every seed has one.
+const SEED: u64 = 1;
 
 fn setting() -> impl Strategy<Value = Setting> {
     let membership = (2..=4u16, 1..=3usize, 1..=2u16);
