@@ -217,6 +217,16 @@ fn old_and_new_replicas_serve_together() {
     assert_passes_with(&plan, &[Feature::Migration, Feature::MixedVersions]);
 }
 
+#[test]
+fn subscriber_resumes_from_its_cursor_after_an_upgrade() {
+    let plan = plan(
+        "do 1000 0 update\nfault 2000 upgrade 0 0 300\nfault 3000 upgrade 1 0 300\n\
+         fault 4000 upgrade 2 0 300\ndo 5000 0 update",
+    );
+
+    assert_passes_with(&plan, &[Feature::Migration, Feature::ResumedSubscription]);
+}
+
 /// A replica restarts on an old copy of its directory. Before it meets a peer, it accepts exactly as many
 /// updates as it has forgotten. This is rare in random runs.
 #[test]

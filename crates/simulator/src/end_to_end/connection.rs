@@ -13,6 +13,7 @@ use chinwag_node::{
         ClientError, ClientSetup, Operation, OperationId, Output, Session,
         pool::{ANSWER_TIMEOUT, Reusable},
     },
+    protocol::ServiceVTable,
     wire::{Codec, Packet},
 };
 use chinwag_proto::{
@@ -79,6 +80,15 @@ impl UpdateAttempts {
 impl Connection {
     /// Opens a new session on this machine.
     pub fn open(cluster: &mut Replicas, machine: u16) -> Self {
+        Self::open_with(cluster, machine, cluster.config.service)
+    }
+
+    /// Opens a new session for a program that was built with this version of the service.
+    pub fn open_with(
+        cluster: &mut Replicas,
+        machine: u16,
+        service: &'static ServiceVTable,
+    ) -> Self {
         // The clients' config file lists the founding members. The operator updates it only when none of them
         // is a running member any more.
         let mut listed: Vec<_> = cluster.config.membership.members().collect();
@@ -102,14 +112,16 @@ impl Connection {
             }
         }
 
-        Self::with_list(cluster, machine, membership, listed)
+        let config = ClusterConfig { service, membership, ..cluster.config };
+        Self::with_list(cluster, machine, config, listed)
     }
 
     /// Opens a new session that reaches the cluster only through the member on this machine.
     pub fn open_in_member(cluster: &mut Replicas, machine: u16, member: ReplicaId) -> Self {
         let count = cluster.config.membership.replicas.max(member.0 + 1);
         let listed = vec![ReplicaId(machine); count.into()];
-        let mut connection = Self::with_list(cluster, machine, Membership::new(count), listed);
+        let config = ClusterConfig { membership: Membership::new(count), ..cluster.config };
+        let mut connection = Self::with_list(cluster, machine, config, listed);
         connection.session.bind_to_member(member);
         connection
     }
@@ -118,11 +130,10 @@ impl Connection {
     fn with_list(
         cluster: &mut Replicas,
         machine: u16,
-        membership: Membership,
+        config: ClusterConfig,
         listed: Vec<ReplicaId>,
     ) -> Self {
         let (id, address) = cluster.open_socket(machine);
-        let config = ClusterConfig { membership, ..cluster.config };
         let setup = ClientSetup {
             client: id,
             give_up_after: ANSWER_TIMEOUT,
@@ -130,7 +141,7 @@ impl Connection {
             ..ClientProcess::new(machine).setup(&cluster.plan, &config)
         };
 
-        let mut session = Session::new(setup, membership.zero());
+        let mut session = Session::new(setup, config.membership.zero());
         // Fetch the latest timestamp before the first update. Only the store and the registers also need that
         // before later updates.
         session.build_on_latest(true);

@@ -187,10 +187,10 @@ impl Ledger {
 #[serde(transparent)]
 pub struct Versioned<const VERSION: u32>(Ledger);
 
-/// The version of all clients, and of the replicas before an upgrade.
+/// The version of all processes before an upgrade. Clients other than subscribers keep it afterwards.
 pub type First = Versioned<1>;
 
-/// The version of the replicas after an upgrade.
+/// The version of the replicas and subscribers after an upgrade.
 pub type Second = Versioned<2>;
 
 impl<const VERSION: u32> Default for Versioned<VERSION> {

@@ -378,10 +378,9 @@ impl Simulation for EndToEnd {
             return Some(property);
         }
 
-        // Subscribers are not checked after an upgrade, because they need a replica of their own version. Nor
-        // are they checked after a start from an old copy of a directory, which can invalidate their cursors.
-        let is_served = self.oracle.is_causal()
-            && self.cluster.nodes.iter().all(|node| node.service.version == 1);
+        // Subscribers are not checked after a start from an old copy of a directory, which can invalidate
+        // their cursors.
+        let is_served = self.oracle.is_causal();
         let applied = Ledger::from_erased(replicas[0].value()).applied();
         if is_served && self.subscribers.iter().any(|subscriber| !subscriber.has_seen(&applied)) {
             return Some("every subscriber eventually sees every update".into());

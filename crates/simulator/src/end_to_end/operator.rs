@@ -251,6 +251,10 @@ pub(super) fn end_faults(world: &mut EndToEnd) {
         }
     }
 
+    for subscriber in &mut world.subscribers {
+        subscriber.upgrade(&mut world.cluster);
+    }
+
     // The commands must also work while one member is cut off, as long as the others form a quorum.
     let voters = dispensable_voters(world);
     let EndToEnd { cluster, operator, .. } = world;
@@ -970,7 +974,7 @@ fn plain_update(client: ClientId, prev: Timestamp, op: ErasedOp) -> Update {
     }
 }
 
-fn newest_version(cluster: &Replicas) -> &'static ServiceVTable {
+pub(super) fn newest_version(cluster: &Replicas) -> &'static ServiceVTable {
     let all = cluster.nodes.iter().map(|node| node.service);
     all.max_by_key(|service| service.version).expect("a cluster has replicas")
 }

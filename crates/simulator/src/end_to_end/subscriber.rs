@@ -1,16 +1,19 @@
 //! Simulates a subscriber, and passes each of its notifications to the oracle. After a restart, the
 //! subscriber resumes from its cursor, which marks the last notification that it has received.
+//!
+//! A replica serves only subscribers with its own version of the service, so each restart uses the newest
+//! version that any replica has.
 
-use super::{Replicas, connection::Connection, oracle::Oracle};
+use super::{Replicas, connection::Connection, operator::newest_version, oracle::Oracle};
 use crate::{
-    end_to_end::ledger::{First, Tags},
+    end_to_end::ledger::{First, Second, Tags, Versioned},
     outcome::Feature,
     plan::GATEWAYS_MAX,
 };
 use chinwag_node::{
     client::{ClientError, Operation},
     protocol::ErasedQuery,
-    wire::{NotificationKind, Since, WatchCursor},
+    wire::{Notification, NotificationKind, Since, WatchCursor},
 };
 
 /// The pause after an error, in microseconds.
@@ -19,6 +22,8 @@ const RETRY_PAUSE: u64 = 500_000;
 pub(super) struct Subscriber {
     number: u16,
     connection: Connection,
+    /// The version of the service in the running process.
+    version: u32,
     cursor: Option<WatchCursor>,
     /// The updates that the last answer reflected, if there was one.
     seen: Option<Tags>,
@@ -29,7 +34,8 @@ pub(super) struct Subscriber {
 impl Subscriber {
     pub fn new(number: u16, cluster: &mut Replicas) -> Self {
         let connection = subscribe(cluster, number, Since::Now);
-        Self { number, connection, cursor: None, seen: None, paused_until: 0 }
+        let version = newest_version(cluster).version;
+        Self { number, connection, version, cursor: None, seen: None, paused_until: 0 }
     }
 
     /// Ends the process. Another one continues from the last cursor after a pause.
@@ -40,7 +46,15 @@ impl Subscriber {
         }
         let connection = subscribe(cluster, self.number, since);
         std::mem::replace(&mut self.connection, connection).close(cluster);
+        self.version = newest_version(cluster).version;
         self.paused_until = cluster.now + pause_ms * 1_000;
+    }
+
+    /// Restarts the process if the replicas have a newer version of the service.
+    pub fn upgrade(&mut self, cluster: &mut Replicas) {
+        if self.version < newest_version(cluster).version {
+            self.restart(cluster, 0);
+        }
     }
 
     pub fn poll(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
@@ -53,27 +67,11 @@ impl Subscriber {
             cluster.log(|| format!("subscriber {} gets {result:?}", self.number));
 
             match result {
+                Ok(Some(notification)) if self.version == 1 => {
+                    self.on_notification(cluster, oracle, notification.typed::<First>());
+                }
                 Ok(Some(notification)) => {
-                    let notification = notification.typed::<First>();
-                    oracle.check_notification(
-                        self.number.into(),
-                        self.seen.as_ref(),
-                        &notification,
-                    );
-
-                    match notification.kind {
-                        NotificationKind::Changed => cluster.counts.add(Feature::Notification),
-                        NotificationKind::TooOld => cluster.counts.add(Feature::PositionTooOld),
-                        NotificationKind::Started
-                        | NotificationKind::Progress
-                        | NotificationKind::Isolated
-                        | NotificationKind::Connected => {}
-                    }
-
-                    if let Some(answer) = notification.answer {
-                        self.seen = Some(answer.applied);
-                    }
-                    self.cursor = Some(notification.position);
+                    self.on_notification(cluster, oracle, notification.typed::<Second>());
                 }
                 Err(ClientError::Refused(reason)) if reason.ends_session() => {
                     oracle.on_session_refused();
@@ -85,6 +83,29 @@ impl Subscriber {
                 Ok(None) => panic!("the wait for a notification ends without one"),
             }
         }
+    }
+
+    fn on_notification<const VERSION: u32>(
+        &mut self,
+        cluster: &mut Replicas,
+        oracle: &mut Oracle,
+        notification: Notification<Versioned<VERSION>>,
+    ) {
+        oracle.check_notification(self.number.into(), self.seen.as_ref(), &notification);
+
+        match notification.kind {
+            NotificationKind::Changed => cluster.counts.add(Feature::Notification),
+            NotificationKind::TooOld => cluster.counts.add(Feature::PositionTooOld),
+            NotificationKind::Started
+            | NotificationKind::Progress
+            | NotificationKind::Isolated
+            | NotificationKind::Connected => {}
+        }
+
+        if let Some(answer) = notification.answer {
+            self.seen = Some(answer.applied);
+        }
+        self.cursor = Some(notification.position);
     }
 
     /// Restarts the process with an updated config file, if it knows no present member.
@@ -114,10 +135,14 @@ impl Subscriber {
 
 /// Subscribes on a machine of its own, with the subscriber's number as the query.
 fn subscribe(cluster: &mut Replicas, number: u16, since: Since) -> Connection {
-    let mut connection = Connection::open(cluster, GATEWAYS_MAX + number);
-    connection
-        .session
-        .subscribe(&ErasedQuery::new::<First>(number.into()), since)
-        .expect("the cluster has issued the position");
+    let service = newest_version(cluster);
+    let query = if service.version == 1 {
+        ErasedQuery::new::<First>(number.into())
+    } else {
+        ErasedQuery::new::<Second>(number.into())
+    };
+
+    let mut connection = Connection::open_with(cluster, GATEWAYS_MAX + number, service);
+    connection.session.subscribe(&query, since).expect("the cluster has issued the position");
     connection
 }

@@ -19,7 +19,7 @@ pub(super) use replacing::{Before, LastRead};
 
 use super::{Replicas, holder::Grants};
 use crate::{
-    end_to_end::ledger::{Entry, FENCE, First, Ledger, Reading, Tags, entry},
+    end_to_end::ledger::{Entry, FENCE, First, Ledger, Reading, Tags, Versioned, entry},
     machine::Node,
     outcome::{Counts, Feature},
     plan::{Plan, STORE, Settings},
@@ -340,11 +340,11 @@ impl Oracle {
     }
 
     /// Checks a notification. `before` has the updates in the subscriber's previous answer, if there was one.
-    pub fn check_notification(
+    pub fn check_notification<const VERSION: u32>(
         &mut self,
         query: u32,
         before: Option<&Tags>,
-        notification: &Notification<First>,
+        notification: &Notification<Versioned<VERSION>>,
     ) {
         let mut seen = before.cloned().unwrap_or_default();
         let Some(answer) = &notification.answer else { return };
