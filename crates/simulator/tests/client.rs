@@ -78,6 +78,18 @@ fn client_notices_a_replica_that_becomes_fast_or_returns() {
 }
 
 #[test]
+fn catch_up_backs_off_from_a_silent_replica() {
+    let cluster = cluster(1);
+    let mut client = cluster.client(0, TIMEOUT);
+    cluster.cut_off(0);
+
+    client.synchronize().unwrap_err();
+
+    let [_, _, status_requests] = cluster.sent();
+    assert!(status_requests[0] < 20, "{status_requests:?} in {TIMEOUT:?}");
+}
+
+#[test]
 fn waiting_messages_do_not_change_measured_delays() {
     let cluster = cluster(2);
     cluster.set_client_delays([2, 4]);

@@ -142,10 +142,14 @@ impl CatchUp {
         if self.first.take_if(|first| replicas.status(*first).is_some()).is_some() {
             self.ask_at = cx.now;
         }
-        if self.target.is_none() && (has_enough || is_late || self.all_answered(replicas)) {
+        // Without any answer there is no target yet, and the backoff must keep growing.
+        if self.target.is_none()
+            && (has_enough || is_late || self.all_answered(replicas))
+            && let Some(target) = self.updates_in_scope(replicas)
+        {
+            self.target = Some(target);
             self.target_at = cx.now;
             self.ask_at = self.ask_at.min(cx.now + ASK_AGAIN_INTERVAL);
-            self.target = self.updates_in_scope(replicas);
         }
 
         if let Some(found) = self.most_recent(replicas, is_late)
