@@ -220,6 +220,21 @@ fn silent_first_replica_costs_less_than_a_second() {
     assert!(cluster.now() < began + SECOND);
 }
 
+#[test]
+fn search_for_dependencies_backs_off_from_a_silent_replica() {
+    let cluster = Bank::new(1);
+    let (mut session, mut socket) = own_session(&cluster);
+    let deposit = || Operation::Update(ErasedOp::new::<BankAccount>(BankOp::Deposit(1)));
+    run(&cluster, &mut session, &mut socket, deposit()).unwrap();
+    cluster.cut_off(0);
+    cluster.sent();
+
+    run(&cluster, &mut session, &mut socket, deposit()).unwrap_err();
+
+    let [_, _, status_requests] = cluster.sent();
+    assert!(status_requests[0] < 25, "{status_requests:?} in {TIMEOUT:?}");
+}
+
 /// Returns a session that is configured like that of an application's `Client`.
 fn own_session<S: Service>(cluster: &SharedCluster<S>) -> (Session, Socket<S>) {
     let (setup, socket) = cluster.socket(0);

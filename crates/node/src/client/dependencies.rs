@@ -17,6 +17,9 @@ use std::{collections::BTreeMap, time::Duration};
 /// thus allow for two round trips: a handshake and a request.
 const ROUND_DURATION: Duration = Duration::from_millis(200);
 
+/// While all replicas are silent, the rounds grow up to this multiple of [`ROUND_DURATION`].
+const BACKOFF_FACTOR_MAX: u32 = 5;
+
 /// A replica counts as unreachable if it stays silent for this many rounds.
 const SILENT_ROUNDS: u32 = 4;
 
@@ -118,7 +121,10 @@ impl DependencyCheck {
             Some(_) | None => {}
         }
 
-        self.round_ends_at = Some(now + ROUND_DURATION + replicas.longest_round_trip() / 2);
+        // Nothing can be decided without an answer, and a subscriber may wait for one forever.
+        let factor = if self.answers.is_empty() { 1 + self.round / SILENT_ROUNDS } else { 1 };
+        let duration = ROUND_DURATION * factor.min(BACKOFF_FACTOR_MAX);
+        self.round_ends_at = Some(now + duration + replicas.longest_round_trip() / 2);
         replicas.request_all_statuses();
         Availability::Undecided
     }
