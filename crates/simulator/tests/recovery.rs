@@ -3,7 +3,10 @@
 //! so it must stop as soon as a peer reveals this.
 
 use crate::support::blocking::SharedCluster;
-use chinwag_node::wire::Conflict;
+use chinwag_node::{
+    replica::LOST_AFTER,
+    wire::{Conflict, Packet},
+};
 use chinwag_proto::{
     causal::{ReplicaId, Timestamp},
     node::Limits,
@@ -31,6 +34,20 @@ fn takes_update(cluster: &Cluster, replica: u16) -> bool {
 
 fn replica_ts(cluster: &Cluster, replica: u16) -> Timestamp {
     cluster.host(replica).state().durable.replica_ts().clone()
+}
+
+#[test]
+fn handshake_backs_off_from_a_silent_peer() {
+    let cluster = Cluster::starting(2);
+    let traffic = cluster.watch();
+    traffic.borrow_mut().loses = |from, _, _| from == 1;
+    cluster.pass(LOST_AFTER);
+    traffic.borrow_mut().sent.clear();
+
+    cluster.pass(100 * ROUND);
+
+    let heartbeats = traffic.borrow().senders(|packet| matches!(packet, Packet::Heartbeat { .. }));
+    assert!(heartbeats.len() < 25, "{} in ten seconds", heartbeats.len());
 }
 
 /// The operator has lost a directory, and has run `init` again while the peers were unreachable.

@@ -587,7 +587,9 @@ impl Peers {
             // The reply tells whether this peer can still forward the updates of an overdue one.
             let may_forward = !peer.liveness.is_overdue()
                 && overdue.clone().any(|origin| peer.last_record_of(*origin).is_none());
-            if due.contains(&peer.id) || also.contains(&peer.id) || may_forward {
+            // A peer that stays down gets only the regular heartbeats, until it is heard again.
+            let is_asked = also.contains(&peer.id) && peer.liveness.may_vote(now);
+            if due.contains(&peer.id) || is_asked || may_forward {
                 outbox.queue_packet(peer.id, heartbeat());
                 must_search |= peer.heard_from(now).is_none();
             }

@@ -8,7 +8,8 @@
 use chinwag_proto::{Rules, causal::ReplicaId, membership::Handshake};
 use std::time::Duration;
 
-/// How long a starting replica waits for an answer before it asks again.
+/// How long a starting replica waits for an answer before it asks again. Once contact with a peer is lost,
+/// only the regular heartbeats ask that peer.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The round trips to allow for asking a peer: one to connect, one to ask, and one in case a packet is lost.
