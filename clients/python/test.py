@@ -143,6 +143,25 @@ interrupted.add("python/interrupted")
 assert interrupted.get("python/interrupted") == 1
 
 
+class WithoutQuorum(BaseHTTPRequestHandler):
+    requests = 0
+
+    def do_POST(self) -> None:
+        WithoutQuorum.requests += 1
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        body = b'{"code": "no_quorum", "message": "", "may_take_effect": false}'
+        self.wfile.write(b"HTTP/1.0 503 Unavailable\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+
+    do_GET = do_POST
+
+
+# A client that waits for a lock backs off while the cluster refuses it.
+server = HTTPServer(("127.0.0.1", 0), WithoutQuorum)
+threading.Thread(target=server.serve_forever, daemon=True).start()
+raises(Unavailable, Client(f"http://127.0.0.1:{server.server_port}").lock, "k", wait=1.5)
+assert WithoutQuorum.requests <= 6, WithoutQuorum.requests
+
+
 class Empty(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers["Content-Length"]))

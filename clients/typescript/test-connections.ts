@@ -13,6 +13,7 @@ import { Client } from "chinwag";
 const POOL_SIZE = 64;
 const LONG_MS = 600_000;
 const LIMIT = { timeout: 60_000 };
+const NO_QUORUM = JSON.stringify({ code: "no_quorum", message: "", may_take_effect: false });
 
 /** Grants each lock, and holds back watches and all requests for the key `slow`. */
 class FakeServer {
@@ -21,6 +22,7 @@ class FakeServer {
   pings = 0;
   queries = 0;
   isSilent = false;
+  hasQuorum = true;
   readonly updates: string[] = [];
   readonly held: (() => void)[] = [];
   readonly watches: ServerResponse[] = [];
@@ -61,6 +63,7 @@ class FakeServer {
     const result = { position: "1", answer: { value: null, values: [{ text: this.#holder }] } };
     const answer = () => response.setHeader("Chinwag-Session", "token").end(JSON.stringify(result));
     if (url.startsWith("/v1/watch")) this.watches.push(response);
+    else if (url === "/v1/update" && !this.hasQuorum) response.writeHead(503).end(NO_QUORUM);
     else if (body.includes("slow") && this.#isHolding) this.held.push(answer);
     else answer();
   }
@@ -116,6 +119,16 @@ test("full pools and watches starve no lease", LIMIT, async (context) => {
   server.resume();
   for (const watch of watches) watch.close();
   await load;
+});
+
+test("a waiter for a lock backs off without a quorum", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  server.hasQuorum = false;
+
+  await assert.rejects(new Client(server.url).lock("lock", { waitMs: 2_000 }), { code: "no_quorum" });
+
+  const attempts = server.updates.filter((body) => body.startsWith('{"lock"')).length;
+  assert.ok(attempts <= 8, `${attempts} attempts`);
 });
 
 test("queued requests leave only a silent server", LIMIT, async (context) => {

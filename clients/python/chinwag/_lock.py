@@ -29,6 +29,9 @@ from ._writes import UNSET, AsyncWrites, operation
 #: Seconds that a request gets even if the wait or the lease ends earlier.
 _REQUEST_TIMEOUT_MIN = 2.0
 
+#: A waiter's pause doubles with each failure in a row, up to this number of seconds.
+_BACKOFF_MAX = 1.0
+
 #: The longest time to live of a place in the queue, in seconds, because a dead waiter blocks all behind it.
 _WAITER_TTL_MAX = 10.0
 
@@ -81,6 +84,8 @@ class AsyncLock(AsyncWrites):
         self._is_used = self._is_acquired = self._is_entered = self._is_lost = False
         #: How many requests to join the queue or to renew were sent, including retries.
         self._copies = 0
+        #: The pause after the waiter's next failure.
+        self._backoff = PAUSE
 
         self._renewals: Requests | None = None
         #: Wakes the thread of the renewals after a release or a loss.
@@ -198,7 +203,9 @@ class AsyncLock(AsyncWrites):
 
             if monotonic() >= end:
                 raise Unavailable("no_quorum", f"no quorum confirmed the lock {self.key!r}: {reason}")
-            await requests.sleep(PAUSE)
+
+            await requests.sleep(min(self._backoff, end - monotonic()))
+            self._backoff = min(2 * self._backoff, _BACKOFF_MAX)
 
     async def _join_and_wait(self, requests: Requests, end: float) -> bool:
         """Returns `True` when this object is first in the queue, and `False` if it has lost its place."""
@@ -218,6 +225,7 @@ class AsyncLock(AsyncWrites):
                 queue = await self._queue(requests, timeout)
                 if self.holder not in queue or self._remaining() <= 0:
                     return False
+                self._backoff = PAUSE
 
                 if queue[0] == self.holder:
                     if self._remaining() >= self._ttl / 2 or has_refreshed:

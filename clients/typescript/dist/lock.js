@@ -17,6 +17,8 @@ import { now, sleep, within } from "./time.js";
 import { sendUpdate } from "./update.js";
 /** The longest time to live of a place in the queue, because a dead waiter blocks all behind it. */
 const WAITER_TTL_MS_MAX = 10_000;
+/** A waiter's pause doubles with each failure in a row, up to this time. A random part is added. */
+const BACKOFF_MS_MAX = 1_000;
 /** How long a failed waiter tries to leave the queue before it throws. Its place expires in any case. */
 const LEAVE_WAIT_MS = 500;
 export class Lease {
@@ -120,16 +122,22 @@ export class Lease {
         const selection = { key: this.#key };
         const events = closable((closed) => follow(this.#session, selection, "lock waiters", closed), signal);
         let nextEvent;
+        let backoffMs = RETRY_PAUSE_MS;
         try {
             while (true) {
                 try {
                     if (await this.#tryToAcquire(deadline, signal))
                         return;
+                    backoffMs = RETRY_PAUSE_MS;
                 }
                 catch (error) {
                     this.#throwIfFinal(error, deadline);
                     this.#sentAt = -Infinity;
-                    await sleep(RETRY_PAUSE_MS * (1 + Math.random()), signal);
+                    await sleep(Math.min(backoffMs + RETRY_PAUSE_MS * Math.random(), deadline - now()), signal);
+                    backoffMs = Math.min(2 * backoffMs, BACKOFF_MS_MAX);
+                    // Only a full queue shows that the lock is taken.
+                    if (!(error instanceof DeclinedError))
+                        continue;
                 }
                 if (now() >= deadline)
                     throw new LockHeldError("lock_held", `${this.#name} is taken: wait longer`);

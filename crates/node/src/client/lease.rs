@@ -20,7 +20,11 @@ use tracing::debug;
 const RENEWALS_PER_TTL: u32 = 3;
 
 /// The backoff after a request that was neither confirmed nor declined.
-pub const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+
+/// A waiting client doubles its backoff with each such request in a row, up to this limit. A holder does not,
+/// because its lease would expire meanwhile.
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The backoff after the store has declined a client because the queue is full.
 const FULL_QUEUE_BACKOFF: Duration = Duration::from_secs(1);
@@ -71,6 +75,8 @@ pub struct Acquisition {
     /// Whether the client has made its one extra renewal, because it reached the first place with less than
     /// half of its time to live left.
     has_refreshed: bool,
+    /// The pause before the next attempt.
+    backoff: Duration,
 }
 
 /// The result of the last attempt.
@@ -86,7 +92,7 @@ enum Stage {
 pub enum AcquisitionStep {
     /// The lock is acquired. Keep renewing this lease.
     Hold(Arc<HeldLease>),
-    /// Make the next attempt.
+    /// Make the next attempt, after [`Acquisition::backoff`].
     Retry,
     /// Watch the lock's key, and pass the next answer to [`Acquisition::on_queue`]. If none arrives by this
     /// time, make the next attempt.
@@ -126,6 +132,7 @@ impl Acquisition {
             may_have_joined: false,
             late_replies: 0,
             has_refreshed: false,
+            backoff: RETRY_BACKOFF,
         }
     }
 
@@ -157,6 +164,7 @@ impl Acquisition {
     ) -> Result<AcquisitionStep, LeaseFailure> {
         let remaining = self.end().saturating_duration_since(now);
         let may_have_joined = std::mem::replace(&mut self.may_have_joined, true);
+        let backoff = std::mem::replace(&mut self.backoff, RETRY_BACKOFF);
 
         match result {
             Ok(Acknowledged { ts, outcome, .. }) if !remaining.is_zero() => {
@@ -194,7 +202,10 @@ impl Acquisition {
                 | ClientError::EarlierUpdatePending
                 | ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly)
                 | ClientError::TimedOut { .. },
-            ) => Ok(AcquisitionStep::Retry),
+            ) => {
+                self.backoff = (backoff * 2).min(RETRY_BACKOFF_MAX);
+                Ok(AcquisitionStep::Retry)
+            }
             Err(error) => Err(LeaseFailure::Request(error)),
         }
     }
@@ -229,6 +240,12 @@ impl Acquisition {
                 AcquisitionStep::Retry
             }
         }
+    }
+
+    /// Returns how long to pause before the next attempt, at most until the end of the caller's wait.
+    pub fn backoff(&self, now: Instant) -> Duration {
+        self.deadline
+            .map_or(self.backoff, |end| self.backoff.min(end.saturating_duration_since(now)))
     }
 
     /// Returns the update that leaves the queue, for a client that gives up. Returns `None` if the last
@@ -450,6 +467,23 @@ mod tests {
         };
         assert_eq!(holding.fencing_token(), 7);
         (holding, start)
+    }
+
+    #[test]
+    fn waiter_backs_off_until_an_attempt_is_confirmed() {
+        let (mut acquisition, now) = queued(None);
+        let refused = || Err(ClientError::Refused(Refusal::NoQuorum));
+        let renewal =
+            StoreOp::Lock { key: "k".into(), holder: "ann".into(), ttl_ms: 1, fence: Some(7) };
+        let results =
+            std::iter::repeat_with(refused).take(5).chain([Ok(confirmation(Some(renewal)))]);
+
+        let pauses_ms = results.map(|result| {
+            acquisition.on_reply(now, result).unwrap();
+            acquisition.backoff(now).as_millis()
+        });
+
+        assert_eq!(pauses_ms.collect::<Vec<_>>(), [100, 200, 400, 800, 1_000, 50]);
     }
 
     #[test]

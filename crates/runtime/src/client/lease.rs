@@ -4,9 +4,7 @@ use super::{Client, ClientClock, ConnectError};
 use chinwag_node::{
     client::{
         Acknowledged, ClientError, Scope, Session,
-        lease::{
-            Acquisition, AcquisitionStep, HeldLease, LeaseFailure, LeaseRequest, RETRY_BACKOFF,
-        },
+        lease::{Acquisition, AcquisitionStep, HeldLease, LeaseFailure, LeaseRequest},
     },
     config::Config,
     wire::{SessionError, Since},
@@ -305,7 +303,7 @@ async fn wait_for_turn(
         if let AcquisitionStep::Hold(holding) = next {
             return Ok(holding);
         }
-        sleep(RETRY_BACKOFF).await;
+        sleep(acquisition.backoff(clock.instant())).await;
     }
 }
 

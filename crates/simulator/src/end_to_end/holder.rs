@@ -299,7 +299,9 @@ impl Holder {
             Stage::Acquiring { acquisition, watch_until, .. } => {
                 match acquisition.on_reply(now, result) {
                     Ok(AcquisitionStep::Watch(until)) => *watch_until = Some(until),
-                    Ok(AcquisitionStep::Retry) => {}
+                    Ok(AcquisitionStep::Retry) => {
+                        self.due += acquisition.backoff(now).as_micros() as u64
+                    }
                     Ok(AcquisitionStep::Hold(_)) => unreachable!("only the queue shows the holder"),
                     Err(_) => return false,
                 }
