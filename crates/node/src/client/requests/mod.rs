@@ -498,11 +498,16 @@ impl Requests {
                 }
                 return;
             }
-            Message::UpdateReply { id, decided: None, .. } | Message::QueryReply { id, .. }
+            Message::UpdateReply { id, ref ts, decided: None }
+            | Message::QueryReply { id, ref ts, .. }
                 if self.replaces_latest && self.dispatcher.awaits(id) =>
             {
                 if let Some(value_ts) = value_ts {
-                    cx.verifier.on_catch_up(value_ts, self.seen());
+                    // If this leaves claims to verify, they must also cover the reply. The session's token
+                    // would otherwise have an unsigned part, and be rejected as forged.
+                    let mut learnt = value_ts.clone();
+                    learnt.merge(ts);
+                    cx.verifier.on_catch_up(&learnt, self.seen());
                     self.dispatcher.observe(value_ts);
                 }
                 if let Some(recent) = &mut self.recent {

@@ -112,6 +112,25 @@ fn only_a_plain_write_of_a_busy_session_is_checked() {
     }
 }
 
+/// The replica has passed the gap of a removed member, so the session must ask for the losses. Its new update
+/// is in another entry, and is not applied yet.
+#[test]
+fn token_stays_signed_when_a_reply_reveals_a_gap() {
+    let mut client = Client::busy(1);
+    client.call(put(None));
+    let codec = Codec { secret: Some(secret()), ..client.session.setup.codec };
+    let id = client.update.unwrap();
+    let reply = Message::UpdateReply { id, ts: Timestamp::from_iter([5, 1]), decided: None };
+    let value_ts = Timestamp::from_iter([5 + GAP_NUMBERS, 0]);
+
+    let bytes = codec.encode_with_value_ts(Sender::Replica(ReplicaId(0)), &reply, &value_ts);
+    client.session.handle_message(START, &bytes.unwrap());
+
+    let claims = client.session.token().claims(codec).unwrap();
+    assert_eq!(Claim::merged(&claims, 2), Timestamp::from_iter([5 + GAP_NUMBERS, 1]));
+    assert!(claims.iter().all(Claim::is_signed), "{claims:?}");
+}
+
 #[test]
 fn busy_session_catches_up_once_a_second() {
     let mut client = Client::busy(1);
