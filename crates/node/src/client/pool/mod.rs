@@ -88,9 +88,20 @@ impl SharedCatchUp {
         self.0.as_ref().filter(|(begun, _)| *begun > arrived).map(|(_, result)| result.clone())
     }
 
-    /// Keeps the result of a catch-up that began at this time.
+    /// Keeps the result of a catch-up that began at this time, unless it has failed because of its session.
+    ///
+    /// An update with an idempotency key may catch up although it has a session token. If that token is
+    /// forged or counts lost updates, the error must not end the sessions of other clients.
     pub fn record(&mut self, begun: Duration, result: Result<CausalContext, ClientError>) {
-        self.0 = Some((begun, result));
+        let is_due_to_session = matches!(
+            result,
+            Err(ClientError::Refused(_)
+                | ClientError::SessionLost { .. }
+                | ClientError::DependencyUnavailable(_))
+        );
+        if !is_due_to_session {
+            self.0 = Some((begun, result));
+        }
     }
 }
 
@@ -193,6 +204,7 @@ pub const ANSWER_TIMEOUT: Duration = REQUEST_TIMEOUT;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::UnavailableDependencies;
 
     #[test]
     fn catch_up_serves_only_requests_that_arrived_before_it() {
@@ -203,5 +215,22 @@ mod tests {
         let is_served =
             [1, 2, 3].map(|arrived| shared.result_for(Duration::from_secs(arrived)).is_some());
         assert_eq!(is_served, [true, false, false]);
+    }
+
+    #[test]
+    fn errors_of_one_session_are_not_shared() {
+        let missing =
+            UnavailableDependencies { missing: Vec::new(), answered: Vec::new(), waiting_at: None };
+        let mut shared = SharedCatchUp::default();
+
+        for error in [
+            ClientError::Refused(Refusal::UnknownSession),
+            ClientError::SessionLost { may_take_effect: false },
+            ClientError::DependencyUnavailable(missing),
+        ] {
+            shared.record(Duration::from_secs(2), Err(error));
+        }
+
+        assert!(shared.result_for(Duration::ZERO).is_none());
     }
 }
