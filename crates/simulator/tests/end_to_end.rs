@@ -194,6 +194,18 @@ fn restore_ends_the_sessions_that_saw_later_updates() {
     assert_passes_with(&plan, &[Feature::Backup, Feature::Restore, Feature::LostSession]);
 }
 
+/// User 1 has seen a lost update, and must catch up because its update goes to two replicas. It waits for the
+/// catch-up of user 0 together with user 2, which has seen nothing.
+#[test]
+fn refusal_of_a_catch_up_is_not_shared() {
+    let plan = plan(
+        "seed 1\nclients 3\ngateways 1\ncopies 2\nfault 2000 backup 1 0 0\ndo 3000 1 update\n\
+         fault 4000 restore 0 0 300\ndo 6500 0 update\ndo 6500 1 keyed-update\ndo 6500 2 update",
+    );
+
+    assert_passes_with(&plan, &[Feature::Restore, Feature::LostSession]);
+}
+
 #[test]
 fn crash_costs_a_client_one_error() {
     let plan = plan("faults_end_ms 1000");

@@ -14,7 +14,7 @@ use chinwag_node::{
         pool::{ANSWER_TIMEOUT, Reusable},
     },
     protocol::ServiceVTable,
-    wire::{Codec, Packet},
+    wire::{Codec, Packet, SessionToken},
 };
 use chinwag_proto::{
     Message,
@@ -225,6 +225,16 @@ impl Connection {
         let known = self.session.known_replicas();
         let is_known = |address: &String| known.iter().any(|one| one.address == *address);
         !cluster.configuration.members().any(|(_, member)| is_known(&member.address))
+    }
+
+    /// Returns the session's token if the cluster has refused the session for good with this result.
+    pub fn refused_token(&self, result: &Completed) -> Option<SessionToken> {
+        let (Err(ClientError::Refused(reason))
+        | Err(ClientError::OutcomeUnknown { refused: Some(reason), .. })) = result
+        else {
+            return None;
+        };
+        reason.ends_session().then(|| self.session.token())
     }
 
     pub fn update_attempts(&self) -> UpdateAttempts {

@@ -16,7 +16,7 @@ use crate::{
 };
 use chinwag_node::{
     client::{
-        Operation, Output, Scope, SessionKind, TokenReuse,
+        ClientError, Operation, Output, Scope, SessionKind, TokenReuse,
         pool::{
             ApiRequest, Pool, Preparation, SharedCatchUp, TokenSource, parse_idempotency_key,
             reveals_data,
@@ -63,6 +63,9 @@ pub(super) enum Response {
     Completed(Completed, Option<SessionToken>),
     /// Status 428: the update needs a session token, and the user should retry with this one.
     SessionRequired(SessionToken),
+    /// Status 410: the session has ended. The token is not part of the response. It tells the oracle which
+    /// updates the server's session depended on.
+    Refused(ClientError, SessionToken),
     InvalidToken(SessionError),
     /// The connection ended without a response.
     Reset,
@@ -319,12 +322,12 @@ impl Gateway {
                     }
                     let token =
                         reveals_data(&result).then(|| connection.session.token_with_time(now));
-                    return Some(Response::Completed(result, token));
+                    return Some(respond(connection, result, token));
                 }
             };
 
             if let Err(error) = prepared {
-                return Some(Response::Completed(Err(error), None));
+                return Some(respond(connection, Err(error), None));
             }
             *stage = Stage::Prepared;
         }
@@ -341,6 +344,14 @@ impl Gateway {
 
     pub fn next_deadline(&self) -> Option<u64> {
         self.exchanges.iter().filter_map(|exchange| exchange.connection.next_deadline()).min()
+    }
+}
+
+/// Returns the response to a request that has ended with `result` on this connection.
+fn respond(connection: &Connection, result: Completed, token: Option<SessionToken>) -> Response {
+    match (connection.refused_token(&result), result) {
+        (Some(refused), Err(error)) => Response::Refused(error, refused),
+        (_, result) => Response::Completed(result, token),
     }
 }
 

@@ -155,6 +155,10 @@ impl Holder {
         if let Some(result) = lease.connection.poll(cluster) {
             let entry = lease.request.take().expect("a result follows a request");
             cluster.log(|| format!("holder {} gets {result:?} for {entry:?}", self.number));
+            if let Some(token) = lease.connection.refused_token(&result) {
+                oracle.on_session_refused(cluster, &[token]);
+            }
+
             let result = result.map(|output| match output {
                 Output::Acknowledged(Acknowledged { id, ts, outcome }) => {
                     let outcome =

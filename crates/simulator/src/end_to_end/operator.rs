@@ -810,8 +810,7 @@ fn begin_timeline(world: &mut EndToEnd, backup: &Backup, machine: ReplicaId, wit
         cluster.config.service
     };
     let saved = backup.replica(service).expect("a backup can be read");
-    let updates = updates_of(&saved);
-    cluster.log(|| format!("the cluster is restored with {updates:?}"));
+    cluster.log(|| format!("the cluster is restored with {:?}", updates_of(&saved)));
 
     // The config file of a member that joined later has no replica number, so it is restored as replica 0.
     let id = if cluster.config.membership.is_member(machine) { machine } else { ReplicaId(0) };
@@ -832,7 +831,8 @@ fn begin_timeline(world: &mut EndToEnd, backup: &Backup, machine: ReplicaId, wit
 
     let mut replica_node = ReplicaNode::new(id, cluster.config.membership);
     replica_node.settings = settings;
-    let restored = service.scope(|| replica_node.restore(saved, timeline, &address, directory));
+    let restored =
+        service.scope(|| replica_node.restore(saved.clone(), timeline, &address, directory));
     cluster.configuration = replica_node.configuration(&restored).into_owned();
 
     let mut node = Node::new(machine, service);
@@ -842,7 +842,7 @@ fn begin_timeline(world: &mut EndToEnd, backup: &Backup, machine: ReplicaId, wit
     let after_ms = operator.random.between(1, within_ms.max(1));
     cluster.exchange_disk(machine, disk.expect("a backup can be restored"), after_ms);
 
-    oracle.on_restore(&updates);
+    oracle.on_restore(&saved, restored.timeline());
     cluster.counts.add(Feature::Restore);
     operator.abandoned.remove(&machine);
     operator.old_copy = None;

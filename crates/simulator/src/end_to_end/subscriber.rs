@@ -74,8 +74,11 @@ impl Subscriber {
                     self.on_notification(cluster, oracle, notification.typed::<Second>());
                 }
                 Err(ClientError::Refused(reason)) if reason.ends_session() => {
-                    oracle.on_session_refused();
-                    self.cursor = None;
+                    // A resumed session does not depend on its cursor before the first notification.
+                    let mut tokens = vec![self.connection.session.token()];
+                    tokens.extend(self.cursor.take().map(|cursor| cursor.session().clone()));
+                    oracle.on_session_refused(cluster, &tokens);
+
                     self.seen = None;
                     self.restart(cluster, RETRY_PAUSE / 1_000);
                 }

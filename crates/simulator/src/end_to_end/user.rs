@@ -242,11 +242,11 @@ impl User {
         let is_lost = has_key && !cluster.network.is_healed && self.random.chance(LOST_PERMILLE);
         let response = if is_lost { Response::Reset } else { response };
 
-        let is_refused = match &response {
-            Response::Completed(Err(ClientError::Refused(reason)), _) => reason.ends_session(),
-            other => matches!(other, Response::InvalidToken(SessionError::NotIssued)),
-        };
-        if let Response::Completed(Err(error), None) = &response
+        let is_refused = matches!(
+            response,
+            Response::Refused(..) | Response::InvalidToken(SessionError::NotIssued)
+        );
+        if let Response::Completed(Err(error), None) | Response::Refused(error, _) = &response
             && let Body::Update { entry, key: None } = &call.request.body
             && error.had_no_effect()
         {
@@ -269,7 +269,7 @@ impl User {
                 cluster.counts.add(Feature::ForgedToken);
             }
             _ if is_refused => {
-                oracle.on_session_refused();
+                oracle.on_session_refused(cluster, &dependencies(&call.request, response));
                 cluster.counts.add(Feature::LostSession);
                 self.session = UserSession::default();
                 self.has_probe |= call.purpose == Purpose::Probe;
@@ -288,7 +288,10 @@ impl User {
                 call.request.tokens = vec![token.to_string()];
                 call.request.reuse = None;
             }
-            Response::Completed(..) | Response::InvalidToken(_) | Response::Reset => {}
+            Response::Completed(..)
+            | Response::Refused(..)
+            | Response::InvalidToken(_)
+            | Response::Reset => {}
         }
 
         if has_key && call.attempts < ATTEMPTS_MAX {
@@ -339,6 +342,23 @@ impl User {
                 ..UserSession::default()
             });
         }
+    }
+}
+
+/// Returns the tokens of all updates on which a refused request may depend.
+fn dependencies(request: &Request, response: Response) -> Vec<SessionToken> {
+    // An ordinary query with a token depends on nothing else. For other requests, the gateway may catch up
+    // first, and so add updates that are lost a moment later.
+    let may_catch_up =
+        request.tokens.is_empty() || !matches!(request.body, Body::Query { is_fresh: false, .. });
+
+    match response {
+        Response::Refused(_, token) if may_catch_up => vec![token],
+        _ => request
+            .tokens
+            .iter()
+            .map(|token| token.parse().expect("the token is genuine"))
+            .collect(),
     }
 }
 

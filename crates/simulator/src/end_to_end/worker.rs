@@ -42,6 +42,10 @@ impl Worker {
         let Some(result) = self.connection.poll(cluster) else { return Some(self) };
         let entry = self.request.expect("a result follows a request");
         cluster.log(|| format!("a worker gets {result:?} for {entry:?}"));
+        if let Some(token) = self.connection.refused_token(&result) {
+            oracle.on_session_refused(cluster, &[token]);
+        }
+
         match result {
             Ok(_) => {
                 cluster.counts.add(Feature::GuardedWrite);

@@ -7,9 +7,10 @@
 //! member holds. Starting from an old copy of a data directory excuses those that no peer holds.
 //!
 //! `members.rs` checks reconfigurations and durable data. `store.rs` checks expiry, conditions and batches,
-//! and `replacing.rs` checks which values a write replaces. Updates (`Entry`) and answers (`Reading`) are
-//! defined in `end_to_end/ledger.rs`.
+//! and `replacing.rs` checks which values a write replaces. `losses.rs` decides which sessions may be
+//! refused. Updates (`Entry`) and answers (`Reading`) are defined in `end_to_end/ledger.rs`.
 
+mod losses;
 mod members;
 mod replacing;
 mod store;
@@ -29,13 +30,15 @@ use chinwag_model_catalogue::{application::Payload, model::ServiceKind};
 use chinwag_models::seeded_bugs::{DriverBug, StoreBug, Variant};
 use chinwag_node::{
     protocol::DurableState,
-    wire::{Notification, NotificationKind},
+    wire::{Notification, NotificationKind, SessionToken},
 };
 use chinwag_proto::{
     causal::ReplicaId,
+    membership::Timeline,
     service::{Order, Service},
 };
 use chinwag_service::store::StoreOp;
+use losses::LossOracle;
 use members::MembersOracle;
 use replacing::ReplacingOracle;
 use store::StoreOracle;
@@ -50,6 +53,7 @@ pub(super) struct Oracle {
     pub members: MembersOracle,
     pub grants: Grants,
     turns: Vec<Turn>,
+    losses: LossOracle,
     store: StoreOracle,
     replacing: ReplacingOracle,
     store_bug: Option<StoreBug>,
@@ -104,6 +108,7 @@ impl Oracle {
             grants: Grants::default(),
             members: MembersOracle::default(),
             turns: Vec::new(),
+            losses: LossOracle::default(),
             store: StoreOracle::default(),
             replacing: ReplacingOracle::default(),
             store_bug,
@@ -246,14 +251,23 @@ impl Oracle {
         self.refused.add(tag);
     }
 
-    /// Checks that the cluster had a reason to refuse a session token.
-    pub fn on_session_refused(&mut self) {
+    /// Checks that the cluster had a reason to refuse the session with these tokens.
+    pub fn on_session_refused(&mut self, cluster: &Replicas, tokens: &[SessionToken]) {
+        let claims =
+            |token: &SessionToken| token.claims(cluster.codec).expect("the token is genuine");
+        let has_seen_loss = self.members.has_lost()
+            && tokens.iter().flat_map(claims).any(|claim| self.losses.may_be_lost(&claim));
+
         // An old copy may predate the secret with which the cluster signs its tokens.
-        self.expect(self.members.has_lost() || self.has_old_copy, "only a loss ends a session");
+        self.expect(
+            has_seen_loss || self.has_old_copy,
+            "only a session that has seen a lost update is refused",
+        );
     }
 
     /// Checks the state of a machine after a step of its host.
     pub fn check_step(&mut self, cluster: &mut Replicas, id: ReplicaId) -> Result<(), String> {
+        self.losses.on_step(cluster, id);
         if !self.members.check_step(cluster, id, self.has_old_copy)? {
             return Ok(());
         }
@@ -286,9 +300,12 @@ impl Oracle {
         self.excuse_all_except(held);
     }
 
-    /// Notes that the cluster was restored from a backup with these updates.
-    pub fn on_restore(&mut self, restored: &Tags) {
+    /// Notes that the cluster was restored from `backup`, and continues in `timeline`.
+    pub fn on_restore(&mut self, backup: &DurableState, timeline: Timeline) {
         self.members.on_restore();
+        self.losses.on_restore(backup, timeline);
+
+        let restored = &updates_of(backup);
         self.excuse_all_except(restored);
         self.before_restore = self.excused.clone();
         self.durable.merge(restored);
