@@ -77,7 +77,7 @@ const BUGS: &[(&str, u64, &str)] = &[
     ("pool: key omits the dependencies", 3, "the cluster accepts updates again"),
     ("session: trusts every token", 13, "only updates with false dependencies stay blocked"),
     ("stops garbage collection at a blocked record", 4, "only blocked records stay in the logs"),
-    ("records updates while it leaves", 169, "no healthy replica stops"),
+    ("records updates while it leaves", 187, "no healthy replica stops"),
     ("never resumes after a failed leave", 191, "every leave ends"),
     ("reuses an entry without a gap", 206, "only updates with false dependencies stay blocked"),
     ("keeps its votes in a new epoch", 2, "no healthy replica stops"),
