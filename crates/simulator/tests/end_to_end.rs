@@ -77,7 +77,7 @@ const BUGS: &[(&str, u64, &str)] = &[
     ("pool: key omits the dependencies", 3, "the cluster accepts updates again"),
     ("session: trusts every token", 13, "only updates with false dependencies stay blocked"),
     ("stops garbage collection at a blocked record", 4, "only blocked records stay in the logs"),
-    ("records updates while it leaves", 169, "no healthy replica stops"),
+    ("records updates while it leaves", 187, "no healthy replica stops"),
     ("never resumes after a failed leave", 191, "every leave ends"),
     ("reuses an entry without a gap", 206, "only updates with false dependencies stay blocked"),
     ("keeps its votes in a new epoch", 2, "no healthy replica stops"),
@@ -194,6 +194,18 @@ fn restore_ends_the_sessions_that_saw_later_updates() {
     assert_passes_with(&plan, &[Feature::Backup, Feature::Restore, Feature::LostSession]);
 }
 
+/// User 1 has seen a lost update, and must catch up because its update goes to two replicas. It waits for the
+/// catch-up of user 0 together with user 2, which has seen nothing.
+#[test]
+fn refusal_of_a_catch_up_is_not_shared() {
+    let plan = plan(
+        "seed 1\nclients 3\ngateways 1\ncopies 2\nfault 2000 backup 1 0 0\ndo 3000 1 update\n\
+         fault 4000 restore 0 0 300\ndo 6500 0 update\ndo 6500 1 keyed-update\ndo 6500 2 update",
+    );
+
+    assert_passes_with(&plan, &[Feature::Restore, Feature::LostSession]);
+}
+
 #[test]
 fn crash_costs_a_client_one_error() {
     let plan = plan("faults_end_ms 1000");
@@ -215,6 +227,16 @@ fn old_and_new_replicas_serve_together() {
     );
 
     assert_passes_with(&plan, &[Feature::Migration, Feature::MixedVersions]);
+}
+
+#[test]
+fn subscriber_resumes_from_its_cursor_after_an_upgrade() {
+    let plan = plan(
+        "do 1000 0 update\nfault 2000 upgrade 0 0 300\nfault 3000 upgrade 1 0 300\n\
+         fault 4000 upgrade 2 0 300\ndo 5000 0 update",
+    );
+
+    assert_passes_with(&plan, &[Feature::Migration, Feature::ResumedSubscription]);
 }
 
 /// A replica restarts on an old copy of its directory. Before it meets a peer, it accepts exactly as many

@@ -155,6 +155,10 @@ impl Holder {
         if let Some(result) = lease.connection.poll(cluster) {
             let entry = lease.request.take().expect("a result follows a request");
             cluster.log(|| format!("holder {} gets {result:?} for {entry:?}", self.number));
+            if let Some(token) = lease.connection.refused_token(&result) {
+                oracle.on_session_refused(cluster, &[token]);
+            }
+
             let result = result.map(|output| match output {
                 Output::Acknowledged(Acknowledged { id, ts, outcome }) => {
                     let outcome =
@@ -299,7 +303,9 @@ impl Holder {
             Stage::Acquiring { acquisition, watch_until, .. } => {
                 match acquisition.on_reply(now, result) {
                     Ok(AcquisitionStep::Watch(until)) => *watch_until = Some(until),
-                    Ok(AcquisitionStep::Retry) => {}
+                    Ok(AcquisitionStep::Retry) => {
+                        self.due += acquisition.backoff(now).as_micros() as u64
+                    }
                     Ok(AcquisitionStep::Hold(_)) => unreachable!("only the queue shows the holder"),
                     Err(_) => return false,
                 }
