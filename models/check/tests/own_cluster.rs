@@ -49,6 +49,21 @@ fn query_that_a_crash_loses_is_explained() {
     assert!(text.contains("  4. rm1 crashes") && text.contains("in the crash of step 4"), "{text}");
 }
 
+/// The second client's messages come after the last step of the stuck request.
+#[test]
+fn stuck_request_is_told_from_the_others() {
+    let scripts = [
+        "--client=read@rm1 write:1@rm0 read@rm1",
+        "--client=read@rm0 write:2@rm0 read@rm0 read@rm0",
+    ];
+
+    let text = check(&[&scripts[..], &["--seeded-bug=drops queries"]].concat(), 1);
+
+    assert!(text.contains("fe0#2, `read@rm1`.\n     rm1 receives it in step"), "{text}");
+    assert!(text.contains("neither responds nor holds it back"), "{text}");
+    assert!(text.contains("rm1 lacks update 1, which fe0 has seen"), "{text}");
+}
+
 #[test]
 fn one_crash_finds_a_missing_journal() {
     let script = "--client=write:1@rm0 read@rm1 read@rm1";
@@ -122,7 +137,7 @@ fn bad_input_gets_its_word_and_a_working_example() {
         (&["--client=write:1 tell:1", "--client=read"], "fe1 has no `listen`"),
         (&["--client=write:1 tell:1 tell:1", "--client=listen"], "told only once"),
         (&["--client=write:1 tell:1", "--client=listen listen"], "`listen` only once"),
-        (&["--client=listen", "--client=write:1 tell:0"], "`tell:0`"),
+        (&["--client=listen", "--client=write:1 tell:0"], "`listen` forever"),
         (&["--client=write:1", "--with=crash"], "`crash`"),
         (&["--client=write:1", "--with=crashes,repeated-crashes"], "`repeated-crashes`"),
         (&["--client=write:1", "--with=ring"], "`relays`"),

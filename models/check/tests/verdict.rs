@@ -12,8 +12,9 @@ use chinwag_models::{
     },
 };
 use chinwag_proto::{
-    Effects,
-    node::{Input, ReplicaNode, ReplicaState, Steps},
+    Effects, Message,
+    causal::{FrontEnd, FrontEndState},
+    node::{Handlers, Input, ReplicaNode, ReplicaState, Steps},
 };
 use std::sync::Arc;
 
@@ -217,6 +218,21 @@ fn panic_of_a_handler_has_a_counterexample() {
     assert!(counterexample(&model).ends_with("the last step panics: on purpose."));
 }
 
+#[test]
+fn broken_front_end_is_named_with_its_line() {
+    for (client, steps, reason) in [
+        (0, Broken::NeverSends, "fe0#0, `write:1@rm0`.\n     The front end never sends it."),
+        (1, Broken::IgnoresClients, "fe1 never gets past `listen`."),
+    ] {
+        let mut model = model_named("message-race");
+        model.system.actors[2 + client].steps = Arc::new(steps);
+
+        let text = counterexample(&model);
+
+        assert!(text.contains(reason), "{text}");
+    }
+}
+
 fn model_named(name: &str) -> ClusterModel {
     ClusterModel::new(Cluster::find(name).unwrap(), Variant::CORRECT)
 }
@@ -229,6 +245,8 @@ fn counterexample(model: &ClusterModel) -> String {
 enum Broken {
     Forgets(Arc<dyn Steps<Transcript> + Send + Sync>),
     Panics,
+    NeverSends,
+    IgnoresClients,
 }
 
 impl Steps<Transcript> for Broken {
@@ -240,7 +258,21 @@ impl Steps<Transcript> for Broken {
     ) -> Effects<Transcript> {
         match self {
             Self::Forgets(steps) => steps.replica(node, &mut state.clone(), input),
-            Self::Panics => panic!("on purpose"),
+            Self::Panics | Self::NeverSends | Self::IgnoresClients => panic!("on purpose"),
         }
+    }
+
+    fn client(
+        &self,
+        front_end: &FrontEnd,
+        state: &mut FrontEndState<Transcript>,
+        input: Input<Transcript>,
+    ) -> Effects<Transcript> {
+        match (self, input) {
+            (Self::NeverSends, Input::Request(request)) => state.outbox.push_back(request),
+            (Self::IgnoresClients, Input::Message(_, Message::Tell { .. })) => {}
+            (_, input) => return Handlers.client(front_end, state, input),
+        }
+        Effects::default()
     }
 }

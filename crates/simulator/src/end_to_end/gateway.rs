@@ -57,7 +57,6 @@ pub(super) enum Body {
 
 /// An HTTP response.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly every response has the large variant")]
 pub(super) enum Response {
     /// The result of the operation, and the header `Chinwag-Session` if the response has one.
     Completed(Completed, Option<SessionToken>),
