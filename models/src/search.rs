@@ -96,11 +96,15 @@ pub fn explore(model: ClusterModel, address: SocketAddr) {
     model.checker().target_state_count(steps_max).serve(address);
 }
 
-/// Stateright keeps the last path that it has found, which need not be the shortest, and depends on the
-/// timing of its threads. So search again with one thread, and lower the depth limit until no shorter path
-/// exists.
+/// Stateright keeps the last path that it has found, which need not be the shortest. So search again, with a
+/// lower depth limit each time, until no shorter path exists.
 fn shorten(model: &ClusterModel, mut found: Counterexample) -> Counterexample {
-    let mut length = found.searched + 1;
+    let mut length = found.searched;
+    if model.threads > 1 {
+        // This path depends on the timing of the threads, so replace it even if it is a shortest one.
+        length += 1;
+    }
+
     while let Some(shorter) = Counterexample::from_checker(&run_checker(model, length, 1)) {
         length = shorter.searched;
         found = shorter;
