@@ -40,7 +40,6 @@ fn count_histories(model: &Model, name: &str) -> (usize, usize) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn all_that_clients_see_is_causal() {
     for model in HISTORY_MODELS {
         let (all, refuted) = count_histories(model, "no bug");

@@ -74,7 +74,6 @@ fn counted(report: &Report) -> Counted {
 }
 
 #[test]
-#[ignore = "slow"]
 fn packed_search_matches_naive_search_at_any_thread_count() {
     for (toy, rules) in systems() {
         let naive = explore(&toy, rules);
@@ -90,7 +89,6 @@ fn packed_search_matches_naive_search_at_any_thread_count() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn the_interned_model_agrees_under_both_checkers_of_stateright() {
     for (toy, rules) in systems() {
         let naive = explore(&toy, rules);
@@ -163,7 +161,6 @@ fn interned_model_has_the_properties_of_the_system() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn reductions_change_counts_but_no_verdict() {
     for (toy, plain) in systems() {
         let options = Options { liveness: true, ..options(2) };
@@ -192,7 +189,6 @@ fn reductions_change_counts_but_no_verdict() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn shortest_trace_has_the_reported_length_and_replays() {
     for (toy, plain) in systems() {
         for rules in [plain, ModelOptions { drop_dead: true, eager: true, ..plain }] {
@@ -388,7 +384,7 @@ fn dead_message_with_an_effect_is_detected() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "depends on the timing of its threads"]
 fn progress_and_memory_use_are_reported() {
     let toy = Toy { crashes: 2, retries: true, answers: true, ..Toy::new(2, &[2, 2]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));

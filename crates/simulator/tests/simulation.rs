@@ -262,7 +262,6 @@ fn power_loss_during_recovery_loses_nothing() {
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn false_dependencies_of_clients_are_rejected() {
     let plan = counter_of_three(
         "do 1000 0 update\ndo 2000 0 update\ndo 3000 0 query\ndo 4000 0 update\n\
