@@ -10,7 +10,8 @@ use chinwag_models::{
 };
 use std::{
     io::{self, Write},
-    net::{Ipv4Addr, TcpListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    ops::ControlFlow,
     thread,
 };
 
@@ -134,38 +135,53 @@ pub fn explore(models: &[ClusterModel], port: u16) -> Result<Exit> {
         .map_err(|error| format!("cannot listen on port {port}: {error}; try --port"))?;
     let address = reserved.local_addr()?;
 
-    let (model, outcome) = match models {
-        // The explorer needs no search, so a single model opens at once, even if its search takes long.
-        [model] => (model, None),
-        _ => {
-            let (model, outcome) = search_all(models)?;
-            (model, Some(outcome))
-        }
-    };
-    drop(reserved);
+    // The explorer needs no search, so a single model opens at once, even if its search takes long.
+    let is_single = models.len() == 1;
+    let (model, outcome) =
+        if is_single { (&models[0], Outcome::Holds) } else { search_all(models)? };
+    writeln!(out, "\n{}\n", describe(&model.cluster))?;
+    if print_finding(model, &outcome, address)?.is_break() {
+        return Ok(Exit::Unknown);
+    }
 
+    drop(reserved);
     let served = model.clone();
     let explorer = thread::spawn(move || search::explore(served, address));
-    writeln!(out, "\n{}\n", describe(&model.cluster))?;
     writeln!(out, "Stateright's explorer: http://{address}/#/steps/0  (Ctrl-C to stop)")?;
 
-    match outcome.unwrap_or_else(|| watch::search(model).outcome) {
-        Outcome::Holds | Outcome::Vacuous => writeln!(out, "The search has found no violation.")?,
+    if is_single && print_finding(model, &watch::search(model).outcome, address)?.is_break() {
+        return Ok(Exit::Unknown);
+    }
+    explorer.join().map_err(|_| "the explorer has stopped, because of the panic above")?;
+    Ok(Exit::Passed)
+}
+
+/// Prints the link to a counterexample in the explorer at `address`, or the reason why the search has given
+/// up. Returns `Break` if the process must end.
+fn print_finding(
+    model: &ClusterModel,
+    outcome: &Outcome,
+    address: SocketAddr,
+) -> Result<ControlFlow<()>> {
+    let mut out = io::stdout();
+
+    match outcome {
+        Outcome::Holds | Outcome::Vacuous => {}
         Outcome::Violated(run) => {
             writeln!(out, "Violated: {}.", run.property.name)?;
             writeln!(out, "The counterexample:    http://{address}/{}", run.url_fragment())?;
         }
         Outcome::Unfinished(obstacle) => {
-            writeln!(out, "{}", explain(obstacle, model))?;
-            if must_exit(obstacle) {
+            writeln!(out, "{}", explain(*obstacle, model))?;
+            if *obstacle == Obstacle::Memory {
                 writeln!(out, "To explore this model without a long search, add --steps-max 1.")?;
-                return Ok(Exit::Unknown);
+            }
+            if must_exit(*obstacle) {
+                return Ok(ControlFlow::Break(()));
             }
         }
     }
-
-    explorer.join().map_err(|_| "the explorer has stopped, because of the panic above")?;
-    Ok(Exit::Passed)
+    Ok(ControlFlow::Continue(()))
 }
 
 /// Prints a cluster from the command line, and the number of its states.
