@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Measures chinwag beside Valkey, etcd and TCP, and prints one table.
+"""Measures chinwag beside Valkey, etcd and TCP, and prints the results as Markdown.
 
 Exits with 1 if a part fails or a figure misses its target. Use an idle machine, and compare only figures of the same
 run. Needs Linux, Python 3.11 and micromamba, and installs absent peers into target/tools.
 
 To measure another version, set CHINWAG to its program, CHINWAG_LOAD to its program `load`, and
-CHINWAG_CLIENTS to its directory `clients`. If both programs are given, nothing is compiled.
+CHINWAG_CLIENTS to its directory `clients`. If both programs are given, nothing is compiled. The parts
+python, javascript and web need only CHINWAG.
 """
 
 import argparse
@@ -22,7 +23,7 @@ import traceback
 import types
 
 sys.dont_write_bytecode = True
-from benchmarks import kills, loopback, mixed, operation, sites, size, size_rows, table, tools
+from benchmarks import kills, loopback, mixed, operation, sites, size, size_rows, table, tools, web
 from benchmarks.servers import Bench, Chinwag, Etcd, Valkey
 
 # Set when the script has started itself again in a network namespace of its own.
@@ -38,6 +39,7 @@ SIZES = {
     "expiring_keys": (10**6, 200), "ttl_s": (300, 2), "fill_clients": (512, 8),
     "processes": (16, 2), "few_keys": (1000, 20), "etcd_keys_max": (10**6, 2000),
     "mixed_s": (3600, 6), "mixed_rate": (10, 1),
+    "web_rounds": (7, 1), "web_warm_up_tours": (50, 1), "web_rtt_ms": (100, 4),
 }
 
 WITH_SERVERS = [loopback.python, loopback.javascript, loopback.one_replica, loopback.ycsb,
@@ -47,7 +49,9 @@ WITH_SERVERS = [loopback.python, loopback.javascript, loopback.one_replica, loop
 BY_SIZE = {size.keys: [Chinwag, Valkey, Etcd], size.large: [Chinwag, Etcd]} | {
     part: [Chinwag] for part in [size.limit, size.churn, size.backlog, size.watches, size.counter, size.collections,
                                  kills.kills]}
-PARTS = {part.__name__: part for part in [*WITH_SERVERS, *sites.ALL, *BY_SIZE]}
+PARTS = {part.__name__: part for part in [*WITH_SERVERS, *sites.ALL, *BY_SIZE, web.web]}
+WITH_NETWORKS = [*sites.ALL, web.web]
+WITHOUT_RUST_LOAD = {"python", "javascript", "web"}
 COMPARISON = ["python", "javascript", "one_replica", "three_replicas", "ycsb", "ordered", "request_times",
               "instructions"]
 
@@ -77,19 +81,23 @@ def read_arguments():
     for name in arguments.parts:
         if name not in PARTS:
             parser.error(f"there is no part {name}; choose among {', '.join(PARTS)}")
-    arguments.parts = arguments.parts or COMPARISON
+    # The tables of `web` must not interrupt the main one.
+    arguments.parts = sorted(arguments.parts or COMPARISON, key=lambda name: name == "web")
     return arguments, types.SimpleNamespace(samples={}, **options)
 
 
 def prepare(arguments):
     """Builds the programs, installs what the parts need, and prints the versions of the peers."""
-    tools.build(is_optimised=not arguments.short)
+    parts = set(arguments.parts)
+    tools.build(is_optimised=not arguments.short, needs_load=not parts <= WITHOUT_RUST_LOAD)
 
     versions = tools.install_servers()
-    if "python" in arguments.parts or "instructions" in arguments.parts:
-        versions |= tools.install_python()
-    if "javascript" in arguments.parts:
-        versions |= tools.install_javascript()
+    if "web" in parts:
+        versions |= tools.install_postgres()
+    if parts & {"python", "instructions", "web"}:
+        versions |= tools.install_python(tools.DJANGO_PACKAGES if "web" in parts else {})
+    if parts & {"javascript", "web"}:
+        versions |= tools.install_javascript(tools.EXPRESS_PACKAGES if "web" in parts else {})
 
     print(", ".join(f"{name} {version}" for name, version in versions.items()), end="\n\n", flush=True)
 
@@ -120,10 +128,13 @@ def new_bench():
 
 def measure(part, options):
     """Yields the rows of one part."""
-    if part in sites.ALL and IS_ISOLATED not in os.environ:
+    if part in WITH_NETWORKS and IS_ISOLATED not in os.environ:
         print(f"SKIPPED: {part.__name__}, because it needs network namespaces with TUN devices", file=sys.stderr)
     elif part in sites.ALL:
         yield from part(options)
+    elif part is web.web:
+        with new_bench() as bench:
+            part(bench, options)
     elif part in WITH_SERVERS:
         with new_bench() as bench:
             yield from part(bench, options)
@@ -146,14 +157,15 @@ def main():
             sys.exit(f"--plots needs matplotlib for {sys.executable}; install it with pip")
     if IS_ISOLATED not in os.environ:
         prepare(arguments)
-        if any(PARTS[name] in sites.ALL for name in arguments.parts):
+        if any(PARTS[name] in WITH_NETWORKS for name in arguments.parts):
             restart_isolated()
     Chinwag.FILL = {"clients": options.fill_clients}
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     # Each watch is a connection.
     resource.setrlimit(resource.RLIMIT_NOFILE, 2 * resource.getrlimit(resource.RLIMIT_NOFILE)[1:])
     rows, has_failed = [], False
-    print(table.HEAD, flush=True)
+    if arguments.parts != ["web"]:
+        print(table.HEAD, flush=True)
     for name in arguments.parts:
         try:
             for row in measure(PARTS[name], options):

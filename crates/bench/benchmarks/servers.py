@@ -107,9 +107,8 @@ class Server:
                 return
 
     def cpu_s(self):
-        """Returns the time of all threads, from the clock that `clock_getcpuclockid` would name."""
         self.require_running()
-        return time.clock_gettime(~self.process.pid << 3 | 2)
+        return process_cpu_s(self.process.pid)
 
     def written_mib(self):
         return proc_fields(self.process, "io")["wchar"] / MIB
@@ -248,7 +247,7 @@ class Valkey(Server):
     def __init__(self, bench):
         self.bench = bench
         self.port = free_port()
-        self.data = bench.directory / "valkey"
+        self.data = bench.directory / f"valkey{self.port}"
         self.data.mkdir()
         self.address = f"127.0.0.1:{self.port}"
         self.words = ["valkey-server", "--bind", "127.0.0.1", "--port", self.port, "--dir", self.data, "--save", "",
@@ -376,6 +375,11 @@ def peak_memory(process):
         has_ended.set()
         thread.join()
         sample()
+
+
+def process_cpu_s(pid):
+    """Returns the time of all threads, from the clock that `clock_getcpuclockid` would name."""
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def proc_fields(process, file):

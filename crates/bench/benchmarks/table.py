@@ -1,4 +1,4 @@
-"""The rows of the one table that `run.py` prints. The parts measure them."""
+"""The rows of the main table that `run.py` prints. The parts measure them."""
 
 import dataclasses
 

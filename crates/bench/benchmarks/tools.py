@@ -20,15 +20,19 @@ NODE_PROJECT = TOOLS / "javascript"
 PYTHON_LOAD = [PYTHON, SCRIPTS / "load.py"]
 JAVASCRIPT_LOAD = ["node", NODE_PROJECT / "load.mjs"]
 
+# The packages of the shops, with their release series.
+DJANGO_PACKAGES = {"Django": "5.2", "gunicorn": "27", "psycopg": "3", "psycopg-binary": "3"}
+EXPRESS_PACKAGES = {"express": "5", "express-session": "1", "connect-redis": "9", "redis": "6"}
+
 # Older versions read much more slowly while others write, which would flatter chinwag.
 ETCD_VERSION_MIN = [3, 5]
 DEBIAN_KEYS = "/usr/share/keyrings/debian-archive-keyring.gpg"
 DEBIAN_SOURCE = f"deb [signed-by={DEBIAN_KEYS}] http://deb.debian.org/debian trixie main"
 
 
-def build(is_optimised):
-    """Sets CHINWAG and CHINWAG_LOAD, and builds these programs unless the user has named both."""
-    if not {"CHINWAG", "CHINWAG_LOAD"} <= os.environ.keys():
+def build(is_optimised, needs_load):
+    """Sets CHINWAG and CHINWAG_LOAD, and builds these programs unless the user has named the needed ones."""
+    if "CHINWAG" not in os.environ or needs_load and "CHINWAG_LOAD" not in os.environ:
         install_from_conda("protoc", "libprotobuf")
         run("cargo", "build", "--quiet", *["--release"] * is_optimised, "--package", "chinwag-cli",
             "--package", "chinwag-bench", "--features", "chinwag-bench/etcd", "--bins", cwd=ROOT)
@@ -51,34 +55,47 @@ def install_servers():
     return {"Valkey": version_of("valkey-server"), "etcd": version_of("etcd") + remark}
 
 
-def install_python():
-    """Installs chinwag's client and redis-py into a virtual environment, and returns the versions."""
+def install_postgres():
+    """Puts PostgreSQL on the PATH, and returns its version."""
+    install_from_conda("postgres", "postgresql")
+    return {"PostgreSQL": re.search(r"\d+\.\d+", run("postgres", "--version"))[0]}
+
+
+def install_python(more):
+    """Installs chinwag's client, redis-py and more into a virtual environment, and returns the versions."""
     if not PYTHON.with_name("pip").exists():
         if subprocess.run([sys.executable, "-c", "import ensurepip"], capture_output=True).returncode:
             install_from_system("ensurepip=python3-venv")
         run(sys.executable, "-m", "venv", PYTHON.parents[1])
 
     pip = [PYTHON, "-m", "pip", "--disable-pip-version-check"]
-    run(*pip, "install", "--quiet", "redis[hiredis]==8.*", CLIENTS / "python")
+    requirements = [f"{name}=={version}.*" for name, version in more.items()]
+    run(*pip, "install", "--quiet", "redis[hiredis]==8.*", *requirements, CLIENTS / "python")
 
     versions = dict(line.split("==") for line in run(*pip, "list", "--format=freeze").splitlines())
-    return {"Python": version_of(PYTHON), "redis-py": versions["redis"], "hiredis": versions["hiredis"]}
+    others = {name: versions[name] for name in ["hiredis", *more]}
+    return {"Python": version_of(PYTHON), "redis-py": versions["redis"], **others}
 
 
-def install_javascript():
-    """Installs chinwag's client and ioredis into a new project, and returns the versions."""
+def install_javascript(more):
+    """Installs chinwag's client, ioredis and more into a new project, and returns the versions."""
     install_from_system("npm=nodejs,npm")
 
     # npm would keep an installed client that has the same version number.
     shutil.rmtree(NODE_PROJECT, ignore_errors=True)
     NODE_PROJECT.mkdir(parents=True)
+    packages = {"ioredis": "6", **more}
     run("npm", "install", "--prefix", NODE_PROJECT, "--install-links", "--no-audit", "--no-fund",
-        CLIENTS / "typescript", "ioredis@6")
+        CLIENTS / "typescript", *(f"{name}@{version}" for name, version in packages.items()))
     # Node.js looks for packages beside the script.
-    shutil.copy(SCRIPTS / "load.mjs", NODE_PROJECT)
+    for script in SCRIPTS.glob("*.mjs"):
+        shutil.copy(script, NODE_PROJECT)
 
-    ioredis = json.loads((NODE_PROJECT / "node_modules/ioredis/package.json").read_text())
-    return {"Node.js": version_of("node"), "ioredis": ioredis["version"]}
+    versions = {"Node.js": version_of("node")}
+    for name in packages:
+        manifest = NODE_PROJECT / "node_modules" / name / "package.json"
+        versions[name] = json.loads(manifest.read_text())["version"]
+    return versions
 
 
 def install_etcd():
