@@ -78,6 +78,31 @@ fn client_notices_a_replica_that_becomes_fast_or_returns() {
 }
 
 #[test]
+fn client_avoids_a_lagging_replica_until_it_has_caught_up() {
+    let cluster = cluster(3);
+    cluster.set_client_delays([2, 20, 40]);
+    cluster.isolate(&[0]);
+    let mut writer = cluster.client_of(1, TIMEOUT);
+    writer.update(1).unwrap();
+    let mut client = cluster.client(0, TIMEOUT);
+    client.merge_token(&writer.token()).unwrap();
+    let mut queries_at_rm0 = |time: Duration| {
+        cluster.sent();
+        for _ in 0..time.as_millis() / 100 {
+            assert_eq!(client.query(()).unwrap(), 1);
+            cluster.pass(100 * MS);
+        }
+        cluster.sent()[1][0]
+    };
+
+    assert_eq!(queries_at_rm0(3 * PROBE_INTERVAL), 1, "rm0 answers its probes, but still lags");
+
+    cluster.isolate(&[]);
+    queries_at_rm0(2 * PROBE_INTERVAL);
+    assert_eq!(queries_at_rm0(1000 * MS), 10);
+}
+
+#[test]
 fn catch_up_backs_off_from_a_silent_replica() {
     let cluster = cluster(1);
     let mut client = cluster.client(0, TIMEOUT);

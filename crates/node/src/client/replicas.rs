@@ -101,6 +101,9 @@ struct ReplicaStats {
     response_time: Option<Duration>,
     /// Added to the response time while the replica does not answer.
     penalty: Duration,
+    /// The dependencies of a query that has timed out here, and that another replica has answered. Probes
+    /// lift the penalty only once the replica has applied them, because it answers probes during a catch-up.
+    overdue: Option<Timestamp>,
     /// The replica's status, if it has answered in the current round.
     status: Option<Box<Status>>,
     /// When the outstanding probe was sent, if there is one.
@@ -429,6 +432,7 @@ impl Replicas {
         self.is_searching = false;
         self.needs_lookup = false;
         let replica = &mut self.replicas[replica.index()];
+        replica.overdue = None;
         match after {
             Some(after) => replica.measure(after),
             None => replica.penalty = Duration::ZERO,
@@ -441,6 +445,13 @@ impl Replicas {
         let replica = &mut self.replicas[replica.index()];
         if replica.penalty.is_zero() && replica.response_time.is_none_or(|time| time < after) {
             replica.measure(after);
+        }
+    }
+
+    /// Records that another replica has answered a query with these dependencies, which this one got too.
+    pub fn on_query_overtaken(&mut self, replica: Contact, prev: &Timestamp) {
+        if self.is_penalised(replica) {
+            self.replicas[replica.index()].overdue = Some(prev.clone());
         }
     }
 
@@ -459,6 +470,7 @@ impl Replicas {
     pub fn avoid_silent(&mut self, has_answered: impl Fn(Contact) -> bool) {
         for (contact, replica) in (0..).map(Contact).zip(&mut self.replicas) {
             replica.penalty = if has_answered(contact) { Duration::ZERO } else { PENALTY_MIN };
+            replica.overdue = None;
         }
     }
 
@@ -648,10 +660,12 @@ impl Replicas {
         let replica = &mut self.replicas[replica.index()];
         let first_asked_at = replica.first_asked_at.take();
         let first = if replica.response_time.is_none() { first_asked_at } else { None };
-        // Avoid a replica that accepts no updates now, even if it responds quickly.
+        replica.overdue.take_if(|prev| status.value_ts.covers(prev));
+        // Avoid a replica that accepts no updates now, or that lags, even if it responds quickly.
         if let (Some(sent), Some(arrived)) = (replica.probed_at.take().or(first), arrived)
             && status.readiness() == Readiness::Ready
             && !is_joining
+            && replica.overdue.is_none()
         {
             replica.measure(arrived.saturating_sub(sent));
         }

@@ -382,6 +382,12 @@ impl Dispatcher {
                     && let Some(attempts) = self.attempts.get(&number)
                 {
                     attempts.on_answer(cx.now, replica, cx.replicas);
+                    if self.is_query(number) {
+                        let prev = &self.state.in_flight[&number].prev;
+                        for slower in attempts.receivers().filter(|other| *other != replica) {
+                            cx.replicas.on_query_overtaken(slower, prev);
+                        }
+                    }
                 }
             }
             &Message::Refused { id, reason: reason @ Refusal::OutsideWindow { .. } } => {
