@@ -26,8 +26,8 @@ pub struct SessionToken(Vec<u8>);
 /// The first byte of each claim in a token. The second kind also has the number of ordered updates.
 const TOKEN_KINDS: [u8; 2] = [5, 6];
 
-/// A flag in the first byte of a claim: a timeline follows the signature. The clients for Python and
-/// JavaScript read it there.
+/// A flag in the first byte of a claim: a timeline follows the signature. Clients of the HTTP API
+/// read it there (docs/http.md#timelines).
 const HAS_TIMELINE: u8 = 0x10;
 
 /// A flag in the first byte of a claim: a period follows the timeline.

@@ -1,5 +1,6 @@
 //! The errors of the HTTP API, with their status codes and their JSON bodies.
 
+use crate::http::strict::DESCRIPTION;
 use axum::{
     http::{
         StatusCode,
@@ -37,8 +38,10 @@ pub struct Problem {
 pub struct ErrorCode(pub Cow<'static, str>);
 
 impl Problem {
-    /// Creates the error for a request that has had no effect.
+    /// Creates the error for a request that has had no effect. The OpenAPI description must list `code`.
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
+        debug_assert!(DESCRIPTION.contains(&format!("| `{code}` |")), "{code} is not documented");
+
         Self {
             status: status.as_u16(),
             code: code.into(),
