@@ -78,6 +78,8 @@ class Door:
         self.before_reply = None
         #: If set, the door awaits this function with each whole HTTP update before it passes that on.
         self.before_update = None
+        #: If set, the door awaits this function with the first bytes of each HTTP query.
+        self.before_query = None
         #: Whether the server can tell the door from the client. Otherwise the door stands for the network.
         self.is_proxy = False
         #: The number of updates with the header `Chinwag-Checked`.
@@ -125,6 +127,8 @@ class Door:
                         elif await self._passes(is_reply=target is writer, is_ping=data.startswith(b"HEAD ")):
                             if data.startswith(b"POST /v1/update"):
                                 data = await self._on_update(data, source, writer, back)
+                            elif data.startswith(b"POST /v1/query") and self.before_query:
+                                await self.before_query(data)
                             target.write(data)
                         elif self.state == "dead":
                             break

@@ -374,6 +374,71 @@ async def server_gets_no_retry_before_the_time_that_it_names(site, key):
 
 
 @http_scenario
+async def new_sessions_avoid_a_server_until_it_has_caught_up(site, key):
+    """The first server answers pings, but no query with a token."""
+    client = await site.client(0, 1, timeout=LONG)
+    first, second, _ = client.doors
+    await client.put(key, "saved")
+    has_caught_up, writes = asyncio.Event(), []
+
+    async def read():
+        return await (await client.with_session(await client.session())).get(key)
+
+    async def record(request):
+        writes.append(request)
+
+    first.before_query, first.before_update = lambda _: has_caught_up.wait(), record
+    assert await read() == "saved"
+    await (await client.with_session("")).put(key + "new", "at the second server")
+    assert writes == []
+
+    async def reads_at_the_first():
+        requests = second.requests
+        return await read() == "saved" and second.requests == requests
+
+    has_caught_up.set()
+    await until(reads_at_the_first)
+
+
+@http_scenario
+async def call_waits_for_a_lagging_server_if_no_other_is_ahead(site, key):
+    client = await site.client(0, 1, timeout=LONG)
+    first, second, _ = client.doors
+    await client.put(key, "saved")
+    second.responses["query"] = refusals = [problem(503, "dependency_unreachable")] * 2
+
+    async def was_asked_twice():
+        return not refusals
+
+    first.before_query = lambda _: until(was_asked_twice)
+    assert await client.get(key) == "saved"
+
+    # Only the checks for lag have gone to the second server.
+    assert second.requests == 0
+
+
+@http_scenario
+async def calls_fail_at_once_while_all_servers_are_down(site, key):
+    async def outage(state):
+        client = await site.client(0, timeout=LONG)
+        door = client.doors[0]
+        await door.become(state)
+        with fails("Unavailable"):
+            await (await client.with_session("", timeout=6)).get(key)
+
+        # If each call waited as long as the first, or for its timeout, the scenario would run out of time.
+        for _ in range(25 if state == "dead" else 2):
+            with fails("Unavailable"):
+                await client.add(key + state, 1)
+
+        await door.become("open")
+        await client.add(key + state, 1)
+        assert await client.get(key + state) == 1
+
+    await asyncio.gather(outage("dead"), outage("hung"))
+
+
+@http_scenario
 async def crash_ends_a_session_once_unless_it_is_named(site, key):
     async def join(state):
         client = await site.client(0, 1, timeout=LONG)

@@ -27,12 +27,13 @@ mkdir "$work/js"
 cat >"$work/js/package.json" <<<'{"private": true, "type": "module"}'
 npm install --prefix "$work/js" --silent --no-audit --no-fund --save-exact typescript@5.9.3 \
   @biomejs/biome@2.6.12 @types/node@20.19.43 express@5.3.0 express-session@1.19.0 @types/express@5.0.6 \
-  @types/express-session@1.19.0
+  @types/express-session@1.19.0 compression@1.8.2 @types/compression@1.8.1 undici@7.30.4
 tsc=$work/js/node_modules/.bin/tsc
 (cd typescript && "$work/js/node_modules/.bin/biome" check --error-on-warnings "$@")
 
 # The compiled client is in the repository, so that it works from a clone without an install script.
-"$tsc" --project typescript --typeRoots "$work/js/node_modules/@types" --outDir "$work/dist"
+types=$work/js/node_modules/@types,$work/js/node_modules
+"$tsc" --project typescript --typeRoots "$types" --outDir "$work/dist"
 if [[ ${1:-} == --write ]]; then
   rm -rf typescript/dist
   mv "$work/dist" typescript/
@@ -50,8 +51,9 @@ django=django==5.2.20
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check './python[async]' "$django" gunicorn \
   gevent==26.9.0 ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.4
-npm install --prefix "$work/js" --silent --no-audit --no-fund ./typescript
-"$work/venv/bin/python" scenarios.py "$CHINWAG" "$DRIVER"
+npm install --prefix "$work/js" --silent --no-audit --no-fund --install-links ./typescript
+# The driver imports the client by its path, and would otherwise find no undici.
+NODE_PATH=$work/js/node_modules "$work/venv/bin/python" scenarios.py "$CHINWAG" "$DRIVER"
 
 # This test spends much of its time waiting, so it runs beside the remaining ones.
 "$work/venv/bin/python" sites.py "$CHINWAG" &

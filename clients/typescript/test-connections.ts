@@ -23,6 +23,7 @@ class FakeServer {
   queries = 0;
   isSilent = false;
   hasQuorum = true;
+  stopsAfterResponse = false;
   readonly updates: string[] = [];
   readonly held: (() => void)[] = [];
   readonly watches: ServerResponse[] = [];
@@ -35,6 +36,10 @@ class FakeServer {
     const server = createServer(async (request, response) => {
       const body = await text(request);
       if (request.url === "/v1/query") fake.queries++;
+      if (fake.stopsAfterResponse) {
+        server.close();
+        response.setHeader("Connection", "close");
+      }
       if (!fake.isSilent) fake.#respond(request, body, response);
       fake.#events.emit("request");
     });
@@ -99,6 +104,27 @@ test("a write that times out in the queue has no effect", LIMIT, async (context)
   assert.deepEqual(server.updates, []);
 });
 
+test("only a write that was sent is in doubt", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+  const start = (key: string) => client.withSession("", { timeoutMs: 500 }).put(key, "value");
+
+  await assert.rejects(start("slow"), { name: "OutcomeUnknownError" });
+  assert.equal(server.updates.length, 1);
+
+  // The token for the update is the last response of the server.
+  server.stopsAfterResponse = true;
+  await assert.rejects(start("key"), { name: "UnavailableError", mayTakeEffect: false });
+});
+
+test("a query of another service leaves a lagging server", LIMIT, async (context) => {
+  const [first, second] = [await FakeServer.start(context), await FakeServer.start(context)];
+  const client = new Client([first.url, second.url], { timeoutMs: LONG_MS, serviceVersion: 1 });
+  second.resume();
+
+  await client.withSession("token").query("slow");
+});
+
 test("full pools and watches starve no lease", LIMIT, async (context) => {
   const server = await FakeServer.start(context);
   const client = new Client(server.url, { timeoutMs: LONG_MS });
@@ -150,6 +176,7 @@ test("an idle client keeps no program running", LIMIT, async (context) => {
   const program = `
     import { Client } from "chinwag";
     await new Client(["${server.url}", "${server.url}/other"]).put("key", "value");
+    await new Promise(setImmediate);
     console.log(process.getActiveResourcesInfo().filter((name) => /TCP|Timeout/.test(name)));`;
 
   const options = { cwd: import.meta.dirname };

@@ -11,8 +11,8 @@ from typing import Any
 from urllib.parse import urlencode
 
 from ._errors import LOCAL, TRANSIENT, Error, classified, failure, from_json
-from ._requests import CHECK_TIME, PAUSE, Attempt, Requests
-from ._servers import Failures, Server
+from ._requests import PAUSE, Attempt, Requests
+from ._servers import CHECK_TIME, Failures, Server
 from ._session import Tokens
 from ._transport import Expired, Stream
 

@@ -8,12 +8,24 @@ import math
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from itertools import islice
 from time import monotonic
 from typing import Any, TypeVar
 
 from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json
 from ._process import process
-from ._servers import CALLS, PROBES, RESTART_TIME, Failures, Pool, Server, Watchdog, parse_timeline
+from ._servers import (
+    CALLS,
+    CHECK_TIME,
+    PROBES,
+    RETURN_TIME,
+    Failures,
+    Pool,
+    Probe,
+    Server,
+    Watchdog,
+    parse_timeline,
+)
 from ._session import Session, Tokens
 from ._sockets import sockets
 from ._transport import Expired, Limit, Request, Response, Transport, finish
@@ -22,9 +34,6 @@ T = TypeVar("T")
 
 #: Seconds between two attempts.
 PAUSE = 0.1
-
-#: The timeout, in seconds, for asking a server whether it can serve the session, or for its timeline.
-CHECK_TIME = 2.0
 
 #: The greatest number of tokens in one request.
 TOKENS_MAX = 32
@@ -50,9 +59,15 @@ class Requests:
         #: The deadline after which waits raise `Cancelled`. Any thread can lower it to cancel them.
         self.until = math.inf
         self._pool = pool
+        #: The query with which a waiting call checks whether its server lags.
+        self._probe_query = _EMPTY_QUERY if session.servers.is_store else None
+        #: The time at which the current call gives up, unless a server has come back by then.
+        self._return_by = math.inf
 
     async def query(self, body: bytes, fresh: bool = False, timeout: float = math.inf) -> Any:
         headers = {"Chinwag-Fresh": "true"} if fresh else {}
+        # We know no other query of another service.
+        self._probe_query = self._probe_query or body
         return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers), timeout)
 
     async def replicas(self) -> Any:
@@ -73,17 +88,17 @@ class Requests:
         """
         session, servers = self.session, self.session.servers
         timeout = min(timeout, session.timeout)
-        reached_at = monotonic()
-        end = reached_at + timeout
+        end = monotonic() + timeout
+        were_down = servers.are_down
+        self._return_by = monotonic() + RETURN_TIME if were_down else math.inf
 
         first = server = (near or session).current
         failures = Failures(servers)
         rounds = 0
 
-        for preferred in servers.before(first):
+        servers.check_health(first)
+        if servers.before(first):
             _probe_later(session)
-            if preferred.is_silent:
-                preferred.ping()
 
         while True:
             try:
@@ -99,9 +114,6 @@ class Requests:
                 if session.loss or error.code not in TRANSIENT | LOCAL:
                     self._move(first, server, failures)
                     raise classified(session.loss or error, is_in_doubt()) from None
-
-                if not isinstance(error, NotSent):
-                    reached_at = monotonic()
                 failures.add(server, error)
 
             # Give up early if the failures of all servers together show that no retry can succeed.
@@ -121,8 +133,9 @@ class Requests:
 
             retry_times = [failures.retry_at(one) for one in servers.all]
             is_too_late = max(monotonic() + pause, min(retry_times)) >= end
-            do_all_refuse = server is first and all(isinstance(e, NotSent) for e in failures.last.values())
-            are_all_gone = do_all_refuse and monotonic() > reached_at + RESTART_TIME
+            # A call that was waiting when the servers fell silent keeps waiting, because they may resume.
+            do_all_refuse = all(isinstance(error, NotSent) for error in failures.last.values())
+            are_all_gone = server is first and servers.are_down and (were_down or do_all_refuse)
             if failures.reported and (is_too_late or (are_all_gone and not is_in_doubt())):
                 raise classified(failures.reported, is_in_doubt())
 
@@ -132,7 +145,7 @@ class Requests:
         self, send: Callable[["Attempt"], Awaitable[T]], server: Server, timeout: float, stall_timeout: float
     ) -> T:
         """Waits for a free connection, and sends a request. Retries on broken connections."""
-        attempt = Attempt(self, server, timeout, stall_timeout)
+        attempt = Attempt(self, server, timeout, stall_timeout, self._probe_query, self._return_by)
         slots = server.slots(self.transport, self._pool)
         try:
             if not slots.try_acquire(attempt):
@@ -205,33 +218,50 @@ class Requests:
 
 
 class Attempt(Limit):
-    """One try of a call at one server. It ends on a timeout, a silent server, or the session's loss."""
+    """One try of a call at one server. It ends on a timeout, on silence or lag, or with the session.
+
+    Without a `probe_query`, it tolerates lag. After the time `return_by`, it ends if all servers are down.
+    """
 
     #: Seconds between checks of whether the session is lost or the server has gone silent.
     interval = 0.05
 
-    def __init__(self, requests: Requests, server: Server, timeout: float, stall_timeout: float) -> None:
+    def __init__(
+        self,
+        requests: Requests,
+        server: Server,
+        timeout: float,
+        stall_timeout: float,
+        probe_query: bytes | None = None,
+        return_by: float = math.inf,
+    ) -> None:
         requests.session.check()
         super().__init__(timeout)
         self.server = server
         self._requests = requests
         self._session = requests.session
         self._stall_timeout = stall_timeout
+        self._probe_query = probe_query
+        self._return_by = return_by
         self._watchdog: Watchdog | None = None
 
     def next_wait(self) -> float:
-        now, until = monotonic(), self._requests.until
+        now, until, servers = monotonic(), self._requests.until, self._session.servers
         if now >= until:
             raise Cancelled
-        if now >= self.end or self._session.loss:
+        if now >= self.end or self._session.loss or (now >= self._return_by and servers.are_down):
             raise Expired
 
         # The watchdog begins only now, because a wait for the pool says nothing about the server.
         if not self._watchdog:
-            self._watchdog = Watchdog(self._session.servers, self.server, self._stall_timeout)
+            self._watchdog = Watchdog(servers, self.server, self._stall_timeout, self._probe())
         elif self._watchdog.should_leave():
             raise Expired
         return min(self.interval, self.end - now, until - now)
+
+    def _probe(self) -> Probe | None:
+        tokens = ",".join(islice(self._session.seen, TOKENS_MAX))
+        return Probe(self._probe_query, tokens) if self._probe_query and tokens else None
 
     async def ask(self, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> Any:
         sent = await self.tokens()

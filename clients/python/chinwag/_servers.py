@@ -1,5 +1,8 @@
 """Tracks which servers of a client answer, and which timeline they serve.
 
+A server is silent if it answers no ping, and down if it has answered nothing for longer than a restart takes.
+It lags if it answers, but keeps a session waiting that another server can serve, as during a catch-up.
+
 A timeline is one history of a cluster, and each restore from a backup starts a new one. A client must follow
 when its whole cluster is restored, but must avoid a machine that was restored while the original cluster
 keeps running.
@@ -26,20 +29,23 @@ from ._sockets import sockets
 from ._transport import Expired, Job, Limit, Origin, Request, Response, SharedJob, Slots, Tls, Transport
 from ._types import checked, list_of
 
-#: Seconds after which a request fails if no server accepts a connection. A restart takes less.
-RESTART_TIME = 5.0
+#: Seconds of failures after which a server counts as down. A restart takes less.
+_RESTART_TIME = 5.0
 
 #: Seconds without any response after which a server gets a ping. It has the same time to answer that.
 _STALL_TIMEOUT = 0.4
+
+#: Seconds for which a call waits for a sign of life, if all servers were down when it began.
+RETURN_TIME = 2 * _STALL_TIMEOUT
+
+#: The timeout, in seconds, for asking a server whether it can serve a session, or for its timeline.
+CHECK_TIME = 2.0
 
 #: Seconds after which a ping is given up.
 _PING_TIMEOUT = 4.0
 
 #: Seconds for which a server must be unreachable before a session gives up the updates that only it has.
 _GONE_AFTER = 3.0
-
-#: Seconds in which a server must tell its timeline.
-_TIMELINE_TIMEOUT = 2.0
 
 #: The greatest number in an idempotency key.
 _KEY_NUMBER_MAX = 2**30 - 1
@@ -62,7 +68,14 @@ LOCK_QUEUES = Pool("joining and leaving the queues of locks", 16)
 RENEWALS = Pool("renewals of leases", 32)
 PROBES = Pool("probes of preferred servers", 4)
 _TIMELINES = Pool("questions for the timeline", 4)
-_PINGS = Pool("pings, of which each client has at most one", 64)
+_PINGS = Pool("pings and checks for lag, of which each client has only a few", 64)
+
+
+class Probe(NamedTuple):
+    """A query that a server answers only when it has all updates that these session tokens cover."""
+
+    query: bytes
+    tokens: str
 
 
 class Server:
@@ -84,7 +97,13 @@ class Server:
         self.heard_at = self._failed_at = -math.inf
         #: The times of the first failure and of the first ping since the last response.
         self._failing_since = self._pinged_since = math.inf
+        #: Whether all requests have failed without a response, for longer than a restart takes.
+        self.is_down = False
+        self._unanswered_since = math.inf
+        #: While the server lags: a probe that it must answer before new sessions begin here again.
+        self._overdue: Probe | None = None
         self._pings: SharedJob[None] = SharedJob()
+        self._lag_checks: SharedJob[None] = SharedJob()
         self._timelines: SharedJob[int | None] = SharedJob()
 
     @property
@@ -101,10 +120,19 @@ class Server:
         until = monotonic() if self._pings.is_pending else self._failed_at
         return until >= min(self._failing_since, self._pinged_since) + _GONE_AFTER
 
-    def on_response(self) -> None:
+    @property
+    def is_lagging(self) -> bool:
+        return self._overdue is not None
+
+    def _on_response(self) -> None:
         with process().mutex:
-            self.heard_at = monotonic()
-            self._failing_since = self._pinged_since = math.inf
+            self.heard_at, self.is_down = monotonic(), False
+            self._failing_since = self._pinged_since = self._unanswered_since = math.inf
+
+    def _on_no_response(self, sent_at: float) -> None:
+        with process().mutex:
+            self._unanswered_since = min(self._unanswered_since, max(sent_at, self.heard_at))
+            self.is_down = monotonic() >= self._unanswered_since + _RESTART_TIME
 
     def on_failure(self) -> None:
         with process().mutex:
@@ -119,14 +147,18 @@ class Server:
         return Request(method, self._origin, self._prefix + path, self._headers | (headers or {}), body)
 
     async def send(self, transport: Transport, request: Request, limit: Limit) -> Response:
+        sent_at = monotonic()
         try:
             response = await transport.send(request, limit)
         except (OSError, Expired) as problem:
+            self._on_no_response(sent_at)
             raise self.explain(problem, request.is_sent) from None
 
         # A proxy's error page does not show that the server behind it is alive.
         if response.status < 500 or "chinwag-service-version" in response.headers:
-            self.on_response()
+            self._on_response()
+        else:
+            self._on_no_response(sent_at)
         return response
 
     def explain(self, problem: OSError | Expired, is_sent: bool) -> Exception:
@@ -149,6 +181,16 @@ class Server:
                 self._pinged_since = min(self._pinged_since, monotonic())
         return self._pings.start(self._ping)
 
+    def check_lag(self, probe: Probe, others: list["Server"]) -> None:
+        """Finds out in the background whether this server lags behind one of the others."""
+        if not self._overdue:
+            self._lag_checks.start(lambda: self._check_lag(probe, others))
+
+    def check_catch_up(self) -> None:
+        """Finds out in the background whether a lagging server has caught up."""
+        if probe := self._overdue:
+            self._lag_checks.start(lambda: self._check_catch_up(probe))
+
     def ask_timeline(self) -> Job[int | None]:
         """Asks for the timeline that the server has now."""
         return self._timelines.start(self._timeline)
@@ -164,8 +206,29 @@ class Server:
         if monotonic() < began + _STALL_TIMEOUT:
             self._pinged_since = math.inf
 
+    async def _check_lag(self, probe: Probe, others: list["Server"]) -> None:
+        if await self._send_probe(probe, _STALL_TIMEOUT) or self.is_silent:
+            return
+
+        for other in others:
+            response = None if other.is_silent else await other._send_probe(probe, CHECK_TIME)
+            if response and response.status == 200 and response.token:
+                # This token covers all that the other server has. With an earlier one, sessions would return
+                # in the middle of the catch-up.
+                self._overdue = probe._replace(tokens=response.token)
+                return
+
+    async def _check_catch_up(self, probe: Probe) -> None:
+        # A refusal counts too, because a server that knows that it cannot get the updates delays nobody.
+        if await self._send_probe(probe, _PING_TIMEOUT):
+            self._overdue = None
+
+    async def _send_probe(self, probe: Probe, timeout: float) -> Response | None:
+        request = self.request("query", probe.query, {"Chinwag-Session": probe.tokens})
+        return await self._send_in_background(request, _PINGS, timeout)
+
     async def _timeline(self) -> int | None:
-        response = await self._send_in_background(self.request("session"), _TIMELINES, _TIMELINE_TIMEOUT)
+        response = await self._send_in_background(self.request("session"), _TIMELINES, CHECK_TIME)
         return (
             parse_timeline(response.token) if response and response.status == 200 and response.token else None
         )
@@ -200,6 +263,7 @@ class Servers:
         headers["Chinwag-Service-Version"] = str(version)
 
         tls = None if ca is None else _trusting(os.fspath(ca))
+        self.is_store = service_version is None
         self.all = [Server(url, headers, tls) for url in dict.fromkeys(urls)]
 
         #: The name and the last number of each series of idempotency keys that no update uses now.
@@ -231,9 +295,21 @@ class Servers:
         if number < _KEY_NUMBER_MAX // 2:
             self._idle_series.append((name, number))
 
+    @property
+    def are_down(self) -> bool:
+        return all(server.is_down for server in self.all)
+
     def first(self) -> Server:
         """Returns the server at which a new session begins."""
-        return next((server for server in self.all if not server.is_silent), self.all[0])
+        return min(self.all, key=lambda server: (server.is_silent, server.is_lagging))
+
+    def check_health(self, current: Server) -> None:
+        """Asks the servers that calls avoid whether they have recovered. An idle client asks nobody."""
+        preferred, are_down = self.before(current), self.are_down
+        for server in self.all:
+            server.check_catch_up()
+            if are_down or (server.is_silent and server in preferred):
+                server.ping()
 
     def before(self, server: Server) -> list[Server]:
         return self.all[: self.all.index(server)]
@@ -280,7 +356,7 @@ class Servers:
             # The servers of the session's timeline may only be restarting.
             self._missed_since = min(self._missed_since, monotonic())
             is_rival = found == self._rival and found not in others
-            if found is None or is_rival or monotonic() < self._missed_since + RESTART_TIME:
+            if found is None or is_rival or monotonic() < self._missed_since + _RESTART_TIME:
                 return False
 
         if found is not None and self._timeline in (None, *own):
@@ -289,26 +365,41 @@ class Servers:
 
 
 class Watchdog:
-    """Decides when a waiting request should fail over from a server that has gone silent.
+    """Decides when a waiting request should fail over from a server that has gone silent, or that lags.
 
     It does so only if another server answers. If none does, the cause can be the client's own machine or
-    network, and a failover would gain nothing.
+    network, and a failover would gain nothing. Without a `probe`, the request tolerates lag.
     """
 
-    def __init__(self, servers: Servers, server: Server, stall_timeout: float) -> None:
+    def __init__(self, servers: Servers, server: Server, stall_timeout: float, probe: Probe | None) -> None:
         self._servers = servers
         self._server = server
         self._stall_timeout = stall_timeout
+        self._probe = probe
         #: The start of the wait, and later the time of the last ping.
         self._since = monotonic()
+        self._stalls_at = self._check_at = self._since + stall_timeout
         self._pong_due_at: float | None = None
         self._pings_of_others: list[Job[None]] = []
 
     def should_leave(self) -> bool:
-        """Sends the pings that are due. Call this often during the wait."""
-        server, now = self._server, monotonic()
+        """Sends the pings and probes that are due. Call this often during the wait."""
         if len(self._servers.all) == 1 or self._stall_timeout == math.inf:
             return False
+        return self._is_silent() or self._is_lagging()
+
+    def _is_lagging(self) -> bool:
+        server, now = self._server, monotonic()
+        if not self._probe or now < self._stalls_at:
+            return False
+
+        if now >= self._check_at:
+            self._check_at = now + CHECK_TIME
+            server.check_lag(self._probe, self._servers.others(server))
+        return server.is_lagging and self._servers.another_answers(server)
+
+    def _is_silent(self) -> bool:
+        server, now = self._server, monotonic()
         if server.heard_at >= self._since:
             self._pong_due_at = None
 
@@ -351,7 +442,7 @@ class Failures:
 
         if error.code == "no_answer" or server.is_silent:
             server.on_failure()
-        if server.is_silent:
+        if server.is_silent or server.is_lagging:
             # If it turns out to be only slow, a later attempt must get enough time.
             self._stall_timeout[server] = 2 * self.stall_timeout(server)
 

@@ -1,5 +1,5 @@
 import { IdempotencyKeys } from "./idempotency.js";
-import { Server } from "./server.js";
+import { type Probe, Server } from "./server.js";
 import { type Scope } from "./time.js";
 import { Timelines } from "./timelines.js";
 export declare class Cluster {
@@ -13,15 +13,21 @@ export declare class Cluster {
     activeCalls: number;
     constructor(urls: string[], secret: string | undefined, serviceVersion: number | undefined);
     get preferred(): Server;
+    get isDown(): boolean;
     /** Returns the server at which a new session begins. */
     firstResponsive(): Server;
     after(server: Server): Server;
-    /** Pings the silent servers that rank above this one, so that new sessions learn of their return. */
-    pingSilentBefore(current: Server): void;
+    /** Asks the servers that calls avoid whether they have recovered. An idle client asks nobody. */
+    checkHealth(current: Server): void;
     /**
      * Closes the scope if the server goes silent while another one answers, so that the call fails over. If
      * none answers, the cause can be the client's own machine or network, and a failover would gain nothing.
      * Returns a function that stops the monitoring early.
      */
     closeOnSilence(server: Server, stallTimeoutMs: number, scope: Scope): () => void;
+    /**
+     * Closes the scope if the server lags while another one answers, so that the call fails over.
+     * @param probeOf Returns the probe for the call's session, if there is one.
+     */
+    closeOnLag(server: Server, stallTimeoutMs: number, scope: Scope, probeOf: () => Probe | undefined): void;
 }

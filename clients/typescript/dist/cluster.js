@@ -1,6 +1,6 @@
 // The state that all sessions of a client share: its servers, their health, and the idempotency keys.
 import { IdempotencyKeys } from "./idempotency.js";
-import { Server, STALL_TIMEOUT_MS } from "./server.js";
+import { CHECK_TIMEOUT_MS, Server, STALL_TIMEOUT_MS } from "./server.js";
 import { now } from "./time.js";
 import { Timelines } from "./timelines.js";
 /** A timer can fire a little early. */
@@ -26,19 +26,24 @@ export class Cluster {
     get preferred() {
         return this.servers[0];
     }
+    get isDown() {
+        return this.servers.every((server) => server.isDown);
+    }
     /** Returns the server at which a new session begins. */
     firstResponsive() {
-        return this.servers.find((server) => !server.isSilent) ?? this.preferred;
+        const responsive = this.servers.filter((server) => !server.isSilent);
+        return responsive.find((server) => !server.isLagging) ?? responsive.at(0) ?? this.preferred;
     }
     after(server) {
         return this.servers[(this.servers.indexOf(server) + 1) % this.servers.length];
     }
-    /** Pings the silent servers that rank above this one, so that new sessions learn of their return. */
-    pingSilentBefore(current) {
-        for (const server of this.servers) {
-            if (server === current)
-                return;
-            if (server.isSilent)
+    /** Asks the servers that calls avoid whether they have recovered. An idle client asks nobody. */
+    checkHealth(current) {
+        const { isDown } = this;
+        const rank = this.servers.indexOf(current);
+        for (const [index, server] of this.servers.entries()) {
+            server.checkCatchUp();
+            if (isDown || (server.isSilent && index < rank))
                 void server.ping();
         }
     }
@@ -85,8 +90,38 @@ export class Cluster {
         scope.onClose(stop);
         return stop;
     }
-    async #anotherAnswers(silent) {
-        const others = this.servers.filter((server) => server !== silent);
+    /**
+     * Closes the scope if the server lags while another one answers, so that the call fails over.
+     * @param probeOf Returns the probe for the call's session, if there is one.
+     */
+    closeOnLag(server, stallTimeoutMs, scope, probeOf) {
+        if (this.servers.length === 1)
+            return;
+        const closeIfLagging = async () => {
+            const probe = probeOf();
+            if (!probe)
+                return;
+            await server.checkLag(probe, this.#others(server));
+            const hasAlternative = server.isLagging && (await this.#anotherAnswers(server));
+            if (scope.isClosed)
+                return;
+            if (hasAlternative) {
+                server.clearQueues();
+                scope.close();
+            }
+            else {
+                timer = setTimeout(closeIfLagging, CHECK_TIMEOUT_MS);
+            }
+        };
+        // The timer is later than that of the ping, so that a silent server is not mistaken for a lagging one.
+        let timer = setTimeout(closeIfLagging, stallTimeoutMs + TIMER_SLACK_MS);
+        scope.onClose(() => clearTimeout(timer));
+    }
+    #others(server) {
+        return this.servers.filter((other) => other !== server);
+    }
+    async #anotherAnswers(failing) {
+        const others = this.#others(failing);
         if (others.some((server) => server.hasJustAnswered))
             return true;
         const pings = others.map(async (server) => {

@@ -18,6 +18,8 @@ export interface CallOptions {
      * the next request reports the loss.
      */
     keepsSession?: boolean;
+    /** The query that the call sends, with which it can also check whether its server lags. */
+    query?: string;
 }
 type Request<T> = (attempt: Attempt) => Promise<T>;
 export declare function withFailover<T>(session: Session, options: CallOptions, request: Request<T>): Promise<T>;

@@ -4,12 +4,14 @@ import { Attempt } from "./attempt.js";
 import { ChinwagError } from "./errors.js";
 import { Failures } from "./failures.js";
 import { errorOf, hasCode, isConnectionFailure, maySucceedElsewhere } from "./problems.js";
-import { CHECK_TIMEOUT_MS, RESTART_MS } from "./server.js";
+import { CHECK_TIMEOUT_MS, STALL_TIMEOUT_MS } from "./server.js";
 import { now, sleep } from "./time.js";
 /** The first pause before a retry. */
 export const RETRY_PAUSE_MS = 100;
 /** The longest pause between two rounds over all servers. */
 const ROUND_PAUSE_MS_MAX = 300;
+/** How long a call waits for a sign of life, if all servers were down when it began. */
+const RETURN_MS = 2 * STALL_TIMEOUT_MS;
 /**
  * The maximum number of consecutive tries at one server after broken connections. Pooled connections can be
  * stale, so a broken one does not mean that the server is down.
@@ -31,7 +33,7 @@ export async function endSessionIfRefused(session, witness, limits) {
     const attempt = new Attempt(session, witness, { timeoutMs: CHECK_TIMEOUT_MS, ...limits });
     const ask = async () => attempt.get("/v1/session", await session.tokensFor(attempt));
     try {
-        await runAttempt(attempt, "causal requests", CHECK_TIMEOUT_MS, ask);
+        await runAttempt(attempt, { purpose: "causal requests" }, CHECK_TIMEOUT_MS, ask);
     }
     catch (error) {
         if (hasCode(error, "dependency_unreachable", "session_lost"))
@@ -47,12 +49,12 @@ class Call {
     /** Each attempt's share of the timeout, so that a server that hangs leaves time for the others. */
     #shareMs;
     #failures;
+    /** The time at which the call gives up, unless a server has come back by then. */
+    #returnBy;
     #mayTakeEffect = false;
     #rounds = 0;
-    /** Since this time, all attempts have ended with a refused or broken connection. */
-    #reachedAt = now();
     constructor(session, options) {
-        const { timeoutMs = session.timeoutMs, began = this.#reachedAt, server = session.server } = options;
+        const { timeoutMs = session.timeoutMs, began = now(), server = session.server } = options;
         const { servers } = session.cluster;
         this.#session = session;
         this.#options = options;
@@ -60,11 +62,12 @@ class Call {
         this.#deadline = began + timeoutMs;
         this.#shareMs = Math.max(timeoutMs / servers.length, RETRY_PAUSE_MS);
         this.#failures = new Failures(servers);
+        this.#returnBy = session.cluster.isDown ? now() + RETURN_MS : Infinity;
     }
     async run(request) {
         const { cluster } = this.#session;
         this.#session.probeIfDue();
-        cluster.pingSilentBefore(this.#first);
+        cluster.checkHealth(this.#first);
         cluster.activeCalls++;
         try {
             return await this.#tryServers(request);
@@ -80,7 +83,7 @@ class Call {
                 const attempt = this.#beginAttempt(server);
                 const stallTimeoutMs = this.#failures.stallTimeoutMs(server);
                 try {
-                    const result = await runAttempt(attempt, this.#options.purpose, stallTimeoutMs, request);
+                    const result = await runAttempt(attempt, this.#options, stallTimeoutMs, request);
                     this.#onAnswer(server);
                     return result;
                 }
@@ -103,6 +106,13 @@ class Call {
         const limits = { timeoutMs: this.#shareMs, deadline: this.#deadline, signal: this.#options.signal };
         const attempt = new Attempt(this.#session, server, limits);
         attempt.mayTakeEffect = this.#mayTakeEffect;
+        if (this.#returnBy < Infinity) {
+            const timer = setTimeout(() => {
+                if (this.#session.cluster.isDown)
+                    attempt.scope.close();
+            }, Math.max(this.#returnBy - now(), 0));
+            attempt.scope.onClose(() => clearTimeout(timer));
+        }
         return attempt;
     }
     #onAnswer(server) {
@@ -122,8 +132,6 @@ class Call {
         }
         if (this.#session.loss || !maySucceedElsewhere(error))
             throw this.#finalError(error);
-        if (!isConnectionFailure(error))
-            this.#reachedAt = Math.max(this.#reachedAt, attempt.retryAt ?? now());
         this.#failures.add(attempt, error);
     }
     /** Throws if the failures of all servers together show that none will complete the request. */
@@ -146,10 +154,13 @@ class Call {
             throw this.#finalError(refusal);
     }
     #isWorthAnotherRound() {
-        const areAllGone = this.#rounds > 1 && now() > this.#reachedAt + RESTART_MS;
+        const { isDown, servers } = this.#session.cluster;
+        // A call that was waiting when the servers fell silent keeps waiting, because they may resume.
+        const doAllRefuse = servers.every((server) => isConnectionFailure(this.#failures.lastError(server)));
+        const areAllGone = isDown && (this.#returnBy < Infinity || (doAllRefuse && this.#rounds > 1));
         if (areAllGone && !this.#mayTakeEffect)
             return false;
-        return this.#session.cluster.servers.some((server) => this.#failures.retryAt(server) < this.#deadline);
+        return servers.some((server) => this.#failures.retryAt(server) < this.#deadline);
     }
     #pause() {
         const pauseMs = Math.min(RETRY_PAUSE_MS * this.#rounds, ROUND_PAUSE_MS_MAX, this.#deadline - now());
@@ -160,10 +171,12 @@ class Call {
     }
 }
 /** Runs a request at one server, and retries it at once after errors that say nothing about this server. */
-async function runAttempt(attempt, purpose, stallTimeoutMs, request) {
+async function runAttempt(attempt, { purpose, query }, stallTimeoutMs, request) {
+    const { session, server, scope } = attempt;
     try {
         await attempt.reserveConnection(purpose);
-        attempt.session.cluster.closeOnSilence(attempt.server, stallTimeoutMs, attempt.scope);
+        session.cluster.closeOnSilence(server, stallTimeoutMs, scope);
+        session.cluster.closeOnLag(server, stallTimeoutMs, scope, () => session.probe(query));
         for (let tries = 1;; tries++) {
             try {
                 return await request(attempt);
@@ -179,6 +192,6 @@ async function runAttempt(attempt, purpose, stallTimeoutMs, request) {
         }
     }
     finally {
-        attempt.scope.close();
+        scope.close();
     }
 }

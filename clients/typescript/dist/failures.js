@@ -13,7 +13,8 @@ export class Failures {
     }
     add({ server, retryAt = 0 }, error) {
         // If a silent server turns out to be only slow, a later attempt must get enough time.
-        const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * (server.isSilent ? 2 : 1), IDLE_TIMEOUT_MS);
+        const factor = server.isSilent || server.isLagging ? 2 : 1;
+        const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * factor, IDLE_TIMEOUT_MS);
         this.#last.set(server, { server, error, retryAt, stallTimeoutMs });
         if (!this.#mostInformative || rankOf(error) >= rankOf(this.#mostInformative)) {
             this.#mostInformative = error;

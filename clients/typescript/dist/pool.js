@@ -1,7 +1,7 @@
 // Limits the connections that a client uses at one server. The transport opens and reuses them.
 /**
- * Each purpose has its own pool, so that requests that are slow or many cannot starve the others. Pings need
- * none, because a server gets one at a time.
+ * Each purpose has its own pool, so that requests that are slow or many cannot starve the others. Pings and
+ * checks for lag need none, because a client has only a few at a time.
  */
 const CONNECTIONS_MAX = {
     /** Requests that one replica can answer alone. */

@@ -18,5 +18,5 @@ export declare function hasCode(error: unknown, ...codes: string[]): error is Ch
 export declare function isTransient(error: unknown): boolean;
 export declare function maySucceedElsewhere(error: ChinwagError): boolean;
 /** Returns whether a connection was refused or has ended. */
-export declare function isConnectionFailure(error: ChinwagError): boolean;
+export declare function isConnectionFailure(error: unknown): boolean;
 export declare function nullIfDeclined(error: unknown): null;

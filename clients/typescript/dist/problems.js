@@ -53,7 +53,7 @@ export function maySucceedElsewhere(error) {
 }
 /** Returns whether a connection was refused or has ended. */
 export function isConnectionFailure(error) {
-    return error.code === "no_answer" && !error.status;
+    return hasCode(error, "no_answer") && !error.status;
 }
 export function nullIfDeclined(error) {
     if (error instanceof DeclinedError)

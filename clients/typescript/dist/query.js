@@ -4,7 +4,7 @@ import { withFailover } from "./failover.js";
 import { toJson } from "./json.js";
 export function sendQuery(session, query, options) {
     const body = toJson(query);
-    return withFailover(session, options, async (attempt) => {
+    return withFailover(session, { ...options, query: body }, async (attempt) => {
         const tokens = await session.tokensFor(attempt);
         const headers = sessionHeaders(tokens);
         if (options.fresh)

@@ -1,6 +1,6 @@
 import { Pool, type Purpose } from "./pool.js";
 import { Scope } from "./time.js";
-import type { HttpRequest, HttpResponse } from "./transport.js";
+import { type HttpRequest, type HttpResponse } from "./transport.js";
 /** After this time without any response, a server gets a ping. It has the same time to answer that. */
 export declare const STALL_TIMEOUT_MS = 400;
 /** The longest silence of a working server, which sends a heartbeat on each watch every 15 seconds. */
@@ -9,6 +9,11 @@ export declare const IDLE_TIMEOUT_MS = 25000;
 export declare const RESTART_MS = 5000;
 /** The timeout for asking a server whether it can serve a session, or for its timeline (timelines.ts). */
 export declare const CHECK_TIMEOUT_MS = 2000;
+/** A query that a server answers only when it has all updates that these session tokens cover. */
+export interface Probe {
+    query: string;
+    tokens: string;
+}
 export declare class Server {
     #private;
     readonly url: string;
@@ -29,6 +34,9 @@ export declare class Server {
     get isSilent(): boolean;
     /** Whether the server has been unreachable for longer than a short pause or restart. */
     get isGone(): boolean;
+    /** Whether all requests have failed without a response, for longer than a restart takes. */
+    get isDown(): boolean;
+    get isLagging(): boolean;
     pool(purpose: Purpose): Pool;
     /** Ends the attempts that wait for a connection, so that their calls go to the next server. */
     clearQueues(): void;
@@ -36,4 +44,8 @@ export declare class Server {
     onFailure(): void;
     /** Sends a request that waits for no replica, to tell a silent server from a slow request. */
     ping(): Promise<void>;
+    /** Finds out whether this server lags behind one of the others. Concurrent callers share one check. */
+    checkLag(probe: Probe, others: Server[]): Promise<void>;
+    /** Finds out in the background whether a lagging server has caught up. */
+    checkCatchUp(): void;
 }

@@ -2,7 +2,7 @@ import { Attempt } from "./attempt.js";
 import type { Cluster } from "./cluster.js";
 import { type ChinwagError } from "./errors.js";
 import type { Failures } from "./failures.js";
-import type { Server } from "./server.js";
+import type { Probe, Server } from "./server.js";
 interface Settings {
     timeoutMs: number;
     /** Makes the session a named one, which never ends. */
@@ -31,6 +31,11 @@ export declare class Session {
     fork(): Session;
     /** Returns the tokens for a request. If they are too many, the server first merges them. */
     tokensFor(attempt: Attempt): Promise<string[]>;
+    /**
+     * Returns a probe that waits for what this session has seen, unless that is nothing.
+     * @param query A query of the service. The store needs none.
+     */
+    probe(query: string | undefined): Probe | undefined;
     /** Adds a token, if there is one, in place of those that it covers. */
     adopt(token: string | undefined, covered: string[]): void;
     /** Notes that the session has just adopted the token of a successful query or update. */

@@ -79,6 +79,15 @@ export class Session {
         }
         return [...this.#seen];
     }
+    /**
+     * Returns a probe that waits for what this session has seen, unless that is nothing.
+     * @param query A query of the service. The store needs none.
+     */
+    probe(query) {
+        const tokens = [...this.#seen].slice(0, TOKENS_MAX).join(",");
+        const cheapest = this.cluster.isStore ? EMPTY_READ : query;
+        return tokens && cheapest ? { query: cheapest, tokens } : undefined;
+    }
     /** Adds a token, if there is one, in place of those that it covers. */
     adopt(token, covered) {
         if (!token)
@@ -143,9 +152,9 @@ export class Session {
         if (this.#server === this.cluster.preferred || now() < this.#probeAt)
             return;
         this.#probeAt = now() + this.#probePauseMs;
-        void this.#probe(this.cluster.preferred);
+        void this.#tryToReturn(this.cluster.preferred);
     }
-    async #probe(server) {
+    async #tryToReturn(server) {
         const copy = this.fork();
         const attempt = new Attempt(copy, server, { timeoutMs: PROBE_MS });
         try {

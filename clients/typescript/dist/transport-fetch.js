@@ -1,4 +1,4 @@
-// The transport for browsers, and for other runtimes than Node.js.
+// The transport for browsers, and for other runtimes without undici.
 import { NotSentError } from "./transport.js";
 export class FetchTransport {
     knowsAddresses = false;

@@ -3,7 +3,8 @@ import { type HttpRequest, type HttpResponse, type Transport } from "./transport
 export declare class NodeTransport implements Transport {
     #private;
     readonly knowsAddresses = true;
-    static isAvailable(): boolean;
-    constructor(url: string, commonHeaders: Record<string, string>);
+    /** Returns the transport, or nothing if this runtime has no undici. */
+    static create(url: string, commonHeaders: Record<string, string>): NodeTransport | undefined;
+    private constructor();
     send(request: HttpRequest, scope: Scope): Promise<HttpResponse>;
 }

@@ -1,7 +1,7 @@
 // The state that all sessions of a client share: its servers, their health, and the idempotency keys.
 
 import { IdempotencyKeys } from "./idempotency.js";
-import { Server, STALL_TIMEOUT_MS } from "./server.js";
+import { CHECK_TIMEOUT_MS, type Probe, Server, STALL_TIMEOUT_MS } from "./server.js";
 import { now, type Scope, type Timer } from "./time.js";
 import { Timelines } from "./timelines.js";
 
@@ -32,20 +32,28 @@ export class Cluster {
     return this.servers[0];
   }
 
+  get isDown(): boolean {
+    return this.servers.every((server) => server.isDown);
+  }
+
   /** Returns the server at which a new session begins. */
   firstResponsive(): Server {
-    return this.servers.find((server) => !server.isSilent) ?? this.preferred;
+    const responsive = this.servers.filter((server) => !server.isSilent);
+    return responsive.find((server) => !server.isLagging) ?? responsive.at(0) ?? this.preferred;
   }
 
   after(server: Server): Server {
     return this.servers[(this.servers.indexOf(server) + 1) % this.servers.length];
   }
 
-  /** Pings the silent servers that rank above this one, so that new sessions learn of their return. */
-  pingSilentBefore(current: Server): void {
-    for (const server of this.servers) {
-      if (server === current) return;
-      if (server.isSilent) void server.ping();
+  /** Asks the servers that calls avoid whether they have recovered. An idle client asks nobody. */
+  checkHealth(current: Server): void {
+    const { isDown } = this;
+    const rank = this.servers.indexOf(current);
+
+    for (const [index, server] of this.servers.entries()) {
+      server.checkCatchUp();
+      if (isDown || (server.isSilent && index < rank)) void server.ping();
     }
   }
 
@@ -100,8 +108,40 @@ export class Cluster {
     return stop;
   }
 
-  async #anotherAnswers(silent: Server): Promise<boolean> {
-    const others = this.servers.filter((server) => server !== silent);
+  /**
+   * Closes the scope if the server lags while another one answers, so that the call fails over.
+   * @param probeOf Returns the probe for the call's session, if there is one.
+   */
+  closeOnLag(server: Server, stallTimeoutMs: number, scope: Scope, probeOf: () => Probe | undefined): void {
+    if (this.servers.length === 1) return;
+
+    const closeIfLagging = async () => {
+      const probe = probeOf();
+      if (!probe) return;
+
+      await server.checkLag(probe, this.#others(server));
+      const hasAlternative = server.isLagging && (await this.#anotherAnswers(server));
+      if (scope.isClosed) return;
+
+      if (hasAlternative) {
+        server.clearQueues();
+        scope.close();
+      } else {
+        timer = setTimeout(closeIfLagging, CHECK_TIMEOUT_MS);
+      }
+    };
+
+    // The timer is later than that of the ping, so that a silent server is not mistaken for a lagging one.
+    let timer = setTimeout(closeIfLagging, stallTimeoutMs + TIMER_SLACK_MS);
+    scope.onClose(() => clearTimeout(timer));
+  }
+
+  #others(server: Server): Server[] {
+    return this.servers.filter((other) => other !== server);
+  }
+
+  async #anotherAnswers(failing: Server): Promise<boolean> {
+    const others = this.#others(failing);
     if (others.some((server) => server.hasJustAnswered)) return true;
 
     const pings = others.map(async (server) => {

@@ -6,7 +6,7 @@ import { ChinwagError } from "./errors.js";
 import { Failures } from "./failures.js";
 import type { Purpose } from "./pool.js";
 import { errorOf, hasCode, isConnectionFailure, maySucceedElsewhere, type Problem } from "./problems.js";
-import { CHECK_TIMEOUT_MS, RESTART_MS, type Server } from "./server.js";
+import { CHECK_TIMEOUT_MS, type Server, STALL_TIMEOUT_MS } from "./server.js";
 import type { Session } from "./session.js";
 import { now, sleep } from "./time.js";
 
@@ -15,6 +15,9 @@ export const RETRY_PAUSE_MS = 100;
 
 /** The longest pause between two rounds over all servers. */
 const ROUND_PAUSE_MS_MAX = 300;
+
+/** How long a call waits for a sign of life, if all servers were down when it began. */
+const RETURN_MS = 2 * STALL_TIMEOUT_MS;
 
 /**
  * The maximum number of consecutive tries at one server after broken connections. Pooled connections can be
@@ -38,6 +41,8 @@ export interface CallOptions {
    * the next request reports the loss.
    */
   keepsSession?: boolean;
+  /** The query that the call sends, with which it can also check whether its server lags. */
+  query?: string;
 }
 
 type Request<T> = (attempt: Attempt) => Promise<T>;
@@ -62,7 +67,7 @@ export async function endSessionIfRefused(
   const attempt = new Attempt(session, witness, { timeoutMs: CHECK_TIMEOUT_MS, ...limits });
   const ask = async () => attempt.get("/v1/session", await session.tokensFor(attempt));
   try {
-    await runAttempt(attempt, "causal requests", CHECK_TIMEOUT_MS, ask);
+    await runAttempt(attempt, { purpose: "causal requests" }, CHECK_TIMEOUT_MS, ask);
   } catch (error) {
     if (hasCode(error, "dependency_unreachable", "session_lost")) session.end(witness, error);
   }
@@ -77,13 +82,13 @@ class Call {
   /** Each attempt's share of the timeout, so that a server that hangs leaves time for the others. */
   readonly #shareMs: number;
   readonly #failures: Failures;
+  /** The time at which the call gives up, unless a server has come back by then. */
+  readonly #returnBy: number;
   #mayTakeEffect = false;
   #rounds = 0;
-  /** Since this time, all attempts have ended with a refused or broken connection. */
-  #reachedAt = now();
 
   constructor(session: Session, options: CallOptions) {
-    const { timeoutMs = session.timeoutMs, began = this.#reachedAt, server = session.server } = options;
+    const { timeoutMs = session.timeoutMs, began = now(), server = session.server } = options;
     const { servers } = session.cluster;
 
     this.#session = session;
@@ -92,12 +97,13 @@ class Call {
     this.#deadline = began + timeoutMs;
     this.#shareMs = Math.max(timeoutMs / servers.length, RETRY_PAUSE_MS);
     this.#failures = new Failures(servers);
+    this.#returnBy = session.cluster.isDown ? now() + RETURN_MS : Infinity;
   }
 
   async run<T>(request: Request<T>): Promise<T> {
     const { cluster } = this.#session;
     this.#session.probeIfDue();
-    cluster.pingSilentBefore(this.#first);
+    cluster.checkHealth(this.#first);
 
     cluster.activeCalls++;
     try {
@@ -115,7 +121,7 @@ class Call {
         const attempt = this.#beginAttempt(server);
         const stallTimeoutMs = this.#failures.stallTimeoutMs(server);
         try {
-          const result = await runAttempt(attempt, this.#options.purpose, stallTimeoutMs, request);
+          const result = await runAttempt(attempt, this.#options, stallTimeoutMs, request);
           this.#onAnswer(server);
           return result;
         } catch (error) {
@@ -139,6 +145,16 @@ class Call {
     const limits = { timeoutMs: this.#shareMs, deadline: this.#deadline, signal: this.#options.signal };
     const attempt = new Attempt(this.#session, server, limits);
     attempt.mayTakeEffect = this.#mayTakeEffect;
+
+    if (this.#returnBy < Infinity) {
+      const timer = setTimeout(
+        () => {
+          if (this.#session.cluster.isDown) attempt.scope.close();
+        },
+        Math.max(this.#returnBy - now(), 0),
+      );
+      attempt.scope.onClose(() => clearTimeout(timer));
+    }
     return attempt;
   }
 
@@ -158,7 +174,6 @@ class Call {
     }
     if (this.#session.loss || !maySucceedElsewhere(error)) throw this.#finalError(error);
 
-    if (!isConnectionFailure(error)) this.#reachedAt = Math.max(this.#reachedAt, attempt.retryAt ?? now());
     this.#failures.add(attempt, error);
   }
 
@@ -182,10 +197,14 @@ class Call {
   }
 
   #isWorthAnotherRound(): boolean {
-    const areAllGone = this.#rounds > 1 && now() > this.#reachedAt + RESTART_MS;
+    const { isDown, servers } = this.#session.cluster;
+
+    // A call that was waiting when the servers fell silent keeps waiting, because they may resume.
+    const doAllRefuse = servers.every((server) => isConnectionFailure(this.#failures.lastError(server)));
+    const areAllGone = isDown && (this.#returnBy < Infinity || (doAllRefuse && this.#rounds > 1));
     if (areAllGone && !this.#mayTakeEffect) return false;
 
-    return this.#session.cluster.servers.some((server) => this.#failures.retryAt(server) < this.#deadline);
+    return servers.some((server) => this.#failures.retryAt(server) < this.#deadline);
   }
 
   #pause(): Promise<void> {
@@ -201,13 +220,15 @@ class Call {
 /** Runs a request at one server, and retries it at once after errors that say nothing about this server. */
 async function runAttempt<T>(
   attempt: Attempt,
-  purpose: Purpose,
+  { purpose, query }: CallOptions,
   stallTimeoutMs: number,
   request: Request<T>,
 ): Promise<T> {
+  const { session, server, scope } = attempt;
   try {
     await attempt.reserveConnection(purpose);
-    attempt.session.cluster.closeOnSilence(attempt.server, stallTimeoutMs, attempt.scope);
+    session.cluster.closeOnSilence(server, stallTimeoutMs, scope);
+    session.cluster.closeOnLag(server, stallTimeoutMs, scope, () => session.probe(query));
 
     for (let tries = 1; ; tries++) {
       try {
@@ -221,6 +242,6 @@ async function runAttempt<T>(
       }
     }
   } finally {
-    attempt.scope.close();
+    scope.close();
   }
 }

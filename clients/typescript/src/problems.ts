@@ -74,8 +74,8 @@ export function maySucceedElsewhere(error: ChinwagError): boolean {
 }
 
 /** Returns whether a connection was refused or has ended. */
-export function isConnectionFailure(error: ChinwagError): boolean {
-  return error.code === "no_answer" && !error.status;
+export function isConnectionFailure(error: unknown): boolean {
+  return hasCode(error, "no_answer") && !error.status;
 }
 
 export function nullIfDeclined(error: unknown): null {

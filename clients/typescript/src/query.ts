@@ -18,7 +18,7 @@ export function sendQuery<Answer>(
 ): Promise<QueryResult<Answer>> {
   const body = toJson(query);
 
-  return withFailover(session, options, async (attempt) => {
+  return withFailover(session, { ...options, query: body }, async (attempt) => {
     const tokens = await session.tokensFor(attempt);
     const headers = sessionHeaders(tokens);
     if (options.fresh) headers["Chinwag-Fresh"] = "true";

@@ -1,8 +1,12 @@
 // One server of the HTTP API, with its connection pools and what the client knows about its health.
+//
+// A server is silent if it answers no ping, and down if it has answered nothing for longer than a restart
+// takes. It lags if it answers, but keeps a session waiting that another server can serve, as during a
+// catch-up.
 
 import { Pool, type Purpose } from "./pool.js";
 import { now, Scope } from "./time.js";
-import type { HttpRequest, HttpResponse, Transport } from "./transport.js";
+import { type HttpRequest, type HttpResponse, isSuccess, type Transport } from "./transport.js";
 import { FetchTransport } from "./transport-fetch.js";
 import { NodeTransport } from "./transport-node.js";
 
@@ -23,6 +27,12 @@ const PING_TIMEOUT_MS = 4_000;
 /** A server must be unreachable for this time before a session gives up the updates that only it has. */
 const GONE_AFTER_MS = 3_000;
 
+/** A query that a server answers only when it has all updates that these session tokens cover. */
+export interface Probe {
+  query: string;
+  tokens: string;
+}
+
 export class Server {
   readonly url: string;
   /**
@@ -40,13 +50,17 @@ export class Server {
   #failingSince = Infinity;
   /** The time of the first ping since the last response. */
   #pingedSince = Infinity;
+  /** The time since which requests have failed without any response. */
+  #unansweredSince = Infinity;
+  #isDown = false;
+  /** While the server lags: a probe that it must answer before new sessions begin here again. */
+  #overdue: Probe | undefined;
   #pendingPing: Promise<void> | undefined;
+  #pendingLagCheck: Promise<void> | undefined;
 
   constructor(url: string, commonHeaders: Record<string, string>, isClientBusy: () => boolean) {
     this.url = url;
-    this.#transport = NodeTransport.isAvailable()
-      ? new NodeTransport(url, commonHeaders)
-      : new FetchTransport(url, commonHeaders);
+    this.#transport = NodeTransport.create(url, commonHeaders) ?? new FetchTransport(url, commonHeaders);
     this.acceptsCheckedUpdates = this.#transport.knowsAddresses;
     this.#isClientBusy = isClientBusy;
   }
@@ -75,6 +89,15 @@ export class Server {
     return until >= Math.min(this.#failingSince, this.#pingedSince) + GONE_AFTER_MS;
   }
 
+  /** Whether all requests have failed without a response, for longer than a restart takes. */
+  get isDown(): boolean {
+    return this.#isDown;
+  }
+
+  get isLagging(): boolean {
+    return this.#overdue !== undefined;
+  }
+
   pool(purpose: Purpose): Pool {
     this.#pools[purpose] ??= new Pool(purpose);
     return this.#pools[purpose];
@@ -86,14 +109,18 @@ export class Server {
   }
 
   async send(request: HttpRequest, scope: Scope): Promise<HttpResponse> {
-    const response = await this.#transport.send(request, scope);
+    const sentAt = now();
+    let response: HttpResponse;
+    try {
+      response = await this.#transport.send(request, scope);
+    } catch (error) {
+      this.#onNoResponse(sentAt);
+      throw error;
+    }
 
     // A proxy's error page does not show that the server behind it is alive.
-    if (response.status < 500 || "chinwag-service-version" in response.headers) {
-      this.#heardAt = now();
-      this.#failingSince = Infinity;
-      this.#pingedSince = Infinity;
-    }
+    if (response.status < 500 || "chinwag-service-version" in response.headers) this.#onResponse();
+    else this.#onNoResponse(sentAt);
     return response;
   }
 
@@ -108,22 +135,79 @@ export class Server {
     return this.#pendingPing;
   }
 
+  /** Finds out whether this server lags behind one of the others. Concurrent callers share one check. */
+  async checkLag(probe: Probe, others: Server[]): Promise<void> {
+    if (this.#overdue) return;
+
+    this.#pendingLagCheck ??= this.#checkLag(probe, others);
+    await this.#pendingLagCheck;
+  }
+
+  /** Finds out in the background whether a lagging server has caught up. */
+  checkCatchUp(): void {
+    if (this.#overdue) this.#pendingLagCheck ??= this.#checkCatchUp(this.#overdue);
+  }
+
+  #onResponse(): void {
+    this.#heardAt = now();
+    this.#isDown = false;
+    this.#failingSince = Infinity;
+    this.#pingedSince = Infinity;
+    this.#unansweredSince = Infinity;
+  }
+
+  #onNoResponse(sentAt: number): void {
+    this.#unansweredSince = Math.min(this.#unansweredSince, Math.max(sentAt, this.#heardAt));
+    this.#isDown = now() >= this.#unansweredSince + RESTART_MS;
+  }
+
   async #ping(): Promise<void> {
     const began = now();
     this.#pingedSince = Math.min(this.#pingedSince, began);
 
-    const scope = new Scope().closeAfter(PING_TIMEOUT_MS);
-    // A ping must not keep a finished program running.
-    const idleCheck = setInterval(() => {
-      if (!this.#isClientBusy()) scope.close();
-    }, 2 * STALL_TIMEOUT_MS);
-
-    await this.send({ method: "HEAD", path: "/v1/openapi.json" }, scope).catch(() => {});
-    clearInterval(idleCheck);
-    scope.close();
+    await this.#sendInBackground({ method: "HEAD", path: "/v1/openapi.json" }, PING_TIMEOUT_MS);
 
     this.#pendingPing = undefined;
     if (this.#heardAt < began) this.onFailure();
     if (now() < began + STALL_TIMEOUT_MS) this.#pingedSince = Infinity;
+  }
+
+  async #checkLag(probe: Probe, others: Server[]): Promise<void> {
+    const isBlocked = !(await this.#sendProbe(probe, STALL_TIMEOUT_MS)) && !this.isSilent;
+
+    for (const other of others) {
+      if (!isBlocked || this.#overdue || other.isSilent) continue;
+
+      const response = await other.#sendProbe(probe, CHECK_TIMEOUT_MS);
+      // This token covers all that the other server has. With an earlier one, sessions would return in the
+      // middle of the catch-up.
+      const tokens = response?.headers["chinwag-session"];
+      if (tokens && isSuccess(response.status)) this.#overdue = { ...probe, tokens };
+    }
+    this.#pendingLagCheck = undefined;
+  }
+
+  async #checkCatchUp(probe: Probe): Promise<void> {
+    // A refusal counts too, because a server that knows that it cannot get the updates delays nobody.
+    if (await this.#sendProbe(probe, PING_TIMEOUT_MS)) this.#overdue = undefined;
+    this.#pendingLagCheck = undefined;
+  }
+
+  #sendProbe({ query, tokens }: Probe, timeoutMs: number): Promise<HttpResponse | undefined> {
+    const headers = { "Chinwag-Session": tokens };
+    return this.#sendInBackground({ method: "POST", path: "/v1/query", headers, body: query }, timeoutMs);
+  }
+
+  /** Sends a request that must not keep a finished program running. Returns nothing after a failure. */
+  async #sendInBackground(request: HttpRequest, timeoutMs: number): Promise<HttpResponse | undefined> {
+    const scope = new Scope().closeAfter(timeoutMs);
+    const idleCheck = setInterval(() => {
+      if (!this.#isClientBusy()) scope.close();
+    }, 2 * STALL_TIMEOUT_MS);
+
+    const response = await this.send(request, scope).catch(() => undefined);
+    clearInterval(idleCheck);
+    scope.close();
+    return response;
   }
 }

@@ -10,7 +10,7 @@ import type { Cluster } from "./cluster.js";
 import { type ChinwagError, SessionLostError } from "./errors.js";
 import type { Failures } from "./failures.js";
 import { errorOf, hasCode } from "./problems.js";
-import type { Server } from "./server.js";
+import type { Probe, Server } from "./server.js";
 import { now } from "./time.js";
 
 /** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
@@ -107,6 +107,16 @@ export class Session {
     return [...this.#seen];
   }
 
+  /**
+   * Returns a probe that waits for what this session has seen, unless that is nothing.
+   * @param query A query of the service. The store needs none.
+   */
+  probe(query: string | undefined): Probe | undefined {
+    const tokens = [...this.#seen].slice(0, TOKENS_MAX).join(",");
+    const cheapest = this.cluster.isStore ? EMPTY_READ : query;
+    return tokens && cheapest ? { query: cheapest, tokens } : undefined;
+  }
+
   /** Adds a token, if there is one, in place of those that it covers. */
   adopt(token: string | undefined, covered: string[]): void {
     if (!token) return;
@@ -175,10 +185,10 @@ export class Session {
     if (this.#server === this.cluster.preferred || now() < this.#probeAt) return;
 
     this.#probeAt = now() + this.#probePauseMs;
-    void this.#probe(this.cluster.preferred);
+    void this.#tryToReturn(this.cluster.preferred);
   }
 
-  async #probe(server: Server): Promise<void> {
+  async #tryToReturn(server: Server): Promise<void> {
     const copy = this.fork();
     const attempt = new Attempt(copy, server, { timeoutMs: PROBE_MS });
     try {

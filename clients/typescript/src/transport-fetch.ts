@@ -1,4 +1,4 @@
-// The transport for browsers, and for other runtimes than Node.js.
+// The transport for browsers, and for other runtimes without undici.
 
 import type { Scope } from "./time.js";
 import { type HttpRequest, type HttpResponse, NotSentError, type Transport } from "./transport.js";

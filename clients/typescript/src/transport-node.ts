@@ -1,9 +1,10 @@
-// The transport for Node.js, where `node:http` needs far less processor time than `fetch`.
+// The transport for Node.js, where undici's own interface needs far less processor time than `fetch`.
 //
-// This module imports only types from Node.js, so that browsers and bundlers can load it too.
+// This module imports only types, so that browsers can load it too, and their bundles contain no undici.
 
-import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node:http";
 import type { Socket } from "node:net";
+import type { Readable } from "node:stream";
+import type * as Undici from "undici";
 import type { Scope } from "./time.js";
 import { type HttpRequest, type HttpResponse, isSuccess, NotSentError, type Transport } from "./transport.js";
 
@@ -14,122 +15,220 @@ const IDLE_TIMEOUT_MS = 4_000;
 const IDLE_CONNECTIONS_MAX = 128;
 
 /**
- * The connection pools for HTTP and HTTPS. All clients share them, and idle connections do not keep the
- * program running, so a client needs no `close`.
+ * The connections to each origin. All clients share them, and idle connections do not keep the program
+ * running, so a client needs no `close`.
  */
-const agents: Record<string, Agent> = {};
+const origins = new Map<string, Origin>();
+
+const undici = loadUndici();
 
 export class NodeTransport implements Transport {
   readonly knowsAddresses = true;
-  readonly #request: (options: RequestOptions) => ClientRequest;
-  readonly #agent: Agent;
-  readonly #host: string;
-  readonly #port: string;
+  readonly #origin: Origin;
   readonly #basePath: string;
   readonly #headers: Record<string, string>;
-  readonly #connectEvent: string;
 
-  static isAvailable(): boolean {
-    const runtime = globalThis.process;
-    // Bun and Deno only emulate the sockets of `node:http`.
-    return typeof runtime?.getBuiltinModule === "function" && !runtime.versions.bun && !runtime.versions.deno;
+  /** Returns the transport, or nothing if this runtime has no undici. */
+  static create(url: string, commonHeaders: Record<string, string>): NodeTransport | undefined {
+    if (!undici) return undefined;
+
+    const parts = new URL(url);
+    const origin = origins.get(parts.origin) ?? new Origin(undici, parts);
+    origins.set(parts.origin, origin);
+    return new NodeTransport(origin, parts.pathname.replace(/\/$/, ""), commonHeaders);
   }
 
-  constructor(url: string, commonHeaders: Record<string, string>) {
-    const { protocol, hostname, port, pathname } = new URL(url);
-    const isSecure = protocol === "https:";
-    const http = globalThis.process.getBuiltinModule(isSecure ? "https" : "http");
-    agents[protocol] ??= new http.Agent({
-      keepAlive: true,
-      timeout: IDLE_TIMEOUT_MS,
-      maxFreeSockets: IDLE_CONNECTIONS_MAX,
-    });
-
-    this.#request = http.request;
-    this.#agent = agents[protocol];
-    this.#host = hostname.replace(/^\[(.*)\]$/, "$1");
-    this.#port = port;
-    this.#basePath = pathname.replace(/\/$/, "");
+  private constructor(origin: Origin, basePath: string, commonHeaders: Record<string, string>) {
+    this.#origin = origin;
+    this.#basePath = basePath;
     this.#headers = commonHeaders;
-    this.#connectEvent = isSecure ? "secureConnect" : "connect";
   }
 
-  send(request: HttpRequest, scope: Scope): Promise<HttpResponse> {
-    if (scope.isClosed) return Promise.reject(new NotSentError());
+  async send(request: HttpRequest, scope: Scope): Promise<HttpResponse> {
+    while (!scope.isClosed) {
+      const idle = this.#origin.takeIdle();
+      try {
+        return await this.#exchange(idle ?? (await this.#origin.connect(scope)), request, scope);
+      } catch (error) {
+        // An idle connection can close just before we write, which says nothing about the server.
+        if (!idle || !(error instanceof NotSentError)) throw error;
+      }
+    }
+    throw new NotSentError();
+  }
+
+  #exchange(connection: Connection, request: HttpRequest, scope: Scope): Promise<HttpResponse> {
+    const { method, path, body, addressHeader, isStreamed } = request;
+    const headers = Object.assign({}, this.#headers, request.headers);
+    if (addressHeader) headers[addressHeader] = connection.addresses;
 
     return new Promise((resolve, reject) => {
-      const outgoing = this.#open(request);
-      const fail = (error: unknown) => reject(outgoing.headersSent ? error : new NotSentError(error));
+      const response: HttpResponse = { status: 0, headers: {}, body: "" };
+      const chunks: Buffer[] = [];
+      let stream: Readable | undefined;
+      let isSent = false;
+      let isOver = false;
 
-      outgoing.on("socket", (socket) => {
-        if (socket.connecting) socket.once(this.#connectEvent, () => write(request, outgoing, socket));
-        else write(request, outgoing, socket);
+      const fail = (error: Error) => {
+        if (isOver) return;
+
+        isOver = true;
+        void connection.client.destroy();
+        stream?.destroy(error);
+        reject(isSent ? error : new NotSentError(error));
+      };
+
+      const handler: Undici.Dispatcher.DispatchHandler = {
+        onRequestStart() {
+          isSent = true;
+        },
+        onResponseStart(controller, status, received) {
+          response.status = status;
+          // Only a repeated header is an array, and a server repeats none that the client reads.
+          response.headers = received as HttpResponse["headers"];
+          if (!isStreamed || !isSuccess(status)) return;
+
+          stream = textStream(controller);
+          resolve({ ...response, stream });
+        },
+        onResponseData(controller, chunk) {
+          if (!stream) chunks.push(chunk);
+          else if (!stream.push(chunk)) controller.pause();
+        },
+        onResponseEnd: () => {
+          isOver = true;
+          this.#origin.giveBack(connection);
+          stream?.push(null);
+          response.body = globalThis.Buffer.concat(chunks).toString();
+          resolve(response);
+        },
+        onResponseError: (_, error) => fail(error),
+      };
+
+      // Without `reset: false`, undici would close the connection after each ping.
+      connection.client.dispatch(
+        { method, path: this.#basePath + path, headers, body, reset: false },
+        handler,
+      );
+      scope.onClose(() => {
+        if (!isOver) fail(new Error("the request was aborted"));
       });
-      outgoing.on("response", (incoming) => {
-        incoming.on("error", fail);
-        read(request, incoming, resolve);
-      });
-      outgoing.on("error", fail);
+    });
+  }
+}
+
+/**
+ * A client of undici that is tied to one socket. It cannot connect again, so it never repeats a request, and a
+ * checked update knows its addresses before it is written.
+ */
+interface Connection {
+  client: Undici.Client;
+  /** The local and the remote address, such as `127.0.0.1:50112 127.0.0.1:8080`. */
+  addresses: string;
+}
+
+/** Opens the connections to one server, and keeps the idle ones. */
+class Origin {
+  readonly #undici: typeof Undici;
+  readonly #url: URL;
+  readonly #connector: Undici.buildConnector.connector;
+  /** The most recently used connection is last. */
+  #idle: Connection[] = [];
+
+  constructor(library: typeof Undici, url: URL) {
+    this.#undici = library;
+    this.#url = url;
+    this.#connector = library.buildConnector({ timeout: 0 });
+  }
+
+  takeIdle(): Connection | undefined {
+    return this.#idle.pop();
+  }
+
+  giveBack(connection: Connection): void {
+    if (this.#idle.length < IDLE_CONNECTIONS_MAX) this.#idle.push(connection);
+    else void connection.client.close();
+  }
+
+  /** Opens a connection. Rejects with `NotSentError` if that fails, or if the scope closes first. */
+  connect(scope: Scope): Promise<Connection> {
+    const { protocol, host, port } = this.#url;
+    const hostname = this.#url.hostname.replace(/^\[(.*)\]$/, "$1");
+
+    return new Promise((resolve, reject) => {
+      let isConnecting = true;
+      // The connector returns its socket, although its declaration does not say so.
+      const socket = this.#connector({ protocol, host, hostname, port }, (...[error]) => {
+        isConnecting = false;
+        if (error || !socket.remoteAddress) {
+          socket.destroy();
+          reject(new NotSentError(error ?? new Error("the connection was reset")));
+        } else {
+          resolve(this.#wrap(socket));
+        }
+      }) as unknown as Socket;
 
       scope.onClose(() => {
-        // A request also counts as destroyed when it is complete, and its socket is free for the next one.
-        if (outgoing.destroyed) return;
-        outgoing.destroy();
-        fail(new Error("the request was aborted"));
+        if (isConnecting) socket.destroy(new Error("the request was aborted"));
       });
     });
   }
 
-  /** Takes an idle connection or begins a new one, and sends nothing yet. */
-  #open({ method, path, headers }: HttpRequest): ClientRequest {
-    return this.#request({
-      agent: this.#agent,
-      host: this.#host,
-      port: this.#port,
-      method,
-      path: this.#basePath + path,
-      headers: Object.assign({}, this.#headers, headers),
+  #wrap(socket: Socket): Connection {
+    const connect: Undici.buildConnector.connector = (_, done) => {
+      queueMicrotask(() => {
+        if (socket.destroyed) done(new Error("the connection has ended"), null);
+        else done(null, socket);
+      });
+    };
+
+    // The caller's scope is the only timeout of a request.
+    const client = new this.#undici.Client(this.#url.origin, {
+      connect,
+      headersTimeout: 0,
+      bodyTimeout: 0,
+      keepAliveTimeout: IDLE_TIMEOUT_MS,
+      keepAliveMaxTimeout: IDLE_TIMEOUT_MS,
     });
-  }
-}
-
-function write(request: HttpRequest, outgoing: ClientRequest, socket: Socket): void {
-  if (outgoing.destroyed) return;
-
-  if (request.addressHeader) {
     const local = formatAddress(socket.localAddress, socket.localPort);
     const remote = formatAddress(socket.remoteAddress, socket.remotePort);
-    if (!local || !remote) {
-      outgoing.destroy(new Error("the connection was reset"));
-      return;
-    }
-    outgoing.setHeader(request.addressHeader, `${local} ${remote}`);
-  }
+    const connection = { client, addresses: `${local} ${remote}` };
 
-  outgoing.end(request.body);
+    socket.once("close", () => {
+      this.#idle = this.#idle.filter((other) => other !== connection);
+    });
+    return connection;
+  }
 }
 
-function read(
-  request: HttpRequest,
-  incoming: IncomingMessage,
-  resolve: (response: HttpResponse) => void,
-): void {
-  const status = incoming.statusCode ?? 0;
-  // Only `Set-Cookie` is an array, and the client does not read it.
-  const headers = incoming.headers as HttpResponse["headers"];
-
-  if (request.isStreamed && isSuccess(status)) {
-    resolve({ status, headers, body: "", stream: incoming.setEncoding("utf8") });
-    return;
-  }
-
-  const chunks: Buffer[] = [];
-  incoming.on("data", (chunk) => chunks.push(chunk));
-  incoming.on("end", () => resolve({ status, headers, body: globalThis.Buffer.concat(chunks).toString() }));
+/** Returns a stream for the text of a response, which resumes the response when the reader wants more. */
+function textStream(controller: Undici.Dispatcher.DispatchController): Readable {
+  const { Readable } = globalThis.process.getBuiltinModule("stream");
+  const stream = new Readable({ encoding: "utf8", read: () => controller.resume() });
+  // The reader gets the error from its loop. If it has not begun one, the error must not end the program.
+  return stream.on("error", () => {});
 }
 
-/** Returns an address such as `127.0.0.1:8080` or `[::1]:8080`, without a zone. A closed socket has none. */
-function formatAddress(ip: string | undefined, port: number | undefined): string | undefined {
-  if (!ip) return undefined;
+/** Returns an address such as `127.0.0.1:8080` or `[::1]:8080`, without a zone. */
+function formatAddress(ip = "", port = 0): string {
   return ip.includes(":") ? `[${ip.replace(/%.*/, "")}]:${port}` : `${ip}:${port}`;
+}
+
+/**
+ * Returns the version of undici that package.json names. A program lacks it if it is bundled, or imports the
+ * client by its path.
+ */
+function loadUndici(): typeof Undici | undefined {
+  const runtime = globalThis.process;
+  // Bun and Deno only emulate the sockets of Node.js.
+  if (typeof runtime?.getBuiltinModule !== "function" || runtime.versions.bun || runtime.versions.deno) {
+    return undefined;
+  }
+
+  try {
+    const load = runtime.getBuiltinModule("module").createRequire(import.meta.url);
+    return load("undici/package.json").version.startsWith("7.") ? load("undici") : undefined;
+  } catch {
+    return undefined;
+  }
 }
