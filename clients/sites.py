@@ -2,12 +2,15 @@
 
     python sites.py PROGRAM [SITES...]      needs gunicorn, and the client with Django
 
+`BACKLOG_MB` sets the size of the updates that a returning replica lacks. The table in the book has 40.
+
 Each site has a replica, a shop that knows all servers, and users who stay there. The test checks behaviour,
 and only prints the times, as a table. While its replica is up, a shop gets no answer from other servers.
 """
 
 import asyncio
 import itertools
+import os
 import re
 import signal
 import sys
@@ -32,6 +35,9 @@ PAUSE = 0.1
 
 #: A fault of the links lasts at least so many seconds, so that the replicas notice it.
 FAULT_SECONDS = 5
+
+#: Megabytes that are written while a replica is down.
+BACKLOG_MB = int(os.environ.get("BACKLOG_MB", 1))
 
 #: The pages that a user requests, again and again.
 TOUR = ["login", "", "buy", "prices", "buy", "coupon", "", "logout", "old cookie"]
@@ -106,7 +112,8 @@ class Tally:
     #: For each page, the times of the requests while the user's own replica was up.
     local_seconds: dict = field(default_factory=lambda: defaultdict(list))
     failures: list = field(default_factory=list)
-    ended_logins: int = 0
+    #: The pages on which the user was not logged in, because no server could get their last save.
+    anonymous: int = 0
     #: The longest time from a request to the next successful response.
     outage: float = 0
     prices: set = field(default_factory=set)
@@ -115,7 +122,7 @@ class Tally:
 
 
 class Interrupted(Exception):
-    """A request has failed, or the login has ended. The user begins again."""
+    """A request has failed, or was anonymous. The user logs in anew."""
 
 
 class User:
@@ -161,7 +168,7 @@ class User:
         elif page == "" and "Hello" in text:
             assert re.search(r"basket: (\d+)", text)[1] == str(self._apples), "the basket is out of date"
         elif page == "":
-            self.tally.ended_logins += 1
+            self.tally.anonymous += 1
             raise Interrupted
 
     async def request(self, page, cookies={}):
@@ -200,7 +207,8 @@ class Trial:
         await asyncio.gather(*(user.tour(TOUR) for user in self.users))
         async with asyncio.TaskGroup() as group:
             traffic = [group.create_task(user.run()) for user in self.users]
-            for step in (self.no_fault, self.cut, self.restart, self.crash, self.freeze, self.slow_links):
+            faults = self.cut, self.restart, self.crash, self.freeze, self.backlog, self.slow_links
+            for step in (self.no_fault, *faults):
                 async with asyncio.timeout(2 * SCENARIO_TIMEOUT):
                     await step()
             for task in traffic:
@@ -253,6 +261,17 @@ class Trial:
             await self.pages()
             await self.sites.stop(1, signal.SIGKILL)
 
+    async def backlog(self):
+        """Another site fills the cache while a replica is down. Only the return is measured."""
+        async with AsyncExitStack() as measurement, self.replica_down(0):
+            await self.sites.stop(0, signal.SIGTERM)
+            for number in range(10 * BACKLOG_MB):
+                page = {"key": f"pages/{number}", "value": os.urandom(50_000).hex()}
+                await self.sites.send(1, "update", {"put": page})
+            await self.pages()
+
+            await measurement.enter_async_context(self.measured(f"a replica returns, {BACKLOG_MB} MB behind"))
+
     async def slow_links(self):
         """Comes last, and so also shows that each shop is local again after the other faults."""
         async with self.measured("round trips of 2 s"):
@@ -301,18 +320,18 @@ class Trial:
         tallies = [user.tally for user in self.users]
         requests = sum(tally.requests for tally in tallies)
         failed = sum(len(tally.failures) for tally in tallies)
-        ended = sum(tally.ended_logins for tally in tallies)
+        anonymous = sum(tally.anonymous for tally in tallies)
         slowest = max(tally.slowest for tally in tallies)
         local = max(max(seconds) for tally in tallies for seconds in tally.local_seconds.values())
         outage = max(tally.outage for tally in tallies)
         times = [f"{time:.2f} s" for time in (slowest, local, outage)]
-        print_row(len(self.sites.numbers), fault, requests, failed, ended, *times)
+        print_row(len(self.sites.numbers), fault, requests, failed, anonymous, *times)
 
         visitor = User(self.http, self.sites.shops)
         for user in self.users:
             allowed = 1 if user in victims else 0
             assert len(user.tally.failures) <= allowed, f"{fault}: {user.tally.failures}"
-            assert user.tally.ended_logins <= allowed, f"{fault}: a login has ended"
+            assert user.tally.anonymous <= allowed, f"{fault}: a user was anonymous"
             for cookies in user.tally.early_cookies:
                 while "Hello" in await visitor.request("", cookies):
                     await asyncio.sleep(PAUSE)
@@ -325,7 +344,7 @@ def print_row(*cells):
 async def main(program, *counts):
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
 
-    print_row("Sites", "Fault", "Requests", "Failed", "Ended logins", "Slowest", "Slowest local", "Outage")
+    print_row("Sites", "Fault", "Requests", "Failed", "Anonymous", "Slowest", "Slowest local", "Outage")
     print("|--:|---|--:|--:|--:|--:|--:|--:|")
     for count in counts or (2, 3):
         async with AsyncExitStack() as stack:

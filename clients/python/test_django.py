@@ -6,6 +6,8 @@ TESTS is that directory of Django's source package. DIRECTORY belongs to `chinwa
 URLs to its replicas 0 and 1.
 """
 
+import asyncio
+import json
 import subprocess
 import sys
 import time
@@ -21,7 +23,7 @@ from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache import cache, caches
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import call_command
-from django.http import HttpResponse
+from django.http import HttpResponse, JsonResponse
 from django.test import SimpleTestCase, TestCase, override_settings
 from django.urls import path
 
@@ -46,7 +48,8 @@ settings.configure(
 django.setup()
 
 from cache.tests import BaseCacheTests, caches_setting_for_tests
-from chinwag.django import SessionStore
+from chinwag._requests import Attempt
+from chinwag.django import Cache, SessionStore
 from sessions_tests.tests import SessionTestsMixin
 
 
@@ -66,7 +69,16 @@ def name(request):
     return HttpResponse(request.session.get("name", "nobody"))
 
 
-urlpatterns = [path("", name)]
+def contents(request):
+    """Calls the method of the session that the parameter `call` names, and shows all data."""
+    if call := request.GET.get("call"):
+        getattr(request.session, call)()
+    request.session.update(json.loads(request.GET.get("update", "{}")))
+    request.session.pop(request.GET.get("pop"), None)
+    return JsonResponse(dict(request.session))
+
+
+urlpatterns = [path("", name), path("contents", contents)]
 
 
 def there():
@@ -101,6 +113,12 @@ class SessionTests(SimpleTestCase):
         self.assertEqual(response.status_code, 200)
         return response.text, self.client.cookies["sessionid"].value
 
+    def change(self, cookie, call="", pop="", **update):
+        """Calls a method of a session and changes its data. Returns the data, and the new cookie."""
+        self.client.cookies["sessionid"] = cookie
+        response = self.client.get("/contents", {"call": call, "pop": pop, "update": json.dumps(update)})
+        return response.json(), self.client.cookies["sessionid"].value
+
     def test_missing_or_forged_token_is_no_login(self):
         _, old = self.visit(name="old")
         _, new = self.visit(old, name="new")
@@ -117,15 +135,64 @@ class SessionTests(SimpleTestCase):
 
         self.assertEqual(self.client.get("/").text, "Ann")
 
-    def test_unreachable_token_ends_only_its_login(self):
+    def test_unreachable_save_suspends_only_its_login(self):
         ann, bob = (self.visit(name=name)[1] for name in ("Ann", "Bob"))
 
         with partition():
-            _, ann = self.visit(ann, name="Anne")
+            _, ann = self.change(ann, name="Anne", basket=["apple"])
             with there(), self.assertLogs("chinwag.django"):
-                self.assertEqual([self.visit(ann), self.visit(bob)], [("nobody", ""), ("Bob", bob)])
+                self.assertEqual([self.visit(ann), self.visit(bob)], [("nobody", ann), ("Bob", bob)])
+                self.assertEqual(self.change(ann, basket=[], totals={"cents": 0})[1], ann)
+                with override_settings(SESSION_SAVE_EVERY_REQUEST=True):
+                    self.client.cookies["sessionid"] = ann
+                    self.assertEqual(self.client.get("/").cookies, {})
 
-        self.assertEqual(self.visit(ann)[0], "nobody")
+        with there():
+            self.assertEqual(self.change(ann)[0], {"name": "Anne", "basket": ["apple"]})
+
+    def test_changes_of_a_suspended_session_are_merged(self):
+        with partition():
+            cookies = [self.change("", name="Ann", basket=["apple"])[1] for _ in range(3)]
+            with there(), self.assertLogs("chinwag.django"):
+                _, counted = self.change(cookies[0], visits=1, basket=[])
+                _, renamed = self.change(cookies[1], name="Bob")
+                _, forgotten = self.change(self.change(cookies[2], name="Bob")[1], pop="name")
+                self.assertEqual(self.change(renamed)[0], {"name": "Bob"})
+
+        merged = [self.change(cookie) for cookie in (counted, renamed, forgotten)]
+        rests = [{"name": "Ann", "visits": 1}, {"name": "Bob"}, {}]
+        self.assertEqual([data for data, _ in merged], [{"basket": ["apple"], **rest} for rest in rests])
+
+        self.visit(merged[1][1], name="Robert")
+        self.assertEqual(self.visit(renamed)[0], "Robert")
+
+    def test_logout_or_new_login_ends_a_suspended_session(self):
+        calls = ["flush", "cycle_key", "clear"]
+
+        with partition():
+            old = [self.change("", name="Ann", basket=["apple"])[1] for _ in calls]
+            with there(), self.assertLogs("chinwag.django"):
+                new = [self.change(cookie, call, name="Bob")[1] for cookie, call in zip(old, calls)]
+
+        self.assertEqual([self.change(cookie)[0] for cookie in old + new], [{}] * 3 + [{"name": "Bob"}] * 3)
+
+    def test_slow_server_fails_the_request(self):
+        _, cookie = self.visit(name="Ann")
+
+        with mock.patch("chinwag.Client.read", side_effect=chinwag.Unavailable("timeout", "it hangs")):
+            self.assertRaises(chinwag.Unavailable, SessionStore(cookie).load)
+
+        self.assertEqual(self.visit(cookie)[0], "Ann")
+
+    def test_save_that_becomes_unreachable_destroys_nothing(self):
+        _, cookie = self.visit(name="Ann")
+        session = SessionStore(cookie)
+        session["page"] = 2
+
+        with mock.patch("chinwag.Client.read", side_effect=chinwag.Unavailable("dependency_unreachable", "")):
+            self.assertRaises(chinwag.Unavailable, session.save)
+
+        self.assertEqual(self.visit(cookie)[0], "Ann")
 
     def test_outage_of_all_servers_is_no_logout(self):
         _, cookie = self.visit(name="Ann")
@@ -208,7 +275,7 @@ class CacheTests(SimpleTestCase):
             self.assertEqual((cache.incr("hits"), cache.count("hits", 1)), (1, 1))
 
             end = time.monotonic() + 60
-            while left := list(cache.client.entries("django/cache/")):
+            while left := list(cache.client.entries("django/cache//")):
                 self.assertLess(time.monotonic(), end, left)
                 time.sleep(0.1)
 
@@ -243,6 +310,57 @@ class CacheTests(SimpleTestCase):
 
             self.assertEqual(cache.set_many({"page": bytes(size)}), ["page"])
             self.assertIsNone(cache.get("page"))
+
+    def test_many_keys_share_their_requests(self):
+        rows = {f"row/{number}": number for number in range(1200)}
+        blocking = [cache.set_many, cache.get_many, cache.delete_many]
+        awaited = [cache.aset_many, cache.aget_many, cache.adelete_many]
+
+        for methods, finish in [(blocking, lambda result: result), (awaited, asyncio.run)]:
+            with mock.patch.object(Attempt, "send", autospec=True, side_effect=Attempt.send) as send:
+                results = [finish(method(rows)) for method in methods]
+
+            self.assertEqual((results, cache.get_many(rows)), ([[], rows, None], {}))
+            # Each method has three parts, and a write can take two requests.
+            self.assertLessEqual(send.call_count, 3 * (2 + 1 + 2))
+
+    def test_many_large_values_are_split(self):
+        pages = {f"page/{number}": bytes(600_000) for number in range(8)}
+
+        self.assertEqual(cache.set_many({**pages, "huge": bytes(1100_000)}), ["huge"])
+
+        self.assertEqual(cache.get_many([*pages, "huge"]), pages)
+
+    def test_batch_that_the_server_refuses_is_split(self):
+        with mock.patch("chinwag.django._cache._REQUEST_BYTES_MAX", 1 << 30):
+            self.assertEqual(cache.set_many({"small": 1, "huge": bytes(1100_000), "last": 2}), ["huge"])
+
+        self.assertEqual(cache.get_many(["small", "huge", "last"]), {"small": 1, "last": 2})
+
+    def test_clearing_spares_caches_with_other_prefixes(self):
+        def same_key(key, prefix, version):
+            return key
+
+        prefixes = ["", "pages", "pages:1", "pages/value"]
+        several = [Cache(HERE, {"KEY_PREFIX": prefix, "KEY_FUNCTION": same_key}) for prefix in prefixes]
+        for one in several:
+            one.set("key", one.key_prefix)
+            one.count("key", 60)
+
+        several[1].clear()
+
+        found = [(one.get("key"), one.count("key", 60)) for one in several]
+        self.assertEqual(found, [("", 2), (None, 1), ("pages:1", 2), ("pages/value", 2)])
+
+    def test_options_are_accepted_or_refused_with_a_remedy(self):
+        Cache(f"{HERE};{THERE}", {"OPTIONS": {"MAX_ENTRIES": 10, "CULL_FREQUENCY": 2, "timeout": 1}})
+
+        for location, options, remedy in [
+            (HERE, {"SOCKET_TIMEOUT": 5}, "use 'timeout' in its place"),
+            (HERE, {"CONNECTION_POOL_KWARGS": {}}, "remove it"),
+            ("redis://localhost:6379/1", {}, 'write it like "http://localhost:8080"'),
+        ]:
+            self.assertRaisesMessage(ImproperlyConfigured, remedy, Cache, location, {"OPTIONS": options})
 
 
 call_command("migrate", run_syncdb=True, verbosity=0)

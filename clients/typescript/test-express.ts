@@ -4,61 +4,102 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { EventEmitter, once } from "node:events";
+import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
 import { test } from "node:test";
 import { Client } from "chinwag";
 import { sessions } from "chinwag/express";
+import compression from "compression";
 import express from "express";
 import session from "express-session";
 
 declare module "express-session" {
   interface SessionData {
     name: string;
+    basket: string[];
+    visits: number;
   }
 }
 
 type Cookies = Record<string, string>;
+type Options = Partial<session.SessionOptions> & { prefix?: string };
 
 const [program, directory, ...urls] = process.argv.slice(2);
-const TOKEN = "connect.sid.token";
-const slow = new EventEmitter();
+const SID = "connect.sid";
+const OPTIONS = { secret: "test", resave: false, saveUninitialized: false, cookie: { maxAge: 600_000 } };
+const LIMIT = { timeout: 60_000 };
+const events = new EventEmitter();
 
 /** Starts an application, and returns a function that requests a page and updates the cookies. */
-async function site(url: string) {
+async function site(url: string, options: Options = {}) {
   const app = express().set("env", "test");
-  const options = { secret: "test", resave: false, saveUninitialized: false, cookie: { maxAge: 600_000 } };
-  app.use(sessions(session, new Client(url), options));
+  // cookie-parser passes its secret on in this way.
+  Object.assign(app.request, { secret: "of cookie-parser" });
+  app.use(sessions(session, new Client(url), { ...OPTIONS, ...options } as typeof OPTIONS));
+  app.use(compression({ threshold: 0, filter: (request) => "compress" in request.query }));
+
   app.use(async (request, _, next) => {
-    if ("slow" in request.query) await new Promise((resume) => slow.emit("waits", resume));
-    if ("regenerate" in request.query) await new Promise((done) => request.session.regenerate(done));
-    if ("touch" in request.query) request.session.cookie.maxAge = Number(request.query.touch);
-    if ("name" in request.query) request.session.name = String(request.query.name);
-    if ("huge" in request.query) request.session.name = "x".repeat(1_100_000);
+    const { query } = request;
+    if ("slow" in query) await new Promise((resume) => events.emit("waits", resume));
+    if ("regenerate" in query) await new Promise((done) => request.session.regenerate(done));
+    if ("touch" in query) request.session.cookie.maxAge = Number(query.touch);
+    if ("name" in query) request.session.name = String(query.name);
+    if ("forget" in query) delete request.session.name;
+    if ("buy" in query) request.session.basket = [query.buy].flat().filter(Boolean).map(String);
+    if ("count" in query) request.session.visits = 1;
+    if ("huge" in query) request.session.name = "x".repeat(1_100_000);
+    if ("save" in query) request.session.save();
     next();
   });
   app.get("/", (request, response) => response.send(request.session.name ?? "nobody"));
+  app.get("/all", (request, response) => response.json({ ...request.session, cookie: undefined }));
+  app.get("/id", (request, response) => response.send(request.sessionID));
   app.get("/stream", (_, response) => Readable.from(["a", "b"]).pipe(response.writeHead(200)));
   app.get("/logout", (request, response) => request.session.destroy(() => response.end()));
-  const server = app.listen(0, "127.0.0.1").unref();
-  await once(server, "listening");
-  const { port } = server.address() as AddressInfo;
+  app.get("/unset", (request, response) => {
+    Object.assign(request, { session: null });
+    response.end();
+  });
+  app.get("/cookie", (_, response) => response.cookie("theme", "dark").send("set"));
+  app.get("/head", (_, response) => response.writeHead(200, { "Set-Cookie": "theme=dark" }).end("set"));
+  app.get("/late", (request, response) => {
+    response.write("begun");
+    request.session.name = "Late";
+    response.end();
+  });
+  app.get("/twice", (request, response) => {
+    response.send("first");
+    request.session.name = "Mallory";
+    response.status(403).cookie("granted", "yes").send("the second response");
+  });
+  app.use((error: Error, _: express.Request, __: express.Response, next: express.NextFunction) => {
+    events.emit("failed", error);
+    next(error);
+  });
+  const base = await listen(createServer(app));
 
   return async (cookies: Cookies, path = "") => {
     const pairs = Object.entries(cookies).map((pair) => pair.join("="));
     const headers = { cookie: pairs.join("; "), connection: "close" };
-    const response = await fetch(`http://127.0.0.1:${port}/${path}`, { headers });
+    const response = await fetch(`${base}/${path}`, { headers });
     for (const line of response.headers.getSetCookie()) {
-      assert.match(line, /HttpOnly/);
+      events.emit("cookie", line);
       const [name, value] = line.split(/[=;]/);
-      cookies[name] = value;
+      if (value) cookies[name] = value;
+      else delete cookies[name];
     }
     const text = await response.text();
     return response.ok ? text : response.status;
   };
 }
 
-const [here, there] = await Promise.all(urls.map(site));
+async function listen(server: Server) {
+  await once(server.listen(0, "127.0.0.1").unref(), "listening");
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+const [here, there] = await Promise.all(urls.map((url) => site(url)));
 
 async function login(name = "Ann") {
   const cookies: Cookies = {};
@@ -82,35 +123,149 @@ async function exchange() {
   }
 }
 
+// ---- the cookie ----
+
 test("a visitor without a session gets no cookie", async () => {
   const cookies = {};
 
   assert.deepEqual([await here(cookies), cookies], ["nobody", {}]);
 });
 
-test("a streamed response carries the token", async () => {
-  const cookies = {};
+test("the only cookie has the application's name and options", async () => {
+  const page = await site(urls[0], { name: "shop", genid: () => "a.b", cookie: { sameSite: "strict" } });
+  const [cookies, sent] = [{}, once(events, "cookie")];
 
-  assert.deepEqual([await here(cookies, "stream?name=Ann"), await there(cookies)], ["ab", "Ann"]);
+  await page(cookies, "?name=Ann");
+
+  assert.match((await sent)[0], /^shop=s%3Aa\.b\.cw[^;]+; Path=\/; HttpOnly; SameSite=Strict$/);
+  assert.deepEqual(
+    [Object.keys(cookies), await page(cookies), await page(cookies, "id")],
+    [["shop"], "Ann", "a.b"],
+  );
 });
 
-test("a failed save fails the request", async () => {
-  const ann = await login();
+test("a secure cookie is not sent over plain HTTP", async () => {
+  const page = await site(urls[0], { cookie: { secure: true } });
+  const cookies = {};
 
-  assert.deepEqual([await here(ann, "?huge"), await here(ann)], [500, "Ann"]);
+  assert.deepEqual([await page(cookies, "?name=Ann"), cookies], ["Ann", {}]);
+});
+
+test("only a rolling cookie is sent without a save", async () => {
+  for (const rolling of [false, true]) {
+    const [page, ann] = [await site(urls[0], { rolling }), await login()];
+    let count = 0;
+    events.on("cookie", () => count++);
+
+    await page(ann);
+
+    events.removeAllListeners("cookie");
+    assert.deepEqual([count, await page(ann)], [Number(rolling), "Ann"]);
+  }
+});
+
+test("old secrets and that of cookie-parser work", async () => {
+  const [rotated, parsed] = [
+    await site(urls[0], { secret: ["new", "test"] }),
+    await site(urls[0], { secret: undefined }),
+  ];
+  const [ann, bob] = [await login(), {}];
+
+  await parsed(bob, "?name=Bob");
+
+  assert.deepEqual([await rotated(ann), await parsed(bob), await here(bob)], ["Ann", "Bob", "nobody"]);
 });
 
 test("a missing or forged token is no login", async () => {
   const [bob, ann] = [await login("Bob"), await login()];
+  const [id, token, signature] = ann[SID].split(".");
 
-  for (const token of ["", "%", "ä.ä", bob[TOKEN], ann[TOKEN].slice(1)]) {
-    assert.equal(await here({ ...ann, [TOKEN]: token }), "nobody");
+  for (const parts of [[id, signature], [id, bob[SID].split(".")[1], signature], [id, token], ["%"]]) {
+    assert.equal(await here({ [SID]: parts.join(".") }), "nobody");
   }
-  assert.equal(await here({ "connect.sid": ann["connect.sid"] }), "nobody");
   assert.equal(await here(ann), "Ann");
 });
 
-test("a session expires with its cookie", { timeout: 60_000 }, async ({ signal }) => {
+test("the application's own cookies are kept", async () => {
+  for (const path of ["cookie", "head"]) {
+    const cookies: Cookies = {};
+
+    await here(cookies, `${path}?name=Ann`);
+
+    assert.deepEqual([cookies.theme, await there(cookies)], ["dark", "Ann"]);
+  }
+});
+
+// ---- options ----
+
+test("wrong options fail at the start", () => {
+  for (const wrong of [{ secret: [] }, { unset: "forget" }, { genid: 1 }, { prefix: 1 }, { store: {} }]) {
+    assert.throws(() => sessions(session, new Client(urls), { ...OPTIONS, ...(wrong as object) }), TypeError);
+  }
+});
+
+test("applications with another name or prefix share no session", async () => {
+  const [named, prefixed] = [await site(urls[0], { name: "blog" }), await site(urls[0], { prefix: "blog/" })];
+  const ann = await login();
+
+  const names = [await named({ blog: ann[SID] }), await prefixed({ ...ann })];
+  await prefixed({ ...ann }, "logout");
+
+  assert.deepEqual([...names, await here(ann)], ["nobody", "nobody", "Ann"]);
+});
+
+test("an unset session ends only if the option says so", async () => {
+  const [destroying, ann, bob] = [
+    await site(urls[0], { unset: "destroy" }),
+    await login(),
+    await login("Bob"),
+  ];
+
+  await destroying({ ...ann }, "unset");
+  await here({ ...bob }, "unset");
+
+  assert.deepEqual([await here(ann), await here(bob)], ["nobody", "Bob"]);
+});
+
+// ---- responses ----
+
+test("a streamed response carries the token", async () => {
+  for (const path of ["stream?name=Ann", "stream?name=Ann&compress"]) {
+    const cookies = {};
+
+    assert.deepEqual([await here(cookies, path), await there(cookies)], ["ab", "Ann"]);
+  }
+});
+
+test("a change during a stream is saved before its end", async () => {
+  const ann = await login();
+
+  assert.deepEqual([await here(ann, "late"), await here(ann)], ["begun", "Late"]);
+});
+
+test("a second response throws, and leaves the first intact", LIMIT, async () => {
+  for (const path of ["twice", "twice?name=Anne"]) {
+    const [ann, failed] = [await login(), once(events, "failed")];
+
+    const text = await here(ann, path);
+
+    assert.deepEqual(
+      [text, (await failed)[0].code, Object.keys(ann)],
+      ["first", "ERR_HTTP_HEADERS_SENT", [SID]],
+    );
+    assert.equal(await here(ann), path === "twice" ? "Ann" : "Anne");
+  }
+});
+
+test("a failed save fails the request", LIMIT, async () => {
+  for (const path of ["?huge", "?huge&save", "?huge&compress", "cookie?huge"]) {
+    const ann = await login();
+
+    assert.deepEqual([await here(ann, path), Object.keys(ann), await here(ann)], [500, [SID], "Ann"]);
+  }
+});
+
+test("a session expires with its cookie", LIMIT, async ({ signal }) => {
   const ann = await login();
 
   await here(ann, "?touch=1");
@@ -118,11 +273,13 @@ test("a session expires with its cookie", { timeout: 60_000 }, async ({ signal }
   while ((await here({ ...ann })) !== "nobody") signal.throwIfAborted();
 });
 
+// ---- faults ----
+
 test("a slow request does not undo a logout", async () => {
   for (const change of ["name=Anne", "touch=900000"]) {
     const ann = await login();
     const response = here(ann, `?slow&${change}`);
-    const [resume] = await once(slow, "waits");
+    const [resume] = await once(events, "waits");
 
     await here({ ...ann }, "logout");
     resume();
@@ -150,13 +307,79 @@ test("a partition undoes no logout and no save", async () => {
   assert.deepEqual(names, ["nobody", "nobody", "Anne"]);
 });
 
-test("an unreachable token ends only its login", async () => {
+test("a slow server fails the request, and destroys nothing", async () => {
+  const requests: string[] = [];
+  const server = createServer((request, response) => {
+    requests.push(request.url ?? "");
+    response.writeHead(504, { "Retry-After": "600" });
+    response.end(JSON.stringify({ code: "timeout", message: "", may_take_effect: false }));
+  });
+  const page = await site(await listen(server), { unset: "destroy" });
+  const ann = await login();
+  const browser = { ...ann };
+
+  assert.deepEqual([await page(browser), browser, requests], [500, ann, ["/v1/query"]]);
+});
+
+test("an unreachable save suspends only its login, until the heal", async () => {
+  const eager = await site(urls[1], {
+    saveUninitialized: true,
+    resave: true,
+    rolling: true,
+    unset: "destroy",
+  });
   const [ann, bob] = [await login(), await login("Bob")];
 
   await partition(async () => {
-    await here(ann, "?name=Anne");
-    assert.deepEqual([await there({ ...ann }), await there(bob)], ["nobody", "Bob"]);
+    await here(ann, "?name=Anne&buy=apple");
+    const before = { ...ann };
+    const names = await Promise.all([there(ann), eager(ann), there(ann, "?buy"), there(bob)]);
+    assert.deepEqual([names, ann], [["nobody", "nobody", "nobody", "Bob"], before]);
   });
 
-  assert.equal(await here(ann), "nobody");
+  assert.equal(await there(ann, "all"), '{"name":"Anne","basket":["apple"]}');
+});
+
+test("changes of a suspended session are merged after the heal", async () => {
+  const [counted, renamed, forgotten] = [{}, {}, {}];
+
+  await partition(async () => {
+    const visit = async (cookies: Cookies, ...paths: string[]) => {
+      await here(cookies, "?name=Ann&buy=apple");
+      for (const path of paths) await there(cookies, path);
+      return there(cookies);
+    };
+    const visits = [
+      visit(counted, "?count&buy"),
+      visit(renamed, "?name=Bob"),
+      visit(forgotten, "?name=Bob", "?forget"),
+    ];
+    assert.deepEqual(await Promise.all(visits), ["nobody", "Bob", "nobody"]);
+  });
+
+  const stale = { ...renamed };
+  const all = await Promise.all([counted, renamed, forgotten].map((cookies) => here(cookies, "all")));
+  const basket = ["apple"];
+  assert.deepEqual(
+    all.map(String).map((text) => JSON.parse(text)),
+    [{ name: "Ann", basket, visits: 1 }, { name: "Bob", basket }, { basket }],
+  );
+
+  await here(renamed, "?name=Robert");
+  assert.equal(await here(stale), "Robert");
+});
+
+test("a logout or a new login ends a suspended session", async () => {
+  const [left, replaced]: Cookies[] = [{}, {}];
+  const copies: Cookies[] = [];
+
+  await partition(async () => {
+    await Promise.all([here(left, "?name=Ann"), here(replaced, "?name=Ann&buy=apple")]);
+    copies.push({ ...left }, { ...replaced });
+    await Promise.all([there(left, "logout"), there(replaced, "?regenerate&name=Bob")]);
+    assert.deepEqual([left, await there(replaced)], [{}, "Bob"]);
+  });
+
+  const names = await Promise.all(copies.map((cookies) => here(cookies)));
+  assert.deepEqual([names, await here(replaced, "all")], [["nobody", "nobody"], '{"name":"Bob"}']);
 });

@@ -5,6 +5,7 @@
     MIDDLEWARE = ["chinwag.django.SessionMiddleware", ...]  # in the place of Django's own
 
 `LOCATION` begins with this site's server. `OPTIONS` can have the `token`, `ca` and `timeout` of `Client`.
+Caches with different values of `KEY_PREFIX` are separate.
 """
 
 from ._cache import Cache as Cache

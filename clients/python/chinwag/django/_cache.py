@@ -2,29 +2,46 @@
 
 A cache entry uses up to three keys: its value, a counter of the increments since the value was written, and a
 set of claims. A claim is a random name by which a call of `add` announces itself to concurrent calls.
+
+All keys of a cache begin with its `KEY_PREFIX`, even under a `KEY_FUNCTION`, so that `clear` finds only them.
 """
 
 import functools
 import math
 import pickle
+import re
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
+from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.exceptions import ImproperlyConfigured
 
 from .._blocking import Client
 from .._errors import Error, SessionLost
 from .._transport import finish
-from .._types import Change, decode_values, ttl_ms
+from .._types import Change, TooLarge, decode_values, ttl_ms
 
 T = TypeVar("T")
 
-_PREFIX = "django/cache/"
-_VALUE, _INCREMENTS, _CLAIMS, _EVENTS = (f"{_PREFIX}{part}/" for part in ("value", "incr", "add", "count"))
+#: The options that go to `Client`.
+_CLIENT_OPTIONS = ("token", "ca", "timeout")
+
+#: Django's options for eviction. They have no effect, as with Redis.
+_IGNORED_OPTIONS = ("MAX_ENTRIES", "CULL_FREQUENCY")
+
+#: The names that the backends for Redis have for our options.
+_OTHER_NAMES = {"password": "token", "socket_timeout": "timeout", "ssl_ca_certs": "ca"}
+
+#: The most entries in one request. Each takes two of the 1,000 keys of a read, or changes of a batch.
+_ENTRIES_MAX = 500
+
+#: The bytes of keys and values after which a request is full, with the store's default limit of 1 MiB.
+_REQUEST_BYTES_MAX = 900_000
 
 #: Seconds for which a process that dies in `add` keeps the other callers for this key waiting.
 _CLAIM_TTL = 3.0
@@ -66,26 +83,43 @@ class _Entry:
         return value + increments if increments and isinstance(value, int | float) else value
 
 
+class _Write(NamedTuple):
+    """The replacement of an entry. Without a record, the entry is deleted."""
+
+    key: str
+    record: _Record | None
+
+
 class Cache(BaseCache):
     """A cache that all sites share, and that each site can use alone."""
 
     def __init__(self, location: str | list[str], params: dict[str, Any]) -> None:
         super().__init__(params)
-        urls = location.split(",") if isinstance(location, str) else location
         #: The client of this process, which the application can use for its own keys too.
-        self.client = _shared_client(*urls, **params.get("OPTIONS", {}))
+        self.client = _client_for(location, params.get("OPTIONS", {}))
+
+        self._prefix = f"django/cache/{quote(str(self.key_prefix), safe='')}/"
+        self._values, self._increments = self._prefix + "value/", self._prefix + "incr/"
+        self._claims, self._events = self._prefix + "add/", self._prefix + "count/"
 
     def count(self, key: str, window: float, version: int | None = None) -> int:
         """Records an event, and returns the number of events in the last `window` seconds: a rate limit.
 
-        The events are separate from the value that `set` stores under the same key.
+        The events are separate from the value that `set` stores under the same key, and `delete` keeps them.
         """
-        key = _EVENTS + self.make_and_validate_key(key, version)
+        key = self._events + self.make_and_validate_key(key, version)
         _across_sessions(lambda: self.client.add(key, 1, ttl=window))
         return max(1, _across_sessions(lambda: self.client.get_counter(key)))
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         return self._read(self.make_and_validate_key(key, version)).value(default)
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        names = {key: self.make_and_validate_key(key, version) for key in keys}
+        entries: dict[str, _Entry] = {}
+        for part in _parts(names.values(), self._key_bytes):
+            entries |= self._read_many(part)
+        return {key: entries[name].value() for key, name in names.items() if entries[name].record}
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         self.set_many({key: value}, timeout, version)
@@ -94,33 +128,32 @@ class Cache(BaseCache):
         self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
         """Stores the values, and returns the keys of those that are too large for the store."""
-        failed = []
-        for key, value in data.items():
-            if not self._write(self.make_and_validate_key(key, version), self._record(value, timeout)):
-                failed.append(key)
-        return failed
+        names = {key: self.make_and_validate_key(key, version) for key in data}
+        records = {names[key]: self._record(value, timeout) for key, value in data.items()}
+        too_large = self._write_many(_Write(name, record) for name, record in records.items())
+        return [key for key, name in names.items() if name in too_large]
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Stores a value if the key has none. Of concurrent calls, one succeeds at each replica."""
         key, record = self.make_and_validate_key(key, version), self._record(value, timeout)
-        claim = uuid.uuid4().hex
+        claims, claim = self._claims + key, uuid.uuid4().hex
 
         # Of two callers that insert a claim and then read, at least one sees the claim of the other.
         while True:
-            entry = self._read(key)
+            entry = self._read(key, claims)
             if claim in entry.claims and (entry.record or claim != min(entry.claims)):
-                _across_sessions(lambda: self.client.remove(_CLAIMS + key, claim))
+                _across_sessions(lambda: self.client.remove(claims, claim))
 
             if entry.record:
                 return False
             if entry.claims == {claim}:
                 # With the context, this write replaces only what we have read. So it keeps increments that
                 # follow a concurrent `add` at another site.
-                return self._write(key, record, context=entry.context)
+                return not self._write([_Write(key, record)], claims, context=entry.context)
             if entry.claims:
                 time.sleep(_CLAIM_PAUSE)
             else:
-                _across_sessions(lambda: self.client.insert(_CLAIMS + key, claim, ttl=_CLAIM_TTL))
+                _across_sessions(lambda: self.client.insert(claims, claim, ttl=_CLAIM_TTL))
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
         """Adds to a number. Every concurrent call counts, but several can return the same sum."""
@@ -132,12 +165,8 @@ class Cache(BaseCache):
             raise TypeError(f"cannot add to key {key!r}, because it has `{type(before).__name__}`")
 
         ttl = _ttl(entry.record)
-        _across_sessions(lambda: self.client.add(_INCREMENTS + name, delta, ttl=ttl))
+        _across_sessions(lambda: self.client.add(self._increments + name, delta, ttl=ttl))
         return self._read(name).value(before + delta)
-
-    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
-        # The inherited method reads and then writes, so it loses concurrent increments.
-        return await sync_to_async(self.incr)(key, delta, version)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         key = self.make_and_validate_key(key, version)
@@ -147,17 +176,37 @@ class Cache(BaseCache):
 
         increments = entry.record.increments + entry.increments
         record = entry.record._replace(increments=increments, deadline=self._deadline(timeout))
-        return self._write(key, record, context=entry.context)
+        return not self._write([_Write(key, record)], context=entry.context)
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         key = self.make_and_validate_key(key, version)
         existed = self._read(key).record is not None
-        self._write(key, None)
+        self._write([_Write(key, None)])
         return existed
 
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        names = {self.make_and_validate_key(key, version) for key in keys}
+        self._write_many(_Write(name, None) for name in names)
+
     def clear(self) -> None:
-        """Deletes the entries of all caches in this cluster, but no session and no other key."""
-        _across_sessions(lambda: self.client.delete_prefix(_PREFIX))
+        """Deletes the entries of all caches with this `KEY_PREFIX`, but no session and no other key."""
+        _across_sessions(lambda: self.client.delete_prefix(self._prefix))
+
+    # Django's own forms of the next methods work key by key, and its `aincr` loses concurrent increments.
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        return await sync_to_async(self.get_many)(keys, version)
+
+    async def aset_many(
+        self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        return await sync_to_async(self.set_many)(data, timeout, version)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        await sync_to_async(self.delete_many)(keys, version)
+
+    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
+        return await sync_to_async(self.incr)(key, delta, version)
 
     def _deadline(self, timeout: Any) -> float:
         return self.get_backend_timeout(timeout) or math.inf
@@ -165,34 +214,83 @@ class Cache(BaseCache):
     def _record(self, value: Any, timeout: Any) -> _Record:
         return _Record(time.time(), 0, self._deadline(timeout), pickle.dumps(value))
 
-    def _read(self, key: str) -> _Entry:
-        keys = [_VALUE + key, _INCREMENTS + key, _CLAIMS + key]
-        reply = _across_sessions(lambda: finish(self.client._inner._query({"read": keys}, False)))
-        found = {item["key"]: decode_values(item["values"]) for item in reply["answer"]["items"]}
-        values, increments, claims = (found.get(key, []) for key in keys)
+    def _key_bytes(self, key: str) -> int:
+        return 2 * len((self._values + key).encode())
 
-        records = [_Record(*pickle.loads(value)) for value in values if isinstance(value, bytes)]
-        record = max((record for record in records if record.deadline > time.time()), default=None)
-        return _Entry(record, sum(increments), set().union(*claims), reply["context"])
+    def _write_bytes(self, write: _Write) -> int:
+        return self._key_bytes(write.key) + (len(write.record.pickled) if write.record else 0)
 
-    def _write(self, key: str, record: _Record | None, **options: Any) -> bool:
-        """Replaces an entry. If the record is too large, this deletes the old one and returns `False`."""
-        changes: list[Change] = [{"delete": _INCREMENTS + key}, {"delete": _CLAIMS + key}]
-        if record is None:
-            changes.append({"delete": _VALUE + key})
-        else:
-            ttl, content = _ttl(record), pickle.dumps(tuple(record))
-            lifetime = None if ttl is None else ttl_ms(ttl)
-            changes.append({"write": {"key": _VALUE + key, "value": {"bytes": content}, "ttl_ms": lifetime}})
+    def _read(self, key: str, claims: str | None = None) -> _Entry:
+        return self._read_many([key], claims)[key]
+
+    def _read_many(self, keys: list[str], claims: str | None = None) -> dict[str, _Entry]:
+        """Reads entries in one request if they fit. `claims` is the key of the claims of a single entry."""
+        rows = [part + key for key in keys for part in (self._values, self._increments)]
+        query = {"read": [*rows, claims] if claims else rows}
+        try:
+            reply = _across_sessions(lambda: finish(self.client._inner._query(query, False)))
+            found = {item["key"]: decode_values(item["values"]) for item in reply["answer"]["items"]}
+            if len(keys) > 1 and any(isinstance(values[0], TooLarge) for values in found.values() if values):
+                raise Error("answer_too_large", "the answer lacks some values")
+        except Error as error:
+            if error.code not in ("answer_too_large", "request_too_large") or len(keys) == 1:
+                raise
+            middle = len(keys) // 2
+            return self._read_many(keys[:middle]) | self._read_many(keys[middle:])
+
+        claimants = set().union(*found.get(claims, []))
+        return {
+            key: _Entry(
+                _latest(found.get(self._values + key, [])),
+                sum(found.get(self._increments + key, [])),
+                claimants,
+                reply["context"],
+            )
+            for key in keys
+        }
+
+    def _write_many(self, writes: Iterable[_Write]) -> list[str]:
+        """Replaces any number of entries, and returns the keys of the records that are too large."""
+        return [key for part in _parts(writes, self._write_bytes) for key in self._write(part)]
+
+    def _write(self, writes: list[_Write], claims: str | None = None, **options: Any) -> list[str]:
+        """Replaces entries in one batch if they fit, and deletes the key `claims`.
+
+        Returns the keys of the records that are too large. Their old entries are deleted.
+        """
+        changes: list[Change] = [{"delete": claims}] if claims else []
+        for key, record in writes:
+            changes.append({"delete": self._increments + key})
+            changes.append(_change(self._values + key, record))
 
         try:
             _across_sessions(lambda: self.client.batch(changes, **options))
+            return []
         except Error as error:
-            if error.code != "request_too_large" or record is None:
+            if error.code != "request_too_large" or (len(writes) == 1 and not writes[0].record):
                 raise
-            self._write(key, None, **options)
-            return False
-        return True
+
+        if len(writes) > 1:
+            middle = len(writes) // 2
+            return self._write(writes[:middle]) + self._write(writes[middle:])
+        self._write([_Write(writes[0].key, None)], claims, **options)
+        return [writes[0].key]
+
+
+def _client_for(location: str | list[str], options: dict[str, Any]) -> Client:
+    """Returns the client for the `LOCATION` and the `OPTIONS` of a cache."""
+    for name in options:
+        if name not in _CLIENT_OPTIONS + _IGNORED_OPTIONS:
+            ours = _OTHER_NAMES.get(name.lower(), name.lower())
+            remedy = f"use {ours!r} in its place" if ours in _CLIENT_OPTIONS else "remove it"
+            allowed = "OPTIONS can have 'token', 'ca' and 'timeout'"
+            raise ImproperlyConfigured(f"chinwag's cache has no option {name!r}: {remedy}. {allowed}")
+
+    urls = re.split("[;,]", location) if isinstance(location, str) else location
+    try:
+        return _shared_client(*urls, **{name: options[name] for name in _CLIENT_OPTIONS if name in options})
+    except (TypeError, ValueError) as problem:
+        raise ImproperlyConfigured(f"in the LOCATION or the OPTIONS of chinwag's cache, {problem}") from None
 
 
 @functools.cache
@@ -216,6 +314,35 @@ def _across_sessions(call: Callable[[], T]) -> T:
         if error.may_take_effect:
             raise
         return call()
+
+
+def _parts(entries: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
+    """Splits entries into parts that are likely to fit into one request each."""
+    part: list[T] = []
+    size = 0
+    for entry in entries:
+        if len(part) == _ENTRIES_MAX or (part and size + bytes_of(entry) > _REQUEST_BYTES_MAX):
+            yield part
+            part, size = [], 0
+        part.append(entry)
+        size += bytes_of(entry)
+
+    if part:
+        yield part
+
+
+def _latest(values: list[Any]) -> _Record | None:
+    records = [_Record(*pickle.loads(value)) for value in values if isinstance(value, bytes)]
+    return max((record for record in records if record.deadline > time.time()), default=None)
+
+
+def _change(key: str, record: _Record | None) -> Change:
+    if record is None:
+        return {"delete": key}
+
+    ttl = _ttl(record)
+    lifetime = None if ttl is None else ttl_ms(ttl)
+    return {"write": {"key": key, "value": {"bytes": pickle.dumps(tuple(record))}, "ttl_ms": lifetime}}
 
 
 def _ttl(record: _Record) -> float | None:

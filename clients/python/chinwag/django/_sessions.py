@@ -2,6 +2,9 @@
 
 The token covers the user's last save, so that no site reads an older state of the session.
 
+While no server can get that save, the session is suspended: it looks empty, and what the application stores
+goes into a temporary session, whose name and token join the cookie. The two are merged after the heal.
+
 A logout writes a tombstone under a separate key. Deleting the session's data would not be enough, because a
 concurrent save at another site would survive the deletion.
 """
@@ -25,22 +28,24 @@ from django.utils.crypto import get_random_string
 
 from .._blocking import Client
 from .._errors import Error, OutcomeUnknown
-from .._types import Change, ttl_ms
+from .._types import Change, Item, ttl_ms
 from ._cache import Cache
 
 T = TypeVar("T")
 
-_DATA, _ENDED = "django/sessions/data/", "django/sessions/ended/"
+_DATA, _TEMPORARY, _ENDED = (f"django/sessions/{part}/" for part in ("data", "temporary", "ended"))
 _SALT = "chinwag.django.token"
+
+#: The entry of a temporary session that names its entries which have had a value that is not empty.
+_WRITTEN = "_chinwag_written"
 
 #: The longest life of a session after a save, and the life of a tombstone, in seconds. A site that has not
 #: heard of a logout can keep saving the session. The tombstone outlives these saves, unless that site is cut
 #: off for more than 35 days.
 _SESSION_TTL_MAX, _TOMBSTONE_TTL = 365 * 86400, 400 * 86400
 
-#: The errors for a token that the servers refuse, or cannot serve in time.
-_TOKEN_ERRORS = {"dependency_unavailable", "dependency_unreachable", "invalid_request", "session_lost"}
-_TOKEN_ERRORS |= {"timeout"}
+#: The errors for a token that no server can serve. After a timeout, a server may only be slow.
+_TOKEN_ERRORS = {"dependency_unreachable", "invalid_request", "session_lost"}
 
 #: The lengths of session keys that are created during a request, and outside of one. A cookie without a token
 #: is valid only for the second kind, whose creator sets the cookie without our middleware, as `force_login`
@@ -58,6 +63,25 @@ class _Record(NamedTuple):
     data: str
 
 
+class _Records(NamedTuple):
+    """What a replica has of a session."""
+
+    saved: _Record | None = None
+    temporary: _Record | None = None
+    has_ended: bool = False
+
+    @property
+    def last(self) -> _Record | None:
+        return self.saved or self.temporary
+
+
+class _Temporary(NamedTuple):
+    """A temporary session: its random name, and the session token of its last save."""
+
+    name: str
+    token: str
+
+
 class SessionStore(SessionBase):
     """A user's session, in the cluster of the cache `SESSION_CACHE_ALIAS`."""
 
@@ -71,27 +95,47 @@ class SessionStore(SessionBase):
         #: The session token of the last save. Reads do not advance it, so that a login depends on as few
         #: updates as possible that a crash could lose.
         self._token = ""
+        self._temporary: _Temporary | None = None
+        self._is_suspended = self._was_cleared = False
+        #: The entry `_WRITTEN` of the temporary session.
+        self._written: dict[str, bool] = {}
 
         if session_key and ":" in session_key:
             try:
-                session_key, self._token = Signer(salt=_SALT).unsign(session_key).split(":")
+                session_key, self._token, *temporary = Signer(salt=_SALT).unsign(session_key).split(":")
+                self._temporary = _Temporary(*temporary) if temporary else None
             except BadSignature:
                 session_key = None
         super().__init__(session_key)
 
     def load(self) -> dict[str, Any]:
-        record = self._read(self.session_key)
-        if record is None:
+        self._is_suspended = False
+        try:
+            records = self._read(self.session_key)
+        except Error as error:
+            if not self._token or error.code not in _TOKEN_ERRORS:
+                raise
+            _log.warning("A request is anonymous: no server can get the user's last save (%s)", error.code)
+            records = self._suspend()
+
+        if records.has_ended or not (records.last or self._is_suspended):
             self._session_key = None
             return {}
-        return self.decode(record.data)
+
+        saved = self.decode(records.saved.data) if records.saved else {}
+        temporary = self.decode(records.temporary.data) if records.temporary else {}
+        self._written = temporary.pop(_WRITTEN, {})
+        if self._temporary and not self._is_suspended:
+            self.modified = True  # The next save removes the temporary session.
+        return temporary | {name: value for name, value in saved.items() if name not in self._written}
 
     def exists(self, session_key: str | None) -> bool:
-        return self._read(session_key) is not None
+        return self._read(session_key).last is not None
 
     def create(self) -> None:
         # A random key is unique without a condition, which would need a quorum.
-        self._session_key, self._token = get_random_string(self._key_length, VALID_KEY_CHARS), ""
+        self._session_key = get_random_string(self._key_length, VALID_KEY_CHARS)
+        self._token, self._temporary, self._is_suspended = "", None, False
         self._write(self._get_session(no_load=True), revision=0)
         self.modified = True
 
@@ -99,13 +143,27 @@ class SessionStore(SessionBase):
         data = self._get_session(no_load=must_create)
         if self.session_key is None:
             return self.create()
+        if self._is_suspended and not self._was_cleared:
+            return self._save_temporary(data)
 
-        record = self._read(self.session_key)
-        if must_create and record:
+        self._is_suspended = False
+        try:
+            last = self._read(self.session_key).last
+        except Error as error:
+            if not self._was_cleared or error.code not in _TOKEN_ERRORS:
+                raise
+            # Only a tombstone can remove a save that no server can get.
+            return super().cycle_key()
+
+        if must_create and last:
             raise CreateError
-        if not must_create and not record:
+        if not must_create and not last:
             raise UpdateError
-        self._write(data, revision=record.revision + 1 if record else 0)
+        self._write(data, revision=last.revision + 1 if last else 0)
+
+    def clear(self) -> None:
+        super().clear()
+        self._was_cleared = True
 
     def delete(self, session_key: str | None = None) -> None:
         key = session_key or self.session_key
@@ -114,17 +172,20 @@ class SessionStore(SessionBase):
 
         lifetime = ttl_ms(_TOMBSTONE_TTL)
         tombstone: Change = {"write": {"key": _ENDED + key, "value": {"text": ""}, "ttl_ms": lifetime}}
-
-        def mark(client: Client) -> str:
-            client.batch([tombstone, {"delete": _DATA + key}])
-            return client.session
+        changes: list[Change] = [tombstone, {"delete": _DATA + key}]
+        if self._temporary and key == self.session_key:
+            changes.append({"delete": _TEMPORARY + self._temporary.name})
 
         # The tombstone hides the data whether or not it has seen them, so a logout needs no token.
-        self._token = ",".join(filter(None, [self._token, self._call("", mark)]))
+        token = self._apply(changes, "")
+        if key == self.session_key:
+            self._token, self._temporary, self._is_suspended = token, None, False
+        else:
+            self._token = ",".join(filter(None, [self._token, token]))
 
     def cycle_key(self) -> None:
         # A slow request must not carry a login that has ended meanwhile over to a new key.
-        if self.keys() and self.session_key and not self.exists(self.session_key):
+        if self.keys() and self.session_key and not self._is_blank and not self.exists(self.session_key):
             self.clear()
         super().cycle_key()
 
@@ -135,45 +196,85 @@ class SessionStore(SessionBase):
     def clear_expired(cls) -> None:
         """Does nothing, because the store deletes expired sessions."""
 
-    def _read(self, key: str | None) -> _Record | None:
-        if not key:
-            return None
+    @property
+    def _is_blank(self) -> bool:
+        """Whether the session is suspended, and has stored nothing since."""
+        return self._is_suspended and not self._temporary
 
-        with suppress(UpdateError):
-            items = self._with_token(lambda client: client.read([_DATA + key, _ENDED + key]))
-            if _DATA + key in items and _ENDED + key not in items:
-                values = items[_DATA + key].values
-                record = max(_Record(*json.loads(value)) for value in values if isinstance(value, str))
-                if record.deadline > time.time():
-                    return record
-        return None
+    def _cookie_value(self) -> str:
+        return Signer(salt=_SALT).sign(
+            ":".join([str(self.session_key), self._token, *(self._temporary or ())])
+        )
 
-    def _write(self, data: dict[str, Any], revision: int) -> None:
-        age = min(self.get_expiry_age(), _SESSION_TTL_MAX)
-        record = _Record(revision, time.time() + age, self.encode(data))
-
-        def put(client: Client) -> str:
-            client.put(f"{_DATA}{self.session_key}", json.dumps(record), ttl=max(age, 1))
-            return client.session
-
-        self._token = self._with_token(put)
-
-    def _with_token(self, call: Callable[[Client], T]) -> T:
-        """Makes a call with the user's token.
-
-        If no server can serve the token, this logs the user out and raises `UpdateError`.
-        """
+    def _suspend(self) -> _Records:
+        """Suspends the session, and returns its temporary session if a server can get that."""
+        self._is_suspended = True
+        records = _Records()
         try:
-            return self._call(self._token, call)
+            if self._temporary:
+                records = self._read(self.session_key)
         except Error as error:
-            if not self._token or error.code not in _TOKEN_ERRORS:
+            if error.code not in _TOKEN_ERRORS:
                 raise
 
-            # If no server works at all, this fails too, and the login stays.
-            self.delete()
-            self._token = ""
-            _log.warning("A login has ended, because no server could serve its token: %s", error)
-            raise UpdateError from error
+        if not records.temporary:
+            self._temporary = None
+        return records
+
+    def _read(self, key: str | None) -> _Records:
+        if not key:
+            return _Records()
+
+        keys = [_DATA + key, _ENDED + key]
+        if self._temporary and key == self.session_key:
+            keys.append(_TEMPORARY + self._temporary.name)
+        items = self._call(self._needed_tokens(), lambda client: client.read(keys))
+        if _ENDED + key in items:
+            return _Records(has_ended=True)
+
+        # The data of a suspended session are older than the cookie.
+        is_outdated = self._is_suspended and key == self.session_key
+        saved = None if is_outdated else _latest(items.get(_DATA + key))
+        return _Records(saved, _latest(items.get(keys[2])) if keys[2:] else None)
+
+    def _write(self, data: dict[str, Any], revision: int) -> None:
+        changes = [self._change(f"{_DATA}{self.session_key}", data, revision)]
+        if self._temporary:
+            changes.append({"delete": _TEMPORARY + self._temporary.name})
+        self._token, self._temporary = self._apply(changes, self._needed_tokens()), None
+
+    def _save_temporary(self, data: dict[str, Any]) -> None:
+        self._written |= {name: True for name, value in data.items() if not _is_empty(value)}
+        if not self._written:
+            return
+
+        name, revision = get_random_string(_KEY_LENGTH, VALID_KEY_CHARS), 0
+        if self._temporary:
+            last = self._read(self.session_key).last
+            if not last:
+                raise UpdateError
+            name, revision = self._temporary.name, last.revision + 1
+
+        change = self._change(_TEMPORARY + name, data | {_WRITTEN: self._written}, revision)
+        self._temporary = _Temporary(name, self._apply([change], self._needed_tokens()))
+
+    def _change(self, key: str, data: dict[str, Any], revision: int) -> Change:
+        age = min(self.get_expiry_age(), _SESSION_TTL_MAX)
+        text = json.dumps(_Record(revision, time.time() + age, self.encode(data)))
+        return {"write": {"key": key, "value": {"text": text}, "ttl_ms": ttl_ms(max(age, 1))}}
+
+    def _needed_tokens(self) -> str:
+        tokens = ["" if self._is_suspended else self._token, self._temporary.token if self._temporary else ""]
+        return ",".join(filter(None, tokens))
+
+    def _apply(self, changes: list[Change], token: str) -> str:
+        """Writes a batch, and returns the token that covers it."""
+
+        def write(client: Client) -> str:
+            client.batch(changes)
+            return client.session
+
+        return self._call(token, write)
 
     def _call(self, token: str, call: Callable[[Client], T]) -> T:
         """Retries a write that a crash has interrupted. It does no harm if both attempts take effect."""
@@ -198,8 +299,28 @@ class SessionMiddleware(middleware.SessionMiddleware):
         response = super().process_response(request, response)
         session, name = getattr(request, "session", None), settings.SESSION_COOKIE_NAME
         if isinstance(session, SessionStore) and name in response.cookies and response.cookies[name].value:
-            response.cookies[name] = Signer(salt=_SALT).sign(f"{session.session_key}:{session._token}")
+            if session._is_blank:
+                del response.cookies[name]
+            else:
+                response.cookies[name] = session._cookie_value()
         return response
+
+
+def _latest(item: Item | None) -> _Record | None:
+    """Returns the winner among the concurrent values of a key, unless it has expired."""
+    if not item:
+        return None
+    record = max(_Record(*json.loads(value)) for value in item.values if isinstance(value, str))
+    return record if record.deadline > time.time() else None
+
+
+def _is_empty(value: Any) -> bool:
+    """Tells whether a value is one with which applications fill in a missing entry, as with `setdefault`."""
+    if isinstance(value, dict):
+        return all(map(_is_empty, value.values()))
+    if isinstance(value, list | tuple | set):
+        return all(map(_is_empty, value))
+    return value in (0, "") and value is not False
 
 
 def _configured_client() -> Client:

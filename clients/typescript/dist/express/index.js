@@ -1,41 +1,76 @@
 // A store for express-session that works with any one replica.
-import { beforeHeaders } from "./before-headers.js";
+//
+// express-session reads and writes the cookie, and makes `request.session`. But it saves a session only after
+// the head of the response, too late for the cookie to carry a token. So visit.ts decides when to save.
+import { invalid } from "../arguments.js";
+import { holdWhileSaving } from "./hold.js";
 import { Visit } from "./visit.js";
-export function sessions(session, client, options) {
+/** With these options, express-session sends the cookie in every response for which it has a value. */
+const ALWAYS_SEND = { resave: true, rolling: true, saveUninitialized: true };
+export function sessions(session, client, options = {}) {
     if (typeof session?.Store !== "function" || typeof client?.withSession !== "function") {
         throw new TypeError("`sessions` takes the module express-session, a Client, and the options");
     }
-    if (!hasSecret(options) || "store" in options) {
-        throw new TypeError("the options of `sessions` need a `secret`, and must have no `store`");
-    }
+    if (typeof options !== "object" || !options)
+        throw invalid("the options", options, "an object");
+    if (options.store)
+        throw new TypeError("`sessions` brings its own store: remove the option `store`");
+    const name = options.name || options.key || "connect.sid";
+    const { prefix = `express/${name}/`, rolling = false, saveUninitialized = true, unset } = options;
+    if (typeof prefix !== "string")
+        throw invalid("prefix", prefix, "a text");
+    const settings = { client, name, prefix, rolling, saveUninitialized, unset };
+    // express-session checks the other options.
+    session({ ...options, store: new session.Store() });
     return (request, response, next) => {
         if (request.session)
             return next();
         // Each request has its own store, because express-session tells a store nothing about the request.
-        const visit = new Visit(client, options, request, response);
-        const store = Object.assign(new session.Store(), storeMethods(visit, next));
-        session({ ...options, store })(request, response, (error) => {
-            if (!error) {
+        const store = new session.Store();
+        const visit = new Visit(settings, request, store, next);
+        const sendCookieOf = replaceIdInCookie(request, response);
+        const { end } = response;
+        session({ ...options, ...ALWAYS_SEND, store })(request, response, (error) => {
+            // express-session has wrapped this method to save the session.
+            response.end = end;
+            if (request.session) {
                 visit.begin();
-                beforeHeaders(response, () => visit.inTurn(() => visit.commit()), next);
+                sendCookieOf(visit);
+                holdWhileSaving(request, response, visit, next);
             }
             next(error);
         });
     };
 }
-function hasSecret(options) {
-    return Boolean(options?.secret);
-}
-/** Returns the methods that express-session calls. `fail` gets the errors that no callback handles. */
-function storeMethods(visit, fail) {
-    const run = (work, done) => {
-        const result = visit.inTurn(work);
-        result.then((value) => done?.(null, value), done).catch(fail);
+/**
+ * Makes express-session sign a visit's value for the cookie in the place of `request.sessionID`. It does so in
+ * its wrapper of `writeHead`, which gets a wrapper of ours on each side, so that nobody else sees that value.
+ *
+ * Call this function before express-session, and the returned one afterwards.
+ */
+function replaceIdInCookie(request, response) {
+    let restoreId = () => { };
+    const inner = response.writeHead;
+    let beforeHead = () => { };
+    response.writeHead = (...args) => {
+        restoreId();
+        if (!response.headersSent)
+            beforeHead();
+        return Reflect.apply(inner, response, args);
     };
-    return {
-        get: (id, done) => run(() => visit.get(id), done),
-        set: (id, data, done) => run(() => visit.set(id, data), done),
-        touch: (id, data, done) => run(() => visit.touch(id, data), done),
-        destroy: (id, done) => run(() => visit.destroy(id), done),
+    return (visit) => {
+        beforeHead = () => visit.removeCookieAfterLogout(response);
+        const outer = response.writeHead;
+        response.writeHead = (...args) => {
+            const { sessionID } = request;
+            restoreId = () => Object.assign(request, { sessionID });
+            request.sessionID = visit.cookieValue();
+            try {
+                return Reflect.apply(outer, response, args);
+            }
+            finally {
+                restoreId();
+            }
+        };
     };
 }

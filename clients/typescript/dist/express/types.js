@@ -1,2 +1,2 @@
-// The parts of express-session that the store uses, so that this package depends on no other.
+// The parts of express-session that the store uses, so that this package does not depend on it.
 export {};

@@ -1,20 +1,30 @@
 import type { ServerResponse } from "node:http";
 import type { Client } from "../client.js";
-import type { Options, SessionData, SessionRequest } from "./types.js";
+import type { Saves } from "./hold.js";
+import type { Callback, Options, SessionRequest, Store } from "./types.js";
+export interface Settings {
+    client: Client;
+    /** The name of the cookie. */
+    name: string;
+    prefix: string;
+    rolling: boolean;
+    saveUninitialized: boolean;
+    unset: Options["unset"];
+}
 /** The sessions as one request sees them. */
-export declare class Visit {
+export declare class Visit implements Saves {
     #private;
-    constructor(client: Client, options: Options, request: SessionRequest, response: ServerResponse);
-    /** Runs `work` after the earlier calls, because an application need not wait for `save` or `destroy`. */
-    inTurn(work: () => Promise<unknown>): Promise<unknown>;
+    readonly pending: Set<Promise<unknown>>;
+    /**
+     * Adds the methods that express-session and the application call to `store`.
+     * @param fail Gets the errors that no callback handles.
+     */
+    constructor(settings: Settings, request: SessionRequest, store: Store, fail: Callback);
     /** Notes the session with which the application begins. */
     begin(): void;
-    /** Saves a changed session. express-session does so only after the headers, too late for the token. */
-    commit(): Promise<void>;
-    get(id: string): Promise<SessionData | null>;
-    /** Saves a session, unless it has ended. */
-    set(id: string, data: SessionData): Promise<void>;
-    /** Renews a session. This keeps the stored data and revision, so that every concurrent save wins. */
-    touch(id: string, data: SessionData): Promise<void>;
-    destroy(id: string): Promise<void>;
+    commit(): void;
+    /** Returns the value for the cookie of the response, or nothing if the browser should keep its cookie. */
+    cookieValue(): string | undefined;
+    /** Removes the cookie of a destroyed session, which a site would accept until it hears of the logout. */
+    removeCookieAfterLogout(response: ServerResponse): void;
 }

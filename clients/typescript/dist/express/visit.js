@@ -1,226 +1,161 @@
-// Reads and writes the sessions of one request.
+// Decides when one request saves its session, and what its cookie gets. stored-session.ts reads and writes.
 //
-// A logout writes a tombstone under a separate key. Deleting the session's data would not be enough, because
-// a concurrent save at another site would survive the deletion.
-//
-// A second cookie holds chinwag's session token of the last save, so that no site reads an older state of the
-// session.
-import { createHmac, timingSafeEqual } from "node:crypto";
-import { OutcomeUnknownError } from "../errors.js";
-import { hasCode } from "../problems.js";
-const DATA = "express/sessions/data/";
-const ENDED = "express/sessions/ended/";
-const DAY_MS = 86_400_000;
-// A site that has not heard of a logout can keep saving the session. The tombstone outlives these saves,
-// unless that site is cut off for more than 35 days.
-const SESSION_TTL_MS_MAX = 365 * DAY_MS;
-const TOMBSTONE_TTL_MS = 400 * DAY_MS;
-/** The time for each call of the store. */
-const TIMEOUT_MS = 10_000;
-/** The errors for a token that the servers refuse, or cannot serve in time. */
-const TOKEN_ERRORS = [
-    "dependency_unavailable",
-    "dependency_unreachable",
-    "invalid_request",
-    "session_lost",
-    "timeout",
-];
-/** A session is renewed only if its deadline moves by this share of its lifetime, to save most writes. */
-const RENEWAL_GAIN_MIN = 0.01;
+// The cookie holds `ID.TOKENS` under the signature of express-session.
+import { StoredSession } from "./stored-session.js";
 /** The sessions as one request sees them. */
 export class Visit {
-    #client;
-    #options;
+    pending = new Set();
+    #settings;
     #request;
-    #response;
-    #cookieName;
-    /**
-     * The session token of the last save. Reads do not advance it, so that a login depends on as few updates as
-     * possible that a crash could lose.
-     */
-    #token = "";
-    #receivedToken = "";
-    /** The session with which the application has begun, and its content before any change. */
+    #store;
+    #fail;
+    #sessions = new Map();
+    /** For each session, its content when this request last read it, or began to save it. */
+    #contents = new Map();
+    #destroyed = new Set();
+    /** The session that the request's cookie names, if it exists. */
+    #received;
+    /** The session with which the application has begun. */
     #first;
-    /** The sessions that this request has read or saved. */
-    #known = new Map();
-    #last = Promise.resolve();
-    constructor(client, options, request, response) {
-        this.#client = client;
-        this.#options = options;
+    /**
+     * Adds the methods that express-session and the application call to `store`.
+     * @param fail Gets the errors that no callback handles.
+     */
+    constructor(settings, request, store, fail) {
+        this.#settings = settings;
         this.#request = request;
-        this.#response = response;
-        this.#cookieName = `${options.name ?? options.key ?? "connect.sid"}.token`;
-    }
-    /** Runs `work` after the earlier calls, because an application need not wait for `save` or `destroy`. */
-    inTurn(work) {
-        const result = this.#last.then(work).catch((cause) => {
-            // Wrap the error, or Express would send the `status` of the cluster's response to the browser.
-            throw new Error(`the session store has failed: ${cause.message}`, { cause });
+        this.#store = store;
+        this.#fail = fail;
+        const reply = (result, done) => {
+            result.then((value) => done?.(null, value), done).catch(fail);
+        };
+        Object.assign(store, {
+            get: (id, done) => reply(this.#first ? this.#get(id) : this.#receive(id), done),
+            set: (id, data, done) => reply(this.#set(id, data), done),
+            touch: (id, data, done) => reply(this.#touch(id, data), done),
+            destroy: (id, done) => reply(this.#destroy(id), done),
         });
-        this.#last = result.catch(() => { });
-        return result;
     }
     /** Notes the session with which the application begins. */
     begin() {
-        const { session } = this.#request;
-        this.#first = { session, content: contentOf(session) };
+        const session = this.#request.session;
+        this.#first = session;
+        const needsNoSave = !this.#received && !this.#settings.saveUninitialized;
+        if (needsNoSave)
+            this.#contents.set(session.id, contentOf(session));
     }
-    /** Saves a changed session. express-session does so only after the headers, too late for the token. */
-    async commit() {
+    commit() {
         const { session, sessionID } = this.#request;
-        if (session) {
-            const isBlank = this.#wasNeverSaved(session.id) && contentOf(session) === this.#first?.content;
-            if (!isBlank || (this.#options.saveUninitialized ?? true))
-                await this.set(session.id, session.touch());
-        }
-        else if (sessionID && this.#options.unset === "destroy") {
-            await this.destroy(sessionID);
-        }
-        if (this.#token !== this.#receivedToken)
-            this.#setCookie();
-    }
-    async get(id) {
-        if (!this.#first) {
-            this.#token = this.#receivedToken = this.#tokenInCookie(id);
-            if (!this.#token)
-                return null;
-        }
-        const record = await this.#read(id);
-        if (!record)
-            return null;
-        this.#known.set(id, { deadline: record.deadline, content: contentOf(record.data) });
-        return record.data;
-    }
-    /** Saves a session, unless it has ended. */
-    async set(id, data) {
-        const known = this.#known.get(id);
-        const content = contentOf(data);
-        if (known?.content === content)
-            return this.touch(id, data);
-        const ttlMs = lifetimeOf(data);
-        const record = { revision: 0, deadline: Date.now() + ttlMs, data };
-        this.#known.set(id, { deadline: record.deadline, content });
-        if (known) {
-            const stored = await this.#read(id);
-            if (!stored)
-                return;
-            record.revision = stored.revision + 1;
-        }
-        // A random identifier is unique without a condition, which would need a quorum.
-        await this.#withToken(id, async (client) => {
-            await client.put(DATA + id, JSON.stringify(record), { ttlMs });
-            this.#token = client.session;
-        });
-    }
-    /** Renews a session. This keeps the stored data and revision, so that every concurrent save wins. */
-    async touch(id, data) {
-        const known = this.#known.get(id);
-        const ttlMs = lifetimeOf(data);
-        const deadline = Date.now() + ttlMs;
-        if (known && Math.abs(deadline - known.deadline) < RENEWAL_GAIN_MIN * ttlMs)
+        if (typeof sessionID !== "string" || this.#destroyed.has(sessionID))
             return;
-        if (known)
-            known.deadline = deadline;
-        await this.#withToken(id, async (client) => {
-            const { values, context } = await client.lookup(DATA + id);
-            const stored = latest(values);
-            if (!stored)
-                return;
-            const record = { ...stored, deadline, data: { ...stored.data, cookie: data.cookie } };
-            await client.put(DATA + id, JSON.stringify(record), { ttlMs, context });
-        });
-    }
-    async destroy(id) {
-        if (this.#wasNeverSaved(id))
+        if (!session) {
+            if (this.#settings.unset === "destroy")
+                void this.#destroy(sessionID);
             return;
-        // The tombstone hides the data whether or not it has seen them, so a logout needs no token.
-        const tombstone = { key: ENDED + id, value: { text: "" }, ttl_ms: TOMBSTONE_TTL_MS };
-        await this.#call("", (client) => client.batch([{ write: tombstone }, { delete: DATA + id }]));
-        // Clear the token. The browser keeps the session's identifier, but without a token even a site that has
-        // not heard of the logout refuses it.
-        if (id === this.#request.sessionID)
-            this.#token = "";
-    }
-    #wasNeverSaved(id) {
-        return id === this.#first?.session?.id && !this.#known.has(id);
-    }
-    async #read(id) {
-        const items = await this.#withToken(id, (client) => client.read([DATA + id, ENDED + id]));
-        return items?.has(ENDED + id) ? undefined : latest(items?.get(DATA + id)?.values ?? []);
-    }
-    /** Makes a call with the user's token. If no server can serve it, logs the user out and returns nothing. */
-    async #withToken(id, call) {
-        try {
-            return await this.#call(this.#token, call);
         }
-        catch (error) {
-            const isTokenError = this.#token && hasCode(error, ...TOKEN_ERRORS);
-            if (!isTokenError || id !== this.#request.sessionID)
-                throw error;
-            // If no server works at all, this fails too, and the login stays.
-            await this.destroy(id);
+        // Even with `resave`, an unchanged session is only renewed, because each save needs a new cookie.
+        session.touch();
+        const stored = this.#stored(session.id);
+        if (contentOf(session) !== this.#contents.get(session.id)) {
+            void this.#set(session.id, session);
+        }
+        else if (!this.pending.size && stored.needsRenewal(session)) {
+            // The response is correct without the renewal, so it is sent before the error is reported.
+            const report = (cause) => void setImmediate(this.#fail, storeError(cause));
+            void this.#inTurn(() => stored.renew(session).catch(report));
+        }
+    }
+    /** Returns the value for the cookie of the response, or nothing if the browser should keep its cookie. */
+    cookieValue() {
+        const { sessionID = "" } = this.#request;
+        const stored = this.#sessions.get(sessionID);
+        if (!stored?.exists)
             return undefined;
-        }
+        const value = `${sessionID}.${stored.tokens}`;
+        return this.#settings.rolling || value !== this.#received?.value ? value : undefined;
     }
-    /** Retries a write that a crash has interrupted. It does no harm if both attempts take effect. */
-    async #call(token, call) {
-        const attempt = () => call(this.#client.withSession(token, { timeoutMs: TIMEOUT_MS, failFast: true }));
-        try {
-            return await attempt();
-        }
-        catch (error) {
-            if (!(error instanceof OutcomeUnknownError))
-                throw error;
-            return attempt();
-        }
-    }
-    /** Returns the token that the request has for this session, or "". */
-    #tokenInCookie(id) {
-        for (const pair of (this.#request.headers.cookie ?? "").split(";")) {
-            const [name, value = ""] = pair.trim().split("=");
-            if (name !== this.#cookieName)
-                continue;
-            const token = value.split(".")[0].replaceAll("~", ",");
-            for (const secret of [this.#options.secret].flat()) {
-                const found = Buffer.from(value);
-                const expected = Buffer.from(signed(id, token, secret));
-                if (found.length === expected.length && timingSafeEqual(found, expected))
-                    return token;
-            }
-        }
-        return "";
-    }
-    /** Sends the token with the attributes of the session's cookie, or removes it if there is none. */
-    #setCookie() {
-        const { session, sessionID } = this.#request;
-        const own = (session ?? this.#first?.session)?.cookie;
-        if (!own)
+    /** Removes the cookie of a destroyed session, which a site would accept until it hears of the logout. */
+    removeCookieAfterLogout(response) {
+        const own = this.#first?.cookie;
+        if (!own || !this.#received?.stored.hasEnded)
             return;
-        const cookie = Object.assign(Object.create(Object.getPrototypeOf(own)), own);
-        // express-session can prolong its cookie without a save.
-        if (!this.#token || own.expires)
-            cookie.maxAge = this.#token ? TOMBSTONE_TTL_MS : -DAY_MS;
-        const value = this.#token && signed(sessionID, this.#token, [this.#options.secret].flat()[0]);
-        const others = this.#response.getHeader("Set-Cookie") ?? [];
-        this.#response.setHeader("Set-Cookie", [others, cookie.serialize(this.#cookieName, value)].flat());
+        const { name } = this.#settings;
+        const others = [response.getHeader("Set-Cookie") ?? []].flat().map(String);
+        if (others.some((cookie) => cookie.startsWith(`${name}=`)))
+            return;
+        const expired = Object.assign(Object.create(Object.getPrototypeOf(own)), own, { expires: new Date(0) });
+        response.setHeader("Set-Cookie", [...others, expired.serialize(name, "")]);
+    }
+    /** Loads the session that a cookie names. express-session has checked the signature of its value. */
+    async #receive(value) {
+        const [, id, tokens] = /^(.*)\.(cw[^.]+)$/s.exec(value) ?? [];
+        if (!tokens)
+            return null;
+        const stored = new StoredSession(this.#settings.client, this.#settings.prefix, id, tokens);
+        this.#sessions.set(id, stored);
+        this.#request.sessionID = id;
+        const data = await this.#get(id);
+        if (data)
+            this.#received = { stored, value };
+        return data;
+    }
+    #get(id) {
+        return this.#inTurn(async () => {
+            const stored = this.#stored(id);
+            const data = await stored.load(() => this.#blankSession());
+            if (!data)
+                return null;
+            if (stored.mustBeSaved)
+                this.#contents.delete(id);
+            else
+                this.#contents.set(id, contentOf(data));
+            return data;
+        });
+    }
+    #set(id, data) {
+        this.#contents.set(id, contentOf(data));
+        // The application can change the session while this save waits for its turn.
+        const copy = JSON.parse(JSON.stringify(data));
+        return this.#inTurn(() => this.#stored(id).save(copy));
+    }
+    #touch(id, data) {
+        return this.#inTurn(() => this.#stored(id).renew(data));
+    }
+    #destroy(id) {
+        this.#destroyed.add(id);
+        return this.#inTurn(async () => {
+            const isNew = id === this.#first?.id && !this.#received && !this.#stored(id).exists;
+            if (!isNew)
+                await this.#stored(id).destroy();
+        });
+    }
+    #stored(id) {
+        const stored = this.#sessions.get(id) ?? new StoredSession(this.#settings.client, this.#settings.prefix, id);
+        this.#sessions.set(id, stored);
+        return stored;
+    }
+    /** Returns the data of a new session, which has the application's options for the cookie. */
+    #blankSession() {
+        const standIn = Object.create(this.#request);
+        this.#store.generate(standIn);
+        return JSON.parse(JSON.stringify(standIn.session));
+    }
+    /** Runs `work` after the earlier calls, because an application need not wait for `save` or `destroy`. */
+    #inTurn(work) {
+        const result = Promise.allSettled(this.pending)
+            .then(work)
+            .catch((cause) => Promise.reject(storeError(cause)))
+            .finally(() => this.pending.delete(result));
+        this.pending.add(result);
+        // A callback or the held response reports the error.
+        result.catch(() => { });
+        return result;
     }
 }
-/** Returns the winner among concurrent records, the highest revision, unless it has expired. */
-function latest(values) {
-    const records = values.flatMap(({ text }) => (text ? [JSON.parse(text)] : []));
-    const [record] = records.sort((a, b) => b.revision - a.revision || b.deadline - a.deadline);
-    return record?.deadline > Date.now() ? record : undefined;
-}
-/** Returns the value of the cookie, which binds a token to its session. A cookie can have no comma. */
-function signed(id, token, secret) {
-    const signature = createHmac("sha256", secret).update(`chinwag:${id}:${token}`).digest("base64url");
-    return `${token.replaceAll(",", "~")}.${signature}`;
+/** Wraps an error, or Express would send the `status` of the cluster's response to the browser. */
+function storeError(cause) {
+    return new Error(`the session store has failed: ${cause.message}`, { cause });
 }
 function contentOf(data) {
     return JSON.stringify({ ...data, cookie: undefined });
-}
-function lifetimeOf({ cookie }) {
-    const left = cookie?.expires ? new Date(cookie.expires).getTime() - Date.now() : DAY_MS;
-    return Math.max(1, Math.min(left, SESSION_TTL_MS_MAX));
 }

@@ -1,62 +1,100 @@
 // A store for express-session that works with any one replica.
+//
+// express-session reads and writes the cookie, and makes `request.session`. But it saves a session only after
+// the head of the response, too late for the cookie to carry a token. So visit.ts decides when to save.
 
+import type { ServerResponse } from "node:http";
+import { invalid } from "../arguments.js";
 import type { Client } from "../client.js";
-import { beforeHeaders } from "./before-headers.js";
-import type { Callback, Middleware, Options, SessionData, SessionModule } from "./types.js";
+import { holdWhileSaving } from "./hold.js";
+import type { Middleware, Options, SessionModule, SessionRequest } from "./types.js";
 import { Visit } from "./visit.js";
+
+/** With these options, express-session sends the cookie in every response for which it has a value. */
+const ALWAYS_SEND = { resave: true, rolling: true, saveUninitialized: true };
 
 /**
  * Returns the middleware of express-session with a store in the cluster of `client`:
  * `app.use(sessions(session, client, { secret, resave: false, saveUninitialized: false }))`.
  * A session whose cookie has no `maxAge` lives for a day after its last request.
  * @param session The default export of express-session.
- * @param options The options of express-session.
+ * @param options The options of express-session, and the `prefix` of this application's keys. Its default is
+ * `express/NAME/`, with the name of the cookie.
+ * @throws TypeError if an option is wrong.
  */
 export function sessions<S extends ((options: never) => unknown) & { Store: unknown }>(
   session: S,
   client: Client,
-  options: Omit<NonNullable<Parameters<S>[0]>, "store">,
+  options: Omit<NonNullable<Parameters<S>[0]>, "store"> & { prefix?: string },
 ): ReturnType<S>;
-export function sessions(session: SessionModule, client: Client, options: object): Middleware {
+export function sessions(session: SessionModule, client: Client, options: Options = {}): Middleware {
   if (typeof session?.Store !== "function" || typeof client?.withSession !== "function") {
     throw new TypeError("`sessions` takes the module express-session, a Client, and the options");
   }
-  if (!hasSecret(options) || "store" in options) {
-    throw new TypeError("the options of `sessions` need a `secret`, and must have no `store`");
-  }
+  if (typeof options !== "object" || !options) throw invalid("the options", options, "an object");
+  if (options.store) throw new TypeError("`sessions` brings its own store: remove the option `store`");
+
+  const name = options.name || options.key || "connect.sid";
+  const { prefix = `express/${name}/`, rolling = false, saveUninitialized = true, unset } = options;
+  if (typeof prefix !== "string") throw invalid("prefix", prefix, "a text");
+  const settings = { client, name, prefix, rolling, saveUninitialized, unset };
+
+  // express-session checks the other options.
+  session({ ...options, store: new session.Store() });
 
   return (request, response, next) => {
     if (request.session) return next();
 
     // Each request has its own store, because express-session tells a store nothing about the request.
-    const visit = new Visit(client, options, request, response);
-    const store = Object.assign(new session.Store(), storeMethods(visit, next));
+    const store = new session.Store();
+    const visit = new Visit(settings, request, store, next);
+    const sendCookieOf = replaceIdInCookie(request, response);
+    const { end } = response;
 
-    session({ ...options, store })(request, response, (error) => {
-      if (!error) {
+    session({ ...options, ...ALWAYS_SEND, store })(request, response, (error) => {
+      // express-session has wrapped this method to save the session.
+      response.end = end;
+
+      if (request.session) {
         visit.begin();
-        beforeHeaders(response, () => visit.inTurn(() => visit.commit()), next);
+        sendCookieOf(visit);
+        holdWhileSaving(request, response, visit, next);
       }
       next(error);
     });
   };
 }
 
-function hasSecret(options: Partial<Options> | undefined): options is Options {
-  return Boolean(options?.secret);
-}
+/**
+ * Makes express-session sign a visit's value for the cookie in the place of `request.sessionID`. It does so in
+ * its wrapper of `writeHead`, which gets a wrapper of ours on each side, so that nobody else sees that value.
+ *
+ * Call this function before express-session, and the returned one afterwards.
+ */
+function replaceIdInCookie(request: SessionRequest, response: ServerResponse): (visit: Visit) => void {
+  let restoreId = () => {};
 
-/** Returns the methods that express-session calls. `fail` gets the errors that no callback handles. */
-function storeMethods(visit: Visit, fail: Callback) {
-  const run = (work: () => Promise<unknown>, done?: Callback) => {
-    const result = visit.inTurn(work);
-    result.then((value) => done?.(null, value), done).catch(fail);
+  const inner = response.writeHead;
+  let beforeHead = () => {};
+  response.writeHead = (...args: unknown[]) => {
+    restoreId();
+    if (!response.headersSent) beforeHead();
+    return Reflect.apply(inner, response, args);
   };
 
-  return {
-    get: (id: string, done?: Callback) => run(() => visit.get(id), done),
-    set: (id: string, data: SessionData, done?: Callback) => run(() => visit.set(id, data), done),
-    touch: (id: string, data: SessionData, done?: Callback) => run(() => visit.touch(id, data), done),
-    destroy: (id: string, done?: Callback) => run(() => visit.destroy(id), done),
+  return (visit) => {
+    beforeHead = () => visit.removeCookieAfterLogout(response);
+
+    const outer = response.writeHead;
+    response.writeHead = (...args: unknown[]) => {
+      const { sessionID } = request;
+      restoreId = () => Object.assign(request, { sessionID });
+      request.sessionID = visit.cookieValue();
+      try {
+        return Reflect.apply(outer, response, args);
+      } finally {
+        restoreId();
+      }
+    };
   };
 }
