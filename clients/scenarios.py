@@ -433,6 +433,9 @@ async def calls_fail_at_once_while_all_servers_are_down(site, key):
 
         await door.become("open")
         await client.add(key + state, 1)
+
+        # The server no longer counts as down, so a call waits for it again.
+        door.before_reply = lambda: asyncio.sleep(2)
         assert await client.get(key + state) == 1
 
     await asyncio.gather(outage("dead"), outage("hung"))

@@ -70,10 +70,17 @@ def name(request):
 
 
 def contents(request):
-    """Calls the method of the session that the parameter `call` names, and shows all data."""
+    """Calls the method of the session that the parameter `call` names, and shows all data.
+
+    An update of `new_basket` sets `basket` only if it is missing.
+    """
     if call := request.GET.get("call"):
         getattr(request.session, call)()
-    request.session.update(json.loads(request.GET.get("update", "{}")))
+    for name, value in json.loads(request.GET.get("update", "{}")).items():
+        if name.startswith("new_"):
+            request.session.setdefault(name.removeprefix("new_"), value)
+        else:
+            request.session[name] = value
     request.session.pop(request.GET.get("pop"), None)
     return JsonResponse(dict(request.session))
 
@@ -142,7 +149,8 @@ class SessionTests(SimpleTestCase):
             _, ann = self.change(ann, name="Anne", basket=["apple"])
             with there(), self.assertLogs("chinwag.django"):
                 self.assertEqual([self.visit(ann), self.visit(bob)], [("nobody", ann), ("Bob", bob)])
-                self.assertEqual(self.change(ann, basket=[], totals={"cents": 0})[1], ann)
+                self.assertEqual(self.change(ann, new_basket=[], new_totals={"cents": 0})[1], ann)
+                self.assertTrue(SessionStore(ann).exists(ann.split(":")[0]))
                 with override_settings(SESSION_SAVE_EVERY_REQUEST=True):
                     self.client.cookies["sessionid"] = ann
                     self.assertEqual(self.client.get("/").cookies, {})
@@ -150,21 +158,40 @@ class SessionTests(SimpleTestCase):
         with there():
             self.assertEqual(self.change(ann)[0], {"name": "Anne", "basket": ["apple"]})
 
-    def test_changes_of_a_suspended_session_are_merged(self):
-        with partition():
-            cookies = [self.change("", name="Ann", basket=["apple"])[1] for _ in range(3)]
-            with there(), self.assertLogs("chinwag.django"):
-                _, counted = self.change(cookies[0], visits=1, basket=[])
-                _, renamed = self.change(cookies[1], name="Bob")
-                _, forgotten = self.change(self.change(cookies[2], name="Bob")[1], pop="name")
-                self.assertEqual(self.change(renamed)[0], {"name": "Bob"})
+    def test_assignments_to_a_suspended_session_are_merged(self):
+        cookies = [self.change("", name="Ann", basket=["outdated"])[1] for _ in range(3)]
 
-        merged = [self.change(cookie) for cookie in (counted, renamed, forgotten)]
-        rests = [{"name": "Ann", "visits": 1}, {"name": "Bob"}, {}]
-        self.assertEqual([data for data, _ in merged], [{"basket": ["apple"], **rest} for rest in rests])
+        with partition():
+            cookies = [self.change(cookie, basket=["apple"])[1] for cookie in cookies]
+            with there(), self.assertLogs("chinwag.django"):
+                _, filled = self.change(cookies[0], new_visits=1, new_basket=["plum"])
+                _, filled = self.change(filled, basket=["plum", "pear"])
+                _, renamed = self.change(cookies[1], name="Bob", basket=[])
+                _, forgotten = self.change(self.change(cookies[2], name="Bob")[1], pop="name")
+                self.assertEqual(self.change(renamed)[0], {"name": "Bob", "basket": []})
+
+            # This site has the last save, but not Bob's login, so it must not show Ann.
+            with self.assertLogs("chinwag.django"):
+                self.assertEqual(self.visit(renamed), ("nobody", renamed))
+
+        merged = [self.change(cookie) for cookie in (filled, renamed, forgotten)]
+        ann, bob = {"name": "Ann", "basket": ["apple"], "visits": 1}, {"name": "Bob", "basket": []}
+        self.assertEqual([data for data, _ in merged], [ann, bob, {"basket": ["apple"]}])
+        self.assertEqual([cookie.count(":") for _, cookie in merged], [2] * 3)
 
         self.visit(merged[1][1], name="Robert")
         self.assertEqual(self.visit(renamed)[0], "Robert")
+
+    def test_suspended_session_keeps_the_lifetime_of_its_cookie(self):
+        with partition():
+            cookies = [self.change("", name="Ann", _session_expiry=age)[1] for age in (0, 3_000_000)]
+            with there(), self.assertLogs("chinwag.django"):
+                ages = []
+                for cookie in cookies:
+                    self.change(self.change(cookie, page=1)[1], page=2)
+                    ages.append(self.client.cookies["sessionid"]["max-age"])
+
+        self.assertEqual(ages, ["", 3_000_000])
 
     def test_logout_or_new_login_ends_a_suspended_session(self):
         calls = ["flush", "cycle_key", "clear"]

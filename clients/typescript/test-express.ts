@@ -36,6 +36,7 @@ async function site(url: string, options: Options = {}) {
   const app = express().set("env", "test");
   // cookie-parser passes its secret on in this way.
   Object.assign(app.request, { secret: "of cookie-parser" });
+  app.use(compression({ threshold: 0, filter: (request) => "precompress" in request.query }));
   app.use(sessions(session, new Client(url), { ...OPTIONS, ...options } as typeof OPTIONS));
   app.use(compression({ threshold: 0, filter: (request) => "compress" in request.query }));
 
@@ -46,7 +47,9 @@ async function site(url: string, options: Options = {}) {
     if ("touch" in query) request.session.cookie.maxAge = Number(query.touch);
     if ("name" in query) request.session.name = String(query.name);
     if ("forget" in query) delete request.session.name;
-    if ("buy" in query) request.session.basket = [query.buy].flat().filter(Boolean).map(String);
+    if ("buy" in query) request.session.basket ??= [];
+    if (query.buy) request.session.basket?.push(String(query.buy));
+    if ("empty" in query) request.session.basket = [];
     if ("count" in query) request.session.visits = 1;
     if ("huge" in query) request.session.name = "x".repeat(1_100_000);
     if ("save" in query) request.session.save();
@@ -56,6 +59,8 @@ async function site(url: string, options: Options = {}) {
   app.get("/all", (request, response) => response.json({ ...request.session, cookie: undefined }));
   app.get("/id", (request, response) => response.send(request.sessionID));
   app.get("/stream", (_, response) => Readable.from(["a", "b"]).pipe(response.writeHead(200)));
+  app.get("/large", (_, response) => Readable.from(Array(100).fill("x".repeat(10_000))).pipe(response));
+  app.get("/end-twice", (_, response) => response.send("first").end("second"));
   app.get("/logout", (request, response) => request.session.destroy(() => response.end()));
   app.get("/unset", (request, response) => {
     Object.assign(request, { session: null });
@@ -70,6 +75,7 @@ async function site(url: string, options: Options = {}) {
   });
   app.get("/twice", (request, response) => {
     response.send("first");
+    response.statusCode = 418;
     request.session.name = "Mallory";
     response.status(403).cookie("granted", "yes").send("the second response");
   });
@@ -229,12 +235,22 @@ test("an unset session ends only if the option says so", async () => {
 
 // ---- responses ----
 
-test("a streamed response carries the token", async () => {
-  for (const path of ["stream?name=Ann", "stream?name=Ann&compress"]) {
+test("a streamed response carries the token", LIMIT, async () => {
+  for (const path of ["stream?name=Ann", "stream?name=Ann&compress", "stream?name=Ann&precompress"]) {
     const cookies = {};
 
     assert.deepEqual([await here(cookies, path), await there(cookies)], ["ab", "Ann"]);
   }
+});
+
+test("a large stream continues after the save", LIMIT, async () => {
+  for (const order of ["plain", "compress", "precompress"]) {
+    assert.equal(String(await here({}, `large?name=Ann&${order}`)).length, 1_000_000);
+  }
+});
+
+test("a second end is ignored", async () => {
+  assert.deepEqual([await here({}, "end-twice"), await here({}, "end-twice?name=Ann")], ["first", "first"]);
 });
 
 test("a change during a stream is saved before its end", async () => {
@@ -340,8 +356,12 @@ test("an unreachable save suspends only its login, until the heal", async () => 
   assert.equal(await there(ann, "all"), '{"name":"Anne","basket":["apple"]}');
 });
 
-test("changes of a suspended session are merged after the heal", async () => {
-  const [counted, renamed, forgotten] = [{}, {}, {}];
+test("assignments to a suspended session are merged after the heal", async () => {
+  const [filled, renamed, forgotten] = [
+    await login("Outdated"),
+    await login("Outdated"),
+    await login("Outdated"),
+  ];
 
   await partition(async () => {
     const visit = async (cookies: Cookies, ...paths: string[]) => {
@@ -350,23 +370,50 @@ test("changes of a suspended session are merged after the heal", async () => {
       return there(cookies);
     };
     const visits = [
-      visit(counted, "?count&buy"),
-      visit(renamed, "?name=Bob"),
+      visit(filled, "?count&buy=plum", "?buy=pear"),
+      visit(renamed, "?name=Bob&empty"),
       visit(forgotten, "?name=Bob", "?forget"),
     ];
     assert.deepEqual(await Promise.all(visits), ["nobody", "Bob", "nobody"]);
+
+    // This site has the last save, but not Bob's login, so it must not show Ann.
+    assert.equal(await here(renamed), "nobody");
   });
 
   const stale = { ...renamed };
-  const all = await Promise.all([counted, renamed, forgotten].map((cookies) => here(cookies, "all")));
+  const all = await Promise.all([filled, renamed, forgotten].map((cookies) => here(cookies, "all")));
   const basket = ["apple"];
   assert.deepEqual(
-    all.map(String).map((text) => JSON.parse(text)),
-    [{ name: "Ann", basket, visits: 1 }, { name: "Bob", basket }, { basket }],
+    all.map((text) => JSON.parse(String(text))),
+    [{ name: "Ann", basket, visits: 1 }, { name: "Bob", basket: [] }, { basket }],
   );
 
   await here(renamed, "?name=Robert");
   assert.equal(await here(stale), "Robert");
+});
+
+test("a suspended session keeps the lifetime of its cookie", async () => {
+  const year = 365 * 86_400_000;
+  const ann = {};
+
+  await partition(async () => {
+    await here(ann, `?name=Ann&touch=${year}`);
+    const sent = once(events, "cookie");
+    await there(ann, "?count");
+
+    const [, expires] = /Expires=([^;]+)/.exec((await sent)[0]) ?? [];
+    assert.ok(Date.parse(expires) > Date.now() + year / 2, expires);
+  });
+});
+
+test("a rolling cookie covers its last renewal", async () => {
+  const [rolling, ann] = [await site(urls[0], { rolling: true }), await login()];
+
+  await partition(async () => {
+    await rolling(ann, "?touch=900000");
+
+    assert.deepEqual([await there({ ...ann }), await here(ann)], ["nobody", "Ann"]);
+  });
 });
 
 test("a logout or a new login ends a suspended session", async () => {

@@ -14,18 +14,7 @@ from typing import Any, TypeVar
 
 from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json
 from ._process import process
-from ._servers import (
-    CALLS,
-    CHECK_TIME,
-    PROBES,
-    RETURN_TIME,
-    Failures,
-    Pool,
-    Probe,
-    Server,
-    Watchdog,
-    parse_timeline,
-)
+from ._servers import CALLS, CHECK_TIME, PROBES, Failures, Pool, Probe, Server, Watchdog, parse_timeline
 from ._session import Session, Tokens
 from ._sockets import sockets
 from ._transport import Expired, Limit, Request, Response, Transport, finish
@@ -90,7 +79,7 @@ class Requests:
         timeout = min(timeout, session.timeout)
         end = monotonic() + timeout
         were_down = servers.are_down
-        self._return_by = monotonic() + RETURN_TIME if were_down else math.inf
+        self._return_by = monotonic() + servers.return_time() if were_down else math.inf
 
         first = server = (near or session).current
         failures = Failures(servers)

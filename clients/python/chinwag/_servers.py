@@ -35,9 +35,6 @@ _RESTART_TIME = 5.0
 #: Seconds without any response after which a server gets a ping. It has the same time to answer that.
 _STALL_TIMEOUT = 0.4
 
-#: Seconds for which a call waits for a sign of life, if all servers were down when it began.
-RETURN_TIME = 2 * _STALL_TIMEOUT
-
 #: The timeout, in seconds, for asking a server whether it can serve a session, or for its timeline.
 CHECK_TIME = 2.0
 
@@ -100,6 +97,8 @@ class Server:
         #: Whether all requests have failed without a response, for longer than a restart takes.
         self.is_down = False
         self._unanswered_since = math.inf
+        #: The seconds of the fastest response so far.
+        self.round_trip: float | None = None
         #: While the server lags: a probe that it must answer before new sessions begin here again.
         self._overdue: Probe | None = None
         self._pings: SharedJob[None] = SharedJob()
@@ -124,9 +123,10 @@ class Server:
     def is_lagging(self) -> bool:
         return self._overdue is not None
 
-    def _on_response(self) -> None:
+    def _on_response(self, sent_at: float) -> None:
         with process().mutex:
             self.heard_at, self.is_down = monotonic(), False
+            self.round_trip = min(self.round_trip or math.inf, self.heard_at - sent_at)
             self._failing_since = self._pinged_since = self._unanswered_since = math.inf
 
     def _on_no_response(self, sent_at: float) -> None:
@@ -156,7 +156,7 @@ class Server:
 
         # A proxy's error page does not show that the server behind it is alive.
         if response.status < 500 or "chinwag-service-version" in response.headers:
-            self._on_response()
+            self._on_response(sent_at)
         else:
             self._on_no_response(sent_at)
         return response
@@ -298,6 +298,11 @@ class Servers:
     @property
     def are_down(self) -> bool:
         return all(server.is_down for server in self.all)
+
+    def return_time(self) -> float:
+        """Returns the seconds for which a call waits for a sign of life, if all servers are down."""
+        # A new connection with TLS takes up to four round trips until its first response.
+        return 2 * _STALL_TIMEOUT + 4 * max(server.round_trip or 0 for server in self.all)
 
     def first(self) -> Server:
         """Returns the server at which a new session begins."""

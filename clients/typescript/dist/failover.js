@@ -10,8 +10,12 @@ import { now, sleep } from "./time.js";
 export const RETRY_PAUSE_MS = 100;
 /** The longest pause between two rounds over all servers. */
 const ROUND_PAUSE_MS_MAX = 300;
-/** How long a call waits for a sign of life, if all servers were down when it began. */
+/**
+ * How long a call waits for a sign of life, if all servers were down when it began. It also allows for the
+ * round trips of a new connection with TLS.
+ */
 const RETURN_MS = 2 * STALL_TIMEOUT_MS;
+const RETURN_ROUND_TRIPS = 4;
 /**
  * The maximum number of consecutive tries at one server after broken connections. Pooled connections can be
  * stale, so a broken one does not mean that the server is down.
@@ -50,7 +54,7 @@ class Call {
     #shareMs;
     #failures;
     /** The time at which the call gives up, unless a server has come back by then. */
-    #returnBy;
+    #returnBy = Infinity;
     #mayTakeEffect = false;
     #rounds = 0;
     constructor(session, options) {
@@ -62,7 +66,10 @@ class Call {
         this.#deadline = began + timeoutMs;
         this.#shareMs = Math.max(timeoutMs / servers.length, RETRY_PAUSE_MS);
         this.#failures = new Failures(servers);
-        this.#returnBy = session.cluster.isDown ? now() + RETURN_MS : Infinity;
+        if (session.cluster.isDown) {
+            const roundTripMs = Math.max(...servers.map((one) => one.roundTripMs));
+            this.#returnBy = now() + RETURN_MS + RETURN_ROUND_TRIPS * roundTripMs;
+        }
     }
     async run(request) {
         const { cluster } = this.#session;

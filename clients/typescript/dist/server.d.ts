@@ -36,6 +36,8 @@ export declare class Server {
     get isGone(): boolean;
     /** Whether all requests have failed without a response, for longer than a restart takes. */
     get isDown(): boolean;
+    /** The time of the fastest response so far, or 0 without one. */
+    get roundTripMs(): number;
     get isLagging(): boolean;
     pool(purpose: Purpose): Pool;
     /** Ends the attempts that wait for a connection, so that their calls go to the next server. */

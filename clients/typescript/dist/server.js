@@ -38,6 +38,7 @@ export class Server {
     /** The time since which requests have failed without any response. */
     #unansweredSince = Infinity;
     #isDown = false;
+    #fastestMs = Infinity;
     /** While the server lags: a probe that it must answer before new sessions begin here again. */
     #overdue;
     #pendingPing;
@@ -72,6 +73,10 @@ export class Server {
     get isDown() {
         return this.#isDown;
     }
+    /** The time of the fastest response so far, or 0 without one. */
+    get roundTripMs() {
+        return this.#fastestMs < Infinity ? this.#fastestMs : 0;
+    }
     get isLagging() {
         return this.#overdue !== undefined;
     }
@@ -96,7 +101,7 @@ export class Server {
         }
         // A proxy's error page does not show that the server behind it is alive.
         if (response.status < 500 || "chinwag-service-version" in response.headers)
-            this.#onResponse();
+            this.#onResponse(sentAt);
         else
             this.#onNoResponse(sentAt);
         return response;
@@ -122,8 +127,9 @@ export class Server {
         if (this.#overdue)
             this.#pendingLagCheck ??= this.#checkCatchUp(this.#overdue);
     }
-    #onResponse() {
+    #onResponse(sentAt) {
         this.#heardAt = now();
+        this.#fastestMs = Math.min(this.#fastestMs, this.#heardAt - sentAt);
         this.#isDown = false;
         this.#failingSince = Infinity;
         this.#pingedSince = Infinity;
@@ -167,11 +173,12 @@ export class Server {
         const headers = { "Chinwag-Session": tokens };
         return this.#sendInBackground({ method: "POST", path: "/v1/query", headers, body: query }, timeoutMs);
     }
-    /** Sends a request that must not keep a finished program running. Returns nothing after a failure. */
+    /** Sends a request that should not keep a finished program running. Returns nothing after a failure. */
     async #sendInBackground(request, timeoutMs) {
         const scope = new Scope().closeAfter(timeoutMs);
         const idleCheck = setInterval(() => {
-            if (!this.#isClientBusy())
+            // Only a ping may have the time to find that a distant server is no longer down.
+            if (!this.#isClientBusy() && !this.#isDown)
                 scope.close();
         }, 2 * STALL_TIMEOUT_MS);
         const response = await this.send(request, scope).catch(() => undefined);

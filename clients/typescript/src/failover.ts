@@ -16,8 +16,12 @@ export const RETRY_PAUSE_MS = 100;
 /** The longest pause between two rounds over all servers. */
 const ROUND_PAUSE_MS_MAX = 300;
 
-/** How long a call waits for a sign of life, if all servers were down when it began. */
+/**
+ * How long a call waits for a sign of life, if all servers were down when it began. It also allows for the
+ * round trips of a new connection with TLS.
+ */
 const RETURN_MS = 2 * STALL_TIMEOUT_MS;
+const RETURN_ROUND_TRIPS = 4;
 
 /**
  * The maximum number of consecutive tries at one server after broken connections. Pooled connections can be
@@ -83,7 +87,7 @@ class Call {
   readonly #shareMs: number;
   readonly #failures: Failures;
   /** The time at which the call gives up, unless a server has come back by then. */
-  readonly #returnBy: number;
+  readonly #returnBy: number = Infinity;
   #mayTakeEffect = false;
   #rounds = 0;
 
@@ -97,7 +101,11 @@ class Call {
     this.#deadline = began + timeoutMs;
     this.#shareMs = Math.max(timeoutMs / servers.length, RETRY_PAUSE_MS);
     this.#failures = new Failures(servers);
-    this.#returnBy = session.cluster.isDown ? now() + RETURN_MS : Infinity;
+
+    if (session.cluster.isDown) {
+      const roundTripMs = Math.max(...servers.map((one) => one.roundTripMs));
+      this.#returnBy = now() + RETURN_MS + RETURN_ROUND_TRIPS * roundTripMs;
+    }
   }
 
   async run<T>(request: Request<T>): Promise<T> {

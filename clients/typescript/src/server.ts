@@ -53,6 +53,7 @@ export class Server {
   /** The time since which requests have failed without any response. */
   #unansweredSince = Infinity;
   #isDown = false;
+  #fastestMs = Infinity;
   /** While the server lags: a probe that it must answer before new sessions begin here again. */
   #overdue: Probe | undefined;
   #pendingPing: Promise<void> | undefined;
@@ -94,6 +95,11 @@ export class Server {
     return this.#isDown;
   }
 
+  /** The time of the fastest response so far, or 0 without one. */
+  get roundTripMs(): number {
+    return this.#fastestMs < Infinity ? this.#fastestMs : 0;
+  }
+
   get isLagging(): boolean {
     return this.#overdue !== undefined;
   }
@@ -119,7 +125,7 @@ export class Server {
     }
 
     // A proxy's error page does not show that the server behind it is alive.
-    if (response.status < 500 || "chinwag-service-version" in response.headers) this.#onResponse();
+    if (response.status < 500 || "chinwag-service-version" in response.headers) this.#onResponse(sentAt);
     else this.#onNoResponse(sentAt);
     return response;
   }
@@ -148,8 +154,9 @@ export class Server {
     if (this.#overdue) this.#pendingLagCheck ??= this.#checkCatchUp(this.#overdue);
   }
 
-  #onResponse(): void {
+  #onResponse(sentAt: number): void {
     this.#heardAt = now();
+    this.#fastestMs = Math.min(this.#fastestMs, this.#heardAt - sentAt);
     this.#isDown = false;
     this.#failingSince = Infinity;
     this.#pingedSince = Infinity;
@@ -198,11 +205,12 @@ export class Server {
     return this.#sendInBackground({ method: "POST", path: "/v1/query", headers, body: query }, timeoutMs);
   }
 
-  /** Sends a request that must not keep a finished program running. Returns nothing after a failure. */
+  /** Sends a request that should not keep a finished program running. Returns nothing after a failure. */
   async #sendInBackground(request: HttpRequest, timeoutMs: number): Promise<HttpResponse | undefined> {
     const scope = new Scope().closeAfter(timeoutMs);
     const idleCheck = setInterval(() => {
-      if (!this.#isClientBusy()) scope.close();
+      // Only a ping may have the time to find that a distant server is no longer down.
+      if (!this.#isClientBusy() && !this.#isDown) scope.close();
     }, 2 * STALL_TIMEOUT_MS);
 
     const response = await this.send(request, scope).catch(() => undefined);

@@ -34,8 +34,14 @@ _CLIENT_OPTIONS = ("token", "ca", "timeout")
 #: Django's options for eviction. They have no effect, as with Redis.
 _IGNORED_OPTIONS = ("MAX_ENTRIES", "CULL_FREQUENCY")
 
-#: The names that the backends for Redis have for our options.
-_OTHER_NAMES = {"password": "token", "socket_timeout": "timeout", "ssl_ca_certs": "ca"}
+#: The remedies for the options of the backends for Redis, by their names in lower case.
+_REMEDIES = {
+    "db": "give each cache its own KEY_PREFIX",
+    "ignore_exceptions": "remove it, and catch `chinwag.Error` where a page can do without the cache",
+    "password": "use 'token' in its place",
+    "socket_timeout": "use 'timeout' in its place",
+    "ssl_ca_certs": "use 'ca' in its place",
+}
 
 #: The most entries in one request. Each takes two of the 1,000 keys of a read, or changes of a batch.
 _ENTRIES_MAX = 500
@@ -281,8 +287,7 @@ def _client_for(location: str | list[str], options: dict[str, Any]) -> Client:
     """Returns the client for the `LOCATION` and the `OPTIONS` of a cache."""
     for name in options:
         if name not in _CLIENT_OPTIONS + _IGNORED_OPTIONS:
-            ours = _OTHER_NAMES.get(name.lower(), name.lower())
-            remedy = f"use {ours!r} in its place" if ours in _CLIENT_OPTIONS else "remove it"
+            remedy = _REMEDIES.get(name.lower(), "remove it")
             allowed = "OPTIONS can have 'token', 'ca' and 'timeout'"
             raise ImproperlyConfigured(f"chinwag's cache has no option {name!r}: {remedy}. {allowed}")
 

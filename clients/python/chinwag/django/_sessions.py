@@ -3,7 +3,9 @@
 The token covers the user's last save, so that no site reads an older state of the session.
 
 While no server can get that save, the session is suspended: it looks empty, and what the application stores
-goes into a temporary session, whose name and token join the cookie. The two are merged after the heal.
+goes into a temporary session, whose name and token join the cookie. After the heal, the saved session
+gets the assignments that the application would have made anyway. A value that it has stored after finding
+none, such as a new basket, replaces nothing.
 
 A logout writes a tombstone under a separate key. Deleting the session's data would not be enough, because a
 concurrent save at another site would survive the deletion.
@@ -36,8 +38,8 @@ T = TypeVar("T")
 _DATA, _TEMPORARY, _ENDED = (f"django/sessions/{part}/" for part in ("data", "temporary", "ended"))
 _SALT = "chinwag.django.token"
 
-#: The entry of a temporary session that names its entries which have had a value that is not empty.
-_WRITTEN = "_chinwag_written"
+#: The entry of a temporary session that names the entries which replace saved ones, even if deleted.
+_ASSIGNED = "_chinwag_assigned"
 
 #: The longest life of a session after a save, and the life of a tombstone, in seconds. A site that has not
 #: heard of a logout can keep saving the session. The tombstone outlives these saves, unless that site is cut
@@ -82,6 +84,26 @@ class _Temporary(NamedTuple):
     token: str
 
 
+class _SuspendedData(dict[str, Any]):
+    """The data of a suspended session, which note whether the application has looked for a missing entry."""
+
+    def __init__(self, data: dict[str, Any]) -> None:
+        super().__init__(data)
+        #: The entries that were there at the start, or that the application has looked for.
+        self.known = set(data)
+
+    def __contains__(self, name: Any) -> bool:
+        self.known.add(name)
+        return super().__contains__(name)
+
+    def __missing__(self, name: str) -> Any:
+        self.known.add(name)
+        raise KeyError(name)
+
+    def get(self, name: str, default: Any = None) -> Any:
+        return self[name] if name in self else default
+
+
 class SessionStore(SessionBase):
     """A user's session, in the cluster of the cache `SESSION_CACHE_ALIAS`."""
 
@@ -97,12 +119,15 @@ class SessionStore(SessionBase):
         self._token = ""
         self._temporary: _Temporary | None = None
         self._is_suspended = self._was_cleared = False
-        #: The entry `_WRITTEN` of the temporary session.
-        self._written: dict[str, bool] = {}
+        #: The entry `_ASSIGNED` of the temporary session.
+        self._assigned: dict[str, bool] = {}
+        #: The seconds of the cookie's own lifetime, as text, if the application has set one.
+        self._cookie_age = ""
 
         if session_key and ":" in session_key:
             try:
-                session_key, self._token, *temporary = Signer(salt=_SALT).unsign(session_key).split(":")
+                value, _, self._cookie_age = Signer(salt=_SALT).unsign(session_key).partition("~")
+                session_key, self._token, *temporary = value.split(":")
                 self._temporary = _Temporary(*temporary) if temporary else None
             except BadSignature:
                 session_key = None
@@ -124,12 +149,18 @@ class SessionStore(SessionBase):
 
         saved = self.decode(records.saved.data) if records.saved else {}
         temporary = self.decode(records.temporary.data) if records.temporary else {}
-        self._written = temporary.pop(_WRITTEN, {})
-        if self._temporary and not self._is_suspended:
-            self.modified = True  # The next save removes the temporary session.
-        return temporary | {name: value for name, value in saved.items() if name not in self._written}
+        self._assigned = temporary.pop(_ASSIGNED, {})
+        if self._is_suspended:
+            return _SuspendedData(temporary)
+
+        return temporary | {name: value for name, value in saved.items() if name not in self._assigned}
 
     def exists(self, session_key: str | None) -> bool:
+        """Tells whether a session exists. A suspended one does, or applications would create a new one."""
+        if self._token and session_key == self.session_key:
+            self._get_session()
+            if self._is_suspended:
+                return True
         return self._read(session_key).last is not None
 
     def create(self) -> None:
@@ -143,7 +174,7 @@ class SessionStore(SessionBase):
         data = self._get_session(no_load=must_create)
         if self.session_key is None:
             return self.create()
-        if self._is_suspended and not self._was_cleared:
+        if self._is_suspended and isinstance(data, _SuspendedData):
             return self._save_temporary(data)
 
         self._is_suspended = False
@@ -185,7 +216,7 @@ class SessionStore(SessionBase):
 
     def cycle_key(self) -> None:
         # A slow request must not carry a login that has ended meanwhile over to a new key.
-        if self.keys() and self.session_key and not self._is_blank and not self.exists(self.session_key):
+        if self.keys() and self.session_key and not self._is_blank and not self._read(self.session_key).last:
             self.clear()
         super().cycle_key()
 
@@ -202,9 +233,14 @@ class SessionStore(SessionBase):
         return self._is_suspended and not self._temporary
 
     def _cookie_value(self) -> str:
-        return Signer(salt=_SALT).sign(
-            ":".join([str(self.session_key), self._token, *(self._temporary or ())])
-        )
+        # A browser does not tell the lifetime of a cookie, and that of a suspended session must keep it.
+        if self.get("_session_expiry") is not None:
+            self._cookie_age = "0" if self.get_expire_at_browser_close() else str(self.get_expiry_age())
+        elif not self._is_suspended:
+            self._cookie_age = ""
+
+        value = ":".join([str(self.session_key), self._token, *(self._temporary or ())])
+        return Signer(salt=_SALT).sign(f"{value}~{self._cookie_age}" if self._cookie_age else value)
 
     def _suspend(self) -> _Records:
         """Suspends the session, and returns its temporary session if a server can get that."""
@@ -243,9 +279,9 @@ class SessionStore(SessionBase):
             changes.append({"delete": _TEMPORARY + self._temporary.name})
         self._token, self._temporary = self._apply(changes, self._needed_tokens()), None
 
-    def _save_temporary(self, data: dict[str, Any]) -> None:
-        self._written |= {name: True for name, value in data.items() if not _is_empty(value)}
-        if not self._written:
+    def _save_temporary(self, data: _SuspendedData) -> None:
+        self._assigned |= {name: True for name in data if name not in data.known}
+        if not self._temporary and not self._assigned and _is_empty(data):
             return
 
         name, revision = get_random_string(_KEY_LENGTH, VALID_KEY_CHARS), 0
@@ -255,7 +291,7 @@ class SessionStore(SessionBase):
                 raise UpdateError
             name, revision = self._temporary.name, last.revision + 1
 
-        change = self._change(_TEMPORARY + name, data | {_WRITTEN: self._written}, revision)
+        change = self._change(_TEMPORARY + name, data | {_ASSIGNED: self._assigned}, revision)
         self._temporary = _Temporary(name, self._apply([change], self._needed_tokens()))
 
     def _change(self, key: str, data: dict[str, Any], revision: int) -> Change:
@@ -296,13 +332,26 @@ class SessionMiddleware(middleware.SessionMiddleware):
                 session._session_key = None
 
     def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
-        response = super().process_response(request, response)
         session, name = getattr(request, "session", None), settings.SESSION_COOKIE_NAME
-        if isinstance(session, SessionStore) and name in response.cookies and response.cookies[name].value:
-            if session._is_blank:
-                del response.cookies[name]
-            else:
-                response.cookies[name] = session._cookie_value()
+        if not isinstance(session, SessionStore):
+            return super().process_response(request, response)
+
+        if session.accessed and session._temporary and not session._is_suspended:
+            session.modified = True  # The save stores the merged session, and removes the temporary one.
+
+        response = super().process_response(request, response)
+        cookie = response.cookies.get(name)
+        if cookie is None or not cookie.value:
+            return response
+
+        if session._is_blank:
+            del response.cookies[name]
+            return response
+
+        response.cookies[name] = session._cookie_value()
+        if session._is_suspended and session._cookie_age:
+            # Browsers need no `expires`, and a cookie without either attribute ends with the browser.
+            cookie["max-age"], cookie["expires"] = int(session._cookie_age) or "", ""
         return response
 
 
@@ -315,12 +364,12 @@ def _latest(item: Item | None) -> _Record | None:
 
 
 def _is_empty(value: Any) -> bool:
-    """Tells whether a value is one with which applications fill in a missing entry, as with `setdefault`."""
+    """Tells whether a value holds nothing that is worth a temporary session, as with an empty basket."""
     if isinstance(value, dict):
         return all(map(_is_empty, value.values()))
     if isinstance(value, list | tuple | set):
         return all(map(_is_empty, value))
-    return value in (0, "") and value is not False
+    return not value
 
 
 def _configured_client() -> Client:

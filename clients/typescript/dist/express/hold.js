@@ -4,6 +4,11 @@
 import { ServerResponse } from "node:http";
 /** The headers that belong to one response, and would be wrong on the error page that replaces it. */
 const OWN_HEADERS = /^(cache-control|content-(?!security).*|etag|expires|last-modified|location|set-cookie)$/;
+/**
+ * A held response asks its writer to pause after so many bytes. Fewer would not fill the buffer of a middleware
+ * such as compression, which takes over the event `drain`, and would then never send it.
+ */
+const HELD_BYTES_MAX = 256 << 10;
 /** The connections whose `destroy` is postponed. */
 const keptOpen = new WeakSet();
 /**
@@ -14,7 +19,8 @@ export function holdWhileSaving(request, response, saves, fail) {
     let held;
     let hasBegun = false;
     let hasEnded = false;
-    let owesDrain = false;
+    let mayCommit = true;
+    let heldBytes = 0;
     async function hold() {
         const calls = [];
         const thaw = freezeHead(response);
@@ -32,14 +38,16 @@ export function holdWhileSaving(request, response, saves, fail) {
         }
         for (const call of calls)
             call();
-        if (owesDrain && !response.writableNeedDrain)
+        if (heldBytes >= HELD_BYTES_MAX && !response.writableNeedDrain)
             response.emit("drain");
-        owesDrain = false;
+        heldBytes = 0;
     }
     function onFailure(error) {
         if (!response.headersSent) {
             // Later middleware, such as compression, has seen the end of the response and would ignore another.
             Object.assign(response, methods, { statusCode: 500 });
+            mayCommit = false;
+            hasEnded = false;
             for (const name of response.getHeaderNames?.() ?? []) {
                 if (OWN_HEADERS.test(name))
                     response.removeHeader(name);
@@ -47,27 +55,40 @@ export function holdWhileSaving(request, response, saves, fail) {
         }
         fail(error);
     }
+    /** Throws if the session is no JSON. The error page then must not try again. */
+    function commit() {
+        mayCommit = false;
+        saves.commit();
+        mayCommit = true;
+    }
     function intercept(name) {
-        const original = response[name];
+        const original = Reflect.get(response, name);
         return (...args) => {
-            // Node.js refuses a second head with its usual error.
-            if (held && name === "writeHead")
+            // Node.js refuses a second head with its usual error, and express-session ignores a second end.
+            if (held && name === "writeHead") {
                 return Reflect.apply(ServerResponse.prototype.writeHead, response, args);
-            const mustCommit = !hasBegun || (name === "end" && !hasEnded);
+            }
+            if (hasEnded && name === "end")
+                return response;
+            if (name === "writeHead" && !hasBegun)
+                response.statusCode = args[0];
+            const mustCommit = (!hasBegun || name === "end") && mayCommit;
             hasBegun = true;
-            hasEnded ||= name === "end";
             if (mustCommit) {
-                saves.commit();
+                commit();
                 if (saves.pending.size && !held)
                     hold().catch(onFailure);
             }
+            hasEnded ||= name === "end";
             if (!held)
                 return Reflect.apply(original, response, args);
             held.push(() => Reflect.apply(original, response, args));
             if (hasEnded)
                 Object.defineProperty(response, "writableEnded", { value: true, configurable: true });
-            owesDrain ||= name === "write";
-            return name === "write" ? false : response;
+            if (name !== "write")
+                return response;
+            heldBytes += args[0].length;
+            return heldBytes < HELD_BYTES_MAX;
         };
     }
     const methods = {
@@ -75,6 +96,8 @@ export function holdWhileSaving(request, response, saves, fail) {
         flushHeaders: intercept("flushHeaders"),
         write: intercept("write"),
         end: intercept("end"),
+        // compression adds this method.
+        ...("flush" in response && { flush: intercept("flush") }),
     };
     Object.assign(response, methods);
 }

@@ -3,7 +3,9 @@
 // The cookie carries chinwag's session token of the last save, so that no site reads an older state.
 //
 // While no server can get that save, the session is suspended: it looks empty, and what the application stores
-// goes into a temporary session, whose name and token join the cookie. The two are merged after the heal.
+// goes into a temporary session, whose name and token join the cookie. After the heal, the saved session
+// gets the assignments that the application would have made anyway. A value that it has stored after finding
+// none, such as a new basket, replaces nothing.
 //
 // A logout writes a tombstone under a separate key. Deleting the session's data would not be enough, because
 // a concurrent save at another site would survive the deletion.
@@ -24,6 +26,8 @@ const RENEWAL_GAIN_MIN = 0.01;
 export class StoredSession {
     /** Whether this request has destroyed the session. */
     hasEnded = false;
+    /** While the session is suspended: the properties that the application has looked for in vain. */
+    missed = new Set();
     #client;
     #prefix;
     #dataKey;
@@ -57,6 +61,9 @@ export class StoredSession {
     get exists() {
         return this.#known !== undefined && this.#token !== "" && !this.hasEnded;
     }
+    get isSuspended() {
+        return this.#isSuspended;
+    }
     /** Whether `load` has merged a temporary session, which the next save removes. */
     get mustBeSaved() {
         return this.#temporary !== undefined && !this.#isSuspended;
@@ -72,7 +79,7 @@ export class StoredSession {
         if (!found)
             return undefined;
         if (this.#isSuspended)
-            return found.temporary?.data ?? blank();
+            return found.temporary ? { ...found.temporary.data } : blank();
         return found.temporary ? merge(found.saved?.data ?? {}, found.temporary) : found.saved?.data;
     }
     /** Saves the session, unless it has ended. */
@@ -88,9 +95,10 @@ export class StoredSession {
             next.revision = last.revision + 1;
         }
         if (this.#isSuspended) {
-            const filled = Object.keys(data).filter((name) => name !== "cookie" && !isEmpty(data[name]));
-            next.written = [...new Set([...(this.#known?.written ?? []), ...filled])];
-            if (!next.written.length)
+            const names = Object.keys(data).filter((name) => name !== "cookie");
+            const isAssigned = (name) => !this.missed.has(name) && !Object.hasOwn(this.#known?.data ?? {}, name);
+            next.assigned = [...new Set([...(this.#known?.assigned ?? []), ...names.filter(isAssigned)])];
+            if (!this.#known && !next.assigned.length && names.every((name) => isEmpty(data[name])))
                 return;
             const name = this.#temporary?.name ?? randomBytes(16).toString("hex");
             const token = await this.#write([writeOf(this.#temporaryKey(name), next, ttlMs)]);
@@ -108,8 +116,12 @@ export class StoredSession {
         const ttlMs = lifetimeOf(data);
         return Math.abs(Date.now() + ttlMs - this.#known.deadline) >= RENEWAL_GAIN_MIN * ttlMs;
     }
-    /** Renews the session. This keeps the stored data and revision, so that every concurrent save wins. */
-    async renew(data) {
+    /**
+     * Renews the session. This keeps the stored data and revision, so that every concurrent save wins.
+     * @param isRolling Whether the cookie is renewed too. It must then cover this renewal, or a site that lacks it
+     * would take the session for expired.
+     */
+    async renew(data, isRolling) {
         const key = this.#isSuspended
             ? this.#temporary && this.#temporaryKey(this.#temporary.name)
             : this.#dataKey;
@@ -126,6 +138,8 @@ export class StoredSession {
                 return;
             const renewed = { ...last, deadline, data: { ...last.data, cookie: data.cookie } };
             await client.batch([writeOf(key, renewed, ttlMs)], { context });
+            if (isRolling && !this.#temporary)
+                this.#token = client.session;
         });
     }
     async destroy() {
@@ -203,15 +217,15 @@ function latest(values = []) {
     return winner?.deadline > Date.now() ? winner : undefined;
 }
 /** Returns the saved data with the changes that were made while the session was suspended. */
-function merge(saved, { data, written = [] }) {
-    const kept = Object.entries(saved).filter(([name]) => !written.includes(name));
+function merge(saved, { data, assigned = [] }) {
+    const kept = Object.entries(saved).filter(([name]) => !assigned.includes(name));
     return { ...data, ...Object.fromEntries(kept) };
 }
-/** Tells whether a value is one with which applications fill in a missing property, as in `basket ??= []`. */
+/** Tells whether a value holds nothing that is worth a temporary session, as after `basket ??= []`. */
 function isEmpty(value) {
     if (typeof value === "object" && value !== null)
         return Object.values(value).every(isEmpty);
-    return value === 0 || value === "";
+    return !value;
 }
 function lifetimeOf({ cookie }) {
     const left = cookie?.expires ? new Date(cookie.expires).getTime() - Date.now() : DAY_MS;

@@ -8,6 +8,8 @@ export interface SessionModule {
 export interface Store {
     /** Gives a request a new session with the application's options. express-session adds this method. */
     generate(request: SessionRequest): void;
+    /** Gives a request a session with these data. */
+    createSession(request: SessionRequest, data: SessionData): WebSession;
 }
 export interface Options {
     store?: object;
@@ -33,6 +35,7 @@ export interface WebSession extends SessionData {
     id: string;
     cookie: {
         expires?: Date | null;
+        originalMaxAge?: number | null;
         serialize(name: string, value: string): string;
     };
     touch(): this;

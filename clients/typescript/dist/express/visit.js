@@ -1,6 +1,7 @@
 // Decides when one request saves its session, and what its cookie gets. stored-session.ts reads and writes.
 //
-// The cookie holds `ID.TOKENS` under the signature of express-session.
+// The cookie holds `ID.TOKENS-SECONDS` under the signature of express-session. `-SECONDS` is its own lifetime,
+// if it has one, because a browser does not tell that, and a suspended session must keep it.
 import { StoredSession } from "./stored-session.js";
 /** The sessions as one request sees them. */
 export class Visit {
@@ -15,6 +16,8 @@ export class Visit {
     #destroyed = new Set();
     /** The session that the request's cookie names, if it exists. */
     #received;
+    /** The lifetime of the request's cookie in milliseconds, or null if it ends with the browser. */
+    #maxAge = null;
     /** The session with which the application has begun. */
     #first;
     /**
@@ -29,7 +32,9 @@ export class Visit {
         const reply = (result, done) => {
             result.then((value) => done?.(null, value), done).catch(fail);
         };
+        const createSession = store.createSession.bind(store);
         Object.assign(store, {
+            createSession: (owner, data) => this.#watch(createSession(owner, data)),
             get: (id, done) => reply(this.#first ? this.#get(id) : this.#receive(id), done),
             set: (id, data, done) => reply(this.#set(id, data), done),
             touch: (id, data, done) => reply(this.#touch(id, data), done),
@@ -62,17 +67,20 @@ export class Visit {
         else if (!this.pending.size && stored.needsRenewal(session)) {
             // The response is correct without the renewal, so it is sent before the error is reported.
             const report = (cause) => void setImmediate(this.#fail, storeError(cause));
-            void this.#inTurn(() => stored.renew(session).catch(report));
+            void this.#inTurn(() => stored.renew(session, this.#settings.rolling).catch(report));
         }
     }
     /** Returns the value for the cookie of the response, or nothing if the browser should keep its cookie. */
     cookieValue() {
-        const { sessionID = "" } = this.#request;
+        const { session, sessionID = "" } = this.#request;
         const stored = this.#sessions.get(sessionID);
-        if (!stored?.exists)
+        if (!session || !stored?.exists)
             return undefined;
-        const value = `${sessionID}.${stored.tokens}`;
-        return this.#settings.rolling || value !== this.#received?.value ? value : undefined;
+        const isUnchanged = stored === this.#received?.stored && stored.tokens === this.#received.tokens;
+        if (isUnchanged && !this.#settings.rolling)
+            return undefined;
+        const maxAge = session.cookie.originalMaxAge ?? 0;
+        return `${sessionID}.${stored.tokens}${maxAge > 0 ? `-${Math.ceil(maxAge / 1000)}` : ""}`;
     }
     /** Removes the cookie of a destroyed session, which a site would accept until it hears of the logout. */
     removeCookieAfterLogout(response) {
@@ -88,15 +96,16 @@ export class Visit {
     }
     /** Loads the session that a cookie names. express-session has checked the signature of its value. */
     async #receive(value) {
-        const [, id, tokens] = /^(.*)\.(cw[^.]+)$/s.exec(value) ?? [];
+        const [, id, tokens, seconds] = /^(.*)\.(cw[^.-]+)(?:-(\d+))?$/s.exec(value) ?? [];
         if (!tokens)
             return null;
+        this.#maxAge = seconds ? 1000 * Number(seconds) : null;
         const stored = new StoredSession(this.#settings.client, this.#settings.prefix, id, tokens);
         this.#sessions.set(id, stored);
         this.#request.sessionID = id;
         const data = await this.#get(id);
         if (data)
-            this.#received = { stored, value };
+            this.#received = { stored, tokens };
         return data;
     }
     #get(id) {
@@ -119,7 +128,7 @@ export class Visit {
         return this.#inTurn(() => this.#stored(id).save(copy));
     }
     #touch(id, data) {
-        return this.#inTurn(() => this.#stored(id).renew(data));
+        return this.#inTurn(() => this.#stored(id).renew(data, this.#settings.rolling));
     }
     #destroy(id) {
         this.#destroyed.add(id);
@@ -129,15 +138,28 @@ export class Visit {
                 await this.#stored(id).destroy();
         });
     }
+    /** Makes a suspended session note each missing property that the application looks for. */
+    #watch(session) {
+        const { isSuspended, missed } = this.#stored(session.id);
+        if (!isSuspended)
+            return session;
+        // Only the search for a property that the session lacks reaches its prototype.
+        const prototype = new Proxy(Object.create(Object.getPrototypeOf(session)), {
+            get: (target, name) => missed.add(name) && target[name],
+            has: (target, name) => missed.add(name) && name in target,
+        });
+        return Object.setPrototypeOf(session, prototype);
+    }
     #stored(id) {
         const stored = this.#sessions.get(id) ?? new StoredSession(this.#settings.client, this.#settings.prefix, id);
         this.#sessions.set(id, stored);
         return stored;
     }
-    /** Returns the data of a new session, which has the application's options for the cookie. */
+    /** Returns the data of a new session, with the application's options and the cookie's own lifetime. */
     #blankSession() {
         const standIn = Object.create(this.#request);
         this.#store.generate(standIn);
+        standIn.session.cookie.maxAge = this.#maxAge;
         return JSON.parse(JSON.stringify(standIn.session));
     }
     /** Runs `work` after the earlier calls, because an application need not wait for `save` or `destroy`. */

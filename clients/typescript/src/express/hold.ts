@@ -7,6 +7,12 @@ import { type IncomingMessage, ServerResponse } from "node:http";
 /** The headers that belong to one response, and would be wrong on the error page that replaces it. */
 const OWN_HEADERS = /^(cache-control|content-(?!security).*|etag|expires|last-modified|location|set-cookie)$/;
 
+/**
+ * A held response asks its writer to pause after so many bytes. Fewer would not fill the buffer of a middleware
+ * such as compression, which takes over the event `drain`, and would then never send it.
+ */
+const HELD_BYTES_MAX = 256 << 10;
+
 /** The connections whose `destroy` is postponed. */
 const keptOpen = new WeakSet<object>();
 
@@ -30,7 +36,8 @@ export function holdWhileSaving(
   let held: (() => void)[] | undefined;
   let hasBegun = false;
   let hasEnded = false;
-  let owesDrain = false;
+  let mayCommit = true;
+  let heldBytes = 0;
 
   async function hold() {
     const calls: (() => void)[] = [];
@@ -48,14 +55,16 @@ export function holdWhileSaving(
     }
 
     for (const call of calls) call();
-    if (owesDrain && !response.writableNeedDrain) response.emit("drain");
-    owesDrain = false;
+    if (heldBytes >= HELD_BYTES_MAX && !response.writableNeedDrain) response.emit("drain");
+    heldBytes = 0;
   }
 
   function onFailure(error: unknown) {
     if (!response.headersSent) {
       // Later middleware, such as compression, has seen the end of the response and would ignore another.
       Object.assign(response, methods, { statusCode: 500 });
+      mayCommit = false;
+      hasEnded = false;
       for (const name of response.getHeaderNames?.() ?? []) {
         if (OWN_HEADERS.test(name)) response.removeHeader(name);
       }
@@ -63,27 +72,39 @@ export function holdWhileSaving(
     fail(error);
   }
 
-  function intercept(name: "writeHead" | "flushHeaders" | "write" | "end") {
-    const original = response[name];
+  /** Throws if the session is no JSON. The error page then must not try again. */
+  function commit() {
+    mayCommit = false;
+    saves.commit();
+    mayCommit = true;
+  }
+
+  function intercept(name: "writeHead" | "flushHeaders" | "write" | "flush" | "end") {
+    const original = Reflect.get(response, name);
 
     return (...args: unknown[]) => {
-      // Node.js refuses a second head with its usual error.
-      if (held && name === "writeHead")
+      // Node.js refuses a second head with its usual error, and express-session ignores a second end.
+      if (held && name === "writeHead") {
         return Reflect.apply(ServerResponse.prototype.writeHead, response, args);
+      }
+      if (hasEnded && name === "end") return response;
+      if (name === "writeHead" && !hasBegun) response.statusCode = args[0] as number;
 
-      const mustCommit = !hasBegun || (name === "end" && !hasEnded);
+      const mustCommit = (!hasBegun || name === "end") && mayCommit;
       hasBegun = true;
-      hasEnded ||= name === "end";
       if (mustCommit) {
-        saves.commit();
+        commit();
         if (saves.pending.size && !held) hold().catch(onFailure);
       }
+      hasEnded ||= name === "end";
       if (!held) return Reflect.apply(original, response, args);
 
       held.push(() => Reflect.apply(original, response, args));
       if (hasEnded) Object.defineProperty(response, "writableEnded", { value: true, configurable: true });
-      owesDrain ||= name === "write";
-      return name === "write" ? false : response;
+      if (name !== "write") return response;
+
+      heldBytes += (args[0] as string | Uint8Array).length;
+      return heldBytes < HELD_BYTES_MAX;
     };
   }
 
@@ -92,6 +113,8 @@ export function holdWhileSaving(
     flushHeaders: intercept("flushHeaders"),
     write: intercept("write"),
     end: intercept("end"),
+    // compression adds this method.
+    ...("flush" in response && { flush: intercept("flush") }),
   };
   Object.assign(response, methods);
 }

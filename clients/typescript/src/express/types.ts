@@ -14,6 +14,8 @@ export interface SessionModule {
 export interface Store {
   /** Gives a request a new session with the application's options. express-session adds this method. */
   generate(request: SessionRequest): void;
+  /** Gives a request a session with these data. */
+  createSession(request: SessionRequest, data: SessionData): WebSession;
 }
 
 export interface Options {
@@ -39,6 +41,10 @@ export interface SessionData {
 
 export interface WebSession extends SessionData {
   id: string;
-  cookie: { expires?: Date | null; serialize(name: string, value: string): string };
+  cookie: {
+    expires?: Date | null;
+    originalMaxAge?: number | null;
+    serialize(name: string, value: string): string;
+  };
   touch(): this;
 }

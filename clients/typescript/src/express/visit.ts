@@ -1,6 +1,7 @@
 // Decides when one request saves its session, and what its cookie gets. stored-session.ts reads and writes.
 //
-// The cookie holds `ID.TOKENS` under the signature of express-session.
+// The cookie holds `ID.TOKENS-SECONDS` under the signature of express-session. `-SECONDS` is its own lifetime,
+// if it has one, because a browser does not tell that, and a suspended session must keep it.
 
 import type { ServerResponse } from "node:http";
 import type { Client } from "../client.js";
@@ -31,7 +32,9 @@ export class Visit implements Saves {
   readonly #contents = new Map<string, string>();
   readonly #destroyed = new Set<string>();
   /** The session that the request's cookie names, if it exists. */
-  #received: { stored: StoredSession; value: string } | undefined;
+  #received: { stored: StoredSession; tokens: string } | undefined;
+  /** The lifetime of the request's cookie in milliseconds, or null if it ends with the browser. */
+  #maxAge: number | null = null;
   /** The session with which the application has begun. */
   #first: WebSession | undefined;
 
@@ -48,7 +51,9 @@ export class Visit implements Saves {
     const reply = (result: Promise<unknown>, done?: Callback) => {
       result.then((value) => done?.(null, value), done).catch(fail);
     };
+    const createSession = store.createSession.bind(store);
     Object.assign(store, {
+      createSession: (owner: SessionRequest, data: SessionData) => this.#watch(createSession(owner, data)),
       get: (id: string, done?: Callback) => reply(this.#first ? this.#get(id) : this.#receive(id), done),
       set: (id: string, data: SessionData, done?: Callback) => reply(this.#set(id, data), done),
       touch: (id: string, data: SessionData, done?: Callback) => reply(this.#touch(id, data), done),
@@ -82,18 +87,21 @@ export class Visit implements Saves {
     } else if (!this.pending.size && stored.needsRenewal(session)) {
       // The response is correct without the renewal, so it is sent before the error is reported.
       const report = (cause: unknown) => void setImmediate(this.#fail, storeError(cause));
-      void this.#inTurn(() => stored.renew(session).catch(report));
+      void this.#inTurn(() => stored.renew(session, this.#settings.rolling).catch(report));
     }
   }
 
   /** Returns the value for the cookie of the response, or nothing if the browser should keep its cookie. */
   cookieValue(): string | undefined {
-    const { sessionID = "" } = this.#request;
+    const { session, sessionID = "" } = this.#request;
     const stored = this.#sessions.get(sessionID);
-    if (!stored?.exists) return undefined;
+    if (!session || !stored?.exists) return undefined;
 
-    const value = `${sessionID}.${stored.tokens}`;
-    return this.#settings.rolling || value !== this.#received?.value ? value : undefined;
+    const isUnchanged = stored === this.#received?.stored && stored.tokens === this.#received.tokens;
+    if (isUnchanged && !this.#settings.rolling) return undefined;
+
+    const maxAge = session.cookie.originalMaxAge ?? 0;
+    return `${sessionID}.${stored.tokens}${maxAge > 0 ? `-${Math.ceil(maxAge / 1000)}` : ""}`;
   }
 
   /** Removes the cookie of a destroyed session, which a site would accept until it hears of the logout. */
@@ -111,15 +119,16 @@ export class Visit implements Saves {
 
   /** Loads the session that a cookie names. express-session has checked the signature of its value. */
   async #receive(value: string): Promise<SessionData | null> {
-    const [, id, tokens] = /^(.*)\.(cw[^.]+)$/s.exec(value) ?? [];
+    const [, id, tokens, seconds] = /^(.*)\.(cw[^.-]+)(?:-(\d+))?$/s.exec(value) ?? [];
     if (!tokens) return null;
+    this.#maxAge = seconds ? 1000 * Number(seconds) : null;
 
     const stored = new StoredSession(this.#settings.client, this.#settings.prefix, id, tokens);
     this.#sessions.set(id, stored);
     this.#request.sessionID = id;
 
     const data = await this.#get(id);
-    if (data) this.#received = { stored, value };
+    if (data) this.#received = { stored, tokens };
     return data;
   }
 
@@ -144,7 +153,7 @@ export class Visit implements Saves {
   }
 
   #touch(id: string, data: SessionData): Promise<void> {
-    return this.#inTurn(() => this.#stored(id).renew(data));
+    return this.#inTurn(() => this.#stored(id).renew(data, this.#settings.rolling));
   }
 
   #destroy(id: string): Promise<void> {
@@ -156,6 +165,19 @@ export class Visit implements Saves {
     });
   }
 
+  /** Makes a suspended session note each missing property that the application looks for. */
+  #watch(session: WebSession): WebSession {
+    const { isSuspended, missed } = this.#stored(session.id);
+    if (!isSuspended) return session;
+
+    // Only the search for a property that the session lacks reaches its prototype.
+    const prototype = new Proxy(Object.create(Object.getPrototypeOf(session)), {
+      get: (target, name) => missed.add(name) && target[name],
+      has: (target, name) => missed.add(name) && name in target,
+    });
+    return Object.setPrototypeOf(session, prototype);
+  }
+
   #stored(id: string): StoredSession {
     const stored =
       this.#sessions.get(id) ?? new StoredSession(this.#settings.client, this.#settings.prefix, id);
@@ -163,10 +185,11 @@ export class Visit implements Saves {
     return stored;
   }
 
-  /** Returns the data of a new session, which has the application's options for the cookie. */
+  /** Returns the data of a new session, with the application's options and the cookie's own lifetime. */
   #blankSession(): SessionData {
     const standIn = Object.create(this.#request);
     this.#store.generate(standIn);
+    standIn.session.cookie.maxAge = this.#maxAge;
     return JSON.parse(JSON.stringify(standIn.session));
   }
 
