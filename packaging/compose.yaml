@@ -25,7 +25,8 @@ x-replica: &replica
     test: ["CMD", "/usr/libexec/chinwag/healthy.sh"]
     interval: 5s
     timeout: 3s
-    start_period: 1m
+    # A member is healthy only once it has caught up, which can take long.
+    start_period: 1h
 
 services:
   paris:

@@ -191,6 +191,8 @@ metadata:
   name: chinwag-read
 spec:
   selector: { app: chinwag-read }
+  # A pod that is cut off cannot serve a session that has read newer data at another one.
+  sessionAffinity: ClientIP
   ports:
     - { name: api, port: 8080, protocol: TCP }
 ---

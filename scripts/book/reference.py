@@ -165,14 +165,14 @@ def metrics(text):
     rows = []
     for name, meaning, kind in sorted(re.findall(r"^# HELP (\S+) (.*?)\.?\n# TYPE \S+ (\S+)", text, re.M)):
         labels = ",".join(re.findall(r'(\w+)="[^"]*"', sample_of(name, text)[2] or ""))
-        name = name.removeprefix("chinwag_") + ("_total" if kind == "counter" else "")
+        name = name.removeprefix("chinwag_")
         rows.append((f"`{name}{{{labels}}}`" if labels else f"`{name}`", kind, meaning))
     yield "# Metrics"
     yield paragraph("Use this page when you build a dashboard or investigate an alert. For example, if you suspect a "
                     "partition, `chinwag_peer_silent_seconds` shows how long each peer has been silent. "
                     "[Monitoring](monitoring.md#alerts) recommends the alerts to begin with.")
-    yield paragraph("A replica serves these metrics at `/metrics`, in the OpenMetrics format. A gateway serves only those "
-                    "of the HTTP API and `build_info`. Each name has the prefix `chinwag_`, which the table omits.")
+    yield paragraph("A replica serves these metrics at `/metrics`, in the text format of Prometheus. A gateway serves "
+                    "only those of the HTTP API and `build_info`. Each name has the prefix `chinwag_`, which the table omits.")
     yield table(("Metric", "Type", "Meaning"), rows)
 
 

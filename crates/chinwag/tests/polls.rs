@@ -35,7 +35,7 @@ fn poll(client: usize, version: u32) -> Vec<u8> {
         types,
         ts: MEMBERSHIP.zero(),
         answer: Some(0),
-        proof: 0,
+        proof: Default::default(),
         query: Vec::new(),
         last_key: None,
     };

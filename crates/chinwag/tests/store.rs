@@ -131,7 +131,7 @@ fn value_that_expired_during_a_stop_is_not_served() {
         (0..replicas).for_each(|replica| cluster.crash(replica));
         cluster.advance(SECOND * 6);
 
-        cluster.restart(0);
+        (0..replicas).for_each(|replica| cluster.restart(replica));
 
         assert_eq!(
             client.query(StoreQuery::Keys(Page::default())).unwrap(),

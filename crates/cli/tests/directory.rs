@@ -220,6 +220,29 @@ fn real_full_disk_refuses_updates_until_space_returns() {
 }
 
 #[test]
+fn space_that_is_left_reaches_zero_when_updates_are_refused() {
+    let Some(mounted) = Mounted::new("size=16m") else {
+        return eprintln!("not tried: only root may mount");
+    };
+    let mut host = open(&mounted.0.path().join("rm0"), true);
+    let mut measure = |seconds| {
+        host.handle(Duration::from_secs(seconds), Input::Tick).unwrap();
+        host.status().free_space.unwrap()
+    };
+    let fill = |bytes| fs::write(mounted.0.path().join("filler"), vec![1; bytes as usize]).unwrap();
+
+    let empty = measure(1);
+    fill(empty.left_bytes() - empty.needed_bytes / 8);
+    let low = measure(2);
+    fill(empty.left_bytes());
+    let full = measure(3);
+
+    assert!(!empty.is_low() && low.is_low() && low.left_bytes() > 0 && full.left_bytes() == 0);
+    let refused = add(&mut host, Duration::from_secs(3), 1);
+    assert!(matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. }), "{refused:?}");
+}
+
+#[test]
 fn directory_can_be_reopened_while_child_processes_start() {
     let directory = tempfile::tempdir().unwrap();
     let start = || Command::new("true").status().unwrap();

@@ -203,6 +203,19 @@ fn backup_waits_for_the_updates_of_all_members() {
 }
 
 #[test]
+fn backup_without_a_quorum_is_kept_but_fails() {
+    let mut cluster = Cluster::start::<Counter>(2, 0);
+    text(&cluster.call(&["update", "--replica", "0", "add", "1"]));
+    cluster.kill(1);
+
+    let file = cluster.file("backup");
+    let (code, reason) = failure(&cluster.call(&["backup", file.to_str().unwrap()]));
+
+    assert!(code == Some(1) && reason.contains("no quorum of the members"), "{reason}");
+    assert!(file.exists());
+}
+
+#[test]
 fn doctor_compares_the_config_file_with_the_members() {
     let cluster = Cluster::start::<Counter>(2, 0);
     let alias = cluster.config.replicas[0].replace(':', ":0");

@@ -3,7 +3,7 @@
 
 use crate::common::{
     hosts::{self, address},
-    openmetrics,
+    metrics_text,
 };
 use chinwag_node::{
     config::Config,
@@ -110,7 +110,7 @@ impl Bench {
 
     fn figures(&mut self) -> BTreeMap<String, f64> {
         self.pass(SAMPLE_INTERVAL);
-        openmetrics::read(&self.metrics.text())
+        metrics_text::read(&self.metrics.text())
     }
 
     /// Returns the metrics with this prefix that the action changes.
@@ -287,6 +287,7 @@ fn replica_reports_whether_it_is_ready_or_hangs() {
             moved: Vec::new(),
             overdue: Vec::new(),
             replica_ts: MEMBERSHIP.zero(),
+            value_ts: MEMBERSHIP.zero(),
             digests: Vec::new(),
             promises: Default::default(),
         });
@@ -345,9 +346,9 @@ fn pages_support_common_http_1_clients() {
     let at = pages();
     let metrics = ask(at, b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n");
     let (head, body) = metrics.split_once("\r\n\r\n").unwrap();
-    assert!(head.starts_with("HTTP/1.1 200 OK") && head.contains("openmetrics-text"), "{head}");
+    assert!(head.starts_with("HTTP/1.1 200 OK") && head.contains("version=0.0.4"), "{head}");
     assert!(head.contains(&format!("Content-Length: {}", body.len())), "{head}");
-    openmetrics::read(body);
+    metrics_text::read(body);
     assert_eq!(ask(at, b"HEAD /metrics HTTP/1.1\r\nHost: x\r\n\r\n"), format!("{head}\r\n\r\n"));
 
     let many = [b"GET / HTTP/1.1\r\n".to_vec(), b"a: b\r\n".repeat(HEADERS_MAX + 1)].concat();
@@ -451,7 +452,7 @@ fn dropped_datagrams_are_counted_by_reason() {
     while transport.dropped() < 3 && Instant::now() < end {
         assert!(transport.receive(SECOND / 10).unwrap().is_none());
     }
-    let figures = openmetrics::read(&metrics.text());
+    let figures = metrics_text::read(&metrics.text());
     let expected = [("chinwag_dropped_total{reason=\"invalid_datagram\"}".to_string(), 3.0)];
     let dropped = figures.into_iter().filter(|(name, _)| name.contains("dropped_total"));
     assert_eq!(dropped.collect::<Vec<_>>(), expected);

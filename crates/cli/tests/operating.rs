@@ -1,7 +1,7 @@
 //! Tests real processes from an operator's point of view: logs, monitoring pages, signals and closed pipes.
 
 use crate::common::{
-    openmetrics,
+    metrics_text,
     processes::{Cluster, Process, TIMEOUT, chinwag, program, wait_until},
 };
 use chinwag_cli::Syntax;
@@ -109,7 +109,7 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     let secret = site.cluster.call(&["update", "--replica", "0", "put", "plugh", "xyzzy"]);
     assert!(secret.status.success(), "{secret:?}");
     let (_, text) = site.page(0, "/metrics").unwrap();
-    assert_eq!(openmetrics::read(&text)["chinwag_updates_total"], 1.0);
+    assert_eq!(metrics_text::read(&text)["chinwag_updates_total"], 1.0);
 
     let load = thread::spawn(move || {
         let put = Store::parse_update(&["put", "k", "v"]).unwrap();
@@ -117,7 +117,7 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
     });
     wait_until("load", || {
         let (_, text) = site.page(0, "/metrics").unwrap();
-        openmetrics::read(&text)["chinwag_updates_total"] > 50.0
+        metrics_text::read(&text)["chinwag_updates_total"] > 50.0
     });
     let signalled = Instant::now();
     let code = site.cluster.terminate(0).code();
@@ -188,7 +188,7 @@ fn replica_reports_an_unreachable_peer_and_stays_ready() {
         text.contains("no contact with rm2 for ")
     });
     let (_, text) = site.page(0, "/metrics").unwrap();
-    let figures = openmetrics::read(&text);
+    let figures = metrics_text::read(&text);
     assert!(figures["chinwag_peer_silent_seconds{peer=\"rm2\"}"] >= 5.0, "{text}");
     assert_eq!(figures["chinwag_peer_silent_seconds{peer=\"rm1\"}"], 0.0);
     wait_until("rm0 logs it, after it has changed its pages", || {

@@ -110,6 +110,9 @@ fn key_of_a_member_changes_no_cluster_and_ends_with_its_removal() {
     let own = [0, 1, 2, 3].map(|id| cluster.file(&format!("ring.{id}")).display().to_string());
     text(&keys(&cluster, &["keygen"], &["--members", "0,1,2"]));
     text(&keys(&cluster, &["keys", "issue"], &["3", &own[3], "--role", "read-replica"]));
+    // In a rotation, the key is issued again, and keeps its role.
+    let again = text(&keys(&cluster, &["keys", "issue"], &["3", &own[3]]));
+    assert!(again.starts_with("read-replica"), "{again}");
     cluster.configure(|_| {});
     cluster.create::<Counter>();
     let start = |cluster: &mut Cluster, id: u16| {

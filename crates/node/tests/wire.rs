@@ -478,7 +478,7 @@ fn outline_of_a_client_fits_the_longest_poll() {
             types: ServiceTypes { version: u32::MAX, fingerprint: u32::MAX },
             ts: Timestamp::from_iter([COUNT_MAX; 16]).with(ReplicaId::SEQUENCER, COUNT_MAX),
             answer: Some(u64::MAX),
-            proof: u128::MAX,
+            proof: chinwag_node::wire::CursorProof { digest: u128::MAX, ..Default::default() },
             query: vec![0; query_bytes],
         };
         round_trip(Sender::FrontEnd(client), &Packet::Poll(poll)).err()
@@ -553,7 +553,7 @@ fn request_packets(id: RequestId, ts: &Timestamp) -> Vec<(Sender, Packet)> {
         types,
         ts: ts.clone(),
         answer: None,
-        proof: 0,
+        proof: Default::default(),
         query: Vec::new(),
         last_key: None,
     };

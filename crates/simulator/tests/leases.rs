@@ -82,18 +82,45 @@ fn nothing_expires_early_between_two_clocks_that_differ() {
     }
 }
 
-#[test]
-fn starting_member_compares_its_clock_before_it_deletes() {
+/// Restarts a member with a clock that is an hour ahead, and without a network for so long.
+fn boot_with_a_wrong_clock(isolated_ms: u64) -> World {
     let mut world = cluster();
-    assert_eq!(world.update(0, write(PRESENCE, "here", Some(50_000))), Some(true));
+    assert_eq!(world.update(0, write(PRESENCE, "here", Some(500_000))), Some(true));
     world.pass(1_000);
 
     world.fault(Kind::Crash, 0, 0, 1_000);
-    world.fault(Kind::Isolate, 0, 0, 1_500);
+    world.fault(Kind::Isolate, 0, 0, 1_000 + isolated_ms);
     world.0.cluster.nodes[0].clock_error_ms = 3_600_000;
-    world.pass(10_000);
+    world
+}
+
+#[test]
+fn starting_member_compares_its_clock_before_it_deletes() {
+    let mut world = boot_with_a_wrong_clock(60_000);
+
+    world.pass(100_000);
 
     assert_eq!(world.texts(PRESENCE), [["here"]; 3]);
+}
+
+#[test]
+fn starting_member_remembers_the_clocks_of_lost_peers() {
+    let mut world = boot_with_a_wrong_clock(0);
+    world.pass(3_000);
+
+    world.fault(Kind::Isolate, 0, 0, 20_000);
+    world.pass(30_000);
+
+    assert_eq!(world.texts(PRESENCE), [["here"]; 3]);
+}
+
+#[test]
+fn member_that_stays_alone_deletes_by_its_own_clock() {
+    let mut world = boot_with_a_wrong_clock(200_000);
+
+    world.pass(100_000);
+
+    assert_eq!(world.texts(PRESENCE), [vec![], vec!["here"], vec!["here"]]);
 }
 
 /// An expiry is an update. If a stopping member created one, it might fail to hand it over, and sessions

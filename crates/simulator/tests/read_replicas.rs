@@ -129,7 +129,7 @@ fn read_replica_needs_one_snapshot_and_then_only_records() {
 
     assert_eq!((site.value(READ_REPLICA), site.snapshots()), (150, 1));
     let status = site.cluster.host(READ_REPLICA).status();
-    assert_eq!((status.log, status.recovering), (0, false));
+    assert_eq!((status.log, status.recovering, status.catching_up), (0, false, false));
 }
 
 /// An update that is sent to a read replica has no effect anywhere (statement 47 of `docs/protocol.md`).

@@ -7,7 +7,7 @@ use chinwag_node::{
     client::{Operation, Session},
     protocol::ErasedOp,
     transport::{Clock, Transport},
-    wire::LinkError,
+    wire::{LinkError, Readiness},
 };
 use chinwag_proto::{
     causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp, Update},
@@ -47,6 +47,79 @@ fn backlog_crosses_a_slow_link_once() {
     assert!(sent[0] + sent[1] <= backlog * 3 / 2, "{sent:?} for {backlog} bytes");
     assert!(sent[0].min(sent[1]) < backlog / 50, "both peers have sent records: {sent:?}");
     assert!(took <= Duration::from_millis(backlog / SLOW) * 3 / 2, "{took:?}");
+}
+
+#[test]
+fn returning_member_is_ready_once_it_has_its_backlog() {
+    let cluster = SharedCluster::connected(SLOW, 100);
+    cluster.isolate(&[2]);
+    write(&cluster, 0, 0..250);
+    cluster.pass(8 * SECOND);
+
+    cluster.isolate(&[]);
+    cluster.restart(2);
+    // Steady writes keep the member behind its peers, so it must not wait for these.
+    let mut written = 250;
+    while cluster.host(2).status().readiness() != Readiness::Ready {
+        assert!(written < 350, "it stays unready");
+        write(&cluster, 0, written..written + 1);
+        written += 1;
+        cluster.pass(100 * MS);
+    }
+
+    assert!(texts(&cluster, 2) >= 250);
+}
+
+#[test]
+fn member_that_starts_alone_is_ready_until_it_meets_a_backlog() {
+    let cluster = SharedCluster::connected(SLOW, 100);
+    let readiness = |replica| cluster.host(replica).status().readiness();
+    cluster.isolate(&[2]);
+    write(&cluster, 0, 0..250);
+    cluster.restart(2);
+    cluster.pass(8 * SECOND);
+    assert_eq!(readiness(2), Readiness::Ready);
+
+    cluster.isolate(&[]);
+    wait_until(&cluster, || readiness(2) == Readiness::CatchingUp);
+    wait_until(&cluster, || readiness(2) == Readiness::Ready);
+
+    assert_eq!(texts(&cluster, 2), 250);
+}
+
+#[test]
+fn only_a_long_cut_makes_a_member_ready_before_it_has_its_backlog() {
+    let cluster = SharedCluster::connected(SLOW, 100);
+    let readiness = || cluster.host(2).status().readiness();
+    cluster.isolate(&[2]);
+    write(&cluster, 0, 0..250);
+    cluster.pass(8 * SECOND);
+    cluster.isolate(&[]);
+    cluster.restart(2);
+    wait_until(&cluster, || texts(&cluster, 2) > 50);
+
+    cluster.isolate(&[2]);
+    cluster.pass(10 * SECOND);
+    assert_eq!(readiness(), Readiness::CatchingUp);
+
+    wait_until(&cluster, || readiness() == Readiness::Ready);
+}
+
+/// Otherwise a site that returns with a backlog would take all others out of service.
+#[test]
+fn member_that_has_caught_up_stays_ready() {
+    let cluster = SharedCluster::connected(SLOW, 100);
+    cluster.isolate(&[2]);
+    write(&cluster, 2, 0..250);
+    cluster.restart(0);
+    cluster.pass(8 * SECOND);
+
+    cluster.isolate(&[]);
+
+    wait_until(&cluster, || {
+        assert_eq!(cluster.host(0).status().readiness(), Readiness::Ready);
+        texts(&cluster, 0) == 250
+    });
 }
 
 #[test]

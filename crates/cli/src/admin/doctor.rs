@@ -285,13 +285,7 @@ impl Probe<'_> {
         let Some(status) = &self.status else { return vec![self.explain_no_answer(all, wait)] };
 
         let mut found = Vec::new();
-        if status.full || status.was_full {
-            let since = if status.full { "is full" } else { "was full within the last minute" };
-            found.push(format!(
-                "its disk {since}, and it refuses updates while there is no space. Free some space; a \
-                 restart is not necessary"
-            ));
-        }
+        found.extend(lack_of_space(status));
         if let Some(ms) = status.slow_sync_ms {
             found.push(format!("its disk is slow: syncs take {ms} ms. {SLOW_DISK_REMEDY}"));
         }
@@ -300,6 +294,9 @@ impl Probe<'_> {
         }
         if status.cannot_acknowledge {
             found.push(Readiness::ReadOnly.to_string());
+        }
+        if status.catching_up {
+            found.push(Readiness::CatchingUp.to_string());
         }
         if status.has_wrong_clock {
             found.push(format!(
@@ -414,10 +411,32 @@ impl Probe<'_> {
         };
         format!(
             "does not answer at {name} within {wait:?}{since}. Check that `chinwag serve` runs there, that \
-             this command uses the right key ring, and that no firewall drops UDP in between. A replica \
-             behind a NAT answers only at its own site. {remedy}"
+             this command uses the right key ring, and that no firewall or tunnel in between drops UDP \
+             packets of up to 1,280 bytes. A replica behind a NAT answers only at its own site. {remedy}"
         )
     }
+}
+
+/// Describes a disk that is full, or nearly so.
+fn lack_of_space(status: &Status) -> Option<String> {
+    let state = if status.full {
+        "is full"
+    } else if status.was_full {
+        "was full within the last minute"
+    } else if status.free_space?.is_low() {
+        "has little space left"
+    } else {
+        return None;
+    };
+
+    // A quota or a limit of the file system can stop updates although there is space.
+    Some(match status.free_space.filter(|space| space.is_low()) {
+        Some(space) => format!("its disk {state}: {space}"),
+        None => format!(
+            "its disk {state}, and it refuses updates while there is no space. Free some space; a restart is \
+             not necessary"
+        ),
+    })
 }
 
 /// Finds the keys that are revoked in the operator's key ring, but not in the cluster.

@@ -100,9 +100,9 @@ enum KeysCommand {
         name: String,
         /// The file to write.
         file: PathBuf,
-        /// The permissions of the key's holder.
-        #[arg(long, default_value = "client")]
-        role: Role,
+        /// The permissions of the key's holder. The default is the role that the name has, or else `client`.
+        #[arg(long)]
+        role: Option<Role>,
     },
     /// Revoke a key in the running cluster. To revoke the key of a member, remove that member instead.
     Revoke {
@@ -194,10 +194,12 @@ pub fn run(args: &KeysArgs) -> Result<(), CliError> {
         }
         KeysCommand::Issue { name, file, role, .. } => {
             check_replaceable(file)?;
+            let known = ring.named_keys().iter().find(|key| key.name == *name && !key.revoked);
             let role = match role {
-                Role::Client => KeyRole::Client,
-                Role::ReadReplica => KeyRole::ReadReplica,
-                Role::Member => KeyRole::Member,
+                Some(Role::Client) => KeyRole::Client,
+                Some(Role::ReadReplica) => KeyRole::ReadReplica,
+                Some(Role::Member) => KeyRole::Member,
+                None => known.map_or(KeyRole::Client, |key| key.role),
             };
             let own = ring.issue(name, role).map_err(problem)?;
 

@@ -154,6 +154,7 @@ fn summary(status: &Status) -> String {
     let flags = [
         (status.leads, " LEADER"),
         (status.recovering, " RECOVERING"),
+        (status.catching_up && !status.recovering, " CATCHING UP"),
         (status.full, " DISK FULL"),
         (status.slow_sync_ms.is_some(), " SLOW DISK"),
         (status.divergence.is_some(), " VALUES DIFFER (see `chinwag doctor`)"),

@@ -39,7 +39,8 @@ use std::{
 /// Explains what a backup contains, for `backup --help`.
 pub const ABOUT: &str =
     "The backup has everything that any client had seen at that replica. The replica keeps serving.
-If it lacks an update that a majority is known to have confirmed, the file is kept, but the exit code is 1.
+If it lacks an update that a majority is known to have confirmed, or if no majority answers, the file is
+kept, but the exit code is 1.
 `chinwag verify FILE` checks a backup, and `chinwag restore FILE` starts a new cluster from it.";
 
 /// How to create a cluster, for `init --help`.
@@ -177,6 +178,13 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
             "{file}: written, but incomplete: a majority had confirmed the updates {:?}, and {at} has only \
              {:?}. Take another backup without --replica, and see `chinwag doctor` if that fails too",
             target.confirmed, header.holds
+        )));
+    }
+    if !target.is_from_quorum {
+        return Err(CliError::failed(format!(
+            "{file}: written, but possibly out of date: no quorum of the members has answered, so they may \
+             have confirmed updates that {at} lacks. Run `chinwag doctor` with the same key, and take \
+             another backup"
         )));
     }
     Ok(())

@@ -140,10 +140,11 @@ fn wire_bytes() -> String {
         text += &line(&name, &bytes);
     }
 
-    let claim = Claim::new(Some(ClusterSecret::new([1; 24])), &proposal().records[0].ts)
+    let claim = Claim::new(&proposal().records[0].ts)
         .in_timeline(Timeline { start: 2, random: 3 })
         .in_period(4)
-        .with_time(TokenTime { ms: 5, is_for_update: true });
+        .with_time(TokenTime { ms: 5, is_for_update: true })
+        .signed(Some(ClusterSecret::new([1; 24])));
     let token = SessionToken::from_claims(codec().cluster, &[claim]);
     text += &format!("token: {token}\n");
 

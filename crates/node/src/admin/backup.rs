@@ -19,6 +19,8 @@ pub struct BackupTarget {
     pub reported: Timestamp,
     /// The updates that a majority of the members is known to have confirmed.
     pub confirmed: Timestamp,
+    /// Whether a quorum of the members has answered. If not, the others may have confirmed further updates.
+    pub is_from_quorum: bool,
 }
 
 /// The member that provides a backup.
@@ -49,7 +51,8 @@ impl BackupTarget {
             confirmed.set(origin, counts.get(counts.len() / 2).copied().unwrap_or(0));
         }
 
-        Self { reported, confirmed }
+        let answers = members(statuses).filter(|(_, status)| status.is_some()).count();
+        Self { reported, confirmed, is_from_quorum: 2 * answers > members(statuses).count() }
     }
 
     /// Returns the best member for the backup, or `None` if no member is reachable and ready. `statuses` may
@@ -141,6 +144,16 @@ mod tests {
         let chosen = source([connected, damaged, isolated]);
 
         assert_eq!(chosen, BackupSource { id: ReplicaId(0), awaits_gossip: false });
+    }
+
+    #[test]
+    fn target_needs_answers_of_a_majority() {
+        let is_from_quorum = |answers: usize| {
+            let statuses = cluster([0, 1, 2].map(|id| (id < answers).then(|| with_counts([0; 3]))));
+            BackupTarget::new(&statuses).is_from_quorum
+        };
+
+        assert_eq!([1, 2].map(is_from_quorum), [false, true]);
     }
 
     #[test]

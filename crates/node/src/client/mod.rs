@@ -673,7 +673,7 @@ impl Session {
             types,
             ts: self.seen().clone(),
             answer: None,
-            proof: 0,
+            proof: Default::default(),
             query,
             last_key: None,
         };

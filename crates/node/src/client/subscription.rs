@@ -110,7 +110,13 @@ impl Subscription {
     pub fn on_session_lost(&mut self, zero: &Timestamp) {
         if let Some(PollState { poll, .. }) = self.state.take_if(|state| state.resumed.is_none()) {
             self.start(
-                Poll { ts: zero.clone(), answer: None, proof: 0, last_key: None, ..poll },
+                Poll {
+                    ts: zero.clone(),
+                    answer: None,
+                    proof: Default::default(),
+                    last_key: None,
+                    ..poll
+                },
                 None,
             );
         }

@@ -70,7 +70,7 @@ impl TimelineGuard {
         let own = match cx.verifier.issuer() {
             Some(known) if known.secret != issuer.secret => return true,
             Some(known) => Some(known.timeline),
-            None => self.expected.or(cx.verifier.claimed_timeline()),
+            None => self.expected.or_else(|| cx.verifier.claimed_timeline(issuer.secret)),
         };
         self.search.take_if(|search| search.own != own);
 

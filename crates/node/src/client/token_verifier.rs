@@ -61,7 +61,7 @@ pub(super) struct Issuer {
 
 impl Issuer {
     fn claim(self, ts: &Timestamp) -> Claim {
-        Claim::new(Some(self.secret), ts).in_timeline(self.timeline)
+        Claim::new(ts).in_timeline(self.timeline).signed(Some(self.secret))
     }
 }
 
@@ -344,9 +344,12 @@ impl TokenVerifier {
         (self.is_verified() && seen.weight() > 0).then_some(issuer.secret)
     }
 
-    /// Returns the latest timeline of the tokens that are not verified yet.
-    pub fn claimed_timeline(&self) -> Option<Timeline> {
-        self.unverified.iter().map(Claim::timeline).max()
+    /// Returns the latest timeline of the waiting tokens that are signed with this secret. The session must
+    /// not search for a timeline that somebody has invented.
+    pub fn claimed_timeline(&self, secret: ClusterSecret) -> Option<Timeline> {
+        let genuine =
+            self.unverified.iter().filter(|claim| claim.verify(&self.signer, secret).is_ok());
+        genuine.map(Claim::timeline).max()
     }
 
     pub fn issuer(&self) -> Option<Issuer> {
@@ -376,18 +379,16 @@ impl TokenVerifier {
         time: TokenTime,
     ) -> SessionToken {
         if self.is_verified() {
-            let claim = match self.issuer {
-                Some(Issuer { secret, timeline }) => {
-                    Claim::signed_by(&self.signer, Some(secret), seen).in_timeline(timeline)
-                }
-                None => Claim::new(None, seen),
-            };
-            return SessionToken::from_claims(cluster, &[claim.in_period(period).with_time(time)]);
+            let mut claim = Claim::new(seen).in_period(period).with_time(time);
+            if let Some(Issuer { secret, timeline }) = self.issuer {
+                claim = claim.in_timeline(timeline).signed_by(&self.signer, secret);
+            }
+            return SessionToken::from_claims(cluster, &[claim]);
         }
 
         let mut claims = self.unverified.clone();
         if !Claim::merged(&claims, seen.len()).covers(seen) {
-            claims.push(Claim::new(None, seen));
+            claims.push(Claim::new(seen));
         }
         SessionToken::from_claims(cluster, &claims)
     }
@@ -405,13 +406,12 @@ mod tests {
         for ordered in [0, 3] {
             let ts = Timestamp::from_iter([1, 2]).with(ReplicaId::SEQUENCER, ordered);
 
-            let token: SessionToken =
-                SessionToken::from_claims(codec.cluster, &[Claim::new(None, &ts)])
-                    .to_string()
-                    .parse()
-                    .unwrap();
+            let token: SessionToken = SessionToken::from_claims(codec.cluster, &[Claim::new(&ts)])
+                .to_string()
+                .parse()
+                .unwrap();
 
-            assert_eq!(token.claims(codec).unwrap(), [Claim::new(None, &ts)]);
+            assert_eq!(token.claims(codec).unwrap(), [Claim::new(&ts)]);
         }
     }
 
@@ -457,7 +457,7 @@ mod tests {
         let secret = ClusterSecret::new([1; 24]);
         let forged = ClusterSecret { key: [2; 16], ..secret };
         let seen = Timestamp::from_iter([1]);
-        let claims = [secret, forged].map(|secret| Claim::new(Some(secret), &seen));
+        let claims = [secret, forged].map(|secret| Claim::new(&seen).signed(Some(secret)));
         let mut verifier = TokenVerifier {
             issuer: Some(Issuer { secret, timeline: Timeline { start: 0, random: 0 } }),
             ..TokenVerifier::default()

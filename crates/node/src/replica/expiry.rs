@@ -12,6 +12,7 @@ use chinwag_proto::{
     node::{CLOCK_TOLERANCE_MS, TrustedTime},
 };
 use std::{collections::BTreeMap, time::Duration};
+use tracing::{info, warn};
 
 /// How often a member looks for overdue values. Each removal costs a write to the journal.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,8 +24,10 @@ const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 /// that usually only one member removes a value.
 const STAGGER: Duration = Duration::from_millis(400);
 
-/// How long a starting member waits for a peer's clock reading before it trusts its own clock alone.
-const COMPARISON_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a starting member waits for a peer's clock reading before it trusts its own clock alone. After a
+/// boot, the clock is wrong just while the network is down, because NTP needs the network too. This allows a
+/// minute for the network, and time to connect.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The longest time for which a starting member ignores clients, while it removes the values that expired
 /// when it was down.
@@ -41,6 +44,10 @@ pub(super) struct Expiry {
     has_backlog: bool,
     /// True once a sweep since the start has left no overdue values.
     has_swept: bool,
+    /// True if the member has been the only one since its start, and so has had to trust its clock.
+    was_only_member: bool,
+    /// Whether the log says that the member acts on its clock alone, and no peer has been heard since.
+    has_reported_alone: bool,
 }
 
 impl Expiry {
@@ -61,22 +68,55 @@ impl Expiry {
             && round_trip <= Duration::from_millis(CLOCK_TOLERANCE_MS)
         {
             self.peer_clocks.insert(peer, TimeOfDay::new(now - round_trip / 2, reading.time_ms));
+            self.has_reported_alone = false;
         }
     }
 
     /// Returns the time to trust, given this member's clock and those of the reachable peers.
     pub fn time(&self, cx: &HostParts, peers: &Peers) -> Option<TrustedTime> {
         let own_ms = self.own_clock?.at(cx.now);
-        let clocks = reachable_peers(cx, peers).filter_map(|peer| self.peer_clocks.get(&peer));
-        let peers_ms: Vec<_> = clocks.map(|clock| clock.at(cx.now)).collect();
-        Some(cx.machine.node().trusted_time(own_ms, &peers_ms))
+        Some(cx.machine.node().trusted_time(own_ms, &self.peer_times_ms(cx, peers)))
+    }
+
+    /// Returns the times of the reachable peers. Just after the start, those of lost peers count too, because
+    /// a network that is coming up can fail again before NTP has corrected this member's clock.
+    fn peer_times_ms(&self, cx: &HostParts, peers: &Peers) -> Vec<u64> {
+        let times = |is_wanted: &dyn Fn(ReplicaId) -> bool| -> Vec<_> {
+            let clocks = self.peer_clocks.iter().filter(|(peer, _)| is_wanted(**peer));
+            clocks.map(|(_, clock)| clock.at(cx.now)).collect()
+        };
+
+        let reachable = times(&|peer| reachable_peers(cx, peers).any(|other| other == peer));
+        if reachable.is_empty() && self.is_starting(cx.now) {
+            return times(&|peer| cx.machine.node().membership.is_member(peer));
+        }
+        reachable
+    }
+
+    fn is_starting(&self, now: Duration) -> bool {
+        now < self.started_at + COMPARISON_TIMEOUT
     }
 
     /// Returns whether the member has just started, and a peer may still contradict its clock.
-    pub fn awaits_comparison(&self, cx: &HostParts) -> bool {
-        self.peer_clocks.is_empty()
-            && cx.machine.node().membership.members().count() > 1
-            && cx.now < self.started_at + COMPARISON_TIMEOUT
+    pub fn awaits_comparison(&self, now: Duration) -> bool {
+        self.peer_clocks.is_empty() && !self.was_only_member && self.is_starting(now)
+    }
+
+    /// Logs once if the member removes values although no peer can check its clock.
+    pub fn on_removal(&mut self, cx: &HostParts, peers: &Peers) {
+        if self.has_reported_alone || !self.peer_times_ms(cx, peers).is_empty() {
+            return;
+        }
+
+        self.has_reported_alone = true;
+        if is_only_member(cx) {
+            info!("this member has no peer, so it deletes expired values by its own clock alone");
+        } else {
+            warn!(
+                "this member hears no peer, so it deletes expired values by its own clock alone. If that \
+                 clock is ahead, they expire early at all replicas"
+            );
+        }
     }
 
     /// Begins a sweep if one is due, and returns its cutoff in milliseconds since 1970. This member should
@@ -86,6 +126,7 @@ impl Expiry {
             return None;
         }
 
+        self.was_only_member |= is_only_member(cx);
         self.has_backlog = false;
         self.sweep_at =
             cx.now + if self.delays_clients(cx.now) { BACKLOG_PAUSE } else { SWEEP_INTERVAL };
@@ -121,6 +162,10 @@ impl Expiry {
     pub fn deadline(&self) -> Option<Duration> {
         self.has_backlog.then_some(self.sweep_at)
     }
+}
+
+fn is_only_member(cx: &HostParts) -> bool {
+    cx.machine.node().membership.members().count() == 1
 }
 
 /// Returns the other members that this one is in contact with.

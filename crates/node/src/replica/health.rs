@@ -7,6 +7,21 @@ use crate::{
     wire::{DATA_PROBLEM_BYTES_MAX, Description, LAGS_MAX, Readiness, Status},
 };
 use chinwag_proto::causal::ReplicaId;
+use std::time::Duration;
+
+/// How long a replica that is catching up waits for a silent peer that it knows to be ahead. A backlog can
+/// congest the link so much that contact is lost again and again, and readiness must not flap with it.
+pub(super) const CATCH_UP_PATIENCE: Duration = Duration::from_secs(15);
+
+/// How a replica that has just started compares with the peers that it reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// It lacks updates that a peer had when the two met, or still waits for the first answer of one.
+    Behind,
+    /// It reaches no peer, so it serves what it has.
+    Alone,
+    CaughtUp,
+}
 
 impl Host {
     /// Returns the status of the replica, for operators and clients. Its field `recovering` reflects the last
@@ -31,7 +46,9 @@ impl Host {
             slow_sync_ms: self.cx.journal.sync_times().slow_sync_ms(self.cx.now),
             was_full: self.cx.journal.was_disk_full(),
             recovering: !self.lifecycle.is_serving() || self.role.is_joining(),
+            free_space: self.cx.journal.free_space(),
             needs_snapshot: self.needs_snapshot(),
+            catching_up: self.is_catching_up(),
             cannot_acknowledge: self.cannot_acknowledge(),
             data_problem: problem
                 .map(|text| text[..text.floor_char_boundary(DATA_PROBLEM_BYTES_MAX)].into()),
@@ -86,7 +103,27 @@ impl Host {
             (self.cx.journal.is_disk_full(), Readiness::Full),
             (self.needs_snapshot(), Readiness::Behind),
             (self.cannot_acknowledge(), Readiness::ReadOnly),
+            (self.is_catching_up(), Readiness::CatchingUp),
         ])
+    }
+
+    /// Notes if the replica has just caught up. Each commit calls this.
+    pub(super) fn note_catch_up(&mut self) {
+        self.has_caught_up = self.has_caught_up || self.progress() == Progress::CaughtUp;
+    }
+
+    fn is_catching_up(&self) -> bool {
+        !self.has_caught_up && self.progress() == Progress::Behind
+    }
+
+    fn progress(&self) -> Progress {
+        let replica = self.cx.machine.durable();
+        match &self.role {
+            Role::Member(_) => self.peers.progress_since_start(self.cx.now, replica.value_ts()),
+            Role::ReadReplica(read_replica) => {
+                read_replica.following.progress_since_start(self.cx.now, replica.replica_ts())
+            }
+        }
     }
 
     /// Returns whether this replica is cut off: a member from a quorum, or a read replica from all members.

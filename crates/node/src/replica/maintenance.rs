@@ -49,6 +49,7 @@ impl Host {
         self.clients.expire_blocked(&mut self.cx);
         self.peers.expire_problems(now);
         self.cx.journal.retry_full_disk(now)?;
+        self.cx.journal.measure_space(now);
         self.snapshots.expire(now);
         self.send_heartbeats();
         Ok(())
@@ -191,6 +192,7 @@ impl Host {
         if self.cx.journal.queued().len() == queued {
             return Ok(());
         }
+        self.expiry.on_removal(&self.cx, &self.peers);
 
         // Every session that reads here will depend on the removal. Gossip it immediately, so that these
         // sessions can continue elsewhere if this replica fails.
@@ -210,7 +212,7 @@ impl Host {
             && !self.installer.is_installing()
             && !self.installer.suspends_timers()
             && !self.cx.journal.is_behind()
-            && !self.expiry.awaits_comparison(&self.cx)
+            && !self.expiry.awaits_comparison(self.cx.now)
     }
 
     /// Returns the operation that removes the next expired values. If there are none, marks the sweep as

@@ -143,6 +143,9 @@ pub struct Host {
     /// The key that was issued to this replica, or `None` if it has no key of its own.
     key: Option<KeyId>,
     lifecycle: Lifecycle,
+    /// Whether the replica has caught up with its peers since its start. A later backlog does not change
+    /// this, because the return of one member would otherwise make all others unready.
+    has_caught_up: bool,
     /// The progress of a graceful shutdown, once one has been requested.
     handover: Option<Handover>,
     /// Describes the corruption that was found in the stored data. Installing a peer's snapshot clears it.
@@ -295,6 +298,8 @@ impl Host {
             report_links_at: now,
             spare_effects: Effects::default(),
             lifecycle,
+            // Without a grace period, a replica does not ask its peers at the start.
+            has_caught_up: config.grace.is_zero(),
             handover: None,
             damage: None,
             has_garbage: false,

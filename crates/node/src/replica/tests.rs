@@ -196,6 +196,7 @@ fn report_for_another_member_stops_nobody() {
         clock: None,
         has_quorum: true,
         replica_ts: MEMBERS.zero().with(PEER, 1),
+        value_ts: MEMBERS.zero(),
         digests: Vec::new(),
         promises: Default::default(),
         moved: Vec::new(),

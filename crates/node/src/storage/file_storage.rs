@@ -36,13 +36,13 @@ use crate::{
         },
         journal_name, journal_number, read_original_or_copy,
     },
-    wire::Schema,
+    wire::{FreeSpace, Schema},
 };
 use chinwag_proto::{causal::ReplicaId, storage::Rows};
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 use tracing::{debug, warn};
 
@@ -582,6 +582,16 @@ impl<D: Disk> Storage for FileStorage<D> {
         self.preallocate(bytes)
     }
 
+    fn free_space(&self) -> Option<FreeSpace> {
+        let journal = self.earlier_bytes + self.end;
+        let reserved = self.reserve_bytes.saturating_sub(self.extent as u64);
+        Some(FreeSpace {
+            free_bytes: self.disk.free_bytes()? + reserved,
+            needed_bytes: self.engine.reserve_bytes() + (self.extent + journal) as u64,
+            data_bytes: self.stats().bytes.load(Ordering::Relaxed),
+        })
+    }
+
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {
         assert!(frame_length(batch)? > 0, "an empty frame would seal the file");
         self.reserve(batch.len())?;
@@ -766,15 +776,14 @@ impl<D: Disk> FileStorage<D> {
     /// Fails if an update of this size would leave too little space for the next checkpoint and for a
     /// compaction. Without these, removing data would not free any space.
     fn check_free_space(&mut self, bytes: usize) -> Result<(), StorageError> {
-        let journal = self.earlier_bytes + self.end + bytes;
-        let needed = self.engine.reserve_bytes() + (self.extent + bytes + journal) as u64;
-        let reserved = self.reserve_bytes.saturating_sub(self.extent as u64);
-
+        // The update takes space in the journal, and again in the next checkpoint.
+        let space = self.free_space();
         self.is_short_of_space =
-            self.disk.free_bytes().is_some_and(|free| free + reserved < needed);
+            space.is_some_and(|space| space.free_bytes < space.needed_bytes + 2 * bytes as u64);
+
         self.engine.set_short_of_space(self.is_short_of_space);
         if self.is_short_of_space {
-            debug!(needed_bytes = needed, "too little disk space is free to accept updates");
+            debug!(?space, "too little disk space is free to accept updates");
             return Err(StorageError::NoSpace { path: self.disk.path(&self.name) });
         }
         Ok(())

@@ -4,7 +4,7 @@
 
 use crate::{
     storage::{Checkpoint, Disk, checkpoint::read_root, engine::MemoryRows},
-    wire::StateError,
+    wire::{FreeSpace, StateError},
 };
 use chinwag_proto::{
     service::ServiceTypes,
@@ -65,6 +65,11 @@ pub trait Storage {
     /// checkpoints, because these can free space. Errors are the same as for [`Storage::reserve`].
     fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.reserve(bytes)
+    }
+
+    /// Measures the space that [`Storage::reserve_for_update`] requires and finds, if the disk tells it.
+    fn free_space(&self) -> Option<FreeSpace> {
+        None
     }
 
     /// Appends a non-empty batch, which is durable once [`Storage::sync`] has returned. After an error the

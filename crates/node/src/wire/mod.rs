@@ -80,10 +80,12 @@ pub use reconfiguration::{
 };
 pub use relay::{Relay, Requester};
 pub use schema::Schema;
-pub use status::{DATA_PROBLEM_BYTES_MAX, Divergence, PanicReport, PeerLink, Readiness, Status};
+pub use status::{
+    DATA_PROBLEM_BYTES_MAX, Divergence, FreeSpace, PanicReport, PeerLink, Readiness, Status,
+};
 pub use token::{SessionError, SessionToken, TokenTime};
 pub use versions::{Versions, WIRE_VERSION, WIRE_VERSIONS};
-pub use watch_cursor::WatchCursor;
+pub use watch_cursor::{CursorProof, WatchCursor};
 
 pub(crate) use encoding::Unreadable;
 pub(crate) use fields::{Reader, Writer};

@@ -181,6 +181,8 @@ pub enum Packet {
 pub struct PeerReport {
     /// The receiver has lost data if it lacks any of these updates.
     pub replica_ts: Timestamp,
+    /// The updates that the peer has applied. A receiver that has just started must catch up with them.
+    pub value_ts: Timestamp,
     /// For each origin, the last record that both replicas have, and the digest of all records up to it.
     pub digests: Vec<(RecordKey, u64)>,
     /// The consensus promises and votes that the receiver has sent to the peer.

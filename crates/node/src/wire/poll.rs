@@ -8,7 +8,7 @@
 //! A subscriber can keep a *local copy* of the data that it watches. If that data is large, it arrives in
 //! several *pages*, one in each notification.
 
-use crate::wire::ResumePoint;
+use crate::wire::{CursorProof, ResumePoint};
 use chinwag_proto::{
     Refusal,
     causal::{RequestId, Timestamp},
@@ -45,8 +45,8 @@ pub struct Poll {
     pub ts: Timestamp,
     /// The digest of the answer in the cursor. `None` before the first notification.
     pub answer: Option<u64>,
-    /// The digest of the signatures in the cursor. Zero if there are none.
-    pub proof: u128,
+    /// The evidence that the cluster has issued the cursor.
+    pub proof: CursorProof,
     /// The encoded query.
     #[serde(with = "serde_bytes")]
     pub query: Vec<u8>,

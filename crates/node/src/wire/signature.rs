@@ -1,5 +1,5 @@
-//! Signs the timestamps in session tokens and watch cursors, so that users cannot forge dependencies.
-//! `wire/token.rs` and `watch_cursor.rs` define their formats.
+//! Signs session tokens and watch cursors, so that users cannot forge or edit them. `wire/token.rs` and
+//! `watch_cursor.rs` define their formats, and choose the fields to sign.
 
 use chinwag_proto::{causal::Timestamp, membership::ClusterSecret};
 use hmac::{Hmac, KeyInit, Mac};
@@ -9,33 +9,34 @@ use std::{cell::RefCell, fmt};
 /// The first half of an HMAC-SHA256. Zero stands for no signature.
 pub(crate) type Signature = u128;
 
-/// Signs the timestamps of one session. In the HTTP server, each request verifies a token and issues one.
+/// Signs the tokens of one session. In the HTTP server, each request verifies a token and issues one.
 ///
-/// The signer caches the keyed MAC, because half of the work depends only on the key. It also caches the last
-/// signature, because consecutive tokens often have the same timestamp.
+/// The signer caches the keyed MAC, because half of the work depends only on the key.
 #[derive(Default)]
-pub(crate) struct Signer(RefCell<Option<LastSigned>>);
-
-struct LastSigned {
-    secret: ClusterSecret,
-    keyed_mac: Hmac<Sha256>,
-    ts: Timestamp,
-    signature: Signature,
-}
+pub(crate) struct Signer(RefCell<Option<(ClusterSecret, Hmac<Sha256>)>>);
 
 impl Signer {
-    /// Returns the signature that [`sign`] gives the timestamp of a token.
-    pub fn sign(&self, secret: ClusterSecret, ts: &Timestamp) -> Signature {
-        let mut last = self.0.borrow_mut();
-        let keyed_mac = match last.as_ref().filter(|last| last.secret == secret) {
-            Some(last) if last.ts == *ts => return last.signature,
-            Some(last) => last.keyed_mac.clone(),
-            None => keyed_mac(secret),
-        };
+    /// Signs a timestamp together with further fields. The first field must name the kind of the signed text.
+    ///
+    /// Zero entries are not signed, so that a signature stays valid when new members make timestamps longer.
+    pub fn sign(&self, secret: ClusterSecret, fields: &[&[u8]], ts: &Timestamp) -> Signature {
+        let mut cached = self.0.borrow_mut();
+        cached.take_if(|(known, _)| *known != secret);
+        let keyed = || Hmac::new_from_slice(&secret.key).expect("HMAC takes any key");
+        let mut mac = cached.get_or_insert_with(|| (secret, keyed())).1.clone();
 
-        let signature = sign_with(keyed_mac.clone(), ts, None);
-        *last = Some(LastSigned { secret, keyed_mac, ts: ts.clone(), signature });
-        signature
+        // With the lengths, no bytes can move from one field to the next.
+        for field in fields {
+            mac.update(&(field.len() as u64).to_le_bytes());
+            mac.update(field);
+        }
+        for (origin, count) in ts.entries().filter(|(_, count)| *count > 0) {
+            mac.update(&origin.0.to_le_bytes());
+            mac.update(&count.to_le_bytes());
+        }
+
+        let whole = mac.finalize().into_bytes();
+        u128::from_le_bytes(*whole.first_chunk().expect("a digest has 32 bytes"))
     }
 }
 
@@ -43,33 +44,6 @@ impl fmt::Debug for Signer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Signer").finish_non_exhaustive()
     }
-}
-
-/// Signs a timestamp, and for a cursor the digest of its answer. Without a secret, the result is zero.
-///
-/// Zero entries are not signed, so that a signature stays valid when new members make timestamps longer.
-pub(crate) fn sign(
-    secret: Option<ClusterSecret>,
-    ts: &Timestamp,
-    answer: Option<u64>,
-) -> Signature {
-    secret.map_or(0, |secret| sign_with(keyed_mac(secret), ts, answer))
-}
-
-fn keyed_mac(secret: ClusterSecret) -> Hmac<Sha256> {
-    Hmac::new_from_slice(&secret.key).expect("HMAC takes any key")
-}
-
-fn sign_with(mut mac: Hmac<Sha256>, ts: &Timestamp, answer: Option<u64>) -> Signature {
-    mac.update(&[u8::from(answer.is_some())]);
-    mac.update(&answer.unwrap_or_default().to_le_bytes());
-    for (origin, count) in ts.entries().filter(|(_, count)| *count > 0) {
-        mac.update(&origin.0.to_le_bytes());
-        mac.update(&count.to_le_bytes());
-    }
-
-    let whole = mac.finalize().into_bytes();
-    u128::from_le_bytes(*whole.first_chunk().expect("a digest has 32 bytes"))
 }
 
 #[cfg(test)]
@@ -82,10 +56,10 @@ mod tests {
         let second = ClusterSecret { key: [2; 16], ..first };
         let signer = Signer::default();
 
-        for (secret, count) in [(first, 1), (first, 1), (first, 2), (second, 2), (first, 3)] {
+        for (secret, count) in [(first, 1), (first, 2), (second, 2), (first, 3)] {
             let ts = Timestamp::from_iter([count]);
 
-            assert_eq!(signer.sign(secret, &ts), sign(Some(secret), &ts, None));
+            assert_eq!(signer.sign(secret, &[], &ts), Signer::default().sign(secret, &[], &ts));
         }
     }
 }

@@ -45,10 +45,14 @@ pub struct Status {
     pub full: bool,
     /// Whether the replica has refused an update within the last minute because its disk was full.
     pub was_full: bool,
+    /// The space on the replica's disk, if the file system tells it.
+    pub free_space: Option<FreeSpace>,
     /// Whether the replica refuses updates until its peers have answered after a start.
     pub recovering: bool,
     /// Whether the member lacks updates that its peers have trimmed, and so needs a snapshot.
     pub needs_snapshot: bool,
+    /// Whether the replica has started, and may still lack updates that its reachable peers had then.
+    pub catching_up: bool,
     /// Whether the member cannot acknowledge updates: it leaves or stops, or fewer than `ack_replicas`
     /// members answer.
     pub cannot_acknowledge: bool,
@@ -96,6 +100,42 @@ pub struct Status {
     /// The members whose values were different at the last audit that compared them with this replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub divergence: Option<Divergence>,
+}
+
+/// The free space on a replica's disk, and how much of it updates must leave. All sizes are in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FreeSpace {
+    /// The free space, including the part that the replica has reserved for a compaction.
+    pub free_bytes: u64,
+    /// The space for the next checkpoint and for a compaction. With less, the replica refuses updates.
+    pub needed_bytes: u64,
+    /// The size of the files with the rows.
+    pub data_bytes: u64,
+}
+
+impl FreeSpace {
+    /// Returns the space that is left until the replica refuses updates.
+    pub fn left_bytes(self) -> u64 {
+        self.free_bytes.saturating_sub(self.needed_bytes)
+    }
+
+    /// Returns whether updates are refused once the data, and with them the needed space, grow by a quarter.
+    pub fn is_low(self) -> bool {
+        self.left_bytes() < self.data_bytes.saturating_add(self.needed_bytes) / 4
+    }
+}
+
+/// Names both sizes, and the remedy.
+impl fmt::Display for FreeSpace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} MiB are free, and it refuses updates with less than the {} MiB that its next checkpoint and \
+             compaction need. Enlarge the volume, or delete files or keys; a restart is not necessary",
+            self.free_bytes >> 20,
+            self.needed_bytes.div_ceil(1 << 20),
+        )
+    }
 }
 
 /// A difference between the value of a member and those of its peers.
@@ -166,6 +206,7 @@ impl Status {
             (self.full, Readiness::Full),
             (self.needs_snapshot, Readiness::Behind),
             (self.cannot_acknowledge, Readiness::ReadOnly),
+            (self.catching_up, Readiness::CatchingUp),
         ])
     }
 
@@ -228,17 +269,27 @@ pub enum Readiness {
     Behind,
     /// The member cannot acknowledge updates. It still answers queries.
     ReadOnly,
+    /// The replica is fetching the updates that it has missed while it was down. It still serves clients that
+    /// ask it, but their requests can wait.
+    CatchingUp,
     /// The replica accepts updates, unless it is a read replica, and answers queries.
     Ready,
 }
 
 impl Readiness {
     /// All states.
-    pub const ALL: [Self; 6] =
-        [Self::Recovering, Self::Diverged, Self::Full, Self::Behind, Self::ReadOnly, Self::Ready];
+    pub const ALL: [Self; 7] = [
+        Self::Recovering,
+        Self::Diverged,
+        Self::Full,
+        Self::Behind,
+        Self::ReadOnly,
+        Self::CatchingUp,
+        Self::Ready,
+    ];
 
     /// Returns the first state whose condition holds, or else [`Readiness::Ready`].
-    pub(crate) fn from_conditions(conditions: [(bool, Self); 5]) -> Self {
+    pub(crate) fn from_conditions(conditions: [(bool, Self); 6]) -> Self {
         conditions.into_iter().find(|(holds, _)| *holds).map_or(Self::Ready, |(_, state)| state)
     }
 
@@ -250,6 +301,7 @@ impl Readiness {
             Self::Full => "full",
             Self::Behind => "behind",
             Self::ReadOnly => "read only",
+            Self::CatchingUp => "catching up",
             Self::Ready => "ready",
         }
     }
@@ -269,6 +321,9 @@ impl fmt::Display for Readiness {
             Self::ReadOnly => {
                 "it acknowledges no update, because it is leaving, is stopping, or reaches fewer members \
                  than `ack_replicas`. In the last case, start or add members, or use `chinwag set`"
+            }
+            Self::CatchingUp => {
+                "it is catching up with its peers after its start. Wait before you stop another replica"
             }
             Self::Ready => "ready",
         })

@@ -5,7 +5,7 @@
 //!
 //! A token consists of *claims*, each of which is a signed timestamp. A claim can also name its *timeline*,
 //! which changes with each restore from a backup, and a *period*: a numbered span of time that each update
-//! names, so that replicas can forget old request identifiers.
+//! names, so that replicas can forget old request identifiers. The signature covers all of these.
 
 use crate::wire::{ClusterId, Codec, DecodeError, Reader, Signature, Signer, Writer};
 use chinwag_proto::{
@@ -57,38 +57,51 @@ pub struct TokenTime {
 pub struct Claim {
     identity: [u8; 8],
     signature: Signature,
-    /// The timeline in which the updates were seen. It needs no signature, because it only tells a session
-    /// when to look for lost updates, and replicas check each request themselves.
+    /// The timeline in which the updates were seen.
     timeline: Timeline,
-    /// The period to use for an update that is sent with this token and an idempotency key. It needs no
-    /// signature, because the update's identifier is derived from it.
+    /// The period and the time to use for an update that is sent with this token and an idempotency key.
     period: Period,
-    /// The time of that update. It needs no signature for the same reason.
     time: TokenTime,
     ts: Timestamp,
 }
 
 impl Claim {
-    /// Signs a timestamp. Without a secret, the claim is valid only if it contains no updates.
-    pub fn new(secret: Option<ClusterSecret>, ts: &Timestamp) -> Self {
-        Self::signed_by(&Signer::default(), secret, ts)
-    }
-
-    /// Signs a timestamp like [`Claim::new`], but reuses the cached work in a session's signer.
-    pub(crate) fn signed_by(
-        signer: &Signer,
-        secret: Option<ClusterSecret>,
-        ts: &Timestamp,
-    ) -> Self {
-        let identity = secret.unwrap_or_default().identity;
+    /// Returns the claim of a timestamp, which is valid only after [`Claim::signed`] unless it is zero.
+    pub fn new(ts: &Timestamp) -> Self {
         Self {
-            identity,
-            signature: secret.map_or(0, |secret| signer.sign(secret, ts)),
+            identity: [0; 8],
+            signature: 0,
             timeline: Timeline::FIRST,
             period: 0,
             time: TokenTime::default(),
             ts: ts.clone(),
         }
+    }
+
+    /// Signs the claim, if there is a secret. Any later change makes it invalid.
+    pub fn signed(self, secret: Option<ClusterSecret>) -> Self {
+        match secret {
+            Some(secret) => self.signed_by(&Signer::default(), secret),
+            None => self,
+        }
+    }
+
+    /// Signs the claim like [`Claim::signed`], but reuses the cached work in a session's signer.
+    pub(crate) fn signed_by(self, signer: &Signer, secret: ClusterSecret) -> Self {
+        Self { identity: secret.identity, signature: self.sign(signer, secret), ..self }
+    }
+
+    fn sign(&self, signer: &Signer, secret: ClusterSecret) -> Signature {
+        let Self { identity: _, signature: _, timeline, period, time, ts } = self;
+        let fields: [&[u8]; 6] = [
+            b"token",
+            &timeline.start.to_le_bytes(),
+            &timeline.random.to_le_bytes(),
+            &period.to_le_bytes(),
+            &time.ms.to_le_bytes(),
+            &[time.is_for_update.into()],
+        ];
+        signer.sign(secret, &fields, ts)
     }
 
     /// Returns this claim for updates of this timeline.
@@ -112,7 +125,7 @@ impl Claim {
         signer: &Signer,
         secret: ClusterSecret,
     ) -> Result<(), SessionError> {
-        if self.identity == secret.identity && self.signature == signer.sign(secret, &self.ts) {
+        if self.identity == secret.identity && self.signature == self.sign(signer, secret) {
             Ok(())
         } else {
             Err(SessionError::NotIssued)
@@ -138,7 +151,7 @@ impl Claim {
         self.identity
     }
 
-    /// Returns the signature of the timestamp, or zero without one.
+    /// Returns the signature of the claim, or zero without one.
     pub fn signature(&self) -> Signature {
         self.signature
     }

@@ -72,8 +72,11 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         }
         Packet::ValueReport(_, ValueReport { value_ts: ts, .. })
         | Packet::Audit(AuditMessage::Report(_, ValueReport { value_ts: ts, .. }))
-        | Packet::Heartbeat { replica_ts: ts, .. }
-        | Packet::HeartbeatReply(PeerReport { replica_ts: ts, .. }) => timestamp(ts, members),
+        | Packet::Heartbeat { replica_ts: ts, .. } => timestamp(ts, members),
+        Packet::HeartbeatReply(PeerReport { replica_ts, value_ts, .. }) => {
+            timestamp(replica_ts, members)?;
+            timestamp(value_ts, members)
+        }
         Packet::Audit(AuditMessage::Outcome(digests)) => {
             ensure(digests.is_sorted_by(|a, b| a.0 < b.0), DecodeError::Malformed)?;
             ensure(digests.iter().all(|(id, _)| id.0 < MEMBERS_MAX), DecodeError::Malformed)

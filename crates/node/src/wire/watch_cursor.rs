@@ -7,9 +7,13 @@
 
 use crate::{
     protocol::ErasedAnswer,
-    wire::{Claim, Codec, SessionError, SessionToken, Signature, signature::sign},
+    wire::{Claim, Codec, SessionError, SessionToken, Signature, Signer, TokenTime},
 };
-use chinwag_proto::{causal::Timestamp, membership::ClusterSecret, storage::KEY_BYTES_MAX};
+use chinwag_proto::{
+    causal::Timestamp,
+    membership::{ClusterSecret, Timeline},
+    storage::KEY_BYTES_MAX,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{fmt, str::FromStr};
@@ -41,7 +45,7 @@ impl WatchCursor {
     }
 
     pub(crate) fn new(codec: Codec, point: &ResumePoint) -> Self {
-        let claim = Claim::new(codec.secret, &point.ts).in_timeline(codec.timeline);
+        let claim = Claim::new(&point.ts).in_timeline(codec.timeline).signed(codec.secret);
         let seen = SessionToken::from_claims(codec.cluster, &[claim]);
         let last_key = point.last_key.clone();
         Self { seen, answer: point.answer, signature: point.sign(codec.secret), last_key }
@@ -49,29 +53,40 @@ impl WatchCursor {
 
     /// Decodes the cursor without verifying it. Returns its content, and the proof to pass to
     /// [`ResumePoint::is_issued_with`].
-    pub(crate) fn open(&self, codec: Codec) -> Result<(ResumePoint, u128), SessionError> {
+    pub(crate) fn open(&self, codec: Codec) -> Result<(ResumePoint, CursorProof), SessionError> {
         let mut claims = self.seen.claims(codec)?;
-        let claim = claims.pop().unwrap_or_else(|| Claim::new(None, &codec.membership.zero()));
-        if !claims.is_empty() {
+        let claim = claims.pop().unwrap_or_else(|| Claim::new(&codec.membership.zero()));
+        if !claims.is_empty() || claim.period() != 0 || claim.time() != TokenTime::default() {
             return Err(SessionError::NotAPosition);
         }
 
         let last_key = self.last_key.clone();
         let point = ResumePoint { ts: claim.ts().clone(), answer: self.answer, last_key };
-        Ok((point, proof(&claim, self.signature)))
+        Ok((point, CursorProof::new(&claim, self.signature)))
     }
 }
 
-/// Condenses the signatures of a cursor, so that they fit into a poll.
-fn proof(claim: &Claim, signature: Signature) -> u128 {
-    if !claim.is_signed() && signature == 0 {
-        return 0;
-    }
+/// The parts of a cursor that a replica needs to verify its content. The default stands for no signature.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CursorProof {
+    /// The timeline of the cursor's token.
+    pub timeline: Timeline,
+    /// The signatures, condensed so that they fit into a poll.
+    pub digest: u128,
+}
 
-    let mut digest = Sha256::new_with_prefix(claim.identity());
-    digest.update(claim.signature().to_le_bytes());
-    digest.update(signature.to_le_bytes());
-    u128::from_le_bytes(*digest.finalize().first_chunk().expect("a digest has 32 bytes"))
+impl CursorProof {
+    fn new(claim: &Claim, signature: Signature) -> Self {
+        if !claim.is_signed() && signature == 0 {
+            return Self::default();
+        }
+
+        let mut digest = Sha256::new_with_prefix(claim.identity());
+        digest.update(claim.signature().to_le_bytes());
+        digest.update(signature.to_le_bytes());
+        let digest = *digest.finalize().first_chunk().expect("a digest has 32 bytes");
+        Self { timeline: claim.timeline(), digest: u128::from_le_bytes(digest) }
+    }
 }
 
 /// The content of a cursor.
@@ -81,8 +96,7 @@ pub(crate) struct ResumePoint {
     pub ts: Timestamp,
     /// The digest of the answer in the last notification.
     pub answer: u64,
-    /// The key at which the subscriber's local copy ends, if further pages follow. It is not signed, because
-    /// a subscriber that forges it harms only its own copy.
+    /// The key at which the subscriber's local copy ends, if further pages follow.
     pub last_key: Option<String>,
 }
 
@@ -91,13 +105,21 @@ impl ResumePoint {
     /// point.
     ///
     /// The cursor before all updates needs no signature, because a new cluster has no secret at first.
-    pub fn is_issued_with(&self, secret: Option<ClusterSecret>, given: u128) -> bool {
-        given == 0 && self.ts.weight() == 0
-            || secret.is_some() && given == proof(&Claim::new(secret, &self.ts), self.sign(secret))
+    pub fn is_issued_with(&self, secret: Option<ClusterSecret>, given: CursorProof) -> bool {
+        let claim = || Claim::new(&self.ts).in_timeline(given.timeline).signed(secret);
+        given == CursorProof::default() && self.ts.weight() == 0
+            || secret.is_some() && given == CursorProof::new(&claim(), self.sign(secret))
     }
 
     fn sign(&self, secret: Option<ClusterSecret>) -> Signature {
-        sign(secret, &self.ts, Some(self.answer))
+        let Self { ts, answer, last_key } = self;
+        let fields: [&[u8]; 4] = [
+            b"cursor",
+            &answer.to_le_bytes(),
+            &[last_key.is_some().into()],
+            last_key.as_deref().unwrap_or_default().as_bytes(),
+        ];
+        secret.map_or(0, |secret| Signer::default().sign(secret, &fields, ts))
     }
 }
 
@@ -155,5 +177,68 @@ impl TryFrom<String> for WatchCursor {
 
     fn try_from(text: String) -> Result<Self, SessionError> {
         text.parse()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{replica::fixtures::COUNTER, wire::ClusterId};
+    use chinwag_proto::membership::Membership;
+
+    const SECRET: ClusterSecret = ClusterSecret { identity: [1; 8], key: [2; 16] };
+
+    fn codec() -> Codec {
+        let timeline = Timeline { start: 2, random: 3 };
+        Codec {
+            secret: Some(SECRET),
+            timeline,
+            ..Codec::new(ClusterId(7), Membership::new(1), COUNTER)
+        }
+    }
+
+    /// Returns each text that differs in one hexadecimal digit, apart from those of the prefix `cw`.
+    fn edits(text: &str) -> impl Iterator<Item = String> {
+        let places = (2..text.len()).filter(|at| &text[*at..=*at] != "-");
+        let all = places.flat_map(move |at| {
+            (0..16).map(move |digit| format!("{}{digit:x}{}", &text[..at], &text[at + 1..]))
+        });
+        all.filter(move |edited| edited != text)
+    }
+
+    #[test]
+    fn every_edit_of_a_token_is_refused() {
+        let time = TokenTime { ms: 5, is_for_update: true };
+        let claim = Claim::new(&Timestamp::from_iter([6])).in_timeline(codec().timeline);
+        let claim = claim.in_period(4).with_time(time).signed(Some(SECRET));
+        let text = SessionToken::from_claims(codec().cluster, &[claim]).to_string();
+        let is_accepted = |text: &String| {
+            let claims = text.parse::<SessionToken>().and_then(|token| token.claims(codec()));
+            let is_genuine = |claim: &Claim| claim.verify(&Signer::default(), SECRET).is_ok();
+            claims.is_ok_and(|claims| claims.iter().all(is_genuine))
+        };
+
+        assert!(is_accepted(&text));
+        assert_eq!(edits(&text).find(is_accepted), None);
+    }
+
+    #[test]
+    fn every_edit_of_a_cursor_is_refused() {
+        let point =
+            ResumePoint { ts: Timestamp::from_iter([6]), answer: 8, last_key: Some("k".into()) };
+        let cursor = WatchCursor::new(codec(), &point);
+        let is_accepted = |text: &String| {
+            let opened = text.parse::<WatchCursor>().and_then(|cursor| cursor.open(codec()));
+            opened.is_ok_and(|(point, proof)| point.is_issued_with(Some(SECRET), proof))
+        };
+
+        let claim = cursor.seen.claims(codec()).unwrap().remove(0).in_period(4);
+        let seen = SessionToken::from_claims(codec().cluster, &[claim]);
+        let with_period = WatchCursor { seen, ..cursor.clone() }.to_string();
+        let completed = WatchCursor { last_key: None, ..cursor.clone() }.to_string();
+
+        let text = cursor.to_string();
+        assert!(is_accepted(&text));
+        assert_eq!(edits(&text).chain([with_period, completed]).find(is_accepted), None);
     }
 }

@@ -243,7 +243,9 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     full: waiting % 2 == 1,
                     was_full: true,
                     unreachable: vec![ReplicaId(1), ReplicaId::SEQUENCER],
+                    free_space: None,
                     needs_snapshot: false,
+                    catching_up: log % 2 == 1,
                     cannot_acknowledge: false,
                     recovering: executed_operations % 2 == 1,
                     updates: executed_operations,
@@ -294,6 +296,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                 has_quorum: true,
                 moved: vec![([10, 0, 0, 1], 7).into()],
                 overdue: vec![RecordKey { origin: ReplicaId(1), seq: 3 }],
+                value_ts: replica_ts.clone(),
                 replica_ts,
                 digests: vec![(RecordKey { origin: ReplicaId(1), seq: number }, number)],
                 promises: Promises { barrier: number, ..Default::default() },
@@ -387,7 +390,10 @@ pub fn from_client() -> impl Strategy<Value = Packet> {
                     types: TYPES,
                     ts,
                     answer,
-                    proof: u128::MAX,
+                    proof: chinwag_node::wire::CursorProof {
+                        digest: u128::MAX,
+                        ..Default::default()
+                    },
                     query,
                     last_key: None,
                 })

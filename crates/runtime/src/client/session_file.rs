@@ -62,10 +62,9 @@ impl SessionFile {
         let lock = lock(Path::new(&lock_path))?;
 
         let token = match fs::read_to_string(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => SessionToken::from_claims(
-                codec.cluster,
-                &[Claim::new(None, &codec.membership.zero())],
-            ),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                SessionToken::from_claims(codec.cluster, &[Claim::new(&codec.membership.zero())])
+            }
             Err(error) => return Err(SessionFileError::Io(error)),
             Ok(text) => parse_token(&text, codec)?,
         };

@@ -137,7 +137,7 @@ impl Rights {
     /// Authenticates the client that sent these headers. `from` is its address, if the HTTP server knows it.
     ///
     /// Fails with status 401 for a missing or unknown token. A server without tokens instead fails with
-    /// status 403 for a request from another machine or web site.
+    /// status 403 for a request from another machine, a proxy or another web site.
     pub fn authenticate(
         headers: &HeaderMap,
         tokens: Option<&Tokens>,
@@ -148,6 +148,7 @@ impl Rights {
             Some(tokens) => Some(tokens.find(headers)?),
             None => {
                 check_address(from)?;
+                check_direct(headers)?;
                 check_site(headers, origins)?;
                 None
             }
@@ -213,6 +214,31 @@ fn check_address(from: Option<IpAddr>) -> Result<(), Problem> {
         }
     };
     Err(Problem::new(StatusCode::FORBIDDEN, "other_site", reason))
+}
+
+/// Without tokens, refuses the requests of a proxy, because it makes every client look local.
+fn check_direct(headers: &HeaderMap) -> Result<(), Problem> {
+    if !is_proxied(headers) {
+        return Ok(());
+    }
+
+    let reason = "this request has passed through a proxy, and without tokens, anybody who reaches that \
+                  proxy could change the data. Name a file of tokens in `api_tokens`, or give a gateway \
+                  --api-tokens";
+    Err(Problem::new(StatusCode::FORBIDDEN, "other_site", reason))
+}
+
+/// Returns whether a request has a header that reveals a proxy.
+pub fn is_proxied(headers: &HeaderMap) -> bool {
+    let names = [
+        "forwarded",
+        "via",
+        "x-forwarded-for",
+        "x-forwarded-host",
+        "x-forwarded-proto",
+        "x-real-ip",
+    ];
+    names.iter().any(|name| headers.contains_key(*name))
 }
 
 /// Without tokens, refuses requests that a web page of another site makes with a browser on this machine.

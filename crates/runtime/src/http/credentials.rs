@@ -7,6 +7,7 @@ use crate::{
     tls::KeyFile,
 };
 use chinwag_node::config::{Origin, secret_file_name};
+use chinwag_node::transport::KeyRole;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -105,6 +106,12 @@ impl Credentials {
 
     pub fn keys(&self) -> Option<KeyFile> {
         self.keys.clone()
+    }
+
+    /// Returns whether the server's key is that of a read replica, which may not send updates.
+    pub fn has_read_replica_key(&self) -> bool {
+        let role = self.keys.as_ref().map(|keys| keys.ring().sender_key().role);
+        role == Some(KeyRole::ReadReplica)
     }
 
     /// Completes when the access token of a client is removed, or loses the right to read one of these

@@ -5,7 +5,7 @@
 //! it asks for a *checked update*, the replica refuses the update when the reused token misses a value that
 //! the update should replace.
 
-use crate::http::{listener::LocalAddress, problem::Problem};
+use crate::http::{access::is_proxied, listener::LocalAddress, problem::Problem};
 use axum::{
     extract::ConnectInfo,
     http::{HeaderMap, HeaderName, StatusCode, request::Parts},
@@ -25,9 +25,6 @@ const TOKEN_AGE: HeaderName = HeaderName::from_static("chinwag-token-age");
 
 /// The header that asks for a checked update. Its value names both ends of the client's connection.
 const CHECKED: HeaderName = HeaderName::from_static("chinwag-checked");
-
-/// The headers that reveal a proxy.
-const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto"];
 
 /// Returns the idempotency key of an update, if the request has one. `owner` is the name of the client's
 /// access token. `source` is the JSON from which `op` was read.
@@ -79,7 +76,7 @@ pub fn is_direct(head: &Parts) -> bool {
         named.is_some_and(|(from, to)| from.parse() == Ok(client) && to.parse() == Ok(server));
 
     // A transparent proxy preserves the addresses, so look for its headers too.
-    is_same && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
+    is_same && !is_proxied(headers)
 }
 
 /// Returns the error for a checked update that is not [direct](is_direct).

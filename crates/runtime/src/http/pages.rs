@@ -4,10 +4,13 @@
 //! the oldest. So a health probe never waits for idle or slow clients.
 
 use crate::{
-    http::listener::{HttpService, Listener, Listening, LocalAddress},
+    http::{
+        access::is_proxied,
+        listener::{HttpService, Listener, Listening, LocalAddress},
+    },
     net,
     telemetry::{
-        ApiMetrics, OPENMETRICS,
+        ApiMetrics, METRICS_MEDIA_TYPE,
         pages::{Pages, Response},
     },
 };
@@ -71,7 +74,7 @@ pub(super) fn serve_api_metrics(metrics: ApiMetrics, address: SocketAddr) -> io:
     start(net::listen(address)?, move |request| {
         future::ready(match request.page() {
             Err(refusal) => refusal,
-            Ok("/metrics") => Response::ok(OPENMETRICS, metrics.text()),
+            Ok("/metrics") => Response::ok(METRICS_MEDIA_TYPE, metrics.text()),
             Ok(_) => Response::text(404, "there is /metrics. /readyz is at the port of the API"),
         })
     })
@@ -145,8 +148,10 @@ impl Request {
         let is_ours = self.header("host").is_some_and(|host| ours.iter().any(|ours| ours == host));
         let is_loopback = from.ip().is_loopback() && to.ip().is_loopback();
 
-        let reason = "only for this machine, as its loopback address or localhost, with the port";
-        (!is_ours || !is_loopback).then(|| Response::text(403, reason))
+        let reason = "only for this machine, as its loopback address or localhost, with the port and \
+                      without a proxy";
+        (!is_ours || !is_loopback || is_proxied(&self.head.headers))
+            .then(|| Response::text(403, reason))
     }
 }
 

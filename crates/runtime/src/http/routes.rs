@@ -219,6 +219,13 @@ pub async fn run_update(
         Err(error @ ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly)) if has_key => {
             return Err(Problem::from(error).at("this attempt"));
         }
+        Err(ClientError::Refused(Refusal::NotPermitted))
+            if api.credentials().has_read_replica_key() =>
+        {
+            let reason = "this server is a read replica, whose key permits no updates. Send them to a \
+                          member, or to a gateway with a client key";
+            return Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", reason));
+        }
         Err(error) => return Err(error.into()),
     };
     api.note_served(&session);

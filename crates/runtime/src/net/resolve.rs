@@ -10,7 +10,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, Sender, channel},
     },
@@ -40,6 +40,7 @@ fn resolve(
     names: impl Iterator<Item = (Target, String)>,
     is_ipv6: bool,
     stop: &Arc<AtomicBool>,
+    logged: &LoggedAddresses,
 ) -> Addresses {
     let (sender, receiver) = channel();
     for (target, name) in names.filter(|(_, name)| !name.is_empty()) {
@@ -49,7 +50,8 @@ fn resolve(
             sender.send((target, address)).expect("the receiver is here");
             continue;
         }
-        thread::spawn(move || watch_name(target, &name, is_ipv6, &sender, &stop));
+        let logged = Arc::clone(logged);
+        thread::spawn(move || watch_name(target, &name, is_ipv6, &sender, &stop, &logged));
     }
     receiver
 }
@@ -61,17 +63,18 @@ fn watch_name(
     is_ipv6: bool,
     sender: &Sender<(Target, SocketAddr)>,
     stop: &AtomicBool,
+    logged: &LoggedAddresses,
 ) {
-    let mut chosen = None;
+    let lock = || logged.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut chosen = lock().get(name).copied();
     while !stop.load(Ordering::Relaxed) {
         // Try the current address first, so that we switch only if it is silent and another one answers.
         let mut addresses = lookup_all(name, is_ipv6);
         addresses.sort_by_key(|address| Some(*address) != chosen);
-        let previous = chosen;
         chosen = choose(&addresses);
 
         if let Some(address) = chosen {
-            if chosen != previous {
+            if lock().insert(name.into(), address) != chosen {
                 info!("messages for {} go to {address}", describe(name, &addresses));
             }
             if sender.send((target, address)).is_err() {
@@ -83,6 +86,10 @@ fn watch_name(
 }
 
 type Addresses = Receiver<(Target, SocketAddr)>;
+
+/// The address of each name according to the log. Several lookups can have one name, and each new
+/// configuration restarts them.
+type LoggedAddresses = Arc<Mutex<BTreeMap<String, SocketAddr>>>;
 
 /// The owner of a name that a replica resolves.
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +107,7 @@ pub(crate) struct AddressBook {
     /// Maps a member's advertised address to the one that this replica dials instead.
     pub aliases: BTreeMap<String, String>,
     found_hints: BTreeMap<usize, SocketAddr>,
+    logged: LoggedAddresses,
     /// The running lookups, with the flag that ends them.
     lookups: Option<(Addresses, Arc<AtomicBool>)>,
 }
@@ -113,12 +121,19 @@ impl AddressBook {
             .members()
             .map(|(name, member)| (Target::Member(name.id), &member.address));
         let hints = (0..).map(Target::Hint).zip(&self.hints);
-        let names = members
+        let names: Vec<_> = members
             .chain(hints)
-            .map(|(target, name)| (target, self.aliases.get(name).unwrap_or(name).clone()));
+            .map(|(target, name)| (target, self.aliases.get(name).unwrap_or(name).clone()))
+            .collect();
+
+        let is_in_use = |logged: &String| names.iter().any(|(_, name)| name == logged);
+        self.logged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|name, _| is_in_use(name));
 
         let stop = Arc::default();
-        self.lookups = Some((resolve(names, is_ipv6, &stop), stop));
+        self.lookups = Some((resolve(names.into_iter(), is_ipv6, &stop, &self.logged), stop));
     }
 
     /// Passes the addresses that were found since the last call to the replica's state machine, `host`.

@@ -3,7 +3,6 @@
 
 use chinwag_node::wire::Versions;
 use prometheus_client::{
-    encoding::text,
     metrics::{
         counter::Counter,
         family::Family,
@@ -56,13 +55,11 @@ impl ApiMetrics {
         OpenWatch(self.watches.clone())
     }
 
-    /// Returns only these metrics in the OpenMetrics text format.
+    /// Returns only these metrics in the text format of Prometheus.
     pub fn text(&self) -> String {
         let mut registry = Registry::with_prefix("chinwag");
         self.register(&mut registry);
-        let mut text = String::new();
-        text::encode(&mut text, &registry).expect("a string takes everything");
-        text
+        super::metrics::encode(&registry)
     }
 
     pub(super) fn register(&self, registry: &mut Registry) {

@@ -1,4 +1,4 @@
-//! The metrics of a replica, as OpenMetrics text. Names and meanings: docs/metrics.md.
+//! The metrics of a replica, in the text format of Prometheus. Names and meanings: docs/metrics.md.
 
 use crate::{
     quic::ReplicaTransport,
@@ -39,7 +39,7 @@ type Label = [(&'static str, String); 1];
 type FloatGauge = Gauge<f64, AtomicU64>;
 
 /// The media type of [`Metrics::text`].
-pub const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const METRICS_MEDIA_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A counter for each value of one label. The values are string constants, so there are few.
 #[derive(Clone, Debug, Default)]
@@ -71,12 +71,14 @@ fn label_value(text: &str) -> String {
     parts.collect::<Vec<_>>().join("_").to_ascii_lowercase()
 }
 
-/// The durations of disk operations.
+/// The durations of disk operations, and the free space.
 #[derive(Clone, Debug)]
 pub(crate) struct DiskMetrics {
     pub sync: Histogram,
     pub checkpoint: Histogram,
     pub watch: DiskWatch,
+    /// NaN while the free space is unknown, so that no alert takes it for zero.
+    pub space_left: FloatGauge,
     waited: FloatGauge,
 }
 
@@ -263,8 +265,14 @@ fn register_disk(r: &mut Registry) -> DiskMetrics {
         sync: latency_histogram(),
         checkpoint: latency_histogram(),
         watch: DiskWatch::default(),
+        space_left: FloatGauge::default(),
         waited: FloatGauge::default(),
     };
+    disk.space_left.set(f64::NAN);
+
+    let help =
+        "Free space beyond that for a checkpoint and a compaction; at 0, updates are refused";
+    r.register_with_unit("disk_space_left", help, Unit::Bytes, disk.space_left.clone());
     r.register_with_unit("fsync", "How long a sync took", Unit::Seconds, disk.sync.clone());
     let help = "How long a checkpoint took";
     r.register_with_unit("checkpoint_time", help, Unit::Seconds, disk.checkpoint.clone());
@@ -327,13 +335,10 @@ impl Metrics {
         self.engine.0.get_or_init(|| stats);
     }
 
-    /// Returns all metrics in the OpenMetrics text format.
+    /// Returns all metrics in the text format of Prometheus.
     pub fn text(&self) -> String {
         self.disk.waited.set(self.disk.watch.waited().as_secs_f64());
-
-        let mut text = String::new();
-        text::encode(&mut text, &self.registry).expect("a string takes everything");
-        text
+        encode(&self.registry)
     }
 
     /// Sets the measurements of the links to the peers, and the number of changes of the leader.
@@ -420,6 +425,28 @@ impl Metrics {
                 .set(gauge_value(count));
         }
     }
+}
+
+/// Returns the metrics of a registry in the text format of Prometheus.
+///
+/// The library writes OpenMetrics, which tools such as `promtool` misread: it has further comments, and
+/// describes a counter under a name without `_total`.
+pub(super) fn encode(registry: &Registry) -> String {
+    let mut open_metrics = String::new();
+    text::encode_registry(&mut open_metrics, registry).expect("a string takes everything");
+
+    let mut text = String::new();
+    for family in open_metrics.split("# HELP ").skip(1) {
+        let (name, rest) = family.split_once(' ').expect("a description follows the name");
+        let (help, rest) = rest.split_once('\n').expect("each line ends");
+        let mut lines = rest.lines();
+        let kind = lines.next().and_then(|line| line.rsplit(' ').next()).expect("the type follows");
+
+        let suffix = if kind == "counter" { "_total" } else { "" };
+        text += &format!("# HELP {name}{suffix} {help}\n# TYPE {name}{suffix} {kind}\n");
+        text.extend(lines.filter(|line| !line.starts_with('#')).flat_map(|line| [line, "\n"]));
+    }
+    text
 }
 
 fn gauge_value(count: u64) -> i64 {

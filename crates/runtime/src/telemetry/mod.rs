@@ -18,7 +18,7 @@ mod warnings;
 
 pub(crate) use disk_watch::DiskWatch;
 pub(crate) use metrics::DiskMetrics;
-pub use metrics::{Metrics, OPENMETRICS};
+pub use metrics::{METRICS_MEDIA_TYPE, Metrics};
 
 pub use api_metrics::{ApiMetrics, OpenWatch};
 pub use warnings::{WARN_INTERVAL, Warnings};

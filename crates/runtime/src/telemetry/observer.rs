@@ -155,7 +155,9 @@ impl<C: Clock> Telemetry<C> {
             Readiness::Diverged | Readiness::Full | Readiness::Behind | Readiness::ReadOnly => {
                 warn!("{me:?}: {readiness}")
             }
-            Readiness::Recovering | Readiness::Ready => info!("{me:?}: {readiness}"),
+            Readiness::Recovering | Readiness::CatchingUp | Readiness::Ready => {
+                info!("{me:?}: {readiness}")
+            }
         }
 
         self.readiness = Some(readiness);

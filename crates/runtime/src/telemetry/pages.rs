@@ -3,7 +3,7 @@
 
 use crate::{
     net::SystemClock,
-    telemetry::{HEALTHY_WITHIN, Health, Metrics, OPENMETRICS},
+    telemetry::{HEALTHY_WITHIN, Health, METRICS_MEDIA_TYPE, Metrics},
 };
 use chinwag_node::{transport::Clock, wire::Readiness};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Pages {
     /// Returns the page with this path. `/state` is meant only for clients on this machine.
     pub fn get(&self, path: &str) -> Response {
         match path {
-            "/metrics" => Response::ok(OPENMETRICS, self.metrics.text()),
+            "/metrics" => Response::ok(METRICS_MEDIA_TYPE, self.metrics.text()),
             "/healthz" | "/readyz" if self.metrics.disk.watch.waited() >= HEALTHY_WITHIN => {
                 Response::text(503, "the disk of the replica hangs")
             }

@@ -1,9 +1,10 @@
-//! Measures the duration of disk operations.
+//! Measures the duration of disk operations, and reports the free space.
 
 use crate::telemetry::{DiskMetrics, Metrics};
 use chinwag_node::{
     storage::{Checkpoint, Disk, SavedState, Storage, StorageError},
     transport::Clock,
+    wire::FreeSpace,
 };
 use chinwag_proto::storage::Rows;
 use std::{sync::Arc, time::Duration};
@@ -70,6 +71,12 @@ impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
 
     fn reserve_for_update(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.watched(|storage| storage.reserve_for_update(bytes))
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        let space = self.storage.free_space();
+        self.times.space_left.set(space.map_or(f64::NAN, |space| space.left_bytes() as f64));
+        space
     }
 
     fn append(&mut self, batch: &[u8]) -> Result<(), StorageError> {

@@ -31,7 +31,7 @@ impl KeyRing {
             Some(key) if key.role == role => key.id,
             Some(key) => {
                 return Err(format!(
-                    "{name:?} is a {0}. Add --role {0}, or choose another name",
+                    "{name:?} is a {}. Leave out --role, or choose another name",
                     key.role
                 ));
             }

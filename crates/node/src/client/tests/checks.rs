@@ -206,8 +206,9 @@ fn keyed_update_needs_a_time_and_one_copy() {
     {
         let setup = ClientSetup { update_copies: copies, ..setup(Some(1)) };
         let mut session = Session::new(setup, Membership::new(1).zero());
-        let claim = Claim::new(Some(ClusterSecret::new([1; 24])), &Membership::new(1).zero());
-        let claim = claim.with_time(TokenTime { ms, is_for_update: false });
+        let claim = Claim::new(&Membership::new(1).zero())
+            .with_time(TokenTime { ms, is_for_update: false });
+        let claim = claim.signed(Some(ClusterSecret::new([1; 24])));
 
         session.merge_token(&SessionToken::from_claims(ClusterId(7), &[claim])).unwrap();
 

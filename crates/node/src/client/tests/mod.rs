@@ -286,8 +286,9 @@ fn timeline_at(start: u64) -> Timeline {
 
 /// Returns the token of a session that has seen `count` updates, in the timeline that starts at `timeline`.
 fn token(timeline: u64, count: u64) -> SessionToken {
-    let claim = Claim::new(Some(secret()), &Timestamp::from_iter([count]))
-        .in_timeline(timeline_at(timeline));
+    let claim = Claim::new(&Timestamp::from_iter([count]))
+        .in_timeline(timeline_at(timeline))
+        .signed(Some(secret()));
     SessionToken::from_claims(ClusterId(7), &[claim])
 }
 

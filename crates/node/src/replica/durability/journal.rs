@@ -25,7 +25,7 @@ use crate::{
         migration::check_sound,
         root::encode_summary,
     },
-    wire::{StateError, configuration_bytes_max},
+    wire::{FreeSpace, StateError, configuration_bytes_max},
 };
 use chinwag_proto::{
     causal::ClientId,
@@ -34,7 +34,7 @@ use chinwag_proto::{
     storage::{ReadFailure, Rows, encoding::DataError},
 };
 use std::{any::Any, mem, sync::Arc, time::Duration};
-use tracing::{debug, error};
+use tracing::{debug, error, warn};
 
 /// A checkpoint begins when the journal has grown by more than this many bytes, and by more than the size of
 /// the root. This bounds the time for replaying the journal at a start.
@@ -77,6 +77,12 @@ const WORTH_A_CHECKPOINT_ONE_IN: usize = 8;
 /// checkpoint, so that updates are accepted and refused by turns.
 const REPORT_FULL_FOR: Duration = Duration::from_secs(60);
 
+/// How often the free space is measured for the status and the metrics. Other programs change it too.
+const SPACE_MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the warning about little free space is repeated.
+const SPACE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
+
 /// After the state could not be encoded, the backoff grows by one second for this many bytes of the root and
 /// the batches, because each attempt costs more if the state is large.
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 4 << 20;
@@ -100,6 +106,10 @@ pub(crate) struct Journal {
     /// reserve that only messages of peers, internal steps and removals may use.
     update_space: DiskSpace,
     gossip_space: DiskSpace,
+    /// The last measurement of the free space, and the earliest times for the next one and for a warning.
+    free_space: Option<FreeSpace>,
+    measure_space_at: Duration,
+    warn_of_space_at: Duration,
     background: Background,
     checkpoint_bytes_min: usize,
     /// The rows of the last checkpoint.
@@ -166,6 +176,9 @@ impl Journal {
             reserved_for_consensus: 0,
             update_space: DiskSpace::default(),
             gossip_space: DiskSpace::default(),
+            free_space: None,
+            measure_space_at: now,
+            warn_of_space_at: now,
             background: config.background,
             checkpoint_bytes_min: config.checkpoint_bytes_min,
             rows: MemoryRows::empty(),
@@ -398,6 +411,28 @@ impl Journal {
             self.reserve_for_update(now, 0)?;
         }
         Ok(())
+    }
+
+    /// Measures the free space if that is due, and warns if little is left.
+    pub fn measure_space(&mut self, now: Duration) {
+        if now < self.measure_space_at {
+            return;
+        }
+        self.measure_space_at = now + SPACE_MEASUREMENT_INTERVAL;
+        self.free_space = self.storage.free_space();
+
+        if let Some(space) = self.free_space
+            && space.is_low()
+            && now >= self.warn_of_space_at
+        {
+            self.warn_of_space_at = now + SPACE_WARNING_INTERVAL;
+            warn!("the disk of this replica has little space left: {space}");
+        }
+    }
+
+    /// Returns the last measurement of the free space.
+    pub fn free_space(&self) -> Option<FreeSpace> {
+        self.free_space
     }
 
     /// Returns whether the disk has no space for updates.

@@ -95,6 +95,7 @@ impl History {
             clock: None,
             has_quorum: false,
             replica_ts: machine.state().expected_at(peer),
+            value_ts: machine.durable().value_ts().clone(),
             digests: machine.digests().shared_with(peer_ts),
             promises: self.promises,
             moved: Vec::new(),

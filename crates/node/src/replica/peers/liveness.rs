@@ -152,6 +152,10 @@ impl Liveness {
         })
     }
 
+    pub fn replied_at(&self) -> Duration {
+        self.replied_at
+    }
+
     /// Returns whether a heartbeat had to be retried, and still has no reply.
     pub fn is_overdue(&self) -> bool {
         self.unanswered > 1

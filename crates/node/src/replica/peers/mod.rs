@@ -30,6 +30,7 @@ pub use replication::{QUIET_GOSSIP_INTERVAL, SILENT_AFTER, WINDOW_BYTES_MIN};
 use super::{
     DropReason, Envelope, HostConfig, HostError, HostParts, Observer, SLOW_SYNC,
     durability::outbox::Outbox,
+    health::{CATCH_UP_PATIENCE, Progress},
     membership::{commands, startup::Lifecycle},
     state_machine::StateMachine,
 };
@@ -131,6 +132,8 @@ struct Peer {
     has_stopped: bool,
     /// Whether the peer had contact with a quorum, according to its last reply to a heartbeat.
     has_quorum: bool,
+    /// The updates that the peer had applied at its first reply to a heartbeat of this process.
+    first_value_ts: Option<Timestamp>,
     replication: Replication,
     pulls: Pulls,
     /// The records that the peer has according to its gossip, and when its last gossip was accepted.
@@ -638,9 +641,31 @@ impl Peers {
     pub fn on_heartbeat_reply(&mut self, now: Duration, peer: ReplicaId, report: &PeerReport) {
         let peer = &mut self.all[peer.index()];
         peer.has_quorum = report.has_quorum;
+        peer.first_value_ts.get_or_insert_with(|| report.value_ts.clone());
         peer.hints = report.moved.iter().copied().take(MEMBERS_MAX.into()).collect();
         peer.overdue = report.overdue.iter().copied().take(MEMBERS_MAX.into()).collect();
         peer.liveness.on_reply(now);
+    }
+
+    /// Compares the updates that this member has applied with those that its peers had when it met them.
+    pub fn progress_since_start(&self, now: Duration, value_ts: &Timestamp) -> Progress {
+        // A peer that has not answered yet counts as ahead, or the member would be ready for a moment.
+        let is_ahead =
+            |peer: &Peer| peer.first_value_ts.as_ref().is_none_or(|ts| !value_ts.covers(ts));
+        let is_reachable = |peer: &&Peer| match peer.first_value_ts {
+            Some(_) => now < peer.liveness.replied_at() + CATCH_UP_PATIENCE,
+            None => peer.liveness.is_awaited(now) && !peer.liveness.is_lost(now),
+        };
+        let reachable =
+            || self.active().filter(is_reachable).filter(|peer| peer.conflicts.is_empty());
+
+        if reachable().any(is_ahead) {
+            Progress::Behind
+        } else if reachable().next().is_none() && self.active().next().is_some() {
+            Progress::Alone
+        } else {
+            Progress::CaughtUp
+        }
     }
 
     /// Returns the origins from which this replica cannot get any records beyond `replica_ts`. An origin is
@@ -1074,6 +1099,7 @@ impl Peer {
             was_lost: false,
             has_stopped: false,
             has_quorum: true,
+            first_value_ts: None,
             replication,
             pulls: Pulls::default(),
             reported: Timestamp::zero(1),

@@ -15,6 +15,7 @@ use crate::{
     replica::{
         Envelope, HostConfig, HostParts, LOST_AFTER, Observer,
         durability::{journal::Journal, outbox::Outbox},
+        health::{CATCH_UP_PATIENCE, Progress},
         snapshot::installer::{SnapshotInstaller, SnapshotReason},
     },
     transport::{Address, Link, canonical},
@@ -58,7 +59,8 @@ pub(in crate::replica) struct Following {
     /// The records of the source according to its last answer, and the time of that answer.
     target: Timestamp,
     answered_at: Duration,
-    has_answer: bool,
+    /// The value of `target` after the first answer, or `None` before that.
+    first_target: Option<Timestamp>,
     /// Since when all answers have come from other timelines.
     other_timeline_since: Option<Duration>,
     /// Whether the last answer had records that the read replica should hold by now.
@@ -109,7 +111,7 @@ impl Following {
             probe_at: now,
             target: membership.zero(),
             answered_at: now,
-            has_answer: false,
+            first_target: None,
             other_timeline_since: None,
             expects_progress: false,
             switches_since_too_old: None,
@@ -239,6 +241,20 @@ impl Following {
         self.reported_lost.is_some()
     }
 
+    /// Compares this read replica's records with those that its first source had. A later source may have
+    /// fewer, and then only these count.
+    pub fn progress_since_start(&self, now: Duration, replica_ts: &Timestamp) -> Progress {
+        let has_reached = |first| replica_ts.covers(first) || replica_ts.covers(&self.target);
+        let is_patient = self.first_target.is_some() && now < self.answered_at + CATCH_UP_PATIENCE;
+        if self.first_target.as_ref().is_some_and(has_reached) {
+            Progress::CaughtUp
+        } else if self.is_lost() && !is_patient {
+            Progress::Alone
+        } else {
+            Progress::Behind
+        }
+    }
+
     // ---- polls ----
 
     /// Returns whether this read replica is up to date: its source has answered recently, and `replica_ts`
@@ -246,7 +262,7 @@ impl Following {
     pub fn is_current(&self, now: Duration, replica_ts: &Timestamp) -> bool {
         let is_settled = self.has_data && self.spool.is_none();
         is_settled
-            && self.has_answer
+            && self.first_target.is_some()
             && now < self.answered_at + LOST_AFTER
             && replica_ts.covers(&self.target)
     }
@@ -356,8 +372,8 @@ impl Following {
         }
 
         self.answered_at = now;
-        self.has_answer = true;
         self.target = answer.member.replica_ts.clone();
+        self.first_target.get_or_insert_with(|| self.target.clone());
 
         match (&answer.reply, &mut self.spool) {
             (Some(ReadReplicaReply::Records(gossip)), Some(spool)) => {

@@ -462,7 +462,8 @@ mod tests {
         let codec = Codec::new(ClusterId(7), Membership::new(1), COUNTER);
         let secret = Some(ClusterSecret::new([1; 24]));
         let gaps = vec![Gap { origin: chinwag_proto::causal::ReplicaId(0), last: 5, end: 1_000 }];
-        let claims = [6, 1_001].map(|count| Claim::new(secret, &Timestamp::from_iter([count])));
+        let claims =
+            [6, 1_001].map(|count| Claim::new(&Timestamp::from_iter([count])).signed(secret));
         let since = Since::Session(SessionToken::from_claims(codec.cluster, &claims));
 
         let opened = Issuer { secret, gaps, ..Issuer::default() }.open(&since, codec);

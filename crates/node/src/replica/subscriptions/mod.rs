@@ -704,7 +704,7 @@ mod tests {
             let mut state = empty_replica(ServiceVTable::for_service::<Counted>(), 1);
             state.history.secret = Some(ClusterSecret::new([1; 24]));
             replica.subscribers.set_issuer(&state);
-            let claim = Claim::new(state.history.secret, &Timestamp::from_iter([1]));
+            let claim = Claim::new(&Timestamp::from_iter([1])).signed(state.history.secret);
             let since = Since::Session(SessionToken::from_claims(replica.codec.cluster, &[claim]));
             let mut waiting = replica.local.subscribe(total(), since).unwrap();
             replica.publish();

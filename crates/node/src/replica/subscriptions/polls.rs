@@ -277,7 +277,15 @@ mod tests {
             RequestId { client: ClientId(client), serial: Serial { incarnation: 0, number: 1 } };
         let types = ServiceTypes { version: 1, fingerprint: 0 };
         let query = encoding::encode::<Counted, _>(&client.to_string()).unwrap();
-        let poll = Poll { id, types, ts, answer: Some(0), proof: 0, query, last_key: None };
+        let poll = Poll {
+            id,
+            types,
+            ts,
+            answer: Some(0),
+            proof: Default::default(),
+            query,
+            last_key: None,
+        };
 
         let from = SocketAddr::from(([10, 0, 0, 1], 1)).into();
         let sender = Sender::FrontEnd(id.client);

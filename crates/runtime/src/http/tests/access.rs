@@ -15,7 +15,7 @@ use tokio_rustls::rustls::{
     ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto::ring,
 };
 
-const TOKENS: &str = "
+pub const TOKENS: &str = "
 [[tokens]]
 name = 'operator'
 token = '0123456789abcdef'

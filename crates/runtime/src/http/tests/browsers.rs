@@ -69,12 +69,38 @@ fn page_can_read_the_refusal_of_a_large_body() {
 }
 
 #[test]
-fn cookies_are_secure_behind_an_encrypting_proxy() {
+fn proxy_needs_a_server_with_tokens() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
-    let old = cluster.ask(0, "PUT kv/door", &[], "open").cookies.remove(0);
+
+    for name in [
+        "Forwarded",
+        "Via",
+        "X-Forwarded-For",
+        "X-Forwarded-Host",
+        "X-Forwarded-Proto",
+        "X-Real-IP",
+    ] {
+        let reply = cluster.ask(0, "PUT kv/door", &[(name, "any")], "open");
+
+        assert!(
+            reply.status == 403 && reply.body["message"].to_string().contains("api_tokens"),
+            "{name}"
+        );
+    }
+    assert_eq!(cluster.ask(0, "GET kv/door", &[], "").status, 404);
+}
+
+#[test]
+fn cookies_are_secure_behind_an_encrypting_proxy() {
+    let directory = tempfile::tempdir().unwrap();
+    let tokens = directory.path().join("tokens.toml");
+    std::fs::write(&tokens, super::access::TOKENS).unwrap();
+    let cluster = Cluster::start::<Store>(1, &Settings { tokens: Some(tokens), ..open_to_all() });
+    let bearer = ("Authorization", "Bearer 0123456789abcdef");
+    let old = cluster.ask(0, "PUT kv/door", &[bearer], "open").cookies.remove(0);
 
     let found = ["https", "HTTPS, http", "http"].map(|scheme| {
-        let headers = [("X-Forwarded-Proto", scheme), ("Cookie", &old)];
+        let headers = [("X-Forwarded-Proto", scheme), ("Cookie", &old), bearer];
         let cookies = cluster.ask(0, "GET kv/door", &headers, "").cookies;
         cookies.iter().map(|cookie| cookie.ends_with("; Secure")).collect::<Vec<_>>()
     });

@@ -180,8 +180,8 @@ fn checked_put(cluster: &Cluster, key: &str, token: &str, more_headers: &str) ->
     let (from, to) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
     let request = format!(
         "PUT /v1/kv/{key} HTTP/1.0\r\nHost: localhost\r\nIdempotency-Key: {key}\r\n\
-         Chinwag-Session: {token}\r\nChinwag-Token-Age: 3\r\nChinwag-Checked: {from} {to}\r\n\
-         {more_headers}Content-Length: 3\r\n\r\nnew"
+         Chinwag-Session: {token}\r\nChinwag-Token-Age: 3\r\n{more_headers}\
+         Chinwag-Checked: {from} {to}\r\nContent-Length: 3\r\n\r\nnew"
     );
     stream.write_all(request.as_bytes()).unwrap();
 
@@ -199,7 +199,7 @@ fn checked_put_is_recorded_only_if_it_is_safe() {
     for (key, header, code) in [
         ("seen", "", None),
         ("unseen", "", Some("token_outdated")),
-        ("a", "Via: 1.1 proxy\r\n", Some("indirect_connection")),
+        ("a", "Chinwag-Checked: 10.0.0.1:1 10.0.0.2:2\r\n", Some("indirect_connection")),
         ("b?ttl_ms=60000", "", Some("session_required")),
         ("c", "If-None-Match: *\r\n", Some("session_required")),
     ] {

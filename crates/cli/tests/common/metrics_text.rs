@@ -1,15 +1,14 @@
-//! A strict parser for the part of OpenMetrics that chinwag uses.
+//! A strict parser for the part of Prometheus's text format that chinwag uses.
 
 use std::collections::BTreeMap;
 
 /// Returns the samples by name and labels. Panics if the text violates the standard.
 pub fn read(text: &str) -> BTreeMap<String, f64> {
-    let body = text.strip_suffix("# EOF\n").expect("it ends with # EOF");
     let mut samples = BTreeMap::new();
     let mut types: BTreeMap<&str, &str> = BTreeMap::new();
     let mut family = "";
 
-    for line in body.lines() {
+    for line in text.lines() {
         if let Some(said) = line.strip_prefix("# ") {
             let [what, name, rest] = said.splitn(3, ' ').collect::<Vec<_>>()[..] else {
                 panic!("not three words: {line}")
@@ -22,7 +21,6 @@ pub fn read(text: &str) -> BTreeMap<String, f64> {
 
             match what {
                 "TYPE" => drop(types.insert(family, rest)),
-                "UNIT" => assert!(name.ends_with(&format!("_{rest}")), "{name} is not in {rest}"),
                 "HELP" => assert!(rest.len() > 5, "{line}"),
                 _ => panic!("{line}"),
             }
@@ -36,7 +34,7 @@ pub fn read(text: &str) -> BTreeMap<String, f64> {
 
         let suffix = name.strip_prefix(family).unwrap_or_else(|| panic!("{line} is in {family}"));
         let allowed: &[&str] = match types[family] {
-            "counter" => &["_total"],
+            "counter" if family.ends_with("_total") => &[""],
             "gauge" => &[""],
             "histogram" => &["_bucket", "_sum", "_count"],
             other => panic!("{family} is a {other:?}"),
