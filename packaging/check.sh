@@ -1,20 +1,20 @@
 #!/usr/bin/env bash
-# Checks the files in this folder with validators from PyPI. Then it starts one replica as a container does,
-# uses its API, and reads its metrics with the parser of Prometheus. It needs no container engine.
+# Checks the files in this folder with validators from PyPI and Prometheus. Then it starts one replica as a
+# container does, uses its API, and checks the metrics that the alerts rely on. It needs no container engine.
 set -euo pipefail
 cd "$(dirname "$0")"
-../scripts/install.sh curl=curl
+../scripts/install.sh curl=curl promtool=prometheus
 work=$(mktemp -d)
-pid=
 end() {
-  [[ -z $pid ]] || kill "$pid" 2>/dev/null || true
+  jobs -p | xargs -r kill 2>/dev/null || true
+  wait
   rm -rf "$work"
 }
 trap end EXIT
 
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check \
-  kubernetes-validate==1.37.0 compose-spec==0.2.1 prometheus_client==0.26.0 pyyaml
+  kubernetes-validate==1.37.0 compose-spec==0.2.1 pyyaml
 python=$work/venv/bin/python
 validate=("$work/venv/bin/kubernetes-validate" --strict --quiet)
 
@@ -53,6 +53,16 @@ compose, kubernetes = (tomllib.loads(text) | {"cluster": "", "replicas": []} for
 assert compose == kubernetes, (compose, kubernetes)
 EOF
 
+# The alerts, and the scrape config as the book prints it.
+cp alerts.yml "$work"
+sed -n '/^rule_files:/,/^```/p' ../docs/monitoring.md | grep -v '```' >"$work/prometheus.yml"
+promtool check config "$work/prometheus.yml" >/dev/null
+promtool check rules --lint-fatal alerts.yml >/dev/null
+promtool test rules alerts.test.yml
+for alert in $(sed -n 's/.*- alert: //p' alerts.yml); do
+  grep -qw "$alert" alerts.test.yml || { echo "alerts.test.yml does not test $alert" >&2; exit 1; }
+done
+
 sh -n keys.sh
 if command -v systemd-analyze >/dev/null; then
   sed 's#/usr/bin/chinwag#/bin/true#' chinwag.service >"$work/chinwag.service"
@@ -63,8 +73,8 @@ fi
 # One replica, started by the script of the container.
 cargo build --locked --quiet --workspace --bin chinwag --manifest-path ../Cargo.toml
 PATH=$(cd .. && realpath "${CARGO_TARGET_DIR:-target}")/debug:$PATH
-read -r port api_port < <("$python" -c 'import socket
-servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(2)]
+read -r port api_port peer_port gateway_port gateway_api_port < <("$python" -c 'import socket
+servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(5)]
 print(*(server.getsockname()[1] for server in servers))')
 sed -E "s|^replicas = .*|replicas = [\"127.0.0.1:4001\"]|; s|/etc/chinwag-[a-z]+/||
   s/:(4001|9464)\"/:$port\"/; s/:8080/:$api_port/" cluster.toml >"$work/cluster.toml"
@@ -82,7 +92,7 @@ start() {
 }
 healthy() {
   for _ in $(seq 100); do
-    if ./healthy.sh "$port" 2>/dev/null; then return; fi
+    if ./healthy.sh "$1" 2>/dev/null; then return; fi
     sleep 0.1
   done
   cat "$work/log" >&2
@@ -90,7 +100,7 @@ healthy() {
 }
 start init >/dev/null && wait "$pid"
 start
-healthy
+healthy "$port"
 put() {
   curl -s -o /dev/null -w '%{http_code}' -X PUT -d open "$@" "127.0.0.1:$api_port/v1/kv/door"
 }
@@ -98,25 +108,26 @@ test "$(put)" = 401
 test "$(put -H "Authorization: Bearer $token")" = 200
 kill "$pid" && wait "$pid"
 start
-healthy
+healthy "$port"
 test "$(chinwag query get door)" = open
-"$python" - "$port" <<'EOF'
-import sys, urllib.request
-from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-text = urllib.request.urlopen(f"http://127.0.0.1:{sys.argv[1]}/metrics").read().decode()
-families = list(text_string_to_metric_families(text))
-samples = {s.name: s.value for f in families for s in f.samples}
-assert samples["chinwag_queries_total"] == 1, samples
-try:
-    list(text_string_to_metric_families(text.replace("# EOF\n", "")))
-except ValueError:
-    print(f"/metrics: {len(families)} families, read by prometheus_client")
-else:
-    raise SystemExit("the parser accepts invalid input")
-EOF
+# A metric with labels appears only with its first sample, so the replica needs a peer and a dropped datagram.
+chinwag keys issue "$work/ring" ohio "$work/ohio.pem" --role member
+sed "/^api/d; s/:$port\"/:$peer_port\"/" "$work/cluster.toml" >"$work/ohio.toml"
+chinwag serve --config "$work/ohio.toml" --keys "$work/ohio.pem" --data-dir "$work/ohio" \
+  --join "127.0.0.1:$port" 2>>"$work/log" &
+healthy "$peer_port"
+echo garbage >"/dev/udp/127.0.0.1/$port"
+chinwag gateway --listen "127.0.0.1:$gateway_api_port" --http "127.0.0.1:$gateway_port" 2>>"$work/log" &
+curl -fs -o /dev/null --retry 10 --retry-connrefused "127.0.0.1:$gateway_api_port/v1/kv/door"
+curl -fs "127.0.0.1:$gateway_port/metrics" | promtool check metrics
+curl -fs "127.0.0.1:$port/metrics" | tee "$work/metrics" | promtool check metrics
+for metric in $(grep -oP '(?<!:)\bchinwag_\w+' alerts.yml | sort -u); do
+  grep -q "^${metric}[ {]" "$work/metrics" || { echo "alerts.yml uses $metric, which no replica exports" >&2; exit 1; }
+done
+echo "/metrics: passes the lint of Prometheus, and has all that alerts.yml uses"
+
 kill "$pid" && wait "$pid"
-pid=
 # On a full volume, start.sh could not write anything.
 test "$(ls "$work/data")" = data
 echo "start.sh: starts, stops, and starts again with the same data"
