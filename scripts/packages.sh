@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds the crates, the Python package and the npm package, and checks their metadata. Then installs each in
-# an empty directory, and runs the example of its README against a real cluster. It publishes nothing.
+# an empty directory, and runs the example of its README against a real cluster. Last, it builds the
+# Debian package, and follows the book with it. It publishes nothing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 scripts/install.sh jq=jq npm=nodejs,npm python3=python3
@@ -112,3 +113,14 @@ cargo install --locked --path crates/cli --quiet --root "$work/installed"
 cd "$work/rust"
 "$work/installed/bin/chinwag" --version | grep -F "chinwag $version"
 "$work/installed/bin/chinwag" query --fresh get door | grep open
+
+echo "The Debian package"
+cd "$root"
+# This reuses the release build of `cargo install`.
+packaging/debian/build.sh
+if [[ $(id -u) == 0 ]]; then
+  scripts/install.sh ip=iproute2 curl=curl useradd=passwd /bin/kill=procps
+  python3 -B scripts/book/machines.py "$target/debian/chinwag.deb"
+else
+  echo "!!! SKIPPED: the Debian package was NOT installed, because that needs root" >&2
+fi

@@ -13,7 +13,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-UNIT = dict(re.findall(r"^(\w+)=(.*)", Path(f"/etc/systemd/system/{sys.argv[-1]}.service").read_text(), re.M))
+FILES = [Path(prefix, "systemd/system/chinwag.service") for prefix in ("/etc", "/usr/lib")]
+UNIT = dict(re.findall(r"^(\w+)=(.*)", next(filter(Path.exists, FILES)).read_text(), re.M))
 PID = Path("/run/pid")
 NOTIFY = Path("/run/notify")
 JOURNAL = Path("/var/journal")
@@ -50,16 +51,20 @@ def stop(how):
         PID.unlink()
 
 
-match sys.argv[1:-1]:
-    case ["start"] | ["enable", "--now"]:
+match sys.argv[1:]:
+    case ["daemon-reload"]:
+        pass
+    case ["start", "chinwag"] | ["enable", "--now", "chinwag"]:
         start()
-    case ["restart"]:
+    case ["stop", "chinwag"] | ["disable", "--now", "chinwag"]:
+        stop(signal.SIGTERM)
+    case ["restart", "chinwag"]:
         stop(signal.SIGTERM)
         start()
-    case ["reload"]:
+    case ["reload", "chinwag"]:
         subprocess.run(["sudo", "-u", UNIT["User"], *UNIT["ExecReload"].replace("$MAINPID", PID.read_text()).split()],
                        check=True)
-    case ["kill"]:
+    case ["kill", "chinwag"]:
         stop(signal.SIGKILL)
     case other:
         sys.exit(f"systemctl.py does not know {other}")
