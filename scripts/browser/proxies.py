@@ -1,19 +1,25 @@
-"""Uses the HTTP API through nginx, from Python and from pages of another origin in a headless Chromium.
+"""Uses the HTTP API through nginx and HAProxy, from Python and from pages of another origin in a headless Chromium.
 
-The configuration of nginx is the one in docs/proxies.md. Arguments: the program `chinwag`, Chromium, nginx, and
-optionally a directory for screenshots.
+The configurations are those in the book, with other addresses and directories. Arguments: the program `chinwag`,
+Chromium, nginx, HAProxy, and optionally a directory for screenshots.
 """
 
+import errno
+import http.client
 import json
 import os
 import re
 import signal
+import ssl
+import subprocess
 import sys
+import time
 import urllib.error
 import urllib.request
+from pathlib import Path
 
 from chromium import TIMEOUT, Chromium, says
-from servers import FULL_TOKEN, LIMITED_TOKEN, ROOT, Servers, until
+from servers import FULL_TOKEN, LIMITED_TOKEN, ROOT, TOKENS, Servers, until
 
 sys.path.insert(0, os.path.join(ROOT, "clients", "python"))
 from chinwag import Client, Error
@@ -24,12 +30,17 @@ ODD_KEYS = ["u//x", "u/me/../you", ".", "..", "", "a%2Fb?c#d"]
 # The servers are on this machine, whatever the environment says about proxies.
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
+# The addresses of clients of the load balancer. They are enough to reach every member.
+USERS = [f"127.0.0.{number}" for number in range(1, 25)]
+
 
 def status_of(url):
     try:
         return DIRECT.open(url, timeout=TIMEOUT).status
     except urllib.error.HTTPError as error:
         return error.code
+    except urllib.error.URLError:
+        return None
 
 
 def failure(request, *arguments):
@@ -39,10 +50,51 @@ def failure(request, *arguments):
         return error.status, error.code, error.may_take_effect
 
 
+def documented(heading, language, page="proxies.md"):
+    """Returns the first block in this language after a heading of the book."""
+    text = Path(ROOT, "docs", page).read_text()
+    return re.search(rf"^## {heading}\n.*?```{language}\n(.*?)```", text, re.S | re.M)[1]
+
+
 def documented_server(address, upstream):
-    with open(os.path.join(ROOT, "docs", "proxies.md")) as page:
-        block = re.search(r"```nginx\n(.*?)```", page.read(), re.S)[1]
+    block = documented("nginx", "nginx")
     return block.replace("listen 80;", f"listen {address};").replace("http://127.0.0.1:8080", upstream)
+
+
+def documented_settings(heading):
+    """Returns the lines that a section adds to `[replica]`, without the address of the API."""
+    return re.sub(r"(?m)^(\[replica\]|api = .*)\n", "", documented(heading, "toml"))
+
+
+class Balancer:
+    """The book's HAProxy in front of three addresses, and a client that keeps neither cookies nor connections."""
+
+    def __init__(self, servers, program, members):
+        self.address = servers.address()
+        self.url, self.ca = f"https://{self.address}", f"{servers.directory}/site.pem"
+        config = documented("Load balancers", "haproxy")
+        config = config.replace("bind :443", f"bind {self.address}").replace("/etc/haproxy", servers.directory)
+        for name, member in zip(["paris", "ohio", "tokyo"], members):
+            config = config.replace(f"{name}.example.net:8080", member)
+        self.tls = ssl.create_default_context(cafile=self.ca)
+        self.log = servers.haproxy(program, config)
+
+    def send(self, method, path, body=None, session="", user=USERS[0]):
+        connection = http.client.HTTPSConnection(self.address, timeout=TIMEOUT, source_address=(user, 0), context=self.tls)
+        headers = {"Authorization": f"Bearer {FULL_TOKEN}", "Chinwag-Session": session, "Connection": "close"}
+        connection.request(method, path, body, headers)
+        return connection.getresponse()
+
+    def statuses(self, method, path, body=None):
+        """Sends a request from each address."""
+        return {self.send(method, path, body, user=user).status for user in USERS}
+
+
+def read_until(watch, text):
+    """Reads the lines of a watch up to one that begins with this regular expression."""
+    end = time.monotonic() + TIMEOUT
+    while not re.match(text, line := watch.readline().decode()):
+        assert line and time.monotonic() < end, f"the watch has not sent `{text}`"
 
 
 def run(page, api, body, token=FULL_TOKEN):
@@ -178,9 +230,138 @@ def isolation(page, replicas):
     print("ok a watch reports an isolated replica")
 
 
+def deployed_replica_behind_nginx(program, nginx):
+    """The config file of a deployment has no tokens, until you add those of the section about nginx."""
+    with Servers(program) as servers:
+        proxy, gossip, pages, api = (servers.address() for _ in range(4))
+        config = documented("Create a cluster", "toml", "operations.md")
+        local = {"replicas": [gossip], "listen": gossip, "data_dir": "data",
+                 "http_listen": pages.split(":")[1], "api": api.split(":")[1]}
+        for name, value in local.items():
+            config = re.sub(rf"(?m)^{name} = .*", f"{name} = {json.dumps(value)}", config)
+
+        def serve(settings):
+            path = servers.write("cluster.toml", config.replace("[replica]\n", f"[replica]\n{settings}"))
+            process = servers.start(program, "serve", "--config", path, stderr=subprocess.DEVNULL)
+            until(lambda: status_of(f"http://{proxy}/db/readyz") == 200)
+            return process
+
+        servers.write("tokens.toml", TOKENS)
+        servers.run(program, "keygen", "ring", "--members", "paris")
+        os.rename(f"{servers.directory}/ring.paris", f"{servers.directory}/keys.pem")
+        servers.run(program, "init", "--config", servers.write("cluster.toml", config))
+        servers.nginx(nginx, documented_server(proxy, f"http://{api}"))
+
+        replica = serve("")
+        Client(f"http://{api}").put("door", "open")
+        stranger = Client(f"http://{proxy}/db")
+        assert failure(stranger.delete, "door") == (403, "other_site", False)
+        assert failure(stranger.get, "door") == (403, "other_site", False)
+
+        replica.terminate()
+        replica.wait(TIMEOUT)
+        serve(documented_settings("nginx"))
+        assert Client(f"http://{proxy}/db", token=FULL_TOKEN).get("door") == "open"
+    print("ok the book's config file behind nginx serves nobody until it has tokens")
+
+
+def balancer_avoids_failed_members(servers, nginx, haproxy, member):
+    """nginx stands in for a member that is not ready, and for members that crash during each update."""
+    unready, stopped, *crashing = (servers.address() for _ in range(5))
+    servers.nginx(nginx, f"""
+        ssl_certificate cluster/certificate.pem; ssl_certificate_key cluster/key.pem;
+        log_format scheme $http_x_forwarded_proto;
+        server {{ listen {unready} ssl; location = /readyz {{ return 503; }} location / {{ return 204; }} }}
+        server {{ {"".join(f"listen {address} ssl;" for address in crashing)}
+                  location = /readyz {{ return 200; }}
+                  location / {{ access_log updates.log scheme; return 444; }} }}""")
+
+    balancer = Balancer(servers, haproxy, [unready, stopped, member])
+    until(lambda: "ready/paris is DOWN" in balancer.log())
+    assert balancer.statuses("GET", "/v1/kv") == {200}
+
+    balancer = Balancer(servers, haproxy, [unready, stopped, unready])
+    until(lambda: "'ready' has no server available" in balancer.log())
+    assert balancer.statuses("GET", "/v1/kv") == {204}
+
+    balancer = Balancer(servers, haproxy, crashing)
+    assert balancer.send("PUT", "/v1/kv/door", "open").status == 502
+    assert Path(servers.directory, "updates.log").read_text() == "https\n"
+    print("ok HAProxy avoids members that are not ready, marks a request as proxied, and sends it only once")
+
+
+def balancer_during_a_cut(servers, balancer, disk, page):
+    """All links are cut, so a session fails at every member but the one at which it has written."""
+    watches = [balancer.send("GET", "/v1/watch?key=quiet", user=user) for user in USERS]
+    servers.run(servers.program, "cluster", "cut", "--dir", disk)
+    for watch in watches:
+        read_until(watch, "event: isolated")
+
+    for user in USERS:
+        session = ""
+        for method, body in [("PUT", "milk"), ("GET", None)] * 2:
+            response = balancer.send(method, f"/v1/kv/carts/{user}", body, session, user)
+            assert response.status == 200, response.read()
+            session = response.headers["Chinwag-Session"]
+    assert len({balancer.send("GET", "/v1/kv", user=user).read() for user in USERS}) == 3, "a member is idle"
+
+    client = Client(balancer.url, token=FULL_TOKEN, ca=balancer.ca)
+    client.put("door", "open")
+    assert client.get("door") == "open"
+    assert run(page, balancer.url, "await client.put('door', 'shut'); return client.get('door')") == {"text": "shut"}
+
+    servers.run(servers.program, "cluster", "heal", "--dir", disk)
+    for watch in watches:
+        read_until(watch, "event: connected")
+    print("ok HAProxy during a cut: session tokens, Python and JavaScript")
+
+
+def balancer_with_full_disks(balancer, disk, watch):
+    """`watch` has seen the key `old`, and has been idle since."""
+    until(lambda: balancer.statuses("GET", "/v1/kv/old") == {200})
+
+    try:
+        Path(disk, "filler").write_bytes(bytes(64 << 20))
+    except OSError as error:
+        assert error.errno == errno.ENOSPC, error
+    # A member notices its full disk only when it writes.
+    until(lambda: balancer.statuses("PUT", "/v1/kv/new", "x" * 100_000) == {507})
+    until(lambda: "'ready' has no server available" in balancer.log())
+
+    assert balancer.statuses("GET", "/v1/kv/old") == {200}
+    # The server sends a comment when the watch has been idle for as long as it ever is.
+    read_until(watch, ":")
+    assert balancer.send("DELETE", "/v1/kv/old").status == 200
+    read_until(watch, 'data: .*"delete"')
+    print("ok HAProxy with full disks: reads, a deletion, and an idle watch")
+
+
+def load_balancer(program, nginx, haproxy, page, site):
+    with Servers(program) as servers:
+        replicas = servers.cluster("--api-origin", site)
+        members = [replica["url"].removeprefix("http://") for replica in replicas]
+        servers.write("cluster/tokens.toml", TOKENS)
+        os.link(servers.certificate("cluster/certificate.pem", "cluster/key.pem"), f"{servers.directory}/members-ca.pem")
+        servers.certificate("site.pem", "site.pem")
+        disk = servers.restart_on_small_disk(documented_settings("Tokens"))
+        page.call("Security.setIgnoreCertificateErrors", ignore=True)
+        for replica in replicas:
+            until(lambda: status_of(f"http://{replica['http']}/readyz") == 200)
+        balancer = Balancer(servers, haproxy, members)
+
+        balancer_during_a_cut(servers, balancer, disk, page)
+        # This watch begins early, so that other tests run while it is idle.
+        assert balancer.send("PUT", "/v1/kv/old", "junk").status == 200
+        watch = balancer.send("GET", "/v1/watch?key=old")
+        read_until(watch, "data: .*junk")
+        balancer_avoids_failed_members(servers, nginx, haproxy, members[0])
+        balancer_with_full_disks(balancer, disk, watch)
+
+
 def main():
-    program, chromium, nginx = sys.argv[1:4]
-    pictures = sys.argv[4] if len(sys.argv) > 4 else None
+    program, chromium, nginx, haproxy = sys.argv[1:5]
+    pictures = sys.argv[5] if len(sys.argv) > 5 else None
+    deployed_replica_behind_nginx(program, nginx)
     with Servers(program) as servers:
         proxy, site, unlisted, broken = (servers.address() for _ in range(4))
         allowed = ["--api-origin", f"http://{site}"]
@@ -213,6 +394,7 @@ def main():
         servers.callback(second.close)
         presence(page, second, f"http://{site}", api, pictures)
         isolation(page, replicas)
+        load_balancer(program, nginx, haproxy, page, f"http://{site}")
 
 
 main()

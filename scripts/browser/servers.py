@@ -1,5 +1,6 @@
-"""Starts a cluster, a gateway and nginx for a test, and stops them at its end."""
+"""Starts a cluster, a gateway and proxies for a test, and stops them at its end."""
 
+import glob
 import json
 import os
 import re
@@ -51,13 +52,41 @@ class Servers(ExitStack):
             file.write(text)
         return path
 
-    def cluster(self, *options):
+    def run(self, *command):
+        done = subprocess.run(command, text=True, capture_output=True, timeout=TIMEOUT, cwd=self.directory)
+        assert done.returncode == 0, done.stderr
+
+    def cluster(self, *options, through=()):
         """Starts three replicas of the store. Returns their descriptions, each with its `url`."""
-        process = self.start(self.program, "cluster", "--service", "kv", "--json", "--dir", f"{self.directory}/cluster",
-                             *options, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        started = json.loads(process.stdout.readline())
+        self.launcher = self.start(*through, self.program, "cluster", "--service", "kv", "--json",
+                                   "--dir", f"{self.directory}/cluster", *options,
+                                   stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        started = json.loads(self.launcher.stdout.readline())
         self.config = started["config"]
         return [{**replica, "url": replica["api"].removesuffix("/v1")} for replica in started["replicas"]]
+
+    def restart_on_small_disk(self, settings):
+        """Restarts the cluster with further settings in `[replica]`, and with links that can be cut.
+
+        Returns its new directory, which is a file system of 64 MiB that ends with the cluster.
+        """
+        self.launcher.terminate()
+        self.launcher.wait(TIMEOUT)
+        directory = os.path.dirname(self.config)
+        for path in glob.glob(f"{directory}/rm*.toml"):
+            with open(path) as file:
+                self.write(path, file.read().replace("[replica]\n", f"[replica]\n{settings}"))
+
+        # The working directory still refers to the original directory, which the mount hides.
+        move = 'cd "$0" && mount -t tmpfs -o size=64m tmpfs "$0" && cp -a . "$0" && cd / && exec "$@"'
+        self.cluster("--watch", through=["unshare", "-rm", "sh", "-c", move, directory])
+        return f"/proc/{self.launcher.pid}/root{directory}"
+
+    def certificate(self, certificate, key):
+        """Writes a self-signed certificate for the loopback address and its key. Returns the certificate's path."""
+        self.run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
+                 "-subj", "/CN=test", "-addext", "subjectAltName=IP:127.0.0.1", "-out", certificate, "-keyout", key)
+        return os.path.join(self.directory, certificate)
 
     def gateway(self, *options):
         """Starts a gateway of the cluster that wants tokens, and returns its URL."""
@@ -68,7 +97,7 @@ class Servers(ExitStack):
         return "http://" + until(lambda: log.seek(0) or re.search(r"127\.0\.0\.1:\d+(?=\D)", log.read()))[0]
 
     def address(self):
-        """Reserves a free address. nginx can bind it too, because this socket does not listen."""
+        """Reserves a free address. A server can bind it too, because this socket does not listen."""
         reserved = self.enter_context(socket.socket())
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reserved.bind(("127.0.0.1", 0))
@@ -84,3 +113,17 @@ class Servers(ExitStack):
         # nginx writes this file after it has opened its sockets.
         until(lambda: process.poll() is not None or os.path.exists(os.path.join(self.directory, "nginx.pid")))
         assert process.poll() is None, "nginx has ended"
+
+    def haproxy(self, program, config):
+        """Starts HAProxy with this configuration. Returns a function that reads its log."""
+        log = self.enter_context(tempfile.NamedTemporaryFile("r", dir=self.directory))
+        with open(log.name, "a") as output:
+            process = self.start(program, "-W", "-db", "-f", self.write(f"{log.name}.cfg", config), stderr=output)
+
+        def read_log():
+            log.seek(0)
+            return log.read()
+
+        until(lambda: process.poll() is not None or "Loading success" in read_log())
+        assert process.poll() is None, read_log()
+        return read_log
