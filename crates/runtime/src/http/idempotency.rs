@@ -114,17 +114,19 @@ mod tests {
 
     #[test]
     fn direct_connection_has_both_named_addresses() {
-        let named = |addresses: &str| {
+        let named = |addresses: &str, other_header: &str| {
             let request = axum::http::Request::builder()
+                .header(other_header, "any")
                 .header(CHECKED, addresses)
                 .extension(ConnectInfo::<SocketAddr>("[::1]:1".parse().unwrap()))
                 .extension(LocalAddress("[::1]:2".parse().unwrap()));
             is_direct(&request.body(()).unwrap().into_parts().0)
         };
 
-        assert!(named("[::1]:1 [::1]:2"));
-        assert!(!named("[::1]:3 [::1]:2"));
-        assert!(!named("[::1]:1 [::1]:3"));
+        assert!(named("[::1]:1 [::1]:2", "accept"));
+        assert!(!named("[::1]:1 [::1]:2", "via"));
+        assert!(!named("[::1]:3 [::1]:2", "accept"));
+        assert!(!named("[::1]:1 [::1]:3", "accept"));
     }
 
     #[test]
