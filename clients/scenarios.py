@@ -533,6 +533,22 @@ async def no_session_leaves_for_a_machine_of_another_timeline(site, key):
 
 
 @http_scenario
+async def edited_token_starts_no_search_for_its_timeline(site, key):
+    client = await site.client(0, 1)
+    await client.put(key, "true")
+    token = await client.session()
+    edited = await client.with_session(token[:-1] + ("3" if token.endswith("7") else "7"))
+    questions = client.doors[0].responses["session"] = [(502, "<html>")]
+
+    with fails("SessionLost"):
+        await edited.get(key)
+    with fails("SessionLost"):
+        await (await edited.watch(key=key)).next()
+
+    assert questions
+
+
+@http_scenario
 async def requests_and_watches_name_the_version_of_the_service(site, key):
     """The store refuses the versions of other services."""
     client = await site.client(0, service_version=2)

@@ -88,6 +88,13 @@ def failure(url: str, status: int, content: bytes) -> Error:
     return Error("request_too_large" if status == 413 else "unexpected_response", message, status)
 
 
+def is_not_issued(content: bytes) -> bool:
+    """Tells whether an error says that the token was edited, so that its timeline means nothing."""
+    with suppress(ValueError, AttributeError):
+        return json.loads(content).get("not_issued") is True
+    return False
+
+
 def from_json(url: str, content: bytes) -> Any:
     try:
         return json.loads(content.decode())

@@ -10,7 +10,7 @@ from time import monotonic
 from typing import Any
 from urllib.parse import urlencode
 
-from ._errors import LOCAL, TRANSIENT, Error, classified, failure, from_json
+from ._errors import LOCAL, TRANSIENT, Error, classified, failure, from_json, is_not_issued
 from ._requests import PAUSE, Attempt, Requests
 from ._servers import CHECK_TIME, Failures, Server
 from ._session import Tokens
@@ -96,7 +96,7 @@ class Follower:
             await self._on_notification(server, news["position"])
         elif name == "failed":
             error = failure(server.url, 500, data)
-            if error.code == "session_lost":
+            if error.code == "session_lost" and not is_not_issued(data):
                 await self.requests.check_timeline(server)
             raise error
         elif name in ("isolated", "connected"):

@@ -12,7 +12,7 @@ from itertools import islice
 from time import monotonic
 from typing import Any, TypeVar
 
-from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json
+from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json, is_not_issued
 from ._process import process
 from ._servers import CALLS, CHECK_TIME, PROBES, Failures, Pool, Probe, Server, Watchdog, parse_timeline
 from ._session import Session, Tokens
@@ -301,7 +301,7 @@ class Attempt(Limit):
         request.headers["Chinwag-Session"] = ",".join(tokens)
         response = await self.server.send(self._requests.transport, request, self)
         try:
-            if response.token or response.status == 410:
+            if response.token or (response.status == 410 and not is_not_issued(response.body)):
                 await self._requests.check_timeline(self.server, response.token, request.method == "POST")
         except BaseException:
             if response.stream:

@@ -70,7 +70,8 @@ export class Attempt {
         }
         const { status, headers } = response;
         const token = headers["chinwag-session"];
-        if (token || status === 410)
+        const mayBeRestored = status === 410 && !parseJson(response.body)?.not_issued;
+        if (token || mayBeRestored)
             await this.checkTimeline(token);
         if (isSuccess(status))
             return { response, token };

@@ -104,7 +104,7 @@ class Subscription {
             }
             else if (name === "failed") {
                 const problem = data;
-                if (problem.code === "session_lost")
+                if (problem.code === "session_lost" && !problem.not_issued)
                     await attempt.checkTimeline(undefined);
                 throw errorOf(problem, false);
             }

@@ -97,7 +97,8 @@ export class Attempt {
 
     const { status, headers } = response;
     const token = headers["chinwag-session"];
-    if (token || status === 410) await this.checkTimeline(token);
+    const mayBeRestored = status === 410 && !parseJson<Problem>(response.body)?.not_issued;
+    if (token || mayBeRestored) await this.checkTimeline(token);
     if (isSuccess(status)) return { response, token };
 
     const delay = headers["retry-after"] ?? "";

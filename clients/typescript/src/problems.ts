@@ -33,6 +33,8 @@ export interface Problem {
   message: string;
   status?: number;
   may_take_effect?: boolean;
+  /** Whether the token was edited, so that its timeline means nothing. */
+  not_issued?: boolean;
 }
 
 /** Returns an error of the class that tells a caller how to continue. */

@@ -131,7 +131,7 @@ class Subscription<M extends Message> {
         yield* this.#report({ kind: "disconnected", reason: `${server.url} has no contact with a quorum` });
       } else if (name === "failed") {
         const problem = data as Problem;
-        if (problem.code === "session_lost") await attempt.checkTimeline(undefined);
+        if (problem.code === "session_lost" && !problem.not_issued) await attempt.checkTimeline(undefined);
         throw errorOf(problem, false);
       }
 

@@ -104,9 +104,9 @@ fn starting_member_compares_its_clock_before_it_deletes() {
 }
 
 #[test]
-fn starting_member_remembers_the_clocks_of_lost_peers() {
+fn member_remembers_the_clocks_of_lost_peers() {
     let mut world = boot_with_a_wrong_clock(0);
-    world.pass(3_000);
+    world.pass(100_000);
 
     world.fault(Kind::Isolate, 0, 0, 20_000);
     world.pass(30_000);

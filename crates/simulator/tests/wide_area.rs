@@ -105,6 +105,22 @@ fn only_a_long_cut_makes_a_member_ready_before_it_has_its_backlog() {
     wait_until(&cluster, || readiness() == Readiness::Ready);
 }
 
+#[test]
+fn members_that_return_together_still_wait_for_a_later_peer() {
+    let cluster = SharedCluster::connected(SLOW, 100);
+    let readiness = || cluster.host(2).status().readiness();
+    cluster.isolate(&[0]);
+    write(&cluster, 0, 0..250);
+    cluster.restart(1);
+    cluster.restart(2);
+    cluster.pass(60 * SECOND);
+    assert_eq!(readiness(), Readiness::Ready);
+
+    cluster.isolate(&[]);
+
+    wait_until(&cluster, || readiness() == Readiness::CatchingUp);
+}
+
 /// Otherwise a site that returns with a backlog would take all others out of service.
 #[test]
 fn member_that_has_caught_up_stays_ready() {
@@ -112,7 +128,7 @@ fn member_that_has_caught_up_stays_ready() {
     cluster.isolate(&[2]);
     write(&cluster, 2, 0..250);
     cluster.restart(0);
-    cluster.pass(8 * SECOND);
+    cluster.pass(100 * SECOND);
 
     cluster.isolate(&[]);
 

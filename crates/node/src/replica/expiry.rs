@@ -75,25 +75,25 @@ impl Expiry {
     /// Returns the time to trust, given this member's clock and those of the reachable peers.
     pub fn time(&self, cx: &HostParts, peers: &Peers) -> Option<TrustedTime> {
         let own_ms = self.own_clock?.at(cx.now);
-        Some(cx.machine.node().trusted_time(own_ms, &self.peer_times_ms(cx, peers)))
-    }
+        let mut peers_ms = self.times_ms(cx.now, reachable_peers(cx, peers));
 
-    /// Returns the times of the reachable peers. Just after the start, those of lost peers count too, because
-    /// a network that is coming up can fail again before NTP has corrected this member's clock.
-    fn peer_times_ms(&self, cx: &HostParts, peers: &Peers) -> Vec<u64> {
-        let times = |is_wanted: &dyn Fn(ReplicaId) -> bool| -> Vec<_> {
-            let clocks = self.peer_clocks.iter().filter(|(peer, _)| is_wanted(**peer));
-            clocks.map(|(_, clock)| clock.at(cx.now)).collect()
-        };
-
-        let reachable = times(&|peer| reachable_peers(cx, peers).any(|other| other == peer));
-        if reachable.is_empty() && self.is_starting(cx.now) {
-            return times(&|peer| cx.machine.node().membership.is_member(peer));
+        // A cut must not make the member forget that its clock is ahead. The old readings may be wrong by
+        // now, so it uses only the closest: one clock cannot outvote its own, but only delay expiry.
+        if peers_ms.is_empty() {
+            let lost_ms = self.times_ms(cx.now, cx.machine.node().membership.members());
+            peers_ms.extend(lost_ms.into_iter().min_by_key(|ms| ms.abs_diff(own_ms)));
         }
-        reachable
+        Some(cx.machine.node().trusted_time(own_ms, &peers_ms))
     }
 
-    fn is_starting(&self, now: Duration) -> bool {
+    /// Returns the present times of those of these peers whose clocks have been read.
+    fn times_ms(&self, now: Duration, peers: impl Iterator<Item = ReplicaId>) -> Vec<u64> {
+        let clocks = peers.filter_map(|peer| self.peer_clocks.get(&peer));
+        clocks.map(|clock| clock.at(now)).collect()
+    }
+
+    /// Returns whether the member has started so recently that its network may still be coming up.
+    pub fn is_starting(&self, now: Duration) -> bool {
         now < self.started_at + COMPARISON_TIMEOUT
     }
 
@@ -104,7 +104,8 @@ impl Expiry {
 
     /// Logs once if the member removes values although no peer can check its clock.
     pub fn on_removal(&mut self, cx: &HostParts, peers: &Peers) {
-        if self.has_reported_alone || !self.peer_times_ms(cx, peers).is_empty() {
+        if self.has_reported_alone || !self.times_ms(cx.now, reachable_peers(cx, peers)).is_empty()
+        {
             return;
         }
 

@@ -18,8 +18,8 @@ pub(super) const CATCH_UP_PATIENCE: Duration = Duration::from_secs(15);
 pub(super) enum Progress {
     /// It lacks updates that a peer had when the two met, or still waits for the first answer of one.
     Behind,
-    /// It reaches no peer, so it serves what it has.
-    Alone,
+    /// It serves what it has, but has yet to meet peers that may be ahead.
+    Unknown,
     CaughtUp,
 }
 
@@ -119,7 +119,10 @@ impl Host {
     fn progress(&self) -> Progress {
         let replica = self.cx.machine.durable();
         match &self.role {
-            Role::Member(_) => self.peers.progress_since_start(self.cx.now, replica.value_ts()),
+            Role::Member(_) => {
+                let is_starting = self.expiry.is_starting(self.cx.now);
+                self.peers.progress_since_start(self.cx.now, replica.value_ts(), is_starting)
+            }
             Role::ReadReplica(read_replica) => {
                 read_replica.following.progress_since_start(self.cx.now, replica.replica_ts())
             }

@@ -120,8 +120,9 @@ impl FreeSpace {
     }
 
     /// Returns whether updates are refused once the data, and with them the needed space, grow by a quarter.
+    /// Less than 16 MiB are always little, because other files can fill the disk too.
     pub fn is_low(self) -> bool {
-        self.left_bytes() < self.data_bytes.saturating_add(self.needed_bytes) / 4
+        self.left_bytes() < (self.data_bytes.saturating_add(self.needed_bytes) / 4).max(16 << 20)
     }
 }
 

@@ -230,15 +230,9 @@ fn check_direct(headers: &HeaderMap) -> Result<(), Problem> {
 
 /// Returns whether a request has a header that reveals a proxy.
 pub fn is_proxied(headers: &HeaderMap) -> bool {
-    let names = [
-        "forwarded",
-        "via",
-        "x-forwarded-for",
-        "x-forwarded-host",
-        "x-forwarded-proto",
-        "x-real-ip",
-    ];
-    names.iter().any(|name| headers.contains_key(*name))
+    headers.keys().map(|name| name.as_str()).any(|name| {
+        matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-")
+    })
 }
 
 /// Without tokens, refuses requests that a web page of another site makes with a browser on this machine.

@@ -31,6 +31,9 @@ pub struct Problem {
     message: String,
     /// Whether the update of this request may take effect, now or later.
     pub(super) may_take_effect: bool,
+    /// Whether this cluster has not issued the request's token or cursor, so that no server accepts it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    not_issued: bool,
 }
 
 /// The response extension that passes the code of a [`Problem`] to the request log.
@@ -47,6 +50,7 @@ impl Problem {
             code: code.into(),
             message: message.into(),
             may_take_effect: false,
+            not_issued: false,
         }
     }
 
@@ -160,7 +164,8 @@ impl From<ClientError> for Problem {
         };
 
         let may_take_effect = !error.had_no_effect();
-        Self { may_take_effect, ..Self::new(status, code, error.to_string()) }
+        let not_issued = matches!(error, ClientError::Refused(Refusal::UnknownSession));
+        Self { may_take_effect, not_issued, ..Self::new(status, code, error.to_string()) }
     }
 }
 
@@ -169,9 +174,8 @@ impl From<SessionError> for Problem {
         let reason = error.to_string();
         match error {
             SessionError::Foreign => SessionError::NotIssued.into(),
-            SessionError::NotIssued | SessionError::Lost | SessionError::OtherFormat => {
-                Self::session_lost(reason)
-            }
+            SessionError::NotIssued => Self { not_issued: true, ..Self::session_lost(reason) },
+            SessionError::Lost | SessionError::OtherFormat => Self::session_lost(reason),
             SessionError::Unverified => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
             }

@@ -648,7 +648,15 @@ impl Peers {
     }
 
     /// Compares the updates that this member has applied with those that its peers had when it met them.
-    pub fn progress_since_start(&self, now: Duration, value_ts: &Timestamp) -> Progress {
+    ///
+    /// While the member `is_starting`, it expects to meet all peers, because those that return first after a
+    /// power failure may all be behind. Later, one peer is enough.
+    pub fn progress_since_start(
+        &self,
+        now: Duration,
+        value_ts: &Timestamp,
+        is_starting: bool,
+    ) -> Progress {
         // A peer that has not answered yet counts as ahead, or the member would be ready for a moment.
         let is_ahead =
             |peer: &Peer| peer.first_value_ts.as_ref().is_none_or(|ts| !value_ts.covers(ts));
@@ -661,8 +669,8 @@ impl Peers {
 
         if reachable().any(is_ahead) {
             Progress::Behind
-        } else if reachable().next().is_none() && self.active().next().is_some() {
-            Progress::Alone
+        } else if self.active().any(is_ahead) && (is_starting || reachable().next().is_none()) {
+            Progress::Unknown
         } else {
             Progress::CaughtUp
         }

@@ -249,7 +249,7 @@ impl Following {
         if self.first_target.as_ref().is_some_and(has_reached) {
             Progress::CaughtUp
         } else if self.is_lost() && !is_patient {
-            Progress::Alone
+            Progress::Unknown
         } else {
             Progress::Behind
         }

@@ -76,7 +76,7 @@ fn proxy_needs_a_server_with_tokens() {
         "Forwarded",
         "Via",
         "X-Forwarded-For",
-        "X-Forwarded-Host",
+        "X-Forwarded-Port",
         "X-Forwarded-Proto",
         "X-Real-IP",
     ] {

@@ -175,13 +175,16 @@ fn keyed_write_with_a_ttl_needs_a_new_token() {
 }
 
 /// Sends a checked put on a new connection. Returns the code of its error, or `None` after a success.
+///
+/// For the key `relayed`, it names another client address, as if a proxy had passed the request on.
 fn checked_put(cluster: &Cluster, key: &str, token: &str, more_headers: &str) -> Option<String> {
     let mut stream = TcpStream::connect(cluster.urls[0].split('/').nth(2).unwrap()).unwrap();
     let (from, to) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
+    let from = if key == "relayed" { to } else { from };
     let request = format!(
         "PUT /v1/kv/{key} HTTP/1.0\r\nHost: localhost\r\nIdempotency-Key: {key}\r\n\
-         Chinwag-Session: {token}\r\nChinwag-Token-Age: 3\r\n{more_headers}\
-         Chinwag-Checked: {from} {to}\r\nContent-Length: 3\r\n\r\nnew"
+         Chinwag-Session: {token}\r\nChinwag-Token-Age: 3\r\nChinwag-Checked: {from} {to}\r\n\
+         {more_headers}Content-Length: 3\r\n\r\nnew"
     );
     stream.write_all(request.as_bytes()).unwrap();
 
@@ -199,7 +202,7 @@ fn checked_put_is_recorded_only_if_it_is_safe() {
     for (key, header, code) in [
         ("seen", "", None),
         ("unseen", "", Some("token_outdated")),
-        ("a", "Chinwag-Checked: 10.0.0.1:1 10.0.0.2:2\r\n", Some("indirect_connection")),
+        ("relayed", "", Some("indirect_connection")),
         ("b?ttl_ms=60000", "", Some("session_required")),
         ("c", "If-None-Match: *\r\n", Some("session_required")),
     ] {

@@ -50,21 +50,21 @@ fn edited_and_foreign_tokens_and_positions_are_gone() {
     cluster.urls.push(gateway);
     let foreign = issue(&Cluster::start::<Store>(1, &open_to_all()));
     let own = issue(&cluster);
+    let is_refused = |at, what, header: (&str, &str)| {
+        let reply = cluster.ask(at, what, &[header], "");
+        reply.status == 410 && reply.body["not_issued"] == true
+    };
 
     for [token, position] in [own.clone().map(edit), foreign] {
         for at in [0, 1] {
             let cookie = format!("chinwag-api-1={token}");
             for what in ["DELETE kv/door", "GET kv/door", "GET replicas", "GET watch?key=door"] {
                 for header in [("Chinwag-Session", token.as_str()), ("Cookie", &cookie)] {
-                    assert_eq!(
-                        cluster.ask(at, what, &[header], "").status,
-                        410,
-                        "{at} {what} {header:?}"
-                    );
+                    assert!(is_refused(at, what, header), "{at} {what} {header:?}");
                 }
             }
             let header = ("Last-Event-ID", position.as_str());
-            assert_eq!(cluster.ask(at, "GET watch?key=door", &[header], "").status, 410, "{at}");
+            assert!(is_refused(at, "GET watch?key=door", header), "{at}");
             assert_eq!(
                 cluster.ask(at, "GET kv/door", &[("Chinwag-Session", &own[0])], "").status,
                 200
