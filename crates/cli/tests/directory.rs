@@ -221,7 +221,7 @@ fn real_full_disk_refuses_updates_until_space_returns() {
 
 #[test]
 fn space_that_is_left_reaches_zero_when_updates_are_refused() {
-    let Some(mounted) = Mounted::new("size=16m") else {
+    let Some(mounted) = Mounted::new("size=32m") else {
         return eprintln!("not tried: only root may mount");
     };
     let mut host = open(&mounted.0.path().join("rm0"), true);
