@@ -2,7 +2,7 @@
 
 Compiles a copy of the workspace in which conditions and steps are behind switches. Without options, fails unless the
 models of the default `check-all` take each condition of the protocol and the store both ways, apart from those in
-crates/model-catalogue/one_sided.txt. The store's sequences, which a test runs, count as one more model.
+models/large/catalogue/one_sided.txt. The store's sequences, which a test runs, count as one more model.
 
 With --changed or --test, the tests take the place of the models, and the switches can be in any crate. The script
 then fails unless some test notices each switch.
@@ -29,7 +29,7 @@ import tree_sitter_rust
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 WORK = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "mutation").resolve()
 COPY = WORK / "source"
-EXCEPTIONS = "crates/model-catalogue/one_sided.txt"
+EXCEPTIONS = "models/large/catalogue/one_sided.txt"
 MEASURED = re.compile(r"src/.*\.rs|crates/service/src/(store/.*|crdt/expiring|crdt/stamps)\.rs")
 # Tests, constants, printing and sorting decide nothing in a run.
 SKIPPED = re.compile(rb"mod tests|(pub\S* )?(const |static |fn \w*_cmp\b)|impl\b[^{]*\b(Debug|Display) for")
@@ -349,7 +349,7 @@ def build(patch):
             files[path] = with_switches(path, files[path], switches, ForModels(path))
     files["src/lib.rs"] += b"pub mod mistake;\n"
     files["src/mistake.rs"] = SWITCH.encode()
-    files["crates/model-catalogue/examples/judge.rs"] = JUDGE.encode()
+    files["models/large/catalogue/examples/judge.rs"] = JUDGE.encode()
     write_copy(files)
     command = ["cargo", "build", "--quiet", "--package=chinwag-model-catalogue", "--example=judge", f"--target-dir={WORK}"]
     subprocess.run(command, cwd=COPY, check=True)

@@ -68,9 +68,7 @@ cp "$root/Cargo.lock" .
 cargo build --quiet --workspace --target-dir "$target/unpacked"
 
 programs=$target/unpacked/debug
-for program in check check-all simulate; do
-  "$programs/$program" --help >/dev/null
-done
+"$programs/check" --help >/dev/null
 mkfifo started
 "$programs/chinwag" cluster --json >started &
 cluster=$!

@@ -13,7 +13,7 @@
 //! `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it fails. [`memory`] tells a search when to
 //! give up, and [`test_cluster`] serves tests that deliver messages by hand.
 //!
-//! The models of consensus, reconfiguration and the store are in `crates/model-catalogue`, and their
+//! The models of consensus, reconfiguration and the store are in `models/large/catalogue`, and their
 //! properties are listed in its `src/properties/mod.rs`.
 
 pub mod clusters;

@@ -7,7 +7,7 @@
 //! that state: see `fair_run.rs`.
 //!
 //! The properties of consensus, reconfiguration and the store are in
-//! `crates/model-catalogue/src/properties/`.
+//! `models/large/catalogue/src/properties/`.
 
 use crate::{
     Transcript,

@@ -35,7 +35,7 @@ CHOSEN = {"cluster", "service", "replicas", "key_file", "id", "data_dir", "http_
 LATE_METRICS = ["api_requests", "api_request_seconds", "dropped", "peer_in_flight_bytes", "peer_loss_ratio",
                 "peer_round_trip_seconds", "peer_silent_seconds", "peer_uncompared_seconds", "peer_value_differs"]
 
-# The files in crates/model-catalogue/src/properties, and their headings.
+# The files in models/large/catalogue/src/properties, and their headings.
 TOPICS = {"sessions": "Sessions", "causality": "Causal order", "convergence": "Convergence",
           "bookkeeping": "Timestamps and logs", "fields": "Durable state", "ordered": "Ordered updates",
           "reconfiguration": "Reconfiguration", "absences": "Long absences", "store": "The store",
@@ -222,14 +222,14 @@ def properties(listing):
                     "`check-all --list --verbose` names the ones that violate each property.")
     for file, topic in TOPICS.items():
         yield f"## {topic}"
-        for comment in re.findall(r"(?: *///.*\n)+", text_of(f"crates/model-catalogue/src/properties/{file}.rs")):
+        for comment in re.findall(r"(?: *///.*\n)+", text_of(f"models/large/catalogue/src/properties/{file}.rs")):
             if link := re.search(r"See `docs/properties.md#(.*?)`", comment):
                 meaning = first_paragraph(comment).partition(" See `docs/")[0]
                 yield f"### {names.pop(link[1])}\n{paragraph(meaning)}"
     yield "## Whole runs"
     for name in names.values():
         if name not in OF_RUNS:
-            sys.exit(f"no doc comment in crates/model-catalogue/src/properties links to docs/properties.md#{anchor(name)}")
+            sys.exit(f"no doc comment in models/large/catalogue/src/properties links to docs/properties.md#{anchor(name)}")
         yield f"### {name}\n{OF_RUNS[name]}"
 
 

@@ -3,7 +3,7 @@
 //! A case that a model covers needs no test here. The page names the model or the test for each case.
 //!
 //! Other tests cover the order of execution (`tests/lecture_note/vectors.rs`), the order of timestamps
-//! (`tests/random/timestamps.rs`) and ordered updates (`crates/simulator/tests/ordered.rs`). Races within a
+//! (`tests/random/timestamps.rs`) and ordered updates (`tools/simulator/tests/ordered.rs`). Races within a
 //! replica and updates that read cannot occur, because a handler is one step and an update returns nothing.
 //! `assert_converged` checks that idle replicas are equal.
 

@@ -1,5 +1,5 @@
 //! The updates that members make themselves as time passes: expiries of values, and the leader's ticks.
-//! `crates/simulator/tests/leases.rs` tests them with running clocks.
+//! `tools/simulator/tests/leases.rs` tests them with running clocks.
 
 use crate::common::{rm, ts, variant};
 use chinwag_models::test_cluster::{Hook, TestCluster};

@@ -1,6 +1,6 @@
 //! The statements of the literature on the gossip architecture, numbered as in `docs/protocol.md`.
 //!
-//! Forced and immediate updates are tested in `crates/simulator/tests/ordered.rs`, and reconfiguration in
+//! Forced and immediate updates are tested in `tools/simulator/tests/ordered.rs`, and reconfiguration in
 //! `tests/corner_cases/reconfiguration.rs`.
 
 use crate::common::{self, ClusterExt};

@@ -33,7 +33,7 @@ fn each_decoder_accepts_a_seed_and_withstands_damage() {
 
 #[test]
 fn each_decoder_has_a_fuzz_target() {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz");
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/fuzz");
     let manifest: toml::Table =
         fs::read_to_string(package.join("Cargo.toml")).unwrap().parse().unwrap();
     let programs = manifest["bin"].as_array().unwrap();

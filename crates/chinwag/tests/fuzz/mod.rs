@@ -1,6 +1,6 @@
 //! The fuzz targets: one check for each decoder of untrusted or stored bytes.
 //!
-//! `crates/fuzz` calls these checks with inputs from libFuzzer. `crates/chinwag/tests/corpus.rs` calls them
+//! `tools/fuzz` calls these checks with inputs from libFuzzer. `crates/chinwag/tests/corpus.rs` calls them
 //! with their seed inputs in every test run, which keeps the seeds valid. A check panics if it finds a bug,
 //! and otherwise returns whether the decoder accepted the input.
 
@@ -12,7 +12,7 @@ mod values;
 
 /// A decoder with valid inputs from which a fuzzer starts.
 pub struct Target {
-    /// The name of its program in `crates/fuzz`.
+    /// The name of its program in `tools/fuzz`.
     pub name: &'static str,
     /// Panics if the decoder is wrong for this input.
     pub check: fn(&[u8]) -> bool,

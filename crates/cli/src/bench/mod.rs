@@ -4,6 +4,7 @@
 //! `sessions.rs` put load on a running cluster. `gossip.rs` measures a cluster that `cluster.rs` starts
 //! inside this process. `report.rs` formats the results.
 
+mod chart;
 mod cluster;
 mod gossip;
 mod load;

@@ -4,10 +4,10 @@
 //! per gossip message.
 
 use super::{
+    chart::{Scale, Series, chart},
     gossip::{GossipReport, formula},
     load::{Load, Measurement},
 };
-use chinwag_diagrams::{Scale, Series, chart};
 use serde::Serialize;
 use std::{fmt::Write as _, path::Path};
 
