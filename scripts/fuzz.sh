@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Fuzzes decoders with libFuzzer, one after the other. A failing input stays in tools/fuzz/artifacts. If
+# Fuzzes decoders with libFuzzer, one after the other. A failing input stays in tools/fuzz/targets/artifacts. If
 # cargo-fuzz is missing, the script compiles it into target/tools.
 #
 #   scripts/fuzz.sh [SECONDS [TARGET...]]      the default is 10 seconds for every target
@@ -18,14 +18,14 @@ fi
 seconds=${1:-10}
 targets=("${@:2}")
 # The fuzzer tests the versions of the dependencies that the workspace uses.
-cp Cargo.lock tools/fuzz/Cargo.lock
-[[ ${#targets[@]} -gt 0 ]] || read -rd '' -a targets < <(cargo fuzz list --fuzz-dir tools/fuzz) || true
+cp Cargo.lock tools/fuzz/targets/Cargo.lock
+[[ ${#targets[@]} -gt 0 ]] || read -rd '' -a targets < <(cargo fuzz list --fuzz-dir tools/fuzz/targets) || true
 read -ra options <<<"${FUZZ_OPTIONS:-}"
 
 failed=()
 for target in "${targets[@]}"; do
   printf '\n== %s\n' "$target"
-  cargo fuzz run --fuzz-dir tools/fuzz --sanitizer none "${options[@]}" "$target" -- \
+  cargo fuzz run --fuzz-dir tools/fuzz/targets --sanitizer none "${options[@]}" "$target" -- \
     -max_total_time="$seconds" -timeout=20 -verbosity=0 -print_final_stats=1 || failed+=("$target")
 done
 [[ ${#failed[@]} == 0 ]] || { echo "failed: ${failed[*]}" >&2; exit 1; }

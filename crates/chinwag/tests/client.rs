@@ -2,11 +2,11 @@
 //! shutdown of its runtime. A *posted* update is one that the client sends in the background, without waiting
 //! for the acknowledgement.
 
-use crate::common::hosts;
 use chinwag::{
     Client, ClientError, Config, ConnectError, ReplicaId, Route, SessionError, SessionToken,
     blocking, services::Counter, subscription::Since,
 };
+use chinwag_harness::hosts;
 use chinwag_node::{
     client::{IdempotencyKey, MissingUpdates, Operation},
     config::ClientConfig,

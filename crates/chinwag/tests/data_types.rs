@@ -1,13 +1,13 @@
 //! Tests that the CRDTs of `chinwag::crdt` behave like the standard collections and converge, even
 //! if a single update makes many changes. A `Place` identifies an element of a list and defines its order.
 
-use crate::common::hosts::request;
 use chinwag::{
     AppliedUpdate, RequestId, Service, Timestamp,
     crdt::{Data, List, Map, Place, Register, Set, Sum},
     services::{OrSet, OrSetOp, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     testing::{Check, Samples},
 };
+use chinwag_harness::hosts::request;
 use chinwag_model_catalogue::history_generator::{HistoryGenerator, Move};
 use chinwag_proto::causal::ClientId;
 use proptest::{collection::vec, prelude::*, sample::select};

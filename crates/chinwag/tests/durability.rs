@@ -5,8 +5,8 @@
 mod socket;
 mod space;
 
-use crate::common::hosts::{self, MS, address, open, request};
 use chinwag::{ReplicaId, Timestamp};
+use chinwag_harness::hosts::{self, MS, address, open, request};
 use chinwag_node::{
     protocol::Message,
     replica::{Host, HostConfig, HostError, Input, Output},

@@ -2,13 +2,13 @@
 //! which would not survive encoding is rejected. A part of a type is *opaque* if the schema cannot describe
 //! its structure, as with `serde_json::Value`.
 
-use crate::common::{blocking::SharedCluster, hosts};
 use chinwag::{
     AppliedUpdate, ClientError, Datum, Encoding, ReplicaId, RequestId, Service, Timestamp,
     crdt::{List, Map, Register, Set, Sum},
     subscription::Since,
 };
 use chinwag_cli::Syntax;
+use chinwag_harness::{blocking::SharedCluster, hosts};
 use chinwag_node::{
     replica::{CHECKPOINT_BYTES_MIN, CHECKPOINT_RETRY_INTERVAL, Host, HostError},
     storage::{MemoryStorage, Storage},

@@ -4,8 +4,8 @@
 //! checksums. A *summary* holds the state that a replica must not forget even if its data is corrupted, such
 //! as its votes in consensus. The *remains* are whatever can still be read from a corrupted directory.
 
-use crate::common::hosts::{self, address};
 use chinwag::ReplicaId;
+use chinwag_harness::hosts::{self, address};
 use chinwag_node::{
     replica::{Host, Input},
     storage::{

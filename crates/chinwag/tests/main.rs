@@ -1,11 +1,8 @@
 //! Tests of the library in one process, with files and sockets. They start no other processes.
 
-mod common;
-
 mod client;
 mod cluster;
 mod conversions;
-mod corpus;
 mod data_types;
 mod decisions;
 mod disk;
@@ -13,7 +10,6 @@ mod durability;
 mod embedded;
 mod encoding;
 mod engine;
-mod fuzz;
 mod journal;
 mod migration;
 mod mistakes;

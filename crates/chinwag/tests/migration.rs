@@ -226,7 +226,7 @@ fn every_reader_of_stored_data_names_the_change() {
     let found = inspect(path, &no_progress()).unwrap();
     let replica =
         found.replica(ServiceVTable::for_service::<first::List>(), &no_progress()).unwrap();
-    let file = crate::common::hosts::backup_file(replica, found.identity.clone());
+    let file = chinwag_harness::hosts::backup_file(replica, found.identity.clone());
     drop(found);
     let backup = Backup::parse(path, &file).unwrap();
 
@@ -273,7 +273,7 @@ fn interrupted_migration_is_repeated() {
 
 #[test]
 fn earlier_version_with_other_types_is_refused() {
-    let id = crate::common::hosts::request(1);
+    let id = chinwag_harness::hosts::request(1);
     let op = variants_sorted::Op::Check(7);
     let op = ErasedOp::new::<variants_sorted::List>(op);
     let prev = Membership::new(1).zero();

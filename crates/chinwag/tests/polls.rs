@@ -1,8 +1,8 @@
 //! Tests how a replica serves remote subscribers, which use long polling: the replica holds each poll until
 //! the answer changes or a timeout expires.
 
-use crate::common::hosts::{MS, address, codec, config, open, request, update};
 use chinwag::testing::Cluster;
+use chinwag_harness::hosts::{MS, address, codec, config, open, request, update};
 use chinwag_node::{
     replica::{Host, Input, POLLS_MAX},
     storage::MemoryStorage,

@@ -1,7 +1,8 @@
 //! Tests `chinwag verify` and `chinwag dump` on intact and damaged data directories, and a replica on a real
 //! disk that fills up.
 
-use crate::common::{hosts, processes};
+use crate::common::processes;
+use chinwag_harness::hosts;
 use chinwag_node::{
     protocol::{ErasedOp, Message, ServiceVTable, Update},
     replica::{Host, HostConfig, Input, SPACE_RETRY_INTERVAL},

@@ -1,10 +1,8 @@
 //! Tests that metrics count the right events, that the monitoring pages show them, and that idle HTTP
 //! connections are closed.
 
-use crate::common::{
-    hosts::{self, address},
-    metrics_text,
-};
+use crate::common::metrics_text;
+use chinwag_harness::hosts::{self, address};
 use chinwag_node::{
     config::Config,
     protocol::Message,

@@ -1,6 +1,6 @@
 //! Tests that a host rejects and counts the messages of malicious clients and peers, or limits their effect.
 
-use crate::common::hosts::{self, config, open};
+use chinwag_harness::hosts::{self, config, open};
 use chinwag_node::{
     protocol::{ErasedOp, ErasedQuery, Message, Update},
     replica::{Counters, DropReason, Host, Input, WAITING_UPDATES_MAX},

@@ -1,7 +1,7 @@
 //! Tests the size limit of a journal frame. This is not among the journal's unit tests, because they use a
 //! counting allocator that would really write all 4 GiB.
 
-use crate::common::hosts;
+use chinwag_harness::hosts;
 use chinwag_node::storage::{FRAME_BYTES_MAX, FaultyDisk, FileStorage, Storage, StorageError};
 
 /// The huge buffer costs no memory, because the operating system maps zeroed pages lazily.

@@ -1,6 +1,6 @@
 //! Drives a consensus leader message by message, and checks what it proposes.
 
-use crate::common::hosts::request;
+use chinwag_harness::hosts::request;
 use chinwag_proto::{
     Effects, Message, Sender, Timer,
     causal::{LogRecord, ReplicaId, RequestId, Update},

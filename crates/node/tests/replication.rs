@@ -1,7 +1,7 @@
 //! Tests which records a host gossips to its peer, and when it retransmits them. A *pull* is a request for
 //! missing records. Cases with more than two replicas run in the simulator.
 
-use crate::common::hosts::{self, GOSSIP_INTERVAL, MS, address, codec, config, open, request};
+use chinwag_harness::hosts::{self, GOSSIP_INTERVAL, MS, address, codec, config, open, request};
 use chinwag_node::{
     protocol::Message,
     replica::{

@@ -3,7 +3,7 @@
 //!
 //! A checkpoint consists of the rows of the tables and a *root*, which holds the rest of the replica's state.
 
-use crate::common::hosts;
+use chinwag_harness::hosts;
 use chinwag_node::{
     protocol::{ErasedOp, Message, ServiceVTable, Update, empty_replica},
     replica::{Counters, Host, Input},

@@ -4,7 +4,7 @@
 //! A comparison takes two requests. The first makes the replica *capture* its value, and the second asks for
 //! the digest at a timestamp.
 
-use crate::common::hosts;
+use chinwag_harness::hosts;
 use chinwag_node::{
     protocol::ErasedOp,
     replica::{CAPTURE_IDLE_TIMEOUT, Host, Input, VALUE_DIGEST_BACKOFF_FACTOR},

@@ -3,7 +3,8 @@
 //! A packet's *outline* is its encoding without the log records and the service's data, which follow
 //! separately.
 
-use crate::common::{hosts, packets};
+use crate::common::packets;
+use chinwag_harness::hosts;
 use chinwag_node::{
     protocol::{
         ConsensusMessage, ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message,

@@ -1,2 +1,2 @@
 #![no_main]
-chinwag_fuzz::target!();
+chinwag_fuzz_targets::target!();

@@ -5,7 +5,7 @@
 
 mod leaving;
 
-use crate::support::blocking::{Selector, SharedCluster, Traffic, first_update};
+use chinwag_harness::blocking::{Selector, SharedCluster, Traffic, first_update};
 use chinwag_node::{
     replica::{CHECKPOINT_BYTES_MIN, FIRST_AUDIT_AFTER, HostConfig},
     transport::Clock,

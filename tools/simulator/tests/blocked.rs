@@ -1,7 +1,7 @@
 //! Tests *blocked* records: updates that every replica has logged but cannot apply, because their
 //! dependencies are missing. They must hold up neither other updates nor garbage collection.
 
-use crate::support::blocking::SharedCluster;
+use chinwag_harness::blocking::SharedCluster;
 use chinwag_node::client::{ClientError, Route};
 use chinwag_proto::{
     Refusal,

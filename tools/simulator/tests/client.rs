@@ -1,7 +1,7 @@
 //! Tests the production client in a simulated cluster: which replicas it contacts, how often it does so, and
 //! which errors it reports.
 
-use crate::support::blocking::{SharedCluster, TestClient};
+use chinwag_harness::blocking::{SharedCluster, TestClient};
 use chinwag_node::{
     client::{ClientError, MissingUpdates, PROBE_INTERVAL, Route, Session},
     transport::Clock,

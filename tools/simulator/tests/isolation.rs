@@ -1,7 +1,7 @@
 //! Tests how requests fail or move elsewhere when a member is cut off from its peers. *Ordered* updates go
 //! through consensus and need a quorum, while causal updates, such as deposits, do not.
 
-use crate::support::blocking::{SharedCluster, Socket, first_update};
+use chinwag_harness::blocking::{SharedCluster, Socket, first_update};
 use chinwag_node::{
     client::{ClientError, Operation, Output, Route, Scope, Session, SessionKind},
     protocol::{ErasedOp, ErasedQuery, Message},

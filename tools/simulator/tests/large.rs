@@ -1,6 +1,6 @@
 //! Tests large operations, queries and answers on slow or lossy links.
 
-use crate::support::blocking::{SharedCluster, TestClient};
+use chinwag_harness::blocking::{SharedCluster, TestClient};
 use chinwag_node::{
     client::{ClientError, Route},
     wire::VALUE_BYTES_DEFAULT,

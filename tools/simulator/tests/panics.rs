@@ -2,7 +2,7 @@
 //! refused. An update that panics after it was acknowledged stays in the log as a *failed* record, until a
 //! corrected program applies it.
 
-use crate::support::{
+use chinwag_harness::{
     blocking::{SharedCluster, TestClient, first_update},
     hosts::{self, GOSSIP_INTERVAL, MS, address},
 };

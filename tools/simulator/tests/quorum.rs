@@ -3,7 +3,7 @@
 //! A *forced* update, such as a withdrawal, is ordered by consensus. An *immediate* update, such as paying
 //! interest, additionally needs every member.
 
-use crate::support::blocking::SharedCluster;
+use chinwag_harness::blocking::SharedCluster;
 use chinwag_node::replica::{LEADER_STAGGER, LEADER_TIMEOUT, QUERY_TIMEOUT};
 use chinwag_proto::{
     causal::{ClientId, RequestId, Serial, Timestamp, Update},

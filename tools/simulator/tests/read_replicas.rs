@@ -2,7 +2,7 @@
 //! member for new records. Members keep their recent records in memory for this purpose, so a read replica
 //! needs another snapshot only if it falls too far behind.
 
-use crate::support::blocking::{SharedCluster, Traffic, first_update};
+use chinwag_harness::blocking::{SharedCluster, Traffic, first_update};
 use chinwag_node::{
     replica::{
         HostConfig, PROBE_MEMBERS_INTERVAL, READ_REPLICA_POLL_HELD_FOR, RECENT_BYTES_MAX,

@@ -2,7 +2,7 @@
 //! of another cluster. A replica on an old copy has forgotten updates and may reuse their sequence numbers,
 //! so it must stop as soon as a peer reveals this.
 
-use crate::support::blocking::SharedCluster;
+use chinwag_harness::blocking::SharedCluster;
 use chinwag_node::{
     replica::LOST_AFTER,
     wire::{Conflict, Packet},

@@ -1,7 +1,7 @@
 //! Tests graceful shutdown, in which a replica refuses new updates and hands its records over to its peers
 //! before it exits.
 
-use crate::support::blocking::{SharedCluster, first_update};
+use chinwag_harness::blocking::{SharedCluster, first_update};
 use chinwag_node::{
     client::ClientError,
     protocol::Message,

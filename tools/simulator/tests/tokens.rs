@@ -1,7 +1,7 @@
 //! Tests that session tokens and watch cursors are refused if somebody has tampered with them, or if they
 //! come from an earlier cluster with the same name.
 
-use crate::support::blocking::{SharedCluster, TestClient};
+use chinwag_harness::blocking::{SharedCluster, TestClient};
 use chinwag_node::{
     client::ClientError,
     wire::{SessionToken, Since, WatchCursor},

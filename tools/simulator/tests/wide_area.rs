@@ -2,7 +2,8 @@
 //! *origin* is the replica that accepted the update. A *hub* forwards records between two replicas that
 //! cannot reach each other.
 
-use crate::{large::Texts, support::blocking::SharedCluster};
+use crate::large::Texts;
+use chinwag_harness::blocking::SharedCluster;
 use chinwag_node::{
     client::{Operation, Session},
     protocol::ErasedOp,

@@ -117,7 +117,7 @@ fn other_changes_are_refused_with_their_place() {
 
 #[test]
 fn old_client_updates_and_reads_a_grown_version() {
-    let id = crate::common::hosts::request(1);
+    let id = chinwag_harness::hosts::request(1);
     let prev = Membership::new(1).zero();
     let op = ErasedOp::new::<first::Notes>(first::Op::Add(first::Note { size: 7 }));
     let update =

@@ -3,11 +3,8 @@
 //! A *listing* is a text file whose name has the numbers of the formats that it describes. Listings of types
 //! have every field and variant that serde encodes. Listings of bytes cover the handwritten encodings.
 
-#[allow(dead_code, reason = "the fuzz targets use the rest")]
-#[path = "../../../chinwag/tests/fuzz/messages.rs"]
-mod messages;
-
 use super::RELEASES;
+use chinwag_harness::messages::{self, MEMBERSHIP, codec, gossip, proposal};
 use chinwag_node::{
     client::pool::parse_idempotency_key,
     protocol::{Change, ErasedOp, LogRecord, ServiceVTable, empty_replica},
@@ -39,7 +36,6 @@ use chinwag_service::{
     schema::describe_type,
     store::{ReadContext, Store},
 };
-use messages::{MEMBERSHIP, codec, gossip, proposal};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
 

@@ -3,7 +3,6 @@
 
 use chinwag_proto::causal::ReplicaId;
 
-pub mod hosts;
 pub mod packets;
 
 /// Returns the identifier of replica `n`.

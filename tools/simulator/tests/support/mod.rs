@@ -1,10 +1,5 @@
 //! Helpers for the simulator's tests. The functions in this file run plans with seeded bugs.
 
-pub mod blocking;
-#[allow(dead_code, reason = "the tests of other packages use the rest")]
-#[path = "../../../../crates/node/tests/common/hosts.rs"]
-pub mod hosts;
-pub mod typed;
 pub mod world;
 
 use chinwag_models::seeded_bugs::Variant;

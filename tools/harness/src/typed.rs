@@ -18,22 +18,27 @@ use std::{
 pub struct TypedConnection<S, T, C>(Connection<T, C>, PhantomData<S>);
 
 impl<S: Service, T: Transport, C: Clock> TypedConnection<S, T, C> {
+    /// Connects over this transport.
     pub fn new(setup: ClientSetup, transport: T, clock: C) -> Self {
         Self(Connection::new(setup, transport, clock), PhantomData)
     }
 
+    /// Sends an update, and waits for its reply.
     pub fn update(&mut self, op: S::Op) -> Result<Acknowledged<S::Op>, ClientError> {
         self.0.update(ErasedOp::new::<S>(op)).map(Acknowledged::typed::<S>)
     }
 
+    /// Sends a query, and waits for its answer.
     pub fn query(&mut self, query: S::Query) -> Result<S::Answer, ClientError> {
         self.0.query(ErasedQuery::new::<S>(query)).map(ErasedAnswer::into_typed::<S>)
     }
 
+    /// Subscribes to a query.
     pub fn subscribe(&mut self, query: &S::Query, since: Since) -> Result<(), SubscribeError> {
         self.0.subscribe(&ErasedQuery::new::<S>(query.clone()), since)
     }
 
+    /// Waits at most this long for a notification.
     pub fn next_notification(
         &mut self,
         at_most: Duration,

@@ -1,16 +1,13 @@
 //! Fuzz targets for bytes from the network: messages and tokens. The QUIC library has its own fuzz targets.
 
-use super::{
-    bounded,
-    messages::{MEMBERSHIP, codec, codec_of, seeds},
-    within,
-};
+use super::{bounded, within};
 use chinwag::{
     ReplicaId, RequestId, Service, SessionToken,
     crdt::Place,
     services::{BankAccount, BulletinBoard, Counter, OrSet, Store, StoreOp, StoreQuery},
     subscription::{Since, WatchCursor},
 };
+use chinwag_harness::messages::{MEMBERSHIP, codec, codec_of, seeds};
 use chinwag_node::{
     client::{ClientSetup, Session},
     protocol::{ErasedOp, ErasedQuery, Message, Update},

@@ -70,6 +70,7 @@ pub fn first_update<S: Service>(client: u64, prev: Timestamp, op: S::Op) -> Upda
 /// The socket of a client.
 pub struct Socket<S: Service>(SharedCluster<S>, SocketAddr);
 
+/// A client of a [`SharedCluster`].
 pub type TestClient<S> = TypedConnection<S, Socket<S>, SharedCluster<S>>;
 
 impl<S: Service> Clone for SharedCluster<S> {
@@ -188,6 +189,7 @@ impl<S: Service> SharedCluster<S> {
         self.cluster().restart_on(ReplicaId(replica), disk);
     }
 
+    /// Starts a replica again.
     pub fn restart(&self, replica: u16) {
         self.restart_on(replica, self.disk(replica));
     }
@@ -202,6 +204,7 @@ impl<S: Service> SharedCluster<S> {
         self.pass(Duration::from_secs(1));
     }
 
+    /// Returns whether a replica is down.
     pub fn has_stopped(&self, replica: u16) -> bool {
         self.0.borrow().cluster.nodes[usize::from(replica)].host.is_none()
     }
@@ -320,6 +323,7 @@ impl<S: Service> SharedCluster<S> {
         assert_eq!(cluster.end, None);
     }
 
+    /// Returns the host of a running replica.
     pub fn host(&self, replica: u16) -> RefMut<'_, Host> {
         RefMut::map(self.0.borrow_mut(), |world| {
             let node = &mut world.cluster.nodes[usize::from(replica)];

@@ -20,7 +20,9 @@ use chinwag_proto::{
 use chinwag_service::demos::Counter;
 use std::{net::SocketAddr, time::Duration};
 
+/// One millisecond.
 pub const MS: Duration = Duration::from_millis(1);
+/// The gossip interval of the hosts in this module.
 pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the codec of a cluster of counters.
@@ -28,6 +30,7 @@ pub fn codec(membership: Membership) -> Codec {
     codec_for::<Counter>(membership)
 }
 
+/// Returns the codec of a cluster of any service.
 pub fn codec_for<S: Service>(membership: Membership) -> Codec {
     Codec::new(ClusterId(7), membership, ServiceVTable::for_service::<S>())
 }
@@ -42,6 +45,7 @@ pub fn config(id: u16, membership: Membership) -> HostConfig {
     config_for::<Counter>(id, membership)
 }
 
+/// Returns the settings of a replica of any service.
 pub fn config_for<S: Service>(id: u16, membership: Membership) -> HostConfig {
     HostConfig {
         gossip_interval: GOSSIP_INTERVAL,

@@ -1,10 +1,8 @@
-//! Runs each fuzz target of `fuzz/mod.rs` on its seed inputs and on randomly corrupted copies of them, so
+//! Runs each fuzz target on its seed inputs and on randomly corrupted copies of them, so
 //! that an ordinary test run exercises the targets without a fuzzer.
 
-use crate::fuzz::{
-    TARGETS,
-    messages::{codec, seeds},
-};
+use chinwag_fuzz::TARGETS;
+use chinwag_harness::messages::{codec, seeds};
 use chinwag_proto::storage::encoding::take_from_bytes;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus, seq::IndexedRandom};
 use std::{fs, panic::catch_unwind, path::Path};
@@ -33,7 +31,7 @@ fn each_decoder_accepts_a_seed_and_withstands_damage() {
 
 #[test]
 fn each_decoder_has_a_fuzz_target() {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/fuzz");
+    let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("targets");
     let manifest: toml::Table =
         fs::read_to_string(package.join("Cargo.toml")).unwrap().parse().unwrap();
     let programs = manifest["bin"].as_array().unwrap();

@@ -1,10 +1,8 @@
 //! Fuzz targets for bytes from a disk: the files of a data directory, and backups.
 
-use super::{
-    bounded,
-    messages::{MEMBERSHIP, codec, gossip},
-};
+use super::bounded;
 use chinwag::{ReplicaId, services::Store};
+use chinwag_harness::messages::{MEMBERSHIP, codec, gossip};
 use chinwag_node::{
     protocol::{Change, LogRecord, ServiceVTable, empty_replica},
     storage::{
