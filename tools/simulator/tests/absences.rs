@@ -8,7 +8,10 @@
 use crate::support::world::World;
 use chinwag_model_catalogue::store::write;
 use chinwag_proto::causal::ReplicaId;
-use chinwag_simulator::{Feature, plan::fault::Kind};
+use chinwag_simulator::{
+    Feature,
+    plan::fault::{Fault, Machines},
+};
 
 /// The number of records that the members keep for an absent peer before they trim their logs.
 const BACKLOG: u64 = 10;
@@ -34,7 +37,7 @@ fn wait_until_trimmed(world: &mut World, absent: u16) {
 fn quorum_stays_small_during_an_absence() {
     // All users stay at rm0. Otherwise their updates could depend on those of rm2, and could not be trimmed.
     let mut world = cluster("gateways 1\nspares 0\nordered 0");
-    world.fault(Kind::Isolate, 2, 0, MONTH_MS);
+    world.inject(Fault::Isolate { machine: 2, with: Machines::NONE, for_ms: MONTH_MS });
     assert_eq!(world.0.update(ReplicaId(2), write("far", "away", None)), Some(true));
     wait_until_trimmed(&mut world, 2);
     let updates = world.count(Feature::Acknowledgement);
@@ -66,7 +69,7 @@ fn quorum_stays_small_during_an_absence() {
 #[test]
 fn one_snapshot_suffices_on_a_distant_link() {
     let mut world = cluster("delay_ms 300");
-    world.fault(Kind::Isolate, 2, 0, MONTH_MS);
+    world.inject(Fault::Isolate { machine: 2, with: Machines::NONE, for_ms: MONTH_MS });
     wait_until_trimmed(&mut world, 2);
 
     world.0.cluster.network.reconnect();
@@ -80,10 +83,10 @@ fn one_snapshot_suffices_on_a_distant_link() {
 #[test]
 fn member_without_room_for_its_snapshot_stops_nobody() {
     let mut world = cluster("");
-    world.fault(Kind::Isolate, 2, 0, MONTH_MS);
+    world.inject(Fault::Isolate { machine: 2, with: Machines::NONE, for_ms: MONTH_MS });
     wait_until_trimmed(&mut world, 2);
 
-    world.fault(Kind::Full, 2, 0, MONTH_MS);
+    world.inject(Fault::Full { machine: 2, free_bytes: 0, for_ms: MONTH_MS });
     world.0.cluster.network.reconnect();
     for _ in 0..3 {
         let acknowledged = world.count(Feature::Acknowledgement);
@@ -97,12 +100,12 @@ fn member_without_room_for_its_snapshot_stops_nobody() {
 #[test]
 fn side_without_a_quorum_trims_nothing() {
     let mut world = cluster("replicas 2\nbacklog 3");
-    world.act(Kind::Off, 1);
+    world.inject(Fault::Off { machine: 1 });
 
     world.wait(|world| world.replica(0).log_len() > 12);
 
     assert_eq!(world.replica(0).trimmed(), None);
-    world.act(Kind::On, 1);
+    world.inject(Fault::On { machine: 1 });
     world.finish();
 }
 
@@ -111,12 +114,12 @@ fn side_without_a_quorum_trims_nothing() {
 fn return_survives_a_power_loss_at_each_step() {
     for steps in (1..60).step_by(14) {
         let mut world = cluster("");
-        world.fault(Kind::Isolate, 2, 0, MONTH_MS);
+        world.inject(Fault::Isolate { machine: 2, with: Machines::NONE, for_ms: MONTH_MS });
         wait_until_trimmed(&mut world, 2);
 
         world.0.cluster.network.reconnect();
         world.pass(1_000);
-        world.fault(Kind::Crash, 2, steps, 100);
+        world.inject(Fault::Crash { machine: 2, at_operation: steps, down_ms: 100 });
         world.pass(3_000);
 
         world.finish();

@@ -5,7 +5,10 @@ use crate::support::world::World;
 use chinwag_model_catalogue::store::{LOCK, PRESENCE, texts, write};
 use chinwag_proto::causal::ReplicaId;
 use chinwag_service::store::StoreOp;
-use chinwag_simulator::{end_to_end::ledger::Ledger, plan::fault::Kind};
+use chinwag_simulator::{
+    end_to_end::ledger::Ledger,
+    plan::fault::{Fault, Machines},
+};
 
 fn cluster() -> World {
     World::idle("service store\nlease_ms 1000")
@@ -68,11 +71,11 @@ fn wrong_clock_neither_sets_nor_ends_a_deadline() {
 fn nothing_expires_early_between_two_clocks_that_differ() {
     for (error_ms, writer) in [(-3_600_000, 0), (3_600_000, 1)] {
         let mut world = cluster();
-        world.fault(Kind::Crash, 2, 0, 60_000);
+        world.inject(Fault::Crash { machine: 2, at_operation: 0, down_ms: 60_000 });
         assert_eq!(world.update(1, write("earlier", "here", Some(50_000))), Some(true));
         world.pass(1_000);
 
-        world.fault(Kind::Crash, 0, 0, 1_000);
+        world.inject(Fault::Crash { machine: 0, at_operation: 0, down_ms: 1_000 });
         world.0.cluster.nodes[0].clock_error_ms = error_ms;
         world.pass(10_000);
         assert_eq!(world.update(writer, write("later", "here", Some(50_000))), Some(true));
@@ -88,8 +91,8 @@ fn boot_with_a_wrong_clock(isolated_ms: u64) -> World {
     assert_eq!(world.update(0, write(PRESENCE, "here", Some(500_000))), Some(true));
     world.pass(1_000);
 
-    world.fault(Kind::Crash, 0, 0, 1_000);
-    world.fault(Kind::Isolate, 0, 0, 1_000 + isolated_ms);
+    world.inject(Fault::Crash { machine: 0, at_operation: 0, down_ms: 1_000 });
+    world.inject(Fault::Isolate { machine: 0, with: Machines::NONE, for_ms: 1_000 + isolated_ms });
     world.0.cluster.nodes[0].clock_error_ms = 3_600_000;
     world
 }
@@ -108,7 +111,7 @@ fn member_remembers_the_clocks_of_lost_peers() {
     let mut world = boot_with_a_wrong_clock(0);
     world.pass(100_000);
 
-    world.fault(Kind::Isolate, 0, 0, 20_000);
+    world.inject(Fault::Isolate { machine: 0, with: Machines::NONE, for_ms: 20_000 });
     world.pass(30_000);
 
     assert_eq!(world.texts(PRESENCE), [["here"]; 3]);
@@ -129,10 +132,10 @@ fn member_that_stays_alone_deletes_by_its_own_clock() {
 fn stopping_member_leaves_expiry_to_its_peers() {
     let mut world = cluster();
     world.pass(3_000);
-    world.fault(Kind::Crash, 2, 0, 60_000);
+    world.inject(Fault::Crash { machine: 2, at_operation: 0, down_ms: 60_000 });
     assert_eq!(world.update(0, write(PRESENCE, "here", Some(1_000))), Some(true));
 
-    world.fault(Kind::Stop, 0, 0, 60_000);
+    world.inject(Fault::Stop { machine: 0, down_ms: 60_000 });
     world.pass(4_000);
 
     assert_eq!([0, 1].map(|origin| world.replica(1).count_of(ReplicaId(origin))), [1, 1]);
@@ -150,7 +153,7 @@ fn lease_ends_although_leaders_keep_changing() {
     while !world.pass_until(4_000, |world| world.holders().iter().all(Vec::is_empty)) {
         assert!(world.now_ms() < begun + 75_000, "{:?}", world.0.cluster.end);
         let leader = world.leader().unwrap();
-        world.fault(Kind::Crash, leader, 0, 1_000);
+        world.inject(Fault::Crash { machine: leader, at_operation: 0, down_ms: 1_000 });
         // rm2 never crashes, so it remembers how much of the lease has elapsed.
         assert_eq!(world.update(u16::from(leader == 0), ordered.clone()), Some(true));
         changes += 1;
@@ -169,7 +172,7 @@ fn paused_leader_does_not_end_a_renewed_lease() {
     world.pass(3_000);
     let paused = world.leader().unwrap();
 
-    world.fault(Kind::Pause, paused, 0, 30_000);
+    world.inject(Fault::Pause { machine: paused, for_ms: 30_000 });
     for _ in 0..15 {
         assert_eq!(world.update((paused + 1) % 3, renew("ann", 10_000)), Some(true));
         world.pass(3_000);
@@ -184,18 +187,28 @@ fn paused_leader_does_not_end_a_renewed_lease() {
 /// In etcd-io/etcd#2660, all keys expired at once when the cluster regained its quorum.
 #[test]
 fn holder_renews_after_a_long_absence_of_the_quorum() {
-    for outage in [Kind::Crash, Kind::Pause, Kind::Isolate] {
+    let outages: [fn(u16) -> Fault; 3] = [
+        |machine| Fault::Crash { machine, at_operation: 0, down_ms: 60_000 },
+        |machine| Fault::Pause { machine, for_ms: 60_000 },
+        |machine| Fault::Isolate { machine, with: Machines::NONE, for_ms: 60_000 },
+    ];
+    for outage in outages {
         let mut world = cluster();
         assert_eq!(world.update(0, acquire("ann", 10_000)), Some(true));
         world.pass(2_000);
         let leader = world.leader().unwrap();
 
         for follower in [1, 2] {
-            world.fault(outage, (leader + follower) % 3, 0, 60_000);
+            world.inject(outage((leader + follower) % 3));
         }
         world.pass(62_000);
 
-        assert_eq!(world.update(leader, renew("ann", 10_000)), Some(true), "{outage:?}");
+        assert_eq!(
+            world.update(leader, renew("ann", 10_000)),
+            Some(true),
+            "{:?}",
+            outage(0).kind()
+        );
         world.finish();
     }
 }
@@ -220,7 +233,11 @@ fn store_without_deadlines_sends_no_ticks() {
     assert_eq!(world.update(0, forced), Some(true));
 
     world.pass(30_000);
-    world.fault(Kind::Crash, world.leader().unwrap(), 0, 10_000);
+    world.inject(Fault::Crash {
+        machine: world.leader().unwrap(),
+        at_operation: 0,
+        down_ms: 10_000,
+    });
     world.pass(30_000);
 
     assert_eq!((world.replica(1).replica_ts().ordered(), world.leader()), (1, None));

@@ -27,7 +27,7 @@ use proptest::{
     test_runner::{Config, TestRunner},
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Deref, time::Duration};
 
 /// A service that keeps a sum and the ids of its updates. Unless it is `CORRECTED`, it panics above 255.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -110,13 +110,24 @@ const CLIENT: u16 = 9;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-type Cluster = SharedCluster<Faulty>;
+/// A simulated cluster whose service may panic.
+struct Panicking<S: Service>(SharedCluster<S>);
 
-impl<S: Service> SharedCluster<S> {
-    fn with_panics(replicas: u16) -> Self {
-        let cluster = Self::new(replicas);
+type Cluster = Panicking<Faulty>;
+
+impl<S: Service> Deref for Panicking<S> {
+    type Target = SharedCluster<S>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl<S: Service> Panicking<S> {
+    fn new(replicas: u16) -> Self {
+        let cluster = SharedCluster::new(replicas);
         cluster.cluster().expects_panics = true;
-        cluster
+        Self(cluster)
     }
 
     fn zero(&self) -> Timestamp {
@@ -196,7 +207,7 @@ fn refusal<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Refusal {
 
 #[test]
 fn panic_in_answer_fails_only_that_query() {
-    let cluster = Cluster::with_panics(3);
+    let cluster = Cluster::new(3);
     let mut client = cluster.any_client();
     client.update(Op::Add(6)).unwrap();
 
@@ -213,7 +224,7 @@ fn panic_in_answer_fails_only_that_query() {
 
 #[test]
 fn panic_for_a_blocked_query_keeps_the_releasing_update() {
-    let cluster = Cluster::with_panics(2);
+    let cluster = Cluster::new(2);
     let mut client = cluster.client_of(0, TIMEOUT);
     client.update(Op::Add(6)).unwrap();
     client.set_route(Route::Only(ReplicaId(1)));
@@ -226,7 +237,7 @@ fn panic_for_a_blocked_query_keeps_the_releasing_update() {
 
 #[test]
 fn panic_ends_only_that_subscription() {
-    let cluster = Cluster::with_panics(1);
+    let cluster = Cluster::new(1);
     let mut client = cluster.any_client();
 
     client.subscribe(&0, Since::Now).unwrap();
@@ -241,7 +252,7 @@ fn panic_ends_only_that_subscription() {
 
 #[test]
 fn panic_in_decide_fails_only_that_update() {
-    let cluster = Cluster::with_panics(3);
+    let cluster = Cluster::new(3);
     cluster.client_of(0, TIMEOUT).update(Op::AddShare(50)).unwrap();
     let mut at_follower = cluster.client_of(2, TIMEOUT);
 
@@ -278,7 +289,7 @@ impl Service for Padding {
 
 #[test]
 fn decision_that_no_message_can_carry_fails() {
-    let cluster = SharedCluster::<Padding>::with_panics(2);
+    let cluster = Panicking::<Padding>::new(2);
     let padded = |number, length| first_update(number, cluster.zero(), (length, String::new()));
 
     assert_eq!(cluster.ask(0, padded(1, 40 << 20)), Err(Refusal::DecisionFailed));
@@ -288,7 +299,7 @@ fn decision_that_no_message_can_carry_fails() {
 
 #[test]
 fn failed_decision_is_final_after_restarts() {
-    let cluster = Cluster::with_panics(1);
+    let cluster = Cluster::new(1);
     let failing = first_update(1, cluster.zero(), Op::AddShare(0));
     assert_eq!(cluster.ask(0, failing.clone()), Err(Refusal::DecisionFailed));
 
@@ -306,7 +317,7 @@ fn failed_decision_is_final_after_restarts() {
 #[test]
 fn new_update_that_panics_is_refused_and_undone() {
     for (replicas, op) in [(3, Op::Add(300)), (1, Op::AddForced(300))] {
-        let cluster = Cluster::with_panics(replicas);
+        let cluster = Cluster::new(replicas);
         let mut client = cluster.any_client();
         client.update(Op::Add(5)).unwrap();
 
@@ -322,7 +333,7 @@ fn new_update_that_panics_is_refused_and_undone() {
 
 #[test]
 fn session_continues_after_a_panic_with_unknown_outcome() {
-    let cluster = Cluster::with_panics(2);
+    let cluster = Cluster::new(2);
     cluster.cut_off(0);
     let mut client = cluster.any_client();
     client.prefer(ReplicaId(0));
@@ -335,7 +346,7 @@ fn session_continues_after_a_panic_with_unknown_outcome() {
 
 #[test]
 fn panic_is_not_reported_as_a_missing_dependency() {
-    let cluster = Cluster::with_panics(2);
+    let cluster = Cluster::new(2);
     cluster.isolate(&[0]);
     let mut client = cluster.any_client();
     client.prefer(ReplicaId(0));
@@ -391,7 +402,7 @@ fn reload_keeps_other_updates_of_the_batch() {
 
 #[test]
 fn client_and_replica_refuse_an_invalid_operation() {
-    let cluster = Cluster::with_panics(1);
+    let cluster = Cluster::new(1);
     let zero = cluster.zero();
 
     for (op, expected) in [(Op::Add(0), "the amount is zero"), (Op::HasNoOrder, "`order`")] {
@@ -409,7 +420,7 @@ fn client_and_replica_refuse_an_invalid_operation() {
 
 #[test]
 fn stored_update_that_panics_waits_for_a_correction() {
-    let cluster = Cluster::with_panics(2);
+    let cluster = Cluster::new(2);
 
     let [mut ann, mut bob] = cluster.overflow();
 
@@ -430,7 +441,7 @@ fn stored_update_that_panics_waits_for_a_correction() {
 
 #[test]
 fn request_behind_a_failed_update_is_refused() {
-    let cluster = Cluster::with_panics(2);
+    let cluster = Cluster::new(2);
     let [mut ann, bob] = cluster.overflow();
 
     ann.set_route(Route::Only(ReplicaId(1)));
@@ -450,7 +461,7 @@ fn request_behind_a_failed_update_is_refused() {
 
 #[test]
 fn updates_behind_a_failed_one_need_bounded_memory() {
-    let cluster = Cluster::with_panics(2);
+    let cluster = Cluster::new(2);
     cluster.restart_with(|config| config.node.limits.pending_updates = 1);
     let [mut ann, _] = cluster.overflow();
 
@@ -465,7 +476,7 @@ fn updates_behind_a_failed_one_need_bounded_memory() {
 
 #[test]
 fn new_session_does_not_wait_for_a_failed_update() {
-    let cluster = Cluster::with_panics(2);
+    let cluster = Cluster::new(2);
     drop(cluster.overflow());
     let asked_at = cluster.now();
 
@@ -476,7 +487,7 @@ fn new_session_does_not_wait_for_a_failed_update() {
 
 #[test]
 fn leader_with_a_failed_update_declines_immediate_ones() {
-    let cluster = Cluster::with_panics(2);
+    let cluster = Cluster::new(2);
     let [mut ann, _] = cluster.overflow();
 
     let error = ann.update(Op::AddImmediately(1)).unwrap_err();
@@ -486,7 +497,7 @@ fn leader_with_a_failed_update_declines_immediate_ones() {
 
 #[test]
 fn chosen_update_that_panics_stops_no_causal_update() {
-    let cluster = Cluster::with_panics(3);
+    let cluster = Cluster::new(3);
     cluster.any_client().update(Op::AddForced(300)).unwrap();
     cluster.settle();
 
@@ -500,7 +511,7 @@ fn chosen_update_that_panics_stops_no_causal_update() {
 
 #[test]
 fn panic_in_settled_ends_only_further_calls() {
-    let cluster = Cluster::with_panics(2);
+    let cluster = Cluster::new(2);
     let mut client = cluster.any_client();
 
     client.update(Op::BreakSettled).unwrap();
@@ -581,7 +592,7 @@ fn check_values<const CORRECTED: bool>(
 /// Runs a schedule with the faulty service, and checks the values after each step. Then checks that the
 /// corrected service applies every acknowledged update.
 fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
-    let cluster = Cluster::with_panics(3);
+    let cluster = Cluster::new(3);
     // Without a grace period, a restarted replica answers at once.
     cluster.restart_with(|config| config.grace = Duration::ZERO);
     cluster.isolate(&[0, 1]);

@@ -6,7 +6,11 @@
 use crate::support::world::{LIMIT_MS, World};
 use chinwag_node::replica::HostError;
 use chinwag_proto::causal::ReplicaId;
-use chinwag_simulator::{Feature, cluster::machine_of, plan::fault::Kind};
+use chinwag_simulator::{
+    Feature,
+    cluster::machine_of,
+    plan::fault::{Fault, Machines},
+};
 
 fn cluster(replicas: u64) -> World {
     World::busy(&format!("replicas {replicas}"))
@@ -15,19 +19,19 @@ fn cluster(replicas: u64) -> World {
 /// Starts a new replica, and waits until it is a member.
 #[track_caller]
 fn join(world: &mut World, machine: u16) {
-    world.act(Kind::Join, machine);
+    world.inject(Fault::Join { machine, is_misplaced: false });
     world.wait(|world| world.node(machine).name.is_some());
 }
 
 #[track_caller]
 fn replace(world: &mut World, old: u16, new: u16) {
-    world.fault(Kind::Replace, new, old.into(), 0);
+    world.inject(Fault::Replace { machine: new, old });
     world.wait(|world| world.node(new).name.is_some());
 }
 
 #[track_caller]
 fn leave(world: &mut World, machine: u16) {
-    world.act(Kind::Leave, machine);
+    world.inject(Fault::Leave { machine });
     world.wait(|world| matches!(world.node(machine).error, Some(HostError::Left)));
 }
 
@@ -45,7 +49,7 @@ fn wait_for_an_ordered_update(world: &mut World) {
 fn wrong_address_leaves_a_cluster_of_one_unchanged() {
     let mut world = cluster(1);
 
-    world.fault(Kind::Join, 1, 1, 0);
+    world.inject(Fault::Join { machine: 1, is_misplaced: true });
     world.wait(|world| world.node(1).error.is_some());
 
     assert!(matches!(world.node(1).error, Some(HostError::Unreached { .. })));
@@ -58,9 +62,9 @@ fn wrong_address_leaves_a_cluster_of_one_unchanged() {
 fn replica_that_a_minority_reaches_does_not_join() {
     let mut world = cluster(3);
 
-    world.act(Kind::Join, 3);
+    world.inject(Fault::Join { machine: 3, is_misplaced: false });
     for member in [1, 2] {
-        world.fault(Kind::OneWay, member, 3, LIMIT_MS);
+        world.inject(Fault::OneWay { machine: member, to: 3, for_ms: LIMIT_MS });
     }
     world.wait(|world| world.node(3).host.as_ref().is_some_and(|h| !h.awaits_data()));
     world.pass(5_000);
@@ -71,10 +75,10 @@ fn replica_that_a_minority_reaches_does_not_join() {
 #[test]
 fn setting_changes_while_the_first_member_is_cut_off() {
     let mut world = cluster(3);
-    world.fault(Kind::Isolate, 0, 0, 2 * LIMIT_MS);
+    world.inject(Fault::Isolate { machine: 0, with: Machines::NONE, for_ms: 2 * LIMIT_MS });
     world.pass(10_000);
 
-    world.fault(Kind::Set, 0, 1, 0);
+    world.inject(Fault::Set { extra_acks: 1 });
 
     world.wait(|world| world.configuration().settings.ack_replicas() == 2);
 }
@@ -83,11 +87,11 @@ fn setting_changes_while_the_first_member_is_cut_off() {
 #[test]
 fn sole_member_moves_before_the_new_one_knows_of_its_join() {
     let mut world = cluster(1);
-    world.act(Kind::Join, 1);
+    world.inject(Fault::Join { machine: 1, is_misplaced: false });
     world.wait(|world| members(world).len() == 2);
-    world.fault(Kind::Kill, 1, 0, 1_000);
+    world.inject(Fault::Kill { machine: 1, down_ms: 1_000 });
 
-    world.fault(Kind::Move, 0, 2, 10);
+    world.inject(Fault::Move { machine: 0, to: 2, down_ms: 10 });
 
     world.wait(|world| members(world) == [2, 1]);
 }
@@ -96,11 +100,11 @@ fn sole_member_moves_before_the_new_one_knows_of_its_join() {
 #[test]
 fn loss_during_the_snapshot_leaves_the_configuration_unchanged() {
     let mut world = cluster(1);
-    world.act(Kind::Join, 1);
+    world.inject(Fault::Join { machine: 1, is_misplaced: false });
     world.pass(2);
     assert!(world.node(1).host.as_ref().unwrap().awaits_data());
 
-    world.act(Kind::Off, 1);
+    world.inject(Fault::Off { machine: 1 });
 
     wait_for_an_ordered_update(&mut world);
     assert_eq!(world.configuration().epoch, 0);
@@ -109,10 +113,10 @@ fn loss_during_the_snapshot_leaves_the_configuration_unchanged() {
 #[test]
 fn removed_member_with_its_old_directory_ends() {
     let mut world = cluster(3);
-    world.act(Kind::Off, 2);
+    world.inject(Fault::Off { machine: 2 });
     replace(&mut world, 2, 3);
 
-    world.act(Kind::On, 2);
+    world.inject(Fault::On { machine: 2 });
     world.wait(|world| world.node(2).error.is_some());
 
     let error = world.node(2).error.as_ref().unwrap();
@@ -157,16 +161,16 @@ fn hundred_losses_reuse_three_entries() {
 #[test]
 fn member_returns_after_all_others_were_replaced() {
     let mut world = cluster(3);
-    world.act(Kind::Off, 0);
+    world.inject(Fault::Off { machine: 0 });
 
     join(&mut world, 3);
     join(&mut world, 4);
     leave(&mut world, 1);
     join(&mut world, 5);
 
-    world.act(Kind::Off, 2);
+    world.inject(Fault::Off { machine: 2 });
     world.pass(6_000);
-    world.act(Kind::RemoveLost, 2);
+    world.inject(Fault::RemoveLost { machine: 2 });
     world.wait(|world| world.configuration().membership().lost != 0);
     world.pass(2_000);
     assert_ne!(
@@ -175,7 +179,7 @@ fn member_returns_after_all_others_were_replaced() {
         "the absent member may have further records"
     );
 
-    world.act(Kind::On, 0);
+    world.inject(Fault::On { machine: 0 });
     world.wait(|world| world.configuration().membership().lost == 0);
 
     world.finish();
@@ -188,13 +192,13 @@ fn session_with_a_lost_number_is_refused() {
     let mut world = World::busy("replicas 3\nordered 0");
     let recorded = |world: &World| world.replica(2).count_of(ReplicaId(2));
 
-    world.fault(Kind::Isolate, 2, 0, LIMIT_MS);
+    world.inject(Fault::Isolate { machine: 2, with: Machines::NONE, for_ms: LIMIT_MS });
     world.pass(100);
     let before = recorded(&world);
     world.wait(|world| recorded(world) > before);
     world.pass(20);
 
-    world.act(Kind::Off, 2);
+    world.inject(Fault::Off { machine: 2 });
     replace(&mut world, 2, 3);
     world.wait(|world| world.count(Feature::LostSession) > 0);
     world.finish();
@@ -211,9 +215,9 @@ fn join_ends_after_a_power_loss_at_any_step() {
         for step in steps {
             let mut world = cluster(1);
 
-            world.act(Kind::Join, 1);
+            world.inject(Fault::Join { machine: 1, is_misplaced: false });
             world.pass(1);
-            world.fault(Kind::Crash, victim, step, 100);
+            world.inject(Fault::Crash { machine: victim, at_operation: step, down_ms: 100 });
             world.wait(|world| world.node(1).name.is_some());
 
             world.0.finish();
@@ -226,10 +230,10 @@ fn join_ends_after_a_power_loss_at_any_step() {
 fn snapshot_ends_after_its_source_or_receiver_is_killed() {
     for (victim, after_ms) in [0, 1].into_iter().flat_map(|p| [2, 5, 8].map(|ms| (p, ms))) {
         let mut world = cluster(1);
-        world.act(Kind::Join, 1);
+        world.inject(Fault::Join { machine: 1, is_misplaced: false });
         world.pass(after_ms);
 
-        world.fault(Kind::Kill, victim, 0, 100);
+        world.inject(Fault::Kill { machine: victim, down_ms: 100 });
 
         world.wait(|world| world.node(1).name.is_some());
     }
@@ -238,20 +242,24 @@ fn snapshot_ends_after_its_source_or_receiver_is_killed() {
 #[test]
 fn lost_member_ends_although_its_name_is_given_again() {
     let mut world = World::busy("");
-    world.act(Kind::Off, 2);
-    world.act(Kind::Join, 3);
+    world.inject(Fault::Off { machine: 2 });
+    world.inject(Fault::Join { machine: 3, is_misplaced: false });
     world.wait(|world| world.node(3).name.is_some());
 
-    world.fault(Kind::Isolate, 2, 0, 1_000);
-    world.act(Kind::On, 2);
-    world.fault(Kind::LoseQuorum, 2, 0, 2_000);
+    world.inject(Fault::Isolate { machine: 2, with: Machines::NONE, for_ms: 1_000 });
+    world.inject(Fault::On { machine: 2 });
+    world.inject(Fault::LoseQuorum {
+        machine: 2,
+        other_survivors: Machines::NONE,
+        restore_after_ms: 2_000,
+    });
 
     for machine in [0, 1, 4] {
-        world.act(Kind::Join, machine);
+        world.inject(Fault::Join { machine, is_misplaced: false });
         world.wait(|world| world.node(machine).name.is_some());
     }
 
-    world.act(Kind::On, 3);
+    world.inject(Fault::On { machine: 3 });
 
     world.wait(|world| matches!(world.node(3).error, Some(HostError::Superseded { .. })));
 }

@@ -104,7 +104,7 @@ fn each_special_fault_finds_a_bug_of_its_own() {
     for (kind, name, hint, property) in SPECIAL {
         for seed in (0..12).chain([find(name, hint, property).seed]) {
             let mut without = Plan::from_seed(seed);
-            without.faults.retain(|fault| fault.kind != kind);
+            without.faults.retain(|fault| fault.kind() != kind);
             assert_eq!(violation(&without, name), None, "{name}, seed {seed} without {kind:?}");
         }
     }

@@ -11,7 +11,7 @@ use chinwag_node::{
 };
 use chinwag_proto::{Refusal, causal::Timestamp};
 use chinwag_service::demos::{BankAccount, BankOp};
-use chinwag_simulator::plan::fault::{Fault, Kind};
+use chinwag_simulator::plan::fault::Fault;
 use std::time::Duration;
 
 type Bank = SharedCluster<BankAccount>;
@@ -123,14 +123,8 @@ fn deposit(cluster: &Bank, replica: u16) -> Result<(), ClientError> {
     cluster.client_of(replica, TIMEOUT).update(BankOp::Deposit(1)).map(drop)
 }
 
-fn begin_stop(cluster: &Bank, target: u16, duration_ms: u64) {
-    cluster.cluster().begin_fault(Fault {
-        at_ms: 0,
-        kind: Kind::Stop,
-        target,
-        amount: 0,
-        duration_ms,
-    });
+fn begin_stop(cluster: &Bank, machine: u16, down_ms: u64) {
+    cluster.cluster().begin_fault(Fault::Stop { machine, down_ms });
 }
 
 /// Stops these replicas, and returns the time until the last one has ended.

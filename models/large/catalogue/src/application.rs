@@ -9,7 +9,7 @@
 //! updates. A *tick* is an ordered update with which the leader ends leases, and an *expiry* is a causal
 //! update that removes overdue values.
 
-use crate::store::{self, FIRST_EXPIRY, FIRST_TICK, StoreBug, StoreUpdate};
+use crate::store::{self, FIRST_EXPIRY, FIRST_TICK, StoreAction, StoreBug, StoreUpdate};
 use chinwag_proto::{
     causal::{ClientId, RequestId, Timestamp},
     service::{AppliedUpdate, Encoding, Order, Service, Timeout},
@@ -118,11 +118,11 @@ pub enum Operations {
     /// A function computes the operation from the tag.
     Function(fn(Tag) -> Op),
     /// The operations of a bank account: see [`ServiceKind::Bank`].
-    Bank(&'static str),
+    Bank(&'static [BankAction]),
     /// The operations of [`ServiceKind::Settling`].
-    Settling(&'static str),
+    Settling(&'static [Order]),
     /// The operations of [`ServiceKind::Store`], with a seeded bug.
-    Store(&'static str, Option<StoreBug>),
+    Store(&'static [StoreAction], Option<StoreBug>),
 }
 
 impl Operations {
@@ -130,31 +130,53 @@ impl Operations {
     pub fn get(self, tag: Tag) -> Op {
         match self {
             Self::Function(op) => op(tag),
-            Self::Bank(letters) => {
-                let op = match letters.as_bytes()[usize::from(tag) % letters.len()] {
-                    b'd' => BankOp::Deposit(10),
-                    b'w' => BankOp::Withdraw(10),
-                    _ => BankOp::Interest(100),
+            Self::Bank(actions) => {
+                let op = match actions[usize::from(tag) % actions.len()] {
+                    BankAction::Deposit => BankOp::Deposit(10),
+                    BankAction::Withdraw => BankOp::Withdraw(10),
+                    BankAction::Interest => BankOp::Interest(100),
                 };
                 Op { tag, payload: Payload::Bank(op) }
             }
-            Self::Settling(letters) => {
-                let payload = match letters.as_bytes()[usize::from(tag) % letters.len()] {
-                    b'w' => Payload::Ordered,
-                    b'i' => Payload::Immediate,
-                    _ => Payload::Settling,
+            Self::Settling(orders) => {
+                let payload = match orders[usize::from(tag) % orders.len()] {
+                    Order::Causal => Payload::Settling,
+                    Order::Forced => Payload::Ordered,
+                    Order::Immediate => Payload::Immediate,
                 };
                 Op { tag, payload }
             }
-            Self::Store(letters, bug) => {
-                let letter = letters.as_bytes()[usize::from(tag) % letters.len()];
-                Op { tag, payload: Payload::Store(StoreUpdate::from_letter(letter, tag, bug)) }
+            Self::Store(actions, bug) => {
+                let action = actions[usize::from(tag) % actions.len()];
+                Op { tag, payload: Payload::Store(StoreUpdate::new(action, tag, bug)) }
             }
         }
     }
 }
 
-/// The service that a model replicates, and the operations that its clients send.
+/// An update that a client sends in a model of a bank account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BankAction {
+    /// Deposits 10, as a causal update.
+    Deposit,
+    /// Withdraws 10, as a forced update.
+    Withdraw,
+    /// Adds 100 % interest, as an immediate update.
+    Interest,
+}
+
+impl From<Order> for BankAction {
+    fn from(order: Order) -> Self {
+        match order {
+            Order::Causal => Self::Deposit,
+            Order::Forced => Self::Withdraw,
+            Order::Immediate => Self::Interest,
+        }
+    }
+}
+
+/// The service that a model replicates, and the operations that its clients send. A list has one element for
+/// each update of the model. If there are more updates, it starts over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceKind {
     /// The value is only the order in which the updates were applied. Replicas may differ in that order, so
@@ -168,34 +190,23 @@ pub enum ServiceKind {
     Registers,
     /// The first update of the model is a post, the others answer it.
     Board,
-    /// A bank account, with a letter for each update: `d` deposits 10 (causal), `w` withdraws 10 (forced),
-    /// and `i` adds 100 % interest (immediate). If there are more updates than letters, the letters start
-    /// over.
-    Bank(&'static str),
+    /// A bank account.
+    Bank(&'static [BankAction]),
     /// The first update deposits 10, the second tries to withdraw 10, and the third 5. Withdrawals are
     /// causal.
     NaiveBank,
     /// A value that stores the last timestamp passed to [`Service::settled`], from its first causal update
-    /// on. It has a letter for each update: `w` is forced, `i` is immediate, and any other is causal.
-    Settling(&'static str),
-    /// The store, with a letter for each update:
-    ///
-    /// - `e` writes a key that expires, and `p` writes it without a duration. `m` writes more keys that
-    ///   expire than fit into one update.
-    /// - With `A` and `B`, Ann and Bob join the queue of a lock, or keep their places in it. With `a` and
-    ///   `b`, they renew their leases as holders, with the fencing tokens 1 and 2. `r` is Ann's release, and
-    ///   `g` is Bob's guarded write.
-    /// - `c` creates a key, and `v` replaces the version of the first update.
-    /// - `w` writes two keys, `W` does so if they are absent, `P` if they are present, and `d` deletes them.
-    /// - `x` puts a key, `X` deletes it, and `y` puts another one.
-    Store(&'static str),
+    /// on. Its updates differ only in their order.
+    Settling(&'static [Order]),
+    /// The key-value store.
+    Store(&'static [StoreAction]),
 }
 
 impl ServiceKind {
     /// Whether the service has ordered updates.
     pub fn has_ordered_updates(self) -> bool {
         match self {
-            Self::Settling(letters) => letters.contains(['w', 'i']),
+            Self::Settling(orders) => orders.iter().any(|order| *order != Order::Causal),
             _ => matches!(self, Self::Bank(_) | Self::Store(_)),
         }
     }
@@ -221,9 +232,9 @@ pub fn operation(service: ServiceKind, bug: Option<StoreBug>) -> Operations {
             let post = if tag == 0 { Post::new(text) } else { Post::reply(first, text) };
             Op { tag, payload: Payload::Post(post) }
         },
-        ServiceKind::Bank(letters) => return Operations::Bank(letters),
-        ServiceKind::Settling(letters) => return Operations::Settling(letters),
-        ServiceKind::Store(letters) => return Operations::Store(letters, bug),
+        ServiceKind::Bank(actions) => return Operations::Bank(actions),
+        ServiceKind::Settling(orders) => return Operations::Settling(orders),
+        ServiceKind::Store(actions) => return Operations::Store(actions, bug),
         ServiceKind::NaiveBank => |tag| {
             let amount = 10 / u64::from(tag.max(1));
             let op = if tag == 0 { NaiveOp::Deposit(amount) } else { NaiveOp::Withdraw(amount) };

@@ -10,7 +10,7 @@
 
 pub use crate::application::ServiceKind;
 use crate::{
-    application::{TAGS_MAX, Tag, Tags, operation},
+    application::{BankAction, TAGS_MAX, Tag, Tags, operation},
     node::{ChangeRole, ClientAction, Clock, ModelClient, ModelReplica, Node, PermanentFault},
     reconfiguration::{Changes, ConfigurationChange},
     view::Constants,
@@ -20,6 +20,7 @@ use chinwag_proto::{
     causal::{ClientId, FrontEnd, ReplicaId, Routing, Timestamp},
     membership::Membership,
     node::{Limits, ReplicaNode},
+    service::Order,
 };
 
 /// The replicas that clients use.
@@ -360,7 +361,9 @@ impl Model {
             _ if is_observed => Family::Observed,
             _ if !self.outage.is_empty() => Family::Outage,
             _ if self.restart != Restart::AtOnce => Family::Handshake,
-            ServiceKind::Bank(letters) if letters.contains('i') => Family::Immediate,
+            ServiceKind::Bank(actions) if actions.contains(&BankAction::Interest) => {
+                Family::Immediate
+            }
             ServiceKind::Bank(_) => Family::Forced,
             _ if has_faults => Family::Faults,
             _ => Family::Causal,
@@ -375,16 +378,15 @@ impl Model {
     ///
     /// If a script has an unknown letter or receiver, or there are more than [`TAGS_MAX`] updates.
     pub fn with_requests(self, clients: &[&str]) -> Result<Self, String> {
-        // One letter of `ServiceKind::Bank` for each update: `d` is causal, `w` forced and `i` immediate.
-        let mut orders = String::new();
+        let mut orders = Vec::new();
         for client in clients {
             let mut letters = client.chars();
             while let Some(letter) = letters.next() {
                 let mut receiver = || letters.next().and_then(|digit| digit.to_digit(10));
                 match letter {
-                    'u' | 'i' => orders.push('d'),
-                    'f' => orders.push('w'),
-                    'm' => orders.push('i'),
+                    'u' | 'i' => orders.push(Order::Causal),
+                    'f' => orders.push(Order::Forced),
+                    'm' => orders.push(Order::Immediate),
                     'q' | 'a' | 'w' => {}
                     't' if receiver().is_some_and(|to| (to as usize) < clients.len()) => {}
                     't' => return Err(format!("in `{client}`, `t` needs the number of a client")),
@@ -403,7 +405,9 @@ impl Model {
 
         let service = match self.service {
             ServiceKind::Settling(_) => ServiceKind::Settling(orders.leak()),
-            _ if orders.contains(['w', 'i']) => ServiceKind::Bank(orders.leak()),
+            _ if orders.iter().any(|order| *order != Order::Causal) => ServiceKind::Bank(
+                orders.into_iter().map(BankAction::from).collect::<Vec<_>>().leak(),
+            ),
             service => service,
         };
         let scripts = clients.iter().map(|client| &*client.replace(['f', 'm'], "u").leak());

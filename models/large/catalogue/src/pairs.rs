@@ -8,6 +8,7 @@ use crate::{
     model::{DEFAULTS, Links, Model, NetworkModel, ReplicaChoice, Restart, ServiceKind},
     reconfiguration::{ChangeRequest, ConfigurationChange},
 };
+use chinwag_proto::service::Order;
 use std::sync::LazyLock;
 
 /// The search of a pair ends after about this number of states, because a mistake can make it endless. The
@@ -95,7 +96,7 @@ pub const FEATURES: &[Feature] = &[
     setting("no-pulls", &["uq"], |m| { m.pulls = false; m.relays = false }),
     setting("fragments", &["uu"], |m| m.records_per_gossip_max = 1),
     setting("subscribers", &["uu"], |m| m.subscribers = true),
-    setting("settled", &["uu"], |m| m.service = ServiceKind::Settling("c")),
+    setting("settled", &["uu"], |m| m.service = ServiceKind::Settling(&[Order::Causal])),
     setting("held-replies", &["uu"], |m| m.ack_replicas = 2),
     setting("limit-in-flight", &["ii"], |m| m.limits.in_flight = 1),
     setting("limit-blocked", &["uu", "uu"], |m| m.limits.pending_updates = 1),

@@ -5,7 +5,10 @@
 
 use chinwag_check_all::counterexample::describe;
 use chinwag_model_catalogue::{
-    application::Application,
+    application::{
+        Application,
+        BankAction::{self, Deposit, Interest, Withdraw},
+    },
     model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind},
     model_checker::{Envelope, Evaluation, Expectation, System as _, Transition},
     node::{MembershipEvent, NodeState},
@@ -111,13 +114,20 @@ fn random_model(random: &mut Xoshiro256PlusPlus) -> Model {
         limits.discard_records = 1;
     }
 
-    let orders = ["d", "d", "ddw", "dwdid", "didd"][random.random_range(0..5)];
+    let mixes: [&[BankAction]; 5] = [
+        &[Deposit],
+        &[Deposit],
+        &[Deposit, Deposit, Withdraw],
+        &[Deposit, Withdraw, Deposit, Interest, Deposit],
+        &[Deposit, Interest, Deposit, Deposit],
+    ];
+    let actions = mixes[random.random_range(0..5)];
     Model {
         name: "random",
         replicas,
         has_read_replica: random.random_ratio(1, 5),
         scripts: &["uuuquu", "uququ", "uuu"],
-        service: ServiceKind::Bank(orders),
+        service: ServiceKind::Bank(actions),
         copies: random.random_range(1..=replicas.min(2)),
         retries: 3,
         views: 3,
@@ -175,7 +185,9 @@ fn add_restore(model: &mut Model, random: &mut Xoshiro256PlusPlus) {
     model.has_read_replica = false;
     model.links = Links::Mesh;
     model.limits.discard_records = Limits::STANDARD.discard_records;
-    model.service = ServiceKind::Bank(["dww", "wdwid"][random.random_range(0..2)]);
+    let mixes: [&[BankAction]; 2] =
+        [&[Deposit, Withdraw, Withdraw], &[Withdraw, Deposit, Withdraw, Interest, Deposit]];
+    model.service = ServiceKind::Bank(mixes[random.random_range(0..2)]);
 
     let restore = std::iter::once(ConfigurationChange::Restore(0).at(0));
     let joins = (0..random.random_range(0..=2)).map(|_| ConfigurationChange::Join.at(0).after(1));

@@ -2,6 +2,7 @@
 //! results.
 
 use chinwag_model_catalogue::{
+    application::BankAction::{Interest, Withdraw},
     catalogue,
     model::{DEFAULTS, Family, Links, Model, NetworkModel, ReplicaChoice, ServiceKind},
     model_checker::{self, Options, Report, Tables, search},
@@ -45,11 +46,11 @@ pub const SMALL: &[Model] = &[
     Model { name: "three", replicas: 3, scripts: &["u"], ..PLAIN },
     Model { name: "forged-timestamp", scripts: &["u", "uq"], forges_dependencies: true, ..PLAIN },
     Model { name: "set", scripts: &["u", "uq"], service: ServiceKind::Set, ..PLAIN },
-    Model { name: "forced", scripts: &["uq"], service: ServiceKind::Bank("w"), replica_choice: ReplicaChoice::Home(&[0]), views: 2, takeovers: true, late_gossip: true, ..PLAIN },
-    Model { name: "forced twice", scripts: &["u", "u"], service: ServiceKind::Bank("w"), replica_choice: ReplicaChoice::Home(&[0, 1]), late_gossip: true, ..PLAIN },
-    Model { name: "forced crash", scripts: &["u"], service: ServiceKind::Bank("w"), replica_choice: ReplicaChoice::Home(&[0]), crashes: &[1], ..PLAIN },
-    Model { name: "forced three", replicas: 3, scripts: &["u"], service: ServiceKind::Bank("w"), replica_choice: ReplicaChoice::Home(&[0]), links: Links::Only(&[]), ..PLAIN },
-    Model { name: "immediate", scripts: &["u"], service: ServiceKind::Bank("i"), replica_choice: ReplicaChoice::Home(&[0]), retries: 1, ..PLAIN },
+    Model { name: "forced", scripts: &["uq"], service: ServiceKind::Bank(&[Withdraw]), replica_choice: ReplicaChoice::Home(&[0]), views: 2, takeovers: true, late_gossip: true, ..PLAIN },
+    Model { name: "forced twice", scripts: &["u", "u"], service: ServiceKind::Bank(&[Withdraw]), replica_choice: ReplicaChoice::Home(&[0, 1]), late_gossip: true, ..PLAIN },
+    Model { name: "forced crash", scripts: &["u"], service: ServiceKind::Bank(&[Withdraw]), replica_choice: ReplicaChoice::Home(&[0]), crashes: &[1], ..PLAIN },
+    Model { name: "forced three", replicas: 3, scripts: &["u"], service: ServiceKind::Bank(&[Withdraw]), replica_choice: ReplicaChoice::Home(&[0]), links: Links::Only(&[]), ..PLAIN },
+    Model { name: "immediate", scripts: &["u"], service: ServiceKind::Bank(&[Interest]), replica_choice: ReplicaChoice::Home(&[0]), retries: 1, ..PLAIN },
     Model { name: "bank-naive", scripts: &["u", "uq"], service: ServiceKind::NaiveBank, ..PLAIN },
 ];
 

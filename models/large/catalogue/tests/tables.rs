@@ -1,7 +1,11 @@
 //! The tables of models, witnesses, premises and fields are complete, and agree with each other.
 
 use chinwag_model_catalogue::{
-    application::{Application, ServiceKind},
+    application::{
+        Application,
+        BankAction::{Deposit, Interest},
+        ServiceKind,
+    },
     catalogue::CATALOGUE,
     pairs::PAIRS,
     properties::{Kind, PREMISES, PROPERTIES, Premise, fields::checked_paths},
@@ -17,7 +21,7 @@ use chinwag_proto::{
 fn pair_has_both_features() {
     let model = PAIRS.iter().find(|model| model.name == "immediate+outage").unwrap();
 
-    assert_eq!((model.service, model.outage), (ServiceKind::Bank("id"), &[0][..]));
+    assert_eq!((model.service, model.outage), (ServiceKind::Bank(&[Interest, Deposit]), &[0][..]));
 }
 
 #[test]

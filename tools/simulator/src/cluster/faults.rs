@@ -4,7 +4,7 @@
 //! and `restarts.rs` handles power losses and recovery.
 
 use super::*;
-use crate::{machine::disk::SimStorage, seeded_bugs::SessionBug};
+use crate::{machine::disk::SimStorage, plan::fault::Machines, seeded_bugs::SessionBug};
 use chinwag_node::protocol::Update;
 use chinwag_proto::{
     causal::{RequestId, Serial},
@@ -14,24 +14,20 @@ use chinwag_proto::{
 impl<C: Checker> Cluster<C> {
     /// Begins a fault now. A fault that does not fit the present state is counted as skipped.
     pub fn begin_fault(&mut self, fault: Fault) {
-        let Fault { kind, target, amount, duration_ms, .. } = fault;
-        let now = self.now;
-        let until = self.now + duration_ms * 1_000;
-
         if self.network.is_healed {
             return;
         }
-        if kind.targets_client() {
-            return self.client_fault(fault);
+        if let Some(client) = fault.client() {
+            return self.client_fault(client, fault);
         }
-        if kind == Kind::Sever {
-            self.log(|| format!("sever: machine {target} and machine {amount}"));
-            *self.counts.faults.entry(kind).or_default() += 1;
-            return self.network.sever((target, amount as u16));
+        if let Fault::Sever { machine, peer } = fault {
+            self.log(|| format!("{fault:?}"));
+            self.count_fault(fault);
+            return self.network.sever((machine, peer));
         }
 
-        let victim = if kind.targets_leader() { self.leader() } else { Some(ReplicaId(target)) };
-        let Some(id @ ReplicaId(target)) = victim else {
+        // The remaining faults that name no machine affect the leader.
+        let Some(id) = fault.machine().map(ReplicaId).or_else(|| self.leader()) else {
             self.counts.skipped += 1;
             return;
         };
@@ -40,75 +36,97 @@ impl<C: Checker> Cluster<C> {
         // the loss if it hears from the peers that know its lost updates.
         let is_up = self.nodes[id.index()].host.is_some();
         let has_suspect = self.nodes.iter().any(|node| node.suspect.is_some());
-        if has_suspect || !is_up && kind != Kind::Isolate {
+        if has_suspect || !is_up && fault.kind() != Kind::Isolate {
             self.counts.skipped += 1;
             return;
         }
 
-        self.log(|| format!("{}: machine {target}, {amount}, {duration_ms} ms", kind.name()));
-        *self.counts.faults.entry(kind).or_default() += 1;
+        self.log(|| format!("machine {}: {fault:?}", id.0));
+        self.count_fault(fault);
+        self.machine_fault(id, fault);
+    }
 
+    fn count_fault(&mut self, fault: Fault) {
+        *self.counts.faults.entry(fault.kind()).or_default() += 1;
+    }
+
+    /// Begins a fault of this machine, or of its links.
+    fn machine_fault(&mut self, id: ReplicaId, fault: Fault) {
+        let now = self.now;
+        let until = now + fault.duration_ms() * 1_000;
         let node = &mut self.nodes[id.index()];
-        node.down_ms = duration_ms;
-        match kind {
-            Kind::Crash | Kind::CrashLeader if amount == 0 => self.lose_power(id),
-            Kind::Crash | Kind::CrashLeader => {
+        node.down_ms = fault.duration_ms();
+
+        match fault {
+            Fault::Crash { at_operation: 0, .. } | Fault::CrashLeader { at_operation: 0, .. } => {
+                self.lose_power(id)
+            }
+            Fault::Crash { at_operation, .. } | Fault::CrashLeader { at_operation, .. } => {
                 node.may_stop = true;
                 let Some(disk) = node.disk() else { return };
-                disk.disk.fails_at = Some(disk.disk.steps() + amount);
+                disk.disk.fails_at = Some(disk.disk.steps() + at_operation);
             }
-            Kind::Kill => self.stop(id, until),
-            Kind::Stop => {
+            Fault::Kill { .. } => self.stop(id, until),
+            Fault::Stop { .. } => {
                 let time = node.time(now);
                 node.host.as_mut().expect("the replica is up").begin_stop(time);
                 self.schedule_step(id, now);
             }
-            Kind::CrashStart => {
+            Fault::CrashStart { at_operation, .. } => {
                 self.lose_power(id);
-                self.nodes[id.index()].start_fails = Some(amount);
+                self.nodes[id.index()].start_fails = Some(at_operation);
             }
-            Kind::FalseDependencies => self.claim_false_dependencies(id, amount),
-            Kind::SyncFails => {
+            Fault::FalseDependencies { excess, .. } => self.claim_false_dependencies(id, excess),
+            Fault::SyncFails { .. } => {
                 node.may_stop = true;
                 if let Some(disk) = node.disk() {
                     disk.disk.sync_fails = true;
                 }
             }
-            Kind::Lie | Kind::Full => {
+            Fault::Lie { .. } => {
                 if let Some(disk) = node.disk() {
-                    disk.fakes_syncs |= kind == Kind::Lie;
-                    if kind == Kind::Full {
-                        disk.fill(amount as usize);
-                    }
+                    disk.fakes_syncs = true;
                 }
-                self.schedule(until, Scheduled::FaultEnds(id, kind));
+                self.schedule(until, Scheduled::FaultEnds(id, Kind::Lie));
             }
-            Kind::Pause | Kind::PauseLeader => node.idle_until = node.idle_until.max(until),
-            Kind::Slow => node.slow = (amount, until),
-            Kind::Jump => {
-                node.jump(now, amount * 1_000);
+            Fault::Full { free_bytes, .. } => {
+                if let Some(disk) = node.disk() {
+                    disk.fill(free_bytes as usize);
+                }
+                self.schedule(until, Scheduled::FaultEnds(id, Kind::Full));
+            }
+            Fault::Pause { .. } | Fault::PauseLeader { .. } => {
+                node.idle_until = node.idle_until.max(until)
+            }
+            Fault::Slow { step_ms, .. } => node.slow = (step_ms, until),
+            Fault::Jump { by_ms, .. } => {
+                node.jump(now, by_ms * 1_000);
                 self.schedule_step(id, now);
             }
-            Kind::Drift => {
-                node.drift(now, amount);
+            Fault::Drift { speed_permille, .. } => {
+                node.drift(now, speed_permille);
                 self.schedule_step(id, now);
             }
-            Kind::Partition | Kind::OneWay | Kind::Clog => self.disturb_links(fault, until),
-            Kind::Isolate | Kind::IsolateLeader => {
-                self.split(self.nodes.len() as Endpoint, 1 << target | amount, until)
+            Fault::Partition { side, .. } => {
+                self.split(self.planned_endpoint_count() + self.external_machines(), side, until)
             }
-            Kind::Disconnect => self.network.disconnect_all(now, target),
-            Kind::Checkpoint => self.checkpoint(id),
-            Kind::CopyDisk => {
+            Fault::OneWay { machine, to, .. } => self.network.cut((machine, to), until),
+            Fault::Clog { machine, to, .. } => self.network.clog((machine, to), until),
+            Fault::Isolate { with, .. } | Fault::IsolateLeader { with, .. } => {
+                self.split(self.nodes.len() as Endpoint, with.and(id.0), until)
+            }
+            Fault::Disconnect { machine } => self.network.disconnect_all(now, machine),
+            Fault::Checkpoint { .. } => self.checkpoint(id),
+            Fault::CopyDisk { .. } => {
                 node.backup = node.disk().map(|disk| disk.lose_power(64, || true));
             }
-            Kind::SwapDisk => {
+            Fault::SwapDisk { .. } => {
                 if let Some(copy) = node.backup.clone() {
                     self.swap_disk(id, copy);
                 }
             }
-            Kind::Wipe => self.swap_disk(id, self.config.first_disk(id, 1)),
-            _ => unreachable!("{kind:?} is handled above, or by the operator of an end-to-end run"),
+            Fault::Wipe { .. } => self.swap_disk(id, self.config.first_disk(id, 1)),
+            _ => unreachable!("{fault:?} is no fault of a machine, or needs an end-to-end run"),
         }
     }
 
@@ -122,37 +140,36 @@ impl<C: Checker> Cluster<C> {
         self.nodes.iter().filter_map(view).max().map(|(_, _, machine)| machine)
     }
 
-    /// Partitions the first `count` endpoints until the given time. The bits of `set` select one side, and
-    /// repeat after 16 endpoints.
-    fn split(&mut self, count: Endpoint, set: u64, until: u64) {
-        let side = |endpoint: Endpoint| set >> (endpoint % 16) & 1;
+    /// Partitions the first `count` endpoints into `side` and the others, until the given time.
+    fn split(&mut self, count: Endpoint, side: Machines, until: u64) {
         for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
-            if side(a) != side(b) {
+            if side.contains(a) != side.contains(b) {
                 self.network.cut((a, b), until);
             }
         }
     }
 
     /// Begins a fault whose target is a client.
-    fn client_fault(&mut self, fault: Fault) {
-        let client = usize::from(fault.target);
-        let has_not_left = fault.kind == Kind::Return && !self.vanished[client];
-        if has_not_left || fault.kind == Kind::Renew && self.vanished[client] {
+    fn client_fault(&mut self, number: u16, fault: Fault) {
+        let client = usize::from(number);
+        let kind = fault.kind();
+        let has_not_left = kind == Kind::Return && !self.vanished[client];
+        if has_not_left || kind == Kind::Renew && self.vanished[client] {
             self.counts.skipped += 1;
             return;
         }
 
-        self.log(|| format!("{}: client {client}", fault.kind.name()));
-        *self.counts.faults.entry(fault.kind).or_default() += 1;
+        self.log(|| format!("{fault:?}"));
+        self.count_fault(fault);
 
-        match fault.kind {
+        match kind {
             Kind::Roam => self.clients[client].roam(),
-            Kind::Renew => self.restart_client(fault.target),
+            Kind::Renew => self.restart_client(number),
             Kind::Return => {
                 self.vanished[client] = false;
                 let bug = Some(SessionBug::ReusesRequestNumbers);
                 if self.config.client_bug() == bug && self.workloads[client].is_idle() {
-                    self.open_session(fault.target);
+                    self.open_session(number);
                 }
                 self.schedule_wake(client, self.now);
             }
@@ -194,16 +211,6 @@ impl<C: Checker> Cluster<C> {
         let to = node_address(id);
         let from = ([10, 2, 0, 1], 6_000).into();
         self.schedule(self.now, Scheduled::Message { to, from: self.sender_at(from), bytes });
-    }
-
-    /// Begins a `Partition`, `OneWay` or `Clog`, which lasts until the given time.
-    fn disturb_links(&mut self, fault: Fault, until: u64) {
-        let everyone = self.planned_endpoint_count() + self.external_machines();
-        match fault.kind {
-            Kind::Partition => self.split(everyone, fault.amount, until),
-            Kind::OneWay => self.network.cut((fault.target, fault.amount as u16), until),
-            _ => self.network.clog((fault.target, fault.amount as u16), until),
-        }
     }
 
     fn checkpoint(&mut self, id: ReplicaId) {

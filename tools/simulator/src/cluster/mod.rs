@@ -277,7 +277,7 @@ impl<C: Checker> Cluster<C> {
             Scheduled::Send { from, to, bytes } => self.send(node_address(from), to, bytes),
             Scheduled::Step(id) => self.step(id),
             Scheduled::Start(id) => self.restart(id),
-            Scheduled::Fault(number) => self.begin_fault(self.plan.faults[number]),
+            Scheduled::Fault(number) => self.begin_fault(self.plan.faults[number].fault),
             Scheduled::FaultEnds(id, kind) => self.end_disk_fault(id, kind),
             Scheduled::Operation(number) => self.start_operation(number),
             Scheduled::Wake(client) => self.wake(client),

@@ -349,7 +349,7 @@ pub fn entry(service: ServiceKind, tag: u32) -> Entry {
         | ServiceKind::NaiveBank
         | ServiceKind::Settling(_)
         | ServiceKind::Store(_) => Payload::Noop,
-        ServiceKind::Bank(letters) => Operations::Bank(letters).get(tag as u8).payload,
+        ServiceKind::Bank(actions) => Operations::Bank(actions).get(tag as u8).payload,
         ServiceKind::Counter => Payload::Count(i64::from(tag) + 1),
         ServiceKind::Set if tag % 3 == 2 => Payload::Set(OrSetOp::Remove(word(tag - 1))),
         ServiceKind::Set => Payload::Set(OrSetOp::Add(word(tag))),

@@ -32,7 +32,7 @@ use crate::{
     outcome::Feature,
     plan::{
         Action, Operation, Plan, STORE, Settings,
-        fault::{Fault, Kind},
+        fault::{Fault, PlannedFault},
     },
     run::{self, Simulation},
     seeded_bugs::SimulatedBug,
@@ -74,7 +74,7 @@ pub struct EndToEnd {
     operations: VecDeque<Operation>,
     /// The end-to-end faults that have not begun, by time. `cluster` schedules the faults of machines and
     /// links.
-    faults: VecDeque<Fault>,
+    faults: VecDeque<PlannedFault>,
     /// The next time at which a process outside the cluster acts without an input, in microseconds.
     due: u64,
 }
@@ -85,8 +85,8 @@ impl EndToEnd {
         let Settings { clients, gateways, subscribers, holders, .. } = plan.settings;
         let writers = if plan.service == STORE { plan.settings.writers } else { 0 };
         let (mut faults, cluster_faults): (Vec<_>, _) =
-            plan.faults.iter().partition(|fault| fault.kind.is_end_to_end());
-        faults.sort_by_key(|fault: &Fault| fault.at_ms);
+            plan.faults.iter().partition(|fault| fault.kind().is_end_to_end());
+        faults.sort_by_key(|fault: &PlannedFault| fault.at_ms);
         let mut operations = plan.operations.clone();
         operations.sort_by_key(|operation| operation.at_ms);
 
@@ -228,7 +228,7 @@ impl EndToEnd {
     /// Returns the time of the next fault, unless it has to wait for a running command.
     fn next_fault_at(&self) -> Option<u64> {
         let next = self.faults.front()?;
-        self.operator.is_free_for(next.kind).then_some(next.at_ms * 1_000)
+        self.operator.is_free_for(next.kind()).then_some(next.at_ms * 1_000)
     }
 
     fn next_deadline(&self) -> Option<u64> {
@@ -264,34 +264,34 @@ impl EndToEnd {
 
     /// Begins a fault now. If the fault is an operator's command, this returns only after the command has
     /// ended.
-    pub fn begin_fault(&mut self, fault: Fault) {
+    pub fn begin_fault(&mut self, planned: PlannedFault) {
+        let fault = planned.fault;
         let cluster = &mut self.cluster;
-        if !fault.kind.is_end_to_end() {
+        if !fault.kind().is_end_to_end() {
             return cluster.begin_fault(fault);
         }
-        let target = usize::from(fault.target);
         if cluster.network.is_healed {
             return;
         }
 
-        cluster.log(|| format!("{}: {target}, {}", fault.kind.name(), fault.amount));
-        let has_begun = match fault.kind {
-            Kind::KillGateway => {
+        cluster.log(|| format!("{fault:?}"));
+        let has_begun = match fault {
+            Fault::KillGateway { gateway } => {
                 let count = self.gateways.len();
-                self.gateways[target % count].restart(cluster);
+                self.gateways[usize::from(gateway) % count].restart(cluster);
                 true
             }
-            Kind::Resubscribe if self.subscribers.is_empty() => false,
-            Kind::Resubscribe => {
+            Fault::Resubscribe { .. } if self.subscribers.is_empty() => false,
+            Fault::Resubscribe { subscriber, after_ms } => {
                 let count = self.subscribers.len();
-                self.subscribers[target % count].restart(cluster, fault.duration_ms);
+                self.subscribers[usize::from(subscriber) % count].restart(cluster, after_ms);
                 true
             }
-            _ => operator::run_task(self, fault),
+            _ => operator::run_task(self, planned),
         };
 
         if has_begun {
-            *self.cluster.counts.faults.entry(fault.kind).or_default() += 1;
+            *self.cluster.counts.faults.entry(fault.kind()).or_default() += 1;
         } else {
             self.cluster.counts.skipped += 1;
         }

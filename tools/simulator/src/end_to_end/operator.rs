@@ -21,7 +21,7 @@ use crate::{
     outcome::Feature,
     plan::{
         Plan,
-        fault::{Fault, Kind},
+        fault::{Fault, Kind, PlannedFault},
     },
     random::Random,
 };
@@ -120,9 +120,9 @@ impl Operator {
 // ---- the plan ----
 
 /// Runs a task of the plan to completion. Returns false if the task does not fit the present state.
-pub(super) fn run_task(world: &mut EndToEnd, fault: Fault) -> bool {
-    let Fault { kind, amount, duration_ms, .. } = fault;
-    let id = ReplicaId(fault.target);
+pub(super) fn run_task(world: &mut EndToEnd, task: PlannedFault) -> bool {
+    // A task without a machine ignores the following facts.
+    let id = ReplicaId(task.fault.machine().unwrap_or_default());
     let node = &world.cluster.nodes[id.index()];
     let name = node.name_in(&world.cluster.configuration);
     let is_free = !node.is_on && name.is_none();
@@ -130,53 +130,61 @@ pub(super) fn run_task(world: &mut EndToEnd, fault: Fault) -> bool {
     let runs_member = node.host.is_some() && node.name.is_some();
 
     let mut has_begun = true;
-    world.operator.running.push(kind);
-    match (kind, name) {
-        (Kind::Off, _) if is_on => world.cluster.switch_off(id),
-        (Kind::On, _) if may_return(world, id) => world.cluster.switch_on(id, 0),
-        (Kind::Follow, _) if is_free => install_read_replica(world, id),
-        (Kind::Join, _) if is_free && amount == 0 => join(world, id, node_address(id)),
-        (Kind::Join, _) if is_free => {
+    world.operator.running.push(task.kind());
+    match (task.fault, name) {
+        (Fault::Off { .. }, _) if is_on => world.cluster.switch_off(id),
+        (Fault::On { .. }, _) if may_return(world, id) => world.cluster.switch_on(id, 0),
+        (Fault::Follow { .. }, _) if is_free => install_read_replica(world, id),
+        (Fault::Join { is_misplaced: false, .. }, _) if is_free => {
+            join(world, id, node_address(id))
+        }
+        (Fault::Join { .. }, _) if is_free => {
             join(world, id, (UNREACHABLE_IP, node_address(id).port()).into())
         }
-        (Kind::Replace, _) if is_free || amount == u64::from(id.0) => {
-            has_begun = replace(world, id, ReplicaId(amount as u16))
+        (Fault::Replace { machine, old }, _) if is_free || old == machine => {
+            has_begun = replace(world, id, ReplicaId(old))
         }
-        (Kind::Leave, Some(name)) => drop(remove(world, name, /* accepts_loss */ false)),
-        (Kind::RemoveLost, _) => match member_at(&world.cluster, id) {
+        (Fault::Leave { .. }, Some(name)) => {
+            drop(remove(world, name, /* accepts_loss */ false))
+        }
+        (Fault::RemoveLost { .. }, _) => match member_at(&world.cluster, id) {
             Some(name) => drop(remove(world, name, /* accepts_loss */ true)),
             None => has_begun = false,
         },
-        (Kind::LoseQuorum, Some(_)) if is_on => {
-            let survives = |node: &Node| node.id == id || amount >> node.id.0 & 1 == 1;
+        (Fault::LoseQuorum { other_survivors, restore_after_ms, .. }, Some(_)) if is_on => {
+            let survives = |node: &Node| node.id == id || other_survivors.contains(node.id.0);
             for other in machines(&world.cluster, |node| !is_read_replica(node) && !survives(node))
             {
                 world.cluster.switch_off(other);
             }
-            world.pass(duration_ms);
+            world.pass(restore_after_ms);
             has_begun = follow_doctor(world);
         }
-        (Kind::Backup, _) if runs_member => has_begun = back_up(world, id),
-        (Kind::Restore, _) => has_begun = restore_backup(world, duration_ms),
-        (Kind::WrongValue, Some(_)) if runs_member => has_begun = change_value(world, id),
-        (Kind::NewKey, Some(_)) if runs_member => {
+        (Fault::Backup { .. }, _) if runs_member => has_begun = back_up(world, id),
+        (Fault::Restore { within_ms }, _) => has_begun = restore_backup(world, within_ms),
+        (Fault::WrongValue { .. }, Some(_)) if runs_member => has_begun = change_value(world, id),
+        (Fault::NewKey { .. }, Some(_)) if runs_member => {
             world.cluster.stop(id, world.cluster.now + 1_000);
             issue_key(world, id);
         }
-        (Kind::Set, _) => {
-            set_ack_replicas(world, world.cluster.plan.settings.ack_replicas + amount)
+        (Fault::Set { extra_acks }, _) => {
+            set_ack_replicas(world, world.cluster.plan.settings.ack_replicas + extra_acks)
         }
-        (Kind::Move, Some(_)) if runs_member => {
-            has_begun = relocate(world, id, ReplicaId(amount as u16), duration_ms)
+        (Fault::Move { to, down_ms, .. }, Some(_)) if runs_member => {
+            has_begun = relocate(world, id, ReplicaId(to), down_ms)
         }
-        (Kind::Damage | Kind::LoseJournal, _) => has_begun = damage(world, fault),
-        (Kind::Upgrade, _) => upgrade(world, id, duration_ms),
-        (Kind::Poison, _) => {
+        (Fault::Damage { permille, is_hidden, .. }, _) => {
+            has_begun =
+                damage(world, id, Damage { seed: task.at_ms, permille, is_found: !is_hidden })
+        }
+        (Fault::LoseJournal { down_ms, .. }, _) => has_begun = lose_journal(world, id, down_ms),
+        (Fault::Upgrade { down_ms, .. }, _) => upgrade(world, id, down_ms),
+        (Fault::Poison, _) => {
             world.oracle.poisons_next = true;
             world.operator.must_upgrade = true;
         }
-        (Kind::OldCopy, _) if runs_member => has_begun = start_old_copy(world, id),
-        (Kind::BlockedUpdate, _) => {
+        (Fault::OldCopy { .. }, _) if runs_member => has_begun = start_old_copy(world, id),
+        (Fault::BlockedUpdate { .. }, _) => {
             has_begun = send_blocked_update(&mut world.cluster, &mut world.oracle, id)
         }
         _ => has_begun = false,
@@ -639,34 +647,37 @@ fn replace_wrong_values(world: &mut EndToEnd) -> Result<(), String> {
 
 // ---- damage ----
 
-/// Corrupts rows of a replica, or deletes its journal. Returns whether the fault could be injected.
-fn damage(world: &mut EndToEnd, fault: Fault) -> bool {
-    let id = ReplicaId(fault.target);
-    let node = &mut world.cluster.nodes[id.index()];
-    let has_data =
-        node.host.as_ref().is_some_and(|host| !host.awaits_data()) && !node.is_applying();
-    let Some(disk) = node.disk().filter(|_| has_data) else { return false };
+/// Returns whether the replica runs with its data, so that a fault can damage it.
+fn can_be_damaged(node: &Node) -> bool {
+    node.host.as_ref().is_some_and(|host| !host.awaits_data()) && !node.is_applying()
+}
 
-    if fault.kind == Kind::Damage {
-        let mut damage = disk.damage.lock();
-        *damage = Damage {
-            seed: fault.at_ms,
-            permille: fault.amount,
-            is_found: damage.is_found || fault.duration_ms == 0,
-        };
-        return true;
+/// Corrupts rows of a replica. Returns whether the fault could be injected.
+fn damage(world: &mut EndToEnd, id: ReplicaId, new: Damage) -> bool {
+    let node = &mut world.cluster.nodes[id.index()];
+    if !can_be_damaged(node) {
+        return false;
     }
 
+    let mut damage = node.disk().expect("the host is running").damage.lock();
+    *damage = Damage { is_found: damage.is_found || new.is_found, ..new };
+    true
+}
+
+/// Stops a replica cleanly, and deletes its journal. Returns whether the fault could be injected.
+fn lose_journal(world: &mut EndToEnd, id: ReplicaId, down_ms: u64) -> bool {
+    let node = &mut world.cluster.nodes[id.index()];
     let is_alone =
         node.host.as_ref().is_some_and(|host| host.configuration().members().count() == 1);
-    if is_alone
+    if !can_be_damaged(node)
+        || is_alone
         || node.may_stop
         || node.host.as_mut().expect("the host is running").close().is_err()
     {
         return false;
     }
 
-    world.cluster.stop(id, world.cluster.now + fault.duration_ms * 1_000);
+    world.cluster.stop(id, world.cluster.now + down_ms * 1_000);
     let disk =
         world.cluster.nodes[id.index()].disk.as_mut().expect("a stopped host leaves its disk");
     let names = disk.names().expect("the disk works");

@@ -12,20 +12,27 @@ pub mod generate;
 pub mod shrink;
 mod text;
 
-use crate::plan::fault::{Fault, Kind};
-use chinwag_model_catalogue::{application::TAGS_MAX, model::ServiceKind};
+use crate::plan::fault::{Fault, Kind, PlannedFault};
+use chinwag_model_catalogue::{
+    application::{
+        BankAction::{Deposit, Interest, Withdraw},
+        TAGS_MAX,
+    },
+    model::ServiceKind,
+};
 
 /// The largest number of lines in the text of a plan.
 pub const LINES_MAX: usize = 100_000;
 
 /// A bank account whose updates cycle through deposits (`d`) and withdrawals (`w`).
-pub const BANK: ServiceKind = ServiceKind::Bank("dwdww");
+pub const BANK: ServiceKind = ServiceKind::Bank(&[Deposit, Withdraw, Deposit, Withdraw, Withdraw]);
 
 /// A bank account that also pays interest (`i`).
-pub const INTEREST: ServiceKind = ServiceKind::Bank("dwdiwww");
+pub const INTEREST: ServiceKind =
+    ServiceKind::Bank(&[Deposit, Withdraw, Deposit, Interest, Withdraw, Withdraw, Withdraw]);
 
 /// The store, with keys that expire, conditions and batches. Only end-to-end runs have it.
-pub const STORE: ServiceKind = ServiceKind::Store("");
+pub const STORE: ServiceKind = ServiceKind::Store(&[]);
 
 /// The largest number of replicas.
 pub const REPLICAS_MAX: u16 = 9;
@@ -55,7 +62,7 @@ pub struct Plan {
     /// The operations of clients, by time.
     pub operations: Vec<Operation>,
     /// The faults, by time.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<PlannedFault>,
 }
 
 macro_rules! settings {
@@ -210,10 +217,10 @@ impl Plan {
             return Err(format!("there are {clients} clients, from 0"));
         }
 
-        if let Some(fault) = self.faults.iter().find(|fault| self.is_out_of_range(fault)) {
+        if let Some(fault) = self.faults.iter().find(|fault| self.is_out_of_range(fault.fault)) {
             return Err(format!(
                 "`{}` at {} ms has no valid target",
-                fault.kind.name(),
+                fault.kind().name(),
                 fault.at_ms
             ));
         }
@@ -226,7 +233,7 @@ impl Plan {
             );
         }
         if self.settings.audit_s == 0
-            && self.faults.iter().any(|fault| fault.kind == Kind::WrongValue)
+            && self.faults.iter().any(|fault| fault.kind() == Kind::WrongValue)
         {
             return Err("only an audit finds a `wrong-value`: set audit_s to 1".into());
         }
@@ -242,26 +249,28 @@ impl Plan {
     }
 
     /// Returns whether a fault names a machine or client that does not exist, or would stop a clock.
-    fn is_out_of_range(&self, fault: &Fault) -> bool {
-        let bound = match fault.kind {
-            // Any target is valid, because it is taken modulo the number of gateways or subscribers.
-            Kind::KillGateway | Kind::Resubscribe => u64::MAX,
-            kind if kind.targets_client() => self.settings.clients,
-            _ => self.settings.machines(),
+    fn is_out_of_range(&self, fault: Fault) -> bool {
+        let is_unknown = |machine: u16| u64::from(machine) >= self.settings.machines();
+        let has_bad_field = match fault {
+            Fault::OneWay { to, .. } | Fault::Clog { to, .. } | Fault::Move { to, .. } => {
+                is_unknown(to)
+            }
+            Fault::Sever { peer, .. } => is_unknown(peer),
+            Fault::Replace { old, .. } => is_unknown(old),
+            Fault::Drift { speed_permille, .. } => speed_permille == 0,
+            // Any gateway or subscriber is valid, because it is taken modulo their number.
+            _ => false,
         };
-        let has_unknown_peer = matches!(
-            fault.kind,
-            Kind::OneWay | Kind::Clog | Kind::Sever | Kind::Replace | Kind::Move
-        ) && fault.amount >= self.settings.machines();
-        u64::from(fault.target) >= bound
-            || has_unknown_peer
-            || fault.kind == Kind::Drift && fault.amount == 0
+
+        has_bad_field
+            || fault.machine().is_some_and(is_unknown)
+            || fault.client().is_some_and(|client| u64::from(client) >= self.settings.clients)
     }
 
     /// Checks that the plan uses only the settings, faults and operations that its kind of run can check.
     fn validate_kind_of_run(&self) -> Result<(), String> {
         let Settings { corrupt, subscribers, .. } = self.settings;
-        let mut kinds = self.faults.iter().map(|fault| fault.kind);
+        let mut kinds = self.faults.iter().map(|fault| fault.kind());
         let Settings { spares, backlog, audit_s, lease_ms, holders, ordered, .. } = self.settings;
         if (self.service == STORE) != (lease_ms > 0) || holders > 0 && lease_ms == 0 {
             return Err(
@@ -292,7 +301,7 @@ impl Plan {
     /// Checks that updates can reach all replicas, and be acknowledged, in spite of the severed links.
     fn validate_connectivity(&self) -> Result<(), String> {
         let severed: Vec<_> =
-            self.faults.iter().filter(|fault| fault.kind == Kind::Sever).collect();
+            self.faults.iter().filter(|fault| fault.kind() == Kind::Sever).collect();
         if severed.is_empty() {
             return Ok(());
         }
@@ -306,9 +315,8 @@ impl Plan {
 
         let replicas = self.settings.replicas as u16;
         let are_linked = |a: u16, b: u16| {
-            let severs_link =
-                |fault: &&Fault| [(a, b), (b, a)].contains(&(fault.target, fault.amount as u16));
-            !severed.iter().any(severs_link)
+            let both = [Fault::Sever { machine: a, peer: b }, Fault::Sever { machine: b, peer: a }];
+            !severed.iter().any(|planned| both.contains(&planned.fault))
         };
         let mut reached = vec![0];
         let mut next = 0;

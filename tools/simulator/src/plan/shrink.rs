@@ -143,7 +143,9 @@ impl Shrinker {
         fewer.seed = seed.unwrap_or(fewer.seed);
         fewer.settings.replicas = count;
         fewer.settings.ack_replicas = fewer.settings.ack_replicas.min(count);
-        fewer.faults.retain(|fault| fault.kind.targets_client() || u64::from(fault.target) < count);
+        fewer.faults.retain(|planned| {
+            planned.fault.machine().is_none_or(|machine| u64::from(machine) < count)
+        });
         self.try_plan(fewer)
     }
 
@@ -168,15 +170,15 @@ impl Shrinker {
             let mut fewer = self.best.clone();
             fewer.seed = seed.unwrap_or(fewer.seed);
             fewer.settings.clients -= 1;
-            fewer.faults.retain(|fault| !fault.kind.targets_client() || fault.target != idle);
+            fewer.faults.retain(|planned| planned.fault.client() != Some(idle));
             for operation in &mut fewer.operations {
                 operation.client = renumber(operation.client);
                 if let Action::Tell(to) = &mut operation.action {
                     *to = renumber(*to);
                 }
             }
-            for fault in fewer.faults.iter_mut().filter(|fault| fault.kind.targets_client()) {
-                fault.target = renumber(fault.target);
+            for client in fewer.faults.iter_mut().filter_map(|planned| planned.fault.client_mut()) {
+                *client = renumber(*client);
             }
             self.try_plan(fewer)
         })

@@ -6,10 +6,11 @@
 use crate::plan::{
     Action, BANK, CLIENTS_MAX, INTEREST, LINES_MAX, MILLISECONDS_MAX, Operation, PLAN_BEGINS, Plan,
     STORE, Settings,
-    fault::{Fault, KINDS},
+    fault::{Fault, Kind, Machines, PlannedFault},
 };
 use chinwag_model_catalogue::model::ServiceKind;
 use std::fmt;
+use strum::VariantArray;
 
 const SERVICES: &[(ServiceKind, &str)] = &[
     (ServiceKind::Transcript, "transcript"),
@@ -92,13 +93,18 @@ impl Plan {
                     action,
                 });
             }
-            ["fault", at, kind, target, amount, length] => self.faults.push(Fault {
-                at_ms: parse_number(at, MILLISECONDS_MAX)?,
-                kind: parse_name(KINDS, kind)?,
-                target: parse_number(target, u64::from(CLIENTS_MAX) - 1)? as u16,
-                amount: parse_number(amount, MILLISECONDS_MAX)?,
-                duration_ms: parse_number(length, MILLISECONDS_MAX)?,
-            }),
+            ["fault", at, kind, target, amount, duration] => {
+                let at_ms = parse_number(at, MILLISECONDS_MAX)?;
+                let kinds: Vec<_> =
+                    Kind::VARIANTS.iter().map(|kind| (*kind, kind.name())).collect();
+                let kind = parse_name(&kinds, kind)?;
+                let columns = Columns {
+                    target: parse_number(target, u64::from(CLIENTS_MAX) - 1)? as u16,
+                    amount: parse_number(amount, MILLISECONDS_MAX)?,
+                    duration: parse_number(duration, MILLISECONDS_MAX)?,
+                };
+                self.faults.push(columns.into_fault(kind).at(at_ms));
+            }
             ["fault", ..] => {
                 return Err("write `fault TIME_MS KIND TARGET AMOUNT DURATION_MS`".into());
             }
@@ -157,9 +163,152 @@ impl fmt::Display for Plan {
             writeln!(f, "do {at_ms} {client} {action}")?;
         }
 
-        for Fault { at_ms, kind, target, amount, duration_ms } in &self.faults {
-            writeln!(f, "fault {at_ms} {} {target} {amount} {duration_ms}", kind.name())?;
+        for PlannedFault { at_ms, fault } in &self.faults {
+            let Columns { target, amount, duration } = (*fault).into();
+            writeln!(f, "fault {at_ms} {} {target} {amount} {duration}", fault.kind().name())?;
         }
         Ok(())
+    }
+}
+
+/// The last three numbers in the line of a fault. They are its fields in their order: the one that it affects,
+/// a quantity or further machines, and a time. A number without a field is ignored, and is written as 0.
+struct Columns {
+    target: u16,
+    amount: u64,
+    duration: u64,
+}
+
+impl Columns {
+    fn into_fault(self, kind: Kind) -> Fault {
+        use Fault::*;
+        let Self { target, amount, duration } = self;
+        // `Plan::validate` rejects a machine that does not exist.
+        let second = u16::try_from(amount).unwrap_or(u16::MAX);
+
+        match kind {
+            Kind::Crash => Crash { machine: target, at_operation: amount, down_ms: duration },
+            Kind::Kill => Kill { machine: target, down_ms: duration },
+            Kind::Stop => Stop { machine: target, down_ms: duration },
+            Kind::SyncFails => SyncFails { machine: target, down_ms: duration },
+            Kind::Lie => Lie { machine: target, for_ms: duration },
+            Kind::Full => Full { machine: target, free_bytes: amount, for_ms: duration },
+            Kind::Pause => Pause { machine: target, for_ms: duration },
+            Kind::Slow => Slow { machine: target, step_ms: amount, for_ms: duration },
+            Kind::Jump => Jump { machine: target, by_ms: amount, down_ms: duration },
+            Kind::Drift => Drift { machine: target, speed_permille: amount, down_ms: duration },
+            Kind::Partition => {
+                Partition { machine: target, side: Machines(amount), for_ms: duration }
+            }
+            Kind::OneWay => OneWay { machine: target, to: second, for_ms: duration },
+            Kind::Clog => Clog { machine: target, to: second, for_ms: duration },
+            Kind::Disconnect => Disconnect { machine: target },
+            Kind::Checkpoint => Checkpoint { machine: target, down_ms: duration },
+            Kind::CopyDisk => CopyDisk { machine: target, down_ms: duration },
+            Kind::SwapDisk => SwapDisk { machine: target, down_ms: duration },
+            Kind::Wipe => Wipe { machine: target, down_ms: duration },
+            Kind::Sever => Sever { machine: target, peer: second },
+            Kind::Roam => Roam { client: target },
+            Kind::Vanish => Vanish { client: target },
+            Kind::Return => Return { client: target },
+            Kind::CrashStart => {
+                CrashStart { machine: target, at_operation: amount, down_ms: duration }
+            }
+            Kind::FalseDependencies => {
+                FalseDependencies { machine: target, excess: amount, down_ms: duration }
+            }
+            Kind::Renew => Renew { client: target },
+            Kind::CrashLeader => CrashLeader { at_operation: amount, down_ms: duration },
+            Kind::Isolate => Isolate { machine: target, with: Machines(amount), for_ms: duration },
+            Kind::IsolateLeader => IsolateLeader { with: Machines(amount), for_ms: duration },
+            Kind::PauseLeader => PauseLeader { for_ms: duration },
+            Kind::OldCopy => OldCopy { machine: target },
+            Kind::Backup => Backup { machine: target },
+            Kind::Restore => Restore { within_ms: duration },
+            Kind::Upgrade => Upgrade { machine: target, down_ms: duration },
+            Kind::KillGateway => KillGateway { gateway: target },
+            Kind::Resubscribe => Resubscribe { subscriber: target, after_ms: duration },
+            Kind::BlockedUpdate => BlockedUpdate { machine: target },
+            Kind::Off => Off { machine: target },
+            Kind::On => On { machine: target },
+            Kind::Follow => Follow { machine: target },
+            Kind::Join => Join { machine: target, is_misplaced: amount != 0 },
+            Kind::Replace => Replace { machine: target, old: second },
+            Kind::Leave => Leave { machine: target },
+            Kind::RemoveLost => RemoveLost { machine: target },
+            Kind::LoseQuorum => LoseQuorum {
+                machine: target,
+                other_survivors: Machines(amount),
+                restore_after_ms: duration,
+            },
+            Kind::WrongValue => WrongValue { machine: target },
+            Kind::Poison => Poison,
+            Kind::NewKey => NewKey { machine: target },
+            Kind::Set => Set { extra_acks: amount },
+            Kind::Move => Move { machine: target, to: second, down_ms: duration },
+            Kind::Damage => Damage { machine: target, permille: amount, is_hidden: duration != 0 },
+            Kind::LoseJournal => LoseJournal { machine: target, down_ms: duration },
+        }
+    }
+}
+
+impl From<Fault> for Columns {
+    fn from(fault: Fault) -> Self {
+        use Fault::*;
+        let (target, amount, duration) = match fault {
+            Crash { machine, at_operation, down_ms }
+            | CrashStart { machine, at_operation, down_ms } => (machine, at_operation, down_ms),
+            Kill { machine, down_ms }
+            | Stop { machine, down_ms }
+            | SyncFails { machine, down_ms }
+            | Checkpoint { machine, down_ms }
+            | CopyDisk { machine, down_ms }
+            | SwapDisk { machine, down_ms }
+            | Wipe { machine, down_ms }
+            | Upgrade { machine, down_ms }
+            | LoseJournal { machine, down_ms } => (machine, 0, down_ms),
+            Lie { machine, for_ms } | Pause { machine, for_ms } => (machine, 0, for_ms),
+            Full { machine, free_bytes, for_ms } => (machine, free_bytes, for_ms),
+            Slow { machine, step_ms, for_ms } => (machine, step_ms, for_ms),
+            Jump { machine, by_ms, down_ms } => (machine, by_ms, down_ms),
+            Drift { machine, speed_permille, down_ms } => (machine, speed_permille, down_ms),
+            Partition { machine, side, for_ms } => (machine, side.0, for_ms),
+            OneWay { machine, to, for_ms } | Clog { machine, to, for_ms } => {
+                (machine, to.into(), for_ms)
+            }
+            Disconnect { machine }
+            | OldCopy { machine }
+            | Backup { machine }
+            | BlockedUpdate { machine }
+            | Off { machine }
+            | On { machine }
+            | Follow { machine }
+            | Leave { machine }
+            | RemoveLost { machine }
+            | WrongValue { machine }
+            | NewKey { machine } => (machine, 0, 0),
+            Sever { machine, peer } => (machine, peer.into(), 0),
+            Roam { client } | Vanish { client } | Return { client } | Renew { client } => {
+                (client, 0, 0)
+            }
+            FalseDependencies { machine, excess, down_ms } => (machine, excess, down_ms),
+            CrashLeader { at_operation, down_ms } => (0, at_operation, down_ms),
+            Isolate { machine, with, for_ms } => (machine, with.0, for_ms),
+            IsolateLeader { with, for_ms } => (0, with.0, for_ms),
+            PauseLeader { for_ms } => (0, 0, for_ms),
+            Restore { within_ms } => (0, 0, within_ms),
+            KillGateway { gateway } => (gateway, 0, 0),
+            Resubscribe { subscriber, after_ms } => (subscriber, 0, after_ms),
+            Join { machine, is_misplaced } => (machine, is_misplaced.into(), 0),
+            Replace { machine, old } => (machine, old.into(), 0),
+            LoseQuorum { machine, other_survivors, restore_after_ms } => {
+                (machine, other_survivors.0, restore_after_ms)
+            }
+            Poison => (0, 0, 0),
+            Set { extra_acks } => (0, extra_acks, 0),
+            Move { machine, to, down_ms } => (machine, to.into(), down_ms),
+            Damage { machine, permille, is_hidden } => (machine, permille, is_hidden.into()),
+        };
+        Self { target, amount, duration }
     }
 }

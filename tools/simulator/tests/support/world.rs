@@ -6,16 +6,13 @@ use chinwag_simulator::{
     Feature, Plan,
     end_to_end::EndToEnd,
     machine::Node,
-    plan::{
-        Action, Operation,
-        fault::{Fault, Kind},
-    },
+    plan::{Action, Operation, fault::Fault},
 };
 
 /// The limit for each wait, in milliseconds of virtual time.
 pub const LIMIT_MS: u64 = 30_000;
 
-/// A running simulation. Its machines are numbered as in [`Fault::target`].
+/// A running simulation.
 pub struct World(pub EndToEnd);
 
 impl World {
@@ -45,13 +42,9 @@ impl World {
         Self(world)
     }
 
-    /// Injects a fault or an operator's action that needs neither an amount nor a duration.
-    pub fn act(&mut self, kind: Kind, target: u16) {
-        self.fault(kind, target, 0, 0);
-    }
-
-    pub fn fault(&mut self, kind: Kind, target: u16, amount: u64, duration_ms: u64) {
-        self.0.begin_fault(Fault { at_ms: 0, kind, target, amount, duration_ms });
+    /// Begins a fault or an operator's action now.
+    pub fn inject(&mut self, fault: Fault) {
+        self.0.begin_fault(fault.at(0));
     }
 
     pub fn pass(&mut self, ms: u64) {

@@ -5,10 +5,10 @@
 //! that replicas can forget the identifiers of old updates. A member accepts only a *window* of recent
 //! periods. Both mechanisms advance with a *renewal*: a new configuration with the same members.
 //!
-//! [`Model`] explains the fields of a model, and the letters in its `scripts`. [`ServiceKind::Bank`] explains
-//! the letters for the operations of a bank account.
+//! [`Model`] explains the fields of a model, and the letters in its `scripts`.
 
 use crate::{
+    application::BankAction::{Deposit, Interest, Withdraw},
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
     reconfiguration::{
         Changes,
@@ -79,7 +79,7 @@ pub const REPAIR_IMMEDIATE: Model = Model {
     purpose: "a member that installs a late snapshot, during an immediate update and a deposit",
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
-    service: ServiceKind::Bank("id"),
+    service: ServiceKind::Bank(&[Interest, Deposit]),
     changes: Changes::new(&[Renew.at(0)]).with_repairs(&[(1, 0)]).with_gossip(&[]),
     expected_size: (5_069, 26),
     ..DEFAULTS
@@ -131,7 +131,7 @@ pub const PERIODS_FORCED: Model = Model {
     replica_choice: ReplicaChoice::Home(&[1]),
     copies: 1,
     retries: 1,
-    service: ServiceKind::Bank("w"),
+    service: ServiceKind::Bank(&[Withdraw]),
     expected_size: (5_806, 17),
     ..PERIODS_DUPLICATES
 };
@@ -174,7 +174,7 @@ pub const PERIODS_DECISIONS: Model = Model {
     name: "periods-decisions",
     purpose: "a single member whose periods end between two withdrawals",
     retries: 0,
-    service: ServiceKind::Bank("w"),
+    service: ServiceKind::Bank(&[Withdraw]),
     expected_size: (64, 7),
     ..PERIODS
 };

@@ -1,10 +1,12 @@
 //! Models of the startup handshake, in which a replica asks its peers what they know of it. This detects a
 //! replica that has lost state, for example because it was started from an old copy of its directory.
 //!
-//! [`Model`] explains the fields of a model, and the letters in its `scripts`. [`ServiceKind::Bank`] explains
-//! the letters for the operations of a bank account.
+//! [`Model`] explains the fields of a model, and the letters in its `scripts`.
 
-use crate::model::{DEFAULTS, Links, Model, ReplicaChoice, Restart, ServiceKind};
+use crate::{
+    application::BankAction::{Interest, Withdraw},
+    model::{DEFAULTS, Links, Model, ReplicaChoice, Restart, ServiceKind},
+};
 
 /// The handshake must never stop a replica that has lost nothing.
 pub const CRASH: Model = Model {
@@ -37,7 +39,7 @@ pub const OLD_VOTES: Model = Model {
     name: "old-copy-votes",
     purpose: "a leader or a follower that starts from an old copy during an immediate update",
     scripts: &["u"],
-    service: ServiceKind::Bank("i"),
+    service: ServiceKind::Bank(&[Interest]),
     restart: Restart::OldCopy,
     expected_size: (5_631, 22),
     ..DEFAULTS
@@ -49,7 +51,7 @@ pub const TWO_PEERS: Model = Model {
     purpose: "an acceptor that crashes and asks two peers",
     replicas: 3,
     scripts: &["u"],
-    service: ServiceKind::Bank("w"),
+    service: ServiceKind::Bank(&[Withdraw]),
     replica_choice: ReplicaChoice::Home(&[1]),
     crashes: &[1],
     late_gossip: true,

@@ -8,6 +8,7 @@
 //! the letters in its `scripts`.
 
 use crate::model::{DEFAULTS, Links, Model, ReplicaChoice, ServiceKind};
+use chinwag_proto::service::Order;
 
 /// The third update can overtake the second one, which is blocked.
 pub const SUBSCRIBERS: Model = Model {
@@ -52,7 +53,7 @@ pub const SETTLED: Model = Model {
     purpose: "a service that remembers which updates are settled",
     scripts: &["uu", "u"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
-    service: ServiceKind::Settling("c"),
+    service: ServiceKind::Settling(&[Order::Causal]),
     expected_size: (13_133, 28),
     ..DEFAULTS
 };

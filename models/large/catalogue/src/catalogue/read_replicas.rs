@@ -1,10 +1,10 @@
 //! Models with a read replica, which polls the members for records and only answers queries. Garbage
 //! collection does not wait for it, so it can fall behind and need a snapshot.
 //!
-//! [`Model`] explains the fields of a model, and the letters in its `scripts`. [`ServiceKind::Bank`] explains
-//! the letters for the operations of a bank account.
+//! [`Model`] explains the fields of a model, and the letters in its `scripts`.
 
 use crate::{
+    application::BankAction::{Deposit, Withdraw},
     model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind},
     node::UNLIMITED,
 };
@@ -73,7 +73,7 @@ pub const OPEN_PROPOSAL: Model = Model {
     has_read_replica: true,
     scripts: &["uu"],
     replica_choice: ReplicaChoice::Home(&[0]),
-    service: ServiceKind::Bank("dw"),
+    service: ServiceKind::Bank(&[Deposit, Withdraw]),
     relays: false,
     expected_size: (150_309, 34),
     ..DEFAULTS

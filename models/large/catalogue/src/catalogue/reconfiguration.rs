@@ -5,10 +5,10 @@
 //! *closed*: it skips a *gap* of sequence numbers that this member may have used. A raised *barrier* makes a
 //! replica's new causal updates wait for an immediate update.
 //!
-//! [`Model`] explains the fields of a model, and the letters in its `scripts`. [`ServiceKind::Bank`] explains
-//! the letters for the operations of a bank account.
+//! [`Model`] explains the fields of a model, and the letters in its `scripts`.
 
 use crate::{
+    application::BankAction::{Deposit, Interest, Withdraw},
     model::{DEFAULTS, Model, ReplicaChoice, ServiceKind},
     reconfiguration::{
         Changes,
@@ -64,7 +64,7 @@ pub const JOIN_IMMEDIATE: Model = Model {
     replicas: 1,
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
-    service: ServiceKind::Bank("id"),
+    service: ServiceKind::Bank(&[Interest, Deposit]),
     changes: Changes::new(&[Join.at(0)]).with_gossip(&[(0, 1)]),
     expected_size: (2_865, 27),
     ..DEFAULTS
@@ -76,7 +76,7 @@ pub const JOIN_FORCED: Model = Model {
     purpose: "a join during a withdrawal",
     scripts: &["u"],
     replica_choice: ReplicaChoice::Home(&[1]),
-    service: ServiceKind::Bank("w"),
+    service: ServiceKind::Bank(&[Withdraw]),
     changes: Changes::new(&[Join.at(0)]).with_gossip(&[]),
     trials: true,
     expected_size: (262, 16),
@@ -122,7 +122,7 @@ pub const LEAVE_FORCED: Model = Model {
     purpose: "a leave between two withdrawals at different members",
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
-    service: ServiceKind::Bank("w"),
+    service: ServiceKind::Bank(&[Withdraw]),
     changes: Changes::new(&[Leave(0).at(0)]).with_gossip(&[]),
     expected_size: (3_693, 21),
     ..DEFAULTS
@@ -134,7 +134,7 @@ pub const LEAVE_IMMEDIATE: Model = Model {
     purpose: "a member that leaves during an immediate update, with a deposit behind its barrier",
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 0]),
-    service: ServiceKind::Bank("id"),
+    service: ServiceKind::Bank(&[Interest, Deposit]),
     restarts: 1,
     changes: Changes::new(&[Leave(0).at(0)]).with_gossip(&[]),
     trials: true,
@@ -251,7 +251,7 @@ pub const REMOVE_IMMEDIATE: Model = Model {
     has_read_replica: true,
     scripts: &["u", "u"],
     replica_choice: ReplicaChoice::Home(&[0, 1]),
-    service: ServiceKind::Bank("di"),
+    service: ServiceKind::Bank(&[Deposit, Interest]),
     changes: Changes::new(&[RemoveRunning(0).at(1)])
         .with_gossip(&[(0, 3), (1, 3)])
         .with_instant_consensus(),

@@ -1,5 +1,4 @@
 //! Models of the store: keys that expire, leases, conditions, batches and checked updates.
-//! [`ServiceKind::Store`] explains the letters that stand for the operations.
 //!
 //! An *expiry* is a causal update with which any replica removes overdue values. A *tick* is an ordered
 //! update with which the leader ends a lease. A *checked* update is sent without first catching up with the
@@ -11,6 +10,7 @@
 use crate::{
     model::{DEFAULTS, Model, NetworkModel, ReplicaChoice, ServiceKind},
     reconfiguration::{Changes, ConfigurationChange::EndPeriod},
+    store::StoreAction::*,
 };
 use chinwag_proto::node::Limits;
 
@@ -19,7 +19,7 @@ pub const EXPIRY: Model = Model {
     name: "expiry",
     purpose: "a key that expires, while clocks are right, fast or slow",
     scripts: &["u"],
-    service: ServiceKind::Store("e"),
+    service: ServiceKind::Store(&[WriteExpiring]),
     replica_choice: ReplicaChoice::Home(&[0]),
     clock_steps: &[1, 1],
     expected_size: (437, 25),
@@ -31,7 +31,7 @@ pub const EXPIRY_CONCURRENT: Model = Model {
     name: "expiry-concurrent",
     purpose: "a key that expires, while another replica writes it without a duration",
     scripts: &["u", "u"],
-    service: ServiceKind::Store("ep"),
+    service: ServiceKind::Store(&[WriteExpiring, WritePermanent]),
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     clock_steps: &[1],
     eager: true,
@@ -45,7 +45,7 @@ pub const LEASE: Model = Model {
     name: "lease",
     purpose: "a lease that its holder renews in time, or too late",
     scripts: &["uu"],
-    service: ServiceKind::Store("Aa"),
+    service: ServiceKind::Store(&[AnnLocks, AnnRenews]),
     replica_choice: ReplicaChoice::Home(&[0, 0]),
     clock_steps: &[4],
     elapsed_ms: &[1_000],
@@ -60,7 +60,7 @@ pub const LEASE_HANDOVER: Model = Model {
     name: "lease-handover",
     purpose: "a lease that ends while another client waits for the lock",
     scripts: &["u", "u"],
-    service: ServiceKind::Store("AB"),
+    service: ServiceKind::Store(&[AnnLocks, BobLocks]),
     clock_steps: &[3],
     elapsed_ms: &[2_000],
     expected_size: (6_755, 24),
@@ -72,7 +72,7 @@ pub const LEASE_COMPETING: Model = Model {
     name: "lease-competing",
     purpose: "two clients that ask for one lock, and both try to renew it",
     scripts: &["uu", "uu"],
-    service: ServiceKind::Store("AaBb"),
+    service: ServiceKind::Store(&[AnnLocks, AnnRenews, BobLocks, BobRenews]),
     clock_steps: &[0],
     trials: true,
     expected_size: (6_129, 23),
@@ -84,7 +84,7 @@ pub const LEASE_RELEASE: Model = Model {
     name: "lease-release",
     purpose: "a lock that is released, while a waiter keeps its place and tries a guarded write",
     scripts: &["uu", "uuu"],
-    service: ServiceKind::Store("ArBBg"),
+    service: ServiceKind::Store(&[AnnLocks, AnnUnlocks, BobLocks, BobLocks, BobWritesAsHolder]),
     expected_size: (80_515, 30),
     ..LEASE_COMPETING
 };
@@ -94,7 +94,7 @@ pub const LEASE_LEADER_CHANGE: Model = Model {
     name: "lease-leader-change",
     purpose: "a lease that ends while another replica takes over from a silent leader",
     scripts: &["uu"],
-    service: ServiceKind::Store("Aa"),
+    service: ServiceKind::Store(&[AnnLocks, AnnRenews]),
     clock_steps: &[2, 2],
     elapsed_ms: &[2_000],
     views: 2,
@@ -111,7 +111,7 @@ pub const LEASE_CRASH: Model = Model {
     name: "lease-crash",
     purpose: "a lease while its leader crashes",
     scripts: &["u"],
-    service: ServiceKind::Store("A"),
+    service: ServiceKind::Store(&[AnnLocks]),
     clock_steps: &[4],
     elapsed_ms: &[1_000],
     takeovers: false,
@@ -126,7 +126,7 @@ pub const VERSIONS: Model = Model {
     name: "versions",
     purpose: "two clients that replace the same version of a key by the same text",
     scripts: &["u", "u", "u"],
-    service: ServiceKind::Store("cvv"),
+    service: ServiceKind::Store(&[Create, ReplaceFirstVersion, ReplaceFirstVersion]),
     replica_choice: ReplicaChoice::Home(&[0, 0, 0]),
     late_gossip: true,
     eager: true,
@@ -140,7 +140,7 @@ pub const BATCHES: Model = Model {
     name: "batches",
     purpose: "a causal batch, a conditional one and a deletion by prefix, all for the same two keys",
     scripts: &["uu", "u"],
-    service: ServiceKind::Store("wdW"),
+    service: ServiceKind::Store(&[WritePair, DeletePair, WritePairIfAbsent]),
     replica_choice: ReplicaChoice::Home(&[0, 1]),
     eager: true,
     trials: true,
@@ -153,7 +153,7 @@ pub const BATCHES_SENT_TWICE: Model = Model {
     name: "batches-sent-twice",
     purpose: "a batch that is recorded twice, and then deleted",
     scripts: &["uu"],
-    service: ServiceKind::Store("wd"),
+    service: ServiceKind::Store(&[WritePair, DeletePair]),
     replica_choice: ReplicaChoice::Home(&[0]),
     copies: 2,
     expected_size: (87_590, 36),
@@ -166,7 +166,7 @@ pub const REPLACING_WRITE: Model = Model {
     name: "replacing-write",
     purpose: "a write that is retried at another replica, after its session has learnt of a further text",
     scripts: &["ii"],
-    service: ServiceKind::Store("pp"),
+    service: ServiceKind::Store(&[WritePermanent, WritePermanent]),
     replica_choice: ReplicaChoice::Home(&[0]),
     retries: 1,
     expected_size: (12_619, 28),
@@ -177,7 +177,7 @@ pub const REPLACING_WRITE: Model = Model {
 pub const EXPIRY_TWICE: Model = Model {
     name: "expiry-twice",
     purpose: "a key that two replicas write at once, each with a duration",
-    service: ServiceKind::Store("ee"),
+    service: ServiceKind::Store(&[WriteExpiring, WriteExpiring]),
     expected_size: (796, 24),
     ..EXPIRY_CONCURRENT
 };
@@ -186,7 +186,7 @@ pub const EXPIRY_TWICE: Model = Model {
 pub const EXPIRY_MANY: Model = Model {
     name: "expiry-many",
     purpose: "more keys that expire than fit into one update",
-    service: ServiceKind::Store("m"),
+    service: ServiceKind::Store(&[WriteManyExpiring]),
     replicas: 1,
     clock_steps: &[1],
     eager: true,
@@ -212,7 +212,7 @@ pub const EXPIRY_PERIODS: Model = Model {
 pub const CONDITIONS: Model = Model {
     name: "conditions",
     purpose: "a condition behind a declined batch",
-    service: ServiceKind::Store("cPW"),
+    service: ServiceKind::Store(&[Create, WritePairIfPresent, WritePairIfAbsent]),
     expected_size: (1_027, 18),
     ..VERSIONS
 };
@@ -222,7 +222,7 @@ pub const CHECKED: Model = Model {
     name: "checked",
     purpose: "three checked puts of one key, each at any replica",
     scripts: &["uu", "u"],
-    service: ServiceKind::Store("xxx"),
+    service: ServiceKind::Store(&[Put, Put, Put]),
     checks_updates: true,
     pulls: false,
     relays: false,
@@ -236,7 +236,7 @@ pub const CHECKED_RETRY: Model = Model {
     name: "checked-retry",
     purpose: "two checked puts that can both time out, with late refusals",
     scripts: &["u", "u"],
-    service: ServiceKind::Store("xx"),
+    service: ServiceKind::Store(&[Put, Put]),
     replica_choice: ReplicaChoice::Home(&[0, 0]),
     retries: 1,
     eager: false,
@@ -248,7 +248,7 @@ pub const CHECKED_RETRY: Model = Model {
 pub const CHECKED_DELETE: Model = Model {
     name: "checked-delete",
     purpose: "a checked put and a checked deletion that can both time out",
-    service: ServiceKind::Store("xX"),
+    service: ServiceKind::Store(&[Put, Delete]),
     expected_size: (121_156, 32),
     ..CHECKED_RETRY
 };
@@ -258,7 +258,7 @@ pub const CHECKED_THREE_CALLS: Model = Model {
     name: "checked-three-calls",
     purpose: "two checked puts and a checked deletion, with two timeouts",
     scripts: &["uu", "u"],
-    service: ServiceKind::Store("xXx"),
+    service: ServiceKind::Store(&[Put, Delete, Put]),
     expected_size: (3_842_699, 41),
     ..CHECKED_RETRY
 };
@@ -278,7 +278,7 @@ pub const CHECKED_OVERLOAD: Model = Model {
     name: "checked-overload",
     purpose: "checked puts of two keys, one of which a full replica refuses",
     scripts: &["uu", "u"],
-    service: ServiceKind::Store("yxx"),
+    service: ServiceKind::Store(&[PutOtherKey, Put, Put]),
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
     limits: Limits { pending_updates: 0, ..Limits::STANDARD },
     expected_size: (61_801, 27),
@@ -292,7 +292,7 @@ pub const CHECKED_READ: Model = Model {
     purpose: "a checked deletion of a key that is deleted already, and a read at a third replica",
     replicas: 3,
     scripts: &["uuq", "uq"],
-    service: ServiceKind::Store("xXX"),
+    service: ServiceKind::Store(&[Put, Delete, Delete]),
     replica_choice: ReplicaChoice::Route(&[&[0, 0, 1], &[1, 2]]),
     late_gossip: true,
     pulls: true,

@@ -40,6 +40,47 @@ pub const SETTING: &str = "setting";
 /// Two keys that every update changes together.
 pub const PAIR: [&str; 2] = ["pair/left", "pair/right"];
 
+/// An update that a client sends in a model of the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreAction {
+    /// Writes [`PRESENCE`] with a time to live.
+    WriteExpiring,
+    /// Writes [`PRESENCE`] without a time to live.
+    WritePermanent,
+    /// Puts a text at [`PRESENCE`].
+    Put,
+    /// Puts a text at [`SETTING`].
+    PutOtherKey,
+    /// Deletes [`PRESENCE`].
+    Delete,
+    /// Ann joins the queue of the lock, or keeps her place in it.
+    AnnLocks,
+    /// Bob joins the queue of the lock, or keeps his place in it.
+    BobLocks,
+    /// Ann renews her lease, as the holder with the fencing token 1.
+    AnnRenews,
+    /// Bob renews his lease, as the holder with the fencing token 2.
+    BobRenews,
+    /// Ann releases the lock.
+    AnnUnlocks,
+    /// Writes [`SETTING`] if Bob holds the lock.
+    BobWritesAsHolder,
+    /// Writes [`SETTING`] if it is absent.
+    Create,
+    /// Writes [`SETTING`] if it has the version of the model's first update.
+    ReplaceFirstVersion,
+    /// Writes more keys that expire than one expiry can remove.
+    WriteManyExpiring,
+    /// Writes both keys of [`PAIR`].
+    WritePair,
+    /// Writes both keys of [`PAIR`] if the first is absent.
+    WritePairIfAbsent,
+    /// Writes both keys of [`PAIR`] if the first is present.
+    WritePairIfPresent,
+    /// Deletes both keys of [`PAIR`] by their prefix.
+    DeletePair,
+}
+
 /// An operation of the store in a model.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StoreUpdate {
@@ -50,8 +91,8 @@ pub struct StoreUpdate {
 }
 
 impl StoreUpdate {
-    /// Returns the operation for a letter of [`ServiceKind::Store`](crate::application::ServiceKind::Store).
-    pub(crate) fn from_letter(letter: u8, tag: Tag, bug: Option<StoreBug>) -> Self {
+    /// Returns the operation that performs `action` as the update with this tag.
+    pub(crate) fn new(action: StoreAction, tag: Tag, bug: Option<StoreBug>) -> Self {
         let ttl_ms = Some(TTL_MS.into());
         let lock = |holder: &str, fence| StoreOp::Lock {
             key: LOCK.into(),
@@ -62,35 +103,38 @@ impl StoreUpdate {
         let batch = |conditions, changes| StoreOp::Batch { conditions, changes };
         let both = || PAIR.map(|key| write(key, &name(tag), None)).to_vec();
 
-        let op = match letter {
-            b'e' => write(PRESENCE, &name(tag), ttl_ms),
-            b'p' => write(PRESENCE, &name(tag), None),
-            b'x' => StoreOp::Put { key: PRESENCE.into(), value: name(tag) },
-            b'y' => StoreOp::Put { key: SETTING.into(), value: name(tag) },
-            b'X' => StoreOp::Delete(PRESENCE.into()),
-            b'A' => lock("ann", None),
-            b'B' => lock("bob", None),
-            b'a' => lock("ann", Some(1)),
-            b'b' => lock("bob", Some(2)),
-            b'r' => StoreOp::Unlock { key: LOCK.into(), holder: "ann".into() },
-            b'g' => {
+        let op = match action {
+            StoreAction::WriteExpiring => write(PRESENCE, &name(tag), ttl_ms),
+            StoreAction::WritePermanent => write(PRESENCE, &name(tag), None),
+            StoreAction::Put => StoreOp::Put { key: PRESENCE.into(), value: name(tag) },
+            StoreAction::PutOtherKey => StoreOp::Put { key: SETTING.into(), value: name(tag) },
+            StoreAction::Delete => StoreOp::Delete(PRESENCE.into()),
+            StoreAction::AnnLocks => lock("ann", None),
+            StoreAction::BobLocks => lock("bob", None),
+            StoreAction::AnnRenews => lock("ann", Some(1)),
+            StoreAction::BobRenews => lock("bob", Some(2)),
+            StoreAction::AnnUnlocks => StoreOp::Unlock { key: LOCK.into(), holder: "ann".into() },
+            StoreAction::BobWritesAsHolder => {
                 let is_holder = Condition::Holder { key: LOCK.into(), holder: "bob".into() };
                 write(SETTING, "on", None).only_if(is_holder)
             }
-            b'c' => {
+            StoreAction::Create => {
                 batch(vec![Condition::Absent(SETTING.into())], vec![write(SETTING, "on", None)])
             }
-            b'v' => {
+            StoreAction::ReplaceFirstVersion => {
                 let any_of = vec![Version::from_write(RequestId::in_model(0, 0))];
                 let is_first = Condition::Version { key: SETTING.into(), any_of };
                 batch(vec![is_first], vec![write(SETTING, "on", None)])
             }
-            b'm' => sequences::large_expiring_batch(),
-            b'w' => batch(Vec::new(), both()),
-            b'W' => batch(vec![Condition::Absent(PAIR[0].into())], both()),
-            b'P' => batch(vec![Condition::Present(PAIR[0].into())], both()),
-            b'd' => StoreOp::DeletePrefix("pair/".into()),
-            _ => panic!("the store has no operation {:?}", char::from(letter)),
+            StoreAction::WriteManyExpiring => sequences::large_expiring_batch(),
+            StoreAction::WritePair => batch(Vec::new(), both()),
+            StoreAction::WritePairIfAbsent => {
+                batch(vec![Condition::Absent(PAIR[0].into())], both())
+            }
+            StoreAction::WritePairIfPresent => {
+                batch(vec![Condition::Present(PAIR[0].into())], both())
+            }
+            StoreAction::DeletePair => StoreOp::DeletePrefix("pair/".into()),
         };
 
         Self { op, bug }

@@ -196,7 +196,7 @@ pub(super) fn operation(service: ServiceKind) -> Operations {
         | ServiceKind::NaiveBank
         | ServiceKind::Settling(_)
         | ServiceKind::Store(_) => |tag| Op { tag, payload: Payload::Noop },
-        ServiceKind::Bank(letters) => return Operations::Bank(letters),
+        ServiceKind::Bank(actions) => return Operations::Bank(actions),
         ServiceKind::Counter => |tag| Op { tag, payload: Payload::Count(1 << tag) },
         ServiceKind::Set => |tag| {
             let element = name(tag % 3);

@@ -5,7 +5,7 @@ use super::{BANK, FAULT_PHASE_MS, faults, late_ms, operator::Schedule};
 use crate::{
     plan::{
         Action, GATEWAYS_MAX, Operation, Plan, STORE, Settings,
-        fault::{Fault, Kind},
+        fault::{Fault, Kind, Machines, PlannedFault},
     },
     random::Random,
 };
@@ -66,13 +66,15 @@ pub(super) fn plan(seed: u64) -> Plan {
 
     let operations = operations(random, &settings);
     let mut faults = faults(random, &settings, settings.faults_end_ms);
-    faults.retain(|fault| !fault.kind.needs_checker() && fault.kind != Kind::CopyDisk);
+    faults.retain(|fault| !fault.kind().needs_checker() && fault.kind() != Kind::CopyDisk);
     if service == STORE {
         // Leases assume that the clock of the leader does not run fast.
-        faults.retain(|fault| ![Kind::Jump, Kind::Drift].contains(&fault.kind));
+        faults.retain(|fault| ![Kind::Jump, Kind::Drift].contains(&fault.kind()));
     }
-    for fault in faults.iter_mut().filter(|fault| fault.kind == Kind::Kill).step_by(2) {
-        fault.kind = Kind::Stop;
+    for planned in faults.iter_mut().filter(|fault| fault.kind() == Kind::Kill).step_by(2) {
+        if let Fault::Kill { machine, down_ms } = planned.fault {
+            planned.fault = Fault::Stop { machine, down_ms };
+        }
     }
 
     faults.extend(operator_tasks);
@@ -114,15 +116,7 @@ fn operations(random: &mut Random, settings: &Settings) -> Vec<Operation> {
 
 /// Adds the faults that [`faults`] does not choose: those of gateways, subscribers and leaders, upgrades, and
 /// starts from an old copy of a data directory.
-fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
-    let random_fault = |random: &mut Random, kind| Fault {
-        at_ms: random.between(1_000, settings.faults_end_ms),
-        kind,
-        target: random.below(settings.replicas) as u16,
-        amount: 0,
-        duration_ms: random.pick(&[10, 300, 2_000, 4_000]),
-    };
-
+fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<PlannedFault>) {
     for (kind, permille) in [
         (Kind::KillGateway, 400),
         (Kind::Resubscribe, 600),
@@ -136,38 +130,65 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
     ] {
         let count = if random.chance(permille) { random.between(1, 4) } else { 0 };
         for _ in 0..count {
-            let amount = if kind == Kind::CrashStart { random.between(1, 12) } else { 0 };
-            faults.push(Fault { amount, ..random_fault(random, kind) });
+            let at_operation = if kind == Kind::CrashStart { random.between(1, 12) } else { 0 };
+            let Occasion { at_ms, machine, duration_ms } = Occasion::choose(random, settings);
+            let fault = match kind {
+                Kind::KillGateway => Fault::KillGateway { gateway: machine },
+                Kind::Resubscribe => {
+                    Fault::Resubscribe { subscriber: machine, after_ms: duration_ms }
+                }
+                Kind::BlockedUpdate => Fault::BlockedUpdate { machine },
+                Kind::CrashStart => {
+                    Fault::CrashStart { machine, at_operation, down_ms: duration_ms }
+                }
+                Kind::Upgrade => Fault::Upgrade { machine, down_ms: duration_ms },
+                Kind::Poison => Fault::Poison,
+                Kind::CrashLeader => Fault::CrashLeader { at_operation, down_ms: duration_ms },
+                Kind::PauseLeader => Fault::PauseLeader { for_ms: duration_ms },
+                Kind::IsolateLeader => {
+                    Fault::IsolateLeader { with: Machines::NONE, for_ms: duration_ms }
+                }
+                _ => unreachable!("{kind:?} is not in the list above"),
+            };
+            faults.push(fault.at(at_ms));
         }
     }
 
     if random.chance(400) {
         // Partition the gateways too, so that a retry at another gateway reaches other replicas.
-        let fault = random_fault(random, Kind::Partition);
-        let amount = partition_side(fault.target, settings);
-        faults.push(Fault { amount, duration_ms: random.between(1_000, 5_000), ..fault });
+        let Occasion { at_ms, machine, .. } = Occasion::choose(random, settings);
+        faults.push(partition(random, settings, machine).at(at_ms));
     }
 
     // Start a replica from an old copy of its directory only in runs without reconfigurations and leases,
     // because their checks rely on guarantees that an old copy breaks.
     if settings.spares + settings.backlog + settings.lease_ms == 0 && random.chance(700) {
-        let saved = Fault {
-            at_ms: random.between(1_000, FAULT_PHASE_MS / 2),
-            ..random_fault(random, Kind::CopyDisk)
-        };
-        let at_ms = saved.at_ms + random.between(200, FAULT_PHASE_MS / 3);
-        faults.extend([saved, Fault { at_ms, kind: Kind::OldCopy, ..saved }]);
+        let saved_at_ms = random.between(1_000, FAULT_PHASE_MS / 2);
+        let Occasion { machine, duration_ms, .. } = Occasion::choose(random, settings);
+        faults.push(Fault::CopyDisk { machine, down_ms: duration_ms }.at(saved_at_ms));
+
+        let at_ms = saved_at_ms + random.between(200, FAULT_PHASE_MS / 3);
+        faults.push(Fault::OldCopy { machine }.at(at_ms));
         if random.chance(600) {
             // Isolate the old copy, so that it accepts updates before a peer can tell it that it is outdated.
-            let amount = partition_side(saved.target, settings);
-            let duration_ms = random.between(1_000, 5_000);
-            faults.push(Fault {
-                at_ms: at_ms - 1,
-                kind: Kind::Partition,
-                amount,
-                duration_ms,
-                ..saved
-            });
+            faults.push(partition(random, settings, machine).at(at_ms - 1));
+        }
+    }
+}
+
+/// The time, the machine and the duration for a fault.
+struct Occasion {
+    at_ms: u64,
+    machine: u16,
+    duration_ms: u64,
+}
+
+impl Occasion {
+    fn choose(random: &mut Random, settings: &Settings) -> Self {
+        Self {
+            at_ms: random.between(1_000, settings.faults_end_ms),
+            machine: random.below(settings.replicas) as u16,
+            duration_ms: random.pick(&[10, 300, 2_000, 4_000]),
         }
     }
 }
@@ -176,29 +197,33 @@ fn add_faults(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>)
 ///
 /// Plans that migrate, edit or copy a data directory get no corruption. Migrating and editing fail on a
 /// damaged directory, and the copies of a simulated disk share their damage.
-fn add_damage(random: &mut Random, settings: &Settings, faults: &mut Vec<Fault>) {
+fn add_damage(random: &mut Random, settings: &Settings, faults: &mut Vec<PlannedFault>) {
     let excluded = [Kind::OldCopy, Kind::Poison, Kind::Upgrade, Kind::WrongValue];
-    if faults.iter().any(|fault| excluded.contains(&fault.kind)) {
+    if faults.iter().any(|fault| excluded.contains(&fault.kind())) {
         return;
     }
 
     let intact = random.below(settings.replicas) as u16;
     for _ in 0..random.pick(&[0, 3, 8]) {
-        let fault = Fault {
-            at_ms: random.between(1_000, settings.faults_end_ms),
-            kind: random.pick(&[Kind::Damage, Kind::Damage, Kind::Damage, Kind::LoseJournal]),
-            target: random.below(settings.machines()) as u16,
-            amount: random.pick(&[30, 200, 1_000]),
-            duration_ms: random.pick(&[0, 300]),
+        let at_ms = random.between(1_000, settings.faults_end_ms);
+        let loses_journal = random.pick(&[false, false, false, true]);
+        let machine = random.below(settings.machines()) as u16;
+        let permille = random.pick(&[30, 200, 1_000]);
+        let fault = if loses_journal {
+            Fault::LoseJournal { machine, down_ms: random.pick(&[0, 300]) }
+        } else {
+            Fault::Damage { machine, permille, is_hidden: random.pick(&[false, true]) }
         };
-        if fault.target != intact {
-            faults.push(fault);
+
+        if machine != intact {
+            faults.push(fault.at(at_ms));
         }
     }
 }
 
-/// Returns one side of a partition as a bit set: this replica and every second machine outside the cluster.
-fn partition_side(replica: u16, settings: &Settings) -> u64 {
-    let every_second_external = (0x5555 << settings.machines()) & 0xffff;
-    (1 << replica) | every_second_external
+/// Returns a partition in which one side has this replica and every second machine outside the cluster.
+fn partition(random: &mut Random, settings: &Settings, machine: u16) -> Fault {
+    let every_second_external = (settings.machines() as u16..16).step_by(2);
+    let side = every_second_external.fold([machine].into(), Machines::and);
+    Fault::Partition { machine, side, for_ms: random.between(1_000, 5_000) }
 }

@@ -14,7 +14,7 @@ pub use crate::plan::{BANK, INTEREST};
 use crate::{
     plan::{
         Action, Operation, Plan, REPLICAS_MAX, Settings,
-        fault::{Fault, Kind},
+        fault::{Fault, Kind, Machines, PlannedFault},
     },
     random::Random,
 };
@@ -92,9 +92,9 @@ pub fn with_crashing_leaders(seed: u64) -> Plan {
     let crashes = if service.has_ordered_updates() { random.between(4, 12) } else { 0 };
     for _ in 0..crashes {
         let at_ms = random.pick(operations).at_ms + random.between(1, 6 * settings.delay_ms);
-        let amount = random.below(5);
-        let duration_ms = random.pick(&[10, 300, 1_000, 3_000]);
-        faults.push(Fault { at_ms, kind: Kind::CrashLeader, target: 0, amount, duration_ms });
+        let at_operation = random.below(5);
+        let down_ms = random.pick(&[10, 300, 1_000, 3_000]);
+        faults.push(Fault::CrashLeader { at_operation, down_ms }.at(at_ms));
     }
     faults.sort_by_key(|fault| fault.at_ms);
     plan
@@ -157,7 +157,7 @@ fn fully_checked_plan(seed: u64, is_bank: bool) -> Plan {
     if service.has_ordered_updates() {
         // Consensus needs a quorum that can communicate, and acceptors whose disks never forget a promise.
         let breaks_consensus = [Kind::Sever, Kind::SwapDisk, Kind::Wipe, Kind::Lie];
-        faults.retain(|fault| !breaks_consensus.contains(&fault.kind));
+        faults.retain(|fault| !breaks_consensus.contains(&fault.kind()));
     }
 
     let mut plan = Plan { seed, settings, service, operations, faults };
@@ -191,14 +191,8 @@ fn with_connections(mut plan: Plan) -> Plan {
         // Break a connection soon after an operation, while its request, reply or record is in flight.
         let after_ms = random.below(100 + 2 * plan.settings.delay_ms);
         let at_ms = random.pick(&plan.operations).at_ms + after_ms;
-        let target = random.below(plan.settings.replicas) as u16;
-        plan.faults.push(Fault {
-            at_ms,
-            kind: Kind::Disconnect,
-            target,
-            amount: 0,
-            duration_ms: 0,
-        });
+        let machine = random.below(plan.settings.replicas) as u16;
+        plan.faults.push(Fault::Disconnect { machine }.at(at_ms));
     }
     plan.faults.sort_by_key(|fault| fault.at_ms);
     plan
@@ -220,9 +214,9 @@ fn add_burst(random: &mut Random, plan: &mut Plan) {
     // Drop most queries, because a query would block until the delay ends, and hold up its client's later
     // updates.
     plan.operations.retain(|operation| operation.action != Action::Query || random.chance(100));
-    let target = random.below(plan.settings.replicas) as u16;
-    for amount in 0..plan.settings.replicas {
-        plan.faults.push(Fault { at_ms, kind: Kind::Clog, target, amount, duration_ms: 2_000 });
+    let machine = random.below(plan.settings.replicas) as u16;
+    for to in 0..plan.settings.replicas as u16 {
+        plan.faults.push(Fault::Clog { machine, to, for_ms: 2_000 }.at(at_ms));
     }
 }
 
@@ -272,7 +266,7 @@ fn operations(random: &mut Random, settings: &Settings, length_ms: u64) -> Vec<O
 }
 
 /// Chooses a subset of [`BASIC_FAULTS`], and returns faults of these kinds within the first `length_ms`.
-fn faults(random: &mut Random, settings: &Settings, length_ms: u64) -> Vec<Fault> {
+fn faults(random: &mut Random, settings: &Settings, length_ms: u64) -> Vec<PlannedFault> {
     let enabled: Vec<Kind> = BASIC_FAULTS
         .into_iter()
         .filter(|kind| {
@@ -302,28 +296,26 @@ fn faults(random: &mut Random, settings: &Settings, length_ms: u64) -> Vec<Fault
 
 /// Returns faults that sever links until the replicas have converged. A random path through all replicas
 /// stays intact, so gossip can still reach each of them.
-fn severed_links(seed: u64, settings: &Settings, length_ms: u64) -> Vec<Fault> {
+fn severed_links(seed: u64, settings: &Settings, length_ms: u64) -> Vec<PlannedFault> {
     let mut random = random_for(seed, 0x5e7e);
     // With `ack_replicas` above 1, a reply could wait forever for an acknowledgement over a severed link.
     if settings.replicas < 3 || settings.ack_replicas > 1 || !random.chance(150) {
         return Vec::new();
     }
 
-    let mut path: Vec<_> = (0..settings.replicas).collect();
+    let replicas = settings.replicas as u16;
+    let mut path: Vec<_> = (0..replicas).collect();
     for last in (1..path.len()).rev() {
         path.swap(last, random.below(last as u64 + 1) as usize);
     }
     let kept_links: Vec<_> = path.windows(2).map(|pair| [pair[0], pair[1]]).collect();
 
     let mut faults = Vec::new();
-    for (target, amount) in (0..settings.replicas).flat_map(|b| (0..b).map(move |a| (a, b))) {
+    for (machine, peer) in (0..replicas).flat_map(|b| (0..b).map(move |a| (a, b))) {
         let may_sever =
-            !kept_links.contains(&[target, amount]) && !kept_links.contains(&[amount, target]);
+            !kept_links.contains(&[machine, peer]) && !kept_links.contains(&[peer, machine]);
         if may_sever && random.chance(500) {
-            let at_ms = random.below(length_ms);
-            let kind = Kind::Sever;
-            let target = target as u16;
-            faults.push(Fault { at_ms, kind, target, amount, duration_ms: 0 });
+            faults.push(Fault::Sever { machine, peer }.at(random.below(length_ms)));
         }
     }
     faults
@@ -331,7 +323,7 @@ fn severed_links(seed: u64, settings: &Settings, length_ms: u64) -> Vec<Fault> {
 
 /// Generates returning clients, crashes during recovery and false dependencies, each in a quarter of the
 /// runs.
-fn special_faults(seed: u64, settings: &Settings) -> Vec<Fault> {
+fn special_faults(seed: u64, settings: &Settings) -> Vec<PlannedFault> {
     let mut random = random_for(seed, 0x1a7e);
     let length_ms = settings.faults_end_ms;
     let mut faults = Vec::new();
@@ -340,36 +332,38 @@ fn special_faults(seed: u64, settings: &Settings) -> Vec<Fault> {
         let count = if random.chance(250) { random.between(1, 3) } else { 0 };
         for _ in 0..count {
             let at_ms = random.between(1, length_ms);
-            let nodes = if kind.targets_client() { settings.clients } else { settings.replicas };
-            let target = random.below(nodes) as u16;
-            let amount = match kind {
-                Kind::CrashStart => random.between(1, 8),
-                Kind::FalseDependencies => random.pick(&[1, 10, 1_000_000]),
-                _ => 0,
-            };
-            let duration_ms = random.between(1, 1_000);
-            let fault = Fault { at_ms, kind, target, amount, duration_ms };
-
             if kind == Kind::Return {
-                faults.push(Fault { kind: Kind::Vanish, ..fault });
-                faults.push(Fault { at_ms: at_ms + random.between(500, 6_000), ..fault });
-            } else {
-                faults.push(fault);
+                let client = random.below(settings.clients) as u16;
+                // An unused number, which keeps the plans of the seeds that tests name.
+                random.between(1, 1_000);
+                faults.push(Fault::Vanish { client }.at(at_ms));
+                faults.push(Fault::Return { client }.at(at_ms + random.between(500, 6_000)));
+                continue;
             }
+
+            let machine = random.below(settings.replicas) as u16;
+            let fault = if kind == Kind::CrashStart {
+                let at_operation = random.between(1, 8);
+                Fault::CrashStart { machine, at_operation, down_ms: random.between(1, 1_000) }
+            } else {
+                let excess = random.pick(&[1, 10, 1_000_000]);
+                Fault::FalseDependencies { machine, excess, down_ms: random.between(1, 1_000) }
+            };
+            faults.push(fault.at(at_ms));
         }
     }
     faults
 }
 
 /// Returns faults that restart the processes of clients, in a quarter of the runs.
-fn client_restarts(seed: u64, settings: &Settings) -> Vec<Fault> {
+fn client_restarts(seed: u64, settings: &Settings) -> Vec<PlannedFault> {
     let mut random = random_for(seed, 0x4e91);
     let mut faults = Vec::new();
     if random.chance(250) {
         for _ in 0..random.between(1, 4) {
             let at_ms = random.between(1, settings.faults_end_ms);
-            let target = random.below(settings.clients) as u16;
-            faults.push(Fault { at_ms, kind: Kind::Renew, target, amount: 0, duration_ms: 0 });
+            let client = random.below(settings.clients) as u16;
+            faults.push(Fault::Renew { client }.at(at_ms));
         }
     }
     faults
@@ -381,50 +375,63 @@ fn add_fault(
     settings: &Settings,
     kind: Kind,
     at_ms: u64,
-    faults: &mut Vec<Fault>,
+    faults: &mut Vec<PlannedFault>,
 ) {
     let nodes = if kind.targets_client() { settings.clients } else { settings.machines() };
-    let target = random.below(nodes) as u16;
+    let machine = random.below(nodes) as u16;
     let length_ms = random.pick(&[20, 200, 1_000, 5_000]);
-    let duration_ms = random.between(1, length_ms);
-    let amount = match kind {
-        Kind::Crash => random.pick(&[0, 1, 1, 2, 2, 3, 4, 5, 6, 8]),
-        Kind::Full => random.pick(&[0, 0, 10, 100, 5_000]),
-        Kind::Slow => random.between(1, 40),
-        Kind::Jump => random.pick(&[1, 100, 10_000, 3_600_000]),
-        Kind::Drift => random.pick(&[500, 900, 1_100, 2_000]),
-        Kind::Partition => random.below(1 << settings.machines()),
-        Kind::OneWay | Kind::Clog => random.below(settings.machines()),
-        _ => 0,
+    let for_ms = random.between(1, length_ms);
+    let down_ms = for_ms;
+
+    let fault = match kind {
+        Kind::Crash => {
+            let at_operation = random.pick(&[0, 1, 1, 2, 2, 3, 4, 5, 6, 8]);
+            Fault::Crash { machine, at_operation, down_ms }
+        }
+        Kind::Kill => Fault::Kill { machine, down_ms },
+        Kind::SyncFails => Fault::SyncFails { machine, down_ms },
+        Kind::Lie => Fault::Lie { machine, for_ms },
+        Kind::Full => {
+            Fault::Full { machine, free_bytes: random.pick(&[0, 0, 10, 100, 5_000]), for_ms }
+        }
+        Kind::Pause => Fault::Pause { machine, for_ms },
+        Kind::Slow => Fault::Slow { machine, step_ms: random.between(1, 40), for_ms },
+        Kind::Jump => {
+            Fault::Jump { machine, by_ms: random.pick(&[1, 100, 10_000, 3_600_000]), down_ms }
+        }
+        Kind::Drift => {
+            let speed_permille = random.pick(&[500, 900, 1_100, 2_000]);
+            Fault::Drift { machine, speed_permille, down_ms }
+        }
+        Kind::Partition => {
+            Fault::Partition { machine, side: Machines(random.below(1 << nodes)), for_ms }
+        }
+        Kind::OneWay => Fault::OneWay { machine, to: random.below(nodes) as u16, for_ms },
+        Kind::Clog => Fault::Clog { machine, to: random.below(nodes) as u16, for_ms },
+        Kind::Checkpoint => Fault::Checkpoint { machine, down_ms },
+        Kind::CopyDisk => Fault::CopyDisk { machine, down_ms },
+        Kind::SwapDisk => Fault::SwapDisk { machine, down_ms },
+        Kind::Wipe => Fault::Wipe { machine, down_ms },
+        Kind::Roam => Fault::Roam { client: machine },
+        Kind::Vanish => Fault::Vanish { client: machine },
+        _ => unreachable!("{kind:?} is not a basic fault"),
     };
-    let fault = Fault { at_ms, kind, target, amount, duration_ms };
 
     if kind == Kind::Clog && random.chance(300) {
-        // Clog the target's links one after the other, and let them recover in a different order.
-        for other in 0..settings.replicas {
-            let at_ms = at_ms + random.below(300);
-            let duration_ms = random.between(200, 3_000);
-            faults.push(Fault {
-                at_ms,
-                target: other as u16,
-                amount: u64::from(target),
-                duration_ms,
-                ..fault
-            });
-            let at_ms = at_ms + random.below(300);
-            faults.push(Fault {
-                at_ms,
-                amount: other,
-                duration_ms: random.between(200, 3_000),
-                ..fault
-            });
+        // Clog the machine's links one after the other, and let them recover in a different order.
+        for other in 0..settings.replicas as u16 {
+            let mut at_ms = at_ms;
+            for (from, to) in [(other, machine), (machine, other)] {
+                at_ms += random.below(300);
+                let for_ms = random.between(200, 3_000);
+                faults.push(Fault::Clog { machine: from, to, for_ms }.at(at_ms));
+            }
         }
         return;
     }
 
     if kind == Kind::SwapDisk {
-        let at_ms = random.below(at_ms);
-        faults.push(Fault { at_ms, kind: Kind::CopyDisk, ..fault });
+        faults.push(Fault::CopyDisk { machine, down_ms }.at(random.below(at_ms)));
     }
-    faults.push(fault);
+    faults.push(fault.at(at_ms));
 }

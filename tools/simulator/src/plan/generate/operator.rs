@@ -6,7 +6,7 @@
 use crate::{
     plan::{
         Settings,
-        fault::{Fault, Kind},
+        fault::{Fault, Kind, Machines, PlannedFault},
     },
     random::Random,
 };
@@ -25,7 +25,7 @@ type Task = fn(&mut Schedule<'_>);
 pub(super) struct Schedule<'a> {
     random: &'a mut Random,
     settings: &'a mut Settings,
-    faults: Vec<Fault>,
+    faults: Vec<PlannedFault>,
     now_ms: u64,
     /// The machines of the members.
     members: Vec<u16>,
@@ -38,7 +38,7 @@ pub(super) struct Schedule<'a> {
 
 impl Schedule<'_> {
     /// Chooses a subset of the kinds of tasks, and then the tasks. Adapts the settings to them.
-    pub fn generate(random: &mut Random, settings: &mut Settings) -> Vec<Fault> {
+    pub fn generate(random: &mut Random, settings: &mut Settings) -> Vec<PlannedFault> {
         let all: [(Task, u64); 8] = [
             (|schedule| schedule.join(), 700),
             (|schedule| schedule.leave(), 500),
@@ -90,15 +90,15 @@ impl Schedule<'_> {
         let mut random = Random::from_seeds(&[self.now_ms]);
         for (kind, most) in [(Kind::NewKey, 6), (Kind::Set, 2)] {
             for _ in 0..random.pick(&[0, 0, most]) {
-                let target = random.below(self.settings.replicas) as u16;
+                let machine = random.below(self.settings.replicas) as u16;
                 let at_ms = random.between(1_000, self.now_ms);
-                self.faults.push(Fault {
-                    at_ms,
-                    kind,
-                    target,
-                    amount: random.below(2),
-                    duration_ms: 0,
-                });
+                let extra_acks = random.below(2);
+                let fault = if kind == Kind::Set {
+                    Fault::Set { extra_acks }
+                } else {
+                    Fault::NewKey { machine }
+                };
+                self.faults.push(fault.at(at_ms));
             }
         }
     }
@@ -109,7 +109,7 @@ impl Schedule<'_> {
         }
         let is_misplaced = self.random.chance(50);
         let machine = self.free.remove(0);
-        self.add(Kind::Join, machine, is_misplaced.into(), 0);
+        self.add(Fault::Join { machine, is_misplaced });
         if !is_misplaced {
             self.members.push(machine);
             self.disturb(machine);
@@ -119,7 +119,7 @@ impl Schedule<'_> {
     fn add_read_replica(&mut self) {
         if self.free.len() > 1 {
             let machine = self.free.remove(0);
-            self.add(Kind::Follow, machine, 0, 0);
+            self.add(Fault::Follow { machine });
         }
     }
 
@@ -136,7 +136,7 @@ impl Schedule<'_> {
             }
 
             let down_ms = self.random.between(1, 2_000);
-            self.add(Kind::Move, from, to.into(), down_ms);
+            self.add(Fault::Move { machine: from, to, down_ms });
             self.disturb(to);
         }
     }
@@ -144,7 +144,7 @@ impl Schedule<'_> {
     /// Lets a member leave cleanly, often with a fault while it does so.
     fn leave(&mut self) {
         let machine = self.any_member();
-        self.add(Kind::Leave, machine, 0, 0);
+        self.add(Fault::Leave { machine });
         if self.members.len() as u64 <= self.settings.ack_replicas {
             return;
         }
@@ -152,7 +152,7 @@ impl Schedule<'_> {
         // Isolate the member just as it asks to leave, so that another reconfiguration can overtake its
         // request.
         if self.members.len() > 2 && self.random.chance(300) {
-            self.add(Kind::Isolate, machine, 0, 3_000);
+            self.add(Fault::Isolate { machine, with: Machines::NONE, for_ms: 3_000 });
             return if self.random.chance(500) { self.join() } else { self.remove(machine) };
         }
 
@@ -164,9 +164,9 @@ impl Schedule<'_> {
         // Cut the member and a neighbour off during the consensus round, and then lose the neighbour.
         let neighbour = self.any_member();
         self.wait(2 * self.settings.delay_ms, 4 * self.settings.delay_ms);
-        self.add(Kind::Isolate, machine, 1 << neighbour, 4_000);
+        self.add(Fault::Isolate { machine, with: [neighbour].into(), for_ms: 4_000 });
         self.wait(2_000, 4_000);
-        self.add(Kind::Off, neighbour, 0, 0);
+        self.add(Fault::Off { machine: neighbour });
         self.remove_lost(neighbour);
         // The cluster promises to keep the updates of the lost neighbour only if `ack_replicas` is at least
         // 2.
@@ -186,17 +186,21 @@ impl Schedule<'_> {
         let permille = self.random.pick(&[500, 1_000]);
         for other in self.members.clone() {
             if self.random.chance(permille) {
-                self.add(Kind::OneWay, machine, other.into(), 4_000);
+                self.add(Fault::OneWay { machine, to: other, for_ms: 4_000 });
             }
         }
         self.wait(0, 3_000);
 
-        let kind = self.random.pick(&[Kind::Off, Kind::Off, Kind::Isolate]);
-        let duration_ms = self.random.between(4_000, 15_000);
-        self.add(kind, machine, 0, duration_ms);
+        let is_off = self.random.pick(&[true, true, false]);
+        let for_ms = self.random.between(4_000, 15_000);
+        if is_off {
+            self.add(Fault::Off { machine });
+        } else {
+            self.add(Fault::Isolate { machine, with: Machines::NONE, for_ms });
+        }
         // A plain removal as lost needs a machine that is off, because `chinwag remove` asks a member that
         // still answers to leave cleanly.
-        if kind == Kind::Off && self.random.chance(500) {
+        if is_off && self.random.chance(500) {
             return self.remove_lost(machine);
         }
 
@@ -204,14 +208,14 @@ impl Schedule<'_> {
         let place = self.random.pick(&[0, self.free.len() - 1]);
         let successor = self.free.remove(place);
         self.members.push(successor);
-        self.add(Kind::Replace, successor, machine.into(), 0);
+        self.add(Fault::Replace { machine: successor, old: machine });
         self.wait(5_000, LOST_AFTER_MS);
         self.disturb(successor);
         self.return_later(machine);
     }
 
     fn remove_lost(&mut self, machine: u16) {
-        self.add(Kind::RemoveLost, machine, 0, 0);
+        self.add(Fault::RemoveLost { machine });
         self.remove(machine);
         self.wait(5_000, LOST_AFTER_MS);
         self.disturb(machine);
@@ -232,16 +236,12 @@ impl Schedule<'_> {
 
     /// Adds the fault that has kept the absent member away until now, and returns that member's machine.
     fn end_absence(&mut self) -> Option<u16> {
-        let (target, at_ms) = self.absent.take()?;
-        let kind = self.random.pick(&[Kind::Isolate, Kind::Isolate, Kind::Kill]);
-        self.faults.push(Fault {
-            at_ms,
-            kind,
-            target,
-            amount: 0,
-            duration_ms: self.now_ms - at_ms,
-        });
-        Some(target)
+        let (machine, at_ms) = self.absent.take()?;
+        let for_ms = self.now_ms - at_ms;
+        let isolate = Fault::Isolate { machine, with: Machines::NONE, for_ms };
+        let fault = self.random.pick(&[isolate, isolate, Fault::Kill { machine, down_ms: for_ms }]);
+        self.faults.push(fault.at(at_ms));
+        Some(machine)
     }
 
     /// Switches off so many members that no quorum remains. Sometimes the survivor has missed
@@ -255,7 +255,7 @@ impl Schedule<'_> {
             self.toggle_absence();
             if self.members.len() > 3 {
                 let machine = self.any_member();
-                self.add(Kind::Leave, machine, 0, 0);
+                self.add(Fault::Leave { machine });
                 self.remove(machine);
                 self.pause();
             }
@@ -267,7 +267,11 @@ impl Schedule<'_> {
 
         let survivor = self.end_absence().unwrap_or_else(|| self.any_member());
         let second_survivor = if self.members.len() > 3 { self.any_member() } else { survivor };
-        self.add(Kind::LoseQuorum, survivor, 1 << second_survivor, 3_000);
+        self.add(Fault::LoseQuorum {
+            machine: survivor,
+            other_survivors: [second_survivor].into(),
+            restore_after_ms: 3_000,
+        });
         self.wait(LOST_AFTER_MS, LOST_AFTER_MS + 3_000);
 
         let mut lost = self.members.clone();
@@ -283,13 +287,13 @@ impl Schedule<'_> {
     fn restore(&mut self) {
         if !std::mem::replace(&mut self.has_backup, true) || self.random.chance(500) {
             let source = self.any_member();
-            self.add(Kind::Backup, source, 0, 0);
+            self.add(Fault::Backup { machine: source });
             self.wait(200, 4_000);
         }
 
         self.end_absence();
         let within_ms = self.random.pick(&[10, 300, 2_000]);
-        self.add(Kind::Restore, 0, 0, within_ms);
+        self.add(Fault::Restore { within_ms });
         self.wait(0, 2 * within_ms);
 
         self.free.append(&mut self.members);
@@ -302,11 +306,11 @@ impl Schedule<'_> {
     fn wrong_value(&mut self) {
         self.settings.audit_s = 1;
         let machine = self.any_member();
-        self.add(Kind::WrongValue, machine, 0, 0);
+        self.add(Fault::WrongValue { machine });
         self.wait(1_000, 4_000);
 
         if self.random.chance(600) && self.members.len() > 2 {
-            self.add(Kind::Leave, machine, 0, 0);
+            self.add(Fault::Leave { machine });
             self.remove(machine);
             self.pause();
             self.join();
@@ -325,24 +329,32 @@ impl Schedule<'_> {
         let kind = self
             .random
             .pick(&[Crash, Crash, Crash, Kill, Isolate, Pause, Full, Leave, Leave, RemoveLost]);
-        let duration_ms = self.random.pick(&[200, 1_000, 3_000, 8_000]);
+        let longest_ms = self.random.pick(&[200, 1_000, 3_000, 8_000]);
         let delay_ms = self.random.below(10 * self.settings.delay_ms);
         let delay_ms = if kind == Leave { delay_ms / 4 } else { delay_ms };
 
-        self.faults.push(Fault {
-            at_ms: self.now_ms + delay_ms,
-            kind,
-            target: self.random.pick(&[machine, other]),
-            amount: if kind == Crash { self.random.pick(&[1, 1, 2, 3, 5, 8, 13, 21]) } else { 0 },
-            duration_ms: self.random.between(1, duration_ms),
-        });
+        let machine = self.random.pick(&[machine, other]);
+        let at_operation =
+            if kind == Crash { self.random.pick(&[1, 1, 2, 3, 5, 8, 13, 21]) } else { 0 };
+        let for_ms = self.random.between(1, longest_ms);
+        let fault = match kind {
+            Crash => Fault::Crash { machine, at_operation, down_ms: for_ms },
+            Kill => Fault::Kill { machine, down_ms: for_ms },
+            Isolate => Fault::Isolate { machine, with: Machines::NONE, for_ms },
+            Pause => Fault::Pause { machine, for_ms },
+            Full => Fault::Full { machine, free_bytes: 0, for_ms },
+            Leave => Fault::Leave { machine },
+            RemoveLost => Fault::RemoveLost { machine },
+            _ => unreachable!("{kind:?} is not in the list above"),
+        };
+        self.faults.push(fault.at(self.now_ms + delay_ms));
     }
 
     /// Sometimes starts a removed member again with its old data directory.
-    fn return_later(&mut self, target: u16) {
+    fn return_later(&mut self, machine: u16) {
         if self.random.chance(400) {
             let at_ms = self.now_ms + self.random.below(5_000);
-            self.faults.push(Fault { at_ms, kind: Kind::On, target, amount: 0, duration_ms: 0 });
+            self.faults.push(Fault::On { machine }.at(at_ms));
         }
     }
 
@@ -362,8 +374,8 @@ impl Schedule<'_> {
         self.free.push(machine);
     }
 
-    fn add(&mut self, kind: Kind, target: u16, amount: u64, duration_ms: u64) {
-        self.faults.push(Fault { at_ms: self.now_ms, kind, target, amount, duration_ms });
+    fn add(&mut self, fault: Fault) {
+        self.faults.push(fault.at(self.now_ms));
     }
 
     /// Lets the time between two tasks pass.
