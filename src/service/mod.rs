@@ -94,8 +94,6 @@ impl<'a, Op> AppliedUpdate<'a, Op> {
     }
 }
 
-// Derived implementations would require `Op: Copy`.
-
 /// The order in which replicas apply an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Order {

@@ -32,7 +32,7 @@ fn replace(world: &mut World, old: u16, new: u16) {
 #[track_caller]
 fn leave(world: &mut World, machine: u16) {
     world.inject(Fault::Leave { machine });
-    world.wait(|world| matches!(world.node(machine).error, Some(HostError::Left)));
+    world.wait(|world| world.node(machine).has_left);
 }
 
 /// Returns the machines of the members, in the order of their entries.

@@ -266,8 +266,7 @@ fn exit_code(error: &HostError) -> u8 {
         },
         HostError::OpaqueType(_) | HostError::KeyRevoked | HostError::KeyInUse(_) => exit::USAGE,
         // A DNS name or a route can appear later.
-        HostError::Unreached { .. } | HostError::Joined(_) => exit::FAILED,
-        HostError::Left => exit::SUCCESS,
+        HostError::Unreached { .. } => exit::FAILED,
         // The other process may be about to end, so a supervisor should try again.
         HostError::SecondProcess { .. } => exit::FAILED,
         HostError::OtherCluster { .. }

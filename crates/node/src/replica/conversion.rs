@@ -22,7 +22,7 @@ pub fn migrate_in<D: Disk>(
 }
 
 /// Converts a read replica's storage for the member `name` that it has become, as reported by
-/// [`HostError::Joined`]. `next` is that member's identity. Returns the disk.
+/// [`Exit::Joined`](super::Exit::Joined). `next` is that member's identity. Returns the disk.
 pub fn promote_in<D: Disk>(
     service: &'static ServiceVTable,
     storage: FileStorage<D>,

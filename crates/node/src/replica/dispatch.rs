@@ -7,8 +7,8 @@
 //! Updates and gossip are *deferred* while checkpoints cannot keep up: see `durability/deferred.rs`.
 
 use super::{
-    BATCH_INPUTS_MAX, DropReason, Envelope, Handled, Host, HostError, Observer, authorization,
-    peers,
+    BATCH_INPUTS_MAX, DropReason, Envelope, Exit, Handled, Host, HostError, Observer,
+    authorization, peers,
     role::{ReadReplicaOutcome, Role},
     snapshot::sender::Receiver,
 };
@@ -187,7 +187,9 @@ impl Host {
                     && to == codec.instance
                     && codec.has_same_history(header)
                 {
-                    member.departure.on_notice(peer, members, kept, changes, &self.cx.machine)?;
+                    if member.departure.on_notice(peer, members, kept, changes, &self.cx.machine)? {
+                        self.exit = Some(Exit::Left);
+                    }
                     return Ok(None);
                 }
                 return Ok(Some(DropReason::Unexpected));

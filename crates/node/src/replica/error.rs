@@ -6,9 +6,16 @@ use crate::{storage::StorageError, wire::StateError};
 use chinwag_proto::{causal::ReplicaId, membership::MemberName};
 use std::{fmt, net::SocketAddr};
 
-/// The reason why a host has stopped. No message that it has sent depends on a change that is not durable.
-///
-/// [`HostError::Left`] and [`HostError::Joined`] are planned exits, and all other variants are failures.
+/// The planned end of a host, which handles no further input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// This member has left the cluster, as an operator has asked. The other members have all of its updates.
+    Left,
+    /// This read replica has joined the cluster under the given name, and must restart as a member.
+    Joined(MemberName),
+}
+
+/// The reason why a host has failed. No message that it has sent depends on a change that is not durable.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
     /// The storage failed.
@@ -23,9 +30,6 @@ pub enum HostError {
          `Service::ENCODING` to use the self-describing encoding"
     )]
     OpaqueType(String),
-    /// This member has left the cluster, as an operator has asked. The other members have all of its updates.
-    #[error("this replica has left its cluster. Its data directory is no longer needed")]
-    Left,
     /// A peer says that an operator has removed this replica from the cluster in its absence.
     #[error(
         "this replica was removed as lost, according to {peer:?}, and must not serve. `chinwag dump` shows \
@@ -36,9 +40,6 @@ pub enum HostError {
         /// The peer.
         peer: MemberName,
     },
-    /// This read replica has joined the cluster under the given name, and must restart as a member.
-    #[error("this replica has joined its cluster as {0}, and must start again")]
-    Joined(MemberName),
     /// The cluster has revoked the key of this replica.
     #[error(
         "the key of this replica is revoked. Use `chinwag keys issue` to create one with a new name"

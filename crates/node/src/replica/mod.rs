@@ -81,7 +81,7 @@ pub use durability::{
     retention::BACKLOG_BYTES_MAX,
     sync_times::SLOW_SYNC,
 };
-pub use error::HostError;
+pub use error::{Exit, HostError};
 pub use membership::{commands::COMMAND_KEPT_FOR, handover::HANDOVER_TIMEOUT};
 pub use observer::{Counters, DropReason, Observer, Step, StepInput};
 pub use peers::{
@@ -148,6 +148,8 @@ pub struct Host {
     has_caught_up: bool,
     /// The progress of a graceful shutdown, once one has been requested.
     handover: Option<Handover>,
+    /// Set once the host has ended as planned.
+    exit: Option<Exit>,
     /// Describes the corruption that was found in the stored data. Installing a peer's snapshot clears it.
     damage: Option<String>,
     /// True if the service found garbage to collect on the last tick, so that it may have more.
@@ -198,6 +200,8 @@ pub struct Output {
     pub messages: Vec<(Address, Vec<u8>)>,
     /// The latest time at which the driver must pass the next [`Input::Tick`], on the same clock as `now`.
     pub wake_at: Duration,
+    /// If set, the host has ended as planned, and there are no messages.
+    pub exit: Option<Exit>,
 }
 
 /// The details of a received packet: its arrival time, its header, its source and its raw bytes.
@@ -301,6 +305,7 @@ impl Host {
             // Without a grace period, a replica does not ask its peers at the start.
             has_caught_up: config.grace.is_zero(),
             handover: None,
+            exit: None,
             damage: None,
             has_garbage: false,
             cx: HostParts { now, machine, journal, outbox, observer },
@@ -330,6 +335,10 @@ impl Host {
 
     /// Handles an input. [`Host::commit`] releases its outputs.
     pub fn handle_input(&mut self, now: Duration, input: Input<'_>) -> Result<(), HostError> {
+        if self.exit.is_some() {
+            return Ok(());
+        }
+
         self.set_time(now);
         self.surviving_damage(|host| match input {
             Input::Message { from, bytes } => host.on_bytes(from, bytes, !host.deferred.is_empty()),
@@ -339,6 +348,10 @@ impl Host {
 
     /// Makes all queued changes durable, then releases the messages.
     pub fn commit(&mut self, now: Duration) -> Result<Output, HostError> {
+        if self.exit.is_some() {
+            return Ok(Output { exit: self.exit, ..Output::default() });
+        }
+
         self.set_time(now);
         self.surviving_damage(Self::write_and_send)
     }

@@ -8,11 +8,23 @@ use chinwag_proto::membership::{
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, sync::Arc};
 
+/// The bytes for each entry of a configuration, apart from its address: the numbers of its member, its part of
+/// the cut, and its share of the gaps and settings.
+const ENTRY_BYTES_MAX: usize = 112;
+
+/// The bytes that each earlier timeline adds for an entry: the count at which it ended, and a share of its name.
+const TIMELINE_BYTES_PER_ENTRY: usize = 12;
+
+/// The bytes for the identifier of a revoked key.
+const KEY_ID_BYTES_MAX: usize = 5;
+
 /// Returns an upper bound on the encoded size of this configuration, in bytes. The bound also holds for its
 /// successor.
 pub fn configuration_bytes_max(configuration: Option<&Arc<Configuration>>) -> usize {
     let revoked = configuration.map_or(0, |configuration| configuration.settings.revoked.len());
-    usize::from(MEMBERS_MAX) * (ADDRESS_BYTES_MAX + 112 + 12 * EARLIER_TIMELINES_MAX) + 5 * revoked
+    let entry =
+        ADDRESS_BYTES_MAX + ENTRY_BYTES_MAX + TIMELINE_BYTES_PER_ENTRY * EARLIER_TIMELINES_MAX;
+    usize::from(MEMBERS_MAX) * entry + KEY_ID_BYTES_MAX * revoked
 }
 
 /// A request to a member about a reconfiguration. The sender is not a member, so it uses the replica id that

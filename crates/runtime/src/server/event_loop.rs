@@ -14,8 +14,8 @@ use chinwag_node::{
     config::{Config, ReplicaConfig},
     protocol::ServiceVTable,
     replica::{
-        Applicant, BATCH_INPUTS_MAX, DropReason, Host, HostConfig, HostError, Input, Observer,
-        SLOW_SYNC,
+        Applicant, BATCH_INPUTS_MAX, DropReason, Exit, Host, HostConfig, HostError, Input,
+        Observer, SLOW_SYNC,
     },
     storage::{Background, Storage, StorageError},
     transport::{Address, Clock, Transport},
@@ -115,10 +115,12 @@ pub fn serve(
 ) -> Result<(), ServerError> {
     serve_with(host, transport, clock, AddressBook::default(), Some(addresses), || {
         stop.load(Ordering::Relaxed)
-    })
+    })?;
+    Ok(())
 }
 
-/// Serves like [`serve`] until `must_stop` returns true, using the hints and aliases in `book`.
+/// Serves like [`serve`] until `must_stop` returns true, using the hints and aliases in `book`. Returns the
+/// reason if the host has ended by itself.
 pub(super) fn serve_with(
     host: &mut Host,
     transport: &mut impl Transport,
@@ -126,7 +128,7 @@ pub(super) fn serve_with(
     book: AddressBook,
     addresses: Option<&Receiver<(ReplicaId, SocketAddr)>>,
     mut must_stop: impl FnMut() -> bool,
-) -> Result<(), ServerError> {
+) -> Result<Option<Exit>, ServerError> {
     let mut event_loop = EventLoop {
         probes: ProbeLookups::new(transport.is_ipv6()),
         host,
@@ -138,12 +140,16 @@ pub(super) fn serve_with(
         measure_at: clock.now(),
         known_configuration: None,
         receive_failures: 0,
+        exit: None,
         warnings: Warnings::default(),
     };
 
     event_loop.update_links();
     while !must_stop() {
         event_loop.run_once()?;
+        if event_loop.exit.is_some() {
+            return Ok(event_loop.exit);
+        }
     }
 
     debug!("the replica was asked to stop");
@@ -151,10 +157,13 @@ pub(super) fn serve_with(
     event_loop.wake_at = clock.now();
     while !event_loop.host.has_stopped() {
         event_loop.run_once()?;
+        if event_loop.exit.is_some() {
+            return Ok(event_loop.exit);
+        }
     }
 
     host.close()?;
-    Ok(())
+    Ok(None)
 }
 
 /// A message with its sender.
@@ -173,6 +182,7 @@ struct EventLoop<'a, T, C> {
     known_configuration: Option<Configuration>,
     /// The number of consecutive errors of the socket.
     receive_failures: u32,
+    exit: Option<Exit>,
     warnings: Warnings,
 }
 
@@ -329,6 +339,7 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
         }
 
         self.wake_at = output.wake_at;
+        self.exit = output.exit;
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use crate::{disk, net::lookup, settings};
 use chinwag_node::{
     config::{Config, ReplicaConfig},
     protocol::ServiceVTable,
-    replica::{Applicant, HostError, conversion::promote_in, replica_node},
+    replica::{Applicant, Exit, HostError, conversion::promote_in, replica_node},
 };
 use chinwag_proto::{causal::ReplicaId, membership::MemberName};
 use serde::{Deserialize, Serialize};
@@ -119,11 +119,8 @@ fn serve_as_read_replica(
     let read_replica =
         ReplicaConfig { id: ReplicaId::READ_REPLICA.0, follow: Some(member), ..replica.clone() };
     let as_read_replica = Config { replica: Some(read_replica.clone()), ..config.clone() };
-    let name =
-        match ErasedServer::start_as_configured(service, as_read_replica, start.clone())?.run() {
-            Err(ServerError::Host(HostError::Joined(name))) => name,
-            ended => return ended.map(|()| None),
-        };
+    let server = ErasedServer::start_as_configured(service, as_read_replica, start.clone())?;
+    let Some(Exit::Joined(name)) = server.run_to_exit()? else { return Ok(None) };
 
     let read_replica_identity = config.identity(service, ReplicaId::READ_REPLICA);
     // Reopen the existing directory, without initialising it.

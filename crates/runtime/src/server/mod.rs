@@ -41,7 +41,7 @@ use crate::{
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
-    replica::{self, Host, HostError},
+    replica::{self, Exit, Host, HostError},
     transport::KeyRole,
     wire::Names,
 };
@@ -249,6 +249,11 @@ impl ErasedServer {
 
     /// See [`Server::run`].
     pub fn run(self) -> Result<(), ServerError> {
+        self.run_to_exit().map(drop)
+    }
+
+    /// Serves like [`Self::run`], and returns the reason if the replica has ended by itself.
+    fn run_to_exit(self) -> Result<Option<Exit>, ServerError> {
         // The other fields live until this function returns, and so do the HTTP servers.
         let Self { config, mut host, mut transport, clock, stop, reload, .. } = self;
         #[cfg(feature = "http")]
@@ -280,12 +285,15 @@ impl ErasedServer {
         }
         // A replica that has just joined restarts as a member with the same stop flag, so leave the flag
         // clear.
-        if !matches!(served, Err(ServerError::Host(HostError::Joined(_)))) {
-            stop.store(true, Ordering::Relaxed);
+        if matches!(served, Ok(Some(Exit::Joined(_)))) {
+            return served;
         }
-        match served {
-            Err(ServerError::Host(left @ HostError::Left)) => info!("{id:?}: {left}"),
-            served => served?,
+        stop.store(true, Ordering::Relaxed);
+        let exit = served?;
+        if exit == Some(Exit::Left) {
+            info!(
+                "{id:?}: this replica has left its cluster. Its data directory is no longer needed"
+            );
         }
 
         for (cause, count) in transport.drops() {
@@ -294,7 +302,7 @@ impl ErasedServer {
         let replica_ts = host.state().durable.replica_ts();
         let dropped = host.status().dropped;
         info!(dropped, "{id:?}: stopped, with timestamp {replica_ts:?}");
-        Ok(())
+        Ok(exit)
     }
 }
 

@@ -30,7 +30,7 @@ use crate::{
 };
 use chinwag_node::{
     protocol::{Change, Message},
-    replica::{BATCH_INPUTS_MAX, HostError, Input},
+    replica::{BATCH_INPUTS_MAX, Exit, HostError, Input, Output},
     storage::StorageError,
     transport::{Address, KeyRole, SenderKey},
     wire::{Codec, Packet, StateError, Status},
@@ -513,10 +513,12 @@ impl<C: Checker> Cluster<C> {
 
         self.counts.steps += 1;
         self.counts.batched += u64::from(inputs.len() > 1);
-        let unreadable = self.on_step(id, result.is_err());
+        let has_ended = !matches!(result, Ok(Output { exit: None, .. }));
+        let unreadable = self.on_step(id, has_ended);
         self.counts.unreadable += unreadable;
 
         match result {
+            Ok(Output { exit: Some(exit), .. }) => self.on_host_exit(id, exit),
             Ok(mut output) => {
                 self.changed = Some(id);
                 if matches!(bug, Some(SimulatedBug::Host(HostBug::FirstMessageOnly))) {

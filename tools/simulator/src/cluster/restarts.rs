@@ -9,6 +9,26 @@ use crate::machine::disk::{SharedCell, SimStorage};
 use chinwag_node::storage::FaultyDisk;
 
 impl<C: Checker> Cluster<C> {
+    /// Handles a host that has ended as planned.
+    pub(super) fn on_host_exit(&mut self, id: ReplicaId, exit: Exit) {
+        self.log(|| format!("machine {} exits: {exit:?}", id.0));
+        match exit {
+            Exit::Joined(name) => self.promote(id, name),
+            Exit::Left if self.plan.is_end_to_end() => {
+                self.end_process(id);
+                self.nodes[id.index()].has_left = true;
+            }
+            Exit::Left => self.fail("a replica leaves only if an operator asks it to"),
+        }
+    }
+
+    /// Ends the process of a replica, which then stays off until the operator starts it.
+    fn end_process(&mut self, id: ReplicaId) {
+        self.stop(id, self.now);
+        self.nodes[id.index()].is_on = false;
+        self.changed = Some(id);
+    }
+
     /// Handles a host that has stopped with an error.
     pub(super) fn on_host_error(&mut self, id: ReplicaId, error: HostError) {
         self.log(|| format!("machine {} stops: {error}", id.0));
@@ -16,13 +36,10 @@ impl<C: Checker> Cluster<C> {
         let is_loss = is_state_loss(&error);
         match (&error, node.suspect) {
             (HostError::Storage(_), _) if node.may_stop => self.lose_power(id),
-            (HostError::Joined(name), _) => self.promote(id, *name),
             // The end-to-end run or the test decides whether this error is justified.
             _ if self.plan.is_end_to_end() || is_loss && self.has_foreign_disk => {
-                self.stop(id, self.now);
-                self.nodes[id.index()].is_on = false;
+                self.end_process(id);
                 self.nodes[id.index()].error = Some(error);
-                self.changed = Some(id);
             }
             (_, Some(suspect)) if is_loss => self.on_detected_loss(id, suspect),
             (_, None) if is_loss => {
@@ -70,6 +87,7 @@ impl<C: Checker> Cluster<C> {
         if node.disk.is_some() {
             node.is_on = true;
             node.error = None;
+            node.has_left = false;
             self.schedule(self.now + after_ms * 1_000, Scheduled::Start(id));
         }
     }

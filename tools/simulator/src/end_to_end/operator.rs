@@ -194,12 +194,22 @@ pub(super) fn run_task(world: &mut EndToEnd, task: PlannedFault) -> bool {
     has_begun
 }
 
-/// Handles a process that has exited with an error. Returns the violated property if the exit was
+/// Handles a process that has exited. Returns the violated property if the exit was
 /// unjustified.
 pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String> {
     let node = &world.cluster.nodes[id.index()];
-    let error = node.error.as_ref().expect("the process has ended");
     let is_member = node.name_in(&world.cluster.configuration).is_some();
+    if node.has_left {
+        if world.oracle.members.has_lost_records(&world.cluster, node) {
+            return Err("a member whose records are lost never reports a clean leave".into());
+        }
+        if is_member {
+            return Err("no healthy replica stops: a member reports that it has left".into());
+        }
+        return Ok(());
+    }
+
+    let error = node.error.as_ref().expect("the process has ended");
     let is_misplaced =
         node.applicant.as_ref().is_some_and(|own| own.address.parse() != Ok(node_address(id)));
     let has_old_copy = world.operator.old_copy.as_ref().is_some_and(|old| old.replica == id);
@@ -207,16 +217,12 @@ pub(super) fn on_exit(world: &mut EndToEnd, id: ReplicaId) -> Result<(), String>
     let is_alone = known.all(|known| known.directory == node.directory);
 
     match error {
-        HostError::Left if world.oracle.members.has_lost_records(&world.cluster, node) => {
-            return Err("a member whose records are lost never reports a clean leave".into());
-        }
         HostError::Unreached { .. } if is_misplaced => {}
         HostError::Unreached { .. } => world.cluster.switch_on(id, 500),
         // A late reply from the earlier address looks like a second process. A supervisor tries again.
         HostError::SecondProcess { .. } if !node.hints.is_empty() => {
             world.cluster.switch_on(id, 500)
         }
-        HostError::Left if !is_member => {}
         HostError::Removed { .. } if !is_member && !world.oracle.members.has_left(node) => {}
         HostError::KeyRevoked
             if !is_member
@@ -254,7 +260,8 @@ pub(super) fn end_faults(world: &mut EndToEnd) {
         }
         // The most up-to-date member always returns, because no command helps if no member is left.
         let returns = Some(id) == best || world.operator.random.chance(500);
-        if returns && may_return(world, id) && world.cluster.nodes[id.index()].error.is_none() {
+        let node = &world.cluster.nodes[id.index()];
+        if returns && may_return(world, id) && node.error.is_none() && !node.has_left {
             world.cluster.switch_on(id, 0);
         }
     }

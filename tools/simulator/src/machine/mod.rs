@@ -282,6 +282,8 @@ pub struct Node {
     pub is_on: bool,
     /// The error with which the process has ended, until the operator starts it again.
     pub error: Option<HostError>,
+    /// Whether the process has ended after a graceful leave, until the operator starts it again.
+    pub has_left: bool,
     /// The member name from a promotion that a power loss may have interrupted. The next start checks on the
     /// disk whether the promotion took effect.
     promoted: Option<MemberName>,
@@ -348,6 +350,7 @@ impl Node {
             hints: Vec::new(),
             is_on: false,
             error: None,
+            has_left: false,
             promoted: None,
             known_members: Vec::new(),
             host: None,

@@ -5,7 +5,9 @@
 
 use crate::{
     protocol::Message,
-    replica::{DropReason, Host, HostError, HostParts, Observer, Output, membership::commands},
+    replica::{
+        DropReason, Exit, Host, HostError, HostParts, Observer, Output, membership::commands,
+    },
     transport::Address,
     wire::Packet,
 };
@@ -47,9 +49,8 @@ impl Host {
             self.audits.store_verdict(&mut self.cx)?;
         }
         if let Some(name) = self.role.joined() {
-            // This read replica has joined the cluster. The error only stops the host, so that the caller
-            // restarts it as a member.
-            return Err(HostError::Joined(name));
+            self.exit = Some(Exit::Joined(name));
+            return Ok(Output { exit: self.exit, ..Output::default() });
         }
 
         let released = self.send(&mut messages)?;
@@ -71,7 +72,7 @@ impl Host {
         self.note_catch_up();
         let readiness = self.readiness();
         self.cx.observer.committed(self.cx.machine.state(), readiness);
-        Ok(Output { messages: released, wake_at: self.next_deadline() })
+        Ok(Output { messages: released, wake_at: self.next_deadline(), exit: None })
     }
 
     /// Returns whether the state in memory may be written to disk. It must not be while the replica is

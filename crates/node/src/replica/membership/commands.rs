@@ -60,7 +60,7 @@ impl Departure {
     /// Handles a peer's notice that this replica has been removed. The cluster now has `members` members and
     /// has been reconfigured `changes` times, and the peer has `kept` of this replica's records.
     ///
-    /// Returns an error if this replica must shut down now.
+    /// Returns whether this replica has now left gracefully, or an error if it was removed as lost.
     pub fn on_notice(
         &mut self,
         from: ReplicaId,
@@ -68,7 +68,7 @@ impl Departure {
         kept: u64,
         changes: u64,
         machine: &StateMachine,
-    ) -> Result<(), HostError> {
+    ) -> Result<bool, HostError> {
         self.told_by.insert(from);
         let replica = machine.durable();
         // The cluster lacks some of this replica's records. So this was a forced removal and not a graceful
@@ -86,14 +86,13 @@ impl Departure {
         if (is_needed || !node.may_shut_down(replica, self.told_by.len(), members.into()))
             && !node.is_superseded(replica, changes)
         {
-            return Ok(());
+            return Ok(false);
         }
 
-        Err(if replica.leave_request().is_some() {
-            HostError::Left
-        } else {
-            HostError::Removed { peer: machine.name_of(from) }
-        })
+        if replica.leave_request().is_none() {
+            return Err(HostError::Removed { peer: machine.name_of(from) });
+        }
+        Ok(true)
     }
 }
 
