@@ -70,7 +70,7 @@ print(*(replica["api"][:-3] for replica in json.load(sys.stdin)["replicas"]))' <
 mkdir "$work/book"
 ln -s "$PWD" "$work/book/clients"
 echo '{}' >"$work/book/package.json" # Otherwise npm looks for a project in the directories above.
-console=$(sed -n '/^```console/,/^```$/p' ../docs/clients.md)
+console=$(sed -n '/^```console/,/^```$/p' ../docs/use/python-and-javascript.md)
 commands=$(sed -En "s|http://localhost:808.|$url|g; s/^[\$>] ?//p" <<<"$console")
 (cd "$work/book" && bash -ec "$commands") | diff -u <(grep -Ev '^([$>]|```|\.\.\.$)' <<<"$console") -
 
@@ -115,7 +115,7 @@ wait "$concurrent"
 concurrent=
 
 # Starts the example as the book does, and compares the output apart from the ports.
-console=$(sed -n '/^```console/,/^```$/p' ../docs/web.md)
+console=$(sed -n '/^```console/,/^```$/p' ../docs/use/web.md)
 mkfifo "$work/shop"
 (cd .. && CHINWAG=$CHINWAG exec $(sed -n 's/^\$ //p' <<<"$console")) >"$work/shop" &
 shop=$!

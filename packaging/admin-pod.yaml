@@ -1,4 +1,4 @@
-# A pod for the commands that need the operator's ring, as docs/containers.md explains. Set `image` as in
+# A pod for the commands that need the operator's ring, as docs/operate/containers.md explains. Set `image` as in
 # kubernetes.yaml. The pod keeps the ring only in memory, and for at most an hour.
 apiVersion: v1
 kind: Pod

@@ -55,7 +55,7 @@ EOF
 
 # The alerts, and the scrape config as the book prints it.
 cp alerts.yml "$work"
-sed -n '/^rule_files:/,/^```/p' ../docs/monitoring.md | grep -v '```' >"$work/prometheus.yml"
+sed -n '/^rule_files:/,/^```/p' ../docs/operate/monitoring.md | grep -v '```' >"$work/prometheus.yml"
 promtool check config "$work/prometheus.yml" >/dev/null
 promtool check rules --lint-fatal alerts.yml >/dev/null
 promtool test rules alerts.test.yml

@@ -1,4 +1,4 @@
-# Three members and a read replica on one machine. docs/containers.md explains it. In this directory:
+# Three members and a read replica on one machine. docs/operate/containers.md explains it. In this directory:
 #   docker compose build
 #   docker compose run --rm keys             (only the first time)
 #   docker compose run --rm paris init       (only the first time)

@@ -1,5 +1,5 @@
 # Three members and a read replica. Build the Dockerfile, push the image, and set each `image` below.
-# docs/containers.md has the commands that create the secrets `chinwag-keys` and `chinwag-tokens`, and then
+# docs/operate/containers.md has the commands that create the secrets `chinwag-keys` and `chinwag-tokens`, and then
 # the cluster. The operator's ring is in no secret.
 apiVersion: v1
 kind: ConfigMap
@@ -98,7 +98,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
           resources:
-            # docs/containers.md#memory gives the measurements.
+            # docs/operate/containers.md#memory gives the measurements.
             requests: { cpu: 100m, memory: 256Mi }
             limits: { memory: 1Gi }
           securityContext:

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Upgrades a cluster under load from one build of `chinwag` to another, as docs/operations.md describes.
+"""Upgrades a cluster under load from one build of `chinwag` to another, as docs/operate/deployment.md describes.
 
     scripts/upgrade.py OLD_PROGRAM NEW_PROGRAM
 

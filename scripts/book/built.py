@@ -100,10 +100,10 @@ def replaced(directory, path, old, new):
 
 # Deliberate defects, each with the expected error message.
 DAMAGES = [
-    (lambda d: os.remove(os.path.join(d, "glossary.html")), "the chapter is not there"),
+    (lambda d: os.remove(os.path.join(d, "reference/glossary.html")), "the chapter is not there"),
     (lambda d: os.remove(os.path.join(d, "pictures/live.png")), "no such file"),
-    (lambda d: replaced(d, "members.html", 'href="lost.html#lost-member', 'href="lost.html#absent'), "no such heading"),
-    (lambda d: replaced(d, "limits.html", "</main>", '<img src="https://example.org/a.png"></main>'), "from elsewhere"),
+    (lambda d: replaced(d, "operate/members.html", 'backups.html#lost-member', 'backups.html#absent'), "no such heading"),
+    (lambda d: replaced(d, "guarantees.html", "</main>", '<img src="https://example.org/a"></main>'), "from elsewhere"),
 ]
 
 

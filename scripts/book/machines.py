@@ -1,8 +1,8 @@
-"""Follows docs/operations.md on several machines, and then tries the mistakes that could create several clusters.
+"""Follows docs/operate/deployment.md on several machines, and then tries the mistakes that could create several clusters.
 
     machines.py            installs the debug build in the manual way
     machines.py PACKAGE    installs the Debian package, which needs root. In place of the mistakes, it tries the
-                           upgrade and the removal of the package, and the advice of docs/lost.md
+                           upgrade and the removal of the package, and the advice of docs/operate/backups.md
 
 A machine is a network namespace with its own /etc, /var and /run. The config file and the commands come from the
 page, and `systemctl.py` stands in for systemd. Without root, this runs in a user namespace, which has only one user,
@@ -24,10 +24,10 @@ from pathlib import Path
 import pages as book
 from run import PROGRAMS, ROOT, agrees
 
-PAGE = "docs/operations.md"
+PAGE = "docs/operate/deployment.md"
 TEXT = Path(ROOT, PAGE).read_text()
 CONFIG, READ_REPLICAS = re.findall(r"```toml\n(.*?)```", TEXT, re.S)
-BACKUPS_PAGE = "docs/lost.md"
+BACKUPS_PAGE = "docs/operate/backups.md"
 INIT = next(command.text for command in book.parse(PAGE, TEXT, sys.exit) if "chinwag init" in command.text)
 CONFIG_PATH = INIT.split()[-1]
 DATA = re.search(r'data_dir = "(.*)"', CONFIG)[1]

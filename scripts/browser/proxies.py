@@ -50,9 +50,9 @@ def failure(request, *arguments):
         return error.status, error.code, error.may_take_effect
 
 
-def documented(heading, language, page="proxies.md"):
+def documented(heading, language, page="docs/operate/tokens-and-proxies.md"):
     """Returns the first block in this language after a heading of the book."""
-    text = Path(ROOT, "docs", page).read_text()
+    text = Path(ROOT, page).read_text()
     return re.search(rf"^## {heading}\n.*?```{language}\n(.*?)```", text, re.S | re.M)[1]
 
 
@@ -234,7 +234,7 @@ def deployed_replica_behind_nginx(program, nginx):
     """The config file of a deployment has no tokens, until you add those of the section about nginx."""
     with Servers(program) as servers:
         proxy, gossip, pages, api = (servers.address() for _ in range(4))
-        config = documented("Create a cluster", "toml", "operations.md")
+        config = documented("Create a cluster", "toml", "docs/operate/deployment.md")
         local = {"replicas": [gossip], "listen": gossip, "data_dir": "data",
                  "http_listen": pages.split(":")[1], "api": api.split(":")[1]}
         for name, value in local.items():

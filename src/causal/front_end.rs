@@ -156,7 +156,7 @@ impl FrontEnd {
     ///
     /// A request that depends on an update must carry its timestamp, so it waits for the reply. Otherwise the
     /// client could miss its own update, and replicas could apply its updates in the wrong order
-    /// (`docs/corner-cases.md#c20-what-a-client-has-seen`).
+    /// (`docs/learn/corner-cases.md#c20-what-a-client-has-seen`).
     fn send_next<S: Service>(&self, state: &mut FrontEndState<S>, fx: &mut Effects<S>) {
         while let Some(request) = state.outbox.pop_front() {
             // The client can say that an update does not depend on its open requests.
@@ -217,7 +217,7 @@ impl FrontEnd {
     }
 
     /// Returns the message of an open request. A retry sends the same message, because replicas recognise
-    /// it by its identifier (`docs/corner-cases.md#c21-retrying-a-request`).
+    /// it by its identifier (`docs/learn/corner-cases.md#c21-retrying-a-request`).
     pub(crate) fn message<S: Service>(&self, state: &FrontEndState<S>, number: u64) -> Message<S> {
         let InFlight { request, prev, acknowledged, label } = state.in_flight[&number].clone();
         let id = RequestId { client: self.id, serial: self.serial(number) };

@@ -57,7 +57,7 @@ impl<S: Service> Replica<S> {
     pub fn remove_records(&mut self, upto: &Timestamp) {
         // Differs from the textbook, which waits until all replica managers have *applied* a record. Gossip
         // tells only that they have received it, and that suffices if each one keeps the records that it has
-        // not applied itself (`docs/corner-cases.md#c13-a-log-record-is-discarded-last`).
+        // not applied itself (`docs/learn/corner-cases.md#c13-a-log-record-is-discarded-last`).
         let mut removed = self.log.remove_applied(upto);
 
         // Differs from the textbook: an identifier outlives its record. Otherwise a late copy of request 1

@@ -47,7 +47,7 @@ impl ReplicaManager<'_> {
     /// Differs from the textbook, which omits the records with `ts <= replica_ts`, and then merges
     /// `gossip.ts`. A long log travels in fragments, which can be lost. So only the next record of each
     /// origin is taken, and the replica timestamp never counts a record that has not arrived. If nothing was
-    /// lost, the result is the same (`docs/corner-cases.md#c8-fragments-overtake-each-other`).
+    /// lost, the result is the same (`docs/learn/corner-cases.md#c8-fragments-overtake-each-other`).
     pub fn merge_log<S: Service>(
         replica: &mut Replica<S>,
         gossip: &Gossip<S>,
@@ -84,7 +84,7 @@ impl ReplicaManager<'_> {
         // Only the last fragment (`complete`) carries the sender's replica timestamp. The sender's row
         // advances only if we have every record that this timestamp counts. Otherwise, garbage collection
         // could forget an identifier while a duplicate of its update is still on its way
-        // (`docs/corner-cases.md#c6-a-gap-in-the-records`).
+        // (`docs/learn/corner-cases.md#c6-a-gap-in-the-records`).
         if gossip.complete && gossip.ts <= replica.replica_ts {
             state.timestamp_table[from.index()].merge(&gossip.ts);
             for (row, relayed) in state.timestamp_table.iter_mut().zip(&gossip.table) {
@@ -196,7 +196,7 @@ impl ReplicaManager<'_> {
     /// Sends the records that a peer may lack. Its row of the timestamp table is the estimate of what it has.
     ///
     /// The row stays as it is, because the message can be lost
-    /// (`docs/corner-cases.md#c7-sent-is-not-received`).
+    /// (`docs/learn/corner-cases.md#c7-sent-is-not-received`).
     fn gossip<S: Service>(
         &self,
         replica: &Replica<S>,
@@ -212,7 +212,7 @@ impl ReplicaManager<'_> {
     /// Sends a gossip message: records of the log, and the replica timestamp.
     ///
     /// Differs from the textbook: the message can ask for gossip in return. Otherwise the last sender would
-    /// never learn that it may discard its records (`docs/corner-cases.md#c14-logs-must-become-empty`).
+    /// never learn that it may discard its records (`docs/learn/corner-cases.md#c14-logs-must-become-empty`).
     fn send<S: Service>(
         &self,
         replica: &Replica<S>,

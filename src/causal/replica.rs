@@ -132,7 +132,7 @@ impl<S: Service> Replica<S> {
     /// An update that a front end has sent to two replica managers has two records with different timestamps.
     /// Only the executed operation table can tell whether it was applied, because the value timestamp can
     /// cover a record that is not applied yet
-    /// (`docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-executed-operation-table`).
+    /// (`docs/learn/corner-cases.md#c2-a-timestamp-cannot-replace-the-executed-operation-table`).
     pub fn execute(&mut self, record: Arc<LogRecord<S>>) -> ProcessedRecord<S> {
         // ANCHOR: execute
         let is_first = self.executed.insert(&record);
@@ -144,7 +144,7 @@ impl<S: Service> Replica<S> {
         }
 
         // Merge the timestamp of a duplicate record too, because a client may have received it, and its
-        // queries would wait forever (`docs/corner-cases.md#c10-one-update-two-records`).
+        // queries would wait forever (`docs/learn/corner-cases.md#c10-one-update-two-records`).
         self.value_ts.merge(&record.ts);
         self.log.mark_applied(&record);
         ProcessedRecord { record, is_first }

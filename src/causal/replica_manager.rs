@@ -89,7 +89,7 @@ impl ReplicaManager<'_> {
             && let Some(ts) = replica.timestamp_of(update.id)
         {
             // Differs from the textbook: a duplicate gets a response too, because the first response may have
-            // been lost (`docs/corner-cases.md#c12-duplicates-get-a-reply`). The exception is a finished
+            // been lost (`docs/learn/corner-cases.md#c12-duplicates-get-a-reply`). The exception is a finished
             // request, for which the client has declared that it no longer waits.
             fx.reply_to_update(update.id, ts);
         }
@@ -106,7 +106,7 @@ impl ReplicaManager<'_> {
         fx: &mut Effects<S>,
     ) {
         // Only our own entry of the replica timestamp grows, because `prev` can count records that have not
-        // arrived here (`docs/corner-cases.md#c9-accepting-an-update-raises-one-entry`).
+        // arrived here (`docs/learn/corner-cases.md#c9-accepting-an-update-raises-one-entry`).
         let i = self.id;
         let replica_ts = replica.replica_ts.with(i, replica.replica_ts.get(i) + 1);
 

@@ -239,7 +239,7 @@ impl ReplicaNode {
         }
 
         // Read replicas, removed members and leaving members accept no updates. See
-        // `docs/corner-cases.md#c23-read-replicas`.
+        // `docs/learn/corner-cases.md#c23-read-replicas`.
         if !self.is_voter(replica) || !self.rules.may_record(replica.leave_request().is_some()) {
             return UpdateClass::ReadOnly;
         }
@@ -332,7 +332,7 @@ impl ReplicaNode {
                 return fx.refuse(id, Refusal::DependencyFailed);
             }
             // A retry of a query that already waits needs no additional room. See
-            // `docs/corner-cases.md#c24-blocked-queries`.
+            // `docs/learn/corner-cases.md#c24-blocked-queries`.
             let has_room = self.rules.has_room(waiting.len(), self.limits.waiting_queries);
             if !has_room && !waiting.contains_key(&id) {
                 return fx.refuse(id, Refusal::Overloaded);

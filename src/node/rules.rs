@@ -20,7 +20,7 @@ rules! {
 
     /// The dependencies of an update are impossible if they count more updates of this replica than it has
     /// made.
-    /// See `docs/corner-cases.md#c17-a-crash-must-not-repeat-a-number`.
+    /// See `docs/learn/corner-cases.md#c17-a-crash-must-not-repeat-a-number`.
     fn is_plausible(prev: &Timestamp, me: ReplicaId, replica_ts: &Timestamp) -> bool {
         prev.get(me) <= replica_ts.get(me)
     }

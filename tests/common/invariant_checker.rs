@@ -1,4 +1,4 @@
-//! An observer that sees all messages and states, and checks the properties of `docs/properties.md` after
+//! An observer that sees all messages and states, and checks the properties of `docs/reference/properties.md` after
 //! each step.
 //!
 //! It keeps *ghost state*: a global history that no replica has, such as every record ever made and

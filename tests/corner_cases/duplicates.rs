@@ -1,4 +1,4 @@
-//! Retried requests, and replicas or clients that lose their state. See `docs/corner-cases.md`.
+//! Retried requests, and replicas or clients that lose their state. See `docs/learn/corner-cases.md`.
 
 use crate::common::*;
 use chinwag_proto::{
@@ -28,7 +28,7 @@ fn recorded_twice() -> (Cluster, usize, RequestId) {
 }
 
 /// Without the second record, a client that has received both timestamps would wait at rm2 forever.
-/// See `docs/corner-cases.md#c10-one-update-two-records`.
+/// See `docs/learn/corner-cases.md#c10-one-update-two-records`.
 #[test]
 fn update_with_two_records_is_applied_once() {
     let (mut cluster, ann, id) = recorded_twice();
@@ -83,7 +83,7 @@ fn request(number: u64, prev: Timestamp) -> Update<Transcript> {
 
 /// A client knows five updates of a replica that has none. The replica must not assign the number of the
 /// first one to a new update.
-/// See `docs/corner-cases.md#c17-a-crash-must-not-repeat-a-number`.
+/// See `docs/learn/corner-cases.md#c17-a-crash-must-not-repeat-a-number`.
 #[test]
 fn replica_detects_its_lost_state_from_a_request() {
     let (node, mut state, mut fx) = wiped_replica();

@@ -1,7 +1,7 @@
 //! Garbage collection: when a replica may discard log records, and forget the identifiers of applied updates.
 //!
 //! An update *acknowledges* the earlier requests of its client, which promises never to retry them. See
-//! `docs/corner-cases.md`.
+//! `docs/learn/corner-cases.md`.
 
 use crate::common::*;
 use chinwag_proto::{
@@ -17,7 +17,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 /// A copy of a request arrives after its record and its identifier were removed. It arrives at a replica that
 /// had never received it from the client.
-/// See `docs/corner-cases.md#c11-a-late-duplicate-after-garbage-collection`.
+/// See `docs/learn/corner-cases.md#c11-a-late-duplicate-after-garbage-collection`.
 #[test]
 fn late_copy_of_a_forgotten_request_makes_no_record() {
     for late_at in 0..3 {
@@ -90,7 +90,7 @@ fn lost_replies_leave_nothing_behind() {
 }
 
 /// After the last update, every replica learns that all replicas hold it.
-/// See `docs/corner-cases.md#c14-logs-must-become-empty`.
+/// See `docs/learn/corner-cases.md#c14-logs-must-become-empty`.
 #[test]
 fn logs_drain_on_a_mesh() {
     for replicas in 1..=5 {

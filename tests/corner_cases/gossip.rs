@@ -1,4 +1,4 @@
-//! Timestamps, gossip and pulls. See `docs/corner-cases.md`.
+//! Timestamps, gossip and pulls. See `docs/learn/corner-cases.md`.
 //!
 //! A *pull* is a replica's request for records that it lacks. `tests/common/mod.rs` explains the test
 //! cluster.
@@ -67,7 +67,7 @@ fn relayed_rows_count_only_with_all_records() {
 }
 
 /// Gossip in flight contains the records and the timestamp of the moment at which it was sent.
-/// See `docs/corner-cases.md#c28-copies-of-timestamps`.
+/// See `docs/learn/corner-cases.md#c28-copies-of-timestamps`.
 #[test]
 fn gossip_in_flight_does_not_change() {
     let mut cluster = Cluster::with_replicas(2);
@@ -241,7 +241,7 @@ fn fragments() -> (Cluster, Vec<Packet>) {
 }
 
 /// A fragment claims only the records that it carries, so no order or loss of fragments opens a gap.
-/// See `docs/corner-cases.md#c8-fragments-overtake-each-other`.
+/// See `docs/learn/corner-cases.md#c8-fragments-overtake-each-other`.
 #[test]
 fn reordered_or_lost_fragments_leave_no_gap() {
     let (cluster, packets) = fragments();
@@ -376,7 +376,7 @@ fn record_beyond_the_gossip_timestamp_is_ignored() {
     assert_eq!(state.durable.value().0, ["a"]);
 }
 
-/// See `docs/corner-cases.md#c19-a-dependency-that-nobody-has`.
+/// See `docs/learn/corner-cases.md#c19-a-dependency-that-nobody-has`.
 #[test]
 fn lost_update_blocks_only_clients_that_saw_it() {
     let mut cluster = Cluster::with_replicas(3);

@@ -1,4 +1,4 @@
-//! The corner cases of gossip (`docs/corner-cases.md`), and the required behaviour in each of them.
+//! The corner cases of gossip (`docs/learn/corner-cases.md`), and the required behaviour in each of them.
 //!
 //! A case that a model covers needs no test here. The page names the model or the test for each case.
 //!

@@ -1,5 +1,5 @@
 //! Consensus after the leader has crashed, or after the dependencies of an ordered update were lost. See
-//! `docs/corner-cases.md#c22-totally-ordered-updates`.
+//! `docs/learn/corner-cases.md#c22-totally-ordered-updates`.
 
 use crate::common::{rm, variant};
 use chinwag_models::test_cluster::{Hook, TestCluster};

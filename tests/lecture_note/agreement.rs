@@ -8,7 +8,7 @@ use chinwag_proto::{
 };
 use std::sync::Arc;
 
-/// Statement 22 of `docs/protocol.md`.
+/// Statement 22 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn one_gossip_message_carries_several_updates() {
     let mut cluster = Cluster::build(Membership::new(2), |node| node.batch = 3);
@@ -24,7 +24,7 @@ fn one_gossip_message_carries_several_updates() {
     assert_eq!(cluster.applied(rm(1)), ["a1", "a2", "a3"]);
 }
 
-/// Statement 23 of `docs/protocol.md`.
+/// Statement 23 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn replica_pulls_missing_dependencies() {
     let mut cluster = Cluster::with_replicas(3);
@@ -41,7 +41,7 @@ fn replica_pulls_missing_dependencies() {
     assert_eq!((cluster.count("pull"), cluster.count("gossip")), (1, 1), "and no timer fired");
 }
 
-/// Statement 24 of `docs/protocol.md`.
+/// Statement 24 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn update_carries_operation_dependencies_and_identifier() {
     let mut cluster = Cluster::with_replicas(2);
@@ -58,7 +58,7 @@ fn update_carries_operation_dependencies_and_identifier() {
     );
 }
 
-/// Statement 25 of `docs/protocol.md`.
+/// Statement 25 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn an_update_sent_to_two_replicas_is_applied_once() {
     let mut cluster = Cluster::with_replicas(2);
@@ -92,7 +92,7 @@ fn send_and_retry(cluster: &mut Cluster, client: usize, text: &str, home: u16) -
     id
 }
 
-/// Statement 26 of `docs/protocol.md`.
+/// Statement 26 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn an_update_that_ran_is_not_recorded_again() {
     let mut cluster = Cluster::with_replicas(2);
@@ -106,7 +106,7 @@ fn an_update_that_ran_is_not_recorded_again() {
     assert_eq!(cluster.acknowledged_ts(id), Some(ts([1, 0])), "the reply had been lost");
 }
 
-/// Statement 27 of `docs/protocol.md`.
+/// Statement 27 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn blocked_update_is_not_recorded_again() {
     let mut cluster = Cluster::with_replicas(2);
@@ -122,7 +122,7 @@ fn blocked_update_is_not_recorded_again() {
     assert_eq!(cluster.acknowledged_ts(id), Some(ts([1, 1])), "its timestamp, not the value's");
 }
 
-/// Statement 28 of `docs/protocol.md`.
+/// Statement 28 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn accepting_an_update_moves_the_replicas_own_entry_only() {
     let mut cluster = Cluster::with_replicas(2);
@@ -135,7 +135,7 @@ fn accepting_an_update_moves_the_replicas_own_entry_only() {
     assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([0, 1]), "only its own entry grows");
 }
 
-/// Statement 29 of `docs/protocol.md`. The invariant checker checks this at every step. Here the
+/// Statement 29 of `docs/learn/textbook-to-code.md`. The invariant checker checks this at every step. Here the
 /// updates are concurrent.
 #[test]
 fn timestamps_are_unique() {
@@ -149,7 +149,7 @@ fn timestamps_are_unique() {
     assert_eq!(stamps, [ts([0, 1]), ts([1, 0]), ts([2, 0])]);
 }
 
-/// Statements 30 and 31 of `docs/protocol.md`.
+/// Statements 30 and 31 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn timestamp_of_a_record_adds_one_to_its_dependencies() {
     let mut cluster = Cluster::with_replicas(3);
@@ -168,7 +168,7 @@ fn timestamp_of_a_record_adds_one_to_its_dependencies() {
     assert_eq!(record, Some(Arc::new(expected)));
 }
 
-/// Statement 32 of `docs/protocol.md`.
+/// Statement 32 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn the_client_merges_the_timestamp_of_a_reply() {
     let mut cluster = Cluster::with_replicas(2);
@@ -183,7 +183,7 @@ fn the_client_merges_the_timestamp_of_a_reply() {
     assert_eq!(cluster.clients[ann].state.ts, ts([1, 1]));
 }
 
-/// Statements 33, 34 and 35 of `docs/protocol.md`.
+/// Statements 33, 34 and 35 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn stable_update_is_applied_and_remembered() {
     let mut cluster = Cluster::with_replicas(2);
@@ -198,7 +198,7 @@ fn stable_update_is_applied_and_remembered() {
     assert_eq!(replica.executed().find(|(known, _)| *known == id), Some((id, ts([1, 0]))));
 }
 
-/// Statements 36 and 37 of `docs/protocol.md`.
+/// Statements 36 and 37 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn acknowledged_records_are_not_sent_again() {
     let mut cluster = Cluster::with_replicas(2);
@@ -221,7 +221,7 @@ fn acknowledged_records_are_not_sent_again() {
     assert_eq!(texts, ["b"]);
 }
 
-/// Statement 38 of `docs/protocol.md`.
+/// Statement 38 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn gossip_is_the_log_and_the_replica_timestamp() {
     let mut cluster = Cluster::with_replicas(2);
@@ -236,7 +236,7 @@ fn gossip_is_the_log_and_the_replica_timestamp() {
     assert!(gossip.complete && gossip.asks);
 }
 
-/// Statement 39 of `docs/protocol.md`.
+/// Statement 39 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn records_that_are_held_already_are_left_out() {
     let mut cluster = Cluster::with_replicas(2);
@@ -251,7 +251,7 @@ fn records_that_are_held_already_are_left_out() {
     assert_eq!(cluster.applied(rm(1)), ["a"]);
 }
 
-/// Statement 40 of `docs/protocol.md`.
+/// Statement 40 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn gossiped_updates_are_applied_in_causal_order() {
     let mut cluster = Cluster::with_replicas(3);
@@ -270,7 +270,7 @@ fn gossiped_updates_are_applied_in_causal_order() {
     assert_eq!(cluster.applied(rm(0)), ["first", "second", "third"]);
 }
 
-/// Statement 41 of `docs/protocol.md`.
+/// Statement 41 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn a_record_leaves_the_log_when_everyone_holds_it() {
     let mut cluster = Cluster::with_replicas(3);
@@ -286,7 +286,7 @@ fn a_record_leaves_the_log_when_everyone_holds_it() {
     assert_eq!(cluster.replica(rm(0)).log_len(), 0);
 }
 
-/// Statement 42 of `docs/protocol.md`. Differs from the paper: the published description removes an
+/// Statement 42 of `docs/learn/textbook-to-code.md`. Differs from the paper: the published description removes an
 /// identifier when every replica has applied the update. A copy of the request may arrive even later, and
 /// would be applied again. Here, the identifier stays until every replica is known to reject the copy. This
 /// is the case when all replicas hold a later update of the client that acknowledges the request.
@@ -317,7 +317,7 @@ fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
     assert_eq!(cluster.applied(rm(0)), ["a", "b"]);
 }
 
-/// Statement 43 of `docs/protocol.md`.
+/// Statement 43 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn gossip_is_merged_into_the_replica_timestamp() {
     let mut cluster = Cluster::with_replicas(2);
@@ -331,7 +331,7 @@ fn gossip_is_merged_into_the_replica_timestamp() {
     assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([2, 1]));
 }
 
-/// Statement 44 of `docs/protocol.md`.
+/// Statement 44 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn one_reachable_replica_is_enough() {
     let mut cluster = Cluster::with_replicas(3);
@@ -345,7 +345,7 @@ fn one_reachable_replica_is_enough() {
     }
 }
 
-/// Statement 49 of `docs/protocol.md`. Differs from the paper: Ladin et al. acknowledge each update by a
+/// Statement 49 of `docs/learn/textbook-to-code.md`. Differs from the paper: Ladin et al. acknowledge each update by a
 /// separate message, and keep the acknowledgement until a clock shows that no late message can arrive. Here,
 /// each update acknowledges all earlier ones, and no clock is needed.
 #[test]
@@ -363,7 +363,7 @@ fn acknowledgements_travel_with_updates_and_need_no_clock() {
     assert_eq!(cluster.messages(), 40 + cluster.count("gossip"), "there is no other kind");
 }
 
-/// Statement 50 of `docs/protocol.md`, its first half.
+/// Statement 50 of `docs/learn/textbook-to-code.md`, its first half.
 #[test]
 fn a_replica_recovers_from_its_journal() {
     let mut cluster = Cluster::with_replicas(2);

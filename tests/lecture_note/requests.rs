@@ -8,7 +8,7 @@ use chinwag_proto::{
     service::Request,
 };
 
-/// Statement 1 of `docs/protocol.md`.
+/// Statement 1 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn every_replica_holds_the_data() {
     let mut cluster = Cluster::with_replicas(3);
@@ -22,7 +22,7 @@ fn every_replica_holds_the_data() {
     }
 }
 
-/// Statement 2 of `docs/protocol.md`.
+/// Statement 2 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn replicas_gossip_by_timer() {
     let mut cluster = Cluster::with_replicas(2);
@@ -36,7 +36,7 @@ fn replicas_gossip_by_timer() {
     assert_eq!(cluster.applied(rm(1)), ["a"]);
 }
 
-/// Statement 3 of `docs/protocol.md`.
+/// Statement 3 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn a_query_changes_nothing() {
     let mut cluster = Cluster::with_replicas(2);
@@ -51,7 +51,7 @@ fn a_query_changes_nothing() {
     assert_eq!(cluster.replicas[0].journal.len(), journal);
 }
 
-/// Statement 4 of `docs/protocol.md`. An update cannot read anything, because `Service::apply` returns
+/// Statement 4 of `docs/learn/textbook-to-code.md`. An update cannot read anything, because `Service::apply` returns
 /// nothing.
 #[test]
 fn an_update_is_answered_with_its_timestamp_only() {
@@ -64,7 +64,7 @@ fn an_update_is_answered_with_its_timestamp_only() {
     assert!(cluster.clients[ann].answers.is_empty());
 }
 
-/// Statement 5 of `docs/protocol.md`.
+/// Statement 5 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn a_client_may_send_each_request_to_another_replica() {
     let mut cluster = Cluster::with_replicas(3);
@@ -80,7 +80,7 @@ fn a_client_may_send_each_request_to_another_replica() {
     assert_eq!(cluster.applied(rm(2)), ["at 0", "at 1", "at 2"]);
 }
 
-/// Statement 6 of `docs/protocol.md`. The client stops using a replica that does not answer. The driver
+/// Statement 6 of `docs/learn/textbook-to-code.md`. The client stops using a replica that does not answer. The driver
 /// measures response times.
 #[test]
 fn a_client_turns_to_an_available_replica() {
@@ -98,7 +98,7 @@ fn a_client_turns_to_an_available_replica() {
     assert_eq!(cluster.clients[ann].state.contact, rm(1));
 }
 
-/// Statement 7 of `docs/protocol.md`, writes: a client reads its own writes at every replica.
+/// Statement 7 of `docs/learn/textbook-to-code.md`, writes: a client reads its own writes at every replica.
 #[test]
 fn a_client_reads_its_own_writes_at_any_replica() {
     let mut cluster = Cluster::with_replicas(2);
@@ -113,7 +113,7 @@ fn a_client_reads_its_own_writes_at_any_replica() {
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
 }
 
-/// Statement 7 of `docs/protocol.md`, reads: a client continues to see every update that it has seen once.
+/// Statement 7 of `docs/learn/textbook-to-code.md`, reads: a client continues to see every update that it has seen once.
 #[test]
 fn a_client_never_reads_less_than_before() {
     let mut cluster = Cluster::with_replicas(2);
@@ -129,7 +129,7 @@ fn a_client_never_reads_less_than_before() {
     assert_eq!(cluster.clients[bob].answers[1], ["a"]);
 }
 
-/// Statement 8 of `docs/protocol.md`.
+/// Statement 8 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn consistency_holds_while_replicas_cannot_communicate() {
     let mut cluster = Cluster::with_replicas(3);
@@ -149,7 +149,7 @@ fn consistency_holds_while_replicas_cannot_communicate() {
     assert_eq!(cluster.clients[ann].answers, [["a"], ["a"]]);
 }
 
-/// Statement 9 of `docs/protocol.md`.
+/// Statement 9 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn a_timestamp_has_one_entry_for_each_member() {
     let mut cluster = Cluster::build(Membership::new(3), |_| ());
@@ -168,7 +168,7 @@ fn a_timestamp_has_one_entry_for_each_member() {
     assert_eq!(cluster.post(ann, "a"), ts([0, 1, 0]));
 }
 
-/// Statement 10 of `docs/protocol.md`.
+/// Statement 10 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn all_replicas_receive_all_updates_despite_losses() {
     let mut cluster = Cluster::with_replicas(3);
@@ -189,7 +189,7 @@ fn all_replicas_receive_all_updates_despite_losses() {
     assert_eq!(cluster.applied(rm(0)).len(), 3);
 }
 
-/// Statement 11 of `docs/protocol.md`.
+/// Statement 11 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn causally_ordered_updates_run_in_that_order_everywhere() {
     let mut cluster = Cluster::with_replicas(3);
@@ -208,7 +208,7 @@ fn causally_ordered_updates_run_in_that_order_everywhere() {
     }
 }
 
-/// Statement 14 of `docs/protocol.md`.
+/// Statement 14 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn client_without_newer_dependencies_may_read_stale_data() {
     let mut cluster = Cluster::with_replicas(2);
@@ -219,7 +219,7 @@ fn client_without_newer_dependencies_may_read_stale_data() {
     assert_eq!(cluster.ask(bob), Some(vec![]));
 }
 
-/// Statement 15 of `docs/protocol.md`.
+/// Statement 15 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn a_client_stays_with_its_replica() {
     let mut cluster = Cluster::with_replicas(3);
@@ -232,7 +232,7 @@ fn a_client_stays_with_its_replica() {
     assert_eq!(cluster.clients[ann].state.contact, rm(1));
 }
 
-/// Statement 16 of `docs/protocol.md`.
+/// Statement 16 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn query_blocks_until_the_replica_has_caught_up() {
     let mut cluster = Cluster::with_replicas(2);
@@ -250,7 +250,7 @@ fn query_blocks_until_the_replica_has_caught_up() {
     assert!(cluster.state(rm(1)).causal.waiting.is_empty());
 }
 
-/// Statement 17 of `docs/protocol.md`.
+/// Statement 17 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn an_update_returns_to_its_client_at_once() {
     let mut cluster = Cluster::with_replicas(2);
@@ -266,7 +266,7 @@ fn an_update_returns_to_its_client_at_once() {
     assert_eq!(cluster.applied(rm(1)), ["a1", "a2", "a3"]);
 }
 
-/// Statement 18 of `docs/protocol.md`.
+/// Statement 18 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn an_update_is_answered_before_it_runs() {
     let mut cluster = Cluster::with_replicas(2);
@@ -280,7 +280,7 @@ fn an_update_is_answered_before_it_runs() {
     assert_eq!(cluster.replica(rm(1)).pending_count(), 1);
 }
 
-/// Statements 19 and 20 of `docs/protocol.md`.
+/// Statements 19 and 20 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn an_update_is_held_until_gossip_brings_its_dependencies() {
     let mut cluster = Cluster::with_replicas(2);
@@ -296,7 +296,7 @@ fn an_update_is_held_until_gossip_brings_its_dependencies() {
     assert_eq!(cluster.timestamps(rm(1)), (ts([1, 1]), ts([1, 1])));
 }
 
-/// Statement 21 of `docs/protocol.md`.
+/// Statement 21 of `docs/learn/textbook-to-code.md`.
 #[test]
 fn client_keeps_the_value_timestamp_of_an_answer() {
     let mut cluster = Cluster::with_replicas(2);
@@ -309,7 +309,7 @@ fn client_keeps_the_value_timestamp_of_an_answer() {
     assert_eq!(cluster.clients[bob].state.ts, ts([1, 0]));
 }
 
-/// Statement 48 of `docs/protocol.md`: a message between clients carries the timestamp of its sender.
+/// Statement 48 of `docs/learn/textbook-to-code.md`: a message between clients carries the timestamp of its sender.
 #[test]
 fn clients_that_talk_to_each_other_stay_consistent() {
     let mut cluster = Cluster::with_replicas(2);
@@ -325,7 +325,7 @@ fn clients_that_talk_to_each_other_stay_consistent() {
     assert_eq!(cluster.clients[bob].answers, [["a"]]);
 }
 
-/// Statement 48 of `docs/protocol.md`: a client can continue its session at another front end, with its
+/// Statement 48 of `docs/learn/textbook-to-code.md`: a client can continue its session at another front end, with its
 /// timestamp.
 #[test]
 fn session_can_move_to_another_client() {

@@ -44,9 +44,9 @@ fn results_match_the_golden_vectors() {
 /// Plays the *master interleaving*, a run that combines three corner cases, until rm2 holds all updates
 /// except `a`.
 ///
-/// - `docs/corner-cases.md#c1-a-timestamp-is-not-a-count-of-applied-updates`
-/// - `docs/corner-cases.md#c2-a-timestamp-cannot-replace-the-executed-operation-table`
-/// - `docs/corner-cases.md#c3-applying-one-update-makes-others-stable`
+/// - `docs/learn/corner-cases.md#c1-a-timestamp-is-not-a-count-of-applied-updates`
+/// - `docs/learn/corner-cases.md#c2-a-timestamp-cannot-replace-the-executed-operation-table`
+/// - `docs/learn/corner-cases.md#c3-applying-one-update-makes-others-stable`
 pub fn master_interleaving() -> (Cluster, usize) {
     let mut cluster = Cluster::build(Membership::new(3), |node| node.pulls = false);
     let ann = cluster.client(rm(0));

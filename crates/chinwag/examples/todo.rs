@@ -1,4 +1,4 @@
-//! A shared to-do list: a service with its own program. `docs/service.md` builds it step by step.
+//! A shared to-do list: a service with its own program. `docs/use/write-a-service.md` builds it step by step.
 //!
 //! Version 2 can rename and remove items, and several people can rename an item at the same time. It reads
 //! the data of version 1, and its replicas work together with those of version 1 during an upgrade.

@@ -134,5 +134,5 @@ struct Readme;
 
 /// Compiles the example in the guide to tables as a doctest.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/large-data.md")]
+#[doc = include_str!("../../../docs/use/large-data.md")]
 struct LargeData;

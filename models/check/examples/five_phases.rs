@@ -1,6 +1,6 @@
 //! One update and one query on two replica managers, with their tables after each phase.
 //!
-//! Run it with `cargo run --example five_phases`. `docs/run.md` explains the output.
+//! Run it with `cargo run --example five_phases`. `docs/learn/five-phases.md` explains the output.
 
 use chinwag_models::{
     Transcript,

@@ -338,7 +338,9 @@ fn exit_message(replica: ReplicaId, dir: &Path, links: &Links, status: ExitStatu
         None => "killed",
         Some(exit::SUCCESS) => "asked to stop",
         Some(exit::USAGE) => "fix the error above first",
-        Some(exit::DATA_LOST) => "it had lost state that its peers know of; see docs/recovery.md",
+        Some(exit::DATA_LOST) => {
+            "it had lost state that its peers know of; see docs/operate/disks.md"
+        }
         Some(_) => "see the error above",
     };
 

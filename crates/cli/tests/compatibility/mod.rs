@@ -1,4 +1,4 @@
-//! Tests the promises of docs/compatibility.md against the files that each release has written.
+//! Tests the promises of docs/reference/compatibility.md against the files that each release has written.
 //!
 //! `releases/` has one folder for each release. `formats.rs` compares this program's formats with their
 //! listings there, and `files.rs` runs the program on the stored data. See

@@ -1,4 +1,4 @@
-//! Reads and validates the config file of replicas and clients. `docs/configuration.md` is generated from the
+//! Reads and validates the config file of replicas and clients. `docs/reference/settings.md` is generated from the
 //! doc comments of the settings.
 //!
 //! A replica with both IPv4 and IPv6 peers must listen on `[::]`, because a socket that is bound to a

@@ -27,7 +27,7 @@ pub struct SessionToken(Vec<u8>);
 const TOKEN_KINDS: [u8; 2] = [5, 6];
 
 /// A flag in the first byte of a claim: a timeline follows the signature. Clients of the HTTP API
-/// read it there (docs/http.md#timelines).
+/// read it there (docs/use/http.md#timelines).
 const HAS_TIMELINE: u8 = 0x10;
 
 /// A flag in the first byte of a claim: a period follows the timeline.

@@ -1,4 +1,4 @@
-//! The version of this program and of its formats. docs/compatibility.md says which versions work together,
+//! The version of this program and of its formats. docs/reference/compatibility.md says which versions work together,
 //! and `crates/cli/tests/compatibility/` fails if a format changes without its number.
 
 use crate::storage::{BACKUP_VERSION, FORMAT_VERSION};

@@ -1,4 +1,4 @@
-//! The HTTP API of a cluster, for programs in any language. `docs/http.md` describes it for users.
+//! The HTTP API of a cluster, for programs in any language. `docs/use/http.md` describes it for users.
 //!
 //! The server is a client of its cluster: each request borrows a session from a pool, and any replica can
 //! answer it. So the same code runs inside a replica and in a *gateway*, a process that serves the API but

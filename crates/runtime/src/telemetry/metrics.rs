@@ -1,4 +1,4 @@
-//! The metrics of a replica, in the text format of Prometheus. Names and meanings: docs/metrics.md.
+//! The metrics of a replica, in the text format of Prometheus. Names and meanings: docs/reference/metrics.md.
 
 use crate::{
     quic::ReplicaTransport,

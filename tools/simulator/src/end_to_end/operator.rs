@@ -1,5 +1,5 @@
 //! Simulates the operator of a cluster, who starts and stops processes, runs commands, and follows the advice
-//! in their errors and in `docs/recovery.md`. This tests that the advice leads back to a working cluster. The
+//! in their errors and in `docs/operate/disks.md`. This tests that the advice leads back to a working cluster. The
 //! operator knows which machines are gone for good, but the commands do not.
 //!
 //! Some terms: the *epoch* numbers the cluster configurations. A restore begins a new *timeline*, a history

@@ -1,4 +1,4 @@
-//! Simulates a user of the HTTP API. As `docs/http.md` advises, it keeps its session tokens, and retries
+//! Simulates a user of the HTTP API. As `docs/use/http.md` advises, it keeps its session tokens, and retries
 //! *keyed* updates, which have an idempotency key. After the faults, it sends a *probe*: a last request that
 //! must succeed.
 //!

@@ -1,4 +1,4 @@
-//! A test client that sends plain HTTP requests, as `docs/http.md` describes them.
+//! A test client that sends plain HTTP requests, as `docs/use/http.md` describes them.
 //!
 //! The client ignores some responses to updates, as if they were lost, and retries the update at another
 //! server with the same idempotency key.

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 /// Of any two members, at least one has all records that the other has discarded, so the other can use its
 /// snapshot. A member also trims when it may, accepts such a snapshot, and keeps its identity.
-/// See `docs/properties.md#one-of-two-members-can-give-the-other-a-snapshot`.
+/// See `docs/reference/properties.md#one-of-two-members-can-give-the-other-a-snapshot`.
 pub fn snapshots_are_usable(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| !lack_each_others_records(a, b))
         && view.replicas.iter().all(|(_, node)| node.violations & violation::SNAPSHOT == 0)
@@ -34,7 +34,7 @@ fn lack_each_others_records(a: &ModelReplicaState, b: &ModelReplicaState) -> boo
 }
 
 /// When all members have returned, each replica keeps only the identifiers of the newest window.
-/// See `docs/properties.md#old-identifiers-eventually-expire`.
+/// See `docs/reference/properties.md#old-identifiers-eventually-expire`.
 pub fn old_identifiers_expire(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| old_periods(node).next().is_none())
 }

@@ -15,7 +15,7 @@ use chinwag_proto::causal::{RecordKey, ReplicaId, Timestamp};
 
 /// Timestamps have one entry for each founding member until the members change. Tables have one row for each
 /// entry, and the value agrees with the executed operation table.
-/// See `docs/properties.md#replica-state-is-well-formed`.
+/// See `docs/reference/properties.md#replica-state-is-well-formed`.
 pub fn is_well_formed(view: &View<'_>) -> bool {
     let entries = usize::from(view.constants.membership.replicas);
     holds_in_steps(view, violation::MALFORMED)
@@ -36,7 +36,7 @@ pub fn is_well_formed(view: &View<'_>) -> bool {
 }
 
 /// No timestamp counts more updates of a replica than that replica has recorded.
-/// See `docs/properties.md#timestamps-refer-only-to-existing-updates`.
+/// See `docs/reference/properties.md#timestamps-refer-only-to-existing-updates`.
 pub fn timestamps_count_existing_updates(view: &View<'_>) -> bool {
     let issued = |id: ReplicaId, node: &ModelReplicaState, ts: &Timestamp| {
         // After a member's removal, its entry skips sequence numbers or passes to another member.
@@ -62,7 +62,7 @@ pub fn timestamps_count_existing_updates(view: &View<'_>) -> bool {
 
 /// The timestamp of a record contains the updates that its client had seen, and the record itself. It
 /// contains nothing else, unless its replica had promised to place new records after an immediate update.
-/// See `docs/properties.md#an-updates-timestamp-is-its-dependencies-plus-itself`.
+/// See `docs/reference/properties.md#an-updates-timestamp-is-its-dependencies-plus-itself`.
 pub fn timestamp_is_dependencies_plus_itself(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         node.records().all(|r| {
@@ -74,7 +74,7 @@ pub fn timestamp_is_dependencies_plus_itself(view: &View<'_>) -> bool {
 
 /// No two records have the same key or the same timestamp. This includes lost records, because a client may
 /// have seen their numbers.
-/// See `docs/properties.md#timestamps-are-unique`.
+/// See `docs/reference/properties.md#timestamps-are-unique`.
 pub fn timestamps_are_unique(view: &View<'_>) -> bool {
     view.all_pairs().all(|(a, b)| {
         // Equal timestamps have equal weights (sums of their entries), which are faster to compare.
@@ -88,7 +88,7 @@ pub fn timestamps_are_unique(view: &View<'_>) -> bool {
 }
 
 /// The value contains only updates that are or were in the log.
-/// See `docs/properties.md#the-value-contains-only-received-updates`.
+/// See `docs/reference/properties.md#the-value-contains-only-received-updates`.
 pub fn value_within_log(view: &View<'_>) -> bool {
     view.replicas
         .iter()
@@ -97,7 +97,7 @@ pub fn value_within_log(view: &View<'_>) -> bool {
 
 /// A replica has received exactly the records that its replica timestamp counts. Its log contains those that
 /// garbage collection has not reached yet, and the blocked ones.
-/// See `docs/properties.md#the-log-has-no-gaps`.
+/// See `docs/reference/properties.md#the-log-has-no-gaps`.
 pub fn log_has_no_gaps(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let replica = &node.state.durable;
@@ -124,13 +124,13 @@ pub fn log_has_no_gaps(view: &View<'_>) -> bool {
 }
 
 /// No timestamp decreases, except after a crash.
-/// See `docs/properties.md#timestamps-never-decrease`.
+/// See `docs/reference/properties.md#timestamps-never-decrease`.
 pub fn timestamps_are_monotonic(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::MONOTONE)
 }
 
 /// A peer has all updates that the timestamp table lists for it, and this replica has them, too.
-/// See `docs/properties.md#a-replica-never-overestimates-the-data-of-a-peer`.
+/// See `docs/reference/properties.md#a-replica-never-overestimates-the-data-of-a-peer`.
 pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (peer, b))| {
         let Some(known) = a.state.causal.timestamp_table.get(peer.index()) else { return true };
@@ -148,7 +148,7 @@ pub fn timestamp_table_is_sound(view: &View<'_>) -> bool {
 
 /// A record is discarded only after every replica that needs it has it. No replica keeps records for a read
 /// replica. Trimmed records do not count as discarded here.
-/// See `docs/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
+/// See `docs/reference/properties.md#a-log-record-is-discarded-only-after-every-replica-has-it`.
 pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (peer, b))| {
         !view.waits_for(peer)
@@ -158,7 +158,7 @@ pub fn discarded_is_everywhere(view: &View<'_>) -> bool {
 }
 
 /// Discarded records are applied.
-/// See `docs/properties.md#a-log-record-is-discarded-only-after-it-is-applied`.
+/// See `docs/reference/properties.md#a-log-record-is-discarded-only-after-it-is-applied`.
 pub fn discarded_is_applied(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let applied = node.applied();
@@ -171,38 +171,38 @@ pub fn discarded_is_applied(view: &View<'_>) -> bool {
 }
 
 /// A reply covers every record of its update that the replying replica holds.
-/// See `docs/properties.md#a-reply-covers-every-record-of-its-update`.
+/// See `docs/reference/properties.md#a-reply-covers-every-record-of-its-update`.
 pub fn replies_cover(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::REPLY)
 }
 
 /// A read replica accepts no update, because it has no entry in which to count it.
-/// See `docs/properties.md#a-read-replica-records-no-updates`.
+/// See `docs/reference/properties.md#a-read-replica-records-no-updates`.
 pub fn read_replica_makes_no_record(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::READ_ONLY)
 }
 
 /// All updates in a sent message are on disk.
-/// See `docs/properties.md#nothing-is-sent-before-it-is-durable`.
+/// See `docs/reference/properties.md#nothing-is-sent-before-it-is-durable`.
 pub fn durable_before_sent(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::DURABLE)
 }
 
 /// Replaying the journal on an empty replica gives the replica's current durable state.
-/// See `docs/properties.md#the-journal-reproduces-the-replica`.
+/// See `docs/reference/properties.md#the-journal-reproduces-the-replica`.
 pub fn journal_reproduces_replica(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| node.disk == node.state.durable)
 }
 
 /// The replica replies to every update, and to every query whose dependencies it has applied, without
 /// contact to others.
-/// See `docs/properties.md#an-isolated-replica-still-serves-clients`.
+/// See `docs/reference/properties.md#an-isolated-replica-still-serves-clients`.
 pub fn isolated_replica_serves(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::AVAILABLE)
 }
 
 /// A replica creates at most one record for an update, however often the client retries it there.
-/// See `docs/properties.md#a-replica-records-an-update-once`.
+/// See `docs/reference/properties.md#a-replica-records-an-update-once`.
 pub fn one_record_each(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(i, node)| {
         let own = || node.records().filter(|r| r.origin == *i).map(|r| r.update.id);
@@ -211,19 +211,19 @@ pub fn one_record_each(view: &View<'_>) -> bool {
 }
 
 /// No record is written to the journal twice.
-/// See `docs/properties.md#a-record-is-journalled-once`.
+/// See `docs/reference/properties.md#a-record-is-journalled-once`.
 pub fn journalled_once(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::JOURNALLED_TWICE)
 }
 
 /// A replica never logs a record of an update whose identifier it has forgotten.
-/// See `docs/properties.md#a-late-duplicate-is-never-applied-again`.
+/// See `docs/reference/properties.md#a-late-duplicate-is-never-applied-again`.
 pub fn late_duplicate_is_not_applied(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::LATE_DUPLICATE)
 }
 
 /// When a replica forgets an identifier, it has received every record of that update.
-/// See `docs/properties.md#a-late-duplicate-is-never-recorded-again`.
+/// See `docs/reference/properties.md#a-late-duplicate-is-never-recorded-again`.
 pub fn late_duplicate_is_not_recorded(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| {
         let known = |r: &Record| a.received.contains_key(&r.key()) || a.has_skipped(r);

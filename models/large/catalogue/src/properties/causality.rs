@@ -14,7 +14,7 @@ use chinwag_proto::causal::{ReplicaId, Timestamp};
 
 /// A replica has applied every received record that its value timestamp covers. That timestamp contains
 /// nothing but these records and deliberately skipped sequence numbers.
-/// See `docs/properties.md#the-value-contains-exactly-the-updates-that-its-timestamp-covers`.
+/// See `docs/reference/properties.md#the-value-contains-exactly-the-updates-that-its-timestamp-covers`.
 pub fn value_matches_timestamp(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let replica = &node.state.durable;
@@ -35,7 +35,7 @@ pub fn value_matches_timestamp(view: &View<'_>) -> bool {
 
 /// A timestamp that contains an update also contains the dependencies of this update. Malicious clients are
 /// exempt.
-/// See `docs/properties.md#timestamps-are-causally-closed`.
+/// See `docs/reference/properties.md#timestamps-are-causally-closed`.
 pub fn timestamps_are_closed(view: &View<'_>) -> bool {
     if !view.constants.honest_clients {
         return true;
@@ -54,7 +54,7 @@ pub fn timestamps_are_closed(view: &View<'_>) -> bool {
 }
 
 /// A replica applies an update after all updates in its dependencies.
-/// See `docs/properties.md#updates-are-applied-in-causal-order`.
+/// See `docs/reference/properties.md#updates-are-applied-in-causal-order`.
 pub fn execution_respects_causality(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| {
         let own: Vec<_> = a.records().collect();
@@ -76,7 +76,7 @@ pub fn execution_respects_causality(view: &View<'_>) -> bool {
 
 /// A replica applies an update after all updates that its client had written, read or been told about. This
 /// checks causal order without relying on the protocol's timestamps.
-/// See `docs/properties.md#updates-are-applied-after-everything-their-clients-had-seen`.
+/// See `docs/reference/properties.md#updates-are-applied-after-everything-their-clients-had-seen`.
 pub fn execution_respects_client_dependencies(view: &View<'_>) -> bool {
     applied_after(view, |cause| cause.own.union(cause.read).union(cause.told))
 }
@@ -98,7 +98,7 @@ pub(super) fn applied_after(view: &View<'_>, past: fn(&Dependencies) -> Tags) ->
 }
 
 /// No replica applies an operation twice, however often it was sent.
-/// See `docs/properties.md#an-update-is-applied-at-most-once`.
+/// See `docs/reference/properties.md#an-update-is-applied-at-most-once`.
 pub fn at_most_once(view: &View<'_>) -> bool {
     view.replicas
         .iter()
@@ -106,7 +106,7 @@ pub fn at_most_once(view: &View<'_>) -> bool {
 }
 
 /// Every received update is applied or waits for its dependencies, so none is dropped as a false duplicate.
-/// See `docs/properties.md#no-update-is-mistaken-for-another`.
+/// See `docs/reference/properties.md#no-update-is-mistaken-for-another`.
 pub fn no_false_duplicate(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let applied = node.applied();

@@ -41,14 +41,14 @@ impl EarlierPuts {
 }
 
 /// Unless a checked update times out, it replaces all values that its key had at the replica that checked it.
-/// See `docs/properties.md#a-checked-update-replaces-the-values-of-its-replica`.
+/// See `docs/reference/properties.md#a-checked-update-replaces-the-values-of-its-replica`.
 pub fn replaces_values(view: &View<'_>) -> bool {
     calls(view).all(|(tag, call)| call.has_timed_out || !leaves_a_value(view, tag, call))
 }
 
 /// After a checked update without a timeout, its client never reads, at any replica, a value that the
 /// checking replica had applied earlier. This includes values that another client had already deleted there.
-/// See `docs/properties.md#a-client-reads-no-value-from-before-its-checked-update`.
+/// See `docs/reference/properties.md#a-client-reads-no-value-from-before-its-checked-update`.
 pub fn reads_no_earlier_value(view: &View<'_>) -> bool {
     view.clients.iter().all(|client| {
         let Some(answer) = client.last_answer.as_ref().map(|last| &last.answer) else {
@@ -64,7 +64,7 @@ pub fn reads_no_earlier_value(view: &View<'_>) -> bool {
 }
 
 /// A deletion that has seen one record of a put removes its value for good, however often the put was sent.
-/// See `docs/properties.md#a-deleted-value-never-returns`.
+/// See `docs/reference/properties.md#a-deleted-value-never-returns`.
 pub fn deleted_values_never_return(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let is_deleted = |put| deletions(node, put).any(|later| later.update.prev.covers(&put.ts));
@@ -73,7 +73,7 @@ pub fn deleted_values_never_return(view: &View<'_>) -> bool {
 }
 
 /// Puts never replace each other in a circle, so a key that nobody has deleted keeps a value.
-/// See `docs/properties.md#puts-leave-a-value`.
+/// See `docs/reference/properties.md#puts-leave-a-value`.
 pub fn puts_leave_a_value(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let kept = puts(node).filter(|put| deletions(node, put).next().is_none());

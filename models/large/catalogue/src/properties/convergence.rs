@@ -17,7 +17,7 @@ use chinwag_proto::{
 };
 
 /// After a step, no update or query with met dependencies is still blocked.
-/// See `docs/properties.md#nothing-stays-blocked-once-its-dependencies-are-met`.
+/// See `docs/reference/properties.md#nothing-stays-blocked-once-its-dependencies-are-met`.
 pub fn nothing_stable_is_blocked(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let replica = &node.state.durable;
@@ -32,7 +32,7 @@ pub fn nothing_stable_is_blocked(view: &View<'_>) -> bool {
 
 /// Two replicas with equal value timestamps have applied the same updates. If the service's updates commute,
 /// they also have the same value.
-/// See `docs/properties.md#replicas-with-equal-timestamps-have-equal-values`.
+/// See `docs/reference/properties.md#replicas-with-equal-timestamps-have-equal-values`.
 pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| {
         let x = &a.state.durable;
@@ -43,7 +43,7 @@ pub fn equal_timestamps_equal_values(view: &View<'_>) -> bool {
 }
 
 /// Two replicas with the same updates give the same answers, independent of the order.
-/// See `docs/properties.md#replicas-with-equal-updates-give-equal-answers`.
+/// See `docs/reference/properties.md#replicas-with-equal-updates-give-equal-answers`.
 pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| {
         let show = |node: &ModelReplicaState| node.state.durable.value().value.show();
@@ -52,14 +52,14 @@ pub fn equal_updates_equal_answers(view: &View<'_>) -> bool {
 }
 
 /// The value of each replica has the properties that the service itself demands.
-/// See `docs/properties.md#values-have-the-properties-of-their-service`.
+/// See `docs/reference/properties.md#values-have-the-properties-of-their-service`.
 pub fn service_invariants_hold(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| node.state.durable.value().value.violated().is_none())
 }
 
 /// When no message is in flight and nobody has a reason to send one, all replicas have received and applied
 /// the same updates.
-/// See `docs/properties.md#idle-replicas-are-equal`.
+/// See `docs/reference/properties.md#idle-replicas-are-equal`.
 pub fn idle_is_equal(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| {
         let x = &a.state.durable;
@@ -71,7 +71,7 @@ pub fn idle_is_equal(view: &View<'_>) -> bool {
 }
 
 /// Every replica has applied every update, except lost updates and those that depend on them.
-/// See `docs/properties.md#every-update-is-eventually-applied-everywhere`.
+/// See `docs/reference/properties.md#every-update-is-eventually-applied-everywhere`.
 pub fn all_applied_everywhere(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let replica = &node.state.durable;
@@ -108,7 +108,7 @@ fn lost_updates(view: &View<'_>) -> Tags {
 }
 
 /// Every client has finished its requests, except clients that wait for a lost update which they have seen.
-/// See `docs/properties.md#every-query-is-eventually-answered`.
+/// See `docs/reference/properties.md#every-query-is-eventually-answered`.
 pub fn all_answered(view: &View<'_>) -> bool {
     view.clients.iter().all(|c| {
         c.required.is_none() && c.state.in_flight.is_empty() && c.state.outbox.is_empty()
@@ -124,7 +124,7 @@ fn has_seen_lost(view: &View<'_>, client: &ModelClientState) -> bool {
 }
 
 /// All logs are empty, except for records that depend on a lost update.
-/// See `docs/properties.md#logs-are-eventually-empty`.
+/// See `docs/reference/properties.md#logs-are-eventually-empty`.
 pub fn logs_become_empty(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let replica = &node.state.durable;
@@ -136,7 +136,7 @@ pub fn logs_become_empty(view: &View<'_>) -> bool {
 /// In the end, the executed operation table holds only updates whose replies their clients have not
 /// acknowledged. The exceptions are clients with a record that is blocked forever, and the cases in
 /// [`is_left_to_expiry`].
-/// See `docs/properties.md#the-executed-operation-table-eventually-holds-only-unacknowledged-updates`.
+/// See `docs/reference/properties.md#the-executed-operation-table-eventually-holds-only-unacknowledged-updates`.
 pub fn executed_table_empties(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let replica = &node.state.durable;

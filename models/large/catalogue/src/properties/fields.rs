@@ -188,13 +188,13 @@ const FIELDS: &[Field] = &[
 ];
 
 /// Each field of the durable state agrees with the records that the replica has received.
-/// See `docs/properties.md#each-durable-field-agrees-with-the-records`.
+/// See `docs/reference/properties.md#each-durable-field-agrees-with-the-records`.
 pub fn agree_with_records(view: &View<'_>) -> bool {
     wrong_fields(view).is_empty()
 }
 
 /// At the end of a run, each field of the durable state is within its bound.
-/// See `docs/properties.md#each-durable-field-ends-within-its-bound`.
+/// See `docs/reference/properties.md#each-durable-field-ends-within-its-bound`.
 pub fn end_within_bounds(view: &View<'_>) -> bool {
     large_fields(view).is_empty()
 }

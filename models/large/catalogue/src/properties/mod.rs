@@ -1,4 +1,4 @@
-//! The properties of the protocol, one line each: scope, name and predicate. `docs/properties.md` explains
+//! The properties of the protocol, one line each: scope, name and predicate. `docs/reference/properties.md` explains
 //! them.
 //!
 //! The model checker and the simulator share this table. The simulator omits the properties for which

@@ -25,7 +25,7 @@ use chinwag_proto::{
 
 /// Each update has one position and one decision, and every reply to its client reports them. An update can
 /// get a second position only if a restore has lost its first one.
-/// See `docs/properties.md#an-ordered-update-has-one-outcome`.
+/// See `docs/reference/properties.md#an-ordered-update-has-one-outcome`.
 pub fn one_outcome(view: &View<'_>) -> bool {
     let agree = |a: &ModelReplicaState, b: &ModelReplicaState| {
         let is_same = |r: &Record, s: &Record| r == s || a.has_skipped(s) || b.has_skipped(r);
@@ -37,7 +37,7 @@ pub fn one_outcome(view: &View<'_>) -> bool {
 
 /// An ordered update survives the loss of a replica, because its client gets a reply only once it is chosen,
 /// and each acceptor holds the dependencies of the proposal that it has accepted.
-/// See `docs/properties.md#an-ordered-update-survives-the-loss-of-a-replica`.
+/// See `docs/reference/properties.md#an-ordered-update-survives-the-loss-of-a-replica`.
 pub fn survive_a_loss(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::UNCHOSEN)
         && view.replicas.iter().all(|(_, node)| vote_without_dependencies(node).is_none())
@@ -51,7 +51,7 @@ fn vote_without_dependencies(node: &ModelReplicaState) -> Option<&Record> {
 }
 
 /// At every replica, the granted withdrawals never exceed the deposits and their interest.
-/// See `docs/properties.md#no-balance-is-ever-negative`.
+/// See `docs/reference/properties.md#no-balance-is-ever-negative`.
 pub fn no_overdraft(view: &View<'_>) -> bool {
     let mut values = view.replicas.iter().map(|(_, node)| &node.state.durable.value().value);
     !values.any(|value| matches!(value, Value::Bank(account) if account.answer(&()) < 0))
@@ -64,7 +64,7 @@ pub fn a_bank_has_money(view: &View<'_>) -> bool {
 }
 
 /// Each position of the total order has one update, with one decision, and replicas apply them in this order.
-/// See `docs/properties.md#ordered-updates-run-in-the-same-order-everywhere`.
+/// See `docs/reference/properties.md#ordered-updates-run-in-the-same-order-everywhere`.
 pub fn same_order(view: &View<'_>) -> bool {
     let alike = |a: &ModelReplicaState, b: &ModelReplicaState| {
         let same = |r: &Record| b.received.get(&r.key()).is_none_or(|other| **other == *r);
@@ -81,7 +81,7 @@ pub fn same_order(view: &View<'_>) -> bool {
 }
 
 /// The same updates run before an immediate one on every replica.
-/// See `docs/properties.md#an-immediate-update-has-one-place-among-all-updates`.
+/// See `docs/reference/properties.md#an-immediate-update-has-one-place-among-all-updates`.
 pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
     let before = |node: &ModelReplicaState, tag: Tag| {
         let place = node.order().iter().position(|other| *other == tag)?;
@@ -104,14 +104,14 @@ pub fn differ_by_restore(a: &ModelReplicaState, b: &ModelReplicaState) -> bool {
 }
 
 /// Two proposals with the same ballot have the same updates, so a vote for a ballot is unambiguous.
-/// See `docs/properties.md#a-ballot-belongs-to-one-proposal`.
+/// See `docs/reference/properties.md#a-ballot-belongs-to-one-proposal`.
 pub fn ballots_are_unique(view: &View<'_>) -> bool {
     let agree = |a, b| proposals(a).all(|p| proposals(b).all(|q| p.ballot != q.ballot || p == q));
     !view.constants.step_properties || view.all_pairs().all(|(a, b)| agree(a, b))
 }
 
 /// A leader counts only votes and answers that were given, and remembers the view of each of its proposals.
-/// See `docs/properties.md#a-leader-and-its-acceptors-agree-on-their-votes`.
+/// See `docs/reference/properties.md#a-leader-and-its-acceptors-agree-on-their-votes`.
 pub fn votes_agree(view: &View<'_>) -> bool {
     !view.constants.step_properties || view.replica_pairs().all(|(a, b)| agree_on_votes(a, b))
 }
@@ -149,7 +149,7 @@ fn agree_on_votes(
 /// A proposal with a higher ballot than a chosen one has the same updates, or begins at a later position. It
 /// contains no request that already has an earlier position, and a replica recognises a duplicate of each
 /// ordered update that it holds.
-/// See `docs/properties.md#higher-ballots-keep-a-chosen-proposal`.
+/// See `docs/reference/properties.md#higher-ballots-keep-a-chosen-proposal`.
 pub fn chosen_proposals_are_kept(view: &View<'_>) -> bool {
     let keeps = |id: ReplicaId, a: &ModelReplicaState, later: &Proposal<Application>| {
         // A leader accepts its own proposal only when it is chosen.
@@ -183,7 +183,7 @@ pub fn proposals(node: &ModelReplicaState) -> impl Iterator<Item = &Proposal<App
 /// While a minority is down, the running replicas finish every consensus round, converge, and reach every
 /// position that a client has seen. They answer each request whose dependencies they have. Only the reply to
 /// a recorded immediate update may wait, because it needs all members.
-/// See `docs/properties.md#a-quorum-makes-progress-while-a-minority-stays-down`.
+/// See `docs/reference/properties.md#a-quorum-makes-progress-while-a-minority-stays-down`.
 pub fn quorum_makes_progress(view: &View<'_>) -> bool {
     if !view.constants.outage {
         return true;

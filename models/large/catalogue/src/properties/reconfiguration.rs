@@ -15,7 +15,7 @@ use chinwag_proto::membership::{Configuration, MemberState};
 
 /// All replicas that enter an epoch of a timeline have the same configuration for it, and that configuration
 /// has at least one member.
-/// See `docs/properties.md#each-epoch-has-one-configuration`.
+/// See `docs/reference/properties.md#each-epoch-has-one-configuration`.
 pub fn epochs_have_one_configuration(view: &View<'_>) -> bool {
     view.all_pairs().all(|(a, b)| {
         configurations(a).all(|x| {
@@ -26,7 +26,7 @@ pub fn epochs_have_one_configuration(view: &View<'_>) -> bool {
 
 /// In the end, the running replicas have every record whose origin was not removed as lost, and every record
 /// that a replica held when it asked to leave.
-/// See `docs/properties.md#only-a-lost-member-loses-records`.
+/// See `docs/reference/properties.md#only-a-lost-member-loses-records`.
 pub fn only_lost_members_lose_records(view: &View<'_>) -> bool {
     view.every_replica().all(|(_, source)| missing_records(view, source).next().is_none())
 }
@@ -52,7 +52,7 @@ fn missing_records<'a>(
 /// In the end, each new replica is a member, each removed one has shut down, and all others have the same
 /// configuration. No entry waits to be closed, no member is leaving or in an old period, and no record waits
 /// for its dependencies.
-/// See `docs/properties.md#every-reconfiguration-is-finished`.
+/// See `docs/reference/properties.md#every-reconfiguration-is-finished`.
 pub fn changes_are_finished(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| unfinished(view, node).is_none())
 }

@@ -14,43 +14,43 @@ use crate::{
 use chinwag_proto::membership::GAP_NUMBERS;
 
 /// Every answer contains the client's earlier updates.
-/// See `docs/properties.md#read-your-writes`.
+/// See `docs/reference/properties.md#read-your-writes`.
 pub fn reads_own_writes(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::OWN_WRITES)
 }
 
 /// Every answer contains all updates of earlier answers.
-/// See `docs/properties.md#monotonic-reads`.
+/// See `docs/reference/properties.md#monotonic-reads`.
 pub fn reads_are_monotonic(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::MONOTONIC_READS)
 }
 
 /// Every answer contains the updates that other clients had mentioned.
-/// See `docs/properties.md#a-client-sees-updates-that-other-clients-told-it-about`.
+/// See `docs/reference/properties.md#a-client-sees-updates-that-other-clients-told-it-about`.
 pub fn sees_updates_from_client_messages(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::CLIENT_MESSAGE)
 }
 
 /// Every replica applies a client's updates in the order in which the client submitted them.
-/// See `docs/properties.md#monotonic-writes`.
+/// See `docs/reference/properties.md#monotonic-writes`.
 pub fn writes_are_monotonic(view: &View<'_>) -> bool {
     applied_after(view, |cause| cause.own)
 }
 
 /// Every replica applies the updates that a client had read before the client's next update.
-/// See `docs/properties.md#writes-follow-reads`.
+/// See `docs/reference/properties.md#writes-follow-reads`.
 pub fn writes_follow_reads(view: &View<'_>) -> bool {
     applied_after(view, |cause| cause.read)
 }
 
 /// The timestamp of an answer covers the dependencies of the query.
-/// See `docs/properties.md#a-read-reflects-everything-its-session-has-seen`.
+/// See `docs/reference/properties.md#a-read-reflects-everything-its-session-has-seen`.
 pub fn answers_are_fresh(view: &View<'_>) -> bool {
     holds_in_steps(view, violation::FRESH)
 }
 
 /// An answer contains all updates in its timestamp.
-/// See `docs/properties.md#an-answer-contains-the-updates-that-its-timestamp-covers`.
+/// See `docs/reference/properties.md#an-answer-contains-the-updates-that-its-timestamp-covers`.
 pub fn answers_reflect_their_timestamp(view: &View<'_>) -> bool {
     view.client_replica_pairs().all(|(client, _, node)| {
         client.last_answer.as_ref().is_none_or(|seen| {

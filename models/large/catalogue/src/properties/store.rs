@@ -17,7 +17,7 @@ use chinwag_service::store::{Blob, Condition, Store, StoreOp};
 
 /// Unless an update replaces it, a text stays until its time to live has really passed, or forever if it has
 /// none. A wrong clock may cause an early expiry only at a replica that can reach no peer.
-/// See `docs/properties.md#nothing-expires-early`.
+/// See `docs/reference/properties.md#nothing-expires-early`.
 pub fn nothing_expires_early(view: &View<'_>) -> bool {
     early_expiries(view).is_empty()
 }
@@ -43,7 +43,7 @@ pub fn early_expiries(view: &View<'_>) -> Vec<String> {
 }
 
 /// If the clocks keep running, every text with a time to live eventually disappears.
-/// See `docs/properties.md#every-deadline-eventually-passes`.
+/// See `docs/reference/properties.md#every-deadline-eventually-passes`.
 pub fn deadlines_pass(view: &View<'_>) -> bool {
     view.replicas.iter().filter(|(_, node)| node.clock.is_some()).all(|(_, node)| {
         let mut timed = node.records().filter_map(timed_write);
@@ -53,7 +53,7 @@ pub fn deadlines_pass(view: &View<'_>) -> bool {
 
 /// Clients hold a lock in the order in which they joined its queue. A renewal keeps the client's place and
 /// fencing token, and only the guarded writes of the first client take effect.
-/// See `docs/properties.md#a-lock-has-one-holder-at-each-position`.
+/// See `docs/reference/properties.md#a-lock-has-one-holder-at-each-position`.
 pub fn locks_have_one_holder(view: &View<'_>) -> bool {
     view.replicas.iter().filter(|(_, node)| store(node).is_some()).all(|(_, node)| {
         let record_of = |tag: &Tag| node.records().find(|record| record.update.op.tag == *tag);
@@ -103,7 +103,7 @@ fn apply_to_queue<'a>(queue: &mut Vec<QueueEntry<'a>>, record: &'a Record) -> bo
 }
 
 /// Two keys that every update changes together always have the same texts.
-/// See `docs/properties.md#a-batch-takes-effect-whole-or-not-at-all`.
+/// See `docs/reference/properties.md#a-batch-takes-effect-whole-or-not-at-all`.
 pub fn batches_are_atomic(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| texts_at(node, PAIR[0]) == texts_at(node, PAIR[1]))
 }

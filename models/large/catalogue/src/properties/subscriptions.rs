@@ -15,7 +15,7 @@ use chinwag_proto::{causal::Timestamp, node::Unseen};
 
 /// A subscriber that resumes from any position of any replica gets exactly the updates that it has not seen,
 /// in this replica's order. It is told that its position is too old only if the feed may lack some of them.
-/// See `docs/properties.md#a-subscriber-gets-every-update-once-and-in-order`.
+/// See `docs/reference/properties.md#a-subscriber-gets-every-update-once-and-in-order`.
 pub fn subscribers_get_every_update_once(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| wrong_poll(a, b).is_none())
 }
@@ -78,7 +78,7 @@ fn unseen(replica: &ModelReplicaState, seen: Tags) -> impl Iterator<Item = Tag> 
 /// Every replica has applied the updates that [`Service::settled`](chinwag_proto::service::Service::settled)
 /// has reported. If an update was trimmed from the log while a member was absent, only the reporting replica
 /// must have applied it.
-/// See `docs/properties.md#a-settled-update-is-applied-everywhere`.
+/// See `docs/reference/properties.md#a-settled-update-is-applied-everywhere`.
 pub fn settled_updates_are_applied(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (j, b))| {
         let matters = view.waits_for(j) && !a.has_removed(b);
@@ -94,7 +94,7 @@ pub fn settled_updates_are_applied(view: &View<'_>) -> bool {
 }
 
 /// In the end, the service knows that all of its updates are settled, so that it keeps no tombstones.
-/// See `docs/properties.md#every-update-is-eventually-settled`.
+/// See `docs/reference/properties.md#every-update-is-eventually-settled`.
 pub fn all_settled(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let replica = &node.state.durable;
