@@ -79,11 +79,11 @@ url=$(jq -r '.replicas[0].api | rtrimstr("/v1")' <<<"$started")
 echo "The Python package"
 mkdir "$work/python"
 cd "$work/python"
-python3 -m venv tools
-tools/bin/pip install build twine
+python3 -m venv builder
+builder/bin/pip install build twine
 # This builds the wheel from the source distribution, and so tests both.
-tools/bin/python -m build --outdir . "$root/clients/python" >/dev/null
-tools/bin/twine check --strict chinwag-*
+builder/bin/python -m build --outdir . "$root/clients/python" >/dev/null
+builder/bin/twine check --strict chinwag-*
 tar --extract --file "chinwag-$version.tar.gz"
 check_files "chinwag-$version"
 

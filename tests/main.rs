@@ -5,5 +5,6 @@ mod common;
 mod actor;
 mod corner_cases;
 mod lecture_note;
+mod links;
 mod random;
 mod tidy;

@@ -1,5 +1,5 @@
 (** The handlers of the causal protocol, as pure functions from a state and an input to the next state and the messages
-    to send. Each mirrors the function of the same name in src/causal/, with the limits of src/replica_manager/. The
+    to send. Each mirrors the function of the same name in src/causal/, with the limits of src/node/. The
     tests run them beside the Rust code.
 
     [Claim] states what the handlers guarantee, and [Refinement] proves that each call is a sequence of steps of

@@ -1,4 +1,4 @@
-"""Parses the pages of the book: their commands, links and file names."""
+"""Parses the pages of the book: their commands, and their list in SUMMARY.md."""
 
 import os
 import re
@@ -8,7 +8,6 @@ FENCE = re.compile(r"^ *```(\S*)")
 NOTE = re.compile(r"^<!-- (not run|run on|run by \.ci/run|output varies): (.+) -->$")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 CODE = re.compile(r"`([^`]+)`")
-REPOSITORY_PATH = re.compile(r"^[\w.-]+(/[\w.-]+)+\.(rs|md|sh|py|toml|yaml|jsonl|txt|v)$")
 SHELLS = {"sh", "bash", "shell", "zsh"}
 
 
@@ -66,40 +65,6 @@ def outside_blocks(text):
             inside = not inside
         elif not inside:
             yield number, line
-
-
-def anchors(text):
-    """Returns the anchors of the headings of a page."""
-    titles = (line.lstrip("#") for _, line in outside_blocks(text) if line.startswith("#"))
-    return {re.sub(r"[^\w\- ]", "", title.strip().lower()).replace(" ", "-") for title in titles}
-
-
-def check_links(root, pages, complain):
-    """Each relative link leads to a file, and to a heading in it; a page of the book links to the book alone."""
-    for page, text in pages.items():
-        for number, line in outside_blocks(text):
-            for target in LINK.findall(re.sub(r"`[^`]*`", "", line)):
-                if re.match(r"[a-z]+:", target):
-                    continue
-                path, _, anchor = target.partition("#")
-                path = os.path.normpath(os.path.join(os.path.dirname(page), path)) if path else page
-                if not os.path.exists(os.path.join(root, path)):
-                    complain(f"{page}:{number}: {target}: there is no such file")
-                elif anchor and anchor not in anchors(pages.get(path, "")):
-                    complain(f"{page}:{number}: {target}: there is no such heading")
-                elif page.startswith("docs/") and not path.startswith("docs/"):
-                    complain(f"{page}:{number}: {target}: is not in the book; name it as `{path}`")
-
-
-def check_names(root, pages, complain):
-    """Checks that each `directory/file.rs` exists, relative to the root or to the page."""
-    for page, text in pages.items():
-        for number, line in outside_blocks(text):
-            for name in CODE.findall(line):
-                bases = [root, os.path.join(root, os.path.dirname(page))]
-                if REPOSITORY_PATH.match(name) and not any(
-                        os.path.exists(os.path.join(base, name)) for base in bases):
-                    complain(f"{page}:{number}: `{name}`: there is no such file")
 
 
 def check_summary(pages, complain):

@@ -26,7 +26,7 @@ RIGHT = [
     block("$ date", "long ago", note="output varies: time goes by"),
     block("$ false", note="not run: it would fail"),
     block("$ false", note="run by .ci/run: the gate"),
-    "`chinwag status --json`, `docs/page.md`, [here](#here), [there](SUMMARY.md)\n\n# Here",
+    "`chinwag status --json`",
 ]
 WRONG = [
     (block("$ echo two", "one"), "+two"),
@@ -40,11 +40,6 @@ WRONG = [
     (block("$ false", note="run by .ci/run: nobody"), ".ci/parts has no"),
     (FENCE + "sh\ntrue\n" + FENCE, "write `console`"),
     (FENCE + "text\n$ true\n" + FENCE, "not `console`"),
-    ("[there](absent.md)", "no such file"),
-    ("![there](absent.svg)", "no such file"),
-    ("[there](#nowhere)", "no such heading"),
-    ("[there](../README.md)", "not in the book"),
-    ("`docs/absent.md`", "no such file"),
     ("`chinwag gossip`", "has no gossip"),
     ("`chinwag status --loud`", "has no --loud"),
     ('`check-all show two-clients "a client sings"`', "has no 'a client sings'"),

@@ -18,7 +18,7 @@ One of these HTML comments can precede a block:
     <!-- run on: MACHINE, MACHINE -->     machines.py does, on each of these machines
     <!-- output varies: WHY -->           it runs, but its output is not compared
 
-Also: links lead somewhere, files that are named exist, SUMMARY.md is complete, and commands within a sentence
+Also: SUMMARY.md is complete, and commands within a sentence
 name existing subcommands and options. With --write, output that differs is written into the page. With --list, the
 commands are listed, and nothing is run.
 """
@@ -198,8 +198,6 @@ def pages_of(root):
 def check(root, only=(), rewrite=False):
     """Runs all checks. Returns the problems and the commands."""
     wrong, became, texts = [], [], pages_of(root)
-    book.check_links(root, texts, wrong.append)
-    book.check_names(root, texts, wrong.append)
     book.check_summary(texts, wrong.append)
     check_inline({page: text for page, text in texts.items() if not only or page in only}, wrong.append)
     gate = open(os.path.join(root, ".ci/parts")).read()

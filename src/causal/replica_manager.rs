@@ -89,8 +89,8 @@ impl ReplicaManager<'_> {
             && let Some(ts) = replica.timestamp_of(update.id)
         {
             // Differs from the textbook: a duplicate gets a response too, because the first response may have
-            // been lost (`docs/learn/corner-cases.md#c12-duplicates-get-a-reply`). The exception is a finished
-            // request, for which the client has declared that it no longer waits.
+            // been lost (`docs/learn/corner-cases.md#c12-duplicates-get-a-reply`). The exception is a
+            // finished request, for which the client has declared that it no longer waits.
             fx.reply_to_update(update.id, ts);
         }
     }

@@ -1,5 +1,5 @@
-//! An observer that sees all messages and states, and checks the properties of `docs/reference/properties.md` after
-//! each step.
+//! An observer that sees all messages and states, and checks the properties of `docs/reference/properties.md`
+//! after each step.
 //!
 //! It keeps *ghost state*: a global history that no replica has, such as every record ever made and
 //! everything that each client has seen. An update is identified by its text, which is unique within a test.

@@ -135,8 +135,8 @@ fn accepting_an_update_moves_the_replicas_own_entry_only() {
     assert_eq!(*cluster.replica(rm(1)).replica_ts(), ts([0, 1]), "only its own entry grows");
 }
 
-/// Statement 29 of `docs/learn/textbook-to-code.md`. The invariant checker checks this at every step. Here the
-/// updates are concurrent.
+/// Statement 29 of `docs/learn/textbook-to-code.md`. The invariant checker checks this at every step. Here
+/// the updates are concurrent.
 #[test]
 fn timestamps_are_unique() {
     let mut cluster = Cluster::with_replicas(2);
@@ -286,10 +286,10 @@ fn a_record_leaves_the_log_when_everyone_holds_it() {
     assert_eq!(cluster.replica(rm(0)).log_len(), 0);
 }
 
-/// Statement 42 of `docs/learn/textbook-to-code.md`. Differs from the paper: the published description removes an
-/// identifier when every replica has applied the update. A copy of the request may arrive even later, and
-/// would be applied again. Here, the identifier stays until every replica is known to reject the copy. This
-/// is the case when all replicas hold a later update of the client that acknowledges the request.
+/// Statement 42 of `docs/learn/textbook-to-code.md`. Differs from the paper: the published description
+/// removes an identifier when every replica has applied the update. A copy of the request may arrive even
+/// later, and would be applied again. Here, the identifier stays until every replica is known to reject the
+/// copy. This is the case when all replicas hold a later update of the client that acknowledges the request.
 #[test]
 fn an_identifier_outlives_its_record_until_it_is_acknowledged() {
     let mut cluster = Cluster::with_replicas(2);
@@ -345,9 +345,9 @@ fn one_reachable_replica_is_enough() {
     }
 }
 
-/// Statement 49 of `docs/learn/textbook-to-code.md`. Differs from the paper: Ladin et al. acknowledge each update by a
-/// separate message, and keep the acknowledgement until a clock shows that no late message can arrive. Here,
-/// each update acknowledges all earlier ones, and no clock is needed.
+/// Statement 49 of `docs/learn/textbook-to-code.md`. Differs from the paper: Ladin et al. acknowledge each
+/// update by a separate message, and keep the acknowledgement until a clock shows that no late message can
+/// arrive. Here, each update acknowledges all earlier ones, and no clock is needed.
 #[test]
 fn acknowledgements_travel_with_updates_and_need_no_clock() {
     let mut cluster = Cluster::with_replicas(2);

@@ -20,8 +20,8 @@ fn load(replicas: u16, batch: u32, loaded: u16, batches: u32) -> (Cluster, usize
     (cluster, (batch * batches) as usize * clients.len())
 }
 
-/// Statement 45 of `docs/learn/textbook-to-code.md`: the exact cost of an update is a request, a reply, and a share of the
-/// R-1 gossip messages that carry G updates each.
+/// Statement 45 of `docs/learn/textbook-to-code.md`: the exact cost of an update is a request, a reply, and a
+/// share of the R-1 gossip messages that carry G updates each.
 #[test]
 fn update_costs_two_messages_plus_shared_gossip() {
     for replicas in [2, 3, 5, 10] {
@@ -49,8 +49,9 @@ fn update_costs_two_messages_plus_shared_gossip() {
     }
 }
 
-/// Statement 45 of `docs/learn/textbook-to-code.md` omits one cost: after the load ends, replicas exchange acknowledgements
-/// until their logs are empty. This cost is fixed, so it is the same after two batches as after four.
+/// Statement 45 of `docs/learn/textbook-to-code.md` omits one cost: after the load ends, replicas exchange
+/// acknowledgements until their logs are empty. This cost is fixed, so it is the same after two batches as
+/// after four.
 ///
 /// If all timers fire at once, each replica retransmits its gossip to all others once. That makes R(R-1)
 /// messages, each of which needs at most one acknowledgement.
@@ -102,8 +103,8 @@ fn delays(batch: u32) -> Vec<usize> {
     arrived.into_iter().enumerate().map(|(sent, arrived_at)| arrived_at - sent).collect()
 }
 
-/// Statement 46 of `docs/learn/textbook-to-code.md`: a larger batch means fewer messages, but a longer delay. With batches
-/// of G updates, an update waits for (G-1)/2 others on average.
+/// Statement 46 of `docs/learn/textbook-to-code.md`: a larger batch means fewer messages, but a longer delay.
+/// With batches of G updates, an update waits for (G-1)/2 others on average.
 #[test]
 fn a_larger_batch_delays_updates() {
     assert_eq!(delays(1), [0; 20]);

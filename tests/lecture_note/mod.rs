@@ -1,4 +1,5 @@
-//! The statements of the literature on the gossip architecture, numbered as in `docs/learn/textbook-to-code.md`.
+//! The statements of the literature on the gossip architecture, numbered as in
+//! `docs/learn/textbook-to-code.md`.
 //!
 //! Forced and immediate updates are tested in `tools/simulator/tests/ordered.rs`, and reconfiguration in
 //! `tests/corner_cases/reconfiguration.rs`.

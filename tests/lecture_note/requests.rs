@@ -51,8 +51,8 @@ fn a_query_changes_nothing() {
     assert_eq!(cluster.replicas[0].journal.len(), journal);
 }
 
-/// Statement 4 of `docs/learn/textbook-to-code.md`. An update cannot read anything, because `Service::apply` returns
-/// nothing.
+/// Statement 4 of `docs/learn/textbook-to-code.md`. An update cannot read anything, because `Service::apply`
+/// returns nothing.
 #[test]
 fn an_update_is_answered_with_its_timestamp_only() {
     let mut cluster = Cluster::with_replicas(2);
@@ -80,8 +80,8 @@ fn a_client_may_send_each_request_to_another_replica() {
     assert_eq!(cluster.applied(rm(2)), ["at 0", "at 1", "at 2"]);
 }
 
-/// Statement 6 of `docs/learn/textbook-to-code.md`. The client stops using a replica that does not answer. The driver
-/// measures response times.
+/// Statement 6 of `docs/learn/textbook-to-code.md`. The client stops using a replica that does not answer.
+/// The driver measures response times.
 #[test]
 fn a_client_turns_to_an_available_replica() {
     let mut cluster = Cluster::with_replicas(2);
@@ -113,7 +113,8 @@ fn a_client_reads_its_own_writes_at_any_replica() {
     assert_eq!(cluster.clients[ann].answers, [["a"]]);
 }
 
-/// Statement 7 of `docs/learn/textbook-to-code.md`, reads: a client continues to see every update that it has seen once.
+/// Statement 7 of `docs/learn/textbook-to-code.md`, reads: a client continues to see every update that it has
+/// seen once.
 #[test]
 fn a_client_never_reads_less_than_before() {
     let mut cluster = Cluster::with_replicas(2);
@@ -309,7 +310,8 @@ fn client_keeps_the_value_timestamp_of_an_answer() {
     assert_eq!(cluster.clients[bob].state.ts, ts([1, 0]));
 }
 
-/// Statement 48 of `docs/learn/textbook-to-code.md`: a message between clients carries the timestamp of its sender.
+/// Statement 48 of `docs/learn/textbook-to-code.md`: a message between clients carries the timestamp of its
+/// sender.
 #[test]
 fn clients_that_talk_to_each_other_stay_consistent() {
     let mut cluster = Cluster::with_replicas(2);
@@ -325,8 +327,8 @@ fn clients_that_talk_to_each_other_stay_consistent() {
     assert_eq!(cluster.clients[bob].answers, [["a"]]);
 }
 
-/// Statement 48 of `docs/learn/textbook-to-code.md`: a client can continue its session at another front end, with its
-/// timestamp.
+/// Statement 48 of `docs/learn/textbook-to-code.md`: a client can continue its session at another front end,
+/// with its timestamp.
 #[test]
 fn session_can_move_to_another_client() {
     let membership = Membership::new(2);

@@ -14,8 +14,8 @@
 //! | `store.rs`, `runtime.rs` | bugs of the key-value store, and those that the simulator injects |
 //! | `causal.rs` | which model of the program `check` finds each bug of the causal protocol |
 //!
-//! The models and properties that [`BUGS`] names are in `models/large/catalogue`. `docs/reference/glossary.md` defines
-//! the terms in the names of the bugs.
+//! The models and properties that [`BUGS`] names are in `models/large/catalogue`.
+//! `docs/reference/glossary.md` defines the terms in the names of the bugs.
 
 pub mod causal;
 mod client;

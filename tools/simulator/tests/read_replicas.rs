@@ -132,7 +132,8 @@ fn read_replica_needs_one_snapshot_and_then_only_records() {
     assert_eq!((status.log, status.recovering, status.catching_up), (0, false, false));
 }
 
-/// An update that is sent to a read replica has no effect anywhere (statement 47 of `docs/learn/textbook-to-code.md`).
+/// An update that is sent to a read replica has no effect anywhere (statement 47 of
+/// `docs/learn/textbook-to-code.md`).
 #[test]
 fn read_replica_refuses_updates() {
     let mut site = Site::new(keeping::<RECENT_BYTES_MAX>);

@@ -1,5 +1,5 @@
-//! Reads and validates the config file of replicas and clients. `docs/reference/settings.md` is generated from the
-//! doc comments of the settings.
+//! Reads and validates the config file of replicas and clients. `docs/reference/settings.md` is generated
+//! from the doc comments of the settings.
 //!
 //! A replica with both IPv4 and IPv6 peers must listen on `[::]`, because a socket that is bound to a
 //! specific address reaches only that address family. If a host name resolves to several addresses, the first

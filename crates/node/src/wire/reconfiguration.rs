@@ -8,11 +8,12 @@ use chinwag_proto::membership::{
 use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, sync::Arc};
 
-/// The bytes for each entry of a configuration, apart from its address: the numbers of its member, its part of
-/// the cut, and its share of the gaps and settings.
+/// The bytes for each entry of a configuration, apart from its address: the numbers of its member, its part
+/// of the cut, and its share of the gaps and settings.
 const ENTRY_BYTES_MAX: usize = 112;
 
-/// The bytes that each earlier timeline adds for an entry: the count at which it ended, and a share of its name.
+/// The bytes that each earlier timeline adds for an entry: the count at which it ended, and a share of its
+/// name.
 const TIMELINE_BYTES_PER_ENTRY: usize = 12;
 
 /// The bytes for the identifier of a revoked key.

@@ -1,5 +1,5 @@
-//! The version of this program and of its formats. docs/reference/compatibility.md says which versions work together,
-//! and `crates/cli/tests/compatibility/` fails if a format changes without its number.
+//! The version of this program and of its formats. docs/reference/compatibility.md says which versions work
+//! together, and `crates/cli/tests/compatibility/` fails if a format changes without its number.
 
 use crate::storage::{BACKUP_VERSION, FORMAT_VERSION};
 use serde::{Deserialize, Serialize};

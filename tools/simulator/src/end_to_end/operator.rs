@@ -1,6 +1,6 @@
 //! Simulates the operator of a cluster, who starts and stops processes, runs commands, and follows the advice
-//! in their errors and in `docs/operate/disks.md`. This tests that the advice leads back to a working cluster. The
-//! operator knows which machines are gone for good, but the commands do not.
+//! in their errors and in `docs/operate/disks.md`. This tests that the advice leads back to a working
+//! cluster. The operator knows which machines are gone for good, but the commands do not.
 //!
 //! Some terms: the *epoch* numbers the cluster configurations. A restore begins a new *timeline*, a history
 //! that is separate from the earlier one. An *old copy* is an outdated copy of a data directory. An *audit*

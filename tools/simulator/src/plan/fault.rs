@@ -1,8 +1,9 @@
 //! The faults that a plan can contain, including the actions of the operator. Each fault is one line in the
 //! plan's text, so a failing run can be reduced by deleting lines.
 //!
-//! To add a kind, list it in [`Fault`], give it a text form in `plan/text.rs`, inject it in `cluster/faults.rs`
-//! (or in `end_to_end/operator.rs` if it is the operator's action), and let `plan/generate/` choose it.
+//! To add a kind, list it in [`Fault`], give it a text form in `plan/text.rs`, inject it in
+//! `cluster/faults.rs` (or in `end_to_end/operator.rs` if it is the operator's action), and let
+//! `plan/generate/` choose it.
 
 use strum::{EnumDiscriminants, IntoStaticStr, VariantArray};
 

@@ -171,8 +171,9 @@ impl fmt::Display for Plan {
     }
 }
 
-/// The last three numbers in the line of a fault. They are its fields in their order: the one that it affects,
-/// a quantity or further machines, and a time. A number without a field is ignored, and is written as 0.
+/// The last three numbers in the line of a fault. They are its fields in their order: the one that it
+/// affects, a quantity or further machines, and a time. A number without a field is ignored, and is written
+/// as 0.
 struct Columns {
     target: u16,
     amount: u64,

@@ -136,7 +136,8 @@ pub fn logs_become_empty(view: &View<'_>) -> bool {
 /// In the end, the executed operation table holds only updates whose replies their clients have not
 /// acknowledged. The exceptions are clients with a record that is blocked forever, and the cases in
 /// [`is_left_to_expiry`].
-/// See `docs/reference/properties.md#the-executed-operation-table-eventually-holds-only-unacknowledged-updates`.
+/// See
+/// `docs/reference/properties.md#the-executed-operation-table-eventually-holds-only-unacknowledged-updates`.
 pub fn executed_table_empties(view: &View<'_>) -> bool {
     view.replicas.iter().all(|(_, node)| {
         let replica = &node.state.durable;

@@ -1,5 +1,5 @@
-//! The properties of the protocol, one line each: scope, name and predicate. `docs/reference/properties.md` explains
-//! them.
+//! The properties of the protocol, one line each: scope, name and predicate. `docs/reference/properties.md`
+//! explains them.
 //!
 //! The model checker and the simulator share this table. The simulator omits the properties for which
 //! [`is_step_property`] holds, because they need the details of each step or state that only a model has.
