@@ -159,6 +159,7 @@ impl Refusal {
 
     /// Returns whether the service has refused the request or panicked on it. In that case, the client does
     /// not try other replicas, because they run the same service.
+    #[doc(hidden)]
     pub fn is_from_service(self) -> bool {
         matches!(self, Self::Invalid | Self::ServiceFailed | Self::DecisionFailed)
     }

@@ -114,6 +114,7 @@ impl Timestamp {
 
     /// Returns the entries of the replicas in order, without the number of ordered updates.
     #[inline]
+    #[doc(hidden)]
     pub fn counts(&self) -> impl Iterator<Item = u64> + '_ {
         self.0[..self.len()].iter().copied()
     }
@@ -160,6 +161,7 @@ impl Timestamp {
     }
 
     /// Takes the entry-wise minimum with `other`. The result has the length of the longer timestamp.
+    #[doc(hidden)]
     pub fn meet(&mut self, other: &Self) {
         if self.0.len() != other.0.len() {
             *self = Self(self.padded_pairs(other).map(|(a, b)| a.min(b)).collect());
@@ -173,6 +175,7 @@ impl Timestamp {
 
     /// Replaces one entry, or adds it if it is missing.
     #[inline]
+    #[doc(hidden)]
     pub fn set(&mut self, origin: ReplicaId, count: u64) {
         let is_ordered = origin == ReplicaId::SEQUENCER;
         if !is_ordered && origin.index() >= self.len() {

@@ -30,6 +30,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Returns the keys that are among both, or `None` if there is no such key.
+    #[doc(hidden)]
     pub fn intersection(self, other: Self) -> Option<Self> {
         let includes = |outer: Self, inner: Self| match (outer, inner) {
             (Self::One(_), Self::Prefix(_)) => false,

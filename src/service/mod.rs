@@ -159,13 +159,12 @@ impl fmt::Display for ServiceTypes {
 /// Only five items are required: the types [`Self::Op`], [`Self::Query`] and [`Self::Answer`], and the
 /// methods [`Self::apply`] and [`Self::answer`]. All others have defaults, and come in these groups:
 ///
-/// - **Validation and limits**, to refuse bad operations, and to handle a full disk or an oversized answer:
-///   [`Self::validate`], [`Self::frees_space`], [`Self::shortened`].
+/// - **Validation and limits**, to refuse bad operations, and to handle a full disk: [`Self::validate`],
+///   [`Self::frees_space`].
 /// - **Testing**, to check that replicas converge: [`Self::samples`], [`Self::comparable`].
 /// - **Name and versions**, to change your types after deployment: [`Self::NAME`], [`Self::name`],
 ///   [`Self::VERSION`], [`Self::COMPATIBLE_SINCE`], [`Self::ENCODING`], [`Self::migrations`].
-/// - **Concurrent writes**, for CRDTs that compare timestamps: [`Self::merge_duplicate`],
-///   [`Self::REPLACES_LATEST`], [`Self::has_seen_enough`].
+/// - **Concurrent writes**, for CRDTs that compare timestamps: [`Self::merge_duplicate`].
 /// - **Storage and garbage collection**, to keep data on disk and to drop tombstones: [`Self::tables`],
 ///   [`Self::reindex`], [`Self::settled`], [`Self::collect_garbage`].
 /// - **Ordered updates**, for operations that do not commute and need consensus: [`Self::order`],
@@ -174,8 +173,7 @@ impl fmt::Display for ServiceTypes {
 ///   [`Self::may_set_deadline`], [`Self::timeouts`], [`Self::tick`].
 /// - **Keys**, to tell access control and subscriptions which data a request touches:
 ///   [`Self::keys_of_update`], [`Self::keys_of_condition`], [`Self::keys_of_query`].
-/// - **Subscriptions**, to control what subscribers receive: [`Self::validate_subscription`],
-///   [`Self::concerns`], [`Self::narrow`], [`Self::refresh`], [`Self::has_left_unchanged`].
+/// - **Subscriptions**, to control which updates subscribers receive: [`Self::concerns`].
 ///
 /// # Law
 ///
@@ -227,13 +225,6 @@ pub trait Service: Datum + Default {
     fn frees_space(op: &Self::Op) -> bool {
         let _ = op;
         false
-    }
-
-    /// Returns a replacement for an answer that is too large for a message, for example a page of results in
-    /// which a placeholder stands for a large value. By default there is none, and the client gets an error.
-    fn shortened(answer: &Self::Answer) -> Option<Self::Answer> {
-        let _ = answer;
-        None
     }
 
     // ---- Testing ----
@@ -308,26 +299,6 @@ pub trait Service: Datum + Default {
     /// The documentation of `Stamps` explains why that matters.
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Self::Op>) {
         let _ = update;
-    }
-
-    /// Whether an update depends on everything that its replica has applied when the call begins, and not
-    /// only on what its session has seen. A write then also overwrites values that other clients have
-    /// written, as in the built-in key-value store.
-    ///
-    /// This costs a further round trip to the nearest replica. A session that has just heard from its replica
-    /// is probably up to date, so it skips that round trip for a causal update that
-    /// [sets no deadline](Service::may_set_deadline) and [has seen enough](Service::has_seen_enough).
-    const REPLACES_LATEST: bool = false;
-
-    /// Returns whether an update with the dependencies `prev` has the same effect on this value as if its
-    /// client had seen all applied updates. In the store, a put has seen enough if `prev` covers the values
-    /// of its key.
-    ///
-    /// Only a service with [`Service::REPLACES_LATEST`] is asked, and only if `prev` lacks an applied update.
-    /// `false` is always safe, and costs the client a second round trip.
-    fn has_seen_enough(&self, op: &Self::Op, prev: &Timestamp) -> bool {
-        let _ = (op, prev);
-        false
     }
 
     // ---- Storage and garbage collection ----
@@ -427,8 +398,8 @@ pub trait Service: Datum + Default {
     /// Returns whether this operation may compute a deadline from its [time](AppliedUpdate::time_ms).
     ///
     /// If not, a client can save a round trip by giving the update the time of an earlier response. With a
-    /// deadline, that would make the value expire early. This matters only with [`Service::REPLACES_LATEST`]
-    /// or with an idempotency key over HTTP.
+    /// deadline, that would make the value expire early. For a service of your own, this matters only with
+    /// an idempotency key over HTTP.
     fn may_set_deadline(op: &Self::Op) -> bool {
         let _ = op;
         true
@@ -485,12 +456,6 @@ pub trait Service: Datum + Default {
 
     // ---- Subscriptions ----
 
-    /// Checks that subscribers can follow a query. The error is a message for the user.
-    fn validate_subscription(query: &Self::Query) -> Result<(), String> {
-        let _ = query;
-        Ok(())
-    }
-
     /// Tells whether an update can change the answer of a query, for subscriptions.
     ///
     /// Judge only by the operation and the query, because replicas apply concurrent updates in different
@@ -509,8 +474,48 @@ pub trait Service: Datum + Default {
         None
     }
 
+    // ---- Hooks of the key-value store, which are no part of the stable interface ----
+
+    /// Returns a replacement for an answer that is too large for a message, for example a page of results in
+    /// which a placeholder stands for a large value. By default there is none, and the client gets an error.
+    #[doc(hidden)]
+    fn shortened(answer: &Self::Answer) -> Option<Self::Answer> {
+        let _ = answer;
+        None
+    }
+
+    /// Whether an update depends on everything that its replica has applied when the call begins, and not
+    /// only on what its session has seen. A write then also overwrites values that other clients have
+    /// written, as in the built-in key-value store.
+    ///
+    /// This costs a further round trip to the nearest replica. A session that has just heard from its replica
+    /// is probably up to date, so it skips that round trip for a causal update that
+    /// [sets no deadline](Service::may_set_deadline) and [has seen enough](Service::has_seen_enough).
+    #[doc(hidden)]
+    const REPLACES_LATEST: bool = false;
+
+    /// Returns whether an update with the dependencies `prev` has the same effect on this value as if its
+    /// client had seen all applied updates. In the store, a put has seen enough if `prev` covers the values
+    /// of its key.
+    ///
+    /// Only a service with [`Service::REPLACES_LATEST`] is asked, and only if `prev` lacks an applied update.
+    /// `false` is always safe, and costs the client a second round trip.
+    #[doc(hidden)]
+    fn has_seen_enough(&self, op: &Self::Op, prev: &Timestamp) -> bool {
+        let _ = (op, prev);
+        false
+    }
+
+    /// Checks that subscribers can follow a query. The error is a message for the user.
+    #[doc(hidden)]
+    fn validate_subscription(query: &Self::Query) -> Result<(), String> {
+        let _ = query;
+        Ok(())
+    }
+
     /// Narrows a multi-key update to the part that the subscribers of a query should receive. With `None`,
     /// the default, they receive the whole update.
+    #[doc(hidden)]
     fn narrow(op: &Self::Op, query: &Self::Query) -> Option<Self::Op> {
         let _ = (op, query);
         None
@@ -521,6 +526,7 @@ pub trait Service: Datum + Default {
     /// [answer](Service::answer).
     ///
     /// Whether the result is `None` must depend only on the query.
+    #[doc(hidden)]
     fn refresh(&self, query: &Self::Query, copy: StaleCopy<'_>) -> Option<Refresh<Self::Answer>> {
         let _ = (query, copy);
         None
@@ -528,6 +534,7 @@ pub trait Service: Datum + Default {
 
     /// Returns whether a recent update had no visible effect on this key when this replica applied it.
     /// Subscribers of the key then need not be notified. `false`, the default, is always correct.
+    #[doc(hidden)]
     fn has_left_unchanged(&self, update: RequestId, key: &str) -> bool {
         let _ = (update, key);
         false

@@ -55,14 +55,13 @@ pub mod testing;
 pub use chinwag_node::{
     client::{Acknowledged, ClientError, Route},
     config::{Config, ConfigError},
-    wire::{Schema, SessionError, SessionToken},
+    wire::{SessionError, SessionToken},
 };
 pub use chinwag_proto::{
     Refusal,
     causal::{ReplicaId, RequestId, Timestamp},
     service::{
-        AppliedUpdate, Datum, Encoding, Keys, MigrateFrom, Migrations, Order, Refresh, Service,
-        StaleCopy, Timeout,
+        AppliedUpdate, Datum, Encoding, Keys, MigrateFrom, Migrations, Order, Service, Timeout,
     },
     storage::{KEY_BYTES_MAX, Key, Table, Tables, TupleKey},
 };
@@ -74,6 +73,10 @@ pub use chinwag_runtime::{
 pub use chinwag_service::dynamic::erased::migrations_from;
 #[doc(inline)]
 pub use chinwag_service::{crdt, data_fields, impl_data};
+
+// A service that wraps the store needs these to forward its hidden methods.
+#[doc(hidden)]
+pub use chinwag_proto::service::{Refresh, StaleCopy};
 
 pub mod services {
     //! The ready-made services that come with chinwag, and the CRDTs in [`crdt`](crate::crdt) for building
@@ -89,7 +92,17 @@ pub mod services {
     //! | [`NaiveAccount`] | a balance | **diverge**: a counterexample |
 
     #[doc(inline)]
-    pub use chinwag_service::{crdt::Stamps, demos::*, store::*};
+    pub use chinwag_service::{
+        demos::{
+            BankAccount, BankOp, BulletinBoard, Counter, NaiveAccount, NaiveOp, OrSet, OrSetOp,
+            Post, Shown,
+        },
+        store::{
+            BATCH_LEN_MAX, Blob, Changes, Condition, Cursor, ElementPage, Elements, Expired, Item,
+            LOCK_QUEUE_MAX, NoContext, NoCursor, NoVersion, PAGE_BYTES, Page, ReadContext, Store,
+            StoreAnswer, StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, Version,
+        },
+    };
 }
 
 /// Subscriptions to the answer of a query. [`Client::subscribe`] begins one over the network, and

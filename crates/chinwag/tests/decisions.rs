@@ -1,8 +1,9 @@
 //! Tests that schemas and error messages list only the operations that a client can send. They must omit
 //! *decisions*: operations that only a replica creates, such as the outcome of a reservation.
 
-use chinwag::{AppliedUpdate, Schema, Service};
+use chinwag::{AppliedUpdate, Service};
 use chinwag_node::protocol::{ErasedOp, ServiceVTable};
+use chinwag_node::wire::Schema;
 use chinwag_service::dynamic::json::parse_data;
 use serde::{Deserialize, Serialize};
 

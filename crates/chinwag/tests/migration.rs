@@ -362,8 +362,8 @@ fn updates_of_other_versions_are_converted_or_rejected() {
 fn changed_types_without_a_new_version_are_rejected() {
     let ours = codec_of::<first::List>().with_types();
     let theirs = codec_of::<field_in_the_value::List>().with_types();
-    let types = chinwag::Schema::for_service::<field_in_the_value::List>().types();
-    let both = [types, chinwag::Schema::for_service::<first::List>().types()]
+    let types = chinwag_node::wire::Schema::for_service::<field_in_the_value::List>().types();
+    let both = [types, chinwag_node::wire::Schema::for_service::<first::List>().types()]
         .map(|types| types.to_string());
 
     let joining =

@@ -6,13 +6,14 @@ use chinwag::{
     blocking::Client,
     crdt::{Expiring, Expiry},
     services::{
-        BATCH_LEN_MAX, Blob, Condition, Eviction, Item, Page, Store, StoreAnswer, StoreOp,
-        StoreQuery, StoreValue, TTL_MS_MAX, Version,
+        BATCH_LEN_MAX, Blob, Condition, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
+        StoreValue, TTL_MS_MAX, Version,
     },
     subscription::{Since, SubscribeError, WatchCursor},
     testing::{Check, Cluster, Samples},
 };
 use chinwag_proto::service::validate;
+use chinwag_service::store::Eviction;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, time::Duration};

@@ -36,7 +36,7 @@ pub struct Notification<S: Service = ErasedService> {
     /// The reason for the message.
     pub kind: NotificationKind,
     /// The updates since the previous notification that can have changed the answer, in causal order.
-    /// Only for [`NotificationKind::Changed`], unless the subscriber [keeps a copy](Service::refresh).
+    /// Only for [`NotificationKind::Changed`], unless the subscriber keeps a copy of the store's keys.
     pub updates: Vec<SeenUpdate<S>>,
     /// The answer now. It reflects all updates that were reported so far. `None` only for
     /// [`NotificationKind::Progress`], [`NotificationKind::Isolated`] and [`NotificationKind::Connected`].

@@ -85,6 +85,7 @@ impl Version {
 
     /// Returns the version of a key whose only value has this time to live. It does not depend on the update,
     /// so that writing the same value again, to extend its life, keeps the version.
+    #[doc(hidden)]
     pub fn from_expiring(value: &Blob, ttl_ms: u64) -> Self {
         Self(match value {
             Blob::Text(text) => xxh3_64_with_seed(text.as_bytes(), ttl_ms),

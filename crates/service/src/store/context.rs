@@ -23,11 +23,13 @@ pub struct NoContext;
 
 impl ReadContext {
     /// Returns the context of an answer with this timestamp.
+    #[doc(hidden)]
     pub fn from_timestamp(ts: Timestamp) -> Self {
         Self(Box::new(ts))
     }
 
     /// Returns the timestamp of the answer.
+    #[doc(hidden)]
     pub fn ts(&self) -> &Timestamp {
         &self.0
     }

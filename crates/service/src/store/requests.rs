@@ -148,10 +148,13 @@ pub enum StoreOp {
     /// Removes values whose time to live has run out. Only members issue this causal update, never clients.
     Expire(Expiry<Expired>),
     /// Ends leases that were not renewed in time. Only the consensus leader issues this update.
+    #[doc(hidden)]
     Evict(Vec<Eviction>),
     /// Starts a round of counter compaction: see [`Fold`]. Only the consensus leader issues this update.
+    #[doc(hidden)]
     BeginFolds,
     /// Replaces old additions to a counter by their sum. Only the consensus leader issues this update.
+    #[doc(hidden)]
     Fold(Box<Fold>),
     /// Deletes all keys.
     DeleteAll,
@@ -313,11 +316,13 @@ impl StoreOp {
 
     /// Returns the prefix that a `DeletePrefix` deletes, the empty prefix for `DeleteAll`, and otherwise
     /// `None`.
+    #[doc(hidden)]
     pub fn deleted_prefix(&self) -> Option<&str> {
         matches!(self, Self::DeletePrefix(_) | Self::DeleteAll).then(|| self.key())
     }
 
     /// Returns the conditions and the changes of a batch with the same effect.
+    #[doc(hidden)]
     pub fn into_parts(self) -> (Vec<Condition>, Vec<Self>) {
         match self {
             Self::Batch { conditions, changes } => (conditions, changes),
@@ -405,6 +410,7 @@ fn deserialize_limited_keys<'de, D: Deserializer<'de>>(
 
 impl StoreQuery {
     /// Checks that a [`StoreQuery::Read`] can have these keys. The error is a message for the user.
+    #[doc(hidden)]
     pub fn check_keys(keys: &[String]) -> Result<(), String> {
         let len = keys.len();
         if len <= BATCH_LEN_MAX {
