@@ -68,11 +68,8 @@ impl Cluster {
     pub fn start(gossip: GossipSettings, directory: &Path) -> Result<Self, Box<dyn Error>> {
         let membership = Membership::new(gossip.replicas);
         // All replicas run in this program, so they agree on the service's types.
-        let codec = Codec::new(
-            ClusterId::new("bench", "kv"),
-            membership,
-            ServiceVTable::for_service::<Store>(),
-        );
+        let codec =
+            Codec::new(ClusterId::new("bench", "kv"), membership, ServiceVTable::for_store());
 
         let bind = |id| {
             let request_bytes_max = codec.request_bytes_max();

@@ -17,6 +17,7 @@ pub fn from_secret_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 
 /// Parses a config file. An error has the line number and the reason. It also quotes the key or a misspelled
 /// name, if that consists of ordinary words.
+#[inline(never)] // So that later crates share the large instance for `Config`.
 pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     let is_word = |word: &str| {
         (1..WORD_LENGTH_LIMIT).contains(&word.len())

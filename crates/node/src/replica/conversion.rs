@@ -30,7 +30,13 @@ pub fn promote_in<D: Disk>(
     name: MemberName,
     next: &Identity,
 ) -> Result<D, HostError> {
-    rewrite(service, storage, read_replica, next, |replica| read_replica.promote(replica, name))
+    rewrite(service, storage, read_replica, next, |replica| promote(read_replica, replica, name))
+}
+
+/// Keeps the protocol's code out of the generic function, which other crates compile.
+#[inline(never)]
+fn promote(read_replica: &ReplicaNode, replica: &mut DurableState, name: MemberName) {
+    read_replica.promote(replica, name);
 }
 
 /// Recovers the stored state, applies `change` to it, and writes it back under the identity `next`.

@@ -349,13 +349,8 @@ impl Backup {
             // Load the rows into the storage engine first. The restore applies updates that were waiting for
             // dependencies, and their point lookups would be slow in the backup file.
             write_checkpoint(storage, &mut saved)?;
-            let new = catch_interruption(|| {
-                node.restore(saved, timeline, first.address, storage.number())
-            })?;
-            write_checkpoint(
-                storage,
-                &mut new.map_err(|stop| StateError::ServiceFailed(stop.panic))?,
-            )
+            let mut new = begin_timeline(&node, saved, timeline, first, storage.number())?;
+            write_checkpoint(storage, &mut new)
         };
         Ok(FileStorage::restore_on(disk, identity, number, |storage| {
             catch_panic(|| service.scope(|| fill(storage)))
@@ -368,6 +363,19 @@ impl Backup {
         let expected = name.to_owned();
         if found == expected { Ok(()) } else { Err(BackupError::Service { found, expected }) }
     }
+}
+
+/// Returns the state with which the first member begins a timeline. This function is not generic, because
+/// each crate with a kind of disk would otherwise compile the protocol's consensus again.
+fn begin_timeline(
+    node: &ReplicaNode,
+    saved: DurableState,
+    timeline: Timeline,
+    first: &FirstMember<'_>,
+    directory: u32,
+) -> Result<DurableState, StorageError> {
+    let new = catch_interruption(|| node.restore(saved, timeline, first.address, directory))?;
+    Ok(new.map_err(|stop| StateError::ServiceFailed(stop.panic))?)
 }
 
 /// Creates the data directory of a founding member on an empty disk, and returns the disk. `number` is a

@@ -82,7 +82,7 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
 
     // Catch up first, because an update replaces only the values that its session has seen.
     client.catch_up().map_err(|error| to_cli_error(&error))?;
-    let codec = config.codec(ServiceVTable::for_service::<Store>());
+    let codec = config.codec(ServiceVTable::for_store());
     let result = import::import(input, codec, &mut |op| client.update(op).map(drop));
     bar.clear();
 

@@ -368,6 +368,7 @@ pub(super) trait Object: Encode + Any + Send + Sync {
 struct Typed<S, T>(T, PhantomData<S>);
 
 impl<S: Service, T: Datum> Typed<S, T> {
+    #[inline(never)] // So that crates share it: see `ServiceVTable::for_service`.
     fn object(data: T) -> Arc<dyn Object> {
         Arc::new(Self(data, PhantomData))
     }

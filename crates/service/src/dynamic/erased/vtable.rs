@@ -7,7 +7,7 @@ use super::{
     Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Part, Taken, Typed,
     erase_samples,
 };
-use crate::{dynamic::ValueDigest, schema};
+use crate::{dynamic::ValueDigest, schema, store::Store};
 use chinwag_proto::{
     causal::{RequestId, Timestamp},
     service::{
@@ -95,8 +95,18 @@ pub struct ServiceVTable {
 
 impl ServiceVTable {
     /// Returns the vtable of a service.
+    // A release build shares a generic function between crates only if it is never inlined. Otherwise each
+    // crate that names a service would compile all of that service's methods, decoders and schemas again.
+    #[inline(never)]
     pub const fn for_service<S: Service>() -> &'static Self {
         &const { Self::new::<S>() }
+    }
+
+    /// Returns the vtable of the key-value store. Because of this function, it is compiled in this crate, and
+    /// all later crates share it.
+    #[inline(never)]
+    pub const fn for_store() -> &'static Self {
+        Self::for_service::<Store>()
     }
 
     /// Returns whether this is the vtable of `S`.
