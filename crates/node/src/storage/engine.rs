@@ -3,7 +3,7 @@
 
 use crate::storage::{
     Disk, RowSink, StorageError, background::catch_panic, disk::replace_atomically,
-    journal_file::corrupt,
+    journal_reader::corrupt,
 };
 use chinwag_proto::storage::{EncodedRows, Merge, ReadFailure, Rows};
 use std::{

@@ -1,5 +1,6 @@
 //! Stores a replica in a data directory, as a checkpoint and a journal (write-ahead log) of the changes
-//! since. The [parent module](super) defines *batch* and *summary*, and `journal_file.rs` reads the journal.
+//! since. The [parent module](super) defines *batch* and *summary*, and `journal_reader.rs` reads the
+//! journal.
 //!
 //! | file | holds | written |
 //! |---|---|---|
@@ -31,10 +32,11 @@ use crate::{
         copy_name,
         disk::{io_error, replace_atomically},
         frames::{IS_SUMMARY, frame_length},
-        journal_file::{
+        journal_name, journal_number,
+        journal_reader::{
             Journal, JournalFile, JournalMark, JournalOffset, Owner, STOPPED, SUMMARY, corrupt,
         },
-        journal_name, journal_number, read_original_or_copy,
+        read_original_or_copy,
     },
     wire::{FreeSpace, Schema},
 };

@@ -15,7 +15,7 @@
 //! | Subject | Files |
 //! |---|---|
 //! | the data directory | `interface.rs`, `file_storage.rs`, `identity.rs` |
-//! | the journal | `batch.rs`, `frames.rs`, `journal_file.rs` |
+//! | the journal | `batch.rs`, `frames.rs`, `journal_reader.rs` |
 //! | checkpoints | `checkpoint/`, `root.rs`, `engine.rs` |
 //! | loading the state at startup | `recovery.rs`, `migration.rs` |
 //! | snapshots and backups | `snapshot_format.rs`, `backup.rs` |
@@ -37,7 +37,7 @@ pub mod file_storage;
 pub(crate) mod frames;
 pub(crate) mod identity;
 mod interface;
-pub mod journal_file;
+pub mod journal_reader;
 pub mod migration;
 pub mod progress;
 pub(crate) mod recovery;
@@ -62,7 +62,7 @@ pub use identity::{
     Identity, copy_name, has_checksum, read_original_or_copy, with_checksum, without_checksum,
 };
 pub use interface::{FORMAT_VERSION, MemoryStorage, REMEDY, SavedState, Storage, StorageError};
-pub use journal_file::{FoundBatch, journal_name, journal_number};
+pub use journal_reader::{FoundBatch, journal_name, journal_number};
 pub use progress::{Progress, no_progress};
 pub use snapshot_format::{ReadAt, SnapshotReader, SnapshotWriter};
 

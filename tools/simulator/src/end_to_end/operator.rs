@@ -32,7 +32,7 @@ use chinwag_node::{
     replica::{Applicant, HostError, conversion},
     storage::{
         Backup, BackupHeader, Disk, FileStorage, FirstMember, Identity, Storage, StorageError,
-        StoredReplica, journal_file::STOPPED, journal_number,
+        StoredReplica, journal_number, journal_reader::STOPPED,
     },
     wire::{Conflict, Packet},
 };
