@@ -223,7 +223,7 @@ def properties(listing):
     for file, topic in TOPICS.items():
         yield f"## {topic}"
         for comment in re.findall(r"(?: *///.*\n)+", text_of(f"models/large/catalogue/src/properties/{file}.rs")):
-            if link := re.search(r"See `docs/reference/properties.md#(.*?)`", comment):
+            if link := re.search(r"See[\s/]+`docs/reference/properties.md#(.*?)`", comment):
                 meaning = first_paragraph(comment).partition(" See `docs/")[0]
                 yield f"### {names.pop(link[1])}\n{paragraph(meaning)}"
     yield "## Whole runs"

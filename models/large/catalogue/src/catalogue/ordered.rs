@@ -1,12 +1,12 @@
 //! Models of ordered updates, which get their *position* in one total order by consensus.
 //!
-//! The service is a bank account. A deposit (`d`) is causal. A withdrawal (`w`) is *forced*: it is ordered
-//! relative to the other ordered updates. A payment of interest (`i`) is *immediate*: it is ordered relative
-//! to all updates. For that, every member first raises a *barrier*, which makes its new causal updates wait
-//! for the immediate one.
+//! The service is a bank account. A deposit is causal. A withdrawal is *forced*: it is ordered relative to
+//! the other ordered updates. A payment of interest is *immediate*: it is ordered relative to all updates.
+//! For that, every member first raises a *barrier*, which makes its new causal updates wait for the immediate
+//! one.
 //!
-//! A *view* is the term of one leader. [`Model`] explains the fields of a model, and the letters in its
-//! `scripts`.
+//! A *view* is the term of one leader, so the leader changes in models with several, such as
+//! `bank-leader-change`. [`Model`] explains the fields of a model, and the letters in its `scripts`.
 
 use crate::{
     application::BankAction::{Deposit, Interest, Withdraw},
