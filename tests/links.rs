@@ -1,44 +1,14 @@
 //! Checks that links, and paths in pages, comments, messages and scripts, lead to existing files and
 //! headings.
 
-use crate::tidy::{all_paths, assert_no_complaints, files};
+use crate::tidy::{TOP_FOLDERS, all_paths, assert_no_complaints, files};
 use std::{collections::BTreeSet, path::Path};
 
-/// The folders at the top of the repository. A word that begins with one of them is a path.
-const TOP_FOLDERS: [&str; 11] = [
-    ".ci",
-    "clients",
-    "crates",
-    "docs",
-    "models",
-    "packaging",
-    "proofs",
-    "scripts",
-    "src",
-    "tests",
-    "tools",
-];
-
 /// The extensions, or whole names, of the files that can name others.
-const TEXTS: [&str; 18] = [
-    "md",
-    "rs",
-    "py",
-    "sh",
-    "ts",
-    "mjs",
-    "v",
-    "toml",
-    "yml",
-    "yaml",
-    "txt",
-    "html",
-    "service",
-    "parts",
-    "run",
-    "Dockerfile",
-    "gitattributes",
-    "gitignore",
+#[rustfmt::skip]
+const TEXTS: &[&str] = &[
+    "md", "rs", "py", "sh", "ts", "js", "mjs", "v", "toml", "yml", "yaml", "txt", "html", "service", "conf",
+    "parts", "run", "Dockerfile", "postinst", "prerm", "gitattributes", "gitignore",
 ];
 
 /// Paths that scripts create, or name in order to test that they are missed.
@@ -97,6 +67,15 @@ fn resolve(page: &str, link: &str) -> String {
     parts.join("/")
 }
 
+/// Returns the relative links in a line of Markdown: `[text](link)`, `[name]: link` and HTML's `src="link"`.
+fn links_in(line: &str) -> impl Iterator<Item = &str> {
+    let outside_code = line.split('`').step_by(2);
+    let starts = outside_code
+        .flat_map(|text| ["](", "]: ", "src=\"", "href=\""].map(|mark| text.split(mark).skip(1)));
+    let links = starts.flatten().filter_map(|rest| rest.split([')', ' ', '"']).next());
+    links.filter(|link| !link.contains("://"))
+}
+
 #[test]
 fn links_in_pages_lead_somewhere() {
     let destinations = destinations();
@@ -104,11 +83,7 @@ fn links_in_pages_lead_somewhere() {
     let mut count = 0;
     let mut broken = Vec::new();
     for (page, text) in files(&["md"]) {
-        let outside_code = prose(&text).flat_map(|line| line.split('`').step_by(2));
-        let links = outside_code.flat_map(|text| text.split("](").skip(1));
-        for link in
-            links.filter_map(|rest| rest.split(')').next()).filter(|link| !link.contains(':'))
-        {
+        for link in prose(&text).flat_map(links_in) {
             count += 1;
             let destination = resolve(&page, link);
             if !destinations.contains(&destination) {
@@ -125,6 +100,10 @@ fn links_in_pages_lead_somewhere() {
     assert_no_complaints(broken);
 }
 
+fn is_from_top(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(top, _)| TOP_FOLDERS.contains(&top))
+}
+
 /// Returns the paths that a line names. These begin with a folder at the top of the repository, or they are
 /// the names of our kinds of source file in backticks.
 fn paths_in(line: &str) -> impl Iterator<Item = &str> {
@@ -133,30 +112,33 @@ fn paths_in(line: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| !word.contains(['*', '$', '{', '}'])).filter_map(|word| {
         let path = word.trim_start_matches('`').trim_start_matches("../").split('`').next()?;
         let path = path.trim_end_matches(['.', '#']);
-        let is_from_top = path.split_once('/').is_some_and(|(top, _)| TOP_FOLDERS.contains(&top));
         let is_source = [".rs", ".md", ".v", ".sh", ".py"]
             .iter()
             .any(|end| path.len() > end.len() && path.ends_with(end));
-        (is_from_top || is_source && word.starts_with('`')).then(|| path.trim_end_matches('/'))
+        (is_from_top(path) || is_source && word.starts_with('`'))
+            .then(|| path.trim_end_matches('/'))
     })
 }
 
-/// A text may shorten a path to its last parts, such as `causal/gossip.rs`.
+/// A text may shorten a path to its last parts, such as `causal/gossip.rs`. In the book, a path that begins
+/// like one from the root must be one.
 #[test]
 fn paths_in_texts_lead_somewhere() {
-    let mut known = BTreeSet::new();
-    for path in destinations() {
-        known.extend(path.match_indices('/').map(|(at, _)| path[at + 1..].to_owned()));
-        known.insert(path);
+    let whole = destinations();
+    let mut shortened = BTreeSet::new();
+    for path in &whole {
+        shortened.extend(path.match_indices('/').map(|(at, _)| &path[at + 1..]));
     }
 
     let mut count = 0;
     let mut broken = Vec::new();
-    for (file, text) in files(&TEXTS) {
+    for (file, text) in files(TEXTS) {
         for (number, line) in (1..).zip(text.lines()) {
             for path in paths_in(line) {
                 count += 1;
-                if !known.contains(path) && !TEMPORARY.contains(&path) {
+                let may_be_short = !file.starts_with("docs/") || !is_from_top(path);
+                let exists = whole.contains(path) || may_be_short && shortened.contains(path);
+                if !exists && !TEMPORARY.contains(&path) {
                     broken.push(format!("{file}:{number}: there is no {path}"));
                 }
             }

@@ -108,6 +108,7 @@ pub fn replica(mut input: &[u8]) -> bool {
                 ) => return false,
                 Err(error) => panic!("a message stops the replica: {error}"),
             };
+            assert_eq!(output.exit, None, "nobody has asked this replica to leave");
 
             for (_, bytes) in output.messages {
                 if description::read_reply(&bytes).is_none() {

@@ -17,9 +17,9 @@ mod network;
 #[cfg(feature = "testing")]
 mod world;
 
-pub use chinwag_proto::service::{Completed, Model, Request, Samples, model};
 #[cfg(feature = "checker")]
-pub use chinwag_proto::{actor, membership::Membership};
+pub use chinwag_proto::actor;
+pub use chinwag_proto::service::{Completed, Model, Request, Samples, model};
 #[cfg(feature = "testing")]
 pub use chinwag_service::check::{Check, Coverage, Searched};
 #[cfg(feature = "testing")]

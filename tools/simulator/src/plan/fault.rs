@@ -5,12 +5,14 @@
 //! `cluster/faults.rs` (or in `end_to_end/operator.rs` if it is the operator's action), and let
 //! `plan/generate/` choose it.
 
+use std::fmt;
 use strum::{EnumDiscriminants, IntoStaticStr, VariantArray};
 
 /// A fault of a machine, a link or a client, or an action of the operator.
 ///
-/// A fault lasts `for_ms` milliseconds, and a machine that it stops restarts after `down_ms`. Either time
-/// also applies if an earlier fault stops the machine only now, such as a crash that strikes in a checkpoint.
+/// A fault lasts `for_ms` milliseconds, and a machine that it stops restarts after `down_ms`. Some faults
+/// stop a machine only later, such as a crash at its next write. It then stays down for the time in its
+/// latest fault, which is why even a checkpoint has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, EnumDiscriminants)]
 #[strum_discriminants(
     name(Kind),
@@ -295,7 +297,7 @@ impl PlannedFault {
 }
 
 /// A set of machines, with one bit for each of the first 16. The bits repeat for further machines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Machines(pub(super) u64);
 
 impl Machines {
@@ -316,5 +318,11 @@ impl Machines {
 impl<const N: usize> From<[u16; N]> for Machines {
     fn from(machines: [u16; N]) -> Self {
         machines.into_iter().fold(Self::NONE, Self::and)
+    }
+}
+
+impl fmt::Debug for Machines {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries((0..16).filter(|machine| self.contains(*machine))).finish()
     }
 }

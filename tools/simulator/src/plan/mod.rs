@@ -24,10 +24,10 @@ use chinwag_model_catalogue::{
 /// The largest number of lines in the text of a plan.
 pub const LINES_MAX: usize = 100_000;
 
-/// A bank account whose updates cycle through deposits (`d`) and withdrawals (`w`).
+/// A bank account whose updates cycle through deposits and withdrawals.
 pub const BANK: ServiceKind = ServiceKind::Bank(&[Deposit, Withdraw, Deposit, Withdraw, Withdraw]);
 
-/// A bank account that also pays interest (`i`).
+/// A bank account that also pays interest.
 pub const INTEREST: ServiceKind =
     ServiceKind::Bank(&[Deposit, Withdraw, Deposit, Interest, Withdraw, Withdraw, Withdraw]);
 
