@@ -5,7 +5,7 @@
 //! their replies would always miss it, and each of their updates would take two round trips.
 //!
 //! The protocol knows nothing of the wait. The host sets the batch limit for proposals to zero, and later
-//! wakes the leader with a duplicate of its own `Chosen` message. The proof in `proofs/forced/ForcedClaim.v`
+//! wakes the leader with a duplicate of its own `Chosen` message. The claim that `proofs/` proves
 //! allows both at any time.
 
 use crate::protocol::{ConsensusMessage, ReplicaState};
