@@ -1,19 +1,19 @@
-(** Describes how each handler changes the timestamp table and the acknowledgements that a replica owes its peers.
-    [HandlerQuiescence] needs these lemmas to show that gossip stops. *)
+(** Describes how gossip changes the timestamps of a replica and the acknowledgements that it owes its peers.
+    [ForcedConvergence] needs this to show that gossip makes progress. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety
-  Convergence Refinement Quiescence SystemQuiescence.
+From Chinwag Require Import Timestamp Replica Handlers Execution ReplicaFacts Replies.
 
 Section HandlerEffects.
 Context {Op Val : Type} {P : Params Op Val}.
 Notation vle := (vle nR).
 Notation rm := (@rm Op Val).
-Notation st := (@st Op Val).
 Notation mgr := (@mgr Op Val).
 Notation work := (@work Op Val).
 Notation gsp := (@gsp Op).
 
+Lemma owed_set j b l k : k < nM -> nth k (set_owed j b l) false = if k =? j then b else nth k l false.
+Proof. intros Hk. unfold set_owed. now rewrite nth_map_seq. Qed.
 Lemma drain_keeps n : forall (s : rm), rts (fst (drain n s)) = rts s /\ tbl (fst (drain n s)) = tbl s.
 Proof.
   induction n as [|n IH]; simpl; intros s; auto. destruct (pick _ _ _) as [[r p]|]; auto.
@@ -76,54 +76,5 @@ Proof.
       assumption.
     rewrite Z1, Z2, Y4. change (owed (now w3)) with (owed (now w2)). rewrite X3, owed_set by assumption.
     unfold is_owed. reflexivity.
-Qed.
-
-Lemma lost_does m g : lost m g = true -> now (on_gossip C m g) = m.
-Proof. intros L. unfold on_gossip. fold (lost m g). now rewrite L. Qed.
-
-(** An update that is not recorded changes nothing. A recorded update is counted. *)
-Lemma update_does m q : me (core m) < nR \/ updatable (me (core m)) = false -> let w := on_update C m q in
-  now w = m \/ (tbl (core (now w)) = tbl (core m) /\
-    get (rts (core (now w))) (me (core m)) = S (get (rts (core m)) (me (core m)))).
-Proof.
-  intros Hme w. unfold w, on_update. destruct (known _ _).
-  { left. destruct (if finished _ _ then _ else _); reflexivity. }
-  destruct (updatable (me (core m))) eqn:U; simpl; [|now left].
-  destruct Hme as [Hme|Hme]; [|discriminate].
-  destruct (plausible _ _); simpl; [|now left]. destruct (_ && _); [now left|right].
-  set (r := stamp (core m) q). set (w1 := record C q (start m)).
-  assert (X : rts (core_of w1) = count (core m) r /\ tbl (core_of w1) = tbl (core m)).
-  { unfold w1, record. fold r. set (w0 := do_commit _ _).
-    assert (Pf : forall p x, core_of (pull_for C p x) = core_of x).
-    { intros p x. unfold pull_for. destruct (first_beyond _ _); [destruct (_ && _)|]; reflexivity. }
-    rewrite Pf. change (core_of (with_ctl (waiting (now w0)) (owed (now w0)) (unsent (now w0) + (if 0 <?
-      batch C then 1 else 0)) w0))
-      with (core_of w0). unfold w0. rewrite (proj1 (commit_keeps _ _)). change (core_of (start m)) with (core
-        m). apply commit_log. }
-  destruct X as (X1 & X2). set (w2 := reply (q_cid q) (Some (r_ts r)) w1).
-  destruct (collect_keeps w2) as (Y1 & Y2 & _). destruct (answer_waiting_ok (do_collect C w2)) as (Z1 & _).
-  destruct (batch_same C (answer_waiting (do_collect C w2))) as (B1 & _).
-  match goal with |- tbl (core (now ?x)) = _ /\ _ => change (core (now x)) with (core_of (send_full_batch C
-    (answer_waiting (do_collect C w2)))) end.
-  rewrite B1, Z1, Y1, Y2. change (core_of w2) with (core_of w1). rewrite X1, X2. split; auto.
-  unfold count. rewrite get_vset_eq by assumption. unfold r, r_seq, stamp. simpl. now rewrite get_vset_eq.
-Qed.
-
-Lemma query_does m c prev : core (now (on_query_message C m c prev)) = core m /\
-  owed (now (on_query_message C m c prev)) = owed m.
-Proof.
-  unfold on_query_message, answer. destruct (on_query (core_of (start m)) prev) as [[v t]|]; [now split|].
-  destruct (_ && _); [now split|]. unfold pull_for. destruct (first_beyond _ _); [destruct (_ && _)|]; now
-    split.
-Qed.
-
-Lemma pull_does m j t : now (on_pull C m j t) = m.
-Proof. unfold on_pull. destruct (vleb _ _ _); [reflexivity|]. now destruct m. Qed.
-
-Lemma timer_does m j : core (now (on_gossip_timer C m j)) = core m /\
-  forall i, i < nM -> i <> j -> is_owed (now (on_gossip_timer C m j)) i = is_owed m i.
-Proof.
-  unfold on_gossip_timer. destruct (has_reason C m j); [|now split]. split; auto. intros i Hi Hn.
-  unfold is_owed. simpl. rewrite owed_set by assumption. apply Nat.eqb_neq in Hn. now rewrite Hn.
 Qed.
 End HandlerEffects.

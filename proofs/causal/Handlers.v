@@ -2,8 +2,7 @@
     to send. Each mirrors the function of the same name in src/causal/, with the limits of src/node/. The
     tests run them beside the Rust code.
 
-    [Claim] states what the handlers guarantee, and [Refinement] proves that each call is a sequence of steps of
-    [System]. *)
+    [ForcedHandlers] adds consensus to them, and [Claim] states what both guarantee. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica.

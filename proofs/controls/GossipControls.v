@@ -2,8 +2,7 @@
     removes one rule from the handlers and computes a run of two replicas that goes wrong. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Safety Fragments Convergence Refinement
-  Quiescence.
+From Chinwag Require Import Timestamp Replica Handlers Fragments.
 
 Local Instance P2 : Params nat (list nat) :=
   {| nR := 2; nX := 0; apply := fun _ o _ _ v => v ++ [o]; also := fun _ _ _ _ v => v; v0 := [] |}.

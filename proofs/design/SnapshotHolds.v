@@ -1,9 +1,8 @@
-(** Proves that installing a snapshot has the same result as receiving gossip ([SnapshotClaim]), and that the replicas
-    of [System] meet the assumptions of this claim. *)
+(** Proves that installing a snapshot has the same result as receiving gossip ([SnapshotClaim]).
+    [SnapshotRuns] shows that the replicas of [Claim] meet the assumptions. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Execution System Invariant Preservation Reachable Safety Fragments
-  SnapshotClaim.
+From Chinwag Require Import Timestamp Replica Execution ReplicaFacts SnapshotClaim.
 
 Section Sound.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -228,43 +227,5 @@ Proof.
   simpl in *. splits; auto.
   - apply (holds_more all M _ _ _ _ _ O S). intros j Hj. rewrite E by assumption. now apply vle_vmax_l.
   - intros s' h'. now apply sound_alike.
-Qed.
-
-Variable s : @st Op Val.
-Hypothesis R : reach s.
-
-(** The assumptions of the claim hold for any two replicas in each reachable state of [System]. *)
-Theorem reachable_is_sound : well_made (acc s) /\
-  forall i, i < nM -> sound (acc s) [] (rms s i) (hist s i) /\ forall u, no_gap (acc s) u (rts (rms s i)).
-Proof.
-  pose proof (reach_inv s R) as I. assert (M : well_made (acc s)) by (split; [exact (acc_wf s R)|apply I]).
-  split; auto. intros i Hi. pose proof (I_loc _ I i Hi) as L. split.
-  - apply amid_sound; [exact M| |now apply I]. constructor; try apply L.
-    + split; [apply vle_nil|apply L].
-    + intros v _ C.
-      assert (G : forall l u, (forall r, In r l -> vle (r_ts r) v) -> Gen l u -> vle u v).
-      { intros l u H Gu c Hc. destruct (Gu c Hc) as [->|(r & Hr & _ & <-)]; [lia|now apply H]. }
-      assert (K : forall l1 l2, hist s i = l1 ++ l2 -> forall r, In r l1 -> vle (r_ts r) v).
-      { induction l1 as [|x l1 IH] using rev_ind; intros l2 E r H; [easy|]. rewrite <- app_assoc in E.
-        apply in_app_or in H as [H|[<-|[]]]; eauto. destruct (L_past _ _ _ _ L _ _ _ E) as (u & Gu & U).
-        apply C; [rewrite E; apply in_elt|]. eapply vle_trans; [exact U|]. apply (G l1); eauto. }
-      apply (G (hist s i)); [|apply L]. apply (K _ []). now rewrite app_nil_r.
-    + intros r Hr N. split; [apply (L_keys _ _ _ _ _ L)|]. intros H. apply memc_spec.
-      destruct (memc _ _) eqn:Q; auto. elim N. apply (I_dead _ I i _ Hi H); auto. rewrite <- memc_spec. congruence.
-    + split; apply L.
-  - intros u o n Ho N. pose proof (I_rts _ I i Hi o Ho). apply (I_cnt _ I); auto; lia.
-Qed.
-
-(** Let both replicas trim their logs, so that gossip can no longer bring all records. If [i] then installs a snapshot
-    of [j], the result is like the result of gossip from [j] without trimming. *)
-Theorem snapshot_equals_gossip i j u w s' ran : i < nR -> j < nM -> member s i ->
-  install (trim (rms s i) u) (trim (rms s j) w) = Some (s', ran) ->
-  let gossiped := receive (rms s i) (rms s j) in alike (acc s) s' (hist s j ++ ran) (fst gossiped) (hist s i ++ snd gossiped).
-Proof.
-  intros Hi Hj Mi E. destruct reachable_is_sound as [M K]. destruct (K i (nR_nM _ Hi)) as [Si Ni], (K j Hj) as [Sj Nj].
-  pose proof (snapshot_claim_holds _ M _ _ _ _ _ (trim_is_sound _ M _ _ _ u Si) (trim_is_sound _ M _ _ _ w Sj) (Ni _))
-    as C.
-  rewrite E in C. destruct C as (_ & T & _ & C). destruct (receive_sound _ M _ _ _ _ _ Si Sj) as [S V]. apply C; auto.
-  intros o Ho. rewrite T, V, !get_vmax; auto; [apply Nat.max_comm|]. apply (I_gone _ (reach_inv s R)); auto. now right.
 Qed.
 End Holds.

@@ -3,7 +3,7 @@
     step of a run. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Execution Preservation Fragments SnapshotClaim SnapshotHolds TrimClaim.
+From Chinwag Require Import Timestamp Replica Execution ReplicaFacts SnapshotClaim SnapshotHolds TrimClaim.
 
 Section Holds.
 Context {Op Val : Type} {P : Params Op Val}.

@@ -1,9 +1,18 @@
-(** Proves two parts of [ForcedClaim]: the replicas converge if gossip is fair and no more records are created, and such
+(** Proves two parts of [Claim]: the replicas converge if gossip is fair and no more records are created, and such
     a run starts from every reachable state. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Fragments Convergence Quiescence HandlerEffects
-  ClaimHolds Consensus ForcedHandlers ConsensusRefinement ForcedClaim ForcedInvariant ForcedPreservation ForcedSafety.
+From Chinwag Require Import Timestamp Replica Handlers Execution ReplicaFacts Replies HandlerEffects Consensus
+  ForcedHandlers ConsensusRefinement Claim ForcedInvariant ForcedPreservation ForcedSafety.
+
+Lemma eventually_all (Q : nat -> nat -> Prop) n :
+  (forall k, k < n -> exists t0, forall t, t0 <= t -> Q k t) ->
+  exists t0, forall t, t0 <= t -> forall k, k < n -> Q k t.
+Proof.
+  induction n as [|n IH]; intros H; [exists 0; intros; lia|].
+  destruct IH as [t1 H1]; [intros; apply H; lia|]. destruct (H n) as [t2 H2]; [lia|].
+  exists (Nat.max t1 t2). intros t Ht k Hk. destruct (Nat.eq_dec k n) as [->|]; [apply H2|apply H1]; lia.
+Qed.
 
 Section ForcedConvergence.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -66,23 +75,23 @@ Qed.
 
 (** ** Later worlds *)
 Record precedes (w w' : world) : Prop := {
-  P_told : incl (told w) (told w');
+  P_told : incl (outputs w) (outputs w');
   P_rts : forall i, replica i -> vle (rts (data w i)) (rts (data w' i));
   P_vts : forall i, replica i -> vle (vts (data w i)) (vts (data w' i));
-  P_records : forall r, somewhere w r -> somewhere w' r }.
+  P_records : forall r, recorded w r -> recorded w' r }.
 
 Lemma precedes_refl w : precedes w w.
 Proof. constructor; auto using incl_refl, vle_refl. Qed.
 Lemma precedes_trans a b c : precedes a b -> precedes b c -> precedes a c.
 Proof. intros [] []. constructor; eauto using incl_tran, vle_trans. Qed.
-Lemma happens_precedes w w' : possible w -> happens w w' -> precedes w w'.
+Lemma transition_precedes w w' : reachable w -> transition w w' -> precedes w w'.
 Proof.
-  intros Hw H. destruct (possible_is place w Hw) as (z & s & V & K).
+  intros Hw H. destruct (reachable_is place w Hw) as (z & s & V & K).
   destruct (is_next place w s K z w' V H) as (_ & s' & _ & [K' E] & _). constructor.
   - destruct H; simpl; auto using incl_refl, incl_appr.
   - intros i Hi. rewrite <- (is_data w s K), <- (is_data w' s' K') by assumption. apply E.
   - intros i Hi. rewrite <- (is_data w s K), <- (is_data w' s' K') by assumption. apply E.
-  - intros r. rewrite (somewhere_iff w s K), (somewhere_iff w' s' K'). apply E.
+  - intros r. rewrite (recorded_iff w s K), (recorded_iff w' s' K'). apply E.
 Qed.
 
 (** ** One world *)
@@ -166,7 +175,7 @@ Proof.
   destruct X as (_ & Ep & _).
   apply applied_if_stable; auto. intros k Hk. unfold get at 1. rewrite <- Ep.
   destruct (Ho q k Hq Hk) as [->|(t & c & T & L & <-)]; [lia|]. rewrite Ep in L.
-  assert (G : Gen (acc s) t) by (destruct T as [T|(v & T)]; apply (S_told w s K _ T)).
+  assert (G : Gen (acc s) t) by (destruct T as [T|(v & T)]; apply (S_outputs w s K _ T)).
   fold (get t k). destruct (G k Hk) as [->|(d & Hd & Ld & <-)]; [lia|].
   apply (L_hv _ _ _ _ (is_log w s K i Hi)); auto. apply IH; auto.
   eapply Nat.lt_le_trans; [now apply WF_lt, (G_wf s K)|]. exact (vsum_mono _ _ _ (vle_trans _ _ _ _ Ld L)).
@@ -175,43 +184,43 @@ Qed.
 Lemma complete_converged : converged w.
 Proof.
   intros i Hi. split; [intros j Hj; now apply equal_timestamps|]. intros r Hr.
-  apply (somewhere_iff w s K) in Hr. split; auto. intros [O|H]; auto using forced_applied, honest_applied.
+  apply (recorded_iff w s K) in Hr. split; auto. intros [O|H]; auto using forced_applied, honest_applied.
 Qed.
 End World.
 
 (** ** Fair runs converge *)
 Section Run.
 Variables (run : nat -> world) (t0 : nat).
-Hypothesis Hg : goes_on run.
+Hypothesis Hg : is_run run.
 Hypothesis Hf : fair run.
 Hypothesis Hq : quiet run t0.
 Notation counted t i := (rts (data (run t) i)).
 
-Lemma run_possible t : possible (run t).
+Lemma run_reachable t : reachable (run t).
 Proof. destruct Hg as [A B]. induction t as [|t IH]; auto. destruct (B t) as [H| ->]; eauto using later. Qed.
 Lemma run_is t : exists s, Is (run t) s.
-Proof. destruct (possible_is place _ (run_possible t)) as (_ & s & _ & K). eauto. Qed.
+Proof. destruct (reachable_is place _ (run_reachable t)) as (_ & s & _ & K). eauto. Qed.
 Lemma run_precedes t t' : t <= t' -> precedes (run t) (run t').
 Proof.
   induction 1 as [|t' _ IH]; [apply precedes_refl|]. destruct (proj2 Hg t') as [H| ->]; auto.
-  eauto using precedes_trans, happens_precedes, run_possible.
+  eauto using precedes_trans, transition_precedes, run_reachable.
 Qed.
 Lemma run_counts t t' i : t <= t' -> replica i -> vle (counted t i) (counted t' i).
 Proof. intros H. now apply run_precedes. Qed.
 
 (** A replica accepts the next record that it lacks. *)
 Lemma takes_next t i j D g r : replica i -> replica j -> run (S t) = after D (run t) j (Gossip g) ->
-  vle (g_ts g) (counted t i) -> (forall x, In x (g_log g) -> somewhere (run t) x) -> In r (g_log g) ->
+  vle (g_ts g) (counted t i) -> (forall x, In x (g_log g) -> recorded (run t) x) -> In r (g_log g) ->
   r_seq r <= get (g_ts g) (r_org r) -> r_seq r = S (get (counted t j) (r_org r)) ->
   vsum nR (counted t j) < vsum nR (counted (S t) j).
 Proof.
   intros Hi Hj E L Sw Hr Cl Sq. destruct (run_is t) as (s & K).
   assert (W : forall x, In x (g_log g) -> WF x)
-    by (intros x Hx; apply (G_wf s K), (somewhere_iff _ s K); auto).
+    by (intros x Hx; apply (G_wf s K), (recorded_iff _ s K); auto).
   apply (vsum_lt nR _ _ (r_org r)); [apply run_counts; auto|now apply W|].
-  rewrite E. unfold data at 2. cbn [after at_]. rewrite Nat.eqb_refl.
-  eapply Nat.lt_le_trans; [|apply (gossip_brings D (at_ (run t) j) g); [|now apply W]].
-  - fold (data (run t) j). pose proof (ClaimHolds.take_next (g_ts g) (g_log g) r (counted t j) W Hr). lia.
+  rewrite E. unfold data at 2. cbn [after node]. rewrite Nat.eqb_refl.
+  eapply Nat.lt_le_trans; [|apply (gossip_brings D (node (run t) j) g); [|now apply W]].
+  - fold (data (run t) j). pose proof (take_next (g_ts g) (g_log g) r (counted t j) W Hr). lia.
   - unfold lost, updatable. fold (data (run t) j). rewrite (L_me _ _ _ _ (is_log _ s K j Hj)).
     destruct (Nat.ltb_spec j nR) as [Wj|]; auto. apply Nat.ltb_ge. rewrite (L j Wj).
     apply (origin_has_most _ s K); auto. split; [auto|apply Hj].
@@ -225,7 +234,7 @@ Proof.
   destruct (Nat.eq_dec i j) as [->|N]; [exists t; auto using vle_refl|].
   destruct (Hf i j t Wi Hj N) as (t1 & C & Ht & _ & Hp & E & Sent). destruct (run_is t1) as (s & K).
   pose proof (run_counts t t1 i Ht Hi) as Li. cbn zeta in Sent.
-  assert (Out : output C (run t1) i (GossipTimer j) = sent (on_gossip_timer C (causal (at_ (run t1) i)) j))
+  assert (Out : output C (run t1) i (GossipTimer j) = sent (on_gossip_timer C (causal (node (run t1) i)) j))
     by easy.
   unfold on_gossip_timer in Out. destruct (has_reason _ _ _) eqn:R.
   2:{ exists t1. split; auto. left. apply orb_false_iff in R as [_ R]. unfold own_reason in R.
@@ -234,9 +243,9 @@ Proof.
       eapply vle_trans; [|exact (peer_has_known _ s K i j Hi Hj)]. unfold known_through.
       destruct (relays C); [exact (proj1 (floor_le (tget _) _ _))|apply vle_refl]. }
   destruct Sent as [X|(whole & g & t2 & D & Hw & Ht2 & _ & E2 & Hg2)]; [now rewrite Out in X|].
-  assert (Sw : forall x, In x (g_log whole) -> somewhere (run t2) x).
-  { destruct (run_is t2) as (s2 & K2). intros x Hx. apply (somewhere_iff _ s2 K2). revert x Hx.
-    apply (S_told _ s2 K2 (OGossip whole)), (run_precedes (S t1) t2 Ht2). rewrite E. apply in_or_app.
+  assert (Sw : forall x, In x (g_log whole) -> recorded (run t2) x).
+  { destruct (run_is t2) as (s2 & K2). intros x Hx. apply (recorded_iff _ s2 K2). revert x Hx.
+    apply (S_outputs _ s2 K2 (OGossip whole)), (run_precedes (S t1) t2 Ht2). rewrite E. apply in_or_app.
     now left. }
   rewrite Out in Hw. destruct Hw as [[= Ew]|[]]. assert (Ts : g_ts whole = counted t1 i) by now rewrite <- Ew.
   assert (Lw : vle (g_ts whole) (counted t2 i)) by (rewrite Ts; apply run_counts; auto; lia).
@@ -261,7 +270,7 @@ Proof.
   rewrite get_tab by assumption. destruct (run_is t) as (s & K).
   destruct (get (counted t j) k) as [|n] eqn:E; [lia|].
   destruct (O_count _ _ _ _ (is_own _ s K j Hj) k (S n) Hk) as (r & Hr & _ & <-); [lia|].
-  apply (somewhere_iff _ s K), (Hq t r Ht), (somewhere_iff _ s0 K0), (in_map r_seq) in Hr. revert Hr.
+  apply (recorded_iff _ s K), (Hq t r Ht), (recorded_iff _ s0 K0), (in_map r_seq) in Hr. revert Hr.
   apply (proj1 (Forall_forall (fun n => n <= most) _)). now apply list_max_le.
 Qed.
 
@@ -288,7 +297,7 @@ Proof.
     destruct (reaches i j) as [t1 H]; [easy|easy|eauto]. }
   exists (t0 + t1). intros t Ht. destruct (run_is t) as (s & K), (run_is t0) as (s0 & K0).
   apply (complete_converged _ s K). intros j r Hj Hr. apply (has_iff _ s K j r Hj). split; auto.
-  apply (somewhere_iff _ s K), Hq, (somewhere_iff _ s0 K0) in Hr; [|lia].
+  apply (recorded_iff _ s K), Hq, (recorded_iff _ s0 K0) in Hr; [|lia].
   destruct (G_holder s0 K0 r Hr) as (i & Wi & C & _).
   rewrite (is_data _ s0 K0) in C by now apply writable_replica.
   revert C. apply counts_le; [now apply (G_wf s0 K0)|]. apply H; try apply Hj; try apply Wi. lia.
@@ -298,18 +307,18 @@ End Run.
 (** ** Fair runs exist
     All replicas restart, so that no consensus round is open. Then they gossip in turn. *)
 Lemma leads_trans (a b c : world) : leads_to a b -> leads_to b c -> leads_to a c.
-Proof. induction 1; eauto using ForcedClaim.steps. Qed.
+Proof. induction 1; eauto using Claim.steps. Qed.
 Lemma leads_once (w : world) i x : replica i -> arrives w x -> leads_to w (after full w i x).
-Proof. intros Hi Hx. apply (ForcedClaim.steps w i full x); auto; [easy|constructor]. Qed.
-Lemma leads_possible (w w' : world) : leads_to w w' -> possible w ->
-  possible w' /\ precedes w w' /\ issued w' = issued w.
+Proof. intros Hi Hx. apply (Claim.steps w i full x); auto; [easy|constructor]. Qed.
+Lemma leads_reachable (w w' : world) : leads_to w w' -> reachable w ->
+  reachable w' /\ precedes w w' /\ issued w' = issued w.
 Proof.
   induction 1 as [w|w i C x w' Hi HC Hx _ IH]; intros Hw; [auto using precedes_refl|].
   pose proof (handles w i C x Hi HC Hx) as H. destruct IH as (A & B & D); [eauto using later|].
-  eauto 6 using precedes_trans, happens_precedes.
+  eauto 6 using precedes_trans, transition_precedes.
 Qed.
 
-Definition all_idle (w : world) : Prop := forall i, replica i -> idle (at_ w i).
+Definition all_idle (w : world) : Prop := forall i, replica i -> idle (node w i).
 Definition tell (w : world) (i : nat) (x : @input Op) : world :=
   if (i <? nM) && negb (i =? SEQ) then after full w i x else w.
 Lemma tell_cases w i x : replica i /\ tell w i x = after full w i x \/ ~ replica i /\ tell w i x = w.
@@ -320,38 +329,38 @@ Qed.
 
 Lemma restart_all (w : world) : exists w', leads_to w w' /\ all_idle w'.
 Proof.
-  enough (X : forall n, exists w', leads_to w w' /\ forall i, i < n -> replica i -> idle (at_ w' i)).
+  enough (X : forall n, exists w', leads_to w w' /\ forall i, i < n -> replica i -> idle (node w' i)).
   { destruct (X nM) as (w' & L & H). exists w'. split; auto. intros i Hi. apply H; auto. apply Hi. }
   induction n as [|n (u & L & H)]; [exists w; split; [constructor|easy]|]. exists (tell u n Restart).
   destruct (tell_cases u n Restart) as [[Hn ->]|[Hn ->]].
-  - split; [now apply (leads_trans _ _ _ L), leads_once|]. intros i Lt Hi. cbn [after at_].
+  - split; [now apply (leads_trans _ _ _ L), leads_once|]. intros i Lt Hi. cbn [after node].
     destruct (Nat.eqb_spec i n); [easy|apply H; auto; lia].
   - split; auto. intros i Lt Hi. apply H; auto. destruct (Nat.eq_dec i n) as [->|]; [easy|lia].
 Qed.
 
-Lemma idle_gossips (w : world) i x : possible w -> all_idle w -> replica i -> arrives w x ->
+Lemma idle_gossips (w : world) i x : reachable w -> all_idle w -> replica i -> arrives w x ->
   (exists g, x = Gossip g) \/ (exists j, x = GossipTimer j) ->
-  all_idle (after full w i x) /\ forall r, somewhere (after full w i x) r -> somewhere w r.
+  all_idle (after full w i x) /\ forall r, recorded (after full w i x) r -> recorded w r.
 Proof.
-  intros Hw Id Hi Hx Kind. destruct (possible_is place w Hw) as (_ & s & _ & K).
+  intros Hw Id Hi Hx Kind. destruct (reachable_is place w Hw) as (_ & s & _ & K).
   pose proof (did_begin w s K i (fun _ => False) Hi) as D0.
-  assert (X : exists f, react full (at_ w i) x = on_causal f (at_ w i) /\
-    does i (fun _ => False) s s (f (causal (at_ w i)))).
+  assert (X : exists f, react full (node w i) x = on_causal f (node w i) /\
+    does i (fun _ => False) s s (f (causal (node w i)))).
   { destruct Kind as [(g & ->)|(j & ->)].
     - exists (fun m => on_gossip full m g). split; [now apply idle_hears, Id|].
       apply did_hear; auto. now apply (arrived_shown w).
     - exists (fun m => on_gossip_timer full m j). split; auto. unfold on_gossip_timer.
       destruct (has_reason _ _ _); auto using did_does, did_gossip. }
   destruct X as (f & E & s' & _ & [[I' _ R H _ _ N] _ _ _]). split.
-  - intros j Hj. cbn [after at_]. destruct (j =? i); auto. rewrite E. exact (Id i Hi).
-  - intros r (j & Hj & Hr). unfold has, data in Hr. cbn [after at_ history] in Hr.
-    destruct (j =? i); [|now exists j]. apply (somewhere_iff w s K). destruct (N r) as [|[]]; auto.
+  - intros j Hj. cbn [after node]. destruct (j =? i); auto. rewrite E. exact (Id i Hi).
+  - intros r (j & Hj & Hr). unfold has, data in Hr. cbn [after node history] in Hr.
+    destruct (j =? i); [|now exists j]. apply (recorded_iff w s K). destruct (N r) as [|[]]; auto.
     apply (received_iff s' i r I' Hi), in_or_app. rewrite E in Hr. now rewrite R, H, (S_hist w s K i Hi).
 Qed.
 
 Section From.
 Variable w : world.
-Hypothesis Hw : possible w.
+Hypothesis Hw : reachable w.
 Hypothesis Id : all_idle w.
 
 (** In round [n], the timer of replica [who n] for peer [whom n] fires, and then the last gossip arrives. *)
@@ -361,7 +370,7 @@ Fixpoint rounds (t : nat) : world := match t with
   | 0 => w
   | S t => let u := rounds t in let n := Nat.div2 t in
       if Nat.even t then tell u (who n) (GossipTimer (whom n))
-      else match told u with OGossip g :: _ => tell u (whom n) (Gossip g) | _ => u end
+      else match outputs u with OGossip g :: _ => tell u (whom n) (Gossip g) | _ => u end
   end.
 
 Lemma rounds_next t : rounds (S t) = rounds t \/ exists i x, rounds (S t) = after full (rounds t) i x /\
@@ -370,21 +379,21 @@ Proof.
   cbn [rounds]. set (u := rounds t). set (n := Nat.div2 t). destruct (Nat.even t).
   - destruct (tell_cases u (who n) (GossipTimer (whom n))) as [[Hi ->]|[_ ->]]; auto. right.
     eexists _, _. splits; eauto. exact I.
-  - destruct (told u) as [|[| | |g| |] l] eqn:T; auto.
+  - destruct (outputs u) as [|[| | |g| |] l] eqn:T; auto.
     destruct (tell_cases u (whom n) (Gossip g)) as [[Hi ->]|[_ ->]]; auto. right. eexists _, _. splits; eauto.
     exists g. rewrite T. split; [now left|]. unfold part. auto using incl_refl.
 Qed.
 
 Lemma rounds_calm t : leads_to w (rounds t) /\ all_idle (rounds t) /\
-  forall r, somewhere (rounds t) r -> somewhere w r.
+  forall r, recorded (rounds t) r -> recorded w r.
 Proof.
   induction t as [|t (L & A & Q)]; [splits; auto; constructor|].
   destruct (rounds_next t) as [->|(i & x & -> & Hi & Hx & Kind)]; auto.
-  destruct (idle_gossips (rounds t) i x) as [A' Q']; auto; [now apply (leads_possible w)|].
+  destruct (idle_gossips (rounds t) i x) as [A' Q']; auto; [now apply (leads_reachable w)|].
   splits; auto. now apply (leads_trans _ _ _ L), leads_once.
 Qed.
 
-Lemma rounds_go_on : goes_on rounds.
+Lemma rounds_go_on : is_run rounds.
 Proof.
   split; auto. intros t. destruct (rounds_next t) as [|(i & x & -> & Hi & Hx & _)]; auto. left.
   now apply handles.
@@ -412,13 +421,13 @@ Proof.
     destruct (has_reason _ _ _); [right; now eexists|now left]. }
   destruct X as [|(g & X)]; auto. right. exists g, g, (S (2 * n)), full. rewrite X.
   splits; auto; [now left|easy|]. remember (S (2 * n)) as u eqn:U. cbn [rounds].
-  replace (told (rounds u)) with (said ++ told (rounds (2 * n))) by now rewrite E.
+  replace (outputs (rounds u)) with (said ++ outputs (rounds (2 * n))) by now rewrite E.
   rewrite X, U, Nat.div2_succ_double, Nat.even_succ, <- Nat.negb_even, Nat.even_mul, Ej. now apply T.
 Qed.
 End From.
 
-Theorem forced_fair_runs (w : world) : possible w ->
-  exists run t0, run 0 = w /\ goes_on run /\ fair run /\ quiet run t0.
+Theorem forced_fair_runs (w : world) : reachable w ->
+  exists run t0, run 0 = w /\ is_run run /\ fair run /\ quiet run t0.
 Proof.
   destruct (restart_all w) as (w' & L & Id). induction L as [w|w i C x w' Hi HC Hx _ IH]; intros Hw.
   { exists (rounds w), 0. auto 6 using rounds_go_on, rounds_fair, rounds_quiet. }
@@ -433,9 +442,9 @@ Proof.
 Qed.
 
 (** So each world leads to one in which all replicas have converged and no consensus round is open. *)
-Lemma can_settle (w : world) : possible w -> exists w', leads_to w w' /\ all_idle w' /\ converged w'.
+Lemma can_settle (w : world) : reachable w -> exists w', leads_to w w' /\ all_idle w' /\ converged w'.
 Proof.
-  intros Hw. destruct (restart_all w) as (u & L & Id). destruct (leads_possible w u L Hw) as [Hu _].
+  intros Hw. destruct (restart_all w) as (u & L & Id). destruct (leads_reachable w u L Hw) as [Hu _].
   destruct (forced_convergence (rounds u) 0) as (t & H); auto using rounds_go_on, rounds_fair, rounds_quiet.
   destruct (rounds_calm u Hu Id t) as (L' & Id' & _). exists (rounds u t). eauto using leads_trans.
 Qed.

@@ -1,7 +1,7 @@
 (** The handlers that order forced updates by consensus, on top of the causal [Handlers]. Each mirrors the function of
     the same name in src/ordered/paxos/handlers.rs, and the tests run them beside the Rust code.
 
-    [ForcedClaim] states what they guarantee, and [ConsensusRefinement] proves that each call is a sequence of steps of
+    [Claim] states what they guarantee, and [ConsensusRefinement] proves that each call is a sequence of steps of
     [Consensus]. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.

@@ -1,11 +1,19 @@
-(** The invariant of the logs in runs with causal and forced updates, and the changes of one replica that keep it.
-    [ConsensusSafety] proves that consensus agrees on each position; here, that is a condition of [add_one].
+(** The invariant of the logs, and the changes of one replica that keep it. [ConsensusSafety] proves that consensus
+    agrees on each position; here, that is a condition of [add_one].
 
-    [Invariant] does not hold in these runs, because consensus can record a request after its client has acknowledged
-    it. The executed operation table is safe nevertheless, because such a request has one record. *)
+    A state [st] has each replica's data [rms] and history [hist], and all records [acc] that any replica has accepted.
+    The invariant [Inv] has two parts:
+    - [Shared]: each record is well formed, stems from a request, is held by a writable replica, and has a unique
+      number.
+    - [Own], for each replica: its log and value fit its history ([Execution.LI]), its timestamp table claims only what
+      the peers hold ([Knows]), and it has forgotten an update only if every writable replica has a record that
+      acknowledges it ([closed]).
+
+    Consensus can record a request after its client has acknowledged it. The executed operation table is safe
+    nevertheless, because such a request has only one record. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Preservation Positions ForcedClaim.
+From Chinwag Require Import Timestamp Replica Handlers Execution ReplicaFacts Positions Claim.
 
 Section ForcedInvariant.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.

@@ -2,8 +2,8 @@
     [ConsensusRefinement] does the corresponding work for consensus. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Preservation Quiescence Consensus Positions
-  ConsensusSafety ForcedHandlers ConsensusRefinement ForcedClaim ForcedInvariant.
+From Chinwag Require Import Timestamp Replica Handlers Execution ReplicaFacts Replies Consensus Positions
+  ConsensusSafety ForcedHandlers ConsensusRefinement Claim ForcedInvariant.
 
 Section ForcedPreservation.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.

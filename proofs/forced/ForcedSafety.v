@@ -1,9 +1,9 @@
-(** Proves the safety part of [ForcedClaim] by combining two invariants: [ForcedInvariant] for the logs, and that of
+(** Proves the safety part of [Claim] by combining two invariants: [ForcedInvariant] for the logs, and that of
     [ConsensusSafety] for consensus. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Quiescence HandlerEffects Replies RequestInvariants
-  Consensus Positions ConsensusSafety ForcedHandlers ConsensusRefinement ForcedClaim ForcedInvariant ForcedPreservation.
+From Chinwag Require Import Timestamp Replica Handlers Execution ReplicaFacts Replies HandlerEffects Consensus Positions
+  ConsensusSafety ForcedHandlers ConsensusRefinement Refusals Claim ForcedInvariant ForcedPreservation.
 
 (** Unfolds a reaction to the handler of its input. *)
 Ltac dispatch := unfold react, protocol in *; cbn [handle on_causal base] in *.
@@ -44,7 +44,7 @@ Qed.
 (** Settings in which each replica gossips to all others, and a proposal has room for one update. *)
 Definition full : settings := mksettings (mkcfg (seq 0 nM) 0 true false 1 1 0 [SEQ] None) 1.
 Definition Voted (C : cfg) (w : world) : Consensus.state -> Prop :=
-  ConsensusRefinement.Is SEQ (fun _ => C) (voters full) (mkcluster (at_ w) (history w) (consensus_messages w)).
+  ConsensusRefinement.Is SEQ (fun _ => C) (voters full) (mkcluster (node w) (history w) (consensus_messages w)).
 
 Lemma same_voters C : proper C -> voters C = voters full.
 Proof. intros H. unfold voters, is_absent. now rewrite H. Qed.
@@ -70,14 +70,14 @@ Definition votes_for (z : @Consensus.state Op Val) (Q : list urec -> Prop) : Pro
   forall j b, In (j, b) (voted z) -> exists p, In (b, p) (proposed z) /\ Q p.
 
 Lemma voted_after C w z i x : Voted full w z -> replica i -> proper C -> arrives w x ->
-  (forall g r, x = Gossip g -> In r (g_log g) -> somewhere w r) ->
+  (forall g r, x = Gossip g -> In r (g_log g) -> recorded w r) ->
   exists z', Voted full (after C w i x) z' /\ (forall r, elected z r -> elected z' r) /\
-    forall Q, votes_for z Q -> (forall p, In (Accept p) (promises (react C (at_ w i) x)) -> Q (snd p)) ->
+    forall Q, votes_for z Q -> (forall p, In (Accept p) (promises (react C (node w i) x)) -> Q (snd p)) ->
       votes_for z' Q.
 Proof.
   intros V Hi HC Hx Hg. apply (voted_with full C) in V; [|easy|easy].
-  assert (X : exists y, react C (at_ w i) x = handle SEQ decide (batch_max C) C (at_ w i) y /\
-    ConsensusRefinement.arrives (mkcluster (at_ w) (history w) (consensus_messages w)) y).
+  assert (X : exists y, react C (node w i) x = handle SEQ decide (batch_max C) C (node w i) y /\
+    ConsensusRefinement.arrives (mkcluster (node w) (history w) (consensus_messages w)) y).
   { eexists. split; [reflexivity|]. destruct x; simpl; auto; [now destruct (is_forced (q_op q))|].
     intros r Hr. destruct (Hg g r) as (k & _ & H); eauto. }
   destruct X as (y & E & Hy).
@@ -103,11 +103,11 @@ Record Runs (s : st) (i : nat) (m : orderer) : Prop := {
 
 Record Is (w : world) (s : st) : Prop := {
   S_inv :> Inv s;
-  S_runs : forall i, replica i -> Runs s i (at_ w i);
+  S_runs : forall i, replica i -> Runs s i (node w i);
   S_hist : forall i, replica i -> hist s i = history w i;
   S_reqs : reqs s = issued w;
   S_queries : queries s = asked w;
-  S_told : forall o, In o (told w) -> shown s o;
+  S_outputs : forall o, In o (outputs w) -> shown s o;
   S_votes : forall j x, In (j, x) (consensus_messages w) -> valid_note s x }.
 
 Lemma votes_for_later z s s' : Inv s -> ext s s' -> votes_for z (valid s) -> votes_for z (valid s').
@@ -130,7 +130,7 @@ Proof.
   intros Hr. destruct (G_holder s K r Hr) as (j & Wj & C & _). pose proof (writable_replica j Wj) as Hj.
   exists j. now rewrite has_iff, <- is_data.
 Qed.
-Lemma somewhere_iff r : somewhere w r <-> In r (acc s).
+Lemma recorded_iff r : recorded w r <-> In r (acc s).
 Proof.
   split; [intros (j & Hj & H); now apply has_iff in H|]. intros Hr.
   destruct (held_by_writable r Hr) as (j & Wj & H). exists j. auto using writable_replica.
@@ -140,11 +140,11 @@ Proof. intros Hi Hr. apply (has_iff i r Hi). now left. Qed.
 
 Lemma arrived_shown g : arrives w (Gossip g) -> shown s (OGossip g).
 Proof.
-  intros (whole & Hw & Src & L & Co). apply (S_told w s K) in Hw as (A & B & D). simpl. rewrite Src.
+  intros (whole & Hw & Src & L & Co). apply (S_outputs w s K) in Hw as (A & B & D). simpl. rewrite Src.
   splits; auto; [eapply incl_tran; eauto|]. intros X. destruct (Co X) as (Y & -> & ->). auto.
 Qed.
 
-Lemma did_begin i New : replica i -> Did i New s (start (causal (at_ w i))) s.
+Lemma did_begin i New : replica i -> Did i New s (start (causal (node w i))) s.
 Proof. intros Hi. destruct (S_runs w s K i Hi). apply did_start; auto. apply K. Qed.
 
 (** The waiting queries that an input must keep or answer. *)
@@ -153,7 +153,7 @@ Definition pending (m : orderer) (x : @input Op) : mgr := match x with
   | _ => causal m
   end.
 
-Lemma reacts_ok i C x (New : urec -> Prop) : let m := at_ w i in replica i -> proper C -> arrives w x ->
+Lemma reacts_ok i C x (New : urec -> Prop) : let m := node w i in replica i -> proper C -> arrives w x ->
   (forall r, In r (acc s) \/ r_org r = i \/ holds (base (react C m x)) r -> New r) ->
   (forall y r, New y -> New r -> r_org r = SEQ -> collide y r -> y = r) ->
   exists s', Ok i New s (pending m x) (react C m x) s'.
@@ -200,11 +200,11 @@ Proof.
     apply (votes_later s s' I E) in V as []. now constructor.
 Qed.
 
-Lemma is_after_reaction i C x New m0 s' : replica i -> Ok i New s m0 (react C (at_ w i) x) s' ->
+Lemma is_after_reaction i C x New m0 s' : replica i -> Ok i New s m0 (react C (node w i) x) s' ->
   Is (after C w i x) s'.
 Proof.
   intros Hi [[[I' E R H O [Rq Qs] _] Fx Sn W] [Pa _] V N]. pose proof (S_inv w s K) as I.
-  constructor; cbn [after at_ history issued asked told consensus_messages]; auto.
+  constructor; cbn [after node history issued asked outputs consensus_messages]; auto.
   - intros j Hj. destruct (S_runs w s K j Hj) as [A B D G Vj Ro]. destruct (Nat.eqb_spec j i) as [->|Nj].
     + constructor; auto; [now rewrite Qs|]. intros Rd. apply passive_reacts; auto.
       fold (data w i). rewrite (L_me _ _ _ _ (is_log i Hi)). now apply Nat.ltb_ge.
@@ -221,7 +221,7 @@ Qed.
 
 Lemma is_after_clients l qs : incl (issued w) l -> incl (asked w) qs ->
   (forall q q', In q l -> In q' l -> q_cid q = q_cid q' -> q = q') ->
-  exists s', Is (mkworld (at_ w) (history w) l qs (told w) (consensus_messages w)) s' /\ ext s s'.
+  exists s', Is (mkworld (node w) (history w) l qs (outputs w) (consensus_messages w)) s' /\ ext s s'.
 Proof.
   intros L Q N. rewrite <- (S_reqs w s K) in L. rewrite <- (S_queries w s K) in Q.
   set (s' := mkst (rms s) (hist s) (acc s) l qs). pose proof (S_inv w s K) as I.
@@ -235,16 +235,16 @@ Proof.
 Qed.
 
 Lemma handled z i C x : Voted full w z -> replica i -> proper C -> arrives w x -> exists z' New s',
-  Voted full (after C w i x) z' /\ Ok i New s (pending (at_ w i) x) (react C (at_ w i) x) s' /\
+  Voted full (after C w i x) z' /\ Ok i New s (pending (node w i) x) (react C (node w i) x) s' /\
   (votes_for z (valid s') -> votes_for z' (valid s')).
 Proof.
   intros V Hi HC Hx. destruct (voted_after C w z i x V Hi HC Hx) as (z' & V' & El & Vo).
-  { intros g r -> Hr. apply somewhere_iff. now apply (arrived_shown g Hx). }
+  { intros g r -> Hr. apply recorded_iff. now apply (arrived_shown g Hx). }
   destruct (reacts_ok i C x (elected z') Hi HC Hx) as (s' & K').
   - intros r [Hr|[O|Hr]].
-    + apply somewhere_iff in Hr as (j & _ & Hr). now apply El, (has_elected w z j).
+    + apply recorded_iff in Hr as (j & _ & Hr). now apply El, (has_elected w z j).
     + intros X. destruct Hi. congruence.
-    + apply (has_elected _ z' i r V'). unfold has, data. cbn [after at_ history]. rewrite Nat.eqb_refl.
+    + apply (has_elected _ z' i r V'). unfold has, data. cbn [after node history]. rewrite Nat.eqb_refl.
       destruct Hr; [left; apply in_or_app|]; auto.
   - intros y r Ey Er O [Oy Co].
     apply (elect_one SEQ (voters full) place z'); auto; [|apply Ey; congruence|tauto].
@@ -252,7 +252,7 @@ Proof.
   - exists z', (elected z'), s'. splits; auto. intros A. apply (Vo _ A), K'.
 Qed.
 
-Lemma is_next z w' : Voted full w z -> happens w w' -> exists z' s',
+Lemma is_next z w' : Voted full w z -> transition w w' -> exists z' s',
   Voted full w' z' /\ (Is w' s' /\ ext s s') /\ (votes_for z (valid s') -> votes_for z' (valid s')).
 Proof.
   pose proof (G_names s K) as N. rewrite (S_reqs w s K) in N. intros V [q Hq|c prev|i C x Hi HC Hx].
@@ -273,15 +273,15 @@ Proof.
   - intros [|k] _; now apply knows_nil.
 Qed.
 
-Lemma possible_valid w : possible w -> exists z s, Voted full w z /\ Is w s /\ votes_for z (valid s).
+Lemma reachable_valid w : reachable w -> exists z s, Voted full w z /\ Is w s /\ votes_for z (valid s).
 Proof.
   induction 1 as [|w w' _ (z & s & V & K & A) H].
   - eexists. eexists. splits; [apply is_empty|apply is_initial|easy].
   - destruct (is_next w s K z w' V H) as (z' & s' & V' & [K' E] & Vo).
     apply (votes_for_later z s s' K E) in A. eauto 6.
 Qed.
-Lemma possible_is w : possible w -> exists z s, Voted full w z /\ Is w s.
-Proof. intros (z & s & V & K & _)%possible_valid. eauto. Qed.
+Lemma reachable_is w : reachable w -> exists z s, Voted full w z /\ Is w s.
+Proof. intros (z & s & V & K & _)%reachable_valid. eauto. Qed.
 
 (** ** Safety *)
 Lemma result_replay h : forall ex (v : Val), result ex v h = replay ex v h.
@@ -311,8 +311,8 @@ Lemma explained h v t : v = replay [] v0 h -> NoDup h -> ordered (acc s) h ->
   (forall r, In r h <-> In r (acc s) /\ vle (r_ts r) t) -> explains w h v t.
 Proof.
   intros V N O M. split; [now rewrite result_replay|]. split; [split; auto|].
-  - intros l1 u l2 d E Hd. apply (O l1 u l2 E). now apply (somewhere_iff w s K).
-  - intros r. rewrite (somewhere_iff w s K). apply M.
+  - intros l1 u l2 d E Hd. apply (O l1 u l2 E). now apply (recorded_iff w s K).
+  - intros r. rewrite (recorded_iff w s K). apply M.
 Qed.
 Lemma snapshot_explained v t : snapshot s v t -> exists h, explains w h v t.
 Proof. intros (_ & _ & h & V & N & O & _ & M). exists h. now apply explained. Qed.
@@ -326,7 +326,7 @@ Qed.
 
 Lemma forced_elected z h r : Voted full w z -> incl h (acc s) -> In r (forced h) -> elect (voters full) z r.
 Proof.
-  intros V A [(j & _ & H)%A%(somewhere_iff w s K) O%Nat.eqb_eq]%filter_In. now apply (has_elected w z j).
+  intros V A [(j & _ & H)%A%(recorded_iff w s K) O%Nat.eqb_eq]%filter_In. now apply (has_elected w z j).
 Qed.
 
 (** A forced record is part of a chosen proposal, so the records before it there have their positions too. *)
@@ -342,7 +342,7 @@ Proof.
   destruct (G_requested s K r Hr) as (q0 & Hq0 & E0 & _ & X).
   destruct (is_forced (q_op q0)) eqn:F0; [|exists q0; now rewrite F0].
   assert (O : r_org r = SEQ) by now destruct X as (? & ? & ? & ? & _ & _ & _ & ->).
-  apply (somewhere_iff w s K) in Hr as (j & _ & Hr).
+  apply (recorded_iff w s K) in Hr as (j & _ & Hr).
   destruct (has_elected w z j r V Hr O) as (b & p & Hp & Ch & (e & rest & E)%in_split).
   assert (Vp : valid s p).
   { destruct Ch as (l & M & A), (quorums_intersect SEQ _ place l l M M) as (k & (p' & Hp' & Vp)%A%Vo & _).
@@ -396,9 +396,93 @@ Proof.
   apply N1, in_or_app. left. apply filter_In. auto.
 Qed.
 
+(** A replica forgets an update only after each writable replica has a record that acknowledges it. *)
+Lemma forgotten_is_finished i k r : replica i -> writable k -> In r (history w i) ->
+  ~ In (r_cid r) (keys (data w i)) -> finished (data w k) (r_cid r) = true.
+Proof.
+  intros Hi Wk Hr Forgotten. pose proof (writable_replica k Wk) as Hk.
+  destruct (O_forgot _ _ _ _ (is_own w s K i Hi) r Hr Forgotten) as [(a & Ha & [Client Later] & Everywhere) _].
+  apply Nat.ltb_lt. rewrite <- Client. eapply Nat.lt_le_trans; [exact Later|].
+  apply (L_fin _ _ _ _ (is_log w s K k Hk)), in_or_app, (has_iff w s K k a Hk).
+  rewrite <- (is_data w s K k Hk). auto.
+Qed.
+
+Lemma had_is_known i r : writable i -> has w i r -> known (data w i) (r_cid r) = true.
+Proof.
+  intros Wi Hr. unfold known. rewrite !orb_true_iff. destruct Hr as [Applied|Blocked].
+  - left. destruct (memc (r_cid r) (map fst (exec (data w i)))) eqn:InTable; [now right|left].
+    apply (forgotten_is_finished i); auto using writable_replica. intros X%memc_spec. unfold keys in X. congruence.
+  - right. apply existsb_exists. exists r. split; auto. now apply ceqb_spec.
+Qed.
+
+Lemma refusal_permitted i C x c why : replica i -> In (ORefuse c why) (output C w i x) -> may_refuse C w i x c why.
+Proof.
+  intros Hi. pose proof (L_me _ _ _ _ (is_log w s K i Hi)) as Me.
+  assert (Unrecorded : i < nR -> known (data w i) c = false -> forall r, has w i r -> r_cid r <> c).
+  { intros Lt Unknown r Hr <-. rewrite had_is_known in Unknown; auto; [easy|]. split; [exact Lt|apply Hi]. }
+  unfold output, may_refuse, waits. unfold data in *. dispatch. destruct x as [q|d prev|g|j t|j y|j| |].
+  - destruct (is_forced (q_op q)); cbn [handle on_causal base];
+      [intros (E & Unknown & Reason)%forced_refuses|intros (E & Unknown & Reason)%update_refuses];
+      rewrite Me in Reason; destruct why; intuition.
+  - now intros (E & -> & Reason)%query_refuses.
+  - now intros []%gossip_refuses_nothing.
+  - now intros []%(proj1 (proj2 (others_refuse_nothing C _ c why))).
+  - now intros []%consensus_refuses_nothing.
+  - now intros []%(proj2 (proj2 (others_refuse_nothing C _ c why))).
+  - now intros []%timer_refuses_nothing.
+  - easy.
+Qed.
+
+(** Garbage collection of the executed operation table is safe: a forgotten update has no further record to apply here,
+    and no replica records it again. *)
+Lemma egc_safe i r : replica i -> In r (history w i) -> ~ In (r_cid r) (map fst (exec (data w i))) ->
+  (forall r', recorded w r' -> r_cid r' = r_cid r -> In r' (history w i)) /\
+  forall k C q, writable k -> q_cid q = r_cid r -> next_state (react C (node w k) (Update q)) = node w k.
+Proof.
+  intros Hi Hr N. pose proof (recorded_iff w s K) as Sw.
+  split; [intros x Hx; now apply (O_forgot _ _ _ _ (is_own w s K i Hi) r Hr N), Sw|]. intros k C q Wk E.
+  pose proof (forgotten_is_finished i k r Hi Wk Hr N) as Fi. rewrite <- E in Fi.
+  dispatch. unfold data in Fi. destruct (is_forced (q_op q)); cbn [handle];
+    unfold on_forced, on_causal, on_update, known, rm_of, core_of; cbn [begin base start now]; rewrite Fi;
+    now destruct (node w k).
+Qed.
+
 Lemma is_safe z : Voted full w z -> votes_for z (valid s) -> safe w.
 Proof.
-  intros V Vo. pose proof (somewhere_iff w s K) as Sw. pose proof (S_inv w s K) as I. constructor.
+  intros V Vo. pose proof (recorded_iff w s K) as Sw. pose proof (S_inv w s K) as I. constructor.
+  - intros e e' r _ T L Hr Lr. pose proof (vle_trans nR _ _ _ Lr L) as X. destruct e' as [q|c t|c prev v t];
+      simpl in *; auto.
+    + intros i l1 u l2 Hi E Ec. destruct (value_explained i Hi) as (_ & [_ Ca] & _).
+      apply (Ca l1 u l2 r E Hr).
+      destruct (record_requested z u V Vo) as (p & Hp & Ep & Y);
+        [apply (history_acc w s K i u Hi); rewrite E; apply in_elt|].
+      rewrite (G_names s I p q) in Y by (rewrite ?(S_reqs w s K); congruence). apply (vle_trans nR _ _ _ X).
+      destruct (is_forced (q_op q)); [|destruct Y as (_ & -> & _); apply vle_refl].
+      destruct Y as (_ & h & v & t & l & _ & _ & A & B & _). exact (vle_trans nR _ _ _ A B).
+    + destruct T as [Ho Hp]. destruct (S_outputs w s K _ Ho) as ((p & Q & Lp) & _).
+      rewrite (S_queries w s K) in Q. rewrite (Hp p Q) in Lp. exact (vle_trans nR _ _ _ X Lp).
+  - intros c v t Ho. destruct (S_outputs w s K _ Ho) as (Q & Sn). rewrite (S_queries w s K) in Q.
+    split; [exact Q|now apply snapshot_explained].
+  - intros c t Ho. destruct (S_outputs w s K _ Ho) as (_ & r & Hr & X). exists r. now rewrite Sw.
+  - intros i C q Wi Fq N L. unfold output. dispatch. rewrite Fq. cbn [handle on_causal base].
+    set (D := asking _ _ _). pose proof (writable_replica i Wi) as Hi.
+    destruct (update_is_answered D _ q (not_finished i _ Hi N)) as [|(why & X)]; auto.
+    apply update_refuses in X as (_ & _ & X). destruct (may_record i _ Wi L) as [A B]. apply Nat.ltb_lt in A.
+    apply Nat.leb_le in B. unfold data in *. destruct why; [lia|lia|now destruct X as (_ & [] & _)].
+  - intros i C q Hi Fq N. unfold output. dispatch. rewrite Fq. now apply update_is_answered, not_finished.
+  - intros i C c prev _ L. unfold output. dispatch.
+    unfold on_query_message, answer, on_query.
+    rewrite (proj2 (vleb_spec _ _ _) L : vleb _ _ (vts (core_of (start _))) = _). simpl. eauto.
+  - intros i C c prev _. unfold waits, output. cbn [after node]. rewrite Nat.eqb_refl. apply query_is_answered.
+  - intros i c prev Hi W. split.
+    + intros L. apply (R_patient _ _ _ (S_runs w s K i Hi)) in W. unfold on_query in W.
+      apply (vleb_spec nR) in L. unfold data in L. now rewrite L in W.
+    + intros C x HC Hx. destruct (handled w s K z i C x V Hi HC Hx) as (_ & New & s' & _ & [_ [_ A] _ _ _] & _).
+      unfold waits, output. cbn [after node]. rewrite Nat.eqb_refl.
+      destruct x as [|d p| | | | | |]; auto; try (right; right; exact (A c prev W)).
+      destruct (ceqb d c) eqn:E; [apply ceqb_spec in E as ->; eauto|]. right; right; left.
+      apply query_answers; auto. intros ->. now rewrite (proj2 (ceqb_spec d d)) in E.
+  - exact refusal_permitted.
   - exact value_explained.
   - intros r Hr. now apply (record_requested z), Sw.
   - intros i j _ _. now apply (one_sequence z).
@@ -410,53 +494,50 @@ Proof.
     apply Law; auto; [intros r Hr; now apply Mi|].
     destruct (one_sequence z i j V) as (l & [E|E]); [|symmetry]; apply (same_forced _ _ l); auto;
       try apply Ci; try apply Cj; intros r; apply M.
-  - intros c t Ho. destruct (S_told w s K _ Ho) as (_ & r & Hr & X). exists r. now rewrite Sw.
-  - intros c v t Ho. destruct (S_told w s K _ Ho) as (Q & Sn). rewrite (S_queries w s K) in Q.
-    split; [exact Q|now apply snapshot_explained].
-  - intros e e' r _ T L Hr Lr. pose proof (vle_trans nR _ _ _ Lr L) as X. destruct e' as [q|c t|c prev v t];
-      simpl in *; auto.
-    + intros i l1 u l2 Hi E Ec. destruct (value_explained i Hi) as (_ & [_ Ca] & _).
-      apply (Ca l1 u l2 r E Hr).
-      destruct (record_requested z u V Vo) as (p & Hp & Ep & Y);
-        [apply (history_acc w s K i u Hi); rewrite E; apply in_elt|].
-      rewrite (G_names s I p q) in Y by (rewrite ?(S_reqs w s K); congruence). apply (vle_trans nR _ _ _ X).
-      destruct (is_forced (q_op q)); [|destruct Y as (_ & -> & _); apply vle_refl].
-      destruct Y as (_ & h & v & t & l & _ & _ & A & B & _). exact (vle_trans nR _ _ _ A B).
-    + destruct T as [Ho Hp]. destruct (S_told w s K _ Ho) as ((p & Q & Lp) & _).
-      rewrite (S_queries w s K) in Q. rewrite (Hp p Q) in Lp. exact (vle_trans nR _ _ _ X Lp).
   - intros i j r Hi Hj M Hr N. pose proof (history_acc w s K i r Hi Hr) as Ha. apply (has_iff w s K j r Hj).
     split; auto. destruct (L_log _ _ _ _ (is_log w s K i Hi) r Hr) as [|G]; [easy|]. revert G.
     apply counts_le; [now apply I|]. rewrite <- (is_data w s K j Hj).
     now apply (O_gone _ _ _ _ (is_own w s K i Hi)).
-  - intros i r Hi Hr N.
-    destruct (O_forgot _ _ _ _ (is_own w s K i Hi) r Hr N) as [(a & Ha & [Ef Lt] & All) B].
-    split; [intros x Hx; now apply B, Sw|]. intros k C q Wk E. pose proof (writable_replica k Wk) as Hk.
-    assert (Fi : finished (data w k) (q_cid q) = true).
-    { apply Nat.ltb_lt. rewrite E, <- Ef. eapply Nat.lt_le_trans; [exact Lt|].
-      apply (L_fin _ _ _ _ (is_log w s K k Hk)), in_or_app, (has_iff w s K k a Hk).
-      rewrite <- (is_data w s K k Hk). auto. }
-    dispatch. unfold data in Fi. destruct (is_forced (q_op q)); cbn [handle];
-      unfold on_forced, on_causal, on_update, known, rm_of, core_of; cbn [begin base start now]; rewrite Fi;
-      now destruct (at_ w k).
-  - intros i C q Wi Fq N L. unfold output. dispatch. rewrite Fq. cbn [handle on_causal base].
-    set (D := asking _ _ _). pose proof (writable_replica i Wi) as Hi.
-    destruct (update_is_answered D _ q (not_finished i _ Hi N)) as [|(why & X)]; auto.
-    apply update_refuses in X as (_ & _ & X). destruct (may_record i _ Wi L) as [A B]. apply Nat.ltb_lt in A.
-    apply Nat.leb_le in B. unfold data in *. destruct why; [lia|lia|now destruct X as (_ & [] & _)].
-  - intros i C c prev _ L. unfold output. dispatch.
-    unfold on_query_message, answer, on_query.
-    rewrite (proj2 (vleb_spec _ _ _) L : vleb _ _ (vts (core_of (start _))) = _). simpl. eauto.
-  - intros i c prev Hi W. split.
-    + intros L. apply (R_patient _ _ _ (S_runs w s K i Hi)) in W. unfold on_query in W.
-      apply (vleb_spec nR) in L. unfold data in L. now rewrite L in W.
-    + intros C x HC Hx. destruct (handled w s K z i C x V Hi HC Hx) as (_ & New & s' & _ & [_ [_ A] _ _ _] & _).
-      unfold waits, output. cbn [after at_]. rewrite Nat.eqb_refl.
-      destruct x as [|d p| | | | | |]; auto; try (right; right; exact (A c prev W)).
-      destruct (ceqb d c) eqn:E; [apply ceqb_spec in E as ->; eauto|]. right; right; left.
-      apply query_answers; auto. intros ->. now rewrite (proj2 (ceqb_spec d d)) in E.
+  - exact egc_safe.
 Qed.
 End Safe.
 
-Theorem forced_safety w : possible w -> safe w.
-Proof. intros (z & s & V & K & Vo)%possible_valid. exact (is_safe w s K z V Vo). Qed.
+Theorem forced_safety w : reachable w -> safe w.
+Proof. intros (z & s & V & K & Vo)%reachable_valid. exact (is_safe w s K z V Vo). Qed.
+
+(** The records of a reachable world are well formed, and those of one update differ only in their origin and number.
+    Proofs about particular services need both facts. *)
+Theorem records_are_regular w : reachable w -> exists all, (forall r, In r all <-> recorded w r) /\
+  (forall r, In r all -> WF r) /\
+  forall r r', In r all -> In r' all -> r_cid r = r_cid r' -> r_op r = r_op r' /\ r_prev r = r_prev r'.
+Proof.
+  intros (_ & s & _ & K)%reachable_is. exists (acc s). splits; [intros r; symmetry; now apply recorded_iff|apply K|].
+  intros r r' Hr Hr' E. destruct (G_requested s K r Hr) as (q & Hq & Eq & _ & A).
+  destruct (G_requested s K r' Hr') as (q' & Hq' & Eq' & _ & B). rewrite (G_names s K q' q) in B by congruence.
+  destruct (is_forced (q_op q)); [|intuition congruence].
+  rewrite (one_record s r r' K); auto. now destruct B as (? & ? & ? & ? & _ & _ & _ & ->).
+Qed.
+
+(** The paper compares dependencies with the replica timestamp, and the textbook with the value timestamp. For causal
+    updates of honest clients, both tests agree between the steps of a replica. *)
+Theorem replica_test_is_value_test w i q : reachable w -> honest w ->
+  (forall p, In p (issued w) -> is_forced (q_op p) = false) -> replica i -> In q (issued w) ->
+  within (q_prev q) (rts (data w i)) -> within (q_prev q) (vts (data w i)).
+Proof.
+  intros (_ & s & _ & K)%reachable_is Honest Causal Hi.
+  induction q as [q IH] using (induction_ltof1 _ (fun q : req => vsum nR (q_prev q))). intros Hq Received k Hk.
+  (* An honest client has this entry from a record [d] that lies within its dependencies. *)
+  destruct (Honest q k Hq Hk) as [->|(t & c & Sent & Merged & <-)]; [lia|].
+  assert (G : Gen (acc s) t) by (destruct Sent as [X|(v & X)]; apply (S_outputs w s K _ X)).
+  fold (get t k). destruct (G k Hk) as [->|(d & Hd & Within & <-)]; [lia|].
+  pose proof (vle_trans _ _ _ _ Within Merged) as Before. pose proof (G_wf s K d Hd) as Wf.
+  pose proof (vle_trans _ _ _ _ Before Received) as Counted. apply (L_hv _ _ _ _ (is_log w s K i Hi)); auto.
+  destruct (proj2 (has_iff w s K i d Hi) (conj Hd (Counted _ (proj1 Wf)))) as [|Blocked]; auto.
+  (* The replica has [d]. It cannot be blocked, because its smaller dependencies are applied by induction. *)
+  destruct (R_stable _ _ _ (S_runs w s K i Hi) d Blocked). destruct (G_requested s K d Hd) as (p & Hp & _ & _ & Same).
+  rewrite (S_reqs w s K) in Hp. rewrite (Causal p Hp) in Same. destruct Same as (_ & Prev & _).
+  rewrite <- Prev. apply IH; auto; unfold ltof; rewrite Prev.
+  - eapply Nat.lt_le_trans; [now apply WF_lt|now apply vsum_mono].
+  - exact (vle_trans _ _ _ _ (WF_prev_ts d Wf) Counted).
+Qed.
 End ForcedSafety.

@@ -13,7 +13,6 @@
 //!
 //! - `oracle.rs` compares causal steps, `ordered.rs` consensus, and `recovery.rs` recovery and gossip
 //!   fragments. `registers.rs` runs the proved multi-value registers.
-//! - `trace.rs` checks whole runs, which `host_trace.rs` records from real replicas.
 //! - `translate.rs` converts Rust values to the types in `coq_types.rs` and `coq_consensus_types.rs`.
 //! - `program.rs` parses the extracted functions, and `eval.rs` evaluates them on the values of `value.rs`.
 
@@ -21,20 +20,16 @@ mod coq_consensus_types;
 mod coq_types;
 mod error;
 mod eval;
-mod host_trace;
 mod oracle;
 mod ordered;
 mod program;
 mod recovery;
 mod registers;
-mod trace;
 mod translate;
 mod value;
 
 pub use error::{Error, Mismatch};
 pub use eval::{DEPTH_MAX, STEPS_MAX};
-pub use host_trace::{TraceWriter, read_trace};
 pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
 pub use registers::{Registers, Sibling};
-pub use trace::{TraceEvent, TraceEventKind, TraceRejection};

@@ -41,9 +41,6 @@ pub struct Oracle {
     on_gossip_timer: usize,
     pub(crate) replay_journal: usize,
     pub(crate) fragments: usize,
-    pub(crate) trace_start: usize,
-    pub(crate) trace_step: usize,
-    pub(crate) same_op: usize,
     pub(crate) handle: usize,
     /// The bodies of the service's two functions, `apply` and `also`: see [`add_call_recorder`].
     apply: TermId,
@@ -82,9 +79,6 @@ impl Oracle {
             on_gossip_timer: program.find("on_gossip_timer")?,
             replay_journal: program.find("replay_journal")?,
             fragments: program.find("fragments")?,
-            trace_start: program.find("t0")?,
-            trace_step: program.find("check1")?,
-            same_op: program.find("eqb")?,
             handle: program.find("handle")?,
             program,
             apply,
@@ -240,7 +234,8 @@ impl Oracle {
         let recorder = |body| {
             Value::Function(Rc::new(Closure { arity: 5, body, scope: None, given: Vec::new() }))
         };
-        let members = u64::from(membership.replicas).encode();
+        // Coq represents the timestamp entry of ordered updates as one more replica, which is absent.
+        let members = (u64::from(membership.replicas) + 1).encode();
         // The proofs also allow read-only members, but the compared clusters have none.
         let read_only = 0_u64.encode();
         let empty_history = Vec::<u64>::new().encode();
@@ -346,7 +341,7 @@ impl<S: Hashable> ComparedStep<'_, S> {
                 Message::QueryReply { answer, .. } => Some(answer.clone()),
                 _ => None,
             };
-            (self.translator.sent(self.me(), *to, message), answer)
+            (self.translator.sent(self.me(), *to, &self.with_extra_row(message)), answer)
         });
         let events: Vec<_> = fx.events.iter().map(|event| self.translator.event(event)).collect();
 
@@ -356,6 +351,17 @@ impl<S: Hashable> ComparedStep<'_, S> {
 
         ensure_equal::<Vec<_>>("sent messages", &sent.collect(), &answered?)?;
         ensure_equal::<Vec<_>>("events", &events, &lost)
+    }
+
+    /// Adds the row of ordered updates to a relayed timestamp table. Only Coq has it, and it must stay empty.
+    fn with_extra_row(&self, message: &Message<S>) -> Message<S> {
+        let mut message = message.clone();
+        if let Message::Gossip(gossip) = &mut message
+            && !gossip.table.is_empty()
+        {
+            gossip.table.push(self.node.membership.zero());
+        }
+        message
     }
 
     /// Computes an answer from the history of the proved value.

@@ -13,7 +13,7 @@ use crate::{
         Ballot, Given, Note, OrderedWork, Orderer, PendingRequests, Promise, Proposal, Role, Seat,
         View,
     },
-    coq_types::{Manager, Record, Ts},
+    coq_types::{Manager, Record},
     error::{Error, Mismatch},
     oracle::{ComparedStep, Oracle, compare_state, ensure_equal},
     translate::{self, Translator, replay, ts},
@@ -95,12 +95,6 @@ impl Oracle {
                     consensus_messages
                         .push((u64::from(to.0), translate_message(&translator, message)));
                 }
-                // Coq's timestamp table has an extra row for ordered updates, which must stay empty.
-                (_, Message::Gossip(gossip)) if !gossip.table.is_empty() => {
-                    let mut gossip = gossip.clone();
-                    gossip.table.push(node.membership.zero());
-                    causal.sends.push((*to, Message::Gossip(gossip)));
-                }
                 _ => causal.sends.push((*to, message.clone())),
             }
         }
@@ -138,11 +132,9 @@ impl Oracle {
         state: &Orderer,
         given: &Given,
     ) -> Result<OrderedWork, Error> {
-        // Coq represents the timestamp entry of ordered updates as one more replica, which is absent.
         let entry = u64::from(node.membership.replicas);
-        let params = self.params(Membership::new(node.membership.replicas + 1));
-        let mut config = translate::config(node);
-        config.absent.push(entry);
+        let params = self.params(node.membership);
+        let config = translate::config(node);
 
         let decide = decide_callback(Rc::clone(translator), node.membership, value.clone());
         let batch = (node.limits.ordered_batch as u64).encode();
@@ -227,9 +219,7 @@ fn translate_state<S: Hashable>(
     me: u64,
     state: &ReplicaState<S>,
 ) -> Orderer {
-    let mut causal: Manager = translator.manager(me, state);
-    causal.replica.table.push(Ts::new(Vec::new()));
-    causal.owed.push(false);
+    let causal: Manager = translator.manager(me, state);
 
     let proposals = |all: &Option<Arc<chinwag_proto::ordered::Proposal<S>>>| {
         all.as_ref().map(|one| translate_proposal(translator, one))

@@ -237,13 +237,15 @@ impl<S: Hashable> Translator<S> {
     pub fn manager(&self, me: u64, state: &ReplicaState<S>) -> Manager {
         let queries =
             state.causal.waiting.iter().map(|(id, query)| (self.id(*id), ts(&query.prev)));
-        Manager {
-            replica: self.replica(me, &state.durable, &state.causal.timestamp_table),
-            queries: queries.collect(),
-            owed: state.causal.pending_acks.clone(),
-            unsent: state.causal.unsent.into(),
-        }
-        .sorted()
+
+        // The entry of ordered updates is one more replica in Coq, of which nothing is known.
+        let mut replica = self.replica(me, &state.durable, &state.causal.timestamp_table);
+        replica.table.push(Ts::new(Vec::new()));
+        let mut owed = state.causal.pending_acks.clone();
+        owed.push(false);
+
+        Manager { replica, queries: queries.collect(), owed, unsent: state.causal.unsent.into() }
+            .sorted()
     }
 
     pub fn gossip(&self, from: u64, to: u64, gossip: &chinwag_proto::Gossip<S>) -> Gossip {
@@ -349,7 +351,7 @@ fn proposals<S: Hashable>(state: &ReplicaState<S>) -> Vec<&Arc<Proposal<S>>> {
 }
 
 /// Translates the settings of a replica. The epoch is always 0, because the extracted functions have no
-/// reconfiguration.
+/// reconfiguration. The last absent index is the entry of ordered updates.
 pub(crate) fn config(node: &ReplicaNode) -> Config {
     let membership = node.membership;
     let absent = membership.entries().filter(|index| !membership.is_member(*index));
@@ -362,7 +364,7 @@ pub(crate) fn config(node: &ReplicaNode) -> Config {
         pending_max: PENDING_UPDATES_MAX as u64,
         waiting_max: WAITING_QUERIES_MAX as u64,
         epoch: 0,
-        absent: absent.map(|index| index.0.into()).collect(),
+        absent: absent.map(|index| index.0).chain([membership.replicas]).map(u64::from).collect(),
         sequencer: None,
     }
 }

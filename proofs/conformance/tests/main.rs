@@ -2,11 +2,10 @@
 
 mod support;
 
+mod guarded;
 mod limits;
 mod local_steps;
 mod negative_controls;
 mod ordered;
 mod random;
 mod registers;
-mod trace;
-mod udp_trace;

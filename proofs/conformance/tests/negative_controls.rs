@@ -7,14 +7,9 @@
 use crate::support::{cases, changes};
 use cases::*;
 use changes::{Change, changed};
-use chinwag_conformance::{Mismatch, Oracle, TraceEvent, TraceEventKind, TraceRejection};
+use chinwag_conformance::{Mismatch, Oracle};
 use chinwag_models::{Transcript, seeded_bugs::Variant};
-use chinwag_proto::{
-    Gossip, Timer,
-    causal::{ReplicaId, Timestamp},
-    membership::Membership,
-    node::{Input, ReplicaNode},
-};
+use chinwag_proto::{Gossip, membership::Membership};
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 /// The way in which a negative control can be shown with Rust code.
@@ -27,8 +22,6 @@ enum Shows {
     Function(&'static str, &'static [Change], At, &'static str),
     /// A replica that restarts with this seeded bug differs.
     Starts(&'static str, fn() -> Rm, &'static str),
-    /// A trace shows it: see `gossip_that_nobody_sent_is_rejected`.
-    Trace(&'static str),
     /// There is no such case, for this reason.
     Not(&'static str),
 }
@@ -47,7 +40,6 @@ impl Shows {
         match self {
             Shows::Seeded(name, ..) | Shows::Starts(name, ..) => format!("bug: {name}"),
             Shows::Function(words, ..) => format!("function: {words}"),
-            Shows::Trace(words) => format!("trace: {words}"),
             Shows::Not(reason) => format!("none: {reason}"),
         }
     }
@@ -82,12 +74,11 @@ const CONTROLS: &[(&str, Shows)] = &[
     ("learns_early", Shows::Seeded("updates its timestamp table across a gap", late_half, "timestamp table")),
     ("before_its_past", Shows::Seeded("accepts any dependencies", lie, "replica timestamp")),
     ("past_left_out", Shows::Seeded("omits dependencies from a timestamp", builds_on_another, "waiting records")),
-    ("forged_is_no_run", Shows::Trace("gossip that no replica sent")),
 ];
 
 /// Other definitions in the files of controls: runs of the correct protocol, parts of controls, and a limit
 /// of the protocol (`out_of_order`).
-const OTHER_DEFINITIONS: [&str; 29] = [
+const OTHER_DEFINITIONS: [&str; 25] = [
     "order_kept",
     "past_in_it",
     "drain_by_the_protocol",
@@ -113,10 +104,6 @@ const OTHER_DEFINITIONS: [&str; 29] = [
     "out_of_order",
     "refused_by_read_replica",
     "taken_by_other",
-    "forged_refused",
-    "forged_believed",
-    "whole_accepted",
-    "dropped_refused",
 ];
 
 /// Further broken rules, for which Coq has no control.
@@ -198,7 +185,7 @@ fn differs(shows: &Shows) -> Option<[Option<&'static str>; 2]> {
                 At::Cut => cut(oracle),
             }))
         }
-        Shows::Trace(_) | Shows::Not(_) => None,
+        Shows::Not(_) => None,
     }
 }
 
@@ -211,7 +198,7 @@ fn every_negative_control_has_a_case_or_a_reason() {
         let expected = match shows {
             Shows::Seeded(.., part) => part,
             Shows::Function(.., part) | Shows::Starts(.., part) => part,
-            Shows::Trace(_) | Shows::Not(_) => "",
+            Shows::Not(_) => "",
         };
         match differs(shows) {
             Some(found) => {
@@ -222,50 +209,7 @@ fn every_negative_control_has_a_case_or_a_reason() {
         }
     }
 
-    assert_eq!((shown, skipped), (28, 8));
-}
-
-/// The controls `forged_is_no_run` and `dropped_refused`.
-#[test]
-fn gossip_that_nobody_sent_is_rejected() {
-    let mut rm0 = Rm::new(0);
-    let mut rm1 = Rm::new(1);
-    let takes = |rm: &mut Rm, input: Input<Transcript>| {
-        let effects = rm.handle(input.clone());
-        let replica = &rm.1.durable;
-        let after: [&Timestamp; 3] =
-            [replica.replica_ts(), replica.value_ts(), replica.discarded()];
-        TraceEvent { kind: TraceEventKind::Input(input), effects, after: after.map(Clone::clone) }
-    };
-
-    let made = takes(&mut rm0, update(CLIENT, 1, 0, [0; 3]));
-    let mut sender = rm0.clone();
-    let gossip = sender.gossip_for(1);
-    let said = takes(&mut rm0, Input::Timer(Timer::Gossip { to: ReplicaId(1) }));
-    let came = takes(&mut rm1, gossip_input(0, gossip));
-
-    let run = |first: Vec<TraceEvent<Transcript>>, second: Vec<_>| {
-        let node = |id| ReplicaNode::new(ReplicaId(id), Membership::new(3));
-        let trace = [(node(0), first), (node(1), second)];
-        let oracle = oracle();
-        let accepted = oracle.check_trace(Membership::new(3), &trace);
-        let [(_, first), (_, second)] = trace;
-        (accepted, first, second)
-    };
-
-    let (accepted, mut first, second) = run(vec![made, said], vec![came]);
-    assert_eq!(accepted, Ok(4), "with the update's issue");
-
-    first.pop();
-    let (accepted, _, second) = run(first, second);
-    assert_eq!(
-        accepted,
-        Err(TraceRejection::Stuck(vec![(1, 0)])),
-        "the update was made, and not sent"
-    );
-
-    let (accepted, ..) = run(Vec::new(), second);
-    assert_eq!(accepted, Err(TraceRejection::Stuck(vec![(1, 0)])), "no replica made the record");
+    assert_eq!((shown, skipped), (28, 7));
 }
 
 fn read_file(path: &str) -> String {
@@ -285,7 +229,7 @@ fn declared_names<'a>(text: &'a str, words: &[&str]) -> Vec<&'a str> {
 /// Fails if Coq has a control without a case here, or the reverse.
 #[test]
 fn corpus_lists_every_control_of_coq() {
-    let files = ["CausalControls", "GossipControls", "TraceControls"];
+    let files = ["CausalControls", "GossipControls"];
     let sources = files.map(|file| read_file(&format!("proofs/controls/{file}.v")));
     let stated = ["Example", "Theorem", "Lemma", "Corollary", "Fact", "Remark"];
     let stated: BTreeSet<_> = sources.iter().flat_map(|s| declared_names(s, &stated)).collect();

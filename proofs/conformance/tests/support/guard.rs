@@ -1,11 +1,7 @@
 //! Guarded mode: an observer that compares each step of a running replica with the proved functions.
 
-use chinwag_conformance::{Mismatch, Oracle, TraceWriter};
-use chinwag_node::{
-    protocol,
-    replica::{Observer, Step, StepInput},
-    wire::Readiness,
-};
+use chinwag_conformance::{Mismatch, Oracle};
+use chinwag_node::replica::{Observer, Step, StepInput};
 use chinwag_proto::node::{ReplicaNode, ReplicaState};
 use chinwag_service::store::Store;
 use chinwag_simulator::typed::typed;
@@ -15,12 +11,11 @@ thread_local! {
     static ORACLE: Oracle = Oracle::new().expect("the checked-in functions can be read");
 }
 
-/// Records each step of one host of the store, compares it, and panics at the first difference.
+/// Compares each step of one host of the store, and panics at the first difference.
 ///
 /// The host calls [`Observer::stepped`] before it writes the step to the journal and before it sends a
 /// message. So a step that differs from the proved one stops the replica before it has any effect outside.
 pub struct Guard {
-    writer: TraceWriter,
     node: ReplicaNode,
     state: Option<ReplicaState<Store>>,
     /// The number of compared steps.
@@ -29,8 +24,8 @@ pub struct Guard {
 
 impl Guard {
     /// Creates a guard that compares the steps of this replica from its start.
-    pub fn new(writer: TraceWriter, node: ReplicaNode) -> Self {
-        Self { writer, node, state: None, compared: 0 }
+    pub fn new(node: ReplicaNode) -> Self {
+        Self { node, state: None, compared: 0 }
     }
 
     /// Returns the state after the proved step.
@@ -75,8 +70,6 @@ impl Observer for Guard {
     }
 
     fn stepped(&mut self, step: &Step<'_>) {
-        self.writer.stepped(step);
-
         let expected =
             ORACLE.with(|oracle| self.expected(oracle, step)).unwrap_or_else(|mismatch| {
                 panic!(
@@ -91,9 +84,5 @@ impl Observer for Guard {
 
         self.state = Some(expected);
         self.compared += 1;
-    }
-
-    fn committed(&mut self, state: &protocol::ReplicaState, readiness: Readiness) {
-        self.writer.committed(state, readiness);
     }
 }

@@ -1,7 +1,6 @@
 //! Compares every local step of a model's replicas with the proved functions.
 #![expect(clippy::mutable_key_type, reason = "the cache in a table is no part of its hash")]
 
-pub mod alterations;
 pub mod cases;
 pub mod changes;
 pub mod comparison;

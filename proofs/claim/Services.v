@@ -4,8 +4,7 @@
     clients. *)
 From Coq Require Import List Arith Lia Bool Sorted Permutation ZArith.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution System Invariant Preservation Reachable Safety Claim
-  ClaimHolds.
+From Chinwag Require Import Timestamp Replica Handlers Execution Claim ForcedSafety ForcedConvergence.
 
 (** ** An order for sorted lists, so that lists with the same elements are equal *)
 
@@ -379,36 +378,62 @@ Qed.
 End Law.
 End Registers.
 
-(** ** In the end, values of a service that obeys the law are equal, if gossip is fair and updates stop *)
-Lemma equal_in_the_end {Op Val : Type} {P : Params Op Val} : (forall s : st, reach s -> law s) ->
-  forall (run : nat -> world) t0, goes_on run -> fair run ->
-  (forall t r, t0 <= t -> somewhere (run t) r -> somewhere (run t0) r) ->
-  exists t1, forall t i j, t1 <= t -> i < nM -> j < nM -> val (core (at_ (run t) i)) = val (core (at_ (run t) j)).
+(** ** From commutativity to equal values *)
+Section Laws.
+Context {Op Val : Type} (P : Params Op Val).
+
+(** Records that are well formed, and that agree on the operation and the dependencies of each update. *)
+Definition regular (all : list (@urec Op)) : Prop := (forall r, In r all -> WF r) /\
+  forall r r', In r all -> In r' all -> r_cid r = r_cid r' -> r_op r = r_op r' /\ r_prev r = r_prev r'.
+
+(** Every causal order of the same records gives the same value. *)
+Definition law : Prop := forall all, regular all -> forall h1 h2, NoDup h1 -> NoDup h2 -> incl h1 all ->
+  (forall r, In r h1 <-> In r h2) -> ordered all h1 -> ordered all h2 -> replay [] v0 h1 = replay [] v0 h2.
+
+Context {F : Forcing Op Val}.
+
+(** Replicas with equal value timestamps have equal values. *)
+Definition values_agree : Prop := forall (w : world) i j, reachable w -> replica i -> replica j ->
+  within (vts (data w i)) (vts (data w j)) -> within (vts (data w j)) (vts (data w i)) ->
+  val (data w i) = val (data w j).
+
+(** If gossip is fair and updates stop, all values are eventually equal. *)
+Definition values_converge : Prop := forall (run : nat -> world) t0, is_run run -> fair run -> quiet run t0 ->
+  exists t1, forall t i j, t1 <= t -> replica i -> replica j -> val (data (run t) i) = val (data (run t) j).
+
+Hypothesis place : SEQ < nR.
+
+(** The histories of a reachable world meet the premises of [law]. *)
+Lemma histories_are_regular (w : world) : reachable w -> exists all, regular all /\
+  (forall r, recorded w r -> In r all) /\ forall h, in_causal_order w h -> ordered all h.
 Proof.
-  intros L run t0 G F Q. destruct (proj1 (proj2 claim_holds) run G F t0 Q) as [t1 H1].
-  exists t1. intros t i j Ht Hi Hj.
-  pose proof (run_possible run G t) as Po.
-  apply (right_values _ (proj1 claim_holds _ Po)); auto; [now apply all_lawful|now apply H1..].
+  intros (all & All & Regular)%(records_are_regular place). exists all. splits; [exact Regular|apply All|].
+  intros h [_ Ordered] l1 u l2 E d Hd%All. eauto.
 Qed.
 
-(** The law holds in every reachable state. *)
+Lemma law_agrees : law -> values_agree.
+Proof.
+  intros Law w i j Hw. apply (safe_agreement w (forced_safety place w Hw)). intros h1 h2 Recorded Same O1 O2 _.
+  destruct (histories_are_regular w Hw) as (all & Regular & All & Ordered). rewrite !result_replay.
+  apply (Law all); auto; [apply O1|apply O2|intros r Hr; auto].
+Qed.
+
+Lemma law_converges : law -> values_converge.
+Proof.
+  intros Law run t0 Run Fair Quiet. destruct (forced_convergence place run t0 Run Fair Quiet) as [t1 Converged].
+  exists t1. intros t i j Ht Hi Hj. apply (law_agrees Law); auto; [now apply run_reachable|now apply Converged..].
+Qed.
+End Laws.
+
+(** ** The registers obey the law *)
 Section Reached.
-Context {X : Type} (R E : nat).
+Context {X : Type} (R E : nat) {F : Forcing (register_op X) (list (sibling X))}.
 Local Instance here : Params (register_op X) (list (sibling X)) := registers R E.
 
-Lemma recorded_once (s : st) : reach s -> forall r r', In r (acc s) -> In r' (acc s) -> r_cid r = r_cid r' ->
-  r_op r = r_op r' /\ r_prev r = r_prev r'.
+Theorem registers_law : law here.
 Proof.
-  intros H r r' Hr Hr' C. pose proof (I_sub _ (reach_inv s H) _ Hr) as A.
-  pose proof (I_sub _ (reach_inv s H) _ Hr') as B.
-  rewrite C, B in A. now inversion A.
-Qed.
-
-Theorem registers_law (s : st) : reach s -> law s.
-Proof.
-  intros H h1 h2 N1 N2 I1 S O1 O2. assert (I2 : incl h2 (acc s)) by (intros r Hr; now apply I1, S).
-  destruct (value_holds R E (acc s) (acc_wf s H) (recorded_once s H) h1 N1 I1 O1) as [A1 V1].
-  destruct (value_holds R E (acc s) (acc_wf s H) (recorded_once s H) h2 N2 I2 O2) as [A2 V2].
+  intros all [Wf Once] h1 h2 N1 N2 I1 S O1 O2. assert (I2 : incl h2 all) by (intros r Hr; now apply I1, S).
+  destruct (value_holds R E all Wf Once h1 N1 I1 O1) as [A1 V1], (value_holds R E all Wf Once h2 N2 I2 O2) as [A2 V2].
   apply (ascending_unique sort_key by_key by_key_order); auto. intros b. rewrite V1, V2.
   enough (K : forall h h', (forall r, In r h <-> In r h') -> holds R h b -> holds R h' b).
   { split; apply K; auto. intros r. now rewrite S. }
@@ -417,26 +442,21 @@ Proof.
   - intros (d & u & Hd & Hu & K). apply K4. exists d, u. now rewrite !S.
 Qed.
 
+Hypothesis place : SEQ < R.
+
 (** A value consists of the writes that were not superseded. This description does not depend on any order. *)
-Theorem registers_mean (s : st) i b : reach s -> i < nM -> In b (val (rms s i)) <-> holds R (hist s i) b.
+Theorem registers_mean (w : world) i b : reachable w -> replica i -> In b (val (data w i)) <-> holds R (history w i) b.
 Proof.
-  intros H Hi. pose proof (loc s H i Hi) as L. rewrite (L_val _ _ _ _ L).
-  apply (value_holds R E (acc s) (acc_wf s H) (recorded_once s H)); [eapply nodup_app_l; apply L| |apply L].
-  intros r. now apply hist_acc.
+  intros Hw Hi. destruct (safe_value w (forced_safety (P := here) place w Hw) i Hi) as (-> & Order & Exactly).
+  destruct (histories_are_regular here place w Hw) as (all & [Wf Once] & All & Ordered). rewrite result_replay.
+  apply (value_holds R E all Wf Once); [apply Order| |now apply Ordered]. intros r []%Exactly. auto.
 Qed.
 
-Theorem registers_agree (w : world) i j : possible w -> i < nM -> j < nM ->
-  within (vts (core (at_ w i))) (vts (core (at_ w j))) -> within (vts (core (at_ w j))) (vts (core (at_ w i))) ->
-  val (core (at_ w i)) = val (core (at_ w j)).
-Proof.
-  intros H. apply (right_values w (proj1 claim_holds w H)). now apply all_lawful; [apply registers_law|].
-Qed.
+Corollary registers_agree : values_agree here.
+Proof. exact (law_agrees here place registers_law). Qed.
 
-(** The values are eventually equal, if gossip is fair and updates stop. *)
-Corollary registers_converge (run : nat -> world) t0 : goes_on run -> fair run ->
-  (forall t r, t0 <= t -> somewhere (run t) r -> somewhere (run t0) r) ->
-  exists t1, forall t i j, t1 <= t -> i < nM -> j < nM -> val (core (at_ (run t) i)) = val (core (at_ (run t) j)).
-Proof. apply equal_in_the_end, registers_law. Qed.
+Corollary registers_converge : values_converge here.
+Proof. exact (law_converges here place registers_law). Qed.
 End Reached.
 
 (** The observed-remove set: its elements are the keys. *)
@@ -446,24 +466,23 @@ Definition Add (k : list nat) : register_op unit := Put k tt.
 Definition Remove (k : list nat) : register_op unit := Delete k.
 
 (** The set contains an element if it has an addition that no other addition or removal of this element had seen. *)
-Theorem or_set_means (R E : nat) (P := or_set R E) (s : st) i k : reach s -> i < nM ->
-  elements (val (rms s i)) k <-> exists r, In r (hist s i) /\ r_op r = Add k /\ ~ superseded R (hist s i) k (r_cid r).
+Theorem or_set_means (R E : nat) (P := or_set R E) {F : Forcing _ _} (w : world) i k :
+  SEQ < R -> reachable w -> replica i -> elements (val (data w i)) k <->
+  exists r, In r (history w i) /\ r_op r = Add k /\ ~ superseded R (history w i) k (r_cid r).
 Proof.
-  intros H Hi. unfold elements. rewrite in_map_iff. split.
-  - intros (b & <- & Hb). apply (registers_mean R E s i b H Hi) in Hb as ((r & Hr & Er & Or) & _ & N).
+  intros place H Hi. unfold elements. rewrite in_map_iff. split.
+  - intros (b & <- & Hb). apply (registers_mean R E place w i b H Hi) in Hb as ((r & Hr & Er & Or) & _ & N).
     exists r. unfold Add. rewrite Er, Or. now destruct (b_val b).
   - intros (r & Hr & Or & N).
-    destruct (sorted_stamps (map r_ts (filter (fun y => ceqb (r_cid r) (r_cid y)) (hist s i)))) as [A S].
+    destruct (sorted_stamps (map r_ts (filter (fun y => ceqb (r_cid r) (r_cid y)) (history w i)))) as [A S].
     set (l := fold_right add_stamp [] _) in *. exists (mksibling k (r_cid r) tt l). split; auto.
-    apply (registers_mean R E s i _ H Hi). split; [now exists r|split; [split; auto|exact N]].
+    apply (registers_mean R E place w i _ H Hi). split; [now exists r|split; [split; auto|exact N]].
     intros t. rewrite (S t), in_map_iff.
     split; intros (y & K); exists y; rewrite filter_In, ceqb_spec in *; cbn in *; intuition.
 Qed.
 
 (** So two replicas with equal value timestamps always hold equal sets. *)
-Corollary or_sets_agree (R E : nat) (P := or_set R E) (w : world) i j : possible w -> i < nM -> j < nM ->
-  within (vts (core (at_ w i))) (vts (core (at_ w j))) -> within (vts (core (at_ w j))) (vts (core (at_ w i))) ->
-  val (core (at_ w i)) = val (core (at_ w j)).
+Corollary or_sets_agree (R E : nat) {F : Forcing _ _} : SEQ < R -> values_agree (or_set R E).
 Proof. apply registers_agree. Qed.
 
 (** ** Services whose operations commute, like the counter (crates/service/src/demos/counter.rs) *)
@@ -474,26 +493,59 @@ Definition commuting : Params Op Val :=
 Local Instance these : Params Op Val := commuting.
 Hypothesis commute : forall o o' v, f o (f o' v) = f o' (f o v).
 
-Lemma replay_fold h : forall ex v, replay ex v h = fold_left (fun v p => f (snd p) v) (map (fun r => (r_cid r,
-r_op r)) (eff ex h)) v.
+(** The records whose operations are applied: the first one of each update that is not in [ex]. *)
+Fixpoint eff (ex : list cid) (h : list (@urec Op)) : list (@urec Op) :=
+  match h with
+  | [] => []
+  | r :: t => if memc (r_cid r) ex then eff ex t else r :: eff (r_cid r :: ex) t
+  end.
+
+Lemma eff_incl h : forall ex r, In r (eff ex h) -> In r h.
+Proof.
+  induction h as [|a h IH]; simpl; intros ex r H; auto. destruct (memc (r_cid a) ex); [right; eauto|].
+  destruct H; [now left|right; eauto].
+Qed.
+
+Lemma eff_fresh h : forall ex r, In r (eff ex h) -> ~ In (r_cid r) ex.
+Proof.
+  induction h as [|a h IH]; simpl; intros ex r H; auto.
+  destruct (memc (r_cid a) ex) eqn:Applied; [eauto|]. destruct H as [<-|H].
+  - intros Hc. apply memc_spec in Hc. congruence.
+  - apply IH in H. intros Hc; apply H; now right.
+Qed.
+
+Lemma eff_nodup h : forall ex, NoDup (map r_cid (eff ex h)).
+Proof.
+  induction h as [|a h IH]; simpl; intros ex; [constructor|].
+  destruct (memc (r_cid a) ex) eqn:Applied; auto. simpl. constructor; auto.
+  intros H. apply in_map_iff in H as [r [Er Hr]]. apply eff_fresh in Hr. apply Hr; left; auto.
+Qed.
+
+Lemma eff_complete h : forall ex r, In r h -> In (r_cid r) ex \/ In (r_cid r) (map r_cid (eff ex h)).
+Proof.
+  induction h as [|a h IH]; simpl; intros ex r H; [easy|]. destruct (memc (r_cid a) ex) eqn:Applied.
+  - destruct H as [<-|H]; auto. left; now apply memc_spec.
+  - simpl. destruct H as [<-|H]; auto. destruct (IH (r_cid a :: ex) r H) as [[?|?]|?]; auto.
+Qed.
+
+Lemma replay_fold h : forall ex v,
+  replay ex v h = fold_left (fun v p => f (snd p) v) (map (fun r => (r_cid r, r_op r)) (eff ex h)) v.
 Proof. induction h as [|r h IH]; intros ex v; cbn; auto. destruct (memc (r_cid r) ex); cbn; auto. Qed.
 
 Lemma fold_permuted (l l' : list (cid * Op)) : Permutation l l' -> forall v,
   fold_left (fun v p => f (snd p) v) l v = fold_left (fun v p => f (snd p) v) l' v.
 Proof. induction 1; intros v; cbn; auto; [now rewrite commute|congruence]. Qed.
 
-Theorem commuting_law (s : st) : reach s -> law s.
+Theorem commuting_law : law commuting.
 Proof.
-  intros H h1 h2 N1 N2 I1 S O1 O2. rewrite !replay_fold. apply fold_permuted, NoDup_Permutation.
+  intros all [_ Once] h1 h2 N1 N2 I1 S O1 O2. rewrite !replay_fold. apply fold_permuted, NoDup_Permutation.
   1, 2: apply (NoDup_map_inv fst); rewrite map_map; apply eff_nodup.
-  assert (K : forall h h', incl h (acc s) -> incl h' (acc s) -> (forall r, In r h -> In r h') -> forall p,
+  assert (K : forall h h', incl h all -> incl h' all -> (forall r, In r h -> In r h') -> forall p,
     In p (map (fun r => (r_cid r, r_op r)) (eff [] h)) -> In p (map (fun r => (r_cid r, r_op r)) (eff [] h'))).
   { intros h h' I I' S' p Hp. apply in_map_iff in Hp as (r & <- & Hr). apply eff_incl in Hr.
     destruct (eff_complete h' [] r (S' r Hr)) as [[]|Hc]. apply in_map_iff in Hc as (y & Ey & Hy).
-    apply in_map_iff. exists y. split; auto. apply eff_incl in Hy. rewrite Ey. f_equal.
-    pose proof (I_sub _ (reach_inv s H) _ (I _ Hr)) as A. pose proof (I_sub _ (reach_inv s H) _ (I' _ Hy)) as B.
-    rewrite Ey, A in B. now inversion B. }
-  assert (I2 : incl h2 (acc s)) by (intros r Hr; now apply I1, S).
+    apply in_map_iff. exists y. split; auto. apply eff_incl in Hy. rewrite Ey. f_equal. apply Once; auto. }
+  assert (I2 : incl h2 all) by (intros r Hr; now apply I1, S).
   intros p. split; apply K; auto; intros r; apply S.
 Qed.
 End Commuting.
@@ -501,7 +553,7 @@ End Commuting.
 (** The counter wraps around like a 128-bit integer. *)
 Definition wrap (n : Z) : Z := ((n + 2 ^ 127) mod 2 ^ 128 - 2 ^ 127)%Z.
 Definition counter (R E : nat) : Params Z Z := commuting (fun o v => wrap (v + o)) 0%Z R E.
-Theorem counter_law (R E : nat) (P := counter R E) (s : st) : reach s -> law s.
+Theorem counter_law (R E : nat) : law (counter R E).
 Proof.
   apply commuting_law. intros o o' v. unfold wrap. f_equal.
   replace ((v + o' + 2 ^ 127) mod 2 ^ 128 - 2 ^ 127 + o + 2 ^ 127)%Z with ((v + o' + 2 ^ 127) mod 2 ^ 128 + o)%Z by
@@ -510,16 +562,13 @@ Proof.
   ring.
   rewrite !Zplus_mod_idemp_l. f_equal. ring.
 Qed.
-Corollary counters_agree (R E : nat) (P := counter R E) (w : world) i j : possible w -> i < nM -> j < nM ->
-  within (vts (core (at_ w i))) (vts (core (at_ w j))) -> within (vts (core (at_ w j))) (vts (core (at_ w i))) ->
-  val (core (at_ w i)) = val (core (at_ w j)).
-Proof. intros H. apply (right_values w (proj1 claim_holds w H)). now apply all_lawful; [apply counter_law|]. Qed.
-Corollary counters_converge (R E : nat) (P := counter R E) (run : nat -> world) t0 : goes_on run -> fair run ->
-  (forall t r, t0 <= t -> somewhere (run t) r -> somewhere (run t0) r) ->
-  exists t1, forall t i j, t1 <= t -> i < nM -> j < nM -> val (core (at_ (run t) i)) = val (core (at_ (run t) j)).
-Proof. apply equal_in_the_end, counter_law. Qed.
+Corollary counters_agree (R E : nat) {F : Forcing Z Z} : SEQ < R -> values_agree (counter R E).
+Proof. intros place. apply law_agrees; [exact place|apply counter_law]. Qed.
+Corollary counters_converge (R E : nat) {F : Forcing Z Z} : SEQ < R -> values_converge (counter R E).
+Proof. intros place. apply law_converges; [exact place|apply counter_law]. Qed.
 
-(** ** The example of crates/service/src/demos/or_set.rs, which shows why a service needs the timestamps of duplicates: two
+(** ** The example of crates/service/src/demos/or_set.rs, which shows why a service needs the timestamps of duplicates:
+  two
     replicas record an addition, and a removal has seen only one of the records *)
 Example the_removal_had_not_seen_it :
   map b_id (put_or_delete 2 (0, 3) (Remove [1]) [1; 0] [2; 0]

@@ -1,20 +1,17 @@
-//! Recordings of replicas that served clients over UDP are runs of the proved system, and altered recordings
-//! are not.
+//! Guarded mode: replicas serve clients over UDP and with real files, while a [`Guard`] compares each of
+//! their steps with the proved functions.
 
-use crate::support::{alterations::alterations, guard::Guard};
-use chinwag_conformance::{
-    Oracle, TraceEvent, TraceEventKind, TraceRejection, TraceWriter, read_trace,
-};
+use crate::support::guard::Guard;
 use chinwag_node::{
     client::Route,
     config::{ClientConfig, Config, ReplicaConfig},
-    protocol::ServiceVTable,
-    replica,
+    protocol::{ErasedQuery, Message, ServiceVTable},
+    replica::{self, Input},
+    wire::Packet,
 };
 use chinwag_proto::{
-    Message, Sender,
-    causal::ReplicaId,
-    node::{Change, Input, ReplicaNode},
+    Sender,
+    causal::{ClientId, ReplicaId, RequestId, Serial},
 };
 use chinwag_runtime::{
     client::blocking::Client,
@@ -25,6 +22,7 @@ use chinwag_runtime::{
 use chinwag_service::store::{Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{
     env, fs,
+    net::SocketAddr,
     path::Path,
     process::{Child, Command, Stdio},
     sync::{
@@ -32,10 +30,8 @@ use std::{
         mpsc::channel,
     },
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
-
-type Events = Vec<(ReplicaNode, Vec<TraceEvent<Store>>)>;
 
 const REPLICAS: u16 = 3;
 const UPDATES: usize = 40;
@@ -94,10 +90,9 @@ fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &Atom
     let identity = config.identity(service, ReplicaId(id));
     let storage = disk::open_storage(&replica.data_dir, &identity, is_first).expect("it opens");
     let node = replica::replica_node(config, &replica);
-    let writer = TraceWriter::create(directory, ReplicaId(id)).expect("there is room");
     let clock = SystemClock::default();
     let config = Config { replica: Some(replica), ..config.clone() };
-    let observer = Guard::new(writer, node);
+    let observer = Guard::new(node);
     let mut host = server::open(service, &config, storage, observer, &clock).expect("it starts");
     let mut socket = server::listen(&config, config.replica.as_ref().expect("it is a replica"))
         .expect("it binds");
@@ -129,6 +124,17 @@ fn put(clients: &[Client<Store>], number: usize) {
     }
 }
 
+/// Lets each client read at each replica. A replica answers only if it has all of that client's updates, so
+/// this fails if a restart has lost one for good.
+fn read_everywhere(clients: &[Client<Store>]) {
+    for client in clients {
+        for id in 0..REPLICAS {
+            client.set_route(Route::Only(ReplicaId(id)));
+            client.query(StoreQuery::Lookup("k0".into())).expect("no update is lost");
+        }
+    }
+}
+
 /// Sends half of the updates before rm1 restarts from its storage, and half afterwards.
 fn run(config: &Config, directory: &Path) {
     let stop = AtomicBool::new(false);
@@ -154,8 +160,8 @@ fn run(config: &Config, directory: &Path) {
         for number in UPDATES / 2..UPDATES {
             put(&clients, number);
         }
-        keep_busy(config, 1);
-        thread::sleep(Duration::from_millis(300));
+        (0..REPLICAS).for_each(|id| keep_busy(config, id));
+        read_everywhere(&clients);
     });
 }
 
@@ -170,7 +176,7 @@ impl Process {
     fn start(directory: &Path, id: u16, is_first: bool) -> Self {
         let mut command = Command::new(env::current_exe().expect("this test has a file"));
         command
-            .args(["--exact", "udp_trace::serves_until_it_is_killed", "--ignored"])
+            .args(["--exact", "guarded::serves_until_it_is_killed", "--ignored"])
             .stdout(Stdio::null());
         command.env(PROCESS, format!("{id} {is_first}")).env(DIRECTORY, directory);
         Self(command.spawn().expect("it starts"))
@@ -178,8 +184,11 @@ impl Process {
 }
 
 impl Drop for Process {
-    /// Sends SIGKILL.
+    /// Sends SIGKILL. Panics if the process has already ended, as it does at a step that differs.
     fn drop(&mut self) {
+        let ended = self.0.try_wait().expect("it is a child");
+        assert!(ended.is_none() || thread::panicking(), "a replica has stopped: {ended:?}");
+
         self.0.kill().expect("it still ran");
         self.0.wait().expect("it is gone");
     }
@@ -212,6 +221,7 @@ fn run_with_kills(config: &Config, directory: &Path) {
                 put(&clients, number);
                 acknowledged.fetch_add(1, Ordering::Relaxed);
             }
+            clients
         });
 
         for (after, id) in [(8, 1), (16, 0), (24, 1)] {
@@ -222,118 +232,49 @@ fn run_with_kills(config: &Config, directory: &Path) {
             drop(place.take());
             *place = Some(Process::start(directory, id, false));
         }
+        read_everywhere(&updates.join().expect("all updates succeed"));
     });
-    thread::sleep(Duration::from_millis(300));
-}
-
-fn read(config: &Config, directory: &Path) -> Events {
-    let read_events = |id| {
-        let node = replica::replica_node(config, &replica_config(id, directory));
-        (node, read_trace(directory, ReplicaId(id)).expect("it can be read"))
-    };
-    (0..REPLICAS).map(read_events).collect()
-}
-
-/// Counts the gossip messages that arrived with fewer records than any sent message with the same claim,
-/// because the sender's host omitted some.
-fn trimmed(trace: &Events) -> usize {
-    let all = || trace.iter().flat_map(|(_, events)| events);
-    let arrived = all().filter_map(|event| match &event.kind {
-        TraceEventKind::Input(Input::Message(Sender::Replica(_), Message::Gossip(gossip))) => {
-            Some(gossip)
-        }
-        _ => None,
-    });
-
-    let sent: Vec<_> = all().flat_map(|event| &event.effects.sends).collect();
-    let is_sent = |gossip: &chinwag_proto::Gossip<_>| {
-        sent.iter().any(|(_, message)| matches!(message, Message::Gossip(g) if g == gossip))
-    };
-    arrived.filter(|gossip| !is_sent(gossip)).count()
-}
-
-fn is_refused(oracle: &Oracle, trace: &Events) -> bool {
-    let membership = trace[0].0.membership;
-    matches!(
-        oracle.check_trace(membership, trace),
-        Err(TraceRejection::Stuck(_) | TraceRejection::Answer { .. })
-    )
-}
-
-/// Returns three events of each replica that recorded an update, but never its last event. An event that only
-/// discards records may be missing from a valid run, because the next acknowledgement has the same effect.
-fn journalling(trace: &Events) -> Vec<(usize, usize)> {
-    let select = |(m, (_, events)): (usize, &(_, Vec<TraceEvent<Store>>))| {
-        let early = events.iter().enumerate().take(events.len().saturating_sub(1));
-        let records = |change: &Change<_>| matches!(change, Change::Log { .. });
-        let found = early.filter(|(_, event)| event.effects.journal.iter().any(records));
-        let found: Vec<_> = found.map(|(n, _)| (m, n)).collect();
-        let step = (found.len() / 3).max(1);
-        found.into_iter().step_by(step).take(3).collect::<Vec<_>>()
-    };
-    trace.iter().enumerate().flat_map(select).collect()
-}
-
-fn rejects_altered_recordings(oracle: &Oracle, config: &Config, directory: &Path) {
-    let mut trace = read(config, directory);
-    let places = journalling(&trace);
-    assert_eq!(places.len(), 9, "three of each replica");
-
-    for (replica, event) in places {
-        let left_out = trace[replica].1.remove(event);
-        assert!(is_refused(oracle, &trace), "without event {event} of rm{replica}");
-        trace[replica].1.insert(event, left_out);
-
-        trace[replica].1.swap(event, event + 1);
-        assert!(is_refused(oracle, &trace), "event {event} of rm{replica} comes later");
-        trace[replica].1.swap(event, event + 1);
-    }
-
-    for (what, alter) in alterations() {
-        let mut trace = read(config, directory);
-        let mut events = trace.iter_mut().flat_map(|(_, events)| events);
-        assert!(events.any(alter), "{what}: there is no such event");
-        assert!(is_refused(oracle, &trace), "{what}");
-    }
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn udp_recording_conforms_to_the_proved_system() {
+fn serving_replicas_take_only_proved_steps() {
     let directory = tempfile::tempdir().expect("there is room");
-    let begin = Instant::now();
-    let config = config();
-    run(&config, directory.path());
-    let oracle = Oracle::new().expect("the checked-in functions can be read");
-    let trace = read(&config, directory.path());
-    let membership = trace[0].0.membership;
-    let ran = begin.elapsed();
 
-    let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
-    let starts = trace.iter().flat_map(|(_, events)| events);
-    assert_eq!(starts.filter(|e| matches!(e.kind, TraceEventKind::Start)).count(), 4);
-    assert_eq!(oracle.check_trace(membership, &trace), Ok(count + UPDATES));
-    let trimmed = trimmed(&trace);
-    assert!(trimmed > 0, "the driver left records out of gossip");
-    let accepted = begin.elapsed();
-
-    rejects_altered_recordings(&oracle, &config, directory.path());
-    let all = begin.elapsed();
-    eprintln!("{count} events, {trimmed} trimmed; run {ran:?}, accepted {accepted:?}, all {all:?}");
+    run(&config(), directory.path());
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn recording_with_kills_conforms_to_the_proved_system() {
+fn killed_replicas_take_only_proved_steps() {
     let directory = tempfile::tempdir().expect("there is room");
-    let config = config();
-    run_with_kills(&config, directory.path());
-    let oracle = Oracle::new().expect("the checked-in functions can be read");
-    let trace = read(&config, directory.path());
 
-    let starts = trace.iter().flat_map(|(_, events)| events);
-    assert_eq!(starts.filter(|e| matches!(e.kind, TraceEventKind::Start)).count(), 6);
-    let count: usize = trace.iter().map(|(_, events)| events.len()).sum();
-    assert_eq!(oracle.check_trace(trace[0].0.membership, &trace), Ok(count + UPDATES));
-    rejects_altered_recordings(&oracle, &config, directory.path());
+    run_with_kills(&config(), directory.path());
+}
+
+#[test]
+#[should_panic(expected = "differ from the proved ones")]
+fn guard_stops_a_replica_that_differs() {
+    let directory = tempfile::tempdir().expect("there is room");
+    let replica = replica_config(0, directory.path());
+    let config = Config { replica: Some(replica.clone()), ..config() };
+    let service = ServiceVTable::for_service::<Store>();
+    let identity = config.identity(service, ReplicaId(0));
+    let storage = disk::open_storage(&replica.data_dir, &identity, true).expect("it opens");
+    let mut other_node = replica::replica_node(&config, &replica);
+    other_node.pulls = false;
+    let guard = Guard::new(other_node);
+    let mut host =
+        server::open(service, &config, storage, guard, &SystemClock::default()).expect("it starts");
+
+    // A query for an update of rm1 makes the replica pull it, which the guard's settings forbid.
+    let id = RequestId { client: ClientId(1), serial: Serial::default() };
+    let prev = config.membership().zero().with(ReplicaId(1), 1);
+    let query = ErasedQuery::new::<Store>(StoreQuery::Lookup("k0".into()));
+    let packet = Packet::Message(Message::Query { id, prev, query });
+    let bytes =
+        config.codec(service).encode(Sender::FrontEnd(id.client), &packet).expect("it is short");
+    let from = SocketAddr::from(([127, 0, 0, 1], 9)).into();
+    host.handle(Duration::from_secs(60), Input::Message { from, bytes: &bytes })
+        .expect("it is handled");
 }

@@ -1,4 +1,4 @@
-(** Completes the proof of [ForcedClaim] with its last part: from every reachable state, a forced update can still get
+(** Completes the proof of [Claim] with its last part: from every reachable state, a forced update can still get
     its reply.
 
     We construct a run that leads there. The replicas restart and converge. Then the one with the highest round starts a
@@ -6,9 +6,9 @@
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Handlers Execution Replies Consensus ConsensusSafety ForcedHandlers
-  ConsensusRefinement ForcedClaim ForcedInvariant ForcedPreservation ForcedSafety ForcedConvergence.
+  ConsensusRefinement Claim ForcedInvariant ForcedPreservation ForcedSafety ForcedConvergence.
 
-Section ForcedHolds.
+Section ClaimHolds.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
 Notation vle := (vle nR).
 Notation urec := (@urec Op).
@@ -163,7 +163,7 @@ Qed.
 (** *** All together *)
 Definition wins (w : world) : Prop := exists w', leads_to w w' /\ held a < held (data w' leader).
 Definition has_done (w : world) (u : owork) : Prop :=
-  at_ w leader = next_state u /\ forall j x, In (j, x) (notes u) -> In (leader, x) (consensus_messages w).
+  node w leader = next_state u /\ forall j x, In (j, x) (notes u) -> In (leader, x) (consensus_messages w).
 
 Lemma wins_later w w' : leads_to w w' -> wins w' -> wins w.
 Proof. intros L (u & L' & H). exists u. eauto using leads_trans. Qed.
@@ -171,35 +171,35 @@ Lemma wins_now w u : has_done w u -> held a < held (rm_of u) -> wins w.
 Proof. intros [E _] H. exists w. split; [constructor|]. unfold data. now rewrite E. Qed.
 
 Lemma leader_reacts w x : arrives w x -> exists w', leads_to w w' /\
-  has_done w' (react full (at_ w leader) x) /\
-  incl (consensus_messages w) (consensus_messages w') /\ forall k, In k peers -> at_ w' k = at_ w k.
+  has_done w' (react full (node w leader) x) /\
+  incl (consensus_messages w) (consensus_messages w') /\ forall k, In k peers -> node w' k = node w k.
 Proof.
   intros Hx. exists (after full w leader x). splits.
   - apply leads_once; auto using writable_replica.
-  - split; cbn [after at_ consensus_messages]; [now rewrite Nat.eqb_refl|]. intros j y Hy. apply in_or_app. left.
+  - split; cbn [after node consensus_messages]; [now rewrite Nat.eqb_refl|]. intros j y Hy. apply in_or_app. left.
     now apply (in_map (fun n => (leader, snd n))) in Hy.
   - apply incl_appr, incl_refl.
-  - intros k Hk. apply peer_iff in Hk as [_ N]. cbn [after at_]. now rewrite (proj2 (Nat.eqb_neq _ _) N).
+  - intros k Hk. apply peer_iff in Hk as [_ N]. cbn [after node]. now rewrite (proj2 (Nat.eqb_neq _ _) N).
 Qed.
 
 (** Peer [j] gets the message [x], and the leader gets its answer [y]. *)
-Lemma exchange w j x y : let u := react full (at_ w j) (ConsensusMessage leader x) in
+Lemma exchange w j x y : let u := react full (node w j) (ConsensusMessage leader x) in
   In j peers -> In (leader, x) (consensus_messages w) -> In (leader, y) (notes u) ->
-  exists w', leads_to w w' /\ has_done w' (react full (at_ w leader) (ConsensusMessage j y)) /\
+  exists w', leads_to w w' /\ has_done w' (react full (node w leader) (ConsensusMessage j y)) /\
     incl (consensus_messages w) (consensus_messages w') /\
-    forall k, In k peers -> at_ w' k = if k =? j then next_state u else at_ w k.
+    forall k, In k peers -> node w' k = if k =? j then next_state u else node w k.
 Proof.
   intros u Hj Hx Hy. apply peer_iff in Hj as [Wj N].
   destruct (leader_reacts (after full w j (ConsensusMessage leader x)) (ConsensusMessage j y)) as (w' & L & D & V & O).
   { apply in_or_app. left. now apply (in_map (fun n => (j, snd n))) in Hy. }
-  cbn [after at_] in D. rewrite (proj2 (Nat.eqb_neq leader j)) in D by auto. exists w'. splits; auto.
+  cbn [after node] in D. rewrite (proj2 (Nat.eqb_neq leader j)) in D by auto. exists w'. splits; auto.
   - eapply leads_trans; [|exact L]. apply leads_once; auto using writable_replica.
   - intros n Hn. apply V, in_or_app. now right.
 Qed.
 
-Lemma collects_votes p js : adds p -> NoDup js -> forall w l, proposing (at_ w leader) p l ->
+Lemma collects_votes p js : adds p -> NoDup js -> forall w l, proposing (node w leader) p l ->
   incl peers (l ++ js) ->
-  (forall j, In j js -> In j peers /\ willing (at_ w j) /\ In (leader, Propose (b, p)) (consensus_messages w)) ->
+  (forall j, In j js -> In j peers /\ willing (node w j) /\ In (leader, Propose (b, p)) (consensus_messages w)) ->
     wins w.
 Proof.
   intros A. induction 1 as [|j js Nj _ IH]; intros w l (R & Ro & M) All H.
@@ -208,7 +208,7 @@ Proof.
   destruct (H j) as (Hj & Wj & Sent); [now left|].
   destruct (exchange w j _ _ Hj Sent (accepts _ p Wj A)) as (w' & L & D & V & O). apply (wins_later _ _ L).
   revert D. unfold react, protocol. cbn [handle]. unfold on_consensus.
-  change (rm_of (begin (at_ w leader))) with (core (causal (at_ w leader))). cbn [begin seat_].
+  change (rm_of (begin (node w leader))) with (core (causal (node w leader))). cbn [begin seat_].
   rewrite R, leader_votes, Ro. cbn [negb fst]. rewrite (proj2 (equal_spec b b) eq_refl).
   set (l' := map fst _). set (u := with_role _ _).
   destruct (chooses u p l') as [X|[-> M']]; auto; intros D; [eapply wins_now; eauto|]. apply (IH w' l').
@@ -220,7 +220,7 @@ Proof.
     destruct (Nat.eqb_spec k j) as [->|]; [easy|auto].
 Qed.
 
-Lemma proposal_wins w u : has_done w u -> has_proposed u -> (forall j, In j peers -> willing (at_ w j)) ->
+Lemma proposal_wins w u : has_done w u -> has_proposed u -> (forall j, In j peers -> willing (node w j)) ->
   wins w.
 Proof.
   intros D [H|(p & A & Pr & N)] Wi; [eapply wins_now; eauto|]. destruct D as [E V]. rewrite <- E in Pr.
@@ -228,30 +228,30 @@ Proof.
   now apply NoDup_filter, NoDup_filter, seq_NoDup.
 Qed.
 
-Lemma collects_answers js : forall w l, candidate (at_ w leader) l -> is_quorum (map fst l) = false ->
+Lemma collects_answers js : forall w l, candidate (node w leader) l -> is_quorum (map fst l) = false ->
   incl js peers -> incl (leader :: peers) (map fst l ++ js) ->
-  (forall j, In j peers -> willing (at_ w j) /\ In (leader, NewView v) (consensus_messages w)) -> wins w.
+  (forall j, In j peers -> willing (node w j) /\ In (leader, NewView v) (consensus_messages w)) -> wins w.
 Proof.
   induction js as [|j js IH]; intros w l (R & J & Ro & W & Rp) M Sub All H.
   { rewrite app_nil_r in All. now rewrite peers_suffice in M. }
   apply incl_cons_inv in Sub as [Hj Sub]. destruct (H j Hj) as [Wj Sent]. destruct (joins _ Wj) as [Wj' Hy].
   destruct (exchange w j _ _ Hj Sent Hy) as (w' & L & D & V & O). apply (wins_later _ _ L).
-  assert (Wi : forall k, In k peers -> willing (at_ w' k)).
+  assert (Wi : forall k, In k peers -> willing (node w' k)).
   { intros k Hk. rewrite (O k Hk). destruct (k =? j); auto. now apply H. }
   revert D. unfold react, protocol. cbn [handle]. unfold on_consensus.
-  change (rm_of (begin (at_ w leader))) with (core (causal (at_ w leader))). cbn [begin seat_].
+  change (rm_of (begin (node w leader))) with (core (causal (node w leader))). cbn [begin seat_].
   rewrite R, leader_votes, Ro, J, (proj2 (same_spec v v) eq_refl). cbn [negb].
   set (l' := ForcedHandlers.put _ _ _). set (u := with_role _ _). assert (Ca : candidate (next_state u) l').
   { unfold candidate. splits; auto. intros k x Hx. apply put_in in Hx as [[= _ ->]|Hx]; [apply Wj|eauto]. }
   destruct (leads u l' Ca) as [X|[-> M']]; intros D; [eapply proposal_wins; eauto|].
   apply (IH w' l'); auto; [now rewrite (proj1 D)|]. intros k Hk. apply All in Hk. rewrite in_app_iff in *.
-  pose proof (put_keys j (accepted (own (at_ w j))) l k). simpl in *. tauto.
+  pose proof (put_keys j (accepted (own (node w j))) l k). simpl in *. tauto.
 Qed.
 
 Lemma view_wins w u : has_done w (start_view SEQ decide (batch_max full) full u) -> rm_of u = a ->
   wanted_ u = request ->
   fst (joined (seat_ u)) = round -> reported (accepted (seat_ u)) ->
-  (forall j, In j peers -> willing (at_ w j)) -> wins w.
+  (forall j, In j peers -> willing (node w j)) -> wins w.
 Proof.
   intros D R W J Rp Wi. revert D. unfold start_view. change (rm_of (promise_to _ u)) with (rm_of u).
   rewrite R, Me, J. fold v. set (l := [(leader, _)]). set (u1 := say _ _ _).
@@ -261,12 +261,12 @@ Proof.
   now apply (V j), said_to_peers.
 Qed.
 
-Lemma request_wins w : let m := at_ w leader in In q (issued w) -> is_forced (q_op q) = true -> idle m ->
+Lemma request_wins w : let m := node w leader in In q (issued w) -> is_forced (q_op q) = true -> idle m ->
   core (causal m) = a -> fst (joined (own m)) = round -> reported (accepted (own m)) ->
-  (forall j, In j peers -> willing (at_ w j)) -> wins w.
+  (forall j, In j peers -> willing (node w j)) -> wins w.
 Proof.
   intros m Hq Fq (Ro & W & _) R J Rp Wi. destruct (leader_reacts w (Update q) Hq) as (w1 & L & D & _ & O).
-  apply (wins_later _ _ L). assert (Wi1 : forall j, In j peers -> willing (at_ w1 j)).
+  apply (wins_later _ _ L). assert (Wi1 : forall j, In j peers -> willing (node w1 j)).
   { intros j Hj. rewrite O; auto. }
   assert (Pl : plausible a q = true).
   { apply Nat.leb_le, (vle_trans nR _ (vts a)); [now apply vleb_spec|auto|rewrite Me; apply Wl]. }
@@ -303,7 +303,7 @@ Lemma counts_agree i j : replica i -> replica j -> vle (rts (data w i)) (rts (da
 Proof.
   intros Hi Hj o Ho. destruct (get (rts (data w i)) o) as [|n] eqn:E; [lia|].
   destruct (O_count _ _ _ _ (is_own w s K i Hi) o (S n)) as (r & Hr & <- & <-); [auto|lia|].
-  now apply (has_iff w s K j r Hj), (Co j Hj), (somewhere_iff w s K).
+  now apply (has_iff w s K j r Hj), (Co j Hj), (recorded_iff w s K).
 Qed.
 
 Lemma positions_applied i : replica i -> get (vts (data w i)) SEQ = held (data w i).
@@ -312,27 +312,27 @@ Proof.
   unfold Consensus.held. destruct (get (rts (data w i)) SEQ) as [|n] eqn:E; [lia|].
   destruct (O_count _ _ _ _ (is_own w s K i Hi) SEQ (S n)) as (r & Hr & O & <-); [auto|lia|].
   unfold r_seq. rewrite O. apply (L_hv _ _ _ _ L); auto. apply (Co i Hi); auto.
-  now apply (somewhere_iff w s K).
+  now apply (recorded_iff w s K).
 Qed.
 
 Lemma replies_or_records z i q : Voted full w z -> all_idle w -> writable i -> In q (issued w) ->
   is_forced (q_op q) = true -> ~ acknowledged w (q_cid q) -> within (q_prev q) (vts (data w i)) ->
-  exists w', leads_to w w' /\ ((exists t, In (OReply (q_cid q) t) (told w')) \/
+  exists w', leads_to w w' /\ ((exists t, In (OReply (q_cid q) t) (outputs w')) \/
     exists k, replica k /\ held (data w k) < held (data w' k)).
 Proof.
   intros V Id Wi Hq Fq N Le.
-  destruct (highest (fun k => fst (joined (own (at_ w k)))) (voters full)) as (k & Wk & Top).
+  destruct (highest (fun k => fst (joined (own (node w k)))) (voters full)) as (k & Wk & Top).
   { apply voter_iff in Wi. now destruct (voters full). }
   apply voter_iff in Wk. pose proof (writable_replica k Wk) as Hk. pose proof (is_log w s K k Hk) as L.
   destruct (known (data w k) (q_cid q)) eqn:Kn.
   { exists (after full w k (Update q)). split; [now apply leads_once|left].
     pose proof (not_finished w s K k _ Hk N) as Fi. destruct (has_timestamp _ _ Kn Fi) as (t & T). exists t.
     apply in_or_app. left. unfold react, protocol. rewrite Fq. cbn [handle]. unfold on_forced.
-    change (rm_of (begin (at_ w k))) with (data w k). rewrite Kn, Fi, T. now left. }
-  assert (Rp : forall j, replica j -> reported (data w k) (accepted (own (at_ w j)))).
+    change (rm_of (begin (node w k))) with (data w k). rewrite Kn, Fi, T. now left. }
+  assert (Rp : forall j, replica j -> reported (data w k) (accepted (own (node w j)))).
   { intros j Hj p A. destruct (V_accepted _ _ _ _ _ (R_votes _ _ _ (S_runs w s K j Hj)) p A) as [_ D].
     rewrite (is_data w s K j Hj) in D. exact (vle_trans _ _ _ _ D (counts_agree j k Hj Hk)). }
-  destruct (request_wins k (fst (joined (own (at_ w k)))) (data w k) q) with (w := w) as (w' & X & Y);
+  destruct (request_wins k (fst (joined (own (node w k)))) (data w k) q) with (w := w) as (w' & X & Y);
     auto using positions_applied; try apply L; [| |eauto 6].
   - apply vleb_spec, (vle_trans _ _ _ _ Le). now apply (Co i (writable_replica i Wi)).
   - intros j Hj. apply peer_iff in Hj as [Wj Nj]. pose proof (writable_replica j Wj) as Hj.
@@ -345,23 +345,23 @@ Proof.
 Qed.
 End Settled.
 
-Theorem forced_reply_possible (w : world) i q : possible w -> writable i -> In q (issued w) ->
+Theorem forced_reply_possible (w : world) i q : reachable w -> writable i -> In q (issued w) ->
   is_forced (q_op q) = true -> ~ acknowledged w (q_cid q) -> within (q_prev q) (vts (data w i)) ->
-  exists w' t, leads_to w w' /\ In (OReply (q_cid q) t) (told w').
+  exists w' t, leads_to w w' /\ In (OReply (q_cid q) t) (outputs w').
 Proof.
   intros Hw Wi Hq Fq. set (open := map q_cid (issued w)).
-  assert (Open : forall p, In p (issued w) -> In (q_cid p) open \/ exists r, somewhere w r /\
+  assert (Open : forall p, In p (issued w) -> In (q_cid p) open \/ exists r, recorded w r /\
     r_cid r = q_cid p).
   { intros p Hp. left. now apply in_map. }
   clearbody open. revert w Hw Hq Open. induction open as [open IH] using (induction_ltof1 _ (@length cid)).
   intros w Hw Hq Open N Le. destruct (can_settle place w Hw) as (w1 & L1 & Id & Co).
-  destruct (leads_possible place w w1 L1 Hw) as (H1 & P1 & E1). pose proof (writable_replica i Wi) as Hi.
-  destruct (possible_is place w1 H1) as (z & s1 & V & K1). unfold acknowledged in N. rewrite <- E1 in *.
+  destruct (leads_reachable place w w1 L1 Hw) as (H1 & P1 & E1). pose proof (writable_replica i Wi) as Hi.
+  destruct (reachable_is place w1 H1) as (z & s1 & V & K1). unfold acknowledged in N. rewrite <- E1 in *.
   apply (fun L => vle_trans nR _ _ _ L (P_vts _ _ P1 i Hi)) in Le.
   destruct (replies_or_records w1 s1 K1 Co z i q) as (w2 & L2 & [(t & T)|(k & Hk & More)]); auto.
   { exists w2, t. eauto using leads_trans. }
-  destruct (leads_possible place w1 w2 L2 H1) as (H2 & P2 & E2).
-  destruct (possible_is place w2 H2) as (_ & s2 & _ & K2).
+  destruct (leads_reachable place w1 w2 L2 H1) as (H2 & P2 & E2).
+  destruct (reachable_is place w2 H2) as (_ & s2 & _ & K2).
   destruct (O_count _ _ _ _ (is_own w2 s2 K2 k Hk) SEQ (S (held (data w1 k)))) as (r & Hr & O & Sq);
     [auto|unfold Consensus.held in *; lia|].
   destruct (G_requested s2 K2 r Hr) as (p & Hp & Ec & _). rewrite (S_reqs w2 s2 K2), E2 in Hp.
@@ -370,20 +370,20 @@ Proof.
     rewrite ?E2; auto.
   - apply remove_length_lt. destruct (Open p Hp) as [|(x & Hx & Ex)]; [congruence|exfalso].
     apply P1 in Hx.
-    rewrite (one_record s2 x r K2) in Hx; auto; [|now apply (somewhere_iff w2 s2 K2), P2|congruence].
+    rewrite (one_record s2 x r K2) in Hx; auto; [|now apply (recorded_iff w2 s2 K2), P2|congruence].
     apply (Co k Hk) in Hx as [Hx _]. apply (has_iff w1 s1 K1 k r Hk) in Hx as [_ C]. unfold counts in C.
     rewrite O, Sq in C. now apply Nat.nle_succ_diag_l in C.
   - intros p' Hp'.
-    destruct (dec (q_cid p') (r_cid r)); [right; exists r; now rewrite (somewhere_iff w2 s2 K2)|].
+    destruct (dec (q_cid p') (r_cid r)); [right; exists r; now rewrite (recorded_iff w2 s2 K2)|].
     destruct (Open p' Hp') as [|(x & Hx & Ex)]; [left; now apply in_in_remove|right].
     exists x. split; auto. now apply P2, P1.
   - exact (vle_trans nR _ _ _ Le (P_vts _ _ P2 i Hi)).
   - exists w3, t. eauto using leads_trans.
 Qed.
 
-Theorem forced_claim_holds : @claim Op Val P F protocol.
+Theorem claim_holds : @claim Op Val P F protocol.
 Proof.
   split; [exact (forced_safety place)|exact (forced_convergence place)|exact (forced_fair_runs place)|].
   exact forced_reply_possible.
 Qed.
-End ForcedHolds.
+End ClaimHolds.
