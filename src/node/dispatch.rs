@@ -405,14 +405,16 @@ impl ReplicaNode {
         claimed: &'a BTreeMap<ReplicaId, Timestamp>,
     ) -> causal::ReplicaManager<'a> {
         let membership = self.members(replica);
-        let others = || membership.entries().filter(|peer| *peer != self.id);
+        // After a removal, the entry of this replica can belong to its successor.
+        let is_other = |entry: &ReplicaId| *entry != self.id || self.is_removed(replica);
 
         causal::ReplicaManager {
             id: self.id,
-            peers: others().filter(|peer| membership.is_member(*peer)).collect(),
+            peers: self.peers(replica).collect(),
             partners: self.partners_of(replica),
-            keeps_records_for: others()
-                .filter(|peer| self.rules.blocks_discard(*peer, membership))
+            keeps_records_for: membership
+                .entries()
+                .filter(|peer| self.rules.blocks_discard(*peer, membership) && is_other(peer))
                 .collect(),
             // With `ack_replicas` above 1, the client waits until peers have the update, so send it
             // immediately.

@@ -160,6 +160,22 @@ fn table_of_an_earlier_epoch_says_nothing_about_a_new_member() {
     );
 }
 
+/// The successor may still record a copy of an update, so the former member must not forget its identifier.
+#[test]
+fn former_member_keeps_records_for_its_successor() {
+    let mut former = TestNode::first_founder(2);
+    former.update(1, BankOp::Deposit(5));
+    let mut configuration = Configuration { epoch: 2, changes: 2, ..founding(2) };
+    configuration.entries[0].generation = 1;
+    let mut gossip = Gossip::new(Vec::new(), ts([1, 0]));
+    gossip.configuration.sender.epoch = 2;
+    gossip.configuration.record = Some(configuration.into());
+
+    former.handle(Sender::Replica(rm(1)), Message::Gossip(gossip));
+
+    assert_eq!((former.state.durable.epoch(), former.state.durable.log_len()), (2, 1));
+}
+
 /// A cluster of one has no gossip timer that would resume garbage collection, so one step must finish it.
 #[test]
 fn gap_does_not_use_up_the_limit_of_a_discard() {

@@ -305,9 +305,12 @@ impl Host {
                     request,
                 ));
             }
-            (Sender::Replica(peer), Packet::SnapshotRequest(request)) if self.awaits_data() => {
-                // This replica has no data to send. Say so, so that the peer can ask another member
-                // immediately.
+            (Sender::Replica(peer), Packet::SnapshotRequest(request))
+                if self.awaits_data()
+                    || self.cx.machine.node().is_removed(self.cx.machine.durable()) =>
+            {
+                // This replica has no data to send, or may lack records that the members have discarded since
+                // its removal. Say so, so that the peer can ask another member immediately.
                 self.cx.outbox.queue_packet(peer, Packet::SnapshotChunk(Chunk::gone(request)));
             }
             (Sender::Replica(peer), Packet::SnapshotRequest(request)) => {

@@ -3,18 +3,20 @@
 use super::{
     BATCH_INPUTS_MAX, CHECKPOINT_WHEN_IDLE_FOR, Counters, DropReason, Host, HostConfig, HostError,
     Input, Output, READ_BATCH_REPLIES_MAX,
-    fixtures::{MEMBERS, MS, PEER, SECOND, TestStorage, address, config, total, update},
+    fixtures::{COUNTER, MEMBERS, MS, PEER, SECOND, TestStorage, address, config, total, update},
     peers::Peers,
+    read_replicas::READ_REPLICA_POLL_HELD_FOR,
 };
 use crate::{
-    protocol::{Message, Update},
+    protocol::{Change, Message, Update},
     storage::Storage,
-    wire::{InstanceId, Pace, Packet, ReadReplicaPoll, Rejection},
+    wire::{Chunk, ChunkRequest, InstanceId, Pace, Packet, ReadReplicaPoll, Rejection},
 };
 use chinwag_proto::{
     Refusal, Sender,
     causal::{ClientId, ReplicaId, RequestId},
     membership::Configuration,
+    rules::STANDARD,
 };
 use std::time::Duration;
 
@@ -90,26 +92,55 @@ fn only_a_batch_with_changes_collects_many_replies() {
     assert_eq!((replies, is_full_with_update), (Some(READ_BATCH_REPLIES_MAX), false));
 }
 
-#[test]
-fn new_member_stops_counting_as_read_replica() {
-    let mut host = open(config(), TestStorage::default());
-    host.commit(MS).unwrap();
+fn first_poll() -> Packet {
     let progress = chinwag_proto::membership::ReadReplicaProgress {
         replica_ts: MEMBERS.zero(),
         discarded: MEMBERS.zero(),
         epoch: 0,
         timeline: Default::default(),
     };
-    let poll = Packet::ReadReplicaPoll(ReadReplicaPoll { progress, pace: Pace::Round });
+    Packet::ReadReplicaPoll(ReadReplicaPoll { progress, pace: Pace::Round })
+}
+
+#[test]
+fn new_member_stops_counting_as_read_replica() {
+    let mut host = open(config(), TestStorage::default());
+    host.commit(MS).unwrap();
     let heartbeat = Packet::Heartbeat { replica_ts: MEMBERS.zero(), sent_at: Duration::ZERO };
 
     let read_replicas =
-        [(ReplicaId::READ_REPLICA, poll), (PEER, heartbeat)].map(|(sender, packet)| {
+        [(ReplicaId::READ_REPLICA, first_poll()), (PEER, heartbeat)].map(|(sender, packet)| {
             deliver(&mut host, Sender::Replica(sender), &packet).unwrap();
             host.description().read_replicas
         });
 
     assert_eq!(read_replicas, [vec![address(1)], vec![]]);
+}
+
+/// A removed member may lack records that the others have discarded, so nobody may catch up from it.
+#[test]
+fn removed_member_serves_no_polls_or_snapshots() {
+    let mut host = open(config(), TestStorage::default());
+    host.commit(MS).unwrap();
+    deliver(&mut host, Sender::Replica(ReplicaId::READ_REPLICA), &first_poll()).unwrap();
+    let mut configuration = Configuration { epoch: 1, ..Configuration::founding(MEMBERS, &[]) };
+    configuration.entries[0].generation = 1;
+    let removal = Change::EnterEpoch { configuration: configuration.into(), is_member: false };
+    let request = ChunkRequest { transfer: Default::default(), offset: 0, length: 1_000 };
+
+    COUNTER.scope(|| host.cx.machine.durable_mut().commit(&STANDARD, &removal));
+    let outputs = [
+        deliver(&mut host, Sender::Replica(PEER), &Packet::SnapshotRequest(request)).unwrap(),
+        host.handle(MS + READ_REPLICA_POLL_HELD_FOR, Input::Tick).unwrap(),
+    ];
+
+    let served: Vec<_> = outputs
+        .iter()
+        .flat_map(|output| &output.messages)
+        .map(|(_, bytes)| config().codec.decode(bytes).unwrap().1)
+        .filter(|packet| matches!(packet, Packet::SnapshotChunk(_) | Packet::ReadReplicaAnswer(_)))
+        .collect();
+    assert_eq!(served, [Packet::SnapshotChunk(Chunk::gone(request))]);
 }
 
 #[test]

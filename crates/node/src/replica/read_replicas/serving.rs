@@ -116,6 +116,12 @@ impl ReadReplicas {
     /// Queues the answers that are due.
     pub fn answer(&mut self, cx: &mut HostParts) {
         let now = cx.now;
+        // A removed member may lack records that the others have discarded, so its reply must not convince a
+        // joining replica that it has caught up.
+        if !self.held.is_empty() && cx.machine.node().is_removed(cx.machine.durable()) {
+            self.held.clear();
+            self.due.clear();
+        }
         if self.held.is_empty() {
             self.recent.take_if(|(_, polled_at)| now >= *polled_at + RECENT_KEPT_FOR);
             self.wake_at = None;
