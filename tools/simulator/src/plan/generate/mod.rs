@@ -89,7 +89,8 @@ pub fn with_crashing_leaders(seed: u64) -> Plan {
     let mut random = Random::from_seeds(&[seed, 0x1ead]);
     let Plan { operations, faults, settings, service, .. } = &mut plan;
 
-    let crashes = if service.has_ordered_updates() { random.between(4, 12) } else { 0 };
+    let has_leader = service.has_ordered_updates() && !operations.is_empty();
+    let crashes = if has_leader { random.between(4, 12) } else { 0 };
     for _ in 0..crashes {
         let at_ms = random.pick(operations).at_ms + random.between(1, 6 * settings.delay_ms);
         let at_operation = random.below(5);
