@@ -1,446 +1,396 @@
-(** Shows that [Claim] is neither vacuous nor too weak. An example run meets its assumptions, the claim implies
-    that a simple lock has at most one holder, and it is false for handlers with seeded bugs. *)
+(** Shows that [Claim] is not too weak: it implies that the lock of [Scripts] has at most one holder, and it is false
+    for handlers with seeded bugs. The runs here have three founders and stay in epoch 0. [MembershipControls] has the
+    bugs that need a reconfiguration. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Execution Consensus ForcedHandlers ConsensusRefinement
-  Claim ForcedSafety ClaimHolds.
-
-(** Three replicas, and a service with a maximum and a lock. An operation below 10 is causal, and raises the
-    maximum. A higher one is forced, and asks for the lock. The decided operation 10 means "declined". *)
-Definition value := (nat * list nat)%type.
-Definition run_op (o : nat) (v : value) : value :=
-  if 10 <=? o then (fst v, snd v ++ [o]) else (Nat.max o (fst v), snd v).
-Local Instance three : Params nat value :=
-  { nR := 4; nX := 0; apply := fun _ o _ _ => run_op o; also := fun _ o _ _ => run_op o; v0 := (0, []) }.
-Local Instance lock : Forcing nat value := {
-  SEQ := 3; is_forced := Nat.leb 10;
-  decide := fun v earlier o => match snd v ++ earlier with [] => o | _ => 10 end }.
-
-Notation world := (@world nat value).
-Notation handlers := (@handlers nat value).
-Notation request := (@req nat).
-Definition claim_of (h : handlers) : Prop := @claim nat value three lock h.
+From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim ClaimHolds Scripts.
 
 Example lock_claim : claim_of protocol.
-Proof. apply claim_holds; simpl; lia. Qed.
-
-Lemma replica_iff i : replica i <-> i < 3.
-Proof. unfold replica, nM. simpl. lia. Qed.
-Lemma is_replica i : (i <? 3) = true -> replica i.
-Proof. intros H. now apply replica_iff, Nat.ltb_lt. Qed.
-
-Lemma within_iff u v : within u v <-> vleb 4 u v = true.
-Proof. symmetry. apply (vleb_spec 4). Qed.
-
-(** ** Scripts *)
-(** [Says i j]: the last consensus message of [i] reaches [j]. [Gossips i j]: so does new gossip of [i]. *)
-Inductive action :=
-| Sends (i : nat) (q : request) | Asks (i : nat) (c : cid) (prev : vec) | TimesOut (i : nat)
-| Says (i j : nat) | Gossips (i j : nat).
-
-(** The settings of scripts let two requests wait, so that they can share a proposal. *)
-Definition config : settings := mksettings (mkcfg (seq 0 nM) 0 true false 2 1 0 [SEQ] None) 2.
-
-Section Scripts.
-Variable h : handlers.
-Definition give (w : world) (i : nat) (x : input) : world :=
-  if i <? 3 then after (H := h) config w i x else w.
-Definition issue (w : world) (q : request) : world :=
-  mkworld (node w) (history w) (q :: issued w) (asked w) (outputs w) (consensus_messages w).
-Definition act (w : world) (a : action) : world := match a with
-  | Sends i q => if memc (q_cid q) (map q_cid (issued w)) then w else give (issue w q) i (Update q)
-  | Asks i c prev =>
-      give (mkworld (node w) (history w) (issued w) ((c, prev) :: asked w) (outputs w) (consensus_messages w))
-        i (Query c prev)
-  | TimesOut i => give w i ConsensusTimer
-  | Says i j =>
-      match find (fun x => fst x =? i) (consensus_messages w) with
-      Some (k, x) => give w j (ConsensusMessage k x) | None => w end
-  | Gossips i j =>
-      let u := give w i (GossipTimer j) in
-      match outputs u with OGossip g :: _ => give u j (Gossip g) | _ => u end
-  end.
-Definition play (l : list action) : world := fold_left act l empty.
-
-Lemma give_reachable w i x : reachable (H := h) w -> arrives w x -> reachable (H := h) (give w i x).
-Proof.
-  intros Hw Hx. unfold give. destruct (i <? 3) eqn:E; auto. apply (later w); auto.
-  now apply handles; [apply is_replica| |].
-Qed.
-Lemma play_reachable l : reachable (H := h) (play l).
-Proof.
-  unfold play. generalize (initially (H := h)). generalize (@empty nat value three).
-  induction l as [|a l IH]; auto. intros w Hw. apply IH. destruct a as [i q|i c prev|i|i j|i j]; cbn [act].
-  - destruct (memc _ _) eqn:M; auto. apply give_reachable; [|now left]. apply (later w), issues; auto.
-    intros X. apply memc_spec in X. congruence.
-  - apply give_reachable; [|now left]. now apply (later w), asks.
-  - now apply give_reachable.
-  - destruct (find _ _) as [[k x]|] eqn:E; auto. apply find_some in E as [E _]. now apply give_reachable.
-  - pose proof (give_reachable w i (GossipTimer j) Hw I) as Hu.
-    destruct (outputs _) as [|[| | |g| |] k] eqn:T; auto.
-    apply give_reachable; auto. exists g. rewrite T. split; [now left|]. unfold part. auto using incl_refl.
-Qed.
-Lemma play_safe l : claim_of h -> safe (H := h) (play l).
-Proof. intros C. apply C, play_reachable. Qed.
-End Scripts.
-
-(** Replica [i] starts a view, and fills a position with the vote of [j]. *)
-Definition vote (i j : nat) : list action := [Says i j; Says j i; Says i j; Says j i].
-Definition everyone_gossips : list action :=
-  [Gossips 0 1; Gossips 0 2; Gossips 1 0; Gossips 1 2; Gossips 2 0; Gossips 2 1].
-Definition ann : request := mkreq (1, 1) 0 [] 11.
-Definition bob : request := mkreq (2, 1) 0 [] 12.
+Proof. apply claim_holds. Qed.
 
 (** ** The claim is about runs in which something happens
-    Replica 0 gives the lock to Ann. Replica 2 knows nothing of it, and starts a view for Bob, who is
-    declined. Ann then sends a causal update that depends on her lock and acknowledges it. She reads at
-    replica 1, where her query waits for gossip. *)
-Definition story : list action :=
-  Sends 0 ann :: vote 0 1 ++ Sends 2 bob :: vote 2 1 ++ [Gossips 2 1; TimesOut 2; Says 2 1; Says 1 2] ++
-  [Sends 0 (mkreq (1, 2) 2 [0; 0; 0; 1] 7); Asks 1 (1, 3) [1; 0; 0; 1]] ++
-  everyone_gossips ++ everyone_gossips ++ everyone_gossips.
+    rm0 gives the lock to Ann. rm2 knows nothing of it, and starts a view for Bob, who is declined. Ann then sends a
+    causal update that depends on her lock and acknowledges it. She reads at rm1, where her query waits for gossip. *)
+Definition story : list step :=
+  Sends rm0 ann :: vote rm0 rm1 ++ [Loses; Sends rm2 bob; Talk [rm1; rm2]] ++
+  [Sends rm0 (mkupdate (mkid 1 0 2) 2 [0; 0; 0; 1] Count); Asks rm1 (mkid 1 0 3) [1; 0; 0; 1]] ++
+  exchange [rm0; rm1; rm2] ++ exchange [rm0; rm1; rm2].
 
 (** All replicas end with one value and an empty log, and have forgotten Ann's first request. *)
 Example mixed_run_exists : exists w : world, reachable w /\
-  map (fun i => (val (data w i), pend (data w i) ++ done (data w i), memc (1, 1) (map fst (exec (data w i)))))
-    [0; 1; 2] = repeat ((7, [11; 10]), [], false) 3 /\
-  filter (fun o => match o with OReply _ _ | OAnswer _ _ _ => true | _ => false end) (outputs w) =
-    [OAnswer (1, 3) (7, [11]) [1; 0; 0; 1]; OReply (1, 2) [1; 0; 0; 1]; OReply (2, 1) [0; 0; 0; 2];
-     OReply (1, 1) [0; 0; 0; 1]].
-Proof. exists (play protocol story). split; [apply play_reachable|]. vm_compute. auto. Qed.
+  map (fun i => let n := nodes w i in (value n, blocked n ++ applied n, has_id (u_id ann) (map fst (executed n))))
+    [rm0; rm1; rm2] = repeat (mktally 3 [1], [], false) 3 /\
+  filter (fun o => match o with Reply _ _ | Answer _ _ _ => true | _ => false end) (map snd (outputs w)) =
+    [Answer (mkid 1 0 3) (mktally 3 [1]) [1; 0; 0; 2]; Reply (mkid 1 0 2) [1; 0; 0; 1]; Reply (u_id bob) [0; 0; 0; 2];
+     Reply (u_id ann) [0; 0; 0; 1]].
+Proof. exists (play protocol 3 story). split; [apply play_reachable|]. now vm_compute. Qed.
 
 (** With the limit 0, the leader lets Bob's update wait. It proposes when it handles a duplicate with room. *)
 Example lingering_leader_resumes :
-  let leads := issue (play protocol (Sends 0 ann :: vote 0 1 ++ [Says 0 1])) bob in
-  let lingers := after (mksettings config 0) leads 0 (Update bob) in
-  let resumes := fold_left (act protocol) [Says 0 1; Says 1 0] (after config lingers 0 (Update bob)) in
-  consensus_messages lingers = consensus_messages leads /\ map fst (wanted (node lingers 0)) = [q_cid bob] /\
-  map r_cid (history resumes 0) = [q_cid ann; q_cid bob].
-Proof. vm_compute. auto. Qed.
+  let leader := nodes (play protocol 3 (Sends rm0 ann :: vote rm0 rm1)) rm0 in
+  let lingers := protocol (mksettings [] 0 true true 4 2 0 (fun _ wanted => wanted)) leader (Update bob) in
+  sent lingers = [] /\ requests lingers = [(bob, true)] /\
+  exists b r, role (protocol usual lingers (Update bob)) = Leader 2 (Some (b, Records [r])) [] /\ r_id r = u_id bob.
+Proof. vm_compute. eauto 6. Qed.
 
 (** ** Consequences of the claim for the lock *)
-Definition causal_ops (h : list urec) : list nat := map r_op (filter (fun r => negb (r_org r =? 3)) h).
-Lemma lock_result {H : handlers} (w : world) h : safe w -> (forall r, In r h -> recorded w r) -> forall ex v,
-  result ex v h = (Nat.max (fst v) (list_max (causal_ops h)), snd v ++ map r_op (forced h)).
+
+Definition grants (h : list record) : list nat := flat_map granted (map r_op h).
+Lemma grants_app h k : grants (h ++ k) = grants h ++ grants k.
+Proof. unfold grants. now rewrite map_app, flat_map_app. Qed.
+Lemma has_id_in c l : has_id c l = true <-> In c l.
 Proof.
-  intros Safe. induction h as [|r h IH]; intros S ex [n l]; [simpl; now rewrite Nat.max_0_r, app_nil_r|].
-  assert (E : (10 <=? r_op r) = (r_org r =? 3)).
-  { destruct (safe_record w Safe r) as (q & _ & _ & X); [apply S; now left|].
-    destruct (is_forced (q_op q)) eqn:Fq.
-    2:{ destruct X as (N & _ & <-). now rewrite (proj2 (Nat.eqb_neq (r_org r) 3) N). }
-    destruct X as (-> & _ & v & _ & e & _ & -> & _). cbn [decide lock]. now destruct (snd v ++ _). }
-  cbn [result]. change (existsb _ ex) with (memc (r_cid r) ex). rewrite !IH by auto using in_cons.
-  unfold causal_ops, forced. cbn [apply also three SEQ lock filter]. unfold run_op. rewrite E.
-  destruct (memc (r_cid r) ex), (r_org r =? 3); simpl; rewrite <- ?app_assoc; f_equal; lia.
+  unfold has_id. rewrite existsb_exists.
+  split; [now intros (d & ? & ->%same_id_eq)|exists c; now rewrite same_id_eq].
 Qed.
 
-(** The requests for the lock that were granted, according to the value of replica [i]. *)
-Definition holders (w : world) (i : nat) : list nat := remove Nat.eq_dec 10 (snd (val (data w i))).
+Section Lock.
+Context {H : handlers} (w : world) (Safe : safe w).
 
-(** Only the first position can get the lock. *)
-Lemma first_holds {H : handlers} (w : world) i : safe w -> replica i ->
-  holders w i = remove Nat.eq_dec 10 (map r_op (firstn 1 (forced (history w i)))).
+(** Only forced records grant the lock, and none of them is skipped as a duplicate. *)
+Lemma holders_replay h : NoDup h -> (forall r, In r h -> recorded w r) -> forall seen v,
+  (forall r, In r h -> r_origin r = sequencer -> ~ In (r_id r) seen) ->
+  holders (replay seen v h) = holders v ++ grants (forced h).
 Proof.
-  intros Safe Hi. assert (V : forall h v t, explains w h v t -> snd v = map r_op (forced h)).
-  { intros h v t (-> & _ & M). rewrite (lock_result w); auto. now intros r []%M. }
-  unfold holders. rewrite (V _ _ _ (safe_value w Safe i Hi)).
-  destruct (forced (history w i)) as [|first l] eqn:E; auto. cbn [map firstn remove].
-  destruct (remove _ _ (map r_op l)) as [|o k] eqn:R; auto.
-  destruct (in_remove Nat.eq_dec (map r_op l) o 10) as [(r & <- & Hr)%in_map_iff []]; [rewrite R; now left|].
-  assert (In r (forced (history w i))) as [Hh O%Nat.eqb_eq]%filter_In by (rewrite E; now right).
-  destruct (safe_record w Safe r) as (q & _ & _ & X); [exists i; unfold has; auto|].
-  destruct (is_forced (q_op q)); [|tauto]. destruct X as (_ & h & v & t & e & Ev%V & -> & _ & _ & Before).
-  apply in_split in Hr as (l1 & l2 & ->). cbn [decide lock].
-  now rewrite Ev, <- map_app, <- (Before i (first :: l1) l2 Hi E).
+  induction 1 as [|r h Once _ IH]; intros Recorded seen v Unseen; [apply app_nil_end|].
+  cbn [replay forced filter]. fold (forced h).
+  assert (Causal : r_origin r <> sequencer -> r_op r = Count).
+  { destruct (safe_record w Safe r) as [(u & _ & _ & X)|(_ & X & _)]; [auto using in_eq| |easy].
+    destruct (u_op u); cbn [is_forced lock] in X; tauto. }
+  destruct (has_id (r_id r) seen) eqn:Seen; rewrite IH; auto using in_cons.
+  - destruct (Nat.eqb_spec (r_origin r) sequencer); auto. destruct (Unseen r); auto using in_eq. now apply has_id_in.
+  - cbn [apply service holders]. rewrite <- app_assoc.
+    destruct (Nat.eqb_spec (r_origin r) sequencer); [|rewrite Causal]; auto.
+  - intros x Hx Forced [Same|]; [|now apply (Unseen x); auto using in_cons].
+    apply Once. rewrite <- (safe_outcome w Safe x r); auto using in_cons, in_eq.
 Qed.
+
+Lemma holders_explained h v t : explains w h v t -> holders v = grants (forced h).
+Proof. intros (-> & [Once _] & Exact). apply (holders_replay h Once); [now intros r []%Exact|auto]. Qed.
+
+(** A record grants the lock only if no earlier one has. *)
+Lemma one_grant i h : forall rest, forced (history (nodes w i)) = h ++ rest -> length (grants h) <= 1.
+Proof.
+  induction h as [|r h IH] using rev_ind; [cbn; lia|]. intros rest E. rewrite <- app_assoc in E. specialize (IH _ E).
+  assert (In r (forced (history (nodes w i)))) as [Hr Forced%Nat.eqb_eq]%filter_In by (rewrite E; apply in_elt).
+  rewrite grants_app, app_length. change (grants [r]) with (granted (r_op r) ++ []).
+  destruct (safe_record w Safe r) as [(u & _ & _ & X)|(_ & _ & v & t & _ & [[= <-]|(n & [= <-])])];
+    [exists i; now left| |cbn; lia..].
+  destruct (is_forced (u_op u)); [|tauto].
+  destruct X as (_ & v & t & earlier & (k & Value%holders_explained & _ & Before) & _ & ->). cbn [decide lock].
+  fold (grants earlier). rewrite Value, <- grants_app, <- (Before i h rest E).
+  destruct (grants h); [destruct (u_op u)|]; cbn in *; lia.
+Qed.
+End Lock.
 
 (** With any handlers that satisfy the claim: if one replica shows a holder, no replica shows a second one. *)
-Theorem lock_has_one_holder (H : handlers) (w : world) i j o : claim_of H -> reachable w ->
-  replica i -> replica j -> In o (holders w i) -> holders w j = [] \/ holders w j = [o].
+Theorem lock_has_one_holder (H : handlers) (w : world) i j who : claim_of H -> reachable w ->
+  In who (holders (value (nodes w i))) -> holders (value (nodes w j)) = [] \/ holders (value (nodes w j)) = [who].
 Proof.
-  intros C Safe%(safety C) Hi Hj. rewrite !first_holds by assumption.
-  destruct (safe_order w Safe i j Hi Hj) as (l & E).
-  destruct (forced (history w i)) as [|a k], (forced (history w j)) as [|b m]; auto; [easy|].
-  replace b with a by now destruct E as [[=]|[=]]. cbn [firstn map remove].
-  destruct (Nat.eq_dec _ _); auto. intros [->|[]]. auto.
+  intros C Safe%(safety C). rewrite !(holders_explained w Safe _ _ _ (safe_value w Safe _)).
+  generalize (one_grant w Safe i _ _ (app_nil_end _)), (one_grant w Safe j _ _ (app_nil_end _)).
+  destruct (safe_order w Safe i j) as (l & [->| ->]); rewrite grants_app;
+    destruct (grants (forced _)) as [|a [|]], (grants l); cbn; intuition (subst; auto; lia).
+Qed.
+
+(** The counter grows by the number of new identifiers. *)
+Lemma counter_replay h : forall seen v, NoDup seen -> exists l, NoDup l /\
+  (forall c, In c l <-> In c seen \/ In c (map r_id h)) /\
+  counter (replay seen v h) + length seen = counter v + length l.
+Proof.
+  induction h as [|r h IH]; intros seen v Once; [exists seen; cbn; intuition|]. cbn [replay map In].
+  pose proof (has_id_in (r_id r) seen) as Seen. destruct (has_id (r_id r) seen).
+  - destruct (IH seen v Once) as (l & ? & Exact & ?). exists l. repeat split; auto; rewrite Exact; intuition congruence.
+  - edestruct (IH (r_id r :: seen)) as (l & ? & Exact & Sum); [constructor; intuition easy|]. exists l.
+    split; [easy|]. split; [intros c; rewrite Exact; cbn; tauto|].
+    apply eq_add_S. rewrite plus_n_Sm. etransitivity; [exact Sum|reflexivity].
 Qed.
 
 (** The service is lawful, although its forced updates do not commute. *)
 Example lock_is_lawful (w : world) : reachable w -> lawful w.
 Proof.
-  intros Hw h1 h2 Sw Same _ _ Fo. pose proof (fun h => lock_result w h (safety lock_claim w Hw)) as R.
-  assert (M : forall a b, incl a b -> list_max (causal_ops a) <= list_max (causal_ops b)).
-  { intros a b S. apply list_max_le, (incl_Forall (l1 := causal_ops b)); [|now apply list_max_le].
-    apply incl_map. intros r. rewrite !filter_In. intros []. auto. }
-  rewrite !R, Fo; [|intros r Hr; now apply Sw, Same|exact Sw]. do 2 f_equal.
-  apply Nat.le_antisymm; apply M; intros r; apply Same.
+  intros Safe%(safety lock_claim) h1 h2 Recorded Same [Once1 _] [Once2 _] Order.
+  assert (Holders : holders (result h1) = holders (result h2)).
+  { unfold result. rewrite !(holders_replay w Safe), Order; auto. now intros r ?%Same%Recorded. }
+  destruct (counter_replay h1 [] initial_value (NoDup_nil _)) as (l1 & N1 & E1 & Count1).
+  destruct (counter_replay h2 [] initial_value (NoDup_nil _)) as (l2 & N2 & E2 & Count2).
+  assert (length l1 <= length l2 /\ length l2 <= length l1).
+  { split; apply NoDup_incl_length; auto; intros c; rewrite E1, E2; intros [[]|(r & <- & Hr%Same)%in_map_iff];
+      auto using in_map. }
+  unfold result in *. destruct (replay _ _ h1), (replay _ _ h2). cbn in *. f_equal; [lia|easy].
 Qed.
 
-(** ** Broken handlers *)
-(** The protocol, followed by a further change of the causal part. *)
-Definition followed_by (f : work -> work) : handlers := fun C m x => with_base f (protocol C m x).
+(** ** Broken handlers: availability *)
+
+Notation safe_after script C := (play_safe _ 3 script C).
+Lemma within_iff u v : within u v <-> covers v u = true.
+Proof. symmetry. apply vleb_spec. Qed.
 
 (** They do nothing. *)
-Theorem inaction_refuted : ~ claim_of (fun _ m _ => begin m).
+Theorem inaction_refuted : ~ claim_of (fun _ n _ => begin n).
+Proof. intros C. destruct (safe_query _ (safe_after [] C) usual rm0 (u_id one) [] (vle_nil _ _)) as (v & t & []). Qed.
+
+(** The protocol, except that it handles the updates that satisfy [is_affected] with [f]. *)
+Definition on_updates (is_affected : node -> update -> bool) (f : update -> work -> work) : handlers := fun C n x =>
+  match x with Update u => if is_affected n u then f u (begin n) else protocol C n x | _ => protocol C n x end.
+Definition ignore {A} (_ : A) (k : work) : work := k.
+Definition overloaded (c : request_id) : work -> work := emit (Refusal c Overloaded).
+
+(** Handlers are wrong if, after [one], they do not respond to a causal update [u] whose client still waits. *)
+Lemma no_response (h : handlers) u : u_op u = Count -> client (u_id u) <> leader_client ->
+  sent (h usual (nodes (play h 3 [Sends rm0 one]) rm0) (Update u)) = [] -> ~ claim_of h.
 Proof.
-  intros C.
-  destruct (safe_query _ (play_safe _ [] C) 0 full (0, 0) []) as (v & t & []); [now apply is_replica|].
-  exact (vle_nil 4 _).
+  intros Causal Client Silent C. generalize (safe_update_response _ (safe_after [Sends rm0 one] C) usual rm0 u).
+  unfold responds, react. rewrite Silent, Causal. intros [[t []]|[why []]]; [reflexivity|].
+  split; [exact Client|]. intros old [<-|[]] _. apply Nat.le_0_l.
 Qed.
 
-(** The protocol with another handler for causal updates, or for queries. *)
-Definition with_update (f : cfg -> mgr -> request -> work) : handlers := fun C m x => match x with
-  | Update q => if is_forced (q_op q) then protocol C m x else on_causal (fun m => f C m q) m
-  | _ => protocol C m x
-  end.
-Definition with_query (f : cfg -> mgr -> cid -> vec -> work) : handlers := fun C m x => match x with
-  | Query c prev => on_causal (fun m => f C m c prev) m
-  | _ => protocol C m x
-  end.
-Definition raise : request := mkreq (1, 1) 0 [] 7.
+(** They ignore each update that would have to wait, instead of recording or refusing it. *)
+Theorem silence_refuted : ~ claim_of (on_updates (fun n u => negb (covers (value_ts n) (u_prev u))) ignore).
+Proof. apply (no_response _ (mkupdate (u_id two) 0 [0; 1] Count)); now vm_compute. Qed.
 
-(** Availability: they ignore each update that would have to wait, instead of recording or refusing it. *)
-Definition ignores_blocked : handlers :=
-  with_update (fun C m q => if vleb nR (q_prev q) (vts (core m)) then on_update C m q else start m).
-Theorem silence_refuted : ~ claim_of ignores_blocked.
-Proof.
-  intros C. destruct (safe_update_response _ (play_safe _ [] C) 0 full (mkreq (1, 1) 0 [0; 1] 7)) as [[t []]|[why []]];
-    [now apply is_replica|easy|now intros (q & [] & _)].
-Qed.
+(** They reply to an update only once, so a client whose reply was lost waits forever. *)
+Theorem lost_reply_refuted : ~ claim_of (on_updates (fun n u => is_known n (u_id u)) ignore).
+Proof. apply (no_response _ one); now vm_compute. Qed.
 
-(** Refusals: they refuse each new update as if too many waited. *)
-Definition refuses_all : handlers := with_update (fun C m q =>
-  if known (core m) (q_cid q) then on_update C m q else emit (ORefuse (q_cid q) Overloaded) (start m)).
-Theorem refusal_refuted : ~ claim_of refuses_all.
-Proof.
-  intros C. destruct (safe_refusal _ (play_safe _ [] C) 0 full (Update raise) (1, 1) Overloaded) as (_ & _ & [] & _);
-    [now apply is_replica|now left|exact (vle_nil 4 _)].
-Qed.
-
-(** Refusals: they refuse each forced update as if too many waited for a position. *)
-Definition refuses_forced : handlers := fun C m x => match x with
-  | Update q => if is_forced (q_op q) then with_base (emit (ORefuse (q_cid q) Overloaded)) (begin m) else protocol C m x
-  | _ => protocol C m x
-  end.
-Theorem forced_refusal_refuted : ~ claim_of refuses_forced.
-Proof.
-  intros C. destruct (safe_refusal _ (play_safe _ [] C) 0 full (Update ann) (1, 1) Overloaded) as (_ & _ & _ & Full);
-    [now apply is_replica|now left|inversion Full].
-Qed.
-
-(** Refusals: they refuse each query that would have to wait. *)
-Definition never_waits : handlers := with_query (fun _ m c prev =>
-  match answer c prev (start m) with Some w => w | None => emit (ORefuse c Overloaded) (start m) end).
-Theorem query_refusal_refuted : ~ claim_of never_waits.
-Proof.
-  intros C. destruct (safe_refusal _ (play_safe _ [] C) 1 full (Query (1, 1) [1]) (1, 1) Overloaded)
-    as (_ & _ & _ & Full); [now apply is_replica|now left|inversion Full].
-Qed.
-
-(** Availability: they drop each query that would have to wait. *)
-Definition drops_queries : handlers :=
-  with_query (fun _ m c prev => match answer c prev (start m) with Some w => w | None => start m end).
-Theorem dropped_query_refuted : ~ claim_of drops_queries.
-Proof.
-  intros C. destruct (safe_query_response _ (play_safe _ [] C) 1 full (1, 1) [1]) as [(v & t & [])|[(why & [])|[]]].
-  now apply is_replica.
-Qed.
-
-(** Handlers are wrong if, after [raise], they do not respond to an update [q] whose client still waits. *)
-Lemma no_response h q : is_forced (q_op q) = false -> output (H := h) full (play h [Sends 0 raise]) 0 (Update q) = [] ->
-  ~ claim_of h.
-Proof.
-  intros Causal Silent C. generalize (safe_update_response _ (play_safe h [Sends 0 raise] C) 0 full q).
-  rewrite Silent. intros [[t []]|[why []]]; [now apply is_replica|exact Causal|].
-  now intros (p & [<-|[]] & _ & Acknowledged).
-Qed.
-
-(** Availability: they reply to an update only once, so a client whose reply was lost waits forever. *)
-Definition replies_once : handlers :=
-  with_update (fun C m q => if known (core m) (q_cid q) then start m else on_update C m q).
-Theorem lost_reply_refuted : ~ claim_of replies_once.
-Proof. apply (no_response _ raise); now vm_compute. Qed.
-
-(** Availability: they record each update as if it acknowledged 1,000 later ones, which are then ignored. *)
-Definition acknowledges_more : handlers :=
-  with_update (fun C m q => on_update C m (mkreq (q_cid q) (q_ack q + 1000) (q_prev q) (q_op q))).
+(** They record each update as if it acknowledged 1,000 later ones, which are then ignored. *)
+Definition acknowledges_more : handlers := misreading (fun _ x =>
+  match x with Update u => Update (mkupdate (u_id u) (u_ack u + 1000) (u_prev u) (u_op u)) | _ => x end).
 Theorem acknowledgement_refuted : ~ claim_of acknowledges_more.
-Proof. apply (no_response _ (mkreq (1, 2) 0 [] 8)); now vm_compute. Qed.
+Proof. apply (no_response _ two); now vm_compute. Qed.
 
-(** Queries: they forget the waiting queries when gossip arrives. *)
-Definition forgets_queries : handlers := fun C m x => match x with
-  | Gossip _ => with_base (fun b => with_ctl [] (owed (now b)) (unsent (now b)) b) (protocol C m x)
-  | _ => protocol C m x
+(** They drop all forced updates. *)
+Theorem dropped_update_refuted : ~ claim_of (on_updates (fun _ u => is_forced (u_op u)) ignore).
+Proof.
+  intros C. destruct (safe_forced_response _ (safe_after [Sends rm0 ann] C) usual rm0 (Update ann) ann)
+    as [[t []]|[[why []]|[(u & [] & _)|[[=]|[]]]]]; [now left| |now left|].
+  - split; [discriminate|]. intros u [<-|[]] _. apply Nat.le_0_l.
+  - apply (is_member_spec (on_updates (fun _ u => is_forced (u_op u)) ignore) 3 [Sends rm0 ann; Sends rm0 ann]).
+    now vm_compute.
+Qed.
+
+(** They refuse each new causal update as if too many waited. *)
+Definition refuses_causal : handlers :=
+  on_updates (fun n u => negb (is_forced (u_op u) || is_known n (u_id u))) (fun u => overloaded (u_id u)).
+Theorem refusal_refuted : ~ claim_of refuses_causal.
+Proof.
+  intros C. destruct (safe_refusal _ (safe_after [] C) usual rm0 (Update one) (u_id one) Overloaded)
+    as (_ & _ & [] & _); [now left|apply vle_nil].
+Qed.
+
+(** They refuse each forced update as if too many waited for a position. *)
+Theorem forced_refusal_refuted : ~ claim_of (on_updates (fun _ u => is_forced (u_op u)) (fun u => overloaded (u_id u))).
+Proof.
+  intros C. destruct (safe_refusal _ (safe_after [] C) usual rm0 (Update ann) (u_id ann) Overloaded)
+    as (_ & _ & _ & Full); [now left|inversion Full].
+Qed.
+
+(** The protocol, except that it handles each query that would have to wait with [f]. *)
+Definition on_blocked_queries (f : request_id -> work -> work) : handlers := fun C n x =>
+  match x with
+  | Query c prev => if covers (value_ts n) prev then protocol C n x else f c (begin n)
+  | _ => protocol C n x
   end.
+Definition reading : request_id := mkid 4 0 1.
+
+(** They refuse each query that would have to wait. *)
+Theorem query_refusal_refuted : ~ claim_of (on_blocked_queries overloaded).
+Proof.
+  intros C. destruct (safe_refusal _ (safe_after [] C) usual rm1 (Query reading [1]) reading Overloaded)
+    as (_ & _ & _ & _ & Full); [now left|inversion Full].
+Qed.
+
+(** They drop each query that would have to wait. *)
+Theorem dropped_query_refuted : ~ claim_of (on_blocked_queries ignore).
+Proof.
+  intros C. destruct (safe_query_response _ (safe_after [] C) usual rm1 reading [1]) as [(v & t & [])|[(why & [])|[]]].
+Qed.
+
+(** They forget the waiting queries when gossip arrives. *)
+Definition forgets_queries : handlers :=
+  followed_by (fun _ x k => match x with Gossip _ => set_waiting [] k | _ => k end).
 Theorem forgetting_refuted : ~ claim_of forgets_queries.
 Proof.
-  intros C. pose proof (play_safe forgets_queries [Asks 1 (2, 1) [0; 0; 1]; Sends 0 raise; Gossips 0 2] C) as Safe.
-  generalize (fun Waits => proj2 (safe_waiting _ Safe 1 (2, 1) [0; 0; 1] (is_replica 1 eq_refl) Waits)
-    full (Gossip (mkgsp 0 1 [] [] false false [])) eq_refl).
-  clear. vm_compute. intros [[=]|[[p [=]]|[[]|(v & t & [])]]]; [now left|].
-  eexists. split; [now left|]. now split; [|split].
+  intros C. generalize (fun Waits => proj2 (safe_waiting _ (safe_after [Asks rm1 reading [0; 0; 1]] C) rm1 reading
+    [0; 0; 1] Waits) usual (Gossip (mkgossip rm0 0 None [] [] [] true false []))).
+  clear. vm_compute. intros [[]|[[p [=]]|[[]|(v & t & [])]]]. now left.
 Qed.
 
-(** One order: each replica takes its own vote for a quorum. *)
-Definition votes_alone : handlers := fun C m =>
-  let others := remove Nat.eq_dec (me (core (causal m))) [0; 1; 2; 3] in
-  protocol (mksettings (mkcfg [] 0 false false 1 1 0 others None) (batch_max C)) m.
+(** A chosen update does not release the queries that wait for it. *)
+Definition keeps_queries : handlers :=
+  followed_by (fun n x k => match x with Consensus _ _ => set_waiting (waiting n) k | _ => k end).
+Theorem blocked_query_refuted : ~ claim_of keeps_queries.
+Proof.
+  intros C. destruct (safe_waiting _ (safe_after (Asks rm0 reading [0; 0; 0; 1] :: Sends rm0 ann :: vote rm0 rm1) C) rm0
+    reading [0; 0; 0; 1]) as [[] _]; [|apply <- within_iff]; clear; vm_compute; auto.
+Qed.
+
+(** They ask to leave after their first record, which would free them from all promises to accept updates. *)
+Definition resigns : handlers := followed_by (fun _ _ k =>
+  match history k with [] => k | _ => commit (LeaveRequested (mkcommand 0 (Leave (me k) (replica_ts k)))) k end).
+Theorem resignation_refuted : ~ claim_of resigns.
+Proof.
+  intros C. assert (Reachable : reachable (H := resigns) (issue (new_cluster 3) one)).
+  { apply (later _ _ (initially 3)). now apply (issues (new_cluster 3)). }
+  destruct (safe_membership _ (safety C _ Reachable) usual rm0 rm0 (Update one))
+    as [[_ Stays]|(_ & c & held & _ & [[=]|[=]])]; [now left|now repeat split|].
+  revert Stays. clear. now vm_compute.
+Qed.
+
+(** ** Broken handlers: consistency *)
+
+(** They forget their applied records at a restart. *)
+Definition forgets_at_restart : handlers :=
+  followed_by (fun _ x k => match x with Restart => set_disk (with_data k empty_replica) k | _ => k end).
+Theorem amnesia_refuted : ~ claim_of forgets_at_restart.
+Proof.
+  intros C. generalize (proj1 (safe_progress _ (safe_after [Sends rm0 one] C) usual rm0 Restart I)).
+  clear. vm_compute. intros [(snapshot & [=])|(l & [=])].
+Qed.
+
+(** Each replica takes its own vote for a quorum. *)
 Theorem minority_refuted : ~ claim_of votes_alone.
 Proof.
-  intros C. destruct (safe_order _ (play_safe _ [Sends 0 ann; Sends 1 bob] C) 0 1) as (l & E);
-    try now apply is_replica.
-  revert E. vm_compute. now intros [|].
+  intros C. generalize (safe_order _ (safe_after [Sends rm0 ann; Sends rm1 bob] C) rm0 rm1).
+  clear. vm_compute. now intros (l & [|]).
 Qed.
 
-(** One order: a new leader ignores the proposals that its acceptors have accepted. *)
-Definition ignores_accepted : handlers := fun C m x =>
-  protocol C m match x with ConsensusMessage j (Joined v _) => ConsensusMessage j (Joined v None) | _ => x end.
+(** A new leader ignores the proposals that its acceptors have accepted. *)
 Theorem lost_proposal_refuted : ~ claim_of ignores_accepted.
 Proof.
-  intros C. destruct (safe_order _ (play_safe _ (Sends 0 ann :: vote 0 1 ++ Sends 2 bob :: vote 2 1) C) 0 2)
-    as (l & E); try now apply is_replica.
-  revert E. vm_compute. now intros [|].
+  intros C.
+  generalize (safe_order _ (safe_after (Sends rm0 ann :: vote rm0 rm1 ++ Sends rm2 bob :: vote rm2 rm1) C) rm0 rm2).
+  clear. vm_compute. now intros (l & [|]).
 Qed.
 
-(** Decisions: the leader uses [f] in place of [decide], and both Ann and Bob get the lock. *)
-Definition decides_with (f : value -> list nat -> nat -> nat) : handlers :=
-  protocol (F := {| SEQ := SEQ; is_forced := is_forced; decide := f |}).
-Lemma two_holders h l : holders (play h l) 0 = [11; 12] -> ~ claim_of h.
+(** The leader uses [f] in place of [decide], and both Ann and Bob get the lock. *)
+Definition decides_with (f : tally -> list operation -> operation -> operation) : handlers :=
+  protocol (F := {| is_forced := is_forced; decide := f; tick := tick; fence := fence |}).
+Lemma two_holders h script : holders (value (nodes (play h 3 script) rm0)) = [1; 2] -> ~ claim_of h.
 Proof.
-  intros E C. pose proof (is_replica 0 eq_refl) as R.
-  generalize (lock_has_one_holder h _ 0 0 11 C (play_reachable h l) R R). rewrite E. intros [|]; now try left.
+  intros E C. generalize (lock_has_one_holder h _ rm0 rm0 1 C (play_reachable h 3 script)). rewrite E.
+  intros [|]; now try left.
 Qed.
 
 (** The leader ignores the earlier decisions of the same proposal. *)
 Theorem ignored_decisions_refuted : ~ claim_of (decides_with (fun v _ => decide v [])).
-Proof. apply (two_holders _ (Sends 0 ann :: Sends 0 bob :: vote 0 1)). now vm_compute. Qed.
+Proof. apply (two_holders _ [Sends rm0 ann; Sends rm0 bob; Talk [rm0; rm1]]). now vm_compute. Qed.
 
 (** The leader decides on a stale value, which lacks the earlier proposals. *)
-Theorem stale_value_refuted : ~ claim_of (decides_with (fun _ => decide v0)).
-Proof.
-  apply (two_holders _ (Sends 0 ann :: vote 0 1 ++ [Says 0 1; Sends 0 bob; Says 0 1; Says 1 0])).
-  now vm_compute.
-Qed.
+Theorem stale_value_refuted : ~ claim_of (decides_with (fun _ => decide initial_value)).
+Proof. apply (two_holders _ [Sends rm0 ann; Talk [rm0; rm1]; Sends rm0 bob; Talk [rm0; rm1]]). now vm_compute. Qed.
 
-(** Sessions: a forced update gets a position before its dependencies. Here, Ann's lock overtakes her own
-    causal update, which only replica 2 has. *)
-Definition ignores_dependencies : handlers := fun C m x => protocol C m match x with
-  | Update q => if is_forced (q_op q) then Update (mkreq (q_cid q) (q_ack q) [] (q_op q)) else x
+(** A forced update gets a position before its dependencies. Here, Carol's request for the lock overtakes her own
+    causal update, which only rm2 has. *)
+Definition ignores_dependencies : handlers := misreading (fun _ x =>
+  match x with
+  | Update u => if is_forced (u_op u) then Update (mkupdate (u_id u) (u_ack u) [] (u_op u)) else x
   | _ => x
-  end.
+  end).
 Theorem overtaking_refuted : ~ claim_of ignores_dependencies.
 Proof.
-  intros C. set (q := mkreq (1, 2) 0 [0; 0; 1; 0] 11).
-  refine (safe_session _ (play_safe _ (Sends 2 (mkreq (1, 1) 0 [] 7) :: Sends 0 q :: vote 0 1) C)
-    (IsAcknowledged (1, 1) [0; 0; 1; 0]) (Writes q) (mkrec 2 [0; 0; 1; 0] (1, 1) 0 [] 7) _ _ (vle_refl _ _) _
-    (vle_refl _ _) 0 [] (mkrec 3 [0; 0; 0; 1] (1, 2) 0 [0; 0; 0; 0] 11) [] (is_replica 0 eq_refl) _ eq_refl).
-  3: exists 2; split; [now apply is_replica|].
-  all: vm_compute; auto.
+  intros C. set (t := [0; 0; 1; 0]). set (u := mkupdate (u_id two) 0 t (Acquire 3)).
+  refine (safe_session _ (safe_after (Sends rm2 one :: Sends rm0 u :: vote rm0 rm1) C) (IsAcknowledged (u_id one) t)
+    (Writes u) (mkrecord 2 t (u_id one) 0 [] Count) _ _ (vle_refl _ _) _ (vle_refl _ _)
+    rm0 [] (mkrecord 3 [0; 0; 0; 1] (u_id u) 0 [0; 0; 0; 0] (Acquire 3)) [] _ eq_refl);
+    [exists rm2| |exists rm2|]; clear; vm_compute; auto 20.
 Qed.
 
-(** Garbage collection: a replica discards a forced record as soon as it is chosen. *)
-Definition first_record : urec := mkrec 3 [0; 0; 0; 1] (1, 1) 0 [0; 0; 0; 0] 11.
-Definition discards_chosen : handlers :=
-  followed_by (fun b => do_commit (CDiscard [0; 0; 0; held 3 (core_of b)]) b).
-Theorem early_discard_refuted : ~ claim_of discards_chosen.
-Proof.
-  intros C. generalize (safe_log _ (play_safe _ (Sends 0 ann :: vote 0 1) C) 0 2 first_record
-    (is_replica 0 eq_refl) (is_replica 2 eq_refl)).
-  vm_compute. intros X. destruct X; auto.
-Qed.
+(** A replica discards a forced record as soon as it is chosen. *)
+Theorem early_discard_refuted : ~ claim_of (followed_by (fun _ _ k => commit (Discarded [0; 0; 0; ordered k]) k)).
+Proof. refute 3 (Sends rm0 ann :: vote rm0 rm1) (DiscardedEarly rm0 rm2). Qed.
 
-(** Garbage collection: a replica forgets a forced update that the others would still order. *)
-Definition forgets_requests : handlers := followed_by (fun b => let a := core_of b in
-  with_core (mkrm (me a) (rts a) (vts a) (pend a) (done a) [] (val a) (fin a) (gone a) (tbl a)) b).
+(** A replica forgets a forced update that the others would still order. *)
+Definition forgets_requests : handlers :=
+  followed_by (fun _ _ k => set_disk (with_data k (expire (fun _ => false) k)) k).
 Theorem early_forgetting_refuted : ~ claim_of forgets_requests.
 Proof.
-  intros C. destruct (safe_table _ (play_safe _ (Sends 0 ann :: vote 0 1) C) 0 first_record) as [_ X];
-    [now apply is_replica|vm_compute; auto..|].
-  generalize (f_equal (fun m => length (wanted m)) (X 2 full ann ltac:(split; simpl; lia) eq_refl)).
-  now vm_compute.
+  intros C. destruct (safe_table _ (safe_after (Sends rm0 ann :: vote rm0 rm1) C) rm0
+    (mkrecord 3 [0; 0; 0; 1] (u_id ann) 0 [0; 0; 0; 0] (Acquire 1))) as [_ Ignored]; [clear; vm_compute; auto..|].
+  generalize (fun M => f_equal requests (Ignored usual rm2 ann (proj1 (is_member_spec _ _ _ _) M) eq_refl)).
+  clear. vm_compute. intros E. discriminate (E eq_refl).
 Qed.
 
-(** Queries: a chosen update does not release the queries that wait for it. *)
-Definition keeps_queries : handlers := fun C m x => match x with
-  | ConsensusMessage _ _ =>
-      with_base (fun b => with_ctl (waiting (causal m)) (owed (now b)) (unsent (now b)) b) (protocol C m x)
-  | _ => protocol C m x
+(** ** Broken handlers: liveness *)
+
+Definition with_timer (f : nat -> work -> work) : handlers := fun C n x =>
+  match x with GossipTimer j => f j (begin n) | _ => protocol C n x end.
+
+(** The founders are still the members, and nobody has left epoch 0. *)
+Definition is_as_founded (w : world) : Prop :=
+  forall j, config (nodes w j) = founding 3 /\ started (nodes w j) = is_listed (founding 3) j.
+Lemma founder_iff w i : is_as_founded w -> member w i <-> is_listed (founding 3) i = true.
+Proof.
+  intros Same. unfold member. rewrite (proj2 (Same i)). split; [tauto|]. split; auto. intros j _.
+  now rewrite (proj1 (Same j)).
+Qed.
+
+(** The timer sends only a pull. Convergence holds, but only because no run is fair. These handlers also keep their
+    members, because a cluster that has shrunk to one member needs no gossip. *)
+Definition only_pulls : handlers := fun C n x =>
+  let k := with_timer (fun j => emit (SendPull j [])) C n x in
+  set_disk (mkdurable (own_name n) (started n) k (config n) None (joined k) (accepted k) (barrier k)) k.
+Theorem unfairness_refuted : ~ claim_of only_pulls.
+Proof.
+  intros C. destruct (fair_runs C _ (initially 3)) as (run & _ & First & [_ Next] & Fair & _).
+  assert (Same : forall t, is_as_founded (run t)).
+  { induction t as [|t IH]; [rewrite First; now split|]. destruct (Next t) as [[| |D i x _]| ->]; auto.
+    intros j. cbn [after nodes]. destruct (_ && _) eqn:E; [|apply IH].
+    apply andb_prop in E as [A%Nat.eqb_eq B%Nat.eqb_eq]. unfold is_listed. rewrite A, B. apply (IH i). }
+  destruct (Fair rm0 rm1 0) as (t & D & _ & _ & _ & [[=]|(g & _ & _ & _ & [[=]|[]] & _)]); [discriminate|].
+  intros t _. now rewrite !founder_iff, (proj1 (Same t rm0)).
+Qed.
+
+(** The timer sends nothing, so rm2 never hears of an update at rm0. *)
+Definition mute : handlers := with_timer ignore.
+Fixpoint only_timers (t : nat) : world :=
+  match t with
+  | 0 => play mute 3 [Sends rm0 one]
+  | S t => after (H := mute) usual (only_timers t) (t mod 3, 0) (GossipTimer ((t / 3) mod 3))
   end.
-Theorem blocked_query_refuted : ~ claim_of keeps_queries.
+Lemma timers_change_nothing t j : nodes (only_timers t) j = nodes (only_timers 0) j.
 Proof.
-  intros C. destruct (safe_waiting _ (play_safe _ (Asks 0 (2, 1) [0; 0; 0; 1] :: Sends 0 ann :: vote 0 1) C) 0
-    (2, 1) [0; 0; 0; 1]) as [[] _]; [now apply is_replica|vm_compute; auto|].
-  apply <- within_iff. now vm_compute.
-Qed.
-
-(** Fair runs: the timer sends only a pull. Convergence holds, but only because no run is fair. *)
-Definition with_timer (f : nat -> work -> work) : handlers := fun C m x =>
-  match x with GossipTimer j => with_base (f j) (begin m) | _ => protocol C m x end.
-Theorem unfairness_refuted : ~ claim_of (with_timer (fun j => emit (OPull j []))).
-Proof.
-  intros C. destruct (fair_runs C empty initially) as (run & _ & _ & _ & Fair & _).
-  destruct (Fair 0 1 0) as (t & D & _ & _ & _ & _ & [X|(g & _ & _ & _ & [X|[]] & _)]); try easy;
-    split; unfold nM; simpl; lia.
-Qed.
-
-(** Convergence: the timer sends nothing, so replica 2 never hears of the lock. *)
-Definition mute : handlers := with_timer (fun _ b => b).
-Fixpoint only_timers (w : world) (t : nat) : world := match t with
-  | 0 => w
-  | S t => after (H := mute) full (only_timers w t) (t mod 3) (GossipTimer ((t / 3) mod 3))
-  end.
-Lemma timers_change_nothing w t i :
-  data (only_timers w t) i = data w i /\ history (only_timers w t) i = history w i.
-Proof.
-  induction t as [|t [A B]]; auto. unfold data. cbn [only_timers after node history].
-  destruct (Nat.eqb_spec i (t mod 3)) as [<-|]; auto. split; auto. rewrite <- B. apply app_nil_r.
+  induction t as [|t IH]; [reflexivity|]. rewrite <- IH. cbn [only_timers after nodes]. destruct (_ && _) eqn:E; auto.
+  destruct j. cbn [fst snd] in E. now apply andb_prop in E as [->%Nat.eqb_eq ->%Nat.eqb_eq].
 Qed.
 Theorem divergence_refuted : ~ claim_of mute.
 Proof.
-  intros C. destruct (convergence C (only_timers (play mute (Sends 0 ann :: vote 0 1))) 0) as (t & X).
-  - split; [apply play_reachable|]. intros t. left. apply handles; try easy.
-    now apply replica_iff, Nat.mod_upper_bound.
-  - intros i j t [Wi Ni] Hj _. apply replica_iff in Hj. simpl in Wi, Ni. exists (i + (j + t * 3) * 3), full.
-    splits; [lia|easy|apply in_seq; unfold nM; simpl; lia| |now left]. cbn [only_timers].
+  assert (Members : forall t i, member (only_timers t) i <-> is_listed (founding 3) i = true).
+  { intros t i. apply founder_iff. intros j. rewrite timers_change_nothing. destruct j as [[|] [|]]; now split. }
+  assert (Founder : forall i, is_listed (founding 3) i = true -> fst i < 3 /\ snd i = 0).
+  { intros [[|[|[|k]]] [|n]]; try discriminate; cbn; lia. }
+  intros C. destruct (convergence C only_timers 0) as (t & Converged).
+  - split; [apply play_reachable|]. intros t. left. now apply handles.
+  - intros [i n] [j m] t _ Stay. destruct (Stay t (le_n t)) as ([Hi Zero]%Members%Founder & [Hj _]%Members%Founder & _).
+    cbn [fst snd] in *. subst n. exists (i + (j + t * 3) * 3), usual.
+    split; [lia|]. split; [cbn; lia|]. split; [|now left]. cbn [only_timers].
     now rewrite Nat.mod_add, Nat.div_add, (Nat.div_small i), Nat.add_0_l, Nat.mod_add, !Nat.mod_small by lia.
-  - intros t r _ (i & Hi & H). exists i. split; auto. unfold has in *.
-    now rewrite (proj1 (timers_change_nothing _ t i)), (proj2 (timers_change_nothing _ t i)) in H.
-  - destruct (X t (le_n t) 0 (is_replica 0 eq_refl)) as [L _]. specialize (L 2 (is_replica 2 eq_refl)).
-    rewrite !(fun w i => proj1 (timers_change_nothing w t i)) in L. apply -> within_iff in L. revert L.
-    now vm_compute.
+  - intros t _. split; [|intros i; now rewrite !Members].
+    intros r (i & Has). exists i. unfold has in *. now rewrite timers_change_nothing in Has.
+  - destruct (Converged t (le_n t) rm0) as [Equal _]; [now apply Members|].
+    generalize (Equal rm2 (proj2 (Members t rm2) eq_refl)). rewrite within_iff, !(timers_change_nothing t).
+    clear. now vm_compute.
 Qed.
 
-(** Consensus: forced updates are dropped. Nothing wrong is ever applied, because nothing is. *)
-Definition drops_forced : handlers := fun C m x =>
-  match x with Update q => if is_forced (q_op q) then begin m else protocol C m x | _ => protocol C m x end.
-Definition untouched (m : @orderer nat value) : Prop :=
-  passive m /\ rts (core (causal m)) = [] /\ forall j, is_owed (causal m) j = false.
-Lemma stays_silent (w w' : world) : leads_to (H := drops_forced) w w' -> issued w = [ann] -> asked w = [] ->
-  outputs w = [] -> consensus_messages w = [] -> (forall i, untouched (node w i)) -> outputs w' = [].
+(** They never reply to a forced update. *)
+Definition never_replies : handlers := followed_by (fun _ x k =>
+  let is_causal := match x with Update u => negb (is_forced (u_op u)) | _ => false end in
+  mkwork k (filter (fun o => match o with Reply _ _ => is_causal | _ => true end) (sent k)) (journal k)).
+Lemma stays_silent (w w' : world) c t : leads_to (H := never_replies) w w' -> issued w = [ann] ->
+  was_sent w' (Reply c t) -> was_sent w (Reply c t).
 Proof.
-  induction 1 as [|w i C x w' _ _ Hx _ IH]; auto. intros Is As To Vo U.
-  enough (X : let u := drops_forced C (node w i) x in sent (base u) = [] /\ notes u = [] /\
-    untouched (next_state u)).
-  { destruct X as (A & B & D).
-    apply IH; auto; cbn [after outputs consensus_messages node]; unfold react; rewrite ?A, ?B; auto.
-    intros k. now destruct (k =? i). }
-  destruct (U i) as (((Ro & W & O) & A) & R & Ow). pose proof (U i) as Ui.
-  assert (L : forall t, vleb nR (rts (core (causal (node w i)))) t = true) by (intros t; now rewrite R).
-  destruct x; cbn [arrives] in Hx; rewrite ?Is, ?As, ?To, ?Vo in Hx; try easy; unfold drops_forced, protocol;
-    cbn [handle].
-  - now destruct Hx as [<-|[]].
-  - now destruct Hx as (? & [] & _).
-  - unfold on_causal, on_pull. now rewrite L.
-  - unfold on_causal, on_gossip_timer, has_reason, own_reason. now rewrite Ow, L, andb_false_r.
-  - unfold on_order_timer. cbn [begin seat_ wanted_]. now rewrite Ro, A, W.
-  - repeat split; auto. now intros [|[|[|[|[|j]]]]].
+  induction 1 as [|w C i x w' Arrives _ IH]; auto. intros Issued Sent.
+  destruct (IH Issued Sent) as (j & [(o & [= _ ->] & [_ Causal]%filter_In)%in_map_iff|Old]%in_app_iff); [|now exists j].
+  destruct x; try discriminate Causal. cbn in Arrives. rewrite Issued in Arrives. now destruct Arrives as [<-|[]].
 Qed.
-Theorem dead_end_refuted : ~ claim_of drops_forced.
+Theorem dead_end_refuted : ~ claim_of never_replies.
 Proof.
-  intros C. destruct (no_dead_end C (issue empty ann) 0 ann) as (w & t & L & T); try easy.
-  - apply (later empty); [constructor|now apply (issues empty)].
-  - split; simpl; lia.
+  intros C. destruct (no_dead_end C (issue (new_cluster 3) ann) rm0 ann) as (w & t & Leads & Sent); try reflexivity.
+  - apply (later _ _ (initially 3)). now apply (issues (new_cluster 3)).
+  - now split.
+  - intros [[|[|[|k]]] [|n]]; try discriminate; now repeat split.
   - now left.
-  - now intros (q & [<-|[]] & _ & X).
-  - rewrite (stays_silent _ _ L) in T; auto. intros i. repeat split. now intros [].
+  - split; [discriminate|]. intros u [<-|[]] _. apply Nat.le_0_l.
+  - apply vle_nil.
+  - now destruct (stays_silent _ _ _ _ Leads eq_refl Sent).
 Qed.

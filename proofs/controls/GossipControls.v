@@ -1,96 +1,91 @@
-(** Shows that the rules for ending gossip, for fragments and for read-only replicas are needed. Each negative control
-    removes one rule from the handlers and computes a run of two replicas that goes wrong. *)
-From Coq Require Import List Arith Lia Bool.
+(** Shows that the rules for ending gossip, for fragments and for read replicas are needed. Each negative control
+    removes one rule from the handlers and computes a run of two members that goes wrong. *)
+From Coq Require Import List Arith.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Handlers Fragments.
+From Chinwag Require Import Timestamp Replica Configuration Node Handlers Fragments.
 
-Local Instance P2 : Params nat (list nat) :=
-  {| nR := 2; nX := 0; apply := fun _ o _ _ v => v ++ [o]; also := fun _ _ _ _ v => v; v0 := [] |}.
-Notation mgr2 := (@mgr nat (list nat)).
-Notation gsp2 := (@gsp nat).
-Definition C2 (me : nat) : cfg := mkcfg [1 - me] 0 false false 9 9 0 [] None.
+(** All updates are causal, and the value is the list of the operations that were applied. *)
+Local Instance two : Params nat (list nat) :=
+  { members_max := 2; apply := fun _ o _ _ v => v ++ [o]; merge_duplicate := fun _ _ _ _ v => v; initial_value := [] }.
+Local Instance causal : Forcing nat (list nat) :=
+  { is_forced := fun _ => false; decide := fun _ _ o => o; tick := fun _ _ => None; fence := None }.
+Notation node := (@node nat (list nat)).
+Notation gossip := (@gossip nat).
+Definition C : settings := mksettings [0; 1] 0 false false 9 9 9 (fun _ wanted => wanted).
 
-Definition first (i : nat) : mgr2 := on_start (C2 i) (rm0 i).
-Definition gossips (l : list (@out nat (list nat))) : list gsp2 :=
-  flat_map (fun o => match o with OGossip g => [g] | _ => [] end) l.
-(** The timer of [i] fires, and the other replica [m] receives its message, modified by [change]. *)
-Definition says (i : nat) (m : mgr2) : mgr2 * list gsp2 :=
-  let w := on_gossip_timer (C2 i) m (1 - i) in (now w, gossips (sent w)).
-Definition hears (change : gsp2 -> gsp2) (i : nat) (m : mgr2) (l : list gsp2) : mgr2 :=
-  fold_left (fun m g => now (on_gossip (C2 i) m (change g))) l m.
+Definition first (i : nat) : node := new_node 2 (i, 0).
+Definition numbered (n : nat) : @update nat := mkupdate (mkid 1 0 n) 0 [] n.
+(** The gossip timer of [n] fires. Returns its next state and its messages. *)
+Definition says (n : node) : node * list gossip :=
+  let k := handle C n (GossipTimer (1 - me n)) in
+  (state k, flat_map (fun o => match o with SendGossip _ g => [g] | _ => [] end) (sent k)).
+(** Replica [n] receives the messages [l], modified by [change]. *)
+Definition hears (change : gossip -> gossip) (n : node) (l : list gossip) : node :=
+  fold_left (fun n g => state (handle C n (Gossip (change g)))) l n.
+(** In a round, replica 0 gossips to replica 1, and then replica 1 to replica 0. *)
+Definition round (change : gossip -> gossip) (x : node * node) : node * node :=
+  let (a, l) := says (fst x) in let (b, r) := says (hears change (snd x) l) in (hears change a r, b).
+
+(** ** The end of gossip *)
 
 (** Replica 0 accepts an update and gossips it, and replica 1 acknowledges it. Then gossip stops. *)
-Definition took := now (on_update (C2 0) (first 0) (mkreq (0, 0) 0 [] 7)).
-Definition exchange_with (change : gsp2 -> gsp2) : mgr2 * mgr2 :=
-  let (a, l) := says 0 took in let (b, r) := says 1 (hears change 1 (first 1) l) in (hears change 0 a r, b).
-Definition speaks (x : mgr2 * mgr2) : list nat := [length (snd (says 0 (fst x))); length (snd (says 1 (snd
-  x)))].
-Definition logs (x : mgr2 * mgr2) : list nat :=
-  map (fun m => length (pend (core m) ++ done (core m))) [fst x; snd x].
-Example falls_silent : speaks (exchange_with (fun g => g)) = [0; 0] /\ logs (exchange_with (fun g => g)) =
-  [0; 0].
-Proof. split; reflexivity. Qed.
-(** In a round, replica 0 gossips to replica 1, and then replica 1 to replica 0. If a round changes nothing, all later
-    rounds are the same. *)
-Definition round (change : gsp2 -> gsp2) (x : mgr2 * mgr2) : mgr2 * mgr2 :=
-  let (a, l) := says 0 (fst x) in
-  let (b, r) := says 1 (hears change 1 (snd x) l) in (hears change 0 a r, b).
+Definition took : node := handle C (first 0) (Update (numbered 7)).
+Definition exchange_with (change : gossip -> gossip) : node * node := round change (took, first 1).
+Definition speaks (x : node * node) : list nat := map (fun n => length (snd (says n))) [fst x; snd x].
+Definition logs (x : node * node) : list nat := map (fun n : node => length (blocked n ++ applied n)) [fst x; snd x].
+Example falls_silent : speaks (exchange_with (fun g => g)) = [0; 0] /\ logs (exchange_with (fun g => g)) = [0; 0].
+Proof. now vm_compute. Qed.
+
+(** If a round changes nothing, all later rounds are the same. *)
 Lemma for_ever {A} (f : A -> A) x n : f x = x -> Nat.iter n f x = x.
 Proof. intros E. induction n as [|n IH]; [reflexivity|]. simpl. now rewrite IH. Qed.
+Definition asking (asks : bool) (g : gossip) : gossip :=
+  mkgossip (g_sender g) (g_epoch g) (g_config g) (g_trimmed g) (g_log g) (g_ts g) (g_complete g) asks (g_table g).
+
 (** If acknowledgements requested acknowledgements, gossip would never stop. *)
-Definition asking (g : gsp2) : gsp2 := mkgsp (g_src g) (g_dst g) (g_log g) (g_ts g) (g_comp g) true (g_tbl g).
-Theorem echoes n : speaks (Nat.iter n (round asking) (exchange_with asking)) = [1; 0].
+Theorem echoes n : speaks (Nat.iter n (round (asking true)) (exchange_with (asking true))) = [1; 0].
 Proof. rewrite for_ever; vm_compute; reflexivity. Qed.
 (** If gossip requested no acknowledgement, replica 0 would retransmit it forever and keep its log. *)
-Definition not_asking (g : gsp2) : gsp2 := mkgsp (g_src g) (g_dst g) (g_log g) (g_ts g) (g_comp g) false
-  (g_tbl g).
-Theorem never_told n : let x := Nat.iter n (round not_asking) (exchange_with not_asking) in
+Theorem never_told n : let x := Nat.iter n (round (asking false)) (exchange_with (asking false)) in
   speaks x = [1; 0] /\ logs x = [1; 0].
 Proof. cbv zeta. rewrite for_ever; [split|]; vm_compute; reflexivity. Qed.
 
 (** After gossip, a replica must look for discardable records and for unblocked queries. Otherwise, the log stays and
     the query waits, however often the message arrives. *)
-Definition hears_only (m : mgr2) (g : gsp2) : mgr2 :=
-  let (v, l) := take (g_ts g) (rts (core m)) (g_log g) in
-  mkmgr (learn (fst (commit (core m) (CLog v l))) g) (waiting m) (owed m) (unsent m).
-Definition asked1 := now (on_query_message (C2 1) (first 1) (0, 1) [1]).
-Example collected_answered : let m := hears (fun g => g) 1 asked1 (snd (says 0 took)) in
-  waiting m = [] /\ length (done (core m)) = 0.
-Proof. split; reflexivity. Qed.
-Definition hears_it_only (m : mgr2) : mgr2 := fold_left hears_only (snd (says 0 took)) m.
-Theorem kept_and_waiting n : let m := Nat.iter n hears_it_only (hears_it_only asked1) in
-  length (waiting m) = 1 /\ length (done (core m)) = 1.
+Definition asked1 : node := handle C (first 1) (Query (mkid 2 0 1) [1]).
+Example collected_answered : let n := hears (fun g => g) asked1 (snd (says took)) in waiting n = [] /\ applied n = [].
+Proof. now vm_compute. Qed.
+Definition hears_only (n : node) : node :=
+  fold_left (fun n g => state (update_timestamp_table g (merge_gossip g (begin n)))) (snd (says took)) n.
+Theorem kept_and_waiting n : let m := Nat.iter n hears_only (hears_only asked1) in
+  length (waiting m) = 1 /\ length (applied m) = 1.
 Proof. cbv zeta. rewrite for_ever; [split|]; vm_compute; reflexivity. Qed.
 
 (** ** Fragments *)
-Definition took2 := now (on_update (C2 0) took (mkreq (0, 1) 0 [] 8)).
-Definition pieces : list gsp2 := fragments [1] (make_gossip (core took2) 1 [] true false).
-Definition brought (l : list gsp2) : list nat * nat :=
-  let m := hears (fun g => g) 1 (first 1) l in (val (core m), get (tget (core m) 0) 0).
+Definition pieces : list gossip := flat_map (fragments [1]) (snd (says (handle C took (Update (numbered 8))))).
+Definition brought (l : list gossip) : list nat * nat :=
+  let n := hears (fun g => g) (first 1) l in (value n, get (row n 0) 0).
 Example all_pieces : map (fun g => length (g_log g)) pieces = [1; 1] /\ brought pieces = ([7; 8], 2).
-Proof. split; reflexivity. Qed.
-(** Reordered fragments deliver fewer records and do not update the table. Records beyond a fragment's timestamp are
-    ignored. *)
+Proof. now vm_compute. Qed.
+(** Reordered fragments deliver fewer records and do not update the table. *)
 Example out_of_order : brought (rev pieces) = ([7], 0).
-Proof. reflexivity. Qed.
-Definition claiming_nothing (g : gsp2) : gsp2 :=
-  if g_comp g then g else mkgsp (g_src g) (g_dst g) (g_log g) [] (g_comp g) (g_asks g) (g_tbl g).
+Proof. now vm_compute. Qed.
+(** Records beyond a fragment's timestamp are ignored. *)
+Definition claiming_nothing (g : gossip) : gossip :=
+  if g_complete g then g
+  else mkgossip (g_sender g) (g_epoch g) (g_config g) (g_trimmed g) (g_log g) [] false (g_asks g) [].
 Example unclaimed : brought (map claiming_nothing pieces) = ([], 0).
-Proof. reflexivity. Qed.
+Proof. now vm_compute. Qed.
 
-(** ** A read-only replica refuses updates: it has no entry to count them, so no peer would accept them. *)
-Local Instance P21 : Params nat (list nat) :=
-  {| nR := 2; nX := 1; apply := fun _ o _ _ v => v ++ [o]; also := fun _ _ _ _ v => v; v0 := [] |}.
-Definition C21 : cfg := mkcfg [] 0 false false 9 9 0 [] None.
-Definition q21 : @req nat := mkreq (0, 0) 0 [] 7.
-Definition fresh (i : nat) : @mgr nat (list nat) := on_start C21 (rm0 i).
-Example refused_by_read_replica : sent (on_update C21 (fresh 2) q21) = [ORefuse (0, 0) ReadOnly].
-Proof. reflexivity. Qed.
-(** The state of [i] if it does not refuse, and the state of replica 0 after gossip from [i]. *)
-Definition taken_by (i : nat) : list nat * list nat :=
-  let m := core (now (record C21 q21 (start (fresh i)))) in
-  (val m, val (core (now (on_gossip C21 (fresh 0) (make_gossip m 0 [] true false))))).
-Example taken_by_other : taken_by 1 = ([7], [7]).
-Proof. reflexivity. Qed.
-Example taken_by_read_replica : taken_by 2 = ([7], []).
-Proof. reflexivity. Qed.
+(** ** A read replica refuses updates: it has no entry to count them, so no member would accept them. *)
+Definition read_replica : node := new_node 2 (1, 1).
+Example refused_by_read_replica : sent (handle C read_replica (Update (numbered 7))) = [Refusal (mkid 1 0 7) ReadOnly].
+Proof. now vm_compute. Qed.
+(** The value of [n] if it does not refuse, and the value of replica 0 after gossip from [n]. *)
+Definition taken_by (n : node) : list nat * list nat :=
+  let k := record_update C (numbered 7) (begin n) in
+  (value k, value (handle C (first 0) (Gossip (make_gossip k 0 (sendable k) true [])))).
+Example taken_by_other : taken_by (first 1) = ([7], [7]).
+Proof. now vm_compute. Qed.
+Example taken_by_read_replica : taken_by read_replica = ([7], []).
+Proof. now vm_compute. Qed.

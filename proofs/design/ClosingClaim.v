@@ -7,9 +7,12 @@
     members. The second claim assumes this, and says that a replica may then raise its timestamps over the gap. *)
 From Coq Require Import List Arith Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Consensus SnapshotClaim.
+From Chinwag Require Import Timestamp Replica ReplicaInvariant.
 
 (** ** The last number *)
+
+Definition is_quorum (voters l : list nat) : bool :=
+  length voters <? 2 * length (filter (fun k => existsb (Nat.eqb k) l) voters).
 
 (** The rules that the controls remove one by one. The protocol has all of them. *)
 Record rules := mkrules {
@@ -21,7 +24,7 @@ Definition protocol : rules := mkrules true true true true.
 
 Section Confirming.
 Variable R : rules.
-(** The members of each epoch. By [EpochClaim], all replicas agree on them. *)
+(** The members of each epoch. By [Claim.safe_configuration], all replicas agree on them. *)
 Variable members : nat -> list nat.
 (** The removed replica, and the epoch in which consensus chooses the configuration that closes its entry. *)
 Variables lost closing : nat.
@@ -36,6 +39,7 @@ Definition removed_for_good : Prop :=
 Record state := mkstate { epoch : nat -> nat; holds : nat -> nat; gossip : list (nat * nat * nat); last : option nat }.
 Definition initial : state := mkstate (fun _ => 0) (fun _ => 0) [] None.
 
+Definition at_i (i x : nat) (f : nat -> nat) : nat -> nat := fun k => if k =? i then x else f k.
 Definition is_member (s : state) (k : nat) : Prop := In k (members (epoch s k)).
 Definition holding (s : state) (k n : nat) : state := mkstate (epoch s) (at_i k n (holds s)) (gossip s) (last s).
 
@@ -76,21 +80,51 @@ End Confirming.
 (** ** The gap *)
 Section Raising.
 Context {Op Val : Type} {P : Params Op Val}.
-Notation urec := (@urec Op).
-Notation rm := (@rm Op Val).
+Notation vle := (vle width).
+Notation record := (@record Op).
+Notation replica := (@replica Op Val).
+
+(** The records of the cluster, without lost ones, are well formed, and no two of them have the same number. *)
+Definition well_made (all : list record) : Prop := (forall r, In r all -> well_formed r) /\
+  forall r r', In r all -> In r' all -> r_origin r = r_origin r' -> r_seq r = r_seq r' -> r = r'.
+
+(** The invariant of replica [s]. Unlike [Executes], it allows timestamps to count numbers that have no record. For each
+    closed entry, [floor] has the end of its newest gap. *)
+Record sound (all : list record) (floor : vec) (s : replica) : Prop := {
+  (** The replica timestamp counts exactly the received records. *)
+  counts_received : forall r, In r (history s ++ blocked s) <-> In r all /\ counts (replica_ts s) r;
+  (** The value timestamp covers exactly the applied records, and is the least such timestamp above [floor]. *)
+  covers_applied : forall r, In r (history s) <-> In r all /\ vle (r_ts r) (value_ts s);
+  in_bounds : vle floor (value_ts s) /\ vle (value_ts s) (replica_ts s);
+  is_least : forall v, vle floor v -> (forall r, In r (history s) -> vle (awaited r) v -> vle (r_ts r) v) ->
+    vle (value_ts s) v;
+  (** Each record is applied at most once, after its dependencies, and as soon as it is stable. *)
+  no_duplicates : NoDup (history s ++ blocked s);
+  in_causal_order : causally_ordered all (history s);
+  none_stable : is_settled s;
+  (** Each update takes effect once: [replay] calls [apply] only for its first record. *)
+  value_is_replay : value s = replay [] initial_value (history s);
+  (** The executed operation table has an applied update until all its records are applied. *)
+  remembers : forall r, In r all -> ~ In r (history s) ->
+    (In (r_id r) (keys s) <-> In (r_id r) (map r_id (history s)));
+  (** The log has the applied records that are not discarded. *)
+  keeps_log : incl (applied s) (history s) /\
+    forall r, In r (history s) -> In r (applied s) \/ counts (discarded s) r }.
 
 (** A replica that holds exactly the records of entry [o] up to [n] raises both timestamps to [top], and applies the
     records that become stable. In the program, [top] is [n + 2^32]. *)
-Definition raised (s : rm) (o top : nat) : rm :=
-  mkrm (me s) (vset nR (rts s) o top) (vset nR (vts s) o top) (pend s) (done s) (exec s) (val s) (fin s) (gone s) (tbl s).
-Definition close (s : rm) (o n top : nat) : rm * list urec :=
-  if get (rts s) o =? n then settle (raised s o top) else (s, []).
+Definition raised (s : replica) (o top : nat) : replica :=
+  mkreplica (vset width (replica_ts s) o top) (vset width (value_ts s) o top) (value s) (blocked s) (applied s)
+    (executed s) (watermarks s) (everywhere s) (discarded s) (table s) (history s).
+Definition close (s : replica) (o n top : nat) : replica :=
+  if get (replica_ts s) o =? n then apply_stable (raised s o top) else s.
 
 (** If no record has a number in the gap, the replica stays [sound]: its value timestamp covers exactly the applied
     records, and each update takes effect once. Both timestamps pass the gap, so no record waits for a lost one. *)
-Definition gap_claim (closes : rm -> nat -> nat -> nat -> rm * list urec) : Prop :=
-  forall all floor s h o n top, well_made all -> sound all floor s h -> o < nR -> n <= top ->
-  (forall r, In r all -> r_org r = o -> ~ n < r_seq r <= top) ->
-  let (s', ran) := closes s o n top in exists floor', sound all floor' s' (h ++ ran) /\
-    (get (rts s) o = n -> floor' = vset nR floor o top /\ rts s' = vset nR (rts s) o top /\ get (vts s') o = top).
+Definition gap_claim (closes : replica -> nat -> nat -> nat -> replica) : Prop :=
+  forall all floor s o n top, well_made all -> sound all floor s -> o < width -> n <= top ->
+  (forall r, In r all -> r_origin r = o -> ~ n < r_seq r <= top) ->
+  let s' := closes s o n top in exists floor' ran, sound all floor' s' /\ history s' = history s ++ ran /\
+    (get (replica_ts s) o = n ->
+     floor' = vset width floor o top /\ replica_ts s' = vset width (replica_ts s) o top /\ get (value_ts s') o = top).
 End Raising.

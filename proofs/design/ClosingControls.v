@@ -2,8 +2,7 @@
     each negative control removes a rule and shows what goes wrong. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Execution Consensus SnapshotClaim SnapshotHolds SnapshotControls
-  ClosingClaim.
+From Chinwag Require Import Timestamp Replica ReplicaInvariant ClosingClaim ClosingHolds.
 
 (** ** The last number
     Epoch 1 removes replica 3 as lost. Epoch 2 closes its entry, and adds replica 4. *)
@@ -47,21 +46,26 @@ Proof.
 Qed.
 
 (** In each control the last number is 0, and member [k] holds record 1. *)
-Lemma beyond_last R k : can R (fun s => last s = Some 0 /\ holds s k = 1 /\ In k (configurations 2) /\ is_member configurations s k) initial ->
-  ~ last_claim R configurations 3 1.
+Lemma beyond_last R k :
+  can R (fun s => last s = Some 0 /\ holds s k = 1 /\ In k (configurations 2) /\ is_member configurations s k)
+    initial -> ~ last_claim R configurations 3 1.
 Proof.
   intros K C. apply from_start in K as (s & H & L & N & M & J).
   assert (holds s k <= 0) by (apply (C three_is_removed s 0 H L k 2); auto). lia.
 Qed.
 
 Example hearing_removed_refuted : ~ last_claim (mkrules false true true true) configurations 3 1.
-Proof. apply (beyond_last _ 2). confirm 0. confirm 1. confirm 2. close_with [0; 1; 2]. three_records. hear 2 3 0 1. finish. Qed.
+Proof.
+  apply (beyond_last _ 2). confirm 0. confirm 1. confirm 2. close_with [0; 1; 2]. three_records. hear 2 3 0 1. finish.
+Qed.
 
 Example closing_quorum_refuted : ~ last_claim (mkrules true false true true) configurations 3 1.
 Proof. apply (beyond_last _ 2). three_records. hear 2 3 0 1. confirm 0. confirm 1. close_with [0; 1]. finish. Qed.
 
 Example old_report_refuted : ~ last_claim (mkrules true true false true) configurations 3 1.
-Proof. apply (beyond_last _ 2). send 2. three_records. hear 2 3 0 1. confirm 0. confirm 1. close_with [0; 1; 2]. finish. Qed.
+Proof.
+  apply (beyond_last _ 2). send 2. three_records. hear 2 3 0 1. confirm 0. confirm 1. close_with [0; 1; 2]. finish.
+Qed.
 
 Example lost_record_joins_refuted : ~ last_claim (mkrules true true true false) configurations 3 1.
 Proof.
@@ -70,45 +74,71 @@ Proof.
 Qed.
 
 (** ** The gap
-    Entry 0 has the last number 1, and its gap ends at 10. Update 5 of replica 1 waits for the lost number 2. *)
-Local Existing Instance lists.
-Definition orphan : urec := mkrec 1 [2; 1; 0] (1, 0) 0 [2; 0; 0] 5.
-Definition two : list urec := [seven_at_0; orphan].
-Definition waiting : rm := fst (having 1 two).
-Definition behind : rm := rm0 2.
+    Entry 0 has the last number 1, and its gap ends at 10. Update 5 of replica 1 waits for the lost number 2. The value
+    is the list of the applied operations. *)
+Local Instance lists : Params nat (list nat) :=
+  {| members_max := 2; apply := fun _ o _ _ v => v ++ [o]; merge_duplicate := fun _ _ _ _ v => v;
+     initial_value := [] |}.
+Notation record := (@record nat).
+Notation replica := (@replica nat (list nat)).
+
+Definition seven : record := mkrecord 0 [1; 0; 0] (mkid 1 0 0) 0 [] 7.
+Definition orphan : record := mkrecord 1 [2; 1; 0] (mkid 2 0 0) 0 [2; 0; 0] 5.
+Definition two : list record := [seven; orphan].
+(** A new replica after it has received the records [l], which [v] counts. *)
+Definition having (v : vec) (l : list record) : replica := apply_stable (add_records empty_replica v l).
+Definition waiting : replica := having [1; 1; 0] two.
+Definition behind : replica := having [] [].
 
 Lemma two_are_well_made : well_made two.
-Proof. check_records. Qed.
-Lemma waiting_is_sound : sound two [] waiting [seven_at_0].
-Proof. exact (having_is_sound two 1 two two_are_well_made (incl_refl _)). Qed.
-Lemma gap_is_empty r : In r two -> r_org r = 0 -> ~ 1 < r_seq r <= 10.
-Proof. intros H. each_record H. cbv. lia. Qed.
+Proof.
+  split; [|now intros r r' [<-|[<-|[]]] [<-|[<-|[]]]].
+  intros r [<-|[<-|[]]]; (split; [cbv; lia|split; [now apply vleb_spec|cbv; lia]]).
+Qed.
+Lemma having_is_sound v l : NoDup l -> (forall r, In r l <-> In r two /\ counts v r) -> sound two [] (having v l).
+Proof.
+  intros Once Exactly. apply (stable_is_sound _ _ _ two_are_well_made).
+  constructor; cbn -[two]; auto using vle_nil, incl_refl; try easy. now intros [|].
+Qed.
+Lemma waiting_is_sound : sound two [] waiting.
+Proof.
+  apply having_is_sound; [repeat constructor; [now intros [|[]]|easy]|]. intros r. split; [|tauto].
+  intros H. split; [exact H|]. destruct H as [<-|[<-|[]]]; cbv; lia.
+Qed.
+Lemma behind_is_sound : sound two [] behind.
+Proof. apply having_is_sound; [constructor|]. intros r. split; [easy|]. intros [[<-|[<-|[]]] H]; cbv in H; lia. Qed.
+Lemma gap_is_empty r : In r two -> r_origin r = 0 -> ~ 1 < r_seq r <= 10.
+Proof. intros [<-|[<-|[]]]; cbv; lia. Qed.
 
-Example gap_exists : well_made two /\ sound two [] waiting [seven_at_0] /\
-  (forall r, In r two -> r_org r = 0 -> ~ 1 < r_seq r <= 10) /\
-  val waiting = [7] /\ let s := fst (close waiting 0 1 10) in val s = [7; 5] /\ vts s = [10; 1; 0].
+Example gap_exists : well_made two /\ sound two [] waiting /\
+  (forall r, In r two -> r_origin r = 0 -> ~ 1 < r_seq r <= 10) /\
+  value waiting = [7] /\ let s := close waiting 0 1 10 in value s = [7; 5] /\ value_ts s = [10; 1; 0].
 Proof. splits; auto using two_are_well_made, waiting_is_sound, gap_is_empty. Qed.
 
-Lemma applied_to closes (s : rm) h : gap_claim closes -> sound two [] s h ->
-  let (s', ran) := closes s 0 1 10 in exists floor, sound two floor s' (h ++ ran) /\
-    (get (rts s) 0 = 1 -> floor = vset 3 [] 0 10 /\ rts s' = vset 3 (rts s) 0 10 /\ get (vts s') 0 = 10).
-Proof. intros C S. apply (C two [] s h 0 1 10 two_are_well_made S); [cbv; lia|lia|exact gap_is_empty]. Qed.
+Lemma applied_to closes (s : replica) : gap_claim closes -> sound two [] s ->
+  exists floor, sound two floor (closes s 0 1 10) /\
+    (get (replica_ts s) 0 = 1 -> get (value_ts (closes s 0 1 10)) 0 = 10).
+Proof.
+  intros C S. destruct (C two [] s 0 1 10 two_are_well_made S) as (floor & ran & S' & _ & E);
+    [cbv; lia|lia|exact gap_is_empty|]. exists floor. tauto.
+Qed.
 
 (** A replica that lacks record 1 raises its timestamps. They then cover a record that it never applies. *)
-Example early_raise_refuted : ~ gap_claim (fun (s : rm) o _ top => settle (raised s o top)).
+Example early_raise_refuted : ~ gap_claim (fun (s : replica) o _ top => apply_stable (raised s o top)).
 Proof.
-  intros C. destruct (applied_to _ behind [] C (empty_is_sound _ two_are_well_made 2)) as (floor & S & _).
-  apply (covers_applied _ _ _ _ S seven_at_0). split; [now left|now apply vleb_spec].
+  intros C. destruct (applied_to _ _ C behind_is_sound) as (floor & S & _).
+  apply (covers_applied _ _ _ S seven). split; [now left|now apply vleb_spec].
 Qed.
 
 (** A replica raises its timestamps, but does not apply the records that become stable. *)
-Example idle_raise_refuted : ~ gap_claim (fun (s : rm) o n top => (if get (rts s) o =? n then raised s o top else s, [])).
+Example idle_raise_refuted :
+  ~ gap_claim (fun (s : replica) o n top => if get (replica_ts s) o =? n then raised s o top else s).
 Proof.
-  intros C. destruct (applied_to _ _ _ C waiting_is_sound) as (floor & S & _).
-  apply (none_stable _ _ _ _ S orphan); [now left|now apply vleb_spec].
+  intros C. destruct (applied_to _ _ C waiting_is_sound) as (floor & S & _).
+  apply (none_stable _ _ _ S orphan); [now left|now apply vleb_spec].
 Qed.
 
 (** A replica raises only its replica timestamp. Update 5 then waits forever. *)
-Example blocked_orphan_refuted : ~ gap_claim (fun (s : rm) o n top =>
-  if get (rts s) o =? n then commit s (CLog (vset 3 (rts s) o top) []) else (s, [])).
-Proof. intros C. destruct (applied_to _ _ _ C waiting_is_sound) as (floor & _ & E). now destruct E as (_ & _ & E). Qed.
+Example blocked_orphan_refuted : ~ gap_claim (fun (s : replica) o n top =>
+  if get (replica_ts s) o =? n then apply_stable (add_records s (vset 3 (replica_ts s) o top) []) else s).
+Proof. intros C. destruct (applied_to _ _ C waiting_is_sound) as (floor & _ & E). now specialize (E eq_refl). Qed.

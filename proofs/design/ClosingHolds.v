@@ -1,8 +1,12 @@
 (** Proves that closing the timestamp entry of a lost member is safe ([ClosingClaim]): no member holds a record beyond
-    the last number, and a replica may skip the gap after it. *)
-From Coq Require Import List Arith Lia Bool.
+    the last number, and a replica may skip the gap after it.
+
+    The first proof has one invariant for the time before the closing ([open]), and one for the time after it
+    ([closed]). The second shows that a replica that raises its timestamps stays sound, except that some blocked records
+    may now be stable ([unsettled]). Applying them makes it sound again. *)
+From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Execution Consensus SnapshotClaim SnapshotHolds ClosingClaim.
+From Chinwag Require Import Timestamp Replica ReplicaInvariant ReplicaFacts Execution ClosingClaim.
 
 Section Confirming.
 Variables (members : nat -> list nat) (lost closing : nat).
@@ -41,7 +45,8 @@ Proof.
   - apply K in H as [A B]. split; auto. at_replica j k; lia.
 Qed.
 
-Lemma sender_is_member s j e c : senders_ok s -> open s -> In (j, e, c) (gossip s) -> In j (members closing) -> is_member s j.
+Lemma sender_is_member s j e c : senders_ok s -> open s -> In (j, e, c) (gossip s) ->
+  In j (members closing) -> is_member s j.
 Proof. intros K O H M. apply K in H as [A B]. apply (between j e _ closing); auto using O_epoch. Qed.
 
 (** A replica changes its count. If it has confirmed, it gets only records that another member has. *)
@@ -87,10 +92,11 @@ Proof.
     apply (between k (epoch s k) _ closing); auto; lia.
 Qed.
 
-Lemma member_has_entered s n k e : closed s n -> closing <= e -> In k (members e) -> is_member s k -> closing <= epoch s k.
+Lemma member_has_entered s n k e : closed s n -> closing <= e -> In k (members e) -> is_member s k ->
+  closing <= epoch s k.
 Proof.
-  intros C L M J. destruct (le_lt_dec closing (epoch s k)); auto. apply (C_epoch _ _ C), (between k (epoch s k) _ e); auto.
-  lia.
+  intros C L M J. destruct (le_lt_dec closing (epoch s k)); auto.
+  apply (C_epoch _ _ C), (between k (epoch s k) _ e); auto. lia.
 Qed.
 
 Lemma step_closed s s' n : closed s n -> last s = Some n -> step s s' -> last s' = Some n /\ closed s' n.
@@ -125,38 +131,101 @@ Qed.
 
 Section Raising.
 Context {Op Val : Type} {P : Params Op Val}.
+Notation vle := (vle width).
+Notation record := (@record Op).
+Notation replica := (@replica Op Val).
+
+(** The part of [sound] that also holds while stable records wait. *)
+Record unsettled (all : list record) (floor : vec) (s : replica) : Prop := {
+  U_counts : forall r, In r (history s ++ blocked s) <-> In r all /\ counts (replica_ts s) r;
+  U_covers : forall r, In r (history s) -> vle (r_ts r) (value_ts s);
+  U_bounds : vle floor (value_ts s) /\ vle (value_ts s) (replica_ts s);
+  U_least : forall v, vle floor v -> (forall r, In r (history s) -> vle (awaited r) v -> vle (r_ts r) v) ->
+    vle (value_ts s) v;
+  U_once : NoDup (history s ++ blocked s);
+  U_order : causally_ordered all (history s);
+  U_value : value s = replay [] initial_value (history s);
+  U_table : forall r, In r all -> ~ In r (history s) -> (In (r_id r) (keys s) <-> In (r_id r) (map r_id (history s)));
+  U_log : incl (applied s) (history s) /\ forall r, In r (history s) -> In r (applied s) \/ counts (discarded s) r }.
+
+Lemma covered_received all floor s r : well_made all -> unsettled all floor s -> In r all ->
+  vle (r_ts r) (value_ts s) -> In r (history s) \/ In r (blocked s).
+Proof.
+  intros M U H V. apply in_app_or, U. split; [exact H|]. apply covers_counts; [now apply M|].
+  apply (vle_trans _ _ _ _ V), U.
+Qed.
+
+Lemma unsettled_next all floor s r rest : well_made all -> unsettled all floor s -> is_next s r rest ->
+  unsettled all floor (execute s r rest).
+Proof.
+  intros M U Next. pose proof Next as (Pm & Stable & _). destruct (U_bounds _ _ _ U) as [Floor Behind].
+  assert (Same : Permutation (history s ++ blocked s) ((history s ++ [r]) ++ rest)) by now rewrite Pm, <- app_assoc.
+  destruct (proj1 (U_counts _ _ _ U r)) as [Hr Counted]; [rewrite Pm; apply in_elt|].
+  assert (New : ~ In r (history s)).
+  { pose proof (U_once _ _ _ U) as N. rewrite Pm in N. apply NoDup_remove_2 in N. auto using in_or_app. }
+  constructor; cbn [execute history blocked replica_ts value_ts value applied discarded].
+  - intros x. rewrite <- Same. apply U.
+  - intros x [H|[<-|[]]]%in_app_or; [|apply vle_vmax_r]. apply (vle_trans _ _ _ _ (U_covers _ _ _ U x H)), vle_vmax_l.
+  - split; [apply (vle_trans _ _ _ _ Floor), vle_vmax_l|]. apply vmax_lub; [exact Behind|].
+    apply ts_covered; [exact (vle_trans _ _ _ _ Stable Behind)|exact Counted].
+  - intros v F C. assert (V : vle (value_ts s) v) by (apply (U_least _ _ _ U); auto using in_or_app).
+    apply vmax_lub; [exact V|]. apply C; [apply in_elt|exact (vle_trans _ _ _ _ Stable V)].
+  - rewrite <- Same. apply U.
+  - intros l1 x l2 [[<- <-]|[l E]]%snoc_split; [|exact (U_order _ _ _ U _ _ _ E)]. intros d Hd Before.
+    destruct (next_is_first s r rest d) as [V Unblocked]; auto using (proj1 M).
+    now destruct (covered_received _ _ _ _ M U Hd V).
+  - rewrite replay_snoc, <- (U_value _ _ _ U), app_nil_r. fold (keys s).
+    now rewrite (has_id_ext _ _ _ (U_table _ _ _ U r Hr New)).
+  - intros x Hx N. rewrite keys_execute, map_app, in_app_iff, (U_table _ _ _ U x Hx) by auto using in_or_app.
+    simpl. tauto.
+  - destruct (U_log _ _ _ U) as [A B]. split; intros x; rewrite in_app_iff; simpl; [specialize (A x)|specialize (B x)];
+      tauto.
+Qed.
+
+Lemma stable_is_sound all floor s : well_made all -> unsettled all floor s -> sound all floor (apply_stable s).
+Proof.
+  intros M U. apply (stable_ind (unsettled all floor)) in U; [|intros; now apply unsettled_next].
+  constructor; try apply U; [|apply stable_settled]. intros r. split.
+  - intros H. split; [apply (U_counts _ _ _ U), in_or_app; now left|now apply U].
+  - intros [H V]. destruct (covered_received _ _ _ _ M U H V) as [|B]; [assumption|].
+    destruct (stable_settled s r B). apply (vle_trans _ _ _ _ (awaited_ts r (proj1 M r H)) V).
+Qed.
 
 (** A replica stays sound if records that it does not hold are lost. *)
-Theorem loss_is_sound (all : list (@urec Op)) (survives : urec -> bool) floor (s : @rm Op Val) h :
-  well_made all -> sound all floor s h -> (forall r, In r (h ++ pend s) -> survives r = true) ->
-  well_made (filter survives all) /\ sound (filter survives all) floor s h.
+Theorem loss_is_sound (all : list record) (survives : record -> bool) floor (s : replica) :
+  well_made all -> sound all floor s -> (forall r, In r (history s ++ blocked s) -> survives r = true) ->
+  well_made (filter survives all) /\ sound (filter survives all) floor s.
 Proof.
   intros M S K. assert (F : forall r, In r (filter survives all) -> In r all) by apply incl_filter.
   split; [split; intros; apply M; auto|]. constructor; try apply S.
-  - intros r. rewrite filter_In. pose proof (counts_received _ _ _ _ S r). specialize (K r). tauto.
-  - intros r. rewrite filter_In. pose proof (covers_applied _ _ _ _ S r). specialize (K r). rewrite in_app_iff in K. tauto.
-  - intros l1 r l2 E d H. eapply (in_causal_order _ _ _ _ S); eauto.
+  - intros r. rewrite filter_In. pose proof (counts_received _ _ _ S r). specialize (K r). tauto.
+  - intros r. rewrite filter_In. pose proof (covers_applied _ _ _ S r). specialize (K r).
+    rewrite in_app_iff in K. tauto.
+  - intros l1 r l2 E d H. eapply (in_causal_order _ _ _ S); eauto.
   - intros r H. apply S; auto.
 Qed.
 
 Theorem gap_claim_holds : gap_claim (@close Op Val P).
 Proof.
-  intros all floor s h o n top M S Ho L Gap. unfold close.
-  destruct (Nat.eqb_spec (get (rts s) o) n) as [E|N]; [|exists floor; now rewrite app_nil_r].
-  apply sound_amid in S. destruct (A_bounds _ _ _ _ S) as [B1 B2]. pose proof (B1 o Ho). pose proof (B2 o Ho).
-  assert (Up : forall v, get v o <= top -> vle nR v (vset nR v o top)).
+  intros all floor s o n top M S Ho L Gap. unfold close.
+  destruct (Nat.eqb_spec (get (replica_ts s) o) n) as [E|N]; [|exists floor, []; now rewrite app_nil_r].
+  destruct (in_bounds _ _ _ S) as [B1 B2]. pose proof (B1 o Ho). pose proof (B2 o Ho).
+  assert (Up : forall v, get v o <= top -> vle v (vset width v o top)).
   { intros v V j Hj. rewrite get_vset by assumption. destruct (Nat.eqb_spec j o) as [->|]; lia. }
-  assert (Both : forall u v, vle nR u v -> vle nR (vset nR u o top) (vset nR v o top)).
+  assert (Both : forall u v, vle u v -> vle (vset width u o top) (vset width v o top)).
   { intros u v V j Hj. rewrite !get_vset by assumption. destruct (j =? o); auto. }
-  assert (A : amid all (vset nR floor o top) (raised s o top) h).
-  { constructor; try apply S; cbn [raised rts vts pend]; auto.
-    - intros r. rewrite (A_counts _ _ _ _ S). split; intros [Hr Q]; split; auto; specialize (Gap r Hr);
-        rewrite get_vset in * by (now apply M); destruct (Nat.eqb_spec (r_org r) o) as [X|]; auto; rewrite X in *; lia.
-    - intros r Hr. eapply vle_trans; [now apply S|apply Up; lia].
+  assert (U : unsettled all (vset width floor o top) (raised s o top)).
+  { constructor; try exact (in_causal_order _ _ _ S); try apply S; cbn [raised replica_ts value_ts blocked history].
+    - intros r. rewrite (counts_received _ _ _ S). unfold counts.
+      split; intros [Hr Q]; split; auto; specialize (Gap r Hr); rewrite get_vset in * by (now apply M);
+        destruct (Nat.eqb_spec (r_origin r) o) as [X|]; auto; rewrite X in *; lia.
+    - intros r [_ V]%(covers_applied _ _ _ S). apply (vle_trans _ _ _ _ V), Up. lia.
+    - auto.
     - intros v F C j Hj. pose proof (F j Hj) as Q. rewrite get_vset in * by assumption. destruct (j =? o); auto.
-      apply (A_least _ _ _ _ S); auto. eapply vle_trans; [apply Up; lia|exact F]. }
-  destruct (settle_sound all M _ _ _ A) as [S' T]. destruct (settle _) as [s' ran]. simpl in *.
-  exists (vset nR floor o top). split; auto. intros _. splits; auto. destruct (in_bounds _ _ _ _ S') as [X Y].
-  specialize (X o Ho). specialize (Y o Ho). rewrite T in Y. rewrite get_vset_eq in X, Y by assumption. lia.
+      apply (is_least _ _ _ S); auto. eapply vle_trans; [apply Up; lia|exact F]. }
+  apply (stable_is_sound _ _ _ M) in U. destruct (stable_history (raised s o top)) as (ran & History & _).
+  exists (vset width floor o top), ran. destruct (in_bounds _ _ _ U) as [X Y]. rewrite stable_replica_ts in *.
+  splits; auto. intros _. splits; auto. specialize (X o Ho). specialize (Y o Ho). cbn [raised replica_ts] in Y.
+  rewrite get_vset_eq in X, Y by assumption. lia.
 Qed.
 End Raising.

@@ -1,5 +1,5 @@
-//! The two ways in which a comparison with Coq fails: a proved function cannot be evaluated ([`Error`]), or
-//! its result differs from that of the Rust code ([`Mismatch`]).
+//! The ways in which a comparison with Coq fails ([`Mismatch`]), and the reasons why a proved function cannot
+//! be evaluated ([`Error`]).
 
 /// The reason why a proved function could not be evaluated.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,6 +49,9 @@ pub enum Mismatch {
         /// The result of the proved function.
         proved: String,
     },
+    /// The step involves this feature, which the proved handlers do not have.
+    #[error("the proved handlers have no {0}")]
+    Unproved(&'static str),
     /// The proved function could not be evaluated.
     #[error(transparent)]
     Failed(#[from] Error),

@@ -116,6 +116,9 @@ impl Program {
                     let number = self.eval(*number, scope, budget)?;
                     return successor(&number);
                 }
+                Term::Field(record, index) => {
+                    return field(&self.eval_operand(*record, &scope, budget)?, *index);
+                }
                 Term::Let(bound, body) => {
                     let value = self.eval_operand(*bound, &scope, budget)?;
                     term = *body;
@@ -229,6 +232,13 @@ fn lookup(scope: &Scope, index: usize) -> Result<Value, Error> {
         bound = bound.outer.as_ref().ok_or_else(unbound)?;
     }
     Ok(bound.value.clone())
+}
+
+fn field(record: &Value, index: usize) -> Result<Value, Error> {
+    match record {
+        Value::Constructor(_, fields) if index < fields.len() => Ok(fields[index].clone()),
+        _ => Err(record.shape_error("a record")),
+    }
 }
 
 fn successor(value: &Value) -> Result<Value, Error> {

@@ -8,23 +8,21 @@
 //! translate(input))`, including the step's messages and journal entries. To rely on the result, you must
 //! trust this crate, Coq's extraction, and the statements of the theorems (`proofs/README.md`).
 //!
-//! Timers and the index of blocked records are not compared, because the functions of Coq do not have them.
-//! The client is not compared either.
+//! `proofs/conformance/README.md` lists what is not compared.
 //!
-//! - `oracle.rs` compares causal steps, `ordered.rs` consensus, and `recovery.rs` recovery and gossip
-//!   fragments. `registers.rs` runs the proved multi-value registers.
-//! - `translate.rs` converts Rust values to the types in `coq_types.rs` and `coq_consensus_types.rs`.
+//! - `oracle.rs` compares the steps, and `registers.rs` runs the proved multi-value registers.
+//! - `translate.rs` converts Rust values to the types in `coq.rs`, with the numbers from `numbering.rs`.
+//! - `service.rs` lets the proved functions call the real service.
 //! - `program.rs` parses the extracted functions, and `eval.rs` evaluates them on the values of `value.rs`.
 
-mod coq_consensus_types;
-mod coq_types;
+mod coq;
 mod error;
 mod eval;
+mod numbering;
 mod oracle;
-mod ordered;
 mod program;
-mod recovery;
 mod registers;
+mod service;
 mod translate;
 mod value;
 

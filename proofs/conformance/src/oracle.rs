@@ -1,53 +1,37 @@
-//! Runs one step of a Rust replica and the same step of the proved Coq function, and compares the results.
-//! This file covers causal updates, and `ordered.rs` adds consensus.
-//!
-//! The Coq functions are generic in the service. The oracle gives them a service whose value is its
-//! *history*: the list of calls that it has received. To compare values, it replays this history on the real
-//! service.
+//! Runs one step of a Rust replica and the same step of the proved function `handle`, and compares the
+//! results. `translate.rs` converts the states and messages.
 
 use crate::{
-    coq_types::{self, Change, Id, Manager, Out, Record, Ts, Work},
+    coq::{self, Id, Output},
     error::{Error, Mismatch},
     eval::DEPTH_MAX,
-    program::{Program, Term},
-    translate::{self, APPLY, Translator, replay, ts},
-    value::{Closure, CoqValue, Tag, TermId, Value},
+    program::Program,
+    service::{forcing, params, settings},
+    translate::{Translated, Translator},
+    value::{CoqValue, Value},
 };
-use chinwag_models::seeded_bugs::DriverBug;
+use chinwag_models::seeded_bugs::{DriverBug, SnapshotBug};
 use chinwag_proto::{
-    Effects, Message, Sender, Timer,
-    causal::{RequestId, Timestamp},
-    membership::Membership,
-    node::{DurableState, Input, ReplicaNode, ReplicaState, Steps},
+    Effects, Gossip, Message,
+    causal::{ClientId, LogRecord, ReplicaId, RequestId},
+    membership::{ReadReplicaProgress, ReadReplicaReply, RecentRecords},
+    node::{Change, DurableState, Input, ReplicaNode, ReplicaState, Steps},
     service::Hashable,
 };
-use std::{cell::Cell, fmt::Debug, rc::Rc};
+use std::{cell::Cell, fmt::Debug, rc::Rc, sync::Arc};
 
 /// The extracted functions in the repository.
 const EXTRACTED: &str = include_str!("../../extracted/core.json");
 
-/// Marks a call of Coq's `also` (`Service::merge_duplicate` in Rust) in the history of a value.
-const ALSO: u64 = 1;
-
 /// The test oracle: evaluates the proved functions, and compares steps of a Rust replica with them.
+///
+/// Each comparison fails with a [`Mismatch`] if the states, messages or journal entries differ, if the step is
+/// beyond the proofs, or if the proved function cannot be evaluated.
 pub struct Oracle {
     pub(crate) program: Program,
-    // The indices of the extracted functions in `program`.
-    on_start: usize,
-    on_update: usize,
-    on_query: usize,
-    hear: usize,
-    on_pull: usize,
-    on_gossip_timer: usize,
-    pub(crate) replay_journal: usize,
-    pub(crate) fragments: usize,
-    pub(crate) handle: usize,
-    /// The bodies of the service's two functions, `apply` and `also`: see [`add_call_recorder`].
-    apply: TermId,
-    also: TermId,
     pub(crate) depth_max: u64,
     /// Runs the Rust side of each step, with the seeded bug if one is set.
-    pub(crate) driver: Cell<DriverBug>,
+    driver: Cell<DriverBug>,
 }
 
 impl Oracle {
@@ -64,28 +48,11 @@ impl Oracle {
     ///
     /// # Errors
     ///
-    /// If a handler is missing.
+    /// If the handlers are missing.
     pub fn from_program(program: Program) -> Result<Oracle, Error> {
-        let mut program = program.with_native_arithmetic()?;
-        let apply = add_call_recorder(&mut program, APPLY)?;
-        let also = add_call_recorder(&mut program, ALSO)?;
-
-        Ok(Oracle {
-            on_start: program.find("on_start")?,
-            on_update: program.find("on_update")?,
-            on_query: program.find("on_query_message")?,
-            hear: program.find("hear")?,
-            on_pull: program.find("on_pull")?,
-            on_gossip_timer: program.find("on_gossip_timer")?,
-            replay_journal: program.find("replay_journal")?,
-            fragments: program.find("fragments")?,
-            handle: program.find("handle")?,
-            program,
-            apply,
-            also,
-            depth_max: DEPTH_MAX,
-            driver: Cell::default(),
-        })
+        let program = program.with_native_arithmetic()?;
+        program.find("handle")?;
+        Ok(Oracle { program, depth_max: DEPTH_MAX, driver: Cell::default() })
     }
 
     /// Replaces the limit [`DEPTH_MAX`], for a thread with a larger stack. Some functions recurse once for
@@ -99,61 +66,8 @@ impl Oracle {
         self.driver.set(driver);
     }
 
-    /// Starts a replica from its durable state, and compares the result with the proved function. This covers
-    /// the first start and a restart after a crash.
-    ///
-    /// # Errors
-    ///
-    /// If the two states differ, or the proved function cannot be evaluated.
-    pub fn start<S: Hashable>(
-        &self,
-        node: &ReplicaNode,
-        saved: DurableState<S>,
-    ) -> Result<ReplicaState<S>, Mismatch> {
-        self.compare_start(node, saved, &[])
-    }
-
-    /// Restarts a replica from the durable part of `state`, and compares the result with the proved function.
-    /// Both sides must forget the volatile state, such as their knowledge about peers.
-    ///
-    /// # Errors
-    ///
-    /// If the two states differ, or the proved function cannot be evaluated.
-    pub fn restart<S: Hashable>(
-        &self,
-        node: &ReplicaNode,
-        state: &ReplicaState<S>,
-    ) -> Result<ReplicaState<S>, Mismatch> {
-        self.compare_start(node, state.durable.clone(), &state.causal.timestamp_table)
-    }
-
-    fn compare_start<S: Hashable>(
-        &self,
-        node: &ReplicaNode,
-        saved: DurableState<S>,
-        table: &[Timestamp],
-    ) -> Result<ReplicaState<S>, Mismatch> {
-        let translator = Translator::from_inputs(&saved, std::iter::empty(), None);
-        let before = translator.replica(node.id.0.into(), &saved, table).encode();
-        let arguments =
-            vec![self.params(node.membership), translate::config(node).encode(), before];
-        let proved =
-            Manager::decode(&self.program.call(self.on_start, arguments, self.depth_max)?)?;
-
-        let value = saved.value().clone();
-        let after = self.driver.get().start(node, saved, &mut Effects::default());
-
-        compare_state(&translator.manager(node.id.0.into(), &after), proved)?;
-        ensure_equal("value", after.durable.value(), &value)?;
-        Ok(after)
-    }
-
     /// Passes an input to a replica, and compares the step with the proved one. Returns the state after the
     /// step and its effects.
-    ///
-    /// # Errors
-    ///
-    /// If the states, messages or journal entries differ, or the proved function cannot be evaluated.
     pub fn step<S: Hashable>(
         &self,
         node: &ReplicaNode,
@@ -163,245 +77,337 @@ impl Oracle {
         let mut after = before.clone();
         let fx = self.driver.get().replica(node, &mut after, input.clone());
 
-        let translator = Translator::from_inputs(
-            &before.durable,
-            before.causal.waiting.keys().copied(),
-            Some(input),
-        );
-        let Some((function, arguments)) = self.proved_call(node, before, input, &translator) else {
-            // Replicas ignore this input, so there is no proved function for it.
-            ensure_equal("state after an input that is none", &after, before)?;
-            ensure_equal("effects of an input that is none", &fx, &Effects::default())?;
-            return Ok((after, fx));
+        let (translator, (state, given, rust)) = Translator::run(|this| {
+            let rust = coq::Work {
+                state: this.node(node, &after)?,
+                sent: this.outputs(node.id, &fx)?,
+                journal: this.journal(&fx.journal, before.durable.epoch())?,
+            };
+            Ok((this.node(node, before)?, this.input(node, before, input)?, rust))
+        })?;
+        let mut proved = match given {
+            Some(given) => self.handle(&translator, node, before, &state, &given)?,
+            None => without_effects(state),
         };
 
-        let proved = Work::decode(&self.program.call(function, arguments, self.depth_max)?)?;
-        let step = ComparedStep { node, translator: &translator, before, input };
-        step.compare(&after, translator.manager(step.me(), &after), &fx, proved)?;
+        // The proved state has only the identifier and the dependencies of a query.
+        let query = |wanted| match input {
+            Input::Message(_, Message::Query { id, query, .. }) if *id == wanted => Some(query),
+            _ => before.causal.waiting.get(&wanted).map(|waiting| &waiting.query),
+        };
+        proved.sent = as_rust_sends(&translator, node.id, proved.sent, query)?;
+        compare(&translator, &rust, &proved)?;
+        for (id, waiting) in &after.causal.waiting {
+            ensure_equal("a waiting query", &Some(&waiting.query), &query(*id))?;
+        }
         Ok((after, fx))
     }
 
-    /// Returns the proved function for this input, with its arguments.
-    fn proved_call<S: Hashable>(
+    /// Starts a replica from its durable state, and compares the result with the proved one.
+    pub fn start<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        saved: DurableState<S>,
+    ) -> Result<ReplicaState<S>, Mismatch> {
+        let mut stopped = node.start(saved, &mut Effects::default());
+        stopped.causal.timestamp_table.clear();
+        self.restart(node, &stopped)
+    }
+
+    /// Restarts a replica from the durable part of its state, and compares the result with the proved one.
+    pub fn restart<S: Hashable>(
         &self,
         node: &ReplicaNode,
         before: &ReplicaState<S>,
-        input: &Input<S>,
-        translator: &Translator<S>,
-    ) -> Option<(usize, Vec<Value>)> {
-        let me = u64::from(node.id.0);
-        let (function, rest) = match input {
-            Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
-                (self.on_update, vec![translator.request(update).encode()])
-            }
-            Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
-                (self.on_query, vec![translator.id(*id).encode(), ts(prev).encode()])
-            }
-            Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
-                let sender_epoch = gossip.configuration.sender.epoch.encode();
-                (
-                    self.hear,
-                    vec![sender_epoch, translator.gossip(from.0.into(), me, gossip).encode()],
-                )
-            }
-            Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
-                (self.on_pull, vec![u64::from(from.0).encode(), ts(replica_ts).encode()])
-            }
-            Input::Timer(Timer::Gossip { to }) => {
-                (self.on_gossip_timer, vec![u64::from(to.0).encode()])
-            }
-            Input::Message(..)
-            | Input::Timer(Timer::Retry { .. } | Timer::Order)
-            | Input::Request(_)
-            | Input::Trim(_)
-            | Input::Clock(_)
-            | Input::Expiry(_)
-            | Input::Cancel(_) => {
-                return None;
-            }
-        };
-
-        let state = translator.manager(me, before).encode();
-        let mut arguments =
-            vec![self.params(node.membership), translate::config(node).encode(), state];
-        arguments.extend(rest);
-        Some((function, arguments))
+    ) -> Result<ReplicaState<S>, Mismatch> {
+        let after = self.started(node, before.durable.clone());
+        self.compare_silent_step(node, before, after, |_| Ok(coq::Input::Restart))
     }
 
-    /// Returns the first argument of the proved handlers (`Build_Params` in Coq): the size of the cluster,
-    /// and a service whose value is the list of its calls, latest first.
-    pub(crate) fn params(&self, membership: Membership) -> Value {
-        let recorder = |body| {
-            Value::Function(Rc::new(Closure { arity: 5, body, scope: None, given: Vec::new() }))
-        };
-        // Coq represents the timestamp entry of ordered updates as one more replica, which is absent.
-        let members = (u64::from(membership.replicas) + 1).encode();
-        // The proofs also allow read-only members, but the compared clusters have none.
-        let read_only = 0_u64.encode();
-        let empty_history = Vec::<u64>::new().encode();
-        let apply = recorder(self.apply);
-        let also = recorder(self.also);
-
-        Value::construct(Tag::PARAMS, [members, read_only, apply, also, empty_history])
-    }
-}
-
-/// Adds a function that prepends its arguments to the history, and returns its body. In Coq's notation, it is
-/// `fun id op prev ts value => Cons (Mkrec call_kind ts id 0 prev op) value`.
-fn add_call_recorder(program: &mut Program, call_kind: u64) -> Result<TermId, Error> {
-    let [id, op, prev, ts, value] = [4, 3, 2, 1, 0].map(|index| program.add(Term::Variable(index)));
-    let zero = program.add(Term::Zero)?;
-    let mut origin = zero;
-    for _ in 0..call_kind {
-        origin = program.add(Term::Successor(origin))?;
-    }
-
-    let record = Box::new([origin, ts?, id?, zero, prev?, op?]);
-    let record = program.add(Term::Make(Tag::RECORD, record))?;
-    program.add(Term::Make(Tag::CONS, Box::new([record, value?])))
-}
-
-/// The starting point of a step, which the comparison needs to compute the expected value and answers.
-pub(crate) struct ComparedStep<'a, S: Hashable> {
-    pub node: &'a ReplicaNode,
-    pub translator: &'a Translator<S>,
-    pub before: &'a ReplicaState<S>,
-    pub input: &'a Input<S>,
-}
-
-impl<S: Hashable> ComparedStep<'_, S> {
-    pub fn me(&self) -> u64 {
-        self.node.id.0.into()
-    }
-
-    /// Compares the outcome of the Rust step with the `proved` one. `translated` is the state `after` in
-    /// Coq's types.
-    pub fn compare(
+    /// Drops a request that has waited too long, and compares the result with the proved one.
+    pub fn give_up<S: Hashable>(
         &self,
-        after: &ReplicaState<S>,
-        translated: Manager,
-        fx: &Effects<S>,
-        mut proved: Work,
+        node: &ReplicaNode,
+        before: &ReplicaState<S>,
+        id: RequestId,
+    ) -> Result<ReplicaState<S>, Mismatch> {
+        let mut after = before.clone();
+        after.give_up(id);
+
+        let period = before.consensus.requests.get(&id).map_or(0, |request| request.update.period);
+        self.compare_silent_step(node, before, after, |this| {
+            Ok(coq::Input::GiveUp(this.id(id, period)))
+        })
+    }
+
+    /// Offers a snapshot to a member or read replica, and compares the result with the proved one. The replica
+    /// restarts if it takes the snapshot.
+    pub fn install<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        before: &ReplicaState<S>,
+        snapshot: &DurableState<S>,
+    ) -> Result<ReplicaState<S>, Mismatch> {
+        let after = match self.installed(node, &before.durable, snapshot) {
+            Some(installed) => self.started(node, installed),
+            None => before.clone(),
+        };
+        self.compare_silent_step(node, before, after, |this| {
+            this.durable(node, snapshot).map(coq::Input::Install)
+        })
+    }
+
+    /// Lets the read replica in this directory check whether its join is complete, and compares the result
+    /// with the proved one. `reply` is the last one of the member `from`. Returns the new member, if any.
+    pub fn promote<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        before: &ReplicaState<S>,
+        directory: u32,
+        (from, reply): (ReplicaId, &Gossip<S>),
+    ) -> Result<Option<(ReplicaNode, ReplicaState<S>)>, Mismatch> {
+        let member = node.joins_as(&before.durable, reply, directory).map(|name| {
+            let mut promoted = before.durable.clone();
+            node.promote(&mut promoted, name);
+            let mut node = node.clone();
+            node.id = name.id;
+            let state = self.started(&node, promoted);
+            (node, state)
+        });
+
+        let (translator, (state, reply, rust)) = Translator::run(|this| {
+            // In Coq, a read replica has its future name from the beginning.
+            let mut state = this.node(node, before)?;
+            if let Some(name) = before.durable.configuration().and_then(|c| c.owner_of(directory)) {
+                state.disk.own_name = (this.entries.entry(name.id), name.generation.into());
+            }
+            let rust = match &member {
+                Some((node, after)) => this.node(node, after)?,
+                None => state.clone(),
+            };
+            Ok((state, this.gossip(from, reply)?, without_effects(rust)))
+        })?;
+        let proved = self.handle(&translator, node, before, &state, &coq::Input::Promote(reply))?;
+        compare(&translator, &rust, &proved).map(|()| member)
+    }
+
+    /// Lets a member reply to the poll of a read replica, and compares the reply with the proved one. `recent`
+    /// are the latest records of the member.
+    pub fn poll<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        member: &ReplicaState<S>,
+        recent: &[Arc<LogRecord<S>>],
+        poll: &ReadReplicaProgress,
+    ) -> Result<ReadReplicaReply<S>, Mismatch> {
+        let mut buffer = RecentRecords::default();
+        let replica_ts = member.durable.replica_ts().clone();
+        buffer.append(&[Change::Log { replica_ts, records: recent.to_vec() }], usize::MAX);
+        let reply = node.reply_to_read_replica(member, &buffer, poll);
+
+        let (translator, (input, rust)) = Translator::run(|this| {
+            let mut rust = without_effects(this.node(node, member)?);
+            if let ReadReplicaReply::Records(gossip) = &reply {
+                rust.sent.push(Output::SendPollReply(this.gossip(node.id, gossip)?));
+            }
+            Ok((
+                coq::Input::Poll(this.ts(&poll.replica_ts), poll.epoch, this.records(recent)?),
+                rust,
+            ))
+        })?;
+        let proved = self.handle(&translator, node, member, &rust.state, &input)?;
+        compare(&translator, &rust, &proved).map(|()| reply)
+    }
+
+    /// Recovers a replica from a checkpoint and the journal after it, and compares the result with the proved
+    /// one.
+    pub fn recover<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        checkpoint: &DurableState<S>,
+        journal: &[Change<S>],
+    ) -> Result<DurableState<S>, Mismatch> {
+        let mut recovered = checkpoint.clone();
+        for change in journal {
+            self.driver.get().commit(&mut recovered, node.rules(), change);
+        }
+
+        let (translator, (before, changes, rust)) = Translator::run(|this| {
+            let changes = this.journal(journal, checkpoint.epoch())?;
+            Ok((this.durable(node, checkpoint)?, changes, this.durable(node, &recovered)?))
+        })?;
+        let arguments =
+            [params(&translator), forcing(&translator), before.encode(), changes.encode()];
+        let proved = self.call("replay_journal", arguments)?;
+        compare_durable(&translator, &rust, &proved).map(|()| recovered)
+    }
+
+    /// Checks that `pieces` are the fragments that the proved function makes of `whole`, given the same
+    /// fragment sizes.
+    pub fn check_fragments<S: Hashable>(
+        &self,
+        whole: &Gossip<S>,
+        pieces: &[Gossip<S>],
     ) -> Result<(), Mismatch> {
-        let history = std::mem::take(&mut proved.manager.replica.value);
+        let (translator, (whole, rust)) = Translator::run(|this| {
+            let gossip = |gossip| this.gossip(ReplicaId(0), gossip);
+            Ok((gossip(whole)?, pieces.iter().map(gossip).collect::<Translated<Vec<_>>>()?))
+        })?;
 
-        compare_state(&translated, proved.manager)?;
-        ensure_equal("value", after.durable.value(), &self.value_after(&history)?)?;
-
-        // A check of the proved side alone: the value's history must list exactly the executed updates,
-        // because the comparison of values relies on it.
-        ensure_equal(
-            "applied updates, by the value's history",
-            &ids_and_timestamps(history.iter().rev()),
-            &ids_and_timestamps(&proved.executed),
-        )?;
-
-        self.compare_waiting_queries(after)?;
-        self.compare_journal(fx, &proved.journal)?;
-        self.compare_sends(fx, proved.sends)
+        // The last fragment gets the remaining records.
+        let mut sizes: Vec<_> = pieces.iter().map(|piece| piece.log.len() as u64).collect();
+        sizes.pop();
+        let proved =
+            self.call("fragments", [params(&translator), sizes.encode(), whole.encode()])?;
+        ensure_equal("fragments", &rust, &proved)
     }
 
-    /// Returns the value from before the step, with the calls in `history` applied to it.
-    fn value_after(&self, history: &[Record]) -> Result<S, Error> {
-        let value = self.before.durable.value().clone();
-        replay(self.translator, self.node.membership, value, history)
+    // ---- the Rust side ----
+
+    fn started<S: Hashable>(&self, node: &ReplicaNode, saved: DurableState<S>) -> ReplicaState<S> {
+        self.driver.get().start(node, saved, &mut Effects::default())
     }
 
-    /// Checks that each waiting query is unchanged. The proved state has only its identifier and its
-    /// dependencies, so comparing the states does not cover this.
-    fn compare_waiting_queries(&self, after: &ReplicaState<S>) -> Result<(), Mismatch> {
-        for (id, waiting) in &after.causal.waiting {
-            ensure_equal("a waiting query", &Some(&waiting.query), &self.find_query(*id))?;
+    /// Returns the durable state of a replica after a snapshot, unless it refuses the snapshot.
+    fn installed<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        own: &DurableState<S>,
+        snapshot: &DurableState<S>,
+    ) -> Option<DurableState<S>> {
+        let has_bug = |bug| self.driver.get() == DriverBug::Snapshot(bug);
+        let mut next = snapshot.clone();
+        if !node.is_read_replica() {
+            node.install_snapshot(&mut next, own).ok()?;
+        } else if !has_bug(SnapshotBug::ReadReplicaTakesPromises) {
+            node.adopt_snapshot(&mut next);
         }
-        Ok(())
-    }
 
-    fn find_query(&self, request_id: RequestId) -> Option<&S::Query> {
-        match self.input {
-            Input::Message(_, Message::Query { id, query, .. }) if *id == request_id => Some(query),
-            _ => self.before.causal.waiting.get(&request_id).map(|waiting| &waiting.query),
+        if has_bug(SnapshotBug::DropsOwnLog) {
+            next.causal = snapshot.causal.clone();
         }
+        if has_bug(SnapshotBug::TakesBarrier) && !node.is_read_replica() {
+            next.commit(
+                node.rules(),
+                &Change::RaiseBarrier { position: snapshot.acceptor().barrier },
+            );
+        }
+        Some(next)
     }
 
-    fn compare_journal(&self, fx: &Effects<S>, proved: &[Change]) -> Result<(), Mismatch> {
-        let journal: Vec<_> =
-            fx.journal.iter().map(|change| self.translator.change(change)).collect();
-        ensure_equal("journal", &journal[..], proved)
+    // ---- the proved side ----
+
+    /// Compares a step that has no messages and no journal entries. Returns the state after it.
+    fn compare_silent_step<S: Hashable>(
+        &self,
+        node: &ReplicaNode,
+        before: &ReplicaState<S>,
+        after: ReplicaState<S>,
+        input: impl Fn(&Translator<S>) -> Translated<coq::Input>,
+    ) -> Result<ReplicaState<S>, Mismatch> {
+        let (translator, (state, input, rust)) = Translator::run(|this| {
+            Ok((this.node(node, before)?, input(this)?, without_effects(this.node(node, &after)?)))
+        })?;
+        let proved = self.handle(&translator, node, before, &state, &input)?;
+        compare(&translator, &rust, &proved).map(|()| after)
     }
 
-    fn compare_sends(&self, fx: &Effects<S>, proved: Vec<Out>) -> Result<(), Mismatch> {
-        for (_, message) in &fx.sends {
-            if let Message::Gossip(gossip) = message {
-                ensure_equal("configuration", &gossip.configuration, &Default::default())?;
+    fn handle<S: Hashable>(
+        &self,
+        translator: &Rc<Translator<S>>,
+        node: &ReplicaNode,
+        before: &ReplicaState<S>,
+        state: &coq::Node,
+        input: &coq::Input,
+    ) -> Result<coq::Work, Error> {
+        let settings = settings(node, &before.durable);
+        let arguments =
+            [params(translator), forcing(translator), settings, state.encode(), input.encode()];
+        self.call("handle", arguments)
+    }
+
+    fn call<T: CoqValue>(&self, name: &str, arguments: impl Into<Vec<Value>>) -> Result<T, Error> {
+        T::decode(&self.program.call(self.program.find(name)?, arguments.into(), self.depth_max)?)
+    }
+}
+
+fn without_effects(state: coq::Node) -> coq::Work {
+    coq::Work { state, sent: Vec::new(), journal: Vec::new() }
+}
+
+/// Brings the proved outputs into the form of [`Translator::outputs`]: computes each answer from its value,
+/// removes the periods, and moves the events to the end. Drops the reply to the replica's own expiry.
+fn as_rust_sends<'a, S: Hashable>(
+    translator: &Translator<S>,
+    me: ReplicaId,
+    outputs: Vec<Output>,
+    query: impl Fn(RequestId) -> Option<&'a S::Query>,
+) -> Result<Vec<Output>, Error> {
+    let mut sends = Vec::new();
+    for mut output in outputs {
+        if let Output::Answer(id, value, _) = &mut output {
+            let unknown = || Error::Shape { expected: "a known query", found: format!("{id:?}") };
+            let query = query(translator.ids.request_id(*id)?).ok_or_else(unknown)?;
+            *value = translator.answers.number(&translator.values.item(*value)?.answer(query));
+        }
+        if let Output::Reply(id, _) | Output::Refusal(id, _) = &mut output {
+            *id = Id { period: 0, ..*id };
+            if translator.ids.request_id(*id)?.client == ClientId::for_member(me) {
+                continue;
             }
         }
-
-        let sent = fx.sends.iter().map(|(to, message)| {
-            let answer = match message {
-                Message::QueryReply { answer, .. } => Some(answer.clone()),
-                _ => None,
-            };
-            (self.translator.sent(self.me(), *to, &self.with_extra_row(message)), answer)
-        });
-        let events: Vec<_> = fx.events.iter().map(|event| self.translator.event(event)).collect();
-
-        let (lost, outs) = proved.into_iter().partition(|out| matches!(out, Out::Lost { .. }));
-        let answered =
-            Vec::into_iter(outs).map(|out| self.with_answer(out)).collect::<Result<_, _>>();
-
-        ensure_equal::<Vec<_>>("sent messages", &sent.collect(), &answered?)?;
-        ensure_equal::<Vec<_>>("events", &events, &lost)
+        sends.push(output);
     }
 
-    /// Adds the row of ordered updates to a relayed timestamp table. Only Coq has it, and it must stay empty.
-    fn with_extra_row(&self, message: &Message<S>) -> Message<S> {
-        let mut message = message.clone();
-        if let Message::Gossip(gossip) = &mut message
-            && !gossip.table.is_empty()
-        {
-            gossip.table.push(self.node.membership.zero());
-        }
-        message
-    }
-
-    /// Computes an answer from the history of the proved value.
-    fn with_answer(&self, out: Out) -> Result<(Out, Option<S::Answer>), Error> {
-        let Out::Answer { id, value: history, ts } = out else { return Ok((out, None)) };
-        let value = self.value_after(&history)?;
-        let query = self.translator.request_id(id).and_then(|id| self.find_query(id));
-        let answer = query.map(|query| value.answer(query));
-        Ok((Out::Answer { id, value: Vec::new(), ts }, answer))
-    }
+    sends.sort_by_key(|output| matches!(output, Output::StateLost(..)));
+    Ok(sends)
 }
 
-fn ids_and_timestamps<'a>(records: impl IntoIterator<Item = &'a Record>) -> Vec<(Id, &'a Ts)> {
-    records.into_iter().map(|record| (record.id, &record.ts)).collect()
+/// Compares the listed fields of two structs. The list must be complete, or the code does not compile.
+macro_rules! compare_fields {
+    ($type:ident, $rust:expr, $proved:expr, { $($field:ident: $part:literal),* }, except $($other:ident),*) => {
+        let coq::$type { $($field,)* $($other: _),* } = $rust;
+        $(ensure_equal($part, $field, &$proved.$field)?;)*
+    };
 }
 
-pub(crate) fn compare_state(rust: &Manager, proved: Manager) -> Result<(), Mismatch> {
-    let proved = proved.sorted();
-    compare_durable_state(&rust.replica, &proved.replica)?;
-    ensure_equal("waiting queries", &rust.queries, &proved.queries)?;
-    ensure_equal("pending acknowledgements", &rust.owed, &proved.owed)?;
-    ensure_equal("unsent updates", &rust.unsent, &proved.unsent)
-}
-
-pub(crate) fn compare_durable_state(
-    a: &coq_types::Replica,
-    b: &coq_types::Replica,
+fn compare<S: Hashable>(
+    translator: &Translator<S>,
+    rust: &coq::Work,
+    proved: &coq::Work,
 ) -> Result<(), Mismatch> {
-    ensure_equal("number of the replica", &a.me, &b.me)?;
-    ensure_equal("replica timestamp", &a.replica_ts, &b.replica_ts)?;
-    ensure_equal("value timestamp", &a.value_ts, &b.value_ts)?;
-    ensure_equal("waiting records", &a.waiting, &b.waiting)?;
-    ensure_equal("executed records in the log", &a.ran, &b.ran)?;
-    ensure_equal("executed operation table", &a.executed, &b.executed)?;
-    ensure_equal("watermarks", &a.finished, &b.finished)?;
-    ensure_equal("discarded", &a.discarded, &b.discarded)?;
-    ensure_equal("timestamp table", &a.table, &b.table)
+    compare_durable(translator, &rust.state.disk, &proved.state.disk)?;
+    compare_fields!(Node, &rust.state, proved.state, {
+        waiting: "waiting queries", pending_acks: "pending acknowledgements", unsent: "unsent updates",
+        confirmed: "confirmed epochs", role: "role in consensus", requests: "waiting forced updates",
+        deferred: "deferred proposal", pending_command: "pending command", due: "due timeouts"
+    }, except disk);
+    compare_fields!(Work, rust, proved, { journal: "journal", sent: "sent messages" }, except state);
+    Ok(())
 }
 
-pub(crate) fn ensure_equal<T: Debug + PartialEq + ?Sized>(
+fn compare_durable<S: Hashable>(
+    translator: &Translator<S>,
+    rust: &coq::Durable,
+    proved: &coq::Durable,
+) -> Result<(), Mismatch> {
+    // Only the theorems have a history. The value is compared last, because the other parts say more.
+    compare_fields!(Replica, &rust.data, proved.data, {
+        replica_ts: "replica timestamp", value_ts: "value timestamp", blocked: "waiting records",
+        applied: "executed records in the log", executed: "executed operation table",
+        watermarks: "watermarks", everywhere: "records that all members have", discarded: "discarded",
+        table: "timestamp table"
+    }, except value, history);
+    compare_fields!(Durable, rust, proved, {
+        own_name: "name", started: "membership", config: "configuration", leave_request: "request to leave",
+        joined: "view", accepted: "accepted proposal", barrier: "barrier"
+    }, except data);
+
+    let value = |durable: &coq::Durable| translator.values.item(durable.data.value);
+    ensure_equal("value", &value(rust)?, &value(proved)?)
+}
+
+fn ensure_equal<T: Debug + PartialEq>(
     part: &'static str,
     rust: &T,
     proved: &T,

@@ -25,6 +25,8 @@ pub(crate) enum Term {
     Zero,
     Successor(TermId),
     Case(TermId, Box<[(Pattern, TermId)]>),
+    /// Selects one field of a record. Coq extracts this as a case, which would bind all fields.
+    Field(TermId, usize),
     Let(TermId, TermId),
     /// Applies the function to the two innermost variables.
     Arithmetic(Arithmetic),
@@ -139,7 +141,7 @@ impl Program {
         found.ok_or_else(|| program_error(name, "there is no such function".into()))
     }
 
-    pub(crate) fn add(&mut self, term: Term) -> Result<TermId, Error> {
+    fn add(&mut self, term: Term) -> Result<TermId, Error> {
         if self.terms.len() >= TERMS_MAX {
             return Err(Error::Limit { what: "terms", max: TERMS_MAX as u64 });
         }
@@ -190,6 +192,10 @@ impl TermParser<'_> {
             "expr:lambda" => {
                 let names = argument_names(json, name)?;
                 let arity = names.len();
+                // Coq writes a constant as a function without parameters.
+                if arity == 0 {
+                    return self.term(&json["body"]);
+                }
                 Term::Lambda(arity, self.term_with_bindings(names, &json["body"])?)
             }
             "expr:let" => {
@@ -201,7 +207,11 @@ impl TermParser<'_> {
             "expr:case" => {
                 let subject = self.term(&json["expr"])?;
                 let cases = list_field(json, "cases", name)?.iter().map(|case| self.case(case));
-                Term::Case(subject, cases.collect::<Result<_, _>>()?)
+                let cases = cases.collect::<Result<Box<[_]>, _>>()?;
+                match self.selected_field(&cases) {
+                    Some(field) => Term::Field(subject, field),
+                    None => Term::Case(subject, cases),
+                }
             }
             other => {
                 return Err(program_error(name, format!("an expression `{other}` is not known")));
@@ -236,6 +246,13 @@ impl TermParser<'_> {
             }
             other => Err(program_error(self.name, format!("a pattern `{other}` is not known"))),
         }
+    }
+
+    /// Returns the index of a field, if there is only one case and it returns that field.
+    fn selected_field(&self, cases: &[(Pattern, TermId)]) -> Option<usize> {
+        let [(Pattern::Made(tag), body)] = cases else { return None };
+        let Term::Variable(index) = self.program.terms[*body as usize] else { return None };
+        CONSTRUCTORS[usize::from(tag.0)].1.checked_sub(index + 1)
     }
 
     /// Parses `body` with the variables `names` added to the scope.

@@ -2,11 +2,10 @@
 //! commute. Tests compare the store and the observed-remove set with it.
 
 use crate::{
-    coq_types::{Id, Ts},
+    coq::{self, Id, Ts},
     error::Error,
     oracle::Oracle,
-    translate::ts,
-    value::{CoqValue, Tag, Value},
+    value::{CoqValue, Value},
 };
 use chinwag_proto::{
     causal::{ClientId, RequestId, Serial, Timestamp},
@@ -34,32 +33,10 @@ pub struct Sibling {
     pub stamps: Vec<Vec<u64>>,
 }
 
-/// `sibling` of Coq.
-struct CoqSibling {
-    key: Vec<u64>,
-    id: Id,
-    value: Vec<u64>,
-    stamps: Vec<Ts>,
-}
-
-impl CoqValue for CoqSibling {
-    fn encode(&self) -> Value {
-        let CoqSibling { key, id, value, stamps } = self;
-        Value::construct(Tag::SIBLING, [key.encode(), id.encode(), value.encode(), stamps.encode()])
-    }
-
-    fn decode(value: &Value) -> Result<Self, Error> {
-        let [key, id, value, stamps] = value.fields(Tag::SIBLING)?;
-        let key = Vec::decode(key)?;
-        let id = Id::decode(id)?;
-        Ok(CoqSibling { key, id, value: Vec::decode(value)?, stamps: Vec::decode(stamps)? })
-    }
-}
-
 impl<'a> Registers<'a> {
     /// Creates an empty map for a cluster with this many replicas.
     pub fn new(oracle: &'a Oracle, replicas: usize) -> Registers<'a> {
-        Registers { oracle, replicas: replicas as u64, value: Vec::<CoqSibling>::new().encode() }
+        Registers { oracle, replicas: replicas as u64, value: Vec::<coq::Sibling>::new().encode() }
     }
 
     /// Applies an update if `is_first_record` is true. Otherwise merges a duplicate: another replica's record
@@ -75,18 +52,18 @@ impl<'a> Registers<'a> {
     ) -> Result<(), Error> {
         let op = match update.op {
             StoreOp::Put { key, value } => {
-                Value::construct(Tag::PUT, [encode_text(key), encode_text(value)])
+                coq::RegisterOp::Put(encode_text(key), encode_text(value))
             }
-            StoreOp::Delete(key) => Value::construct(Tag::DELETE, [encode_text(key)]),
+            StoreOp::Delete(key) => coq::RegisterOp::Delete(encode_text(key)),
             other => {
                 let expected = "an operation on a text";
                 return Err(Error::Shape { expected, found: format!("{other:?}") });
             }
         };
 
-        let id: Id = (update.id.client.0, update.id.serial.number);
-        let stamp = |timestamp: &Timestamp| ts(timestamp).encode();
-        let mut arguments = vec![id.encode(), op, stamp(update.prev), stamp(update.ts)];
+        let id = Id { client: update.id.client.0, period: 0, serial: update.id.serial.number };
+        let stamp = |timestamp: &Timestamp| Ts::new(timestamp.counts()).encode();
+        let mut arguments = vec![id.encode(), op.encode(), stamp(update.prev), stamp(update.ts)];
         arguments.push(self.value.clone());
 
         let program = &self.oracle.program;
@@ -106,18 +83,18 @@ impl<'a> Registers<'a> {
     ///
     /// If the proved map does not have the form of such a list.
     pub fn siblings(&self) -> Result<Vec<Sibling>, Error> {
-        let sibling = |CoqSibling { key, id: (client, number), value, stamps }: CoqSibling| {
-            let serial = Serial { incarnation: 0, number };
-            let id = RequestId { client: ClientId(client), serial };
-            let stamps = stamps.iter().map(|ts| ts.entries().to_vec()).collect();
+        let sibling = |coq::Sibling { key, id, value, stamps }: coq::Sibling| {
+            let serial = Serial { incarnation: 0, number: id.serial };
+            let id = RequestId { client: ClientId(id.client), serial };
+            let stamps = stamps.iter().map(|ts| ts.items().to_vec()).collect();
             Ok(Sibling { key: decode_text(&key)?, id, value: decode_text(&value)?, stamps })
         };
         Vec::decode(&self.value)?.into_iter().map(sibling).collect()
     }
 }
 
-fn encode_text(text: &str) -> Value {
-    text.bytes().map(u64::from).collect::<Vec<_>>().encode()
+fn encode_text(text: &str) -> Vec<u64> {
+    text.bytes().map(u64::from).collect()
 }
 
 fn decode_text(bytes: &[u64]) -> Result<String, Error> {

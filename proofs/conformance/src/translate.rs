@@ -1,412 +1,541 @@
-//! Translates states and messages from Rust to Coq. Every comparison relies on this translation, so read it
-//! beside the tables in `proofs/conformance/README.md`.
+//! Translates states, inputs and effects from Rust to Coq. Every comparison relies on this translation, and
+//! `proofs/conformance/README.md` lists the differences between the two sides.
 
 use crate::{
-    coq_types::{Change, Config, Gossip, Id, Manager, Out, Reason, Record, Replica, Request, Ts},
-    error::Error,
+    coq::{self, Id, Output, Padded, Ts, Unordered},
+    error::Mismatch,
+    numbering::{Entries, Identifiers, Numbering},
 };
 use chinwag_proto::{
-    Destination, Event, Message, Refusal,
+    Destination, Effects, Event, Gossip, Message, Refusal, Sender, Timer,
     causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
-    membership::Membership,
-    node::{self, Input, PENDING_UPDATES_MAX, ReplicaNode, ReplicaState, WAITING_QUERIES_MAX},
-    ordered::{ConsensusMessage, Phase, Proposal},
-    service::{AppliedUpdate, Hashable},
+    membership::{
+        ChangeRefusal, Configuration, ConfigurationAction, ConfigurationCommand, MemberState,
+        Period, Timeline,
+    },
+    node::{Change, DurableState, Input, ReplicaNode, ReplicaState},
+    ordered::{Ballot, ConsensusMessage, Phase, Proposal, View},
+    service::{Hashable, Order, Timeout},
 };
-use std::{
-    borrow::Borrow,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, iter, rc::Rc, sync::Arc};
 
-/// Marks a call of Coq's `apply` in the history of a value, which is the list of calls of the service.
-pub(crate) const APPLY: u64 = 0;
+/// The result of a translation, which fails for a feature that the proved handlers do not have.
+pub(crate) type Translated<T> = Result<T, Mismatch>;
 
-/// The rank given to a client, serial number or operation that the translator has not seen.
-const UNKNOWN: u64 = u64::MAX;
+const IMMEDIATE_UPDATES: Mismatch = Mismatch::Unproved("immediate updates");
+const LOSSES: Mismatch = Mismatch::Unproved("lost members or restores");
+const PANICS: Mismatch = Mismatch::Unproved("panics of the service");
 
-/// The panic message for a reconfiguration, which cannot be translated.
-pub(crate) const NO_RECONFIGURATION: &str = "the proved handlers have no reconfigurations";
-
-/// Translates Rust values to Coq's types. It replaces each client, serial number and operation by its rank
-/// among those that occur in the compared step.
-///
-/// This loses nothing, because the proved functions only compare identifiers, and never look into operations.
+/// The numbers of everything that occurs in one step.
 pub(crate) struct Translator<S: Hashable> {
-    /// The clients with their serial numbers, both ascending. Each list begins with the zero serial, so that
-    /// rank 0 still means "no request is finished".
-    serials: Vec<(ClientId, Vec<Serial>)>,
-    /// The operations, ascending.
-    ops: Vec<S::Op>,
-    /// The time of each update. The proved records have none, because only the service reads it.
-    times_ms: BTreeMap<RequestId, u64>,
+    pub ids: Identifiers,
+    pub entries: Entries,
+    /// The operations, each with the time of its update, which only the service reads.
+    pub ops: Numbering<(S::Op, u64)>,
+    pub values: Numbering<S>,
+    pub answers: Numbering<S::Answer>,
+    pub timeouts: Numbering<Vec<Timeout>>,
 }
 
 impl<S: Hashable> Translator<S> {
-    /// Creates a translator for the identifiers and operations in a replica, its waiting queries and its
-    /// inputs.
-    pub fn from_inputs<'a>(
-        replica: &node::DurableState<S>,
-        waiting: impl Iterator<Item = RequestId>,
-        inputs: impl IntoIterator<Item = &'a Input<S>>,
-    ) -> Self {
-        let (mut updates, mut ids): (Vec<&Update<S>>, Vec<_>) = Default::default();
-        ids.extend(waiting);
-        for input in inputs {
-            match input {
-                Input::Message(_, Message::Update(update)) => updates.push(update),
-                Input::Message(_, Message::Query { id, .. }) => ids.push(*id),
-                Input::Message(_, Message::Gossip(gossip)) => {
-                    updates.extend(gossip.log.iter().map(|record| &record.update));
-                }
-                _ => {}
-            }
-        }
-
-        Self::from_updates(replica, updates, ids)
-    }
-
-    /// Creates a translator for a step with consensus. It also needs the step's outcome, because the leader
-    /// can decide on an operation that occurred nowhere before.
-    pub fn from_ordered_step(
-        before: &ReplicaState<S>,
-        input: Option<&Input<S>>,
-        after: &ReplicaState<S>,
-        journal: &[node::Change<S>],
-    ) -> Self {
-        let mut proposals = [proposals(before), proposals(after)].concat();
-        proposals.extend(journal.iter().filter_map(|change| match change {
-            node::Change::Accept { proposal } => Some(proposal),
-            _ => None,
-        }));
-
-        let mut updates: Vec<&Update<S>> = Vec::new();
-        let mut ids: Vec<_> = before.causal.waiting.keys().copied().collect();
-        match input {
-            Some(Input::Message(_, Message::Update(update))) => updates.push(update),
-            Some(Input::Message(_, Message::Query { id, .. })) => ids.push(*id),
-            Some(Input::Message(_, Message::Gossip(gossip))) => {
-                updates.extend(gossip.log.iter().map(|record| &record.update));
-            }
-            Some(Input::Message(_, Message::Consensus(message))) => match message {
-                ConsensusMessage::Forward(update) => updates.push(update),
-                ConsensusMessage::Joined { accepted, .. } => proposals.extend(accepted),
-                ConsensusMessage::Propose(proposal) => proposals.push(proposal),
-                ConsensusMessage::NewView { .. }
-                | ConsensusMessage::Accepted { .. }
-                | ConsensusMessage::Chosen { .. }
-                | ConsensusMessage::RaiseBarrier { .. }
-                | ConsensusMessage::BarrierRaised { .. }
-                | ConsensusMessage::Command(_) => {}
-            },
-            _ => {}
-        }
-
-        updates.extend(before.consensus.requests.values().map(|request| &request.update));
-        let records = proposals.into_iter().flat_map(|proposal| &proposal.records);
-        updates.extend(records.map(|record| &record.update));
-        Self::from_updates(&before.durable, updates, ids)
-    }
-
-    /// Creates a translator for the identifiers and operations in a checkpoint and its journal.
-    pub fn from_journal(replica: &node::DurableState<S>, journal: &[node::Change<S>]) -> Self {
-        let records = journal.iter().flat_map(|change| match change {
-            node::Change::Log { records, .. } => &records[..],
-            _ => &[],
+    /// Runs `translate` twice, because the numbers are final only after the first run has seen everything.
+    pub fn run<T>(translate: impl Fn(&Self) -> Translated<T>) -> Translated<(Rc<Self>, T)> {
+        let translator = Rc::new(Self {
+            ids: Identifiers::default(),
+            entries: Entries::default(),
+            ops: Numbering::default(),
+            values: Numbering::default(),
+            answers: Numbering::default(),
+            timeouts: Numbering::default(),
         });
-        Self::from_updates(replica, records.map(|record| &record.update).collect(), Vec::new())
+        translate(&translator)?;
+        let translated = translate(&translator)?;
+        Ok((translator, translated))
     }
 
-    fn from_updates(
-        replica: &node::DurableState<S>,
-        updates: Vec<&Update<S>>,
-        mut ids: Vec<RequestId>,
-    ) -> Self {
-        let mut serials: BTreeMap<ClientId, BTreeSet<Serial>> = BTreeMap::new();
-        let mut ops = BTreeSet::new();
-        let mut times_ms = BTreeMap::new();
-        let mut add_serial = |client, serial| {
-            let zero = || BTreeSet::from([Serial::default()]);
-            serials.entry(client).or_insert_with(zero).insert(serial);
-        };
+    // ---- inputs ----
 
-        let log: Vec<_> = replica.log().collect();
-        ids.extend(replica.executed().map(|(id, _)| id));
-        for (client, watermark) in replica.watermarks() {
-            add_serial(client, watermark);
-        }
-        for update in updates.into_iter().chain(log.iter().map(|record| &record.update)) {
-            add_serial(update.id.client, update.id.serial);
-            add_serial(update.id.client, update.acknowledged);
-            ops.insert(&update.op);
-            times_ms.insert(update.id, update.time_ms);
-        }
-        for id in ids {
-            add_serial(id.client, id.serial);
-        }
-
-        let ranked =
-            |(client, serials): (_, BTreeSet<_>)| (client, serials.into_iter().collect::<Vec<_>>());
-        Self {
-            serials: serials.into_iter().map(ranked).collect(),
-            ops: ops.into_iter().cloned().collect(),
-            times_ms,
-        }
-    }
-
-    fn client(&self, client: ClientId) -> u64 {
-        let index = self.serials.binary_search_by_key(&client, |(known, _)| *known);
-        index.map_or(UNKNOWN, |index| index as u64)
-    }
-
-    fn serial(&self, client: ClientId, serial: Serial) -> u64 {
-        let Ok(row) = self.serials.binary_search_by_key(&client, |(known, _)| *known) else {
-            return UNKNOWN;
-        };
-        self.serials[row].1.binary_search(&serial).map_or(UNKNOWN, |index| index as u64)
-    }
-
-    pub fn id(&self, id: RequestId) -> Id {
-        (self.client(id.client), self.serial(id.client, id.serial))
-    }
-
-    /// Translates an identifier back to Rust.
-    pub fn request_id(&self, (client, serial): Id) -> Option<RequestId> {
-        let (client, serials) = self.serials.get(usize::try_from(client).ok()?)?;
-        let serial = *serials.get(usize::try_from(serial).ok()?)?;
-        Some(RequestId { client: *client, serial })
-    }
-
-    /// Returns the operation with this number.
-    pub fn op(&self, number: u64) -> Option<&S::Op> {
-        self.ops.get(usize::try_from(number).ok()?)
-    }
-
-    pub fn request(&self, update: &Update<S>) -> Request {
-        let Update { id, acknowledged, prev, op, .. } = update;
-        Request {
-            id: self.id(*id),
-            acknowledged: self.serial(id.client, *acknowledged),
-            prev: ts(prev),
-            op: self.op_number(op),
-        }
-    }
-
-    pub fn op_number(&self, op: &S::Op) -> u64 {
-        self.ops.binary_search(op).map_or(UNKNOWN, |index| index as u64)
-    }
-
-    fn record(&self, record: &Arc<LogRecord<S>>) -> Record {
-        let Request { id, acknowledged, prev, op, .. } = self.request(&record.update);
-        // In Coq, the origin of ordered updates is the timestamp entry after those of the replicas.
-        let origin = match record.origin {
-            ReplicaId::SEQUENCER => record.ts.len() as u64,
-            ReplicaId(number) => number.into(),
-        };
-        Record { origin, ts: ts(&record.ts), id, acknowledged, prev, op }
-    }
-
-    pub fn records(&self, records: impl Iterator<Item: Borrow<Arc<LogRecord<S>>>>) -> Vec<Record> {
-        records.map(|record| self.record(record.borrow())).collect()
-    }
-
-    /// Translates the durable replica and the timestamp table. The value stays empty, because the oracle
-    /// compares it by its history.
-    pub fn replica(&self, me: u64, from: &node::DurableState<S>, table: &[Timestamp]) -> Replica {
-        let blocked: BTreeSet<_> = from.pending().map(|record| record.key()).collect();
-        let executed = from.executed().map(|(id, stamp)| (self.id(id), ts(&stamp)));
-        let watermarks = from.watermarks();
-
-        Replica {
-            me,
-            replica_ts: ts(from.replica_ts()),
-            value_ts: ts(from.value_ts()),
-            waiting: self.records(from.pending()),
-            ran: self.records(from.log().filter(|record| !blocked.contains(&record.key()))),
-            executed: executed.collect(),
-            value: Vec::new(),
-            finished: watermarks
-                .map(|(id, watermark)| (self.client(id), self.serial(id, watermark)))
-                .collect(),
-            discarded: ts(from.discarded()),
-            table: table.iter().map(ts).collect(),
-        }
-    }
-
-    /// Translates the state of a replica.
-    pub fn manager(&self, me: u64, state: &ReplicaState<S>) -> Manager {
-        let queries =
-            state.causal.waiting.iter().map(|(id, query)| (self.id(*id), ts(&query.prev)));
-
-        // The entry of ordered updates is one more replica in Coq, of which nothing is known.
-        let mut replica = self.replica(me, &state.durable, &state.causal.timestamp_table);
-        replica.table.push(Ts::new(Vec::new()));
-        let mut owed = state.causal.pending_acks.clone();
-        owed.push(false);
-
-        Manager { replica, queries: queries.collect(), owed, unsent: state.causal.unsent.into() }
-            .sorted()
-    }
-
-    pub fn gossip(&self, from: u64, to: u64, gossip: &chinwag_proto::Gossip<S>) -> Gossip {
-        Gossip {
-            from,
-            to,
-            log: self.records(gossip.log.iter()),
-            ts: ts(&gossip.ts),
-            complete: gossip.complete,
-            asks: gossip.asks,
-            table: gossip.table.iter().map(ts).collect(),
-        }
-    }
-
-    pub fn change(&self, change: &node::Change<S>) -> Change {
-        match change {
-            node::Change::Log { replica_ts, records } => {
-                Change::Log { replica_ts: ts(replica_ts), records: self.records(records.iter()) }
+    /// Translates an input. Returns `None` if the replica must treat it like a lost message.
+    pub fn input(
+        &self,
+        node: &ReplicaNode,
+        state: &ReplicaState<S>,
+        input: &Input<S>,
+    ) -> Translated<Option<coq::Input>> {
+        let replica = &state.durable;
+        Ok(Some(match input {
+            Input::Message(Sender::FrontEnd(_), Message::Update(update)) => {
+                coq::Input::Update(self.arriving_update(replica, update)?)
             }
-            node::Change::Discard { upto } => Change::Discard { upto: ts(upto) },
-            node::Change::PassGap { .. }
-            | node::Change::Trim { .. }
-            | node::Change::EnterEpoch { .. }
-            | node::Change::Leave { .. } => unreachable!("{NO_RECONFIGURATION}"),
-            node::Change::JoinView { .. }
-            | node::Change::Accept { .. }
-            | node::Change::RaiseBarrier { .. } => {
-                unreachable!("the histories of this comparison have no ordered updates")
+            Input::Message(Sender::FrontEnd(_), Message::Query { id, prev, .. }) => {
+                coq::Input::Query(self.id(*id, 0), self.ts(prev))
             }
-        }
+            Input::Message(Sender::Replica(from), Message::Gossip(gossip)) => {
+                coq::Input::Gossip(self.gossip(*from, gossip)?)
+            }
+            Input::Message(Sender::Replica(from), Message::Pull { replica_ts }) => {
+                coq::Input::Pull(self.entries.entry(*from), self.ts(replica_ts))
+            }
+            Input::Message(Sender::Replica(from), Message::Consensus(message)) => match message {
+                ConsensusMessage::Command(command)
+                    if is_rejected(node, replica, *from, command) =>
+                {
+                    return Ok(None);
+                }
+                ConsensusMessage::Command(command) if *from == node.id => {
+                    coq::Input::Submit(self.command(command)?)
+                }
+                ConsensusMessage::Forward(update) => {
+                    let update = self.arriving_update(replica, update)?;
+                    coq::Input::Consensus(
+                        self.entries.entry(*from),
+                        coq::Consensus::Forward(update),
+                    )
+                }
+                _ => coq::Input::Consensus(self.entries.entry(*from), self.consensus(message)?),
+            },
+            Input::Timer(Timer::Gossip { to }) => coq::Input::GossipTimer(self.entries.entry(*to)),
+            Input::Timer(Timer::Order) => coq::Input::ConsensusTimer,
+            Input::Trim(wanted) => coq::Input::Trim(self.ts(wanted)),
+            Input::Clock(elapsed_ms) => {
+                // Coq does not measure time. A candidate measures as a leader does, but proposes no tick.
+                let mut copy = state.clone();
+                if let Phase::Leader { .. } = copy.consensus.phase {
+                    copy.consensus.phase = Phase::Candidate { joined: [].into() };
+                }
+                node.on_clock(&mut copy, *elapsed_ms, &mut Effects::default());
+                coq::Input::Clock(self.due(&copy).map(|(_, timeouts)| timeouts))
+            }
+            Input::Expiry(op) => match expiry(node, replica, op) {
+                Some(update) => coq::Input::Update(self.update(&update)?),
+                None => return Ok(None),
+            },
+            Input::Message(..)
+            | Input::Timer(Timer::Retry { .. })
+            | Input::Request(_)
+            | Input::Cancel(_) => return Ok(None),
+        }))
     }
 
-    /// Translates a message that the replica sends. The value of an answer stays empty, because the oracle
-    /// compares it by its history.
-    pub fn sent(&self, me: u64, to: Destination, message: &Message<S>) -> Out {
-        match (to, message) {
-            (Destination::FrontEnd(to), Message::UpdateReply { id, ts: stamp, .. })
+    /// In Coq, the period is part of the identifier. So a copy of a known update gets the period under which
+    /// the replica knows it.
+    fn arriving_update(
+        &self,
+        replica: &DurableState<S>,
+        update: &Update<S>,
+    ) -> Translated<coq::Update> {
+        if S::validate(&update.op).is_err() {
+            return Err(Mismatch::Unproved("invalid operations"));
+        }
+
+        let blocked = replica.pending().find(|record| record.update.id == update.id);
+        let executed = || {
+            replica
+                .kept_periods()
+                .find(|period| tables_of(replica, *period).has_executed(update.id))
+        };
+        let known = blocked.map(|record| record.update.period).or_else(executed);
+        self.update(&Update { period: known.unwrap_or(update.period), ..update.clone() })
+    }
+
+    // ---- states ----
+
+    pub fn node(&self, node: &ReplicaNode, state: &ReplicaState<S>) -> Translated<coq::Node> {
+        if !state.claimed.is_empty() {
+            return Err(Mismatch::Unproved("limits for long logs"));
+        }
+        // Its host passes a read replica only the replies to its polls, and these never ask for gossip.
+        if node.is_read_replica() && state.causal.pending_acks.contains(&true) {
+            return Err(Mismatch::Unproved("gossip from read replicas"));
+        }
+        let ReplicaState { durable, causal, consensus, .. } = state;
+        let epoch = durable.epoch();
+
+        let role = match &consensus.phase {
+            Phase::Follower => coq::Phase::Follower,
+            Phase::Candidate { joined } => {
+                let answers = joined
+                    .iter()
+                    .map(|(id, last)| Ok((self.entries.entry(*id), self.vote(last, epoch)?)));
+                coq::Phase::Candidate(answers.collect::<Translated<_>>()?)
+            }
+            Phase::Leader { barrier: Some(_), .. } => return Err(IMMEDIATE_UPDATES),
+            Phase::Leader { count, proposal, accepted_by, barrier: None } => {
+                let accepted_by = accepted_by.iter().map(|id| self.entries.entry(*id)).collect();
+                coq::Phase::Leader(*count, self.vote(proposal, epoch)?, accepted_by)
+            }
+        };
+        let waiting =
+            causal.waiting.iter().map(|(id, query)| (self.id(*id, 0), self.ts(&query.prev)));
+        let requests = consensus.requests.values();
+        let requests = requests.map(|request| Ok((self.update(&request.update)?, request.replies)));
+
+        let mut disk = self.durable(node, durable)?;
+        disk.data.table = self.table(&causal.timestamp_table);
+        Ok(coq::Node {
+            disk,
+            waiting: waiting.collect(),
+            pending_acks: Padded::new(causal.pending_acks.iter().copied()),
+            unsent: causal.unsent.into(),
+            confirmed: Padded::new(state.epoch_by_peer.iter().copied()),
+            role,
+            requests: requests.collect::<Translated<_>>()?,
+            deferred: self.vote(&consensus.deferred_proposal, epoch)?,
+            pending_command: consensus.command.as_ref().map(|c| self.command(c)).transpose()?,
+            due: self.due(state),
+        })
+    }
+
+    /// Translates a durable state. A read replica gets a name that no member can have.
+    pub fn durable(
+        &self,
+        node: &ReplicaNode,
+        replica: &DurableState<S>,
+    ) -> Translated<coq::Durable> {
+        if !replica.gaps().is_empty() {
+            return Err(LOSSES);
+        }
+        if !replica.failures().is_empty() {
+            return Err(PANICS);
+        }
+
+        // A model may start with entries that have no member, and without a configuration that says so.
+        let mut configuration = node.configuration(replica).into_owned();
+        let members = node.members(replica);
+        for id in members.entries().filter(|id| !members.is_member(*id) && !members.is_lost(*id)) {
+            configuration.entries[id.index()].state = MemberState::Free;
+        }
+
+        let acceptor = replica.acceptor();
+        Ok(coq::Durable {
+            own_name: (self.entries.entry(node.id), replica.member_epoch().generation.into()),
+            started: !node.is_read_replica(),
+            data: self.replica(replica)?,
+            config: self.configuration(&configuration)?,
+            leave_request: replica.leave_request().map(|c| self.command(c)).transpose()?,
+            joined: self.view(acceptor.view, replica.epoch()),
+            accepted: self.vote(&acceptor.accepted, replica.epoch())?,
+            barrier: acceptor.barrier,
+        })
+    }
+
+    fn replica(&self, replica: &DurableState<S>) -> Translated<coq::Replica> {
+        let blocked_keys: BTreeSet<_> = replica.pending().map(|record| record.key()).collect();
+        let (blocked, applied): (Vec<_>, Vec<_>) =
+            replica.log().partition(|record| blocked_keys.contains(&record.key()));
+
+        let mut executed = Vec::new();
+        let mut watermarks = Vec::new();
+        for period in replica.kept_periods() {
+            let tables = tables_of(replica, period);
+            executed.extend(tables.executed().map(|(id, ts)| (self.id(id, period), self.ts(&ts))));
+            watermarks
+                .extend(tables.watermarks().map(|(id, first)| self.ids.id(id, period, first)));
+        }
+
+        Ok(coq::Replica {
+            replica_ts: self.ts(replica.replica_ts()),
+            value_ts: self.ts(replica.value_ts()),
+            value: self.values.number(replica.value()),
+            blocked: Unordered::new(self.records(&blocked)?),
+            applied: Unordered::new(self.records(&applied)?),
+            executed: Unordered::new(executed),
+            watermarks: Unordered::new(watermarks),
+            everywhere: self.ts(replica.everywhere()),
+            discarded: self.ts(replica.discarded()),
+            table: Padded::default(),
+            history: Vec::new(),
+        })
+    }
+
+    fn due(&self, state: &ReplicaState<S>) -> Option<(u64, u64)> {
+        let stopwatch = state.consensus.stopwatch.as_ref().filter(|own| !own.due.is_empty())?;
+        Some((stopwatch.position, self.timeouts.number(&stopwatch.due)))
+    }
+
+    // ---- effects ----
+
+    /// Translates the journal entries of a replica that was in this epoch before them.
+    pub fn journal(&self, journal: &[Change<S>], mut epoch: u64) -> Translated<Vec<coq::Change>> {
+        let change = |change: &Change<S>| {
+            Ok(match change {
+                Change::Log { replica_ts, records } => {
+                    coq::Change::Logged(self.ts(replica_ts), self.records(records)?)
+                }
+                Change::Discard { upto } => coq::Change::Discarded(self.ts(upto)),
+                Change::Trim { upto } => coq::Change::Trimmed(self.ts(upto)),
+                Change::JoinView { view } => coq::Change::ViewJoined(self.view(*view, epoch)),
+                Change::Accept { proposal } => {
+                    coq::Change::ProposalAccepted(self.proposal(proposal, epoch)?)
+                }
+                Change::EnterEpoch { configuration, .. } => {
+                    epoch = configuration.epoch;
+                    coq::Change::EpochEntered(self.configuration(configuration)?)
+                }
+                Change::Leave { command } => coq::Change::LeaveRequested(self.command(command)?),
+                Change::RaiseBarrier { .. } => return Err(IMMEDIATE_UPDATES),
+                Change::PassGap { .. } => return Err(LOSSES),
+            })
+        };
+        journal.iter().map(change).collect()
+    }
+
+    /// Translates the messages of a step, followed by its events. An identifier in a message to a client has
+    /// the period 0, and an answer has the number of its result instead of a value.
+    pub fn outputs(&self, me: ReplicaId, fx: &Effects<S>) -> Translated<Vec<Output>> {
+        let sent = fx.sends.iter().map(|(to, message)| self.sent(me, *to, message));
+        let events = fx.events.iter().map(|event| match event {
+            Event::StateLost { known, remembered } => Ok(Output::StateLost(*known, *remembered)),
+            Event::Panicked(_) => Err(PANICS),
+            Event::Acknowledged { .. } | Event::Answered { .. } | Event::Told { .. } => {
+                Err(unexpected(format!("{event:?}")))
+            }
+        });
+        sent.chain(events).collect()
+    }
+
+    fn sent(&self, me: ReplicaId, to: Destination, message: &Message<S>) -> Translated<Output> {
+        let unexpected = || unexpected(format!("{message:?} to {to:?}"));
+        Ok(match (to, message) {
+            (Destination::FrontEnd(to), Message::UpdateReply { id, ts, .. }) if to == id.client => {
+                Output::Reply(self.id(*id, 0), self.ts(ts))
+            }
+            (Destination::FrontEnd(to), Message::QueryReply { id, ts, answer })
                 if to == id.client =>
             {
-                Out::Reply { id: self.id(*id), ts: ts(stamp) }
-            }
-            (Destination::FrontEnd(to), Message::QueryReply { id, ts: stamp, .. })
-                if to == id.client =>
-            {
-                Out::Answer { id: self.id(*id), value: Vec::new(), ts: ts(stamp) }
+                Output::Answer(self.id(*id, 0), self.answers.number(answer), self.ts(ts))
             }
             (Destination::FrontEnd(to), Message::Refused { id, reason }) if to == id.client => {
-                let id = self.id(*id);
-                match reason {
-                    Refusal::ReadOnly => Out::Refusal { id, reason: Reason::ReadOnly },
-                    Refusal::MissingDependency => {
-                        Out::Refusal { id, reason: Reason::MissingDependency }
+                let reason = match reason {
+                    Refusal::ReadOnly => coq::Refusal::ReadOnly,
+                    Refusal::MissingDependency => coq::Refusal::MissingDependency,
+                    Refusal::OutsideWindow { period } => {
+                        coq::Refusal::OutsideWindow((*period).into())
                     }
-                    Refusal::Overloaded => Out::Refusal { id, reason: Reason::Overloaded },
-                    Refusal::DiskFull
-                    | Refusal::NoQuorum
-                    | Refusal::Outdated
-                    | Refusal::Restored
-                    | Refusal::Encoding
-                    | Refusal::NotPermitted
-                    | Refusal::UnknownSession
-                    | Refusal::OtherVersion { .. }
-                    | Refusal::Invalid
-                    | Refusal::ServiceFailed
-                    | Refusal::DecisionFailed
-                    | Refusal::Damaged
-                    | Refusal::DependencyFailed
-                    | Refusal::OutsideWindow { .. }
-                    | Refusal::KeyReused => Out::Other("a refusal of the driver's".into()),
-                }
+                    Refusal::Overloaded => coq::Refusal::Overloaded,
+                    _ => return Err(unexpected()),
+                };
+                Output::Refusal(self.id(*id, 0), reason)
             }
             (Destination::Replica(to), Message::Gossip(gossip)) => {
-                Out::Gossip(self.gossip(me, to.0.into(), gossip))
+                Output::SendGossip(self.entries.entry(to), self.gossip(me, gossip)?)
             }
             (Destination::Replica(to), Message::Pull { replica_ts }) => {
-                Out::Pull { to: to.0.into(), replica_ts: ts(replica_ts) }
+                Output::SendPull(self.entries.entry(to), self.ts(replica_ts))
             }
-            _ => Out::Other(format!("{message:?} to {to:?}")),
-        }
-    }
-
-    /// Translates an event. Coq lists events among the sent messages.
-    pub fn event(&self, event: &Event<S>) -> Out {
-        match event {
-            Event::StateLost { known, remembered } => {
-                Out::Lost { known: *known, remembered: *remembered }
+            (Destination::Replica(to), Message::Consensus(message)) => {
+                Output::SendConsensus(self.entries.entry(to), self.consensus(message)?)
             }
-            other => Out::Other(format!("{other:?}")),
+            _ => return Err(unexpected()),
+        })
+    }
+
+    // ---- messages between replicas ----
+
+    pub fn gossip(&self, from: ReplicaId, gossip: &Gossip<S>) -> Translated<coq::Gossip> {
+        let report = &gossip.configuration;
+        if report.sender.timeline != Timeline::FIRST {
+            return Err(LOSSES);
         }
+
+        Ok(coq::Gossip {
+            sender: (self.entries.entry(from), report.sender.generation.into()),
+            epoch: report.sender.epoch,
+            config: report.record.as_ref().map(|next| self.configuration(next)).transpose()?,
+            trimmed: report.trimmed.as_ref().map(|ts| self.ts(ts)).unwrap_or_default(),
+            log: self.records(&gossip.log)?,
+            ts: self.ts(&gossip.ts),
+            complete: gossip.complete,
+            asks: gossip.asks,
+            table: self.table(&gossip.table),
+        })
     }
-}
 
-/// Returns the proposals that a replica remembers.
-fn proposals<S: Hashable>(state: &ReplicaState<S>) -> Vec<&Arc<Proposal<S>>> {
-    let mut all: Vec<_> = state.durable.acceptor().accepted.iter().collect();
-    all.extend(&state.consensus.deferred_proposal);
-    match &state.consensus.phase {
-        Phase::Follower => {}
-        Phase::Candidate { joined } => all.extend(joined.values().flatten()),
-        Phase::Leader { proposal, .. } => all.extend(proposal),
+    fn consensus(&self, message: &ConsensusMessage<S>) -> Translated<coq::Consensus> {
+        let epoch = message.epoch().unwrap_or(0);
+        let paxos = match message {
+            ConsensusMessage::Forward(update) => {
+                return self.update(update).map(coq::Consensus::Forward);
+            }
+            ConsensusMessage::Command(command) => {
+                return self.command(command).map(coq::Consensus::Command);
+            }
+            ConsensusMessage::RaiseBarrier { .. } | ConsensusMessage::BarrierRaised { .. } => {
+                return Err(IMMEDIATE_UPDATES);
+            }
+            ConsensusMessage::NewView { view } => coq::Paxos::NewView(self.view(*view, epoch)),
+            ConsensusMessage::Joined { view, accepted } => {
+                coq::Paxos::Joined(self.view(*view, epoch), self.vote(accepted, epoch)?)
+            }
+            ConsensusMessage::Propose(proposal) => {
+                coq::Paxos::Propose(self.proposal(proposal, epoch)?)
+            }
+            ConsensusMessage::Accepted { ballot } => {
+                coq::Paxos::Accepted(self.ballot(*ballot, epoch))
+            }
+            ConsensusMessage::Chosen { ballot } => coq::Paxos::Chosen(self.ballot(*ballot, epoch)),
+        };
+        Ok(coq::Consensus::Paxos(epoch, paxos))
     }
-    all
-}
 
-/// Translates the settings of a replica. The epoch is always 0, because the extracted functions have no
-/// reconfiguration. The last absent index is the entry of ordered updates.
-pub(crate) fn config(node: &ReplicaNode) -> Config {
-    let membership = node.membership;
-    let absent = membership.entries().filter(|index| !membership.is_member(*index));
-
-    Config {
-        partners: node.partners.iter().map(|peer| peer.0.into()).collect(),
-        batch: node.batch.into(),
-        pulls: node.pulls,
-        relays: node.relays,
-        pending_max: PENDING_UPDATES_MAX as u64,
-        waiting_max: WAITING_QUERIES_MAX as u64,
-        epoch: 0,
-        absent: absent.map(|index| index.0).chain([membership.replicas]).map(u64::from).collect(),
-        sequencer: None,
+    /// Counts the round from the start of the epoch. A view of another epoch gets a round that Coq never has.
+    fn view(&self, view: View, epoch: u64) -> coq::View {
+        (
+            view.round.wrapping_sub(View::first_in_epoch(epoch).round),
+            self.entries.entry(view.leader),
+        )
     }
-}
 
-pub(crate) fn ts(ts: &Timestamp) -> Ts {
-    Ts::new(ts.entries().map(|(_, count)| count).collect())
-}
+    fn ballot(&self, ballot: Ballot, epoch: u64) -> coq::Ballot {
+        (self.view(ballot.view, epoch), ballot.count)
+    }
 
-/// Applies this history to a value of the real service. The first element of the history is the latest call.
-pub(crate) fn replay<S: Hashable>(
-    translator: &Translator<S>,
-    membership: Membership,
-    mut value: S,
-    history: &[Record],
-) -> Result<S, Error> {
-    for call in history.iter().rev() {
-        let unknown = || Error::Shape { expected: "a known update", found: format!("{call:?}") };
-        let id = translator.request_id(call.id).ok_or_else(unknown)?;
-        let op = translator.op(call.op).ok_or_else(unknown)?;
-        let prev = timestamp(membership, &call.prev)?;
-        let ts = timestamp(membership, &call.ts)?;
-        let time_ms = *translator.times_ms.get(&id).ok_or_else(unknown)?;
+    fn proposal(&self, proposal: &Proposal<S>, epoch: u64) -> Translated<coq::Proposal> {
+        let content = match &proposal.configuration {
+            None => coq::Content::Records(self.records(&proposal.records)?),
+            Some(next) if proposal.records.is_empty() => {
+                coq::Content::NextConfiguration(self.configuration(next)?)
+            }
+            Some(_) => return Err(unexpected(format!("{proposal:?}"))),
+        };
+        Ok((self.ballot(proposal.ballot, epoch), content))
+    }
 
-        let update = AppliedUpdate { op, id, prev: &prev, ts: &ts, time_ms };
-        match call.origin {
-            APPLY => value.apply(update),
-            _ => value.merge_duplicate(update),
+    fn vote(
+        &self,
+        vote: &Option<Arc<Proposal<S>>>,
+        epoch: u64,
+    ) -> Translated<Option<coq::Proposal>> {
+        vote.as_ref().map(|proposal| self.proposal(proposal, epoch)).transpose()
+    }
+
+    // ---- configurations ----
+
+    fn configuration(&self, configuration: &Configuration) -> Translated<coq::Configuration> {
+        let Configuration { epoch, changes, cut, entries, gaps, period, .. } = configuration;
+        let has_lost = entries.iter().any(|member| member.state == MemberState::Lost);
+        if has_lost || !gaps.is_empty() || configuration.timeline() != Timeline::FIRST {
+            return Err(LOSSES);
         }
+
+        self.entries.reserve(entries.len());
+        let entries = entries.iter().map(|member| coq::Entry {
+            owners: u64::from(member.generation) + 1,
+            active: member.state == MemberState::Active,
+            own_period: member.period.into(),
+            previous_period: member.previous_period.into(),
+        });
+        Ok(coq::Configuration {
+            epoch: *epoch,
+            changes: *changes,
+            cut: self.ts(cut),
+            entries: Padded::new(entries),
+            newest_period: (*period).into(),
+        })
     }
-    Ok(value)
+
+    fn command(&self, command: &ConfigurationCommand) -> Translated<coq::Command> {
+        let requested = match &command.action {
+            ConfigurationAction::Join { .. } => coq::Action::Join,
+            ConfigurationAction::Leave { id, replica_ts } => {
+                coq::Action::Leave(self.entries.entry(*id), self.ts(replica_ts))
+            }
+            ConfigurationAction::Renew { epoch, ends_period } => {
+                coq::Action::Renew(*epoch, *ends_period)
+            }
+            ConfigurationAction::Move { .. }
+            | ConfigurationAction::Set { .. }
+            | ConfigurationAction::Revoke { .. } => coq::Action::Configure,
+            ConfigurationAction::RemoveLost { .. } => return Err(LOSSES),
+        };
+        Ok(coq::Command { seen_changes: command.changes, requested })
+    }
+
+    // ---- records ----
+
+    pub fn records(&self, records: &[Arc<LogRecord<S>>]) -> Translated<Vec<coq::Record>> {
+        let record = |record: &Arc<LogRecord<S>>| {
+            if record.is_void {
+                return Err(PANICS);
+            }
+            let coq::Update { id, ack, prev, op } = self.update(&record.update)?;
+            let origin = self.entries.entry(record.origin);
+            Ok(coq::Record { origin, ts: self.ts(&record.ts), id, ack, prev, op })
+        };
+        records.iter().map(record).collect()
+    }
+
+    fn update(&self, update: &Update<S>) -> Translated<coq::Update> {
+        let Update { id, period, time_ms, acknowledged, prev, op } = update;
+        if S::order(op) == Order::Immediate {
+            return Err(IMMEDIATE_UPDATES);
+        }
+
+        Ok(coq::Update {
+            id: self.id(*id, *period),
+            ack: self.ids.id(id.client, *period, *acknowledged).serial,
+            prev: self.ts(prev),
+            op: self.ops.number(&(op.clone(), *time_ms)),
+        })
+    }
+
+    pub fn id(&self, id: RequestId, period: Period) -> Id {
+        self.ids.id(id.client, period, id.serial)
+    }
+
+    pub fn ts(&self, ts: &Timestamp) -> Ts {
+        self.entries.ts(ts)
+    }
+
+    fn table(&self, rows: &[Timestamp]) -> Padded<Ts> {
+        self.entries.reserve(rows.len());
+        Padded::new(rows.iter().map(|row| self.ts(row)))
+    }
 }
 
-/// Translates a timestamp back to Rust.
-fn timestamp(membership: Membership, ts: &Ts) -> Result<Timestamp, Error> {
-    let entries = ts.entries();
-    let length = usize::from(membership.replicas);
-    if entries.len() > length + 1 {
-        let found = format!("{} entries", entries.len());
-        return Err(Error::Shape { expected: "an entry for each replica", found });
+/// Returns a state that has nothing but the identifiers and watermarks of one period.
+fn tables_of<S: Hashable>(replica: &DurableState<S>, period: Period) -> DurableState<S> {
+    let mut tables = DurableState::empty(1);
+    tables.causal.executed = replica.causal.executed.clone();
+    for other in replica.kept_periods().filter(|other| *other != period) {
+        tables.causal.executed.expire(other, iter::empty());
     }
+    tables
+}
 
-    let entry = |index: usize| entries.get(index).copied().unwrap_or(0);
-    let counts: Timestamp = (0..length).map(entry).collect();
-    Ok(counts.with(ReplicaId::SEQUENCER, entry(length)))
+/// Returns whether a command is invalid because of its address or key, which Coq does not model.
+fn is_rejected<S: Hashable>(
+    node: &ReplicaNode,
+    replica: &DurableState<S>,
+    from: ReplicaId,
+    command: &ConfigurationCommand,
+) -> bool {
+    let refusal = node.configuration(replica).validation_error(node.rules(), command);
+    let moves_another =
+        matches!(command.action, ConfigurationAction::Move { id, .. } if id != from);
+    moves_another || matches!(refusal, Some(ChangeRefusal::InUse(_) | ChangeRefusal::TooManyKeys))
+}
+
+/// Returns the update with which a member removes expired values, unless its last one is still blocked. For
+/// Coq, the member is one more client.
+fn expiry<S: Hashable>(
+    node: &ReplicaNode,
+    replica: &DurableState<S>,
+    op: &S::Op,
+) -> Option<Update<S>> {
+    let client = ClientId::for_member(node.id);
+    let serial =
+        Serial { incarnation: replica.epoch().into(), number: replica.count_of(node.id) + 1 };
+    replica.pending_from(client).next().is_none().then(|| Update {
+        id: RequestId { client, serial },
+        period: replica.period_of(node.id),
+        time_ms: 0,
+        acknowledged: serial,
+        prev: replica.value_ts().clone(),
+        op: op.clone(),
+    })
+}
+
+fn unexpected(rust: String) -> Mismatch {
+    Mismatch::Differs { part: "sent messages", rust, proved: "nothing of this kind".into() }
 }

@@ -42,47 +42,68 @@ pub(crate) struct Binding {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Tag(pub u16);
 
-macro_rules! constructors {
-    ($($constant:ident = $name:literal / $arity:literal),* $(,)?) => {
-        #[allow(
-            non_camel_case_types,
-            clippy::upper_case_acronyms,
-            dead_code,
-            reason = "only counts: its variants are named as the constants are"
-        )]
-        enum Place { $($constant),* }
-        #[allow(dead_code, reason = "some are only inside of values that this crate never inspects")]
-        impl Tag {
-            $(pub const $constant: Tag = Tag(Place::$constant as u16);)*
-        }
-        /// Every constructor that the extracted functions use, with its number of arguments, except numerals.
-        /// A file with others, or without these, is refused.
-        pub(crate) const CONSTRUCTORS: &[(&str, usize)] = &[$(($name, $arity)),*];
-    };
-}
+/// Every constructor that the extracted functions use, with its number of arguments, except numerals. A file
+/// with others, or without these, is refused.
+#[rustfmt::skip]
+pub(crate) const CONSTRUCTORS: &[(&str, usize)] = &[
+    // Coq's library.
+    ("True", 0), ("False", 0), ("Some", 1), ("None", 0), ("Pair", 2), ("Nil", 0), ("Cons", 2),
+    ("Eq", 0), ("Lt", 0), ("Gt", 0),
+    // Replica.v and Configuration.v.
+    ("Mkid", 3), ("Build_Params", 4), ("Mkupdate", 4), ("Mkrecord", 6), ("Mkreplica", 11),
+    ("Mkentry", 4), ("Mkconfiguration", 5), ("Mkcommand", 2),
+    ("Renew", 2), ("Configure", 0), ("Join", 0), ("Leave", 2),
+    // Node.v.
+    ("Build_Forcing", 4), ("Mksettings", 8), ("Mkdurable", 8), ("Mkgossip", 9), ("Mknode", 10), ("Mkwork", 3),
+    ("ReadOnly", 0), ("MissingDependency", 0), ("OutsideWindow", 1), ("Overloaded", 0),
+    ("Records", 1), ("NextConfiguration", 1), ("Follower", 0), ("Candidate", 1), ("Leader", 3),
+    ("NewView", 1), ("Joined", 2), ("Propose", 1), ("Accepted", 1), ("Chosen", 1),
+    ("Forward", 1), ("Command", 1), ("Paxos", 2),
+    ("Logged", 2), ("Discarded", 1), ("Trimmed", 1), ("ViewJoined", 1), ("ProposalAccepted", 1),
+    ("EpochEntered", 1), ("LeaveRequested", 1),
+    ("Reply", 2), ("Answer", 3), ("Refusal", 2), ("SendGossip", 2), ("SendPull", 2), ("SendConsensus", 2),
+    ("SendPollReply", 1), ("SendSnapshot", 1), ("StateLost", 2),
+    ("Update", 1), ("Query", 2), ("GiveUp", 1), ("Gossip", 1), ("Pull", 2), ("Consensus", 2), ("Submit", 1),
+    ("GossipTimer", 1), ("ConsensusTimer", 0), ("Clock", 1), ("Trim", 1), ("Poll", 3), ("TakeSnapshot", 0),
+    ("Install", 1), ("Promote", 1), ("Restart", 0),
+    // Services.v.
+    ("Mksibling", 4), ("Put", 2), ("Delete", 1),
+];
 
-constructors! {
-    TRUE = "True" / 0, FALSE = "False" / 0, SOME = "Some" / 1, NONE = "None" / 0,
-    PAIR = "Pair" / 2, NIL = "Nil" / 0, CONS = "Cons" / 2,
-    PARAMS = "Build_Params" / 5, REQUEST = "Mkreq" / 4, RECORD = "Mkrec" / 6, REPLICA = "Mkrm" / 10,
-    GOSSIP = "Mkgsp" / 7, LOG = "CLog" / 2, DISCARD = "CDiscard" / 1, CONFIG = "Mkcfg" / 9,
-    MANAGER = "Mkmgr" / 4, READ_ONLY = "ReadOnly" / 0, UNKNOWN_PAST = "UnknownPast" / 0,
-    OVERLOADED = "Overloaded" / 0, SEND_REPLY = "OReply" / 2, SEND_ANSWER = "OAnswer" / 3,
-    SEND_REFUSAL = "ORefuse" / 2, SEND_GOSSIP = "OGossip" / 1, SEND_PULL = "OPull" / 2,
-    LOST = "OLost" / 2, WORK = "Mkwork" / 4, SIBLING = "Mksibling" / 4, PUT = "Put" / 2,
-    DELETE = "Delete" / 1, EQUAL = "Eq" / 0, LESS = "Lt" / 0, GREATER = "Gt" / 0,
-    UNIT = "Tt" / 0, SEAT = "Mkseat" / 3, ORDERER = "Mkorderer" / 4, ORDERED_WORK = "Mkowork" / 6,
-    FOLLOWER = "Follower" / 0, CANDIDATE = "Candidate" / 1, LEADER = "Leader" / 3,
-    FORWARD = "Forward" / 1, NEW_VIEW = "NewView" / 1, JOINED = "Joined" / 2, PROPOSE = "Propose" / 1,
-    ACCEPTED = "Accepted" / 1, CHOSEN = "Chosen" / 1, JOIN = "Join" / 1, ACCEPT = "Accept" / 1,
-    ORDERS = "Orders" / 1, SAYS = "Says" / 2, CLOCK = "Clock" / 0, UPDATES = "Updates" / 1,
-    QUERIES = "Queries" / 2, HEARS = "Hears" / 2, PULLS = "Pulls" / 2, TICKS = "Ticks" / 1,
-    RESTARTS = "Restarts" / 0,
+impl Tag {
+    pub const TRUE: Tag = Tag::named("True");
+    pub const FALSE: Tag = Tag::named("False");
+    pub const SOME: Tag = Tag::named("Some");
+    pub const NONE: Tag = Tag::named("None");
+    pub const PAIR: Tag = Tag::named("Pair");
+    pub const NIL: Tag = Tag::named("Nil");
+    pub const CONS: Tag = Tag::named("Cons");
+
+    /// Returns the constructor with this name. Panics if [`CONSTRUCTORS`] does not list it.
+    pub const fn named(name: &str) -> Tag {
+        // Constants cannot compare strings with `==`. No two names differ only in case.
+        let mut index = 0;
+        while !CONSTRUCTORS[index].0.as_bytes().eq_ignore_ascii_case(name.as_bytes()) {
+            index += 1;
+        }
+        Tag(index as u16)
+    }
 }
 
 impl Value {
     pub fn construct<const N: usize>(tag: Tag, fields: [Value; N]) -> Value {
         Value::Constructor(tag, Rc::from(fields))
+    }
+
+    /// Wraps a Rust function of `N` arguments, so that the proved functions can call it.
+    pub fn native<const N: usize>(
+        function: impl Fn(&[Value; N]) -> Result<Value, Error> + 'static,
+    ) -> Value {
+        Value::Native(Rc::new(move |arguments| {
+            let found = || format!("{} arguments", arguments.len());
+            let wrong = |_| Error::Shape { expected: "all arguments at once", found: found() };
+            function(arguments.try_into().map_err(wrong)?)
+        }))
     }
 
     /// Returns the arguments of the value, or an error unless it is the constructor `tag` with `N` arguments.

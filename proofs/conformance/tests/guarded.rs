@@ -1,4 +1,4 @@
-//! Guarded mode: replicas serve clients over UDP and with real files, while a [`Guard`] compares each of
+//! Guarded mode: processes serve clients over UDP and with real files, while a [`Guard`] compares each of
 //! their steps with the proved functions.
 
 use crate::support::guard::Guard;
@@ -17,46 +17,38 @@ use chinwag_runtime::{
     client::blocking::Client,
     disk,
     net::{self, SystemClock},
-    server,
+    server::{self, Server, ServerOptions, creation},
 };
-use chinwag_service::store::{Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_service::store::{Store, StoreOp, StoreQuery};
 use std::{
-    env, fs,
+    collections::BTreeMap,
+    env,
+    fs::{self, File},
     net::SocketAddr,
+    num::NonZeroU64,
     path::Path,
     process::{Child, Command, Stdio},
-    sync::{
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-        mpsc::channel,
-    },
+    slice,
+    sync::{atomic::AtomicBool, mpsc::channel},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-const REPLICAS: u16 = 3;
-const UPDATES: usize = 40;
+const ALL: [u16; 3] = [0, 1, 2];
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Stops a replica when it is dropped.
-struct StopOnDrop<'a>(&'a AtomicBool);
+/// The pause between updates. It keeps the logs short, because the cost of a comparison grows with them.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
+/// Maximum number of snapshots that the replicas install. Each killed one needs one, and a slow one may too.
+const SNAPSHOTS_MAX: usize = 10;
 
-/// Gives a replica enough steps to compare, even if the clients have preferred the others.
-fn keep_busy(config: &Config, id: u16) {
-    let client = client(config);
-    client.set_route(Route::Only(ReplicaId(id)));
-    for _ in 0..20 {
-        client.query(StoreQuery::Lookup("k0".into())).expect("it is answered");
-    }
-}
+/// Environment variables that tell a process of this test its replica number and the test's directory.
+const REPLICA: &str = "CHINWAG_TEST_REPLICA";
+const DIRECTORY: &str = "CHINWAG_TEST_DIRECTORY";
 
 fn config() -> Config {
-    let addresses = net::free_addresses(REPLICAS).expect("loopback has ports");
+    let addresses = net::free_addresses(ALL.len() as u16).expect("loopback has ports");
     Config {
         configuration: None,
         cluster: "linked".into(),
@@ -74,111 +66,56 @@ fn config() -> Config {
     }
 }
 
+/// Returns settings with which the replica soon ends a period and trims its log.
 fn replica_config(id: u16, directory: &Path) -> ReplicaConfig {
     ReplicaConfig {
-        gossip_interval_ms: 60,
+        gossip_interval_ms: 150,
         gossip_batch: 4,
         audit_interval_s: 0,
+        backlog_records_max: NonZeroU64::new(8),
+        retry_window_s: NonZeroU64::new(1),
+        period_updates_min: NonZeroU64::new(1),
         ..ReplicaConfig::new(id, directory.join(format!("rm{id}")))
     }
 }
 
-/// Serves one replica from its start to `stop`. The guard compares each step before it has an effect.
-fn serve(config: &Config, id: u16, directory: &Path, is_first: bool, stop: &AtomicBool) {
-    let replica = replica_config(id, directory);
-    let service = ServiceVTable::for_service::<Store>();
-    let identity = config.identity(service, ReplicaId(id));
-    let storage = disk::open_storage(&replica.data_dir, &identity, is_first).expect("it opens");
-    let node = replica::replica_node(config, &replica);
-    let clock = SystemClock::default();
-    let config = Config { replica: Some(replica), ..config.clone() };
-    let observer = Guard::new(node);
-    let mut host = server::open(service, &config, storage, observer, &clock).expect("it starts");
-    let mut socket = server::listen(&config, config.replica.as_ref().expect("it is a replica"))
-        .expect("it binds");
-
-    let (sender, addresses) = channel();
-    for (peer, address) in config.membership().members().zip(&config.replicas) {
-        sender.send((peer, address.parse().expect("an address"))).expect("it is here");
-    }
-
-    server::serve(&mut host, &mut socket, &clock, &addresses, stop).expect("it serves");
-    let guard: &Guard = host.observer();
-    assert!(guard.compared > 20, "only {} steps were compared", guard.compared);
+fn report_file(directory: &Path, id: u16) -> File {
+    let path = directory.join(format!("report{id}"));
+    File::options().create(true).append(true).open(path).expect("there is room")
 }
 
-fn client(config: &Config) -> Client<Store> {
-    Client::builder(config).timeout(TIMEOUT).connect().expect("it has a socket")
-}
-
-fn put(clients: &[Client<Store>], number: usize) {
-    let client = &clients[number % 2];
-    let key = format!("k{}", number % 5);
-    let op = StoreOp::Put { key: key.clone(), value: number.to_string() };
-    client.update(op).expect("a replica takes it");
-
-    if number.is_multiple_of(4) {
-        client.set_route(Route::Only(ReplicaId((number / 4) as u16 % REPLICAS)));
-        let answer = client.query(StoreQuery::Lookup(key)).expect("it is answered");
-        assert!(matches!(answer, StoreAnswer::Values(values) if !values.is_empty()));
-    }
-}
-
-/// Lets each client read at each replica. A replica answers only if it has all of that client's updates, so
-/// this fails if a restart has lost one for good.
-fn read_everywhere(clients: &[Client<Store>]) {
-    for client in clients {
-        for id in 0..REPLICAS {
-            client.set_route(Route::Only(ReplicaId(id)));
-            client.query(StoreQuery::Lookup("k0".into())).expect("no update is lost");
+/// Counts the lines that the guards of these replicas have reported.
+fn reported(directory: &Path, replicas: &[u16]) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for id in replicas {
+        let report = fs::read_to_string(directory.join(format!("report{id}"))).unwrap_or_default();
+        for line in report.lines() {
+            *counts.entry(line.to_owned()).or_default() += 1;
         }
     }
+    counts
 }
 
-/// Sends half of the updates before rm1 restarts from its storage, and half afterwards.
-fn run(config: &Config, directory: &Path) {
-    let stop = AtomicBool::new(false);
-    let stop_rm1 = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let _also_after_a_panic = (StopOnDrop(&stop), StopOnDrop(&stop_rm1));
-        let serves =
-            |id, is_first, stop| scope.spawn(move || serve(config, id, directory, is_first, stop));
-        serves(0, true, &stop);
-        serves(2, true, &stop);
-        let rm1 = serves(1, true, &stop_rm1);
-
-        let clients = [client(config), client(config)];
-        for number in 0..UPDATES / 2 {
-            put(&clients, number);
-        }
-        keep_busy(config, 1);
-
-        stop_rm1.store(true, Ordering::Relaxed);
-        rm1.join().expect("it ends well");
-        serves(1, false, &stop);
-
-        for number in UPDATES / 2..UPDATES {
-            put(&clients, number);
-        }
-        (0..REPLICAS).for_each(|id| keep_busy(config, id));
-        read_everywhere(&clients);
-    });
+/// Does what `chinwag init` and the first start do: rm0 founds the cluster, and each other replica joins it.
+/// The server takes no observer, so the replica runs without a guard until it is a member.
+fn become_member(config: &Config, directory: &Path, id: u16) {
+    let mut config = Config { replica: Some(replica_config(id, directory)), ..config.clone() };
+    let configs = slice::from_mut(&mut config);
+    creation::prepare(configs).expect("the settings are valid");
+    creation::init(ServiceVTable::for_service::<Store>(), configs).expect("the directory is new");
+    Server::<Store>::start(config, ServerOptions::default()).expect("the cluster admits it");
 }
-
-/// Environment variable that tells a process of this test its replica number, and whether the replica is new.
-const PROCESS: &str = "CHINWAG_TEST_PROCESS";
-const DIRECTORY: &str = "CHINWAG_TEST_DIRECTORY";
 
 /// A replica in a process of its own, which is killed when this value is dropped.
 struct Process(Child);
 
 impl Process {
-    fn start(directory: &Path, id: u16, is_first: bool) -> Self {
+    fn start(directory: &Path, id: u16) -> Self {
         let mut command = Command::new(env::current_exe().expect("this test has a file"));
         command
-            .args(["--exact", "guarded::serves_until_it_is_killed", "--ignored"])
+            .args(["--exact", "guarded::serves_until_it_is_killed", "--ignored", "--nocapture"])
             .stdout(Stdio::null());
-        command.env(PROCESS, format!("{id} {is_first}")).env(DIRECTORY, directory);
+        command.env(REPLICA, id.to_string()).env(DIRECTORY, directory);
         Self(command.spawn().expect("it starts"))
     }
 }
@@ -197,63 +134,88 @@ impl Drop for Process {
 #[test]
 #[ignore = "no test: the process that another one starts and kills"]
 fn serves_until_it_is_killed() {
-    let (Ok(process), Ok(directory)) = (env::var(PROCESS), env::var(DIRECTORY)) else { return };
-    let (id, is_first) = process.split_once(' ').expect("two words");
+    let (Ok(id), Ok(directory)) = (env::var(REPLICA), env::var(DIRECTORY)) else { return };
+    let id = id.parse().expect("a number");
     let directory = Path::new(&directory);
     let text = fs::read_to_string(directory.join("config")).expect("it was written");
     let config: Config = serde_json::from_str(&text).expect("it is a configuration");
-    let id = id.parse().expect("a number");
-    let is_first = is_first == "true";
-    serve(&config, id, directory, is_first, &AtomicBool::new(false));
+    let replica = replica_config(id, directory);
+    let config = Config { replica: Some(replica.clone()), ..config };
+
+    let service = ServiceVTable::for_service::<Store>();
+    let identity = config.identity(service, ReplicaId(id));
+    let storage = disk::open_storage(&replica.data_dir, &identity, false).expect("it opens");
+    let guard = Guard::new(replica::replica_node(&config, &replica), report_file(directory, id));
+    let clock = SystemClock::default();
+    let mut host = server::open(service, &config, storage, guard, &clock).expect("it starts");
+    let mut socket = server::listen(&config, &replica).expect("it binds");
+
+    let (_sender, addresses) = channel();
+    let never = AtomicBool::new(false);
+    server::serve(&mut host, &mut socket, &clock, &addresses, &never).expect("it serves");
 }
 
-/// Kills two replicas while updates arrive, one of them twice, and all replicas at the end.
-fn run_with_kills(config: &Config, directory: &Path) {
-    let text = serde_json::to_string(config).expect("it can be written");
-    fs::write(directory.join("config"), text).expect("there is room");
-    let mut processes = [0, 1, 2].map(|id| Some(Process::start(directory, id, true)));
+/// Sends updates until the running replicas have together reported a line this many more times.
+///
+/// The client reads each update at each of them. A replica answers only if it has all of that client's
+/// updates, so this fails if a restart has lost one for good.
+fn work_until(client: &Client<Store>, directory: &Path, running: &[u16], line: &str, times: usize) {
+    let count = || reported(directory, running).get(line).copied().unwrap_or(0);
+    let wanted = count() + times;
+    let start = Instant::now();
 
-    let acknowledged = AtomicUsize::new(0);
-    thread::scope(|scope| {
-        let updates = scope.spawn(|| {
-            let clients = [client(config), client(config)];
-            for number in 0..UPDATES {
-                put(&clients, number);
-                acknowledged.fetch_add(1, Ordering::Relaxed);
-            }
-            clients
-        });
-
-        for (after, id) in [(8, 1), (16, 0), (24, 1)] {
-            while acknowledged.load(Ordering::Relaxed) < after && !updates.is_finished() {
-                thread::sleep(Duration::from_millis(1));
-            }
-            let place = &mut processes[usize::from(id)];
-            drop(place.take());
-            *place = Some(Process::start(directory, id, false));
+    for (number, id) in running.iter().cycle().enumerate() {
+        // Periods are so short here that a delayed update may be refused.
+        let key = format!("k{}", number % 5);
+        client.set_route(Route::Only(ReplicaId(*id)));
+        let _ = client.update(StoreOp::Put { key: key.clone(), value: number.to_string() });
+        for reader in running {
+            client.set_route(Route::Only(ReplicaId(*reader)));
+            client.query(StoreQuery::Lookup(key.clone())).expect("no update is lost");
         }
-        read_everywhere(&updates.join().expect("all updates succeed"));
-    });
+
+        if count() >= wanted {
+            return;
+        }
+        assert!(start.elapsed() < TIMEOUT, "the replicas have not reported {line:?}");
+        thread::sleep(UPDATE_INTERVAL);
+    }
 }
 
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn serving_replicas_take_only_proved_steps() {
     let directory = tempfile::tempdir().expect("there is room");
+    let directory = directory.path();
+    let config = config();
+    let text = serde_json::to_string(&config).expect("it can be written");
+    fs::write(directory.join("config"), text).expect("there is room");
+    let mut processes = ALL.map(|id| {
+        become_member(&config, directory, id);
+        Some(Process::start(directory, id))
+    });
+    let client = Client::builder(&config).timeout(TIMEOUT).connect().expect("it has a socket");
+    let work_until =
+        |running: &[u16], line, times| work_until(&client, directory, running, line, times);
 
-    run(&config(), directory.path());
+    for (killed, survivors) in [(2, [0, 1]), (0, [1, 2])] {
+        work_until(&ALL, "event: a period begins", ALL.len());
+        processes[usize::from(killed)] = None;
+        work_until(&survivors, "event: a log is trimmed", survivors.len());
+        processes[usize::from(killed)] = Some(Process::start(directory, killed));
+    }
+    work_until(&ALL, "event: a period begins", 2 * ALL.len());
+    work_until(&ALL, "event: a period expires", 1);
+
+    drop(processes);
+    let counts = reported(directory, &ALL);
+    println!("{counts:#?}");
+    let uncompared = counts.get("event: a step after a snapshot is not compared");
+    assert!(uncompared.is_none_or(|count| *count <= SNAPSHOTS_MAX), "{counts:?}");
 }
 
 #[test]
-#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
-fn killed_replicas_take_only_proved_steps() {
-    let directory = tempfile::tempdir().expect("there is room");
-
-    run_with_kills(&config(), directory.path());
-}
-
-#[test]
-#[should_panic(expected = "differ from the proved ones")]
+#[should_panic(expected = "differs from the proved one")]
 fn guard_stops_a_replica_that_differs() {
     let directory = tempfile::tempdir().expect("there is room");
     let replica = replica_config(0, directory.path());
@@ -263,7 +225,7 @@ fn guard_stops_a_replica_that_differs() {
     let storage = disk::open_storage(&replica.data_dir, &identity, true).expect("it opens");
     let mut other_node = replica::replica_node(&config, &replica);
     other_node.pulls = false;
-    let guard = Guard::new(other_node);
+    let guard = Guard::new(other_node, report_file(directory.path(), 0));
     let mut host =
         server::open(service, &config, storage, guard, &SystemClock::default()).expect("it starts");
 

@@ -133,15 +133,15 @@ fn error_names_its_place_in_the_file() {
     assert!(load_error(&EXTRACTED[..1_000]).contains("cannot be read: EOF"));
     assert!(load_error("{}").contains("in `module`: no list `declarations`"));
 
-    let text = EXTRACTED.replace("\"on_pull\"", "\"on_push\"");
+    let text = EXTRACTED.replace("\"handle\"", "\"dispatch\"");
     assert!(
-        load_error(&text).contains("in `on_pull`: there is no such function"),
+        load_error(&text).contains("in `handle`: there is no such function"),
         "{}",
         load_error(&text)
     );
 
-    let text = EXTRACTED.replace("\"Mkgsp\"", "\"Mkgossip\"");
-    assert!(load_error(&text).contains("in `Mkgossip`: no constructor with 7 arguments is known"));
+    let text = EXTRACTED.replace("\"Mkgossip\"", "\"Mkrumour\"");
+    assert!(load_error(&text).contains("in `Mkrumour`: no constructor with 9 arguments is known"));
 
     let text = EXTRACTED.replacen("expr:case", "expr:guess", 1);
     assert!(load_error(&text).contains("in `negb`: an expression `expr:guess` is not known"));

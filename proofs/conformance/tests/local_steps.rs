@@ -25,23 +25,27 @@ const SMALL_STATES_MAX: u64 = 610_000;
 /// Models with more states have never been compared completely, because that takes too long.
 const DEEP_STATES_MAX: u64 = 20_000_000;
 
+/// Maximum number of states that the test searches in each model of membership.
+const MEMBERSHIP_STATES_MAX: u64 = 20_000;
+
 fn oracle() -> Oracle {
     Oracle::new().expect("the checked-in functions can be read")
 }
 
-/// Compares all steps in these models. Returns the number of different steps, and how many transitions of the
-/// whole system contain them.
-fn compare_all(models: &[&Model]) -> (usize, u64) {
+/// Compares all steps in these models, or those in their first states that the proofs cover. Returns the number
+/// of different steps, and how many transitions of the whole system contain them.
+fn compare_all(models: &[&Model], states_max: Option<u64>) -> (usize, u64) {
     let next = AtomicUsize::new(0);
     let sum = Mutex::new((0, 0));
     let work = || {
         let oracle = oracle();
         while let Some(model) = models.get(next.fetch_add(1, Relaxed)) {
-            let (report, compared) = compare(&oracle, model, Variant::CORRECT, None);
+            let (report, compared) = compare(&oracle, model, Variant::CORRECT, states_max);
             let compared = compared.unwrap_or_else(|(what, mismatch)| {
                 panic!("{}: {what}\n{mismatch}", model.name);
             });
-            assert!(report.is_exhaustive(), "{}", model.name);
+            let is_complete = report.is_exhaustive() && compared.unproved == 0;
+            assert!(is_complete || states_max.is_some(), "{}", model.name);
             println!("{:16} {compared:?}", model.name);
 
             let mut sum = sum.lock().expect("no other thread panicked");
@@ -59,8 +63,8 @@ fn compare_all(models: &[&Model]) -> (usize, u64) {
     sum.into_inner().expect("no other thread panicked")
 }
 
-/// Returns whether a model uses something that the extracted functions lack: immediate updates, feeds, held
-/// replies, handshakes, read replicas, ticks, reconfiguration, or the low limits of the outage models.
+/// Returns whether a model can use something that the extracted functions lack: immediate updates, feeds,
+/// held replies, handshakes, lost members, checked updates, or the low limits of the outage models.
 fn is_beyond_proofs(model: &Model) -> bool {
     matches!(
         model.family(),
@@ -86,7 +90,23 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
     let small = models(|m| m.expected_size.0 <= SMALL_STATES_MAX && is_proved(m));
-    assert_eq!((small.len(), compare_all(&small)), (47, (98_486, 22_052_758)));
+    assert_eq!((small.len(), compare_all(&small, None)), (47, (98_486, 22_052_758)));
+}
+
+/// These models are large, and some have lost members. So this test takes the steps in their first states, as
+/// far as the proofs cover them.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn steps_in_the_models_of_membership_equal_the_proved_ones() {
+    let has_membership = |model: &&Model| {
+        matches!(model.family(), Family::ReadReplicas | Family::Reconfiguration)
+            && model.limits == Limits::STANDARD
+    };
+    let models: Vec<_> = CATALOGUE.iter().filter(has_membership).collect();
+
+    let (steps, _) = compare_all(&models, Some(MEMBERSHIP_STATES_MAX));
+
+    assert_eq!((models.len(), steps), (46, 16_162));
 }
 
 /// Run it with `cargo test --release -p chinwag-conformance --test conformance -- --ignored larger`.
@@ -95,7 +115,7 @@ fn steps_in_the_small_models_equal_the_proved_ones() {
 fn steps_in_the_larger_models_equal_the_proved_ones() {
     let larger =
         models(|model| model.expected_size.0 > SMALL_STATES_MAX && model.tier() != Tier::All);
-    assert_eq!((larger.len(), compare_all(&larger)), (7, (29_055, 68_368_073)));
+    assert_eq!((larger.len(), compare_all(&larger, None)), (7, (29_055, 68_368_073)));
 }
 
 /// Run it with `--ignored deep`.
@@ -104,7 +124,7 @@ fn steps_in_the_larger_models_equal_the_proved_ones() {
 fn steps_in_the_deep_models_equal_the_proved_ones() {
     let deep =
         models(|model| model.expected_size.0 <= DEEP_STATES_MAX && model.tier() == Tier::All);
-    assert_eq!((deep.len(), compare_all(&deep)), (3, (8_030, 281_749_042)));
+    assert_eq!((deep.len(), compare_all(&deep, None)), (3, (8_030, 281_749_042)));
 }
 
 // ---- seeded bugs ----
@@ -148,7 +168,7 @@ fn find_bug(oracle: &Oracle, seeded_bug: &SeededBug) -> Option<(&'static str, &'
             match compared {
                 Ok(_) => None,
                 Err((_, Mismatch::Differs { part, .. })) => Some((name, part)),
-                Err((_, Mismatch::Failed(error))) => panic!("{}: {error}", seeded_bug.name),
+                Err((_, error)) => panic!("{}: {error}", seeded_bug.name),
             }
         })
 }

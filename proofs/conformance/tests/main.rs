@@ -5,6 +5,7 @@ mod support;
 mod guarded;
 mod limits;
 mod local_steps;
+mod membership;
 mod negative_controls;
 mod ordered;
 mod random;

@@ -9,7 +9,7 @@ use cases::*;
 use changes::{Change, changed};
 use chinwag_conformance::{Mismatch, Oracle};
 use chinwag_models::{Transcript, seeded_bugs::Variant};
-use chinwag_proto::{Gossip, membership::Membership};
+use chinwag_proto::Gossip;
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
 /// The way in which a negative control can be shown with Rust code.
@@ -69,7 +69,7 @@ const CONTROLS: &[(&str, Shows)] = &[
         At::Step(receipt), "sent messages")),
     ("never_told", Shows::Seeded("never acknowledges gossip", asked_for_a_receipt, "pending acknowledgements")),
     ("kept_and_waiting", Shows::Function("gossip leads to no answers and no discarding",
-        &[Change::Skip("on_gossip", "do_collect"), Change::Skip("on_gossip", "answer_waiting")],
+        &[Change::Skip("on_gossip", "discard_and_answer")],
         At::Step(asked_before), "executed records in the log")),
     ("learns_early", Shows::Seeded("updates its timestamp table across a gap", late_half, "timestamp table")),
     ("before_its_past", Shows::Seeded("accepts any dependencies", lie, "replica timestamp")),
@@ -112,9 +112,9 @@ const FURTHER_CONTROLS: &[(&str, Shows)] = &[
     ("control-a-liars-record", Shows::Not("an assumption about clients")),
     ("control-arrival-rank", Shows::Seeded("applies in key order", late_cause, "value")),
     ("control-claims-more-than-it-sends", Shows::Function("gossip carries nothing",
-        &[Change::Call("make_gossip", "beyond", "Nil")], At::Step(news), "sent messages")),
+        &[Change::Call("send_gossip", "between", "Nil")], At::Step(news), "sent messages")),
     ("control-does-not-note-what-is-finished", Shows::Function("nothing is noted",
-        &[Change::Skip("add_all", "fold_left")], At::Step(acknowledging), "watermarks")),
+        &[Change::Skip("add_records", "fold_left")], At::Step(acknowledging), "watermarks")),
     ("control-forgets-update-replies", Shows::Not("front ends are not compared")),
     ("control-forgets-what-still-waits", Shows::Seeded("drops identifiers of blocked updates",
         acknowledged_and_waiting, "executed operation table")),
@@ -139,7 +139,7 @@ fn differing_part<T>(compared: Result<T, Mismatch>) -> Option<&'static str> {
     match compared {
         Ok(_) => None,
         Err(Mismatch::Differs { part, .. }) => Some(part),
-        Err(Mismatch::Failed(error)) => panic!("{error}"),
+        Err(error) => panic!("{error}"),
     }
 }
 
@@ -154,11 +154,7 @@ fn step(
 
 fn cut(oracle: &Oracle) -> Option<&'static str> {
     let whole: Gossip<Transcript> = two_records();
-    differing_part(oracle.check_fragments(
-        Membership::new(3),
-        &whole,
-        &whole.clone().fragments(1, |_| 1),
-    ))
+    differing_part(oracle.check_fragments(&whole, &whole.clone().fragments(1, |_| 1)))
 }
 
 /// Returns the part in which Rust and Coq differ: first without the control's bug (none is expected), and

@@ -108,7 +108,7 @@ impl Hook<Applied> for Observer<'_> {
 
     fn replica_started(&mut self, replica: &TestReplica<Applied>) -> Result<(), Mismatch> {
         self.counts.compared += 1;
-        self.oracle.start_ordered(&replica.node, replica.checkpoint.clone()).map(drop)
+        self.oracle.start(&replica.node, replica.checkpoint.clone()).map(drop)
     }
 
     fn before_crash(
@@ -127,7 +127,7 @@ impl Hook<Applied> for Observer<'_> {
         before: &ReplicaState<Applied>,
         input: &Input<Applied>,
     ) -> Result<(), Mismatch> {
-        let (after, fx) = self.oracle.step_ordered(node, before, input)?;
+        let (after, fx) = self.oracle.step(node, before, input)?;
 
         let leads = |state: &ReplicaState<_>| matches!(state.consensus.phase, Phase::Leader { .. });
         if leads(before) {
@@ -135,16 +135,12 @@ impl Hook<Applied> for Observer<'_> {
             // more updates.
             let mut lingering = node.clone();
             lingering.limits.ordered_batch = 0;
-            let (waiting, _) = self.oracle.step_ordered(&lingering, before, input)?;
+            let (waiting, _) = self.oracle.step(&lingering, before, input)?;
             if waiting != after
                 && let Some(chosen) = &waiting.durable.acceptor().accepted
             {
                 let end = Message::Consensus(ConsensusMessage::Chosen { ballot: chosen.ballot });
-                self.oracle.step_ordered(
-                    node,
-                    &waiting,
-                    &Input::Message(Sender::Replica(node.id), end),
-                )?;
+                self.oracle.step(node, &waiting, &Input::Message(Sender::Replica(node.id), end))?;
             }
         }
 
@@ -360,8 +356,14 @@ fn consensus_bugs_in_rust_are_found() {
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn consensus_bugs_in_coq_are_found() {
     for (bug, change) in [
-        ("asks no peer for ordered updates", changes::Change::Body("source", "o")),
-        ("orders requests by identifier", changes::Change::Body("in_turn", "l")),
+        (
+            "asks no peer for ordered updates",
+            changes::Change::Call("pull_missing", "has_leader", "False"),
+        ),
+        (
+            "orders requests by identifier",
+            changes::Change::Call("next_requests", "last_accepted_id", "None"),
+        ),
         ("joins a lost view without a new one", changes::Change::Skip("on_new_view", "start_view")),
     ] {
         assert!(play(&changed(&[change]), Variant::CORRECT, 2_000).1.is_some(), "{bug}");
@@ -404,13 +406,13 @@ fn candidate_drops_the_same_answers_as_the_proved_one() {
     ];
 
     let compare = |oracle: Oracle| {
-        let start = oracle.start_ordered(&node, DurableState::empty(5))?;
+        let start = oracle.start(&node, DurableState::empty(5))?;
         inputs.iter().try_fold(start, |state, input| {
-            oracle.step_ordered(&node, &state, input).map(|(after, _)| after)
+            oracle.step(&node, &state, input).map(|(after, _)| after)
         })
     };
 
     assert!(matches!(compare(oracle()).unwrap().consensus.phase, Phase::Leader { .. }));
-    let keeps_all = changed(&[changes::Change::Skip("on_order_timer", "usable")]);
+    let keeps_all = changed(&[changes::Change::Skip("on_order_timer", "usable_answers")]);
     assert!(matches!(compare(keeps_all), Err(Mismatch::Differs { .. })));
 }

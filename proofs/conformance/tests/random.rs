@@ -308,9 +308,12 @@ fn each_strategy_finds_narrow_comparisons() {
 /// The reverse test: the protocol is correct, and the extracted function is changed.
 #[test]
 fn changed_function_is_found() {
-    for (function, body) in
-        [("stable", "True"), ("before_in_rank", "False"), ("forgotten", "False"), ("restart", "s")]
-    {
+    for (function, body) in [
+        ("is_stable", "True"),
+        ("before_in_rank", "False"),
+        ("may_forget", "False"),
+        ("with_table", "s"),
+    ] {
         let oracle = changed(&[Change::Body(function, body)]);
         let found = find_bug(&oracle, clusters(), runs(), Variant::CORRECT)
             .or_else(|| find_bug(&oracle, three_replicas(), runs(), Variant::CORRECT));

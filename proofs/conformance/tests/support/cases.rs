@@ -5,10 +5,12 @@
 use chinwag_models::Transcript;
 use chinwag_proto::{
     Effects, Gossip, Message, Sender, Timer,
-    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp, Update},
-    membership::Membership,
+    causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
+    membership::{Configuration, Membership, Period},
     node::{DurableState, Input, ReplicaNode, ReplicaState},
+    ordered::{Ballot, ConsensusMessage, Proposal, View},
 };
+use std::sync::Arc;
 
 pub const CLIENT: ClientId = ClientId(0);
 pub const OTHER: ClientId = ClientId(1);
@@ -279,4 +281,65 @@ pub fn news() -> Case {
 pub fn waits_already() -> Case {
     let again = || update(CLIENT, 1, 0, [0, 1, 0]);
     (Rm::new(0).after(again()), again())
+}
+
+// ---- cases for `tests/membership.rs` ----
+
+/// Returns gossip of rm1 with a record of one update from each of these origins, with these dependencies.
+fn copies_of_an_update(period: Period, copies: &[(u16, [u64; 3])]) -> Gossip<Transcript> {
+    let id = RequestId { client: CLIENT, serial: serial(1) };
+    let mut gossip = Gossip::new(Vec::new(), ts([0; 3]));
+    for (origin, prev) in copies {
+        let origin = ReplicaId(*origin);
+        let update =
+            Update { period, ..Update::new(1, ts(*prev), id, serial(0), Default::default()) };
+        gossip.log.push(Arc::new(LogRecord::new(origin, ts(*prev).with(origin, 1), update)));
+        gossip.ts.set(origin, 1);
+    }
+    gossip
+}
+
+/// Returns a configuration of epoch 1, in which all three members have this period.
+fn renewed(period: Period) -> Configuration {
+    let mut next =
+        Configuration { epoch: 1, period, ..Configuration::founding(Membership::new(3), &[]) };
+    for member in &mut next.entries {
+        (member.period, member.previous_period) = (period, period);
+    }
+    next
+}
+
+/// A replica enters an epoch when it has a record of a much later period.
+pub fn record_of_a_later_period() -> Case {
+    let mut gossip = copies_of_an_update(5, &[(1, [0; 3])]);
+    gossip.configuration.record = Some(Arc::new(renewed(0)));
+    (Rm::new(0), gossip_input(1, gossip))
+}
+
+/// The period of an applied update ends while a second record of it is blocked.
+pub fn period_ends_while_blocked() -> Case {
+    let mut gossip = copies_of_an_update(0, &[(1, [0; 3]), (2, [0, 7, 0])]);
+    gossip.configuration.record = Some(Arc::new(renewed(5)));
+    (Rm::new(0), gossip_input(1, gossip))
+}
+
+/// A record arrives from a replica that has the entry of a member, but is another one.
+pub fn gossip_of_a_stranger() -> Case {
+    let mut gossip = copies_of_an_update(0, &[(1, [0; 3])]);
+    gossip.configuration.sender.generation = 1;
+    (Rm::new(0), gossip_input(1, gossip))
+}
+
+/// A replica lacks the cut of a proposal, and hears that the leader has trimmed these records.
+pub fn cut_is_trimmed() -> Case {
+    let cut = ts([0, 5, 0]);
+    let ballot = Ballot { view: View { round: 1, leader: ReplicaId(1) }, count: 1 };
+    let configuration = Some(Arc::new(Configuration { cut: cut.clone(), ..renewed(0) }));
+    let proposal = Arc::new(Proposal { ballot, records: Vec::new(), configuration });
+    let message = Message::Consensus(ConsensusMessage::Propose(proposal));
+    let rm0 = Rm::new(0).after(Input::Message(Sender::Replica(ReplicaId(1)), message));
+
+    let mut gossip = Gossip::new(Vec::new(), cut.clone());
+    gossip.configuration.trimmed = Some(cut);
+    (rm0, gossip_input(1, gossip))
 }

@@ -46,7 +46,7 @@ impl<S: Hashable> Hook<S> for Comparison<'_> {
         _: &DurableState<S>,
     ) -> Result<(), Mismatch> {
         self.compared += 1;
-        self.oracle.recover(&replica.node, replica.checkpoint.clone(), &replica.journal).map(drop)
+        self.oracle.recover(&replica.node, &replica.checkpoint, &replica.journal).map(drop)
     }
 
     fn before_replica_step(

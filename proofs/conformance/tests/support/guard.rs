@@ -1,10 +1,17 @@
 //! Guarded mode: an observer that compares each step of a running replica with the proved functions.
 
+use super::kind_of;
 use chinwag_conformance::{Mismatch, Oracle};
 use chinwag_node::replica::{Observer, Step, StepInput};
-use chinwag_proto::node::{ReplicaNode, ReplicaState};
+use chinwag_proto::{
+    Effects,
+    node::{Change, ReplicaNode, ReplicaState},
+    service::Service,
+    storage::encoding::{decode, encode},
+};
 use chinwag_service::store::Store;
 use chinwag_simulator::typed::typed;
+use std::{fs::File, io::Write, mem};
 
 thread_local! {
     /// The oracle is thread-local because it is not `Send`, which an observer must be.
@@ -18,49 +25,74 @@ thread_local! {
 pub struct Guard {
     node: ReplicaNode,
     state: Option<ReplicaState<Store>>,
-    /// The number of compared steps.
-    pub compared: u64,
+    /// Whether the host has written a checkpoint since the last step.
+    has_checkpointed: bool,
+    /// Gets a line with the kind of each step, and a line that begins with `event:` for each notable change.
+    report: File,
 }
 
 impl Guard {
     /// Creates a guard that compares the steps of this replica from its start.
-    pub fn new(node: ReplicaNode) -> Self {
-        Self { node, state: None, compared: 0 }
+    pub fn new(node: ReplicaNode, report: File) -> Self {
+        Self { node, state: None, has_checkpointed: false, report }
     }
 
-    /// Returns the state after the proved step.
-    fn expected(
-        &mut self,
+    /// Compares a step that has led to the state `after`, and returns its kind.
+    fn compare(
+        &self,
         oracle: &Oracle,
         step: &Step<'_>,
-    ) -> Result<ReplicaState<Store>, Mismatch> {
-        let typed = typed::<Store>();
-        let before = self.state.take();
-        let before = || before.expect("the first step of a host is its start");
-
-        Ok(match step.input {
-            StepInput::Started => {
-                oracle.start(&self.node, typed.replica_state(step.state).durable)?
+        after: &ReplicaState<Store>,
+    ) -> Result<&'static str, Mismatch> {
+        let before = || self.state.clone().expect("the first step of a host is its start");
+        let ensure_same = |mut proved: ReplicaState<Store>, fx: Effects<Store>| {
+            // Only the host uses the digests of the records.
+            proved.durable.history = after.durable.history.clone();
+            let journal: Vec<_> = step.journal.iter().map(|own| typed().change(own)).collect();
+            let host = (typed().messages(step.sends), journal, after);
+            let proved = (fx.sends, fx.journal, &proved);
+            if host == proved {
+                return Ok(());
             }
-            StepInput::Handled(input) => {
-                let (after, fx) = oracle.step(&self.node, &before(), &typed.input(input))?;
-                let journal: Vec<_> = step.journal.iter().map(|own| typed.change(own)).collect();
-                assert_eq!(journal, &fx.journal[..], "the journal differs from the proved one");
-                assert_eq!(
-                    typed.messages(step.sends),
-                    &fx.sends[..],
-                    "the messages differ from the proved ones"
-                );
-                after
+            let (rust, proved) = (format!("{host:?}"), format!("{proved:?}"));
+            Err(Mismatch::Differs { part: "the step of the host", rust, proved })
+        };
+
+        match step.input {
+            StepInput::Started => {
+                ensure_same(oracle.start(&self.node, after.durable.clone())?, Effects::default())?;
+                Ok("start")
             }
             StepInput::GaveUp(ids) => {
-                let mut state = before();
-                for id in ids {
-                    state.give_up(*id);
-                }
-                state
+                let give_up = |state, id: &_| oracle.give_up(&self.node, &state, *id);
+                ensure_same(ids.iter().try_fold(before(), give_up)?, Effects::default())?;
+                Ok("give up")
             }
-        })
+            StepInput::Handled(input) => {
+                let input = typed().input(input);
+                let attempt = |holds_proposals: bool, drops_command: bool| {
+                    let mut node = self.node.clone();
+                    let mut before = before();
+                    if holds_proposals {
+                        node.limits.ordered_batch = 0;
+                    }
+                    before.consensus.command.take_if(|_| drops_command);
+                    let (proved, fx) = oracle.step(&node, &before, &input)?;
+                    ensure_same(proved, fx)
+                };
+
+                // The host does not report whether it has delayed a proposal, or dropped an old command.
+                attempt(false, false).or_else(|mismatch| {
+                    let fits = attempt(true, false).or_else(|_| attempt(false, true));
+                    fits.or_else(|_| attempt(true, true)).map_err(|_| mismatch)
+                })?;
+                Ok(kind_of(&input))
+            }
+        }
+    }
+
+    fn note(&mut self, line: &str) {
+        self.report.write_all(format!("{line}\n").as_bytes()).expect("there is room");
     }
 }
 
@@ -69,20 +101,49 @@ impl Observer for Guard {
         true
     }
 
-    fn stepped(&mut self, step: &Step<'_>) {
-        let expected =
-            ORACLE.with(|oracle| self.expected(oracle, step)).unwrap_or_else(|mismatch| {
-                panic!(
-                    "{:?} stops before a step that differs from the proved one: {mismatch}",
-                    self.node.id
-                )
-            });
-        assert!(
-            expected == typed().replica_state(step.state),
-            "the state differs from the proved one"
-        );
-
-        self.state = Some(expected);
-        self.compared += 1;
+    fn checkpointed(&mut self, _: usize) {
+        self.has_checkpointed = true;
     }
+
+    fn stepped(&mut self, step: &Step<'_>) {
+        let after = in_memory(typed().replica_state(step.state));
+        let has_checkpointed = mem::take(&mut self.has_checkpointed);
+
+        match ORACLE.with(|oracle| self.compare(oracle, step, &after)) {
+            Ok(kind) => self.note(kind),
+            // The host reports only the checkpoint of a snapshot, so the state before this step is unknown.
+            Err(Mismatch::Differs { part: "the step of the host", .. }) if has_checkpointed => {
+                self.note("event: a step after a snapshot is not compared");
+            }
+            Err(mismatch) => panic!(
+                "{:?} stops before a step that differs from the proved one: {:?}\n{mismatch}",
+                self.node.id, step.input
+            ),
+        }
+
+        if step.journal.iter().any(|change| matches!(change, Change::Trim { .. })) {
+            self.note("event: a log is trimmed");
+        }
+        if let Some(before) = self.state.replace(after.clone()) {
+            if before.durable.period() < after.durable.period() {
+                self.note("event: a period begins");
+            }
+            if before
+                .durable
+                .kept_periods()
+                .any(|old| after.durable.kept_periods().all(|new| new != old))
+            {
+                self.note("event: a period expires");
+            }
+        }
+    }
+}
+
+/// Loads the tables of a state into memory. After a checkpoint they are on disk, and a comparison reads them
+/// so often that the replica would fall behind its timers.
+fn in_memory(mut state: ReplicaState<Store>) -> ReplicaState<Store> {
+    let bytes = encode::<Store, _>(&state.durable).expect("a state can be encoded");
+    state.durable = decode::<Store, _>(&bytes).expect("it was just encoded");
+    state.durable.causal.value.data.reindex();
+    state
 }

@@ -3,6 +3,7 @@
 
 pub mod cases;
 pub mod changes;
+pub mod changing_cluster;
 pub mod comparison;
 pub mod guard;
 
@@ -11,13 +12,17 @@ use chinwag_model_catalogue::{
     application::Application,
     model::Model,
     model_checker::{LocalTransition, Options, Report, Tables, Trigger, search},
-    node::{LifeStage, ModelReplica, ModelReplicaState, Node, NodeState},
+    node::{LifeStage, MembershipEvent, ModelReplicaState, Node, NodeState},
     system::{NodeEvent, System},
 };
 use chinwag_models::seeded_bugs::Variant;
 use chinwag_proto::{
-    Effects, Message,
+    Effects, Message, Sender, Timer,
+    causal::ReplicaId,
+    membership::MemberName,
     node::{DurableState, Input, ReplicaNode, ReplicaState},
+    ordered::ConsensusMessage,
+    service::Service,
 };
 use std::{collections::HashSet, sync::Arc};
 
@@ -26,16 +31,31 @@ use std::{collections::HashSet, sync::Arc};
 pub struct Compared {
     /// Different pairs of a replica's state and input.
     pub steps: usize,
+    /// Further such pairs, which involve a feature that the proved handlers lack.
+    pub unproved: usize,
     /// Transitions of the whole system that contain one of these steps.
     pub transitions: u64,
 }
 
 /// The kinds of actions in which a replica takes a step.
-const CAUSAL_STEP_KINDS: [&str; 6] = ["update", "query", "gossip", "pull", "gossip timer", "crash"];
+#[rustfmt::skip]
+const STEP_KINDS: [&str; 13] = [
+    "update", "query", "gossip", "pull", "gossip timer", "crash",
+    "forward", "new view", "joined", "propose", "accepted", "chosen", "consensus timer",
+];
 
-/// The further kinds of replica steps in models with ordered updates.
-const CONSENSUS_STEP_KINDS: [&str; 7] =
-    ["forward", "new view", "joined", "propose", "accepted", "chosen", "consensus timer"];
+/// Returns the name under which a step with this input is counted.
+pub fn kind_of<S: Service>(input: &Input<S>) -> &'static str {
+    match input {
+        Input::Message(_, message) => message.kind(),
+        Input::Timer(Timer::Gossip { .. }) => "gossip timer",
+        Input::Timer(Timer::Order) => "consensus timer",
+        Input::Trim(_) => "trim",
+        Input::Clock(_) => "clock",
+        Input::Expiry(_) => "expiry",
+        Input::Timer(Timer::Retry { .. }) | Input::Request(_) | Input::Cancel(_) => "for a client",
+    }
+}
 
 /// Searches a model and compares every step that a replica took in it.
 pub fn compare(
@@ -50,20 +70,23 @@ pub fn compare(
     let options = Options { threads: 1, keep_going: true, states_max, ..Options::default() };
     let report = search(&tables, &options, &mut |_| {});
 
-    let is_replica_step =
-        |kind: &&str| CAUSAL_STEP_KINDS.contains(kind) || CONSENSUS_STEP_KINDS.contains(kind);
-    let kinds = report.kinds.iter().filter(|(kind, _)| is_replica_step(kind));
-    let mut compared = Compared { steps: 0, transitions: kinds.map(|(_, count)| count).sum() };
+    let kinds = report.kinds.iter().filter(|(kind, _)| STEP_KINDS.contains(kind));
+    let transitions = kinds.map(|(_, count)| count).sum();
+    let mut compared = Compared { steps: 0, unproved: 0, transitions };
 
     let mut seen = HashSet::new();
     let mut differs = None;
     tables.for_each_step(|taken| {
         if differs.is_none() {
-            differs = step(oracle, &system, &taken, &mut seen).err();
+            match step(oracle, &system, &taken, &mut seen) {
+                Ok(()) => {}
+                Err((_, Mismatch::Unproved(_))) => compared.unproved += 1,
+                Err(difference) => differs = Some(difference),
+            }
         }
     });
 
-    compared.steps = seen.len();
+    compared.steps = seen.len() - compared.unproved;
     (report, differs.map_or(Ok(compared), Err))
 }
 
@@ -93,81 +116,108 @@ fn step(
         Some(NodeState::Replica(after)) => after,
         _ => before,
     };
-    let Some(cause) = step_cause(system, taken, before) else {
-        assert_eq!(before.state, after.state, "nothing happens to it");
+    let mut node = actor.node.clone();
+    node.id = before.member_name().map_or(node.id, |name| name.id);
+
+    // In other models, the node also installs snapshots and becomes a member, outside of its handlers.
+    let has_only_handlers = actor.changes.is_none() && !actor.has_read_replica;
+    let Some(cause) = step_cause(system, &node, &taken.cause, before, after) else {
+        assert!(!has_only_handlers || before.state == after.state, "nothing happens to it");
         return Ok(());
     };
-
-    let situation = (taken.node, Arc::new(before.state.clone()), cause.clone());
-    if !seen.insert(situation) {
+    if !seen.insert((taken.node, Arc::new(before.state.clone()), cause.clone())) {
         return Ok(());
     }
 
-    let orders = system.model.service.has_ordered_updates();
-    let rust = match (&cause, orders) {
-        (StepCause::Input(input), true) => {
-            oracle.step_ordered(&actor.node, &before.state, input).map(|(state, _)| state)
+    let rust = match &cause {
+        StepCause::Input(input) => {
+            oracle.step(&node, &before.state, input).and_then(|(state, fx)| {
+                check_fragments(oracle, actor.records_per_gossip_max, &fx).map(|()| state)
+            })
         }
-        (StepCause::Start(disk), true) => oracle.start_ordered(&actor.node, (**disk).clone()),
-        _ => compare_causal_step(oracle, actor, before, &cause),
+        StepCause::Start(disk) => oracle.start(&node, (**disk).clone()),
     };
     let rust = rust.map_err(|mismatch| (format!("{cause:?}\nat {:?}", before.state), mismatch))?;
-    assert_eq!(rust, after.state, "the search took another step than the handler");
+    if has_only_handlers {
+        assert_eq!(rust, after.state, "the search took another step than the handler");
+    }
     Ok(())
 }
 
 /// Returns the input of the replica in this transition, if it has one.
 fn step_cause(
     system: &System,
-    taken: &LocalTransition<'_, System>,
+    node: &ReplicaNode,
+    trigger: &Trigger<'_, System>,
     before: &ModelReplicaState,
+    after: &ModelReplicaState,
 ) -> Option<StepCause> {
-    match &taken.cause {
-        Trigger::Message(envelope) => {
-            let sender = system.sender(envelope.src);
-            match (&envelope.message, before.life_stage) {
-                (Message::Tell { .. }, _) | (_, LifeStage::Lost) => None,
-                (Message::Update(_), LifeStage::Restored) => None,
-                (message, _) => Some(StepCause::Input(Input::Message(sender, message.clone()))),
+    let input = match trigger {
+        Trigger::Message(envelope) => match (&envelope.message, before.life_stage) {
+            (Message::Tell { .. }, _) | (_, LifeStage::Lost) => return None,
+            (Message::Update(_), LifeStage::Restored) => return None,
+            (message, _) => {
+                let sender = match system.sender(envelope.src) {
+                    Sender::Replica(index) if before.changes.is_some() => Sender::Replica(
+                        sending_member(node, &before.state.durable, index, message)?,
+                    ),
+                    sender => sender,
+                };
+                Input::Message(sender, message.clone())
             }
+        },
+        Trigger::Event(NodeEvent::Timer(timer)) => Input::Timer(*timer),
+        Trigger::Event(NodeEvent::Crash) => {
+            return Some(StepCause::Start(Box::new(before.disk.clone())));
         }
-        Trigger::Event(NodeEvent::Timer(timer)) => Some(StepCause::Input(Input::Timer(*timer))),
-        Trigger::Event(NodeEvent::Crash) => Some(StepCause::Start(Box::new(before.disk.clone()))),
-        Trigger::Event(NodeEvent::Membership(_)) => None,
-    }
+        Trigger::Event(NodeEvent::Membership(MembershipEvent::Trim)) => {
+            Input::Trim(before.state.durable.replica_ts().clone())
+        }
+        Trigger::Event(NodeEvent::Membership(
+            MembershipEvent::Submit(_) | MembershipEvent::Renew,
+        )) => {
+            let pending = after.state.consensus.command.as_deref();
+            let command = pending.or(after.state.durable.leave_request())?.clone();
+            let message = Message::Consensus(ConsensusMessage::Command(command));
+            Input::Message(Sender::Replica(node.id), message)
+        }
+        Trigger::Event(NodeEvent::Membership(_)) => return None,
+    };
+    Some(StepCause::Input(input))
 }
 
-fn compare_causal_step(
-    oracle: &Oracle,
-    actor: &ModelReplica,
-    before: &ModelReplicaState,
-    cause: &StepCause,
-) -> Result<ReplicaState<Application>, Mismatch> {
-    match cause {
-        StepCause::Input(input) => {
-            let node = &actor.node;
-            let (state, fx) = oracle.step(node, &before.state, input)?;
-            check_fragments(oracle, actor, node, &fx)?;
-            Ok(state)
-        }
-        StepCause::Start(disk) => oracle.start(&actor.node, (**disk).clone()),
-    }
+/// Returns the entry of the model's node with this index, if the receiver hears its message. A founder's entry
+/// is its index, and a later member has its index as the number of its directory.
+fn sending_member(
+    node: &ReplicaNode,
+    receiver: &DurableState<Application>,
+    index: ReplicaId,
+    message: &Message<Application>,
+) -> Option<ReplicaId> {
+    let own = node.configuration(receiver);
+    let gossip = if let Message::Gossip(gossip) = message { Some(gossip) } else { None };
+    let name = if node.membership.has_entry(index) {
+        MemberName::from(index)
+    } else {
+        let reported = gossip.and_then(|gossip| gossip.configuration.record.as_deref());
+        reported.into_iter().chain([&*own]).find_map(|known| known.owner_of(index.0.into()))?
+    };
+
+    let is_heard = gossip.is_some() || own.name_of(name.id) == Some(name);
+    (is_heard && name.id != node.id).then_some(name.id)
 }
 
 /// Checks that the messages of this step are cut into fragments as the proved function cuts them.
 fn check_fragments(
     oracle: &Oracle,
-    actor: &ModelReplica,
-    node: &ReplicaNode,
+    records_max: usize,
     fx: &Effects<Application>,
 ) -> Result<(), Mismatch> {
-    let max = actor.records_per_gossip_max;
     for (_, message) in &fx.sends {
         if let Message::Gossip(gossip) = message
-            && gossip.log.len() > max
+            && gossip.log.len() > records_max
         {
-            let pieces = gossip.clone().fragments(max, |_| 1);
-            oracle.check_fragments(node.membership, gossip, &pieces)?;
+            oracle.check_fragments(gossip, &gossip.clone().fragments(records_max, |_| 1))?;
         }
     }
     Ok(())
