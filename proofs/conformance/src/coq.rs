@@ -47,6 +47,7 @@ macro_rules! inductives {
     ($($name:ident { $($tag:ident $(($($field:ident: $type:ty),*))?),* $(,)? })*) => {$(
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[allow(clippy::large_enum_variant, reason = "the values live only during one comparison")]
+        #[allow(clippy::enum_variant_names, reason = "the variants have the names of Coq's constructors")]
         pub(crate) enum $name { $($tag $(($($type),*))?),* }
 
         impl CoqValue for $name {
@@ -102,6 +103,15 @@ records! {
         pending_command: Option<Command>, due: Option<(u64, u64)>,
     }
     Work = Mkwork { state: Node, sent: Vec<Output>, journal: Vec<Change> }
+    FrontEnd = Mkfront_end {
+        id: u64, incarnation: u64, replica_count: u64, members: Vec<u64>, home: Option<u64>, copies: u64,
+        is_shared: bool, in_flight_max: u64,
+    }
+    Flight = Mkflight { request: Request, prev: Ts, acknowledged: u64, period: u64 }
+    ClientState = Mkclient_state {
+        ts: Ts, next: u64, outbox: Vec<Request>, open: Vec<(u64, Flight)>, contact: u64, label: u64,
+    }
+    Reaction = Mkreaction { state: ClientState, events: Vec<ClientEvent>, effects: Vec<Effect> }
     Sibling = Mksibling { key: Vec<u64>, id: Id, value: Vec<u64>, stamps: Vec<Ts> }
 }
 
@@ -136,6 +146,22 @@ inductives! {
         GossipTimer(to: u64), ConsensusTimer, Clock(timeouts: Option<u64>), Trim(wanted: Ts),
         Poll(ts: Ts, known_epoch: u64, recent: Vec<Record>), Install(snapshot: Durable),
         Promote(reply: Gossip), Restart,
+    }
+    Destination { ToReplica(entry: u64), AnyMember, AnyReplica }
+    Request {
+        RequestUpdate(op: u64), RequestIndependent(op: u64), RequestQuery, RequestTell(to: u64, body: u64),
+    }
+    ClientInput {
+        Request(request: Request), CancelQueued(index: u64), CancelInFlight(number: u64),
+        RetryTimer(number: u64), UpdateReply(id: Id, ts: Ts), QueryReply(id: Id, answer: u64, ts: Ts),
+        Refused(id: Id, reason: Refusal), Tell(ts: Ts, body: u64), LearnPeriod(period: u64),
+        Relabel(number: u64), Resume,
+    }
+    ClientEvent { Acknowledged(id: Id, ts: Ts), Answered(id: Id, answer: u64, ts: Ts), Told(body: u64) }
+    ClientMessage { UpdateMessage(update: Update), QueryMessage(id: Id, prev: Ts) }
+    Effect {
+        Send(to: Destination, message: ClientMessage), SendTell(to: u64, ts: Ts, body: u64),
+        StartTimer(number: u64), CancelTimer(number: u64), Begins(number: u64, request: Request),
     }
     RegisterOp { Put(key: Vec<u64>, text: Vec<u64>), Delete(key: Vec<u64>) }
 }

@@ -10,7 +10,8 @@
 //!
 //! `proofs/conformance/README.md` lists what is not compared.
 //!
-//! - `oracle.rs` compares the steps, and `registers.rs` runs the proved multi-value registers.
+//! - `oracle.rs` compares the steps of replicas, and `front_end.rs` those of clients.
+//! - `registers.rs` runs the proved multi-value registers.
 //! - `translate.rs` converts Rust values to the types in `coq.rs`, with the numbers from `numbering.rs`.
 //! - `service.rs` lets the proved functions call the real service.
 //! - `program.rs` parses the extracted functions, and `eval.rs` evaluates them on the values of `value.rs`.
@@ -18,6 +19,7 @@
 mod coq;
 mod error;
 mod eval;
+mod front_end;
 mod numbering;
 mod oracle;
 mod program;
@@ -28,6 +30,7 @@ mod value;
 
 pub use error::{Error, Mismatch};
 pub use eval::{DEPTH_MAX, STEPS_MAX};
+pub use front_end::ClientInput;
 pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
 pub use registers::{Registers, Sibling};

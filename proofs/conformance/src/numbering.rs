@@ -1,7 +1,7 @@
 //! Replaces the data that Coq does not model by natural numbers. `translate.rs` converts everything else.
 //!
-//! This loses nothing, because the proved functions only compare identifiers, and only pass operations, values
-//! and timeouts on to the service.
+//! This loses nothing, because the proved functions only compare identifiers, and only pass operations,
+//! values and timeouts on to the service.
 
 use crate::{
     coq::{Id, Ts},

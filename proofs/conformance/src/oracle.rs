@@ -25,13 +25,13 @@ const EXTRACTED: &str = include_str!("../../extracted/core.json");
 
 /// The test oracle: evaluates the proved functions, and compares steps of a Rust replica with them.
 ///
-/// Each comparison fails with a [`Mismatch`] if the states, messages or journal entries differ, if the step is
-/// beyond the proofs, or if the proved function cannot be evaluated.
+/// Each comparison fails with a [`Mismatch`] if the states, messages or journal entries differ, if the step
+/// is beyond the proofs, or if the proved function cannot be evaluated.
 pub struct Oracle {
     pub(crate) program: Program,
     pub(crate) depth_max: u64,
     /// Runs the Rust side of each step, with the seeded bug if one is set.
-    driver: Cell<DriverBug>,
+    pub(crate) driver: Cell<DriverBug>,
 }
 
 impl Oracle {
@@ -140,8 +140,8 @@ impl Oracle {
         })
     }
 
-    /// Offers a snapshot to a member or read replica, and compares the result with the proved one. The replica
-    /// restarts if it takes the snapshot.
+    /// Offers a snapshot to a member or read replica, and compares the result with the proved one. The
+    /// replica restarts if it takes the snapshot.
     pub fn install<S: Hashable>(
         &self,
         node: &ReplicaNode,
@@ -191,8 +191,8 @@ impl Oracle {
         compare(&translator, &rust, &proved).map(|()| member)
     }
 
-    /// Lets a member reply to the poll of a read replica, and compares the reply with the proved one. `recent`
-    /// are the latest records of the member.
+    /// Lets a member reply to the poll of a read replica, and compares the reply with the proved one.
+    /// `recent` are the latest records of the member.
     pub fn poll<S: Hashable>(
         &self,
         node: &ReplicaNode,
@@ -326,7 +326,11 @@ impl Oracle {
         self.call("handle", arguments)
     }
 
-    fn call<T: CoqValue>(&self, name: &str, arguments: impl Into<Vec<Value>>) -> Result<T, Error> {
+    pub(crate) fn call<T: CoqValue>(
+        &self,
+        name: &str,
+        arguments: impl Into<Vec<Value>>,
+    ) -> Result<T, Error> {
         T::decode(&self.program.call(self.program.find(name)?, arguments.into(), self.depth_max)?)
     }
 }
@@ -365,11 +369,15 @@ fn as_rust_sends<'a, S: Hashable>(
 
 /// Compares the listed fields of two structs. The list must be complete, or the code does not compile.
 macro_rules! compare_fields {
-    ($type:ident, $rust:expr, $proved:expr, { $($field:ident: $part:literal),* }, except $($other:ident),*) => {
+    (
+        $type:ident, $rust:expr, $proved:expr,
+        { $($field:ident: $part:literal),* }, except $($other:ident),*
+    ) => {
         let coq::$type { $($field,)* $($other: _),* } = $rust;
         $(ensure_equal($part, $field, &$proved.$field)?;)*
     };
 }
+pub(crate) use compare_fields;
 
 fn compare<S: Hashable>(
     translator: &Translator<S>,
@@ -407,7 +415,7 @@ fn compare_durable<S: Hashable>(
     ensure_equal("value", &value(rust)?, &value(proved)?)
 }
 
-fn ensure_equal<T: Debug + PartialEq>(
+pub(crate) fn ensure_equal<T: Debug + PartialEq>(
     part: &'static str,
     rust: &T,
     proved: &T,

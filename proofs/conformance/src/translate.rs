@@ -35,6 +35,8 @@ pub(crate) struct Translator<S: Hashable> {
     pub values: Numbering<S>,
     pub answers: Numbering<S::Answer>,
     pub timeouts: Numbering<Vec<Timeout>>,
+    /// The contents of messages between clients.
+    pub bodies: Numbering<Vec<u8>>,
 }
 
 impl<S: Hashable> Translator<S> {
@@ -47,6 +49,7 @@ impl<S: Hashable> Translator<S> {
             values: Numbering::default(),
             answers: Numbering::default(),
             timeouts: Numbering::default(),
+            bodies: Numbering::default(),
         });
         translate(&translator)?;
         let translated = translate(&translator)?;
@@ -306,16 +309,7 @@ impl<S: Hashable> Translator<S> {
                 Output::Answer(self.id(*id, 0), self.answers.number(answer), self.ts(ts))
             }
             (Destination::FrontEnd(to), Message::Refused { id, reason }) if to == id.client => {
-                let reason = match reason {
-                    Refusal::ReadOnly => coq::Refusal::ReadOnly,
-                    Refusal::MissingDependency => coq::Refusal::MissingDependency,
-                    Refusal::OutsideWindow { period } => {
-                        coq::Refusal::OutsideWindow((*period).into())
-                    }
-                    Refusal::Overloaded => coq::Refusal::Overloaded,
-                    _ => return Err(unexpected()),
-                };
-                Output::Refusal(self.id(*id, 0), reason)
+                Output::Refusal(self.id(*id, 0), proved_refusal(*reason).ok_or_else(unexpected)?)
             }
             (Destination::Replica(to), Message::Gossip(gossip)) => {
                 Output::SendGossip(self.entries.entry(to), self.gossip(me, gossip)?)
@@ -536,6 +530,17 @@ fn expiry<S: Hashable>(
     })
 }
 
-fn unexpected(rust: String) -> Mismatch {
+/// Translates the reason for a refusal. Returns `None` if the proved handlers never give it.
+pub(crate) fn proved_refusal(reason: Refusal) -> Option<coq::Refusal> {
+    match reason {
+        Refusal::ReadOnly => Some(coq::Refusal::ReadOnly),
+        Refusal::MissingDependency => Some(coq::Refusal::MissingDependency),
+        Refusal::OutsideWindow { period } => Some(coq::Refusal::OutsideWindow(period.into())),
+        Refusal::Overloaded => Some(coq::Refusal::Overloaded),
+        _ => None,
+    }
+}
+
+pub(crate) fn unexpected(rust: String) -> Mismatch {
     Mismatch::Differs { part: "sent messages", rust, proved: "nothing of this kind".into() }
 }

@@ -66,6 +66,14 @@ pub(crate) const CONSTRUCTORS: &[(&str, usize)] = &[
     ("Update", 1), ("Query", 2), ("GiveUp", 1), ("Gossip", 1), ("Pull", 2), ("Consensus", 2), ("Submit", 1),
     ("GossipTimer", 1), ("ConsensusTimer", 0), ("Clock", 1), ("Trim", 1), ("Poll", 3), ("TakeSnapshot", 0),
     ("Install", 1), ("Promote", 1), ("Restart", 0),
+    // FrontEnd.v.
+    ("Mkfront_end", 8), ("Mkflight", 4), ("Mkclient_state", 6), ("Mkreaction", 3),
+    ("ToReplica", 1), ("AnyMember", 0), ("AnyReplica", 0), ("UpdateMessage", 1), ("QueryMessage", 2),
+    ("RequestUpdate", 1), ("RequestIndependent", 1), ("RequestQuery", 0), ("RequestTell", 2),
+    ("Request", 1), ("CancelQueued", 1), ("CancelInFlight", 1), ("RetryTimer", 1), ("UpdateReply", 2),
+    ("QueryReply", 3), ("Refused", 2), ("Tell", 2), ("LearnPeriod", 1), ("Relabel", 1), ("Resume", 0),
+    ("Acknowledged", 2), ("Answered", 3), ("Told", 1),
+    ("Send", 2), ("SendTell", 3), ("StartTimer", 1), ("CancelTimer", 1), ("Begins", 2),
     // Services.v.
     ("Mksibling", 4), ("Put", 2), ("Delete", 1),
 ];

@@ -40,9 +40,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between updates. It keeps the logs short, because the cost of a comparison grows with them.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Maximum number of snapshots that the replicas install. Each killed one needs one, and a slow one may too.
-const SNAPSHOTS_MAX: usize = 10;
-
 /// Environment variables that tell a process of this test its replica number and the test's directory.
 const REPLICA: &str = "CHINWAG_TEST_REPLICA";
 const DIRECTORY: &str = "CHINWAG_TEST_DIRECTORY";
@@ -171,7 +168,9 @@ fn work_until(client: &Client<Store>, directory: &Path, running: &[u16], line: &
         let _ = client.update(StoreOp::Put { key: key.clone(), value: number.to_string() });
         for reader in running {
             client.set_route(Route::Only(ReplicaId(*reader)));
-            client.query(StoreQuery::Lookup(key.clone())).expect("no update is lost");
+            client
+                .query(StoreQuery::Lookup(key.clone()))
+                .expect("no guard has stopped its replica, and no update is lost");
         }
 
         if count() >= wanted {
@@ -210,8 +209,12 @@ fn serving_replicas_take_only_proved_steps() {
     drop(processes);
     let counts = reported(directory, &ALL);
     println!("{counts:#?}");
-    let uncompared = counts.get("event: a step after a snapshot is not compared");
-    assert!(uncompared.is_none_or(|count| *count <= SNAPSHOTS_MAX), "{counts:?}");
+
+    // Each killed replica needs a snapshot, and a slow one may too.
+    let uncompared = counts.get("event: a step after a snapshot is not compared").unwrap_or(&0);
+    let steps = counts.iter().filter(|(line, _)| !line.starts_with("event: "));
+    let compared: usize = steps.map(|(_, count)| count).sum();
+    assert!(compared > 100 && compared > 20 * uncompared, "{counts:?}");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Compares every step of every replica in the small models with the proved one. With a seeded bug, some step
-//! must differ.
+//! Compares every step of every replica in the small models with the proved one, and the reactions of their
+//! clients. With a seeded bug, some step must differ.
 
 use crate::support;
 use chinwag_conformance::{Mismatch, Oracle};
@@ -17,7 +17,7 @@ use std::{
     },
     thread,
 };
-use support::compare;
+use support::{Compared, compare};
 
 /// Models with more states take too long for every test run.
 const SMALL_STATES_MAX: u64 = 610_000;
@@ -32,11 +32,11 @@ fn oracle() -> Oracle {
     Oracle::new().expect("the checked-in functions can be read")
 }
 
-/// Compares all steps in these models, or those in their first states that the proofs cover. Returns the number
-/// of different steps, and how many transitions of the whole system contain them.
-fn compare_all(models: &[&Model], states_max: Option<u64>) -> (usize, u64) {
+/// Compares all steps in these models, or those in their first states that the proofs cover. Returns the sums
+/// of their counts.
+fn compare_all(models: &[&Model], states_max: Option<u64>) -> Compared {
     let next = AtomicUsize::new(0);
-    let sum = Mutex::new((0, 0));
+    let sum = Mutex::new(Compared::default());
     let work = || {
         let oracle = oracle();
         while let Some(model) = models.get(next.fetch_add(1, Relaxed)) {
@@ -49,8 +49,9 @@ fn compare_all(models: &[&Model], states_max: Option<u64>) -> (usize, u64) {
             println!("{:16} {compared:?}", model.name);
 
             let mut sum = sum.lock().expect("no other thread panicked");
-            sum.0 += compared.steps;
-            sum.1 += compared.transitions;
+            sum.steps += compared.steps;
+            sum.transitions += compared.transitions;
+            sum.client_steps += compared.client_steps;
         }
     };
 
@@ -90,7 +91,8 @@ fn models(fits: impl Fn(&Model) -> bool) -> Vec<&'static Model> {
 fn steps_in_the_small_models_equal_the_proved_ones() {
     let is_proved = |model: &Model| model.limits == Limits::STANDARD;
     let small = models(|m| m.expected_size.0 <= SMALL_STATES_MAX && is_proved(m));
-    assert_eq!((small.len(), compare_all(&small, None)), (47, (98_486, 22_052_758)));
+    let Compared { steps, transitions, client_steps, .. } = compare_all(&small, None);
+    assert_eq!((small.len(), steps, transitions, client_steps), (47, 98_486, 22_052_758, 2_295));
 }
 
 /// These models are large, and some have lost members. So this test takes the steps in their first states, as
@@ -104,9 +106,9 @@ fn steps_in_the_models_of_membership_equal_the_proved_ones() {
     };
     let models: Vec<_> = CATALOGUE.iter().filter(has_membership).collect();
 
-    let (steps, _) = compare_all(&models, Some(MEMBERSHIP_STATES_MAX));
+    let Compared { steps, client_steps, .. } = compare_all(&models, Some(MEMBERSHIP_STATES_MAX));
 
-    assert_eq!((models.len(), steps), (46, 16_162));
+    assert_eq!((models.len(), steps, client_steps), (46, 16_162, 362));
 }
 
 /// Run it with `cargo test --release -p chinwag-conformance --test conformance -- --ignored larger`.
@@ -115,7 +117,8 @@ fn steps_in_the_models_of_membership_equal_the_proved_ones() {
 fn steps_in_the_larger_models_equal_the_proved_ones() {
     let larger =
         models(|model| model.expected_size.0 > SMALL_STATES_MAX && model.tier() != Tier::All);
-    assert_eq!((larger.len(), compare_all(&larger, None)), (7, (29_055, 68_368_073)));
+    let Compared { steps, transitions, .. } = compare_all(&larger, None);
+    assert_eq!((larger.len(), steps, transitions), (7, 29_055, 68_368_073));
 }
 
 /// Run it with `--ignored deep`.
@@ -124,7 +127,8 @@ fn steps_in_the_larger_models_equal_the_proved_ones() {
 fn steps_in_the_deep_models_equal_the_proved_ones() {
     let deep =
         models(|model| model.expected_size.0 <= DEEP_STATES_MAX && model.tier() == Tier::All);
-    assert_eq!((deep.len(), compare_all(&deep, None)), (3, (8_030, 281_749_042)));
+    let Compared { steps, transitions, .. } = compare_all(&deep, None);
+    assert_eq!((deep.len(), steps, transitions), (3, 8_030, 281_749_042));
 }
 
 // ---- seeded bugs ----

@@ -2,6 +2,7 @@
 
 mod support;
 
+mod front_end;
 mod guarded;
 mod limits;
 mod local_steps;

@@ -96,7 +96,7 @@ const EXCLUDED: [(&str, &[&str]); 4] = [
             "tells a read replica only of new records",
         ],
     ),
-    ("clients are not compared", &["retries an update in a later period"]),
+    ("`front_end.rs` finds the bugs of clients", &["retries an update in a later period"]),
 ];
 
 /// Returns a step that shows a bug, if random runs seldom reach one.

@@ -319,6 +319,11 @@ fn play(oracle: &Oracle, variant: Variant, cases: u32) -> (Counts, Option<String
     (counts.into_inner(), difference)
 }
 
+/// Returns whether random runs fail because the two sides differ, and not for another reason.
+fn finds_a_difference(oracle: &Oracle, variant: Variant) -> bool {
+    play(oracle, variant, 2_000).1.is_some_and(|reason| reason.contains("proved: "))
+}
+
 fn oracle() -> Oracle {
     Oracle::new().expect("the checked-in functions can be read")
 }
@@ -348,7 +353,7 @@ fn consensus_bugs_in_rust_are_found() {
         "votes without the dependencies",
     ] {
         let variant = Variant::with_bug(bug);
-        assert!(play(&oracle, variant, 2_000).1.is_some(), "{bug}");
+        assert!(finds_a_difference(&oracle, variant), "{bug}");
     }
 }
 
@@ -366,7 +371,7 @@ fn consensus_bugs_in_coq_are_found() {
         ),
         ("joins a lost view without a new one", changes::Change::Skip("on_new_view", "start_view")),
     ] {
-        assert!(play(&changed(&[change]), Variant::CORRECT, 2_000).1.is_some(), "{bug}");
+        assert!(finds_a_difference(&changed(&[change]), Variant::CORRECT), "{bug}");
     }
 }
 

@@ -7,7 +7,7 @@ pub mod changing_cluster;
 pub mod comparison;
 pub mod guard;
 
-use chinwag_conformance::{Mismatch, Oracle};
+use chinwag_conformance::{ClientInput, Mismatch, Oracle};
 use chinwag_model_catalogue::{
     application::Application,
     model::Model,
@@ -18,7 +18,7 @@ use chinwag_model_catalogue::{
 use chinwag_models::seeded_bugs::Variant;
 use chinwag_proto::{
     Effects, Message, Sender, Timer,
-    causal::ReplicaId,
+    causal::{FrontEndState, ReplicaId},
     membership::MemberName,
     node::{DurableState, Input, ReplicaNode, ReplicaState},
     ordered::ConsensusMessage,
@@ -35,6 +35,8 @@ pub struct Compared {
     pub unproved: usize,
     /// Transitions of the whole system that contain one of these steps.
     pub transitions: u64,
+    /// Different pairs of a front end's state and a message or a timer.
+    pub client_steps: usize,
 }
 
 /// The kinds of actions in which a replica takes a step.
@@ -72,13 +74,15 @@ pub fn compare(
 
     let kinds = report.kinds.iter().filter(|(kind, _)| STEP_KINDS.contains(kind));
     let transitions = kinds.map(|(_, count)| count).sum();
-    let mut compared = Compared { steps: 0, unproved: 0, transitions };
+    let mut compared = Compared { transitions, ..Compared::default() };
 
     let mut seen = HashSet::new();
+    let mut seen_by_clients = HashSet::new();
     let mut differs = None;
     tables.for_each_step(|taken| {
         if differs.is_none() {
-            match step(oracle, &system, &taken, &mut seen) {
+            let result = step(oracle, &system, &taken, &mut seen);
+            match result.and_then(|()| client_step(oracle, &system, &taken, &mut seen_by_clients)) {
                 Ok(()) => {}
                 Err((_, Mismatch::Unproved(_))) => compared.unproved += 1,
                 Err(difference) => differs = Some(difference),
@@ -86,6 +90,7 @@ pub fn compare(
         }
     });
 
+    compared.client_steps = seen_by_clients.len();
     compared.steps = seen.len() - compared.unproved;
     (report, differs.map_or(Ok(compared), Err))
 }
@@ -144,6 +149,40 @@ fn step(
     Ok(())
 }
 
+/// The number of a client, its incarnation, the state of its front end, and its input.
+type ClientSituation = (usize, u128, FrontEndState<Application>, Input<Application>);
+
+/// Compares the step of a front end that gets a message or a timer. The requests that its script makes
+/// afterwards are not compared.
+fn client_step(
+    oracle: &Oracle,
+    system: &System,
+    taken: &LocalTransition<'_, System>,
+    seen: &mut HashSet<ClientSituation>,
+) -> Result<(), (String, Mismatch)> {
+    let (Node::Client(client), NodeState::Client(before)) =
+        (&system.nodes[taken.node], taken.before)
+    else {
+        return Ok(());
+    };
+    let input = match &taken.cause {
+        Trigger::Message(envelope) => {
+            Input::Message(system.sender(envelope.src), envelope.message.clone())
+        }
+        Trigger::Event(NodeEvent::Timer(timer)) => Input::Timer(*timer),
+        Trigger::Event(NodeEvent::Crash | NodeEvent::Membership(_)) => return Ok(()),
+    };
+    let mut node = client.node.clone();
+    node.incarnation += u128::from(before.restarts);
+    if !seen.insert((taken.node, node.incarnation, before.state.clone(), input.clone())) {
+        return Ok(());
+    }
+
+    let input = ClientInput::Handle(input);
+    let result = oracle.client_step(&node, &before.state, &input);
+    result.map(drop).map_err(|mismatch| (format!("{input:?}\nat {:?}", before.state), mismatch))
+}
+
 /// Returns the input of the replica in this transition, if it has one.
 fn step_cause(
     system: &System,
@@ -186,8 +225,8 @@ fn step_cause(
     Some(StepCause::Input(input))
 }
 
-/// Returns the entry of the model's node with this index, if the receiver hears its message. A founder's entry
-/// is its index, and a later member has its index as the number of its directory.
+/// Returns the entry of the model's node with this index, if the receiver hears its message. A founder's
+/// entry is its index, and a later member has its index as the number of its directory.
 fn sending_member(
     node: &ReplicaNode,
     receiver: &DurableState<Application>,

@@ -1,0 +1,160 @@
+(** Shows that [SessionClaim] is not vacuous: an example run, and three broken front ends for which it is false. *)
+From Coq Require Import List Arith Bool Lia.
+Import ListNotations.
+From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim Scripts FrontEnd SessionClaim.
+
+Notation system := (@system operation tally).
+Notation client_input := (@client_input operation tally).
+Notation client_event := (@client_event tally).
+Definition client_handler := front_end -> @client_state operation -> client_input -> @reaction operation tally.
+
+(** ** Scripts for three replicas and their clients, which all begin at rm0 *)
+
+Definition plain (c : nat) : front_end := mkfront_end c 0 3 [0; 1; 2] (Some 0) 1 false 8.
+
+Inductive move :=
+| Calls (c : nat) (r : @request operation)
+| TimesOut (c number : nat)
+| Hears (c : nat)                   (* the newest reply or answer for [c] reaches it *)
+| Opens (c : nat)                   (* so does the newest message of another client *)
+| GetsUpdate (i : name)             (* the newest update reaches [i] *)
+| GetsQuery (i : name)
+| Spreads (i j : name).             (* [i] gossips to [j] *)
+
+Definition response_for (c : nat) (o : name * output) : list client_input :=
+  match snd o with
+  | Reply id t => if client id =? c then [UpdateReply id t] else []
+  | Answer id v t => if client id =? c then [QueryReply id v t] else []
+  | _ => []
+  end.
+
+Section Perform.
+Variable h : client_handler.
+
+Definition at_client (y : system) c x heard : system := if c =? leader_client then y else after_client h y c x heard.
+Definition at_replica (y : system) i x : system := with_cluster y (after usual (cluster y) i x).
+Definition make_move (y : system) (m : move) : system :=
+  match m with
+  | Calls c r => at_client y c (Request r) []
+  | TimesOut c number => at_client y c (RetryTimer number) []
+  | Hears c => match flat_map (response_for c) (outputs (cluster y)) with x :: _ => at_client y c x [] | [] => y end
+  | Opens c =>
+      match find (fun l => addressee l =? c) (letters y) with
+      | Some l => at_client y c (Tell (letter_ts l) (letter_body l)) (news l)
+      | None => y
+      end
+  | GetsUpdate i => match issued (cluster y) with u :: _ => at_replica y i (Update u) | [] => y end
+  | GetsQuery i => match asked (cluster y) with (c, prev) :: _ => at_replica y i (Query c prev) | [] => y end
+  | Spreads i j =>
+      let y := at_replica y i (GossipTimer (fst j)) in
+      match outputs (cluster y) with (_, SendGossip _ g) :: _ => at_replica y j (Gossip g) | _ => y end
+  end.
+Definition perform (script : list move) : system := fold_left make_move script (new_system 3 plain).
+
+Lemma move_possible y m : possible h y -> possible h (make_move y m).
+Proof.
+  intros Possible. assert (Client : forall c x heard, reaches y c x heard -> possible h (at_client y c x heard)).
+  { intros c x heard Reaches. unfold at_client. destruct (Nat.eqb_spec c leader_client); auto.
+    now apply (afterwards h y), client_handles. }
+  assert (Replica : forall y i x, possible h y -> arrives (cluster y) i x -> possible h (at_replica y i x)).
+  { intros z i x ? ?. now apply (afterwards h z), replica_handles. }
+  destruct m as [c r|c n|c|c|i|i|i j]; cbn [make_move]; try now apply Client.
+  - destruct (flat_map _ _) as [|x l] eqn:E; auto. apply Client.
+    pose proof (in_eq x l) as Sent. rewrite <- E in Sent. apply in_flat_map in Sent as ([i o] & Sent & Hx).
+    destruct o; try easy; cbn in Hx; destruct (_ =? c); try easy; destruct Hx as [<-|[]]; split; auto; now exists i.
+  - destruct (find _ _) as [[]|] eqn:E; auto. apply find_some in E as [Sent <-%Nat.eqb_eq]. now apply Client.
+  - destruct (issued _) eqn:E; auto. apply Replica; auto. cbn. rewrite E. now left.
+  - destruct (asked _) as [|[]] eqn:E; auto. apply Replica; auto. cbn. rewrite E. now left.
+  - pose proof (Replica y i (GossipTimer (fst j)) Possible I) as Fired. revert Fired.
+    generalize (at_replica y i (GossipTimer (fst j))). intros z Fired.
+    destruct (outputs _) as [|[k [| | |to g| | | | |]]] eqn:E; auto. apply Replica; auto. exists g.
+    split; [unfold is_fragment; auto 8 using incl_refl|]. left. exists to, k. rewrite E. now left.
+Qed.
+
+Theorem perform_possible script : possible h (perform script).
+Proof.
+  induction script as [|m l IH] using rev_ind; [now constructor|].
+  unfold perform. rewrite fold_left_app. now apply move_possible.
+Qed.
+
+(** ** The symptom: an answer counts no update, although the past of its query shows one *)
+
+Definition shows_update (e : client_event) : bool :=
+  match e with Acknowledged _ _ => true | Answered _ v _ => 0 <? counter v | Told _ => false end.
+Definition is_stale (k : @call operation tally) (e : client_event) : bool :=
+  match e with
+  | Answered id v _ =>
+      negb (is_tell (call_request k)) && (client id =? client_id (caller k)) &&
+      (serial id =? serial_of (caller k) (call_number k)) && (counter v =? 0) && existsb shows_update (past k)
+  | _ => false
+  end.
+Definition has_stale_answer (y : system) : bool := existsb (fun k => existsb (is_stale k) (results y)) (calls y).
+
+Lemma nothing_counted (l : list record) : counter (result l) = 0 -> l = [].
+Proof.
+  assert (Grows : forall (l : list record) ids v, counter v <= counter (replay ids v l)).
+  { induction l0 as [|r l0 IH]; intros ids v; cbn [replay]; auto.
+    destruct (has_id _ _); (etransitivity; [|apply IH]); cbn; lia. }
+  destruct l as [|r l]; auto. intros Zero. exfalso.
+  specialize (Grows l [r_id r] (apply (r_id r) (r_op r) (r_prev r) (r_ts r) initial_value)).
+  change (1 <= counter (result (r :: l))) in Grows. lia.
+Qed.
+
+Theorem stale_refutes script : has_stale_answer (perform script) = true -> ~ session_claim h.
+Proof.
+  intros (k & Begun & (e & Result & Stale)%existsb_exists)%existsb_exists Claim. set (y := perform script) in *.
+  pose proof (session_past h Claim y k (perform_possible script) Begun) as Genuine.
+  destruct (session_consistency h Claim y (perform_possible script)) as (includes & [Explained Writes Reads _]).
+  clearbody y. destruct e as [|id v t|]; try discriminate. cbn [is_stale] in Stale.
+  rewrite !andb_true_iff, negb_true_iff, !Nat.eqb_eq, existsb_exists in Stale.
+  destruct Stale as ((((? & ?) & ?) & Zero) & e & Past & Shown). assert (Id : identifies id k) by now split.
+  destruct (Explained id v t Result) as (l & -> & _ & Exactly & _). apply nothing_counted in Zero as ->.
+  destruct e as [id' t'|id' v' t'|]; [| |discriminate].
+  - now destruct (Writes k id _ t id' t' Begun Result Id Past) as (r & _ & []%Exactly).
+  - destruct (Explained id' v' t' (Genuine _ Past)) as ([|r l] & -> & _ & Exactly' & _); [discriminate|].
+    apply (Exactly r), (Reads k id _ t _ r Begun Result Id Past), Exactly', in_eq.
+Qed.
+End Perform.
+
+Ltac refute_session script := apply (stale_refutes _ script); vm_compute; reflexivity.
+
+(** ** An example *)
+
+(** Client 1 counts, and reads without waiting for the reply. It retries the update at rm1, so two replicas record it.
+    It retries the query at rm2, which answers after gossip. Then it tells client 2, whose query must wait at rm0. *)
+Definition day : list move :=
+  [Calls 1 (RequestUpdate Count); Calls 1 RequestQuery; Calls 1 (RequestTell 2 7); GetsUpdate rm0;
+   TimesOut 1 0; GetsUpdate rm1; Hears 1; TimesOut 1 1; GetsQuery rm2; Spreads rm1 rm2; Hears 1;
+   Opens 2; Calls 2 RequestQuery; GetsQuery rm0; Spreads rm1 rm0; Hears 2].
+
+(** Both read the count 1, although rm0 has two records. The last query has all earlier results in its past. *)
+Example day_results : let y := perform handle_client day in
+  let acknowledged := Acknowledged (mkid 1 0 0) [0; 1; 0; 0] in
+  let answered := Answered (mkid 1 0 1) (mktally 1 []) [0; 1; 0; 0] in
+  results y = [Answered (mkid 2 0 0) (mktally 1 []) [1; 1; 0; 0]; Told 7; answered; acknowledged] /\
+  map past (calls y) = [[Told 7; answered; acknowledged]; [answered; acknowledged]; [acknowledged]; []] /\
+  contact (variables (sessions y 1)) = 2.
+Proof. vm_compute. auto. Qed.
+
+(** ** Broken front ends *)
+
+(** The front end with a changed input. Each of the three drops one kind of timestamp. *)
+Definition mishearing (change : client_input -> client_input) : client_handler :=
+  fun f s x => handle_client f s (change x).
+Definition writes : list move := [Calls 1 (RequestUpdate Count); GetsUpdate rm0; Hears 1].
+Definition reads (c : nat) (i : name) : list move := [Calls c RequestQuery; GetsQuery i; Hears c].
+
+(** A client misses its own update. *)
+Theorem replies_must_be_merged :
+  ~ session_claim (mishearing (fun x => match x with UpdateReply c _ => UpdateReply c [] | _ => x end)).
+Proof. refute_session (writes ++ reads 1 rm1). Qed.
+
+(** A client reads an update at rm0, and then misses it at rm1. *)
+Theorem answers_must_be_merged :
+  ~ session_claim (mishearing (fun x => match x with QueryReply c v _ => QueryReply c v [] | _ => x end)).
+Proof. refute_session (writes ++ reads 2 rm0 ++ reads 2 rm1). Qed.
+
+(** A client misses an update that it was told about. *)
+Theorem messages_must_be_merged :
+  ~ session_claim (mishearing (fun x => match x with Tell _ body => Tell [] body | _ => x end)).
+Proof. refute_session (writes ++ [Calls 1 (RequestTell 2 7); Opens 2] ++ reads 2 rm1). Qed.
