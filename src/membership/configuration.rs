@@ -29,8 +29,9 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{fmt, num::NonZeroU64, str::FromStr, sync::Arc};
 
-/// How many sequence numbers the entry of a lost member skips when it is closed. This is more than a member
-/// can use while it is cut off from the others.
+/// How many sequence numbers the entry of a lost member skips when it is closed. The lost member cannot have
+/// used that many beyond the others, because its log holds every record that they lack, and a member refuses
+/// causal updates before its log reaches this length.
 pub const GAP_NUMBERS: u64 = 1 << 32;
 
 /// Maximum number of epochs. An epoch must fit into the upper 32 bits of

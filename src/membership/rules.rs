@@ -164,6 +164,10 @@ rules! {
     /// The next member of a closed entry skips all numbers that the lost one can have used.
     fn end_of_gap(last: u64) -> u64 { last + GAP_NUMBERS }
 
+    /// A lost member can pass the gap that closes its own entry before it learns of its removal. It records
+    /// no further updates then, because the next number belongs to its successor.
+    fn is_closed(gap_end: u64, configured: u64) -> bool { gap_end > configured }
+
     /// The value timestamp passes a gap too, so that records which depend on a lost one are applied.
     fn value_after_gap(applied: u64, end: u64) -> u64 { end }
 

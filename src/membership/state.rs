@@ -7,7 +7,8 @@ use crate::{
     Rules,
     causal::{self, ProcessedRecord, ReplicaId, Timestamp},
     membership::{
-        Configuration, ConfigurationCommand, Gap, MemberEpoch, Period, Timeline, Timelines,
+        Configuration, ConfigurationCommand, GAP_NUMBERS, Gap, MemberEpoch, Period, Timeline,
+        Timelines,
     },
     node::DurableState,
     ordered::{AcceptorState, View},
@@ -105,6 +106,25 @@ impl<S: Service> DurableState<S> {
     pub fn has_lost(&self, ts: &Timestamp) -> bool {
         self.gaps().iter().any(|gap| gap.has_lost(ts))
             || self.configuration().is_some_and(|configuration| configuration.has_lost_entry(ts))
+    }
+
+    /// Returns whether this replica has passed a gap in the entry `id` that is newer than its configuration.
+    /// The member which that configuration lists for the entry has then been removed as lost.
+    pub(crate) fn is_closed(&self, rules: &Rules, id: ReplicaId) -> bool {
+        let last_end =
+            |gaps: &[Gap]| gaps.iter().filter(|gap| gap.origin == id).map(|gap| gap.end).max();
+        let Some(passed) = last_end(self.gaps()) else { return false };
+
+        let configured = self.configuration().map_or(0, |configuration| {
+            configuration.cut.get(id).max(last_end(&configuration.all_gaps()).unwrap_or(0))
+        });
+        rules.is_closed(passed, configured)
+    }
+
+    /// Returns whether the log is too long for another causal update. If this member is lost, the gap in its
+    /// entry must cover all numbers that it has used.
+    pub(crate) fn is_log_full(&self) -> bool {
+        self.count_beyond(self.discarded()) >= GAP_NUMBERS - 1
     }
 
     /// Skips the sequence numbers in `gap`, and applies the records that were waiting for them. These records

@@ -240,7 +240,10 @@ impl ReplicaNode {
 
         // Read replicas, removed members and leaving members accept no updates. See
         // `docs/learn/corner-cases.md#c23-read-replicas`.
-        if !self.is_voter(replica) || !self.rules.may_record(replica.leave_request().is_some()) {
+        if !self.is_voter(replica)
+            || !self.rules.may_record(replica.leave_request().is_some())
+            || replica.is_closed(self.rules, self.id)
+        {
             return UpdateClass::ReadOnly;
         }
         if !self.rules.is_plausible(&update.prev, self.id, replica.replica_ts()) {
@@ -270,10 +273,8 @@ impl ReplicaNode {
         }
 
         let is_full = !self.rules.has_room(replica.pending_count(), self.limits.pending_updates);
-        if is_full
-            && S::order(&update.op) == Order::Causal
-            && !replica.value_ts().covers(&update.prev)
-        {
+        let cannot_wait = is_full && !replica.value_ts().covers(&update.prev);
+        if (cannot_wait || replica.is_log_full()) && S::order(&update.op) == Order::Causal {
             return Some(Refusal::Overloaded);
         }
         None

@@ -94,6 +94,7 @@ impl ReplicaNode {
         if replica.pending_from(client).next().is_some()
             || self.classify(replica, &update) != UpdateClass::New
             || self.is_held_back(replica, &update)
+            || replica.is_log_full()
         {
             return;
         }

@@ -7,7 +7,7 @@
 use crate::common::{rm, ts};
 use chinwag_models::seeded_bugs::rules_with_bug;
 use chinwag_proto::{
-    Effects, Gossip, Message, Rules, Sender,
+    Effects, Gossip, Message, Refusal, Rules, Sender,
     causal::{
         ClientId, GAPS_MAX, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update, UpdateLabel,
     },
@@ -369,6 +369,45 @@ fn second_record_keeps_the_entry_of_a_new_member() {
     absent.receive_gossip(Gossip::new(log, both.clone()), Some(&configuration));
 
     assert_eq!(absent.state.durable.timestamp_of(REQUEST), Some(both));
+}
+
+/// rm1 does not know that it was removed as lost. A fragment of gossip brings the configuration that closes
+/// its entry, but not the record in the cut, so rm1 passes its own gap and stays in epoch 0.
+#[test]
+fn lost_member_never_uses_a_number_of_its_successor() {
+    let last_number = |rules| {
+        let mut lost = TestNode::start(rm(1), 3, rules, DurableState::empty(3));
+        let gaps = vec![Gap { origin: rm(1), last: 0, end: GAP_NUMBERS }];
+        let mut closing =
+            Configuration { epoch: 2, changes: 1, gaps, cut: ts([1, 0, 0]), ..founding(3) };
+        closing.entries[1].state = MemberState::Free;
+        let fragment = Gossip { complete: false, ..Gossip::new(Vec::new(), ts([0; 3])) };
+        lost.receive_gossip(fragment, Some(&closing));
+
+        lost.handle(CLIENT, Message::Update(deposit(ts([0; 3]))));
+        lost.state.durable.replica_ts().get(rm(1))
+    };
+
+    assert_eq!(
+        [&STANDARD, rules_with_bug("records updates after its own gap")].map(last_number),
+        [GAP_NUMBERS, GAP_NUMBERS + 1]
+    );
+}
+
+/// The replica timestamp stands in for a log with billions of records that no peer has confirmed.
+#[test]
+fn member_uses_fewer_numbers_than_a_gap_skips() {
+    let is_refused = |unconfirmed| {
+        let mut saved = DurableState::empty(2);
+        let replica_ts = ts([unconfirmed, 0]);
+        saved.commit(&STANDARD, &Change::Log { replica_ts, records: Vec::new() });
+        let mut member = TestNode::start(rm(0), 2, &STANDARD, saved);
+
+        let fx = member.handle(CLIENT, Message::Update(deposit(ts([0, 0]))));
+        matches!(fx.sends[..], [(_, Message::Refused { reason: Refusal::Overloaded, .. })])
+    };
+
+    assert_eq!([GAP_NUMBERS - 2, GAP_NUMBERS - 1].map(is_refused), [false, true]);
 }
 
 #[test]

@@ -597,6 +597,7 @@ pub const BUGS: &[Bug] = bugs! {
     "becomes a member before it has caught up", { membership.may_become_member: |_, _, _| true } => test;
     "votes for a configuration without its cut", { ordered.may_vote: |prev, held| held.ordered() >= prev.ordered() } => test;
     "joins without a barrier", { membership.first_barrier: |_| 0 } => test;
+    "records updates after its own gap", { membership.is_closed: |_, _| false } => test;
 
     // ---- found by tests: periods ----
     "records updates of later periods", { membership.is_in_window: |period, own| period + 1 >= own } => test;
