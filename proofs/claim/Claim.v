@@ -1,8 +1,8 @@
 (** The claim: clients get a consistent service from a cluster that runs for years, and its members converge.
 
     It holds for any founders, any number of clients and any deterministic service. Messages may be lost, duplicated and
-    delayed without limit, and replicas may crash. Members join and leave, read replicas follow them, periods end, logs
-    are trimmed, and snapshots are installed. It does not cover immediate updates, lost members or restores.
+    delayed without limit, and replicas may crash. Members join, leave and are lost, read replicas follow them, periods
+    end, logs are trimmed, and snapshots are installed. It does not cover immediate updates or restores.
 
     Read this file to decide whether we have proved what you need. It describes the possible runs, then what holds in
     every state ([safe], which begins with the promises to clients), and then convergence. [claim], at its end, joins
@@ -14,7 +14,8 @@
     Most terms are the textbook's. The others come from reconfiguration. Each member owns one entry of the timestamps,
     and one more entry, the sequencer, counts the forced updates. The members agree on each new configuration, which
     begins an epoch. Its cut is a timestamp that counts the records which precede it. Each request belongs to a period,
-    and replicas forget the identifiers of a period when it has ended. *)
+    and replicas forget the identifiers of a period when it has ended. When a member is removed as lost, the
+    others close its entry: they skip a gap of numbers after the last record that one of them has. *)
 From Coq Require Import List Arith.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Configuration Node Handlers.
@@ -37,9 +38,15 @@ Record world := mkworld {
   outputs : list (name * output) }.
 Definition was_sent (w : world) (o : output) : Prop := exists i, In (i, o) (outputs w).
 
-(** A replica has a record if it has applied it, or keeps it blocked. A record exists if some replica has it. *)
+(** A record is lost if its number is in a gap. A timestamp inside a gap has seen a lost record. A lost member may keep
+    running, and make further records: they are lost too. Without a lost member, there are no gaps. *)
+Definition is_lost (w : world) (r : record) : Prop := exists i, is_skipped (gaps (nodes w i)) r = true.
+Definition has_seen_lost (w : world) (t : vec) : Prop := exists i, lies_in (gaps (nodes w i)) t = true.
+
+(** A replica has a record if it has applied it, or keeps it blocked. A record exists if some replica has it, and it is
+    not lost. So the promises below treat a lost update as one that does nothing. *)
 Definition has (w : world) (i : name) (r : record) : Prop := In r (history (nodes w i)) \/ In r (blocked (nodes w i)).
-Definition recorded (w : world) (r : record) : Prop := exists i, has w i r.
+Definition recorded (w : world) (r : record) : Prop := (exists i, has w i r) /\ ~ is_lost w r.
 
 (** The reaction of a replica to an input. The claim is true for [protocol], the last definition of this file, and false
     for the broken handlers of the negative controls. *)
@@ -98,6 +105,13 @@ Definition within (u v : vec) : Prop := forall k, k < width -> get u k <= get v 
 Definition member (w : world) (i : name) : Prop := started (nodes w i) = true /\
   forall j, epoch (config (nodes w i)) <= epoch (config (nodes w j)) -> is_listed (config (nodes w j)) i = true.
 Definition accepts_updates (w : world) (i : name) : Prop := member w i /\ leave_request (nodes w i) = None.
+(** The newest configuration has removed the member with entry [k] as lost, and has not closed the entry yet. *)
+Definition awaits_closing (w : world) (k : nat) : Prop := exists i, is_unclosed (config (nodes w i)) k = true /\
+  forall j, epoch (config (nodes w j)) <= epoch (config (nodes w i)).
+(** The step from [w] to [w'] removes [i] as lost, so its entry awaits its closing. Or the entry has a new gap already,
+    because a sole remaining member can close it in the same step. *)
+Definition is_removed_as_lost (w w' : world) (i : name) : Prop := ~ member w' i /\ (awaits_closing w' (fst i) \/
+  exists j a, In a (gaps (nodes w' j)) /\ gap_origin a = fst i /\ forall p, ~ In a (gaps (nodes w p))).
 (** Request [c] belongs to a period that member [i] accepts. In epoch 0, these are the periods 0 and 1. *)
 Definition in_window (w : world) (i : name) (c : request_id) : Prop :=
   is_in_window (config (nodes w i)) (fst i) (period c) = true.
@@ -115,9 +129,15 @@ Definition in_causal_order (w : world) (h : list record) : Prop := NoDup h /\
 (** The result of a history, in which each update is applied once, with the first of its records. *)
 Definition result (h : list record) : Val := replay [] initial_value h.
 
-(** [h] has exactly the records that [t] covers, in causal order, and [v] is its result. *)
+(** Record [r] has the identifier and the operation of a causal update of a client. *)
+Definition is_causal_update (w : world) (r : record) : Prop :=
+  exists u, In u (issued w) /\ is_forced (u_op u) = false /\ r_id r = u_id u /\ r_op r = u_op u.
+
+(** [h] has the records that [t] covers, in causal order, and [v] is its result. It has no others, except for lost
+    causal updates if [t] has seen one. *)
 Definition explains (w : world) (h : list record) (v : Val) (t : vec) : Prop :=
-  v = result h /\ in_causal_order w h /\ forall r, In r h <-> recorded w r /\ within (r_ts r) t.
+  v = result h /\ in_causal_order w h /\ (forall r, recorded w r -> within (r_ts r) t -> In r h) /\
+  forall r, In r h -> within (r_ts r) t /\ (recorded w r \/ is_lost w r /\ has_seen_lost w t /\ is_causal_update w r).
 
 (** A service is lawful if the same records give the same result in all causal orders that agree on the order of the
     forced updates. So forced updates need not commute with each other. *)
@@ -161,9 +181,13 @@ Definition update_waits (w : world) (i : name) (c : request_id) : Prop :=
 Definition drops (x : input) (c : request_id) : Prop :=
   match x with Restart | Install _ | Promote _ => True | GiveUp d => d = c | _ => False end.
 
-(** The only reasons for which replica [i] may refuse request [c] in input [x]. A member never refuses an update that it
-    has recorded, until its period has ended. It never refuses a causal request whose dependencies it has applied just
-    because others wait. *)
+(** Request [c] depends on a lost update. *)
+Definition depends_on_lost (w : world) (c : request_id) : Prop := exists prev, has_seen_lost w prev /\
+  (In (c, prev) (asked w) \/ exists u, In u (issued w) /\ u_id u = c /\ u_prev u = prev).
+
+(** The other reasons for which replica [i] may refuse request [c] in input [x]. A member never refuses an update that
+    it has recorded, until its period has ended. It never refuses a causal request whose dependencies it has applied
+    just because others wait. In Rust, [log_max] is 2^32 - 1. *)
 Definition may_refuse (C : settings) (w : world) (i : name) (x : input) (c : request_id) (why : refusal) : Prop :=
   let n := nodes w i in
   match x with
@@ -173,11 +197,14 @@ Definition may_refuse (C : settings) (w : world) (i : name) (x : input) (c : req
       | ReadOnly => ~ accepts_updates w i
       (* The update depends on updates of this member that it never made. *)
       | MissingDependency => get (replica_ts n) (fst i) < get (u_prev u) (fst i)
+      (* [safe_lost_refusal] says when this reason is permitted. *)
+      | LostDependency => False
       | OutsideWindow _ => ~ in_window w i c
       | Overloaded =>
           if is_forced (u_op u)
           then ~ In c (map (fun x => u_id (fst x)) (requests n)) /\ updates_max C <= length (requests n)
-          else ~ within (u_prev u) (value_ts n) /\ updates_max C <= length (blocked n)
+          else ~ within (u_prev u) (value_ts n) /\ updates_max C <= length (blocked n) \/
+            log_max <= length (sendable n)
       end
   | Query d prev =>
       c = d /\ why = Overloaded /\ ~ within prev (value_ts n) /\ (forall p, ~ query_waits w i c p) /\
@@ -208,19 +235,32 @@ Record safe (w : world) : Prop := {
       earlier reply or answer, then it reflects all records under that timestamp. *)
   safe_session : forall e e' r, takes_place w e -> takes_place w e' -> within (received_ts e) (sent_ts e') ->
     recorded w r -> within (r_ts r) (received_ts e) -> reflects w e' r;
-  (** An answer is the result of the records under its timestamp, which covers the query's dependencies. *)
+  (** An answer is the result of the records under its timestamp, which covers the query's dependencies. While the
+      query's timestamp lies inside a gap, so does the answer's: only a replica that still has the lost updates answers.
+      Once a client has merged a timestamp beyond the gap, its queries no longer show the loss. *)
   safe_answer : forall c v t, was_sent w (Answer c v t) ->
-    (exists prev, In (c, prev) (asked w) /\ within prev t) /\ exists h, explains w h v t;
-  (** A reply means that the update is recorded, under a timestamp that the reply covers. *)
-  safe_reply : forall c t, was_sent w (Reply c t) -> exists r, recorded w r /\ r_id r = c /\ within (r_ts r) t;
-  (** No record is lost, even if all read replicas and former members are switched off. *)
-  safe_kept : forall r, recorded w r -> exists i, member w i /\ has w i r;
+    (exists prev, In (c, prev) (asked w) /\ within prev t /\ (has_seen_lost w prev -> has_seen_lost w t)) /\
+    exists h, explains w h v t;
+  (** A reply means that the update is recorded, under a timestamp that the reply covers. Only the reply of a
+      former member can be for a lost update. *)
+  safe_reply : forall i c t, In (i, Reply c t) (outputs w) ->
+    (exists r, recorded w r /\ r_id r = c /\ within (r_ts r) t) \/ has_seen_lost w t /\ ~ member w i;
+  (** A member has each record, even if all read replicas and former members are switched off. Only for the records of
+      a lost member is this open, until its entry is closed. *)
+  safe_kept : forall r, recorded w r -> (exists i, member w i /\ has w i r) \/ awaits_closing w (r_origin r);
+  (** A record that a member has is not lost. So a lost record never comes back, although a former member or a read
+      replica may still have it. *)
+  safe_lost : forall i, member w i ->
+    (forall r, has w i r -> ~ is_lost w r) /\ ~ has_seen_lost w (value_ts (nodes w i));
+  (** A replica that has passed a gap answers no query that depends on a lost update. *)
+  safe_lost_query : forall C i c prev, lies_in (gaps (nodes w i)) prev = true ->
+    sent (react C (nodes w i) (Query c prev)) = [Refusal c LostDependency] /\ ~ query_waits w i c prev;
 
   (** *** Promises to clients: availability *)
   (** A causal update whose dependencies are applied gets its reply at once, whatever consensus does. *)
   safe_update : forall C i u, accepts_updates w i -> in_window w i (u_id u) -> is_forced (u_op u) = false ->
-    is_outstanding w (u_id u) -> within (u_prev u) (value_ts (nodes w i)) ->
-    exists t, responds C w i (Update u) (Reply (u_id u) t);
+    is_outstanding w (u_id u) -> within (u_prev u) (value_ts (nodes w i)) -> ~ has_seen_lost w (u_prev u) ->
+    length (sendable (nodes w i)) < log_max -> exists t, responds C w i (Update u) (Reply (u_id u) t);
   (** Each causal update, and each retry of it, gets a reply or a refusal. *)
   safe_update_response : forall C i u, is_forced (u_op u) = false -> is_outstanding w (u_id u) ->
     (exists t, responds C w i (Update u) (Reply (u_id u) t)) \/
@@ -233,7 +273,7 @@ Record safe (w : world) : Prop := {
     (exists t, responds C w i x (Reply c t)) \/ (exists why, responds C w i x (Refusal c why)) \/ update_waits w' i c \/
     has_expired w' i c \/ ~ member w' i;
   (** A query whose dependencies are applied gets its answer at once, also at a read replica. *)
-  safe_query : forall C i c prev, within prev (value_ts (nodes w i)) ->
+  safe_query : forall C i c prev, within prev (value_ts (nodes w i)) -> ~ has_seen_lost w prev ->
     exists v t, responds C w i (Query c prev) (Answer c v t);
   (** Each query is answered, is refused, or waits. *)
   safe_query_response : forall C i c prev, (exists v t, responds C w i (Query c prev) (Answer c v t)) \/
@@ -242,35 +282,42 @@ Record safe (w : world) : Prop := {
       with the same identifier ends the wait earlier. *)
   safe_waiting : forall i c prev, query_waits w i c prev -> ~ within prev (value_ts (nodes w i)) /\
     forall C x, drops x c \/ (exists p, x = Query c p) \/
-      query_waits (after C w i x) i c prev \/ exists v t, responds C w i x (Answer c v t);
+      query_waits (after C w i x) i c prev \/ (exists v t, responds C w i x (Answer c v t)) \/
+      responds C w i x (Refusal c LostDependency);
   (** Each refusal has a permitted reason. *)
-  safe_refusal : forall C i x c why, responds C w i x (Refusal c why) -> may_refuse C w i x c why;
+  safe_refusal : forall C i x c why, responds C w i x (Refusal c why) ->
+    why = LostDependency \/ may_refuse C w i x c why;
+  (** A replica gives the reason [LostDependency] only to a request that depends on a lost update. *)
+  safe_lost_refusal : forall c, was_sent w (Refusal c LostDependency) -> depends_on_lost w c;
 
   (** *** The values of replicas, including read replicas and former members *)
   (** Causal order: a value is the result of its history, with each update at most once, as if the replica had never
       forgotten anything. *)
   safe_value : forall i, explains w (history (nodes w i)) (value (nodes w i)) (value_ts (nodes w i));
-  (** No step undoes an update, not even a crash. Only a snapshot replaces a history, and only a read replica can lose
-      records in this way. *)
+  (** No step undoes an update, not even a crash. Only a snapshot replaces a history. It may take any records from a
+      read replica, but it takes from a member only lost records. *)
   safe_progress : forall C i x, arrives w i x -> let w' := after C w i x in
     ((exists snapshot, x = Install snapshot) \/ exists l, history (nodes w' i) = history (nodes w i) ++ l) /\
     (started (nodes w i) = true -> started (nodes w' i) = true /\
-      incl (history (nodes w i)) (history (nodes w' i)) /\ forall r, has w i r -> has w' i r);
+      forall r, ~ is_lost w r ->
+        (In r (history (nodes w i)) -> In r (history (nodes w' i))) /\ (has w i r -> has w' i r));
   (** Each record stems from a client, or is one that the service lets the leader make. *)
-  safe_record : forall r, recorded w r -> (exists u, In u (issued w) /\ stems_from w r u) \/ is_made_by_leader w r;
+  safe_record : forall i r, has w i r -> (exists u, In u (issued w) /\ stems_from w r u) \/ is_made_by_leader w r;
   (** One order: for any two replicas, the forced updates that one has applied are a prefix of the other's. *)
   safe_order : forall i j, let of i := forced (history (nodes w i)) in exists l, of i = of j ++ l \/ of j = of i ++ l;
   (** One outcome: a forced update has only one record, in whichever epoch it is retried. *)
   safe_outcome : forall r r', recorded w r -> recorded w r' -> r_origin r = sequencer -> r_id r = r_id r' -> r = r';
-  (** No number is used twice, even if a new member has the entry of a former one. *)
-  safe_number : forall r r', recorded w r -> recorded w r' -> r_origin r = r_origin r' -> r_seq r = r_seq r' -> r = r';
+  (** No number is used twice, even if a new member has the entry of a former or a lost one. *)
+  safe_number : forall i j r r', has w i r -> has w j r' -> r_origin r = r_origin r' -> r_seq r = r_seq r' -> r = r';
   (** If the service is lawful, replicas with equal value timestamps have equal values. *)
-  safe_agreement : lawful w -> forall i j, within (value_ts (nodes w i)) (value_ts (nodes w j)) ->
-    within (value_ts (nodes w j)) (value_ts (nodes w i)) -> value (nodes w i) = value (nodes w j);
+  safe_agreement : lawful w -> forall i j, ~ has_seen_lost w (value_ts (nodes w i)) ->
+    within (value_ts (nodes w i)) (value_ts (nodes w j)) -> within (value_ts (nodes w j)) (value_ts (nodes w i)) ->
+    value (nodes w i) = value (nodes w j);
 
   (** *** Configurations, logs and tables *)
-  (** A member accepts updates until it gets a command to leave. *)
+  (** A member accepts updates until it gets a command to leave, or is removed as lost. *)
   safe_membership : forall C i j x, arrives w j x -> accepts_updates w i -> accepts_updates (after C w j x) i \/
+    is_removed_as_lost w (after C w j x) i \/
     j = i /\ exists c held, requested c = Leave (fst i) held /\ (x = Submit c \/ x = Consensus (fst i) (Command c));
   (** Each epoch has one configuration. *)
   safe_configuration : forall i j, epoch (config (nodes w i)) = epoch (config (nodes w j)) ->
@@ -292,16 +339,20 @@ Record safe (w : world) : Prop := {
 Definition is_run (run : nat -> world) : Prop :=
   reachable (run 0) /\ forall t, transition (run t) (run (S t)) \/ run (S t) = run t.
 
+(** The gossip [g] has the next record or gap of some origin, for a replica with the timestamp [held]. *)
+Definition has_next (g : gossip) (held : vec) : Prop :=
+  (exists r, In r (g_log g) /\ r_seq r <= get (g_ts g) (r_origin r) /\ r_seq r = S (get held (r_origin r))) \/
+  exists h a, g_config g = Some h /\ In a (last_gaps h) /\ gap_last a = get held (gap_origin a).
+
 (** Input [x] lets replica [j] profit from the gossip [whole]. It is the whole message, or a fragment with the next
-    record that [j] needs from some origin. If the sender has trimmed records that [j] lacks, it may be a snapshot that
-    is not older than the message. *)
+    record or gap that [j] needs. If the sender has trimmed records that [j] lacks, it may be a snapshot that is not
+    older than the message. *)
 Definition delivers (w : world) (j : name) (whole : gossip) (x : input) : Prop :=
   let held := replica_ts (nodes w j) in
   match x with
   | Gossip g =>
       g = whole /\ within (g_trimmed whole) held \/
-      is_fragment g whole /\ within (g_ts g) (g_ts whole) /\
-        exists r, In r (g_log g) /\ r_seq r <= get (g_ts g) (r_origin r) /\ r_seq r = S (get held (r_origin r))
+      is_fragment g whole /\ within (g_ts g) (g_ts whole) /\ has_next g held
   | Install snapshot => ~ within (g_trimmed whole) held /\ g_epoch whole <= epoch (config snapshot) /\ arrives w j x
   | _ => False
   end.
@@ -315,9 +366,11 @@ Definition fair (run : nat -> world) : Prop := forall i j t, i <> j ->
     said = [] \/ exists whole t2 D x, In (SendGossip (fst j) whole) said /\ t1 < t2 /\ delivers (run t2) j whole x /\
       run (S t2) = after D (run t2) j x.
 
-(** After time [t0], no record is created, and no member starts or leaves. Renewals, trims and crashes may go on. *)
+(** After time [t0], no record is created, no member starts or leaves, and the entries of lost members are closed.
+    Renewals, trims and crashes may go on, and a lost member may do anything. *)
 Definition quiet (run : nat -> world) (t0 : nat) : Prop := forall t, t0 <= t ->
-  (forall r, recorded (run t) r -> recorded (run t0) r) /\ forall i, member (run t) i <-> member (run t0) i.
+  (forall r, recorded (run t) r -> recorded (run t0) r) /\ (forall i, member (run t) i <-> member (run t0) i) /\
+  forall k, ~ awaits_closing (run t) k.
 
 (** Clients are honest if they build their dependencies only by merging timestamps that replicas have sent, and never
     depend on a forced update that does not exist. In epoch 0, the first condition suffices. Later, a member that sees
@@ -342,17 +395,19 @@ Inductive leads_to (w : world) : world -> Prop :=
 
 (** No reconfiguration is under way. All members of [g] have started and have entered it. They are in its newest period,
     and none has asked to leave or has voted for the next configuration. *)
-Definition rests_in (w : world) (g : configuration) : Prop := forall i, is_listed g i = true ->
+Definition rests_in (w : world) (g : configuration) : Prop := unclosed g = [] /\ forall i, is_listed g i = true ->
   started (nodes w i) = true /\ config (nodes w i) = g /\ own_period (entry_of g (fst i)) = newest_period g /\
   leave_request (nodes w i) = None /\ forall b h, accepted (nodes w i) <> Some (b, NextConfiguration h).
 
+(** The runs in which operators submit only [allowed] commands. *)
+Inductive submits_only (allowed : command -> Prop) (founders : nat) : world -> Prop :=
+| as_founded : submits_only allowed founders (new_cluster founders)
+| with_requests w updates queries : submits_only allowed founders w ->
+    submits_only allowed founders (mkworld (nodes w) updates queries (outputs w))
+| with_input w C i x : submits_only allowed founders w -> arrives w i x -> (forall c, x = Submit c -> allowed c) ->
+    submits_only allowed founders (after C w i x).
 (** The runs in which nobody submits a command. *)
-Inductive undisturbed (founders : nat) : world -> Prop :=
-| as_founded : undisturbed founders (new_cluster founders)
-| with_requests w updates queries : undisturbed founders w ->
-    undisturbed founders (mkworld (nodes w) updates queries (outputs w))
-| with_input w C i x : undisturbed founders w -> arrives w i x -> (forall c, x <> Submit c) ->
-    undisturbed founders (after C w i x).
+Definition undisturbed : nat -> world -> Prop := submits_only (fun _ => False).
 
 (** ** The claim *)
 Record claim : Prop := {
@@ -360,17 +415,22 @@ Record claim : Prop := {
   (** Without commands, a cluster stays in epoch 0. So no replica can free itself from its promises. *)
   stability : forall founders w, undisturbed founders w ->
     rests_in w (founding founders) /\ forall i, config (nodes w i) = founding founders;
+  (** Only an operator's command [RemoveLost k] can lose a member with entry [k], or its records. Without it, this entry
+      never awaits its closing and has no gap, so that none of the exceptions for lost members applies to it. *)
+  no_loss : forall founders w k, submits_only (fun c => requested c <> RemoveLost k) founders w ->
+    forall i, is_unclosed (config (nodes w i)) k = false /\ forall a, In a (gaps (nodes w i)) -> gap_origin a <> k;
   convergence : forall run t0, is_run run -> fair run -> quiet run t0 ->
     exists t1, forall t, t1 <= t -> converged (run t);
-  (** From every possible world, some run meets all assumptions of [convergence], without losing a member. *)
-  fair_runs : forall w, reachable w -> exists run t0, run 0 = w /\ is_run run /\ fair run /\ quiet run t0 /\
-    forall i, member w i -> member (run t0) i;
+  (** Once all entries are closed, some run meets all assumptions of [convergence], and keeps all members. *)
+  fair_runs : forall w, reachable w -> (forall k, ~ awaits_closing w k) ->
+    exists run t0, run 0 = w /\ is_run run /\ fair run /\ quiet run t0 /\ forall i, member w i -> member (run t0) i;
   (** Between reconfigurations, consensus is never stuck: a forced update whose dependencies a member has applied can
       still get its reply. The steps that lead there choose their settings and may include restarts. A fair run need
       not take them. *)
   no_dead_end : forall w i u, reachable w -> member w i -> rests_in w (config (nodes w i)) -> In u (issued w) ->
     is_forced (u_op u) = true -> is_outstanding w (u_id u) -> period (u_id u) = newest_period (config (nodes w i)) ->
-    within (u_prev u) (value_ts (nodes w i)) -> exists w' t, leads_to w w' /\ was_sent w' (Reply (u_id u) t) }.
+    within (u_prev u) (value_ts (nodes w i)) -> ~ has_seen_lost w (u_prev u) ->
+    exists w' t, leads_to w w' /\ was_sent w' (Reply (u_id u) t) }.
 End Claim.
 
 (** The handlers that are proved, extracted and compared with the Rust code. *)

@@ -29,10 +29,11 @@ Inductive happened_before (w : world) : record -> record -> Prop :=
 | by_way_of r u x : happened_before w r u -> happened_before w u x -> happened_before w r x.
 
 (** "Happened before" has no cycles. Each answer is the result of a sequence of distinct updates that respects "happened
-    before" and contains every update that the client had seen when it sent the query. *)
+    before" and contains every update that the client had seen when it sent the query. Lost updates count as never
+    made, so the answers that include one are left out. *)
 Definition causally_consistent (w : world) : Prop :=
   (forall r, ~ happened_before w r r) /\
-  forall c prev v t, takes_place w (Reads c prev v t) -> exists h, v = result h /\ NoDup h /\
+  forall c prev v t, takes_place w (Reads c prev v t) -> ~ has_seen_lost w t -> exists h, v = result h /\ NoDup h /\
     (forall r, In r h <-> shows w (Reads c prev v t) r) /\
     (forall e r, takes_place w e -> within (received_ts e) prev -> shows w e r -> In r h) /\
     forall l1 u l2 r, h = l1 ++ u :: l2 -> happened_before w r u -> In r l1.
@@ -45,14 +46,15 @@ Variable w : world.
 Hypothesis Hw : reachable w.
 
 Lemma recorded_is_well_formed r : recorded w r -> well_formed r.
-Proof. destruct (records_are_regular w Hw) as (all & All & Wf & _). intros Hr. now apply Wf, All. Qed.
+Proof. destruct (records_are_regular w Hw) as (all & All & Wf & _). intros [[i Hr] _]. eauto. Qed.
 
 (** Timestamps respect "happened before". *)
 Lemma before_within r u : happened_before w r u -> recorded w r /\ recorded w u /\ within (r_ts r) (r_prev u).
 Proof.
   induction 1 as [r e q u _ Shown Hq Sent Hu E|r u x _ (Hr & Hu & First) _ (_ & Hx & Second)]; splits; auto.
   - apply Shown.
-  - destruct (reachable_holds w Hw) as (G & holds). pose proof (keeps_dependencies w G holds q u Hq Hu E) as Keeps.
+  - destruct (reachable_holds w Hw) as (G & holds). apply (recorded_iff G w u holds) in Hu as [Hu _].
+    pose proof (keeps_dependencies w G holds q u Hq Hu E) as Keeps.
     exact (vle_trans _ _ _ _ (shown_within w e r Shown) (vle_trans _ _ _ _ Sent Keeps)).
   - exact (vle_trans _ _ _ _ First (vle_trans _ _ _ _ (proj1 (proj2 (recorded_is_well_formed u Hu))) Second)).
 Qed.
@@ -63,10 +65,12 @@ Proof.
   - (* On a cycle, a record would depend on its own number. *)
     intros r (Hr & _ & Own)%before_within. destruct (recorded_is_well_formed r Hr) as (Origin & _ & Number).
     specialize (Own (r_origin r) Origin). unfold r_seq in Number. lia.
-  - intros c prev v t [Answered Only]. pose proof (all_safe w Hw) as Safe.
-    destruct (safe_answer w Safe c v t Answered) as ((p & <-%Only & Covers) & h & Value & [Once Ordered] & Exactly).
+  - intros c prev v t [Answered Only] Stands. pose proof (all_safe w Hw) as Safe.
+    destruct (safe_answer w Safe c v t Answered) as ((p & <-%Only & Covers & _) & h & Value & [Once Ordered] & Has &
+      Under).
     exists h. splits; auto.
-    + intros e r _ Sent Shown. apply Exactly. split; [apply Shown|].
+    + intros r. split; [now intros [? [|(_ & ? & _)]]%Under|intros []; auto].
+    + intros e r _ Sent Shown. apply Has; [apply Shown|].
       exact (vle_trans _ _ _ _ (shown_within w e r Shown) (vle_trans _ _ _ _ Sent Covers)).
     + intros l1 u l2 r E (Hr & _ & Before)%before_within. exact (Ordered l1 u l2 r E Hr Before).
 Qed.

@@ -1,11 +1,14 @@
 (** Replicas agree on a value only if concurrent updates commute. This file proves that they do for models of three
     services in crates/service/src: the map of registers, the observed-remove set and the counter. So in every
     reachable state, replicas with equal value timestamps hold equal registers, sets and sums, even with dishonest
-    clients. *)
+    clients or lost members. *)
 From Coq Require Import List Arith Lia Bool Sorted Permutation ZArith.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Node Claim ReplicaInvariant ReplicaFacts Execution Safety
-  Convergence.
+From Chinwag Require Import Timestamp Replica Node Claim ReplicaInvariant ReplicaFacts Execution Refinement
+  Safety Convergence.
+
+(** Each record of the history [h] comes after those of [all] that its dependencies cover. *)
+Notation is_causal all h := (causally_ordered all [] h).
 
 (** ** An order for sorted lists, so that lists with the same elements are equal *)
 
@@ -157,9 +160,10 @@ Definition stamp_again (c : request_id) (o : op) (prev t : vec) (v : siblings) :
   | Delete _ => v
   end.
 
-(** The service for a cluster with at most [M] members. *)
-Definition registers (M : nat) : Params op siblings :=
-  {| members_max := M; apply := put_or_delete (S M); merge_duplicate := stamp_again; initial_value := [] |}.
+(** The service for a cluster with at most [M] members, whose [log_max] is [limit]. *)
+Definition registers (M limit : nat) : Params op siblings :=
+  {| members_max := M; log_max := limit; apply := put_or_delete (S M); merge_duplicate := stamp_again;
+     initial_value := [] |}.
 
 Lemma same_key_spec k k' : same_key k k' = true <-> k = k'.
 Proof. unfold same_key, is_eq. rewrite <- (O_eq _ lex_order k k'). destruct (lex k k'); easy. Qed.
@@ -172,9 +176,9 @@ Proof.
   - intros [-> E]. now inversion E.
 Qed.
 
-Variable M : nat.
+Variables M limit : nat.
 Notation R := (S M).
-Local Instance its : Params op siblings := registers M.
+Local Instance its : Params op siblings := registers M limit.
 Definition value_of (h : list record) : siblings := replay [] initial_value h.
 Definition of_key (o : op) (k : list nat) : Prop := match o with Put k' _ | Delete k' => k' = k end.
 
@@ -202,7 +206,7 @@ Proof.
 Qed.
 
 (** No record of a history depends on its last record. *)
-Lemma last_unseen h r u : NoDup (h ++ [r]) -> incl (h ++ [r]) all -> causally_ordered all (h ++ [r]) ->
+Lemma last_unseen h r u : NoDup (h ++ [r]) -> incl (h ++ [r]) all -> is_causal all (h ++ [r]) ->
   In u (h ++ [r]) -> ~ vle R (r_ts r) (r_prev u).
 Proof.
   intros N I O Hu L. assert (Hr : In r all) by (apply I, in_or_app; right; now left).
@@ -227,14 +231,14 @@ Proof.
   split; [now apply insert_ascending; [apply lex_order|]|]. intros t. rewrite in_add_stamp, IH. intuition.
 Qed.
 
-Lemma value_holds h : NoDup h -> incl h all -> causally_ordered all h ->
+Lemma value_holds h : NoDup h -> incl h all -> is_causal all h ->
   ascending sort_key by_key (value_of h) /\ forall b, In b (value_of h) <-> holds h b.
 Proof.
   induction h as [|r h IH] using rev_ind; intros N I O.
   { split; [constructor|]. intros b. split; [easy|]. intros ((r & [] & _) & _). }
   assert (Nh : NoDup h) by (now apply NoDup_remove_1 in N; rewrite app_nil_r in N).
   assert (Ih : incl h all) by (intros x Hx; apply I, in_or_app; now left).
-  assert (Oh : causally_ordered all h).
+  assert (Oh : is_causal all h).
   { intros l1 x l2 Eh. apply (O l1 x (l2 ++ [r])). now rewrite Eh, <- app_assoc. }
   assert (Hr : In r all) by (apply I, in_or_app; right; now left).
   destruct (IH Nh Ih Oh) as [A V]. clear IH.
@@ -383,7 +387,7 @@ Definition regular (all : list (@record Op)) : Prop := (forall r, In r all -> we
 
 (** Every causal order of the same records gives the same value. *)
 Definition law : Prop := forall all, regular all -> forall h1 h2, NoDup h1 -> NoDup h2 -> incl h1 all ->
-  (forall r, In r h1 <-> In r h2) -> causally_ordered all h1 -> causally_ordered all h2 -> result h1 = result h2.
+  (forall r, In r h1 <-> In r h2) -> is_causal all h1 -> is_causal all h2 -> result h1 = result h2.
 
 Context {F : Forcing Op Val}.
 
@@ -397,19 +401,23 @@ Definition values_converge : Prop := forall (run : nat -> world) t0, is_run run 
   exists t1, forall t i j, t1 <= t -> member (run t) i -> member (run t) j ->
     value (nodes (run t) i) = value (nodes (run t) j).
 
-(** The histories of a reachable world meet the premises of [law]. *)
-Lemma histories_are_regular (w : world) : reachable w -> exists all, regular all /\
-  (forall r, recorded w r -> In r all) /\ forall h, in_causal_order w h -> causally_ordered all h.
+(** Each history of a reachable world meets the premises of [law], even if it has lost records. *)
+Lemma history_is_regular (w : world) i : reachable w -> let h := history (nodes w i) in
+  value (nodes w i) = result h /\ regular h /\ NoDup h /\ is_causal h h.
 Proof.
-  intros (all & All & Regular)%records_are_regular. exists all. splits; [exact Regular|apply All|].
-  intros h [_ Ordered] l1 u l2 E d Hd%All. eauto.
+  intros Hw h. destruct (records_are_regular w Hw) as (all & All & Wf & Once), (reachable_holds w Hw) as (G & H).
+  pose proof (O_executes _ _ _ (holds_own G w i H)) as X.
+  assert (Known : forall r, In r h -> In r all) by (intros r Hr; apply (All i); now left).
+  splits; [apply X|split; auto|exact (history_once _ _ X)|]. intros l1 u l2 E d Hd _.
+  destruct (proj1 (has_iff G w i d H) (or_introl Hd)) as (? & _ & ?). now apply (X_ordered _ _ X l1 u l2).
 Qed.
 
 Lemma law_agrees : law -> values_agree.
 Proof.
-  intros Law w i j Hw. apply (safe_agreement w (all_safe w Hw)). intros h1 h2 Recorded Same O1 O2 _.
-  destruct (histories_are_regular w Hw) as (all & Regular & All & Ordered).
-  apply (Law all); auto; [apply O1|apply O2|intros r Hr; auto].
+  intros Law w i j Hw Below Above. destruct (reachable_holds w Hw) as (G & H).
+  pose proof (same_history w G H i j Below Above) as Sub. pose proof (same_history w G H j i Above Below) as Sup.
+  destruct (history_is_regular w i Hw) as (-> & Regular & ? & ?), (history_is_regular w j Hw) as (-> & _ & ? & Ordered).
+  apply (Law _ Regular); auto using incl_refl; [split; auto|]. intros l1 u l2 E d Hd%Sub. now apply (Ordered l1 u l2).
 Qed.
 
 Lemma law_converges : law -> values_converge.
@@ -422,13 +430,14 @@ End Laws.
 
 (** ** The registers obey the law *)
 Section Reached.
-Context {X : Type} (M : nat) {F : Forcing (register_op X) (list (sibling X))}.
-Local Instance here : Params (register_op X) (list (sibling X)) := registers M.
+Context {X : Type} (M limit : nat) {F : Forcing (register_op X) (list (sibling X))}.
+Local Instance here : Params (register_op X) (list (sibling X)) := registers M limit.
 
 Theorem registers_law : law here.
 Proof.
   intros all [Wf Once] h1 h2 N1 N2 I1 S O1 O2. assert (I2 : incl h2 all) by (intros r Hr; now apply I1, S).
-  destruct (value_holds M all Wf Once h1 N1 I1 O1) as [A1 V1], (value_holds M all Wf Once h2 N2 I2 O2) as [A2 V2].
+  destruct (value_holds M limit all Wf Once h1 N1 I1 O1) as [A1 V1].
+  destruct (value_holds M limit all Wf Once h2 N2 I2 O2) as [A2 V2].
   apply (ascending_unique sort_key by_key by_key_order); auto. intros b. rewrite V1, V2.
   enough (K : forall h h', (forall r, In r h <-> In r h') -> holds M h b -> holds M h' b).
   { split; apply K; auto. intros r. now rewrite S. }
@@ -441,9 +450,8 @@ Qed.
 Theorem registers_mean (w : world) i b : reachable w ->
   In b (value (nodes w i)) <-> holds M (history (nodes w i)) b.
 Proof.
-  intros Hw. destruct (safe_value w (all_safe (P := here) w Hw) i) as (-> & Order & Exactly).
-  destruct (histories_are_regular here w Hw) as (all & [Wf Once] & All & Ordered).
-  apply (value_holds M all Wf Once); [apply Order| |now apply Ordered]. intros r []%Exactly. auto.
+  intros (-> & [Wf Once] & Distinct & Ordered)%(history_is_regular here w i).
+  apply (value_holds M limit _ Wf Once); auto using incl_refl.
 Qed.
 
 Corollary registers_agree : values_agree here.
@@ -454,37 +462,37 @@ Proof. exact (law_converges here registers_law). Qed.
 End Reached.
 
 (** The observed-remove set: its elements are the keys. *)
-Definition or_set (M : nat) := registers (X := unit) M.
+Definition or_set (M limit : nat) := registers (X := unit) M limit.
 Definition elements (v : list (sibling unit)) (k : list nat) : Prop := In k (map b_key v).
 Definition Add (k : list nat) : register_op unit := Put k tt.
 Definition Remove (k : list nat) : register_op unit := Delete k.
 
 (** The set contains an element if it has an addition that no other addition or removal of this element had seen. *)
-Theorem or_set_means (M : nat) (P := or_set M) {F : Forcing _ _} (w : world) i k :
+Theorem or_set_means (M limit : nat) (P := or_set M limit) {F : Forcing _ _} (w : world) i k :
   reachable w -> elements (value (nodes w i)) k <->
   exists r, In r (history (nodes w i)) /\ r_op r = Add k /\ ~ superseded M (history (nodes w i)) k (r_id r).
 Proof.
   intros H. unfold elements. rewrite in_map_iff. split.
-  - intros (b & <- & Hb). apply (registers_mean M w i b H) in Hb as ((r & Hr & Er & Or) & _ & N).
+  - intros (b & <- & Hb). apply (registers_mean M limit w i b H) in Hb as ((r & Hr & Er & Or) & _ & N).
     exists r. unfold Add. rewrite Er, Or. now destruct (b_val b).
   - intros (r & Hr & Or & N).
     destruct (sorted_stamps (map r_ts (filter (fun y => same_id (r_id r) (r_id y)) (history (nodes w i))))) as [A S].
     set (l := fold_right add_stamp [] _) in *. exists (mksibling k (r_id r) tt l). split; auto.
-    apply (registers_mean M w i _ H). split; [now exists r|split; [split; auto|exact N]].
+    apply (registers_mean M limit w i _ H). split; [now exists r|split; [split; auto|exact N]].
     intros t. rewrite (S t), in_map_iff.
     split; intros (y & K); exists y; rewrite filter_In, same_id_spec in *; cbn in *; intuition.
 Qed.
 
 (** So two replicas with equal value timestamps always hold equal sets. *)
-Corollary or_sets_agree (M : nat) {F : Forcing _ _} : values_agree (or_set M).
+Corollary or_sets_agree (M limit : nat) {F : Forcing _ _} : values_agree (or_set M limit).
 Proof. apply registers_agree. Qed.
 
 (** ** Services whose operations commute, like the counter (crates/service/src/demos/counter.rs) *)
 Section Commuting.
-Context {Op Val : Type} (f : Op -> Val -> Val) (first : Val) (M : nat).
+Context {Op Val : Type} (f : Op -> Val -> Val) (first : Val) (M limit : nat).
 Definition commuting : Params Op Val :=
-  {| members_max := M; apply := fun _ o _ _ v => f o v; merge_duplicate := fun _ _ _ _ v => v;
-     initial_value := first |}.
+  {| members_max := M; log_max := limit; apply := fun _ o _ _ v => f o v;
+     merge_duplicate := fun _ _ _ _ v => v; initial_value := first |}.
 Local Instance these : Params Op Val := commuting.
 Hypothesis commute : forall o o' v, f o (f o' v) = f o' (f o v).
 
@@ -548,8 +556,8 @@ End Commuting.
 
 (** The counter wraps around like a 128-bit integer. *)
 Definition wrap (n : Z) : Z := ((n + 2 ^ 127) mod 2 ^ 128 - 2 ^ 127)%Z.
-Definition counter (M : nat) : Params Z Z := commuting (fun o v => wrap (v + o)) 0%Z M.
-Theorem counter_law (M : nat) : law (counter M).
+Definition counter (M limit : nat) : Params Z Z := commuting (fun o v => wrap (v + o)) 0%Z M limit.
+Theorem counter_law (M limit : nat) : law (counter M limit).
 Proof.
   apply commuting_law. intros o o' v. unfold wrap. f_equal.
   replace ((v + o' + 2 ^ 127) mod 2 ^ 128 - 2 ^ 127 + o + 2 ^ 127)%Z with ((v + o' + 2 ^ 127) mod 2 ^ 128 + o)%Z
@@ -558,9 +566,9 @@ Proof.
     by ring.
   rewrite !Zplus_mod_idemp_l. f_equal. ring.
 Qed.
-Corollary counters_agree (M : nat) {F : Forcing Z Z} : values_agree (counter M).
+Corollary counters_agree (M limit : nat) {F : Forcing Z Z} : values_agree (counter M limit).
 Proof. apply law_agrees, counter_law. Qed.
-Corollary counters_converge (M : nat) {F : Forcing Z Z} : values_converge (counter M).
+Corollary counters_converge (M limit : nat) {F : Forcing Z Z} : values_converge (counter M limit).
 Proof. apply law_converges, counter_law. Qed.
 
 (** ** The timestamps of duplicates

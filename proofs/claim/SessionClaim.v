@@ -6,7 +6,12 @@
 
     The guarantees say that each call reflects its [past]: the results that its application had received when the call
     left the outbox, and those that others had received before they sent it a message. An update without a result, for
-    example a cancelled one, is in no past: it may take effect at any later time, or never. *)
+    example a cancelled one, is in no past: it may take effect at any later time, or never.
+
+    If a member is lost, the updates that it has not passed on are lost with it, even if it has acknowledged them. A
+    call still reflects each update of its past that has [survived], even one that depends on a lost update. A result
+    [stands] unless its timestamp counts a lost update. Only two promises need this: that an acknowledged update has
+    survived, and that an answer is the result of the records that it includes. Without a loss, every result stands. *)
 From Coq Require Import List Arith.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Node Claim FrontEnd.
@@ -111,25 +116,31 @@ Definition identifies (id : request_id) (k : call) : Prop := is_tell (call_reque
 Definition is_result_of (id : request_id) (e : client_event) : Prop :=
   match e with Acknowledged c _ | Answered c _ _ => c = id | Told _ => False end.
 
+(** The result with the timestamp [t] rests on no lost update. *)
+Definition stands (y : system) (t : vec) : Prop := ~ has_seen_lost (cluster y) t.
+(** The update [id] has a record under [t] that is not lost. *)
+Definition survived (y : system) (id : request_id) (t : vec) : Prop :=
+  exists r, recorded (cluster y) r /\ r_id r = id /\ within (r_ts r) t.
+
 Section Guarantees.
 (** [includes e r] says that the answer [e] includes the record [r]. *)
 Variables (y : system) (includes : client_event -> record -> Prop).
 
 (** In the history [h], each update comes after the updates that were acknowledged in its past. *)
-Definition monotonic_writes (h : list record) : Prop := forall k l1 r l2 id t, In k (calls y) ->
-  h = l1 ++ r :: l2 -> identifies (r_id r) k -> In (Acknowledged id t) (past k) -> In id (map r_id l1).
+Definition monotonic_writes (h : list record) : Prop := forall k l1 r l2 id t, In k (calls y) -> h = l1 ++ r :: l2 ->
+  identifies (r_id r) k -> In (Acknowledged id t) (past k) -> survived y id t -> In id (map r_id l1).
 (** It also comes after all that the answers in its past include. *)
 Definition writes_follow_reads (h : list record) : Prop := forall k l1 r l2 e d, In k (calls y) ->
   h = l1 ++ r :: l2 -> identifies (r_id r) k -> In e (past k) -> includes e d -> In d l1.
 
 Record session_guarantees : Prop := {
   (** An answer is the result of the records that it includes, in an order that keeps both guarantees for writes. *)
-  answers_explained : forall id v t, In (Answered id v t) (results y) -> exists h, v = result h /\ NoDup h /\
-    (forall r, In r h <-> includes (Answered id v t) r) /\ (forall r, In r h -> recorded (cluster y) r) /\
+  answers_explained : forall id v t, In (Answered id v t) (results y) -> stands y t -> exists h, v = result h /\
+    NoDup h /\ (forall r, In r h <-> includes (Answered id v t) r) /\ (forall r, In r h -> recorded (cluster y) r) /\
     monotonic_writes h /\ writes_follow_reads h;
   (** An answer includes each update that was acknowledged in the past of its query. *)
   read_your_writes : forall k id v t id' t', In k (calls y) -> In (Answered id v t) (results y) -> identifies id k ->
-    In (Acknowledged id' t') (past k) -> exists r, r_id r = id' /\ includes (Answered id v t) r;
+    In (Acknowledged id' t') (past k) -> survived y id' t' -> exists r, r_id r = id' /\ includes (Answered id v t) r;
   (** It also includes all that the answers in that past include. *)
   monotonic_reads : forall k id v t e r, In k (calls y) -> In (Answered id v t) (results y) -> identifies id k ->
     In e (past k) -> includes e r -> includes (Answered id v t) r;
@@ -143,6 +154,12 @@ Definition queue_after (x : client_input) (l : list request) : list request :=
 
 Record session_claim : Prop := {
   session_consistency : forall y, possible y -> exists includes, session_guarantees y includes;
+  session_survival : forall y id t, possible y -> In (Acknowledged id t) (results y) -> stands y t -> survived y id t;
+  (** Each update has the identifier and the operation of a call, and each result has the identifier of a call. *)
+  session_updates : forall y u, possible y -> In u (issued (cluster y)) -> exists k, In k (calls y) /\
+    identifies (u_id u) k /\ (call_request k = RequestUpdate (u_op u) \/ call_request k = RequestIndependent (u_op u));
+  session_results : forall y e id, possible y -> In e (results y) -> is_result_of id e ->
+    exists k, In k (calls y) /\ identifies id k;
   session_past : forall y k, possible y -> In k (calls y) -> incl (past k) (results y);
   (** Calls leave the outbox in the order in which the application has made them. *)
   session_queue : forall f s x, let k := handler f s x in

@@ -56,12 +56,16 @@ Record grows (f : front_end) (s s' : client_state) (l : list effect) : Prop := {
   grows_bounded : bounded s';
   grows_old : forall n x, fixed s n = Some x -> fixed s' n = Some x;
   grows_new : forall n x, fixed s' n = Some x -> fixed s n = Some x \/ next_number s <= n /\ f_prev x = client_ts s;
+  grows_begun : forall n x, fixed s' n = Some x ->
+    fixed s n = Some x \/ In (Begins n (f_request x)) l /\ is_tell (f_request x) = false;
   grows_effects : forall o, In o l -> fits f (next_number s) s' o }.
 
 Lemma grows_trans f a b c l l' : grows f a b l -> grows f b c l' -> grows f a c (l ++ l').
 Proof.
-  intros [Ts Next _ Old New Fits] [Ts' Next' Bounded Old' New' Fits']. split; auto; try congruence; try lia.
+  intros [Ts Next _ Old New Begun Fits] [Ts' Next' Bounded Old' New' Begun' Fits'].
+  split; auto; try (congruence || lia).
   - intros n x [[|]%New|[]]%New'; auto. right. split; [lia|congruence].
+  - intros n x [[|[]]%Begun|[]]%Begun'; auto using in_or_app.
   - intros o [Ho%Fits|Ho%Fits']%in_app_or; destruct o; cbn [fits] in *; auto; try congruence.
     + destruct Ho as (n & x & p & ? & ?). eauto 6.
     + destruct Ho as (? & Used & Waited). split; [lia|]. split; [intros ?%Used; lia|].
@@ -88,19 +92,20 @@ Proof.
   now destruct (open_requests s).
 Qed.
 
-Lemma send_first_grows f r s : bounded s -> must_wait f r s = false ->
+Lemma send_first_grows f r s : is_tell r = false -> bounded s -> must_wait f r s = false ->
   grows f s (fst (send_first f r s)) (snd (send_first f r s)).
 Proof.
-  intros Bounded Ready. unfold send_first. set (x := mkflight _ _ _ _). cbn [fst snd].
+  intros NoTell Bounded Ready. unfold send_first. set (x := mkflight _ _ _ _). cbn [fst snd].
   set (s' := mkclient_state _ _ _ _ _ _).
   assert (E : forall n, fixed s' n = if next_number s =? n then Some (with_period 0 x) else fixed s n).
   { intros n. specialize (Bounded n). unfold fixed in *. cbn [s' open_requests]. rewrite find_snoc.
     destruct (find_flight n _), (Nat.eqb_spec (next_number s) n); auto. specialize (Bounded _ eq_refl). lia. }
   split; auto; unfold bounded; cbn [s' next_number]; auto.
-  1-3: intros n z; rewrite E; destruct (Nat.eqb_spec (next_number s) n); auto; try lia.
+  1-4: intros n z; rewrite E; destruct (Nat.eqb_spec (next_number s) n); auto; try lia.
   - intros ?%Bounded. lia.
   - intros ?%Bounded. lia.
   - intros [= <-]. right. split; [lia|reflexivity].
+  - intros [= <-]. subst n. cbn. auto.
   - intros o [<-|Ho]; [|eapply transmit_fits; [|exact Ho]; now rewrite E, Nat.eqb_refl].
     cbn [fits s' next_number]. repeat split; try lia. intros Dependent m z. rewrite E, (waited f r s) by auto.
     destruct (Nat.eqb_spec (next_number s) m); [lia|discriminate].
@@ -241,6 +246,8 @@ Record client_invariant (sent : list client_message) (begun : list call) (all : 
   own_id : client_id (setup z) = c;
   own_bounded : bounded (variables z);
   own_seen : backs all (client_ts (variables z)) (seen z);
+  own_open : forall n x, fixed (variables z) n = Some x ->
+    is_tell (f_request x) = false /\ exists known, In (mkcall (setup z) n (f_request x) known) begun;
   own_messages : forall m, In m sent -> client (id_of m) = c -> serial (id_of m) < first_unused z /\
     forall n x, fixed (variables z) n = Some x -> serial (id_of m) = serial_of (setup z) n ->
       exists p, m = message_of (setup z) n (with_period p x);
@@ -261,6 +268,9 @@ Record invariant (y : system) : Prop := {
   no_leader : forall k, In k (calls y) -> client_id (caller k) <> leader_client;
   messages_backed : forall k m, In k (calls y) -> In m (wire y) -> identifies (id_of m) k ->
     backs (results y) (prev_of m) (past k);
+  updates_called : forall u, In (UpdateMessage u) (wire y) -> exists k, In k (calls y) /\ identifies (u_id u) k /\
+    (call_request k = RequestUpdate (u_op u) \/ call_request k = RequestIndependent (u_op u));
+  results_called : forall e id, In e (results y) -> is_result_of id e -> exists k, In k (calls y) /\ identifies id k;
   calls_waited : forall k id e, In k (calls y) -> is_independent (caller k) (call_request k) = false ->
     In e (results y) -> is_result_of id e -> client id = client_id (caller k) ->
     incarnation (caller k) <= serial id < serial_of (caller k) (call_number k) -> In e (past k);
@@ -309,7 +319,7 @@ Lemma step_facts : next_number s <= next_number s' /\ bounded s' /\ backs all (c
   (forall o, In o (effects reacts) -> fits f (next_number s) s' o) /\ forall e, In e (events reacts) -> is_due f s x e.
 Proof.
   destruct (handler_behaves f s x (own_bounded _ _ _ _ _ Own)) as (middle & (Ts & Next & Old) & Grows & Due).
-  fold reacts in Grows, Due. fold s' in Grows. destruct Grows as [Ts' Next' Bounded _ New Fits].
+  fold reacts in Grows, Due. fold s' in Grows. destruct Grows as [Ts' Next' Bounded _ New _ Fits].
   rewrite Next, <- Ts' in *. do 2 (split; [assumption|]). split; [|split; [|split; [auto|apply Due]]].
   - intros e [New'|[Heard|Seen]%in_app_or]%in_app_or.
     + split; [apply in_or_app; auto|now apply Due].
@@ -352,9 +362,13 @@ Local Hint Resolve backs_still : core.
 Lemma own_step : client_invariant (wire y') (calls y') all c (mksession f s' known).
 Proof.
   destruct step_facts as (Next & Bounded' & Known & Flights & _).
-  pose proof Own as [Id Bounded _ Messages Calls Results].
+  pose proof Own as [Id Bounded _ Opened Messages Calls Results].
   unfold first_unused in *. fold f s in Id, Bounded, Messages, Calls, Results.
   split; auto; unfold first_unused; cbn [setup variables seen].
+  - destruct (handler_behaves f s x Bounded) as (middle & (_ & _ & Old) & Grows & _).
+    intros n z [(? & l & ?)%Old%Opened|[Begun ?]]%(grows_begun _ _ _ _ Grows); (split; [assumption|]).
+    + exists l. apply in_or_app. auto.
+    + exists known. apply in_or_app. left. apply in_flat_map. eexists. split; [exact Begun|now left].
   - intros m [(n & z & p & Open & E & _ & -> & _)%new_message|Old]%in_app_or Client.
     + pose proof (Bounded' _ _ Open). split; [unfold serial_of; lia|]. intros n' z' Open' Serial.
       replace n' with n in * by (unfold serial_of in *; lia). exists p. congruence.
@@ -375,7 +389,8 @@ Qed.
 
 Lemma other_step d : d <> c -> client_invariant (wire y') (calls y') all d (sessions y d).
 Proof.
-  intros Other. destruct (clients_hold y Holds d) as [Id Bounded Seen Messages Calls Results]. split; auto.
+  intros Other. destruct (clients_hold y Holds d) as [Id Bounded Seen Opened Messages Calls Results]. split; auto.
+  - intros n z (? & l & ?)%Opened. split; [assumption|]. exists l. apply in_or_app. auto.
   - intros m [(n & z & p & _ & _ & ? & _)%new_message|Old]%in_app_or; [congruence|auto].
   - intros k [(n & r & -> & _)%new_call|Old]%in_app_or Client.
     + destruct Other. rewrite <- Client. apply Own.
@@ -385,8 +400,8 @@ Qed.
 
 Lemma client_step : invariant y'.
 Proof.
-  pose proof own_step as [Id _ Known Messages' Calls' Results']. cbn [setup variables seen] in *.
-  pose proof Own as [_ _ _ Messages Calls _]. unfold first_unused in Messages. fold f s in Messages, Calls.
+  pose proof own_step as [Id _ Known Opened' Messages' Calls' Results']. cbn [setup variables seen] in *.
+  pose proof Own as [_ _ _ Opened Messages Calls _]. unfold first_unused in Messages. fold f s in Messages, Calls.
   destruct (post_all (cluster y) (wire y) (messages_in (effects reacts))) as (Reached & Outputs & Posted);
     try apply Holds.
   { intros m (n & z & p & Open & E & Client & Serial & _)%new_message. split; [congruence|]. intros m' Sent Same.
@@ -406,6 +421,15 @@ Proof.
     + apply in_app_or in Begun as [(n & r & -> & Range & _)%new_call|Old]; [|now apply backs_still, Holds].
       destruct Identifies as (_ & Client & Serial). cbn in Client, Serial.
       destruct (Messages m Sent); [congruence|unfold serial_of in *; lia].
+  - intros u [(n & z & p & (? & l & Begun)%Opened' & E & _)%new_message|(k & ? & ?)%(updates_called y Holds)]%in_app_or.
+    + eexists. split; [exact Begun|]. unfold message_of in E. cbn in E. unfold identifies.
+      destruct (f_request z); inversion E; cbn; auto.
+    + exists k. split; [apply in_or_app|]; auto.
+  - intros e id He Result. enough (exists k, In k (calls y) /\ identifies id k) as (k & ? & ?).
+    { exists k. split; [apply in_or_app|]; auto. }
+    apply in_app_or in He as [New|Old]; [|now apply (results_called y Holds e)].
+    destruct (new_result e id New Result) as (? & n & z & (? & l & Begun)%Opened & ?).
+    eexists. split; [exact Begun|]. fold f. repeat split; cbn; congruence.
   - intros k id e [(n & r & -> & _)%new_call|Old]%in_app_or Dependent He Result Client Range.
     + cbn in Client, Range. apply (Results' e id); auto; [congruence|lia].
     + apply in_app_or in He as [New|He]; [|now apply (calls_waited y Holds k id)].
@@ -426,12 +450,12 @@ Proof.
   - now apply client_step.
   - split; try apply Holds. intros c. cbn [sessions wire calls results]. unfold replace.
     destruct (Nat.eqb_spec c (client_id f)) as [->|]; [|apply Holds].
-    destruct (clients_hold y Holds (client_id f)) as [_ _ _ Messages Calls Results].
+    destruct (clients_hold y Holds (client_id f)) as [_ _ _ _ Messages Calls Results].
     assert (exists t l, new_session f (option_map (sessions y) source) = mksession f (resume f t 0) l /\
       backs (results y) t l) as (t & l & -> & Backs).
     { destruct source as [d|]; do 2 eexists; (split; [reflexivity|]); [apply (clients_hold y Holds d)|easy]. }
     assert (E : first_unused (Op := Op) (mksession f (resume f t 0) l) = incarnation f) by apply Nat.add_0_r.
-    split; rewrite ?E; auto; [discriminate|..].
+    split; rewrite ?E; auto; [discriminate|discriminate|..].
     + intros m Sent [? _]%(Messages m Sent). split; [lia|discriminate].
     + intros k Begun (? & Used & _)%(Calls k Begun). split; [lia|]. split; [intros ?%Used; lia|discriminate].
     + intros e id He Result [? _]%(Results e id He Result). cbn [setup]. lia.
@@ -446,44 +470,54 @@ Definition under (w : world) (e : client_event) (r : record) : Prop :=
 Lemma guarantees_hold y : invariant y -> session_guarantees y (under (cluster y)).
 Proof.
   intros Holds. pose proof (safety claim_holds _ (cluster_reachable y Holds)) as Safe. set (w := cluster y) in *.
-  assert (Write : forall t l id t', backs (results y) t l -> In (Acknowledged id t') l ->
+  assert (Write : forall t l id t', backs (results y) t l -> In (Acknowledged id t') l -> survived y id t' ->
     exists r, r_id r = id /\ recorded w r /\ within (r_ts r) t).
-  { intros t l id t' Backs [Sent%(results_genuine y Holds) Covered]%Backs.
-    destruct (safe_reply w Safe _ _ Sent) as (r & ? & ? & ?). eauto using within_trans. }
+  { intros t l id t' Backs [_ Covered]%Backs (r & ? & ? & ?). eauto using within_trans. }
   assert (Read : forall t l e r, backs (results y) t l -> In e l -> under w e r -> recorded w r /\ within (r_ts r) t).
   { intros t l [] r Backs [_ Covered]%Backs []. eauto using within_trans. }
   assert (Query : forall k id v t, In k (calls y) -> In (Answered id v t) (results y) -> identifies id k ->
     backs (results y) t (past k)).
   { intros k id v t Begun Sent%(results_genuine y Holds) Id.
-    destruct (safe_answer w Safe _ _ _ Sent) as ((prev & Asked%(wire_posted y Holds (QueryMessage id prev)) & ?) & _).
+    destruct (safe_answer w Safe _ _ _ Sent) as ((prev & Asked%(wire_posted y Holds (QueryMessage id prev)) & ? & _) &
+      _).
     apply (backs_more _ _ _ _ _ (messages_backed y Holds k _ Begun Asked Id)); auto using incl_refl. }
-  assert (Update : forall k r, In k (calls y) -> recorded w r -> identifies (r_id r) k ->
+  assert (Update : forall k i r, In k (calls y) -> has w i r -> identifies (r_id r) k ->
     backs (results y) (r_prev r) (past k)).
-  { intros k r Begun [(u & Issued%(wire_posted y Holds (UpdateMessage u)) & -> & Stems)|[Leader _]]%(safe_record w Safe)
-      Id; [|destruct (no_leader y Holds k Begun), Id as (_ & ? & _); congruence].
+  { intros k i r Begun Origin%(safe_record w Safe) Id.
+    destruct Origin as [(u & Issued%(wire_posted y Holds (UpdateMessage u)) & Same & Stems)|[Leader _]];
+      [rewrite Same in Id|destruct (no_leader y Holds k Begun), Id as (_ & ? & _); congruence].
     apply (backs_more _ _ _ _ _ (messages_backed y Holds k _ Begun Issued Id)); auto using incl_refl. cbn [prev_of].
     destruct (is_forced _); [|now destruct Stems as (_ & -> & _)].
     destruct Stems as (_ & v & t & earlier & (h & _ & ? & _) & ? & _). eauto using within_trans. }
-  assert (Order : forall h v t, explains w h v t -> monotonic_writes y h /\ writes_follow_reads y (under w) h).
-  { intros h v t (_ & [_ Causal] & Exactly).
-    assert (Recorded : forall l1 r l2, h = l1 ++ r :: l2 -> recorded w r) by (intros l1 r l2 ->; apply Exactly, in_elt).
+  assert (Order : forall h, in_causal_order w h -> (forall r, In r h -> exists i, has w i r) ->
+    monotonic_writes y h /\ writes_follow_reads y (under w) h).
+  { intros h [_ Causal] Exists.
+    assert (Backs : forall k l1 r l2, In k (calls y) -> h = l1 ++ r :: l2 -> identifies (r_id r) k ->
+      backs (results y) (r_prev r) (past k)).
+    { intros k l1 r l2 Begun ->. destruct (Exists r (in_elt _ _ _)). eauto. }
     split.
-    - intros k l1 r l2 id t' Begun E Id Past. destruct (Write (r_prev r) (past k) id t') as (d & <- & ? & ?); eauto.
-      eauto using in_map.
+    - intros k l1 r l2 id t' Begun E Id Past Survived.
+      destruct (Write (r_prev r) (past k) id t') as (d & <- & ? & ?); eauto using in_map.
     - intros k l1 r l2 e d Begun E Id Past Under. destruct (Read (r_prev r) (past k) e d); eauto. }
   split.
-  - intros id v t Sent%(results_genuine y Holds). destruct (safe_answer w Safe _ _ _ Sent) as (_ & h & Explains).
-    exists h. pose proof (Order _ _ _ Explains). destruct Explains as (? & [? _] & Exactly).
-    do 3 (split; [assumption|]). split; [apply Exactly|assumption].
+  - intros id v t Sent%(results_genuine y Holds) Stands.
+    destruct (safe_answer w Safe _ _ _ Sent) as (_ & h & Value & Causal & Complete & Only). exists h.
+    assert (Exactly : forall r, In r h <-> recorded w r /\ within (r_ts r) t).
+    { split; [now intros [? [|(_ & []%Stands & _)]]%Only|intros []; auto]. }
+    do 3 (split; [assumption || apply Causal|]). split; [apply Exactly|]. apply Order; auto. apply Exactly.
   - intros k id v t id' t' Begun Answer Id. apply Write. eauto.
   - intros k id v t e r Begun Answer Id. apply Read. eauto.
-  - intros i. exact (Order _ _ _ (safe_value w Safe i)).
+  - intros i. apply Order; [apply (safe_value w Safe i)|]. exists i. now left.
 Qed.
 
 Theorem sessions_hold : session_claim (Op := Op) (Val := Val) handle_client.
 Proof.
   split.
   - intros y Holds%invariant_holds. eauto using guarantees_hold.
+  - intros y id t Holds%invariant_holds [i Sent]%(results_genuine y Holds) Stands.
+    now destruct (safe_reply _ (safety claim_holds _ (cluster_reachable y Holds)) _ _ _ Sent) as [|[]].
+  - intros y u Holds%invariant_holds Issued. now apply Holds, (wire_posted y Holds).
+  - intros y e id Holds%invariant_holds. apply Holds.
   - intros y k Holds%invariant_holds. apply Holds.
   - exact calls_keep_order.
   - intros y k id e Holds%invariant_holds. apply Holds.

@@ -6,7 +6,8 @@ From Chinwag Require Import Timestamp Replica Configuration Node Handlers.
 
 (** Three members. All updates are causal, and the value is the list of the operations that were applied. *)
 Local Instance three : Params nat (list nat) :=
-  { members_max := 3; apply := fun _ o _ _ v => v ++ [o]; merge_duplicate := fun _ _ _ _ v => v; initial_value := [] }.
+  { members_max := 3; log_max := 9; initial_value := [];
+    apply := fun _ o _ _ v => v ++ [o]; merge_duplicate := fun _ _ _ _ v => v }.
 Local Instance causal : Forcing nat (list nat) :=
   { is_forced := fun _ => false; decide := fun _ _ o => o; tick := fun _ _ => None; fence := None }.
 Notation replica := (@replica nat (list nat)).
@@ -35,7 +36,7 @@ Definition with_log (g : gossip) (l : list record) : gossip :=
   mkgossip (g_sender g) 0 None [] l (g_ts g) true false [].
 Definition with_identifiers (rows : list (request_id * vec)) (marks : list request_id) (s : replica) : replica :=
   mkreplica (replica_ts s) (value_ts s) (value s) (blocked s) (applied s) rows marks (everywhere s) (discarded s)
-    (table s) (history s).
+    (table s) (gaps s) (history s).
 Definition new_record (s : work) (u : update) : record := stamp s (me s) 0 u.
 Definition counting (s : work) (r : record) : vec := vset width (replica_ts s) (me s) (r_seq r).
 Definition log (s : work) (r : record) : work := commit (Logged (counting s r) [r]) s.
@@ -126,7 +127,7 @@ Definition all_have_it := merge (merge waiting0 (tell (merge (rm 1) (tell waitin
 Definition discard_unrun (before : work) : work :=
   let s := collect C before in
   set_data (mkreplica (replica_ts s) (value_ts s) (value s) (uncounted (discarded s) (blocked s)) (applied s)
-    (executed s) (watermarks s) (everywhere s) (discarded s) (table s) (history s)) s.
+    (executed s) (watermarks s) (everywhere s) (discarded s) (table s) (gaps s) (history s)) s.
 Definition past_at_last (s : work) : work := merge s (tell (ask (rm 1) 1 0 []) 0).
 Example unrun_kept : value (past_at_last (collect C all_have_it)) = [1; 2].
 Proof. now vm_compute. Qed.

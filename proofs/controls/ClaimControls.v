@@ -44,29 +44,57 @@ Proof.
   split; [now intros (d & ? & ->%same_id_eq)|exists c; now rewrite same_id_eq].
 Qed.
 
-Section Lock.
-Context {H : handlers} (w : world) (Safe : safe w).
+Lemma identifiers_differ {H : handlers} (w : world) : reachable w -> forall u, In u (issued w) ->
+  client (u_id u) <> leader_client /\ forall u', In u' (issued w) -> u_id u = u_id u' -> u = u'.
+Proof.
+  induction 1 as [|w ? _ IH [x New Client| |]]; [easy| |auto..]. rewrite in_map_iff in New.
+  intros u [<-|Old]; (split; [try now apply IH|intros u' [<-|Old'] Same]); auto; try now apply IH.
+  all: elim New; eauto.
+Qed.
 
-(** Only forced records grant the lock, and none of them is skipped as a duplicate. *)
-Lemma holders_replay h : NoDup h -> (forall r, In r h -> recorded w r) -> forall seen v,
-  (forall r, In r h -> r_origin r = sequencer -> ~ In (r_id r) seen) ->
+Section Lock.
+Context {H : handlers} (w : world) (Reachable : reachable w) (Safe : safe w).
+
+(** Only forced records grant the lock, and no other record has the identifier of one, not even a lost record. *)
+Definition is_genuine (r : record) : Prop := recorded w r \/ is_causal_update w r.
+Lemma counts_or_is_unique r : is_genuine r ->
+  r_op r = Count \/ r_origin r = sequencer /\ forall x, is_genuine x -> r_id x = r_id r -> x = r.
+Proof.
+  intros [Recorded|(u & _ & Causal & _ & ->)]; [|left; now destruct (u_op u)]. pose proof Recorded as [[i Has] _].
+  assert (r_op r = Count \/ r_origin r = sequencer /\
+    forall u, In u (issued w) -> r_id r = u_id u -> is_forced (u_op u) = true) as [|[Origin Forced]]; auto.
+  { destruct (safe_record w Safe i r Has) as [(u & Issued & -> & X)|(Leader & Origin & _)].
+    - destruct (is_forced (u_op u)) eqn:Forced; [right|left; destruct X as (_ & _ & ->); now destruct (u_op u)].
+      split; [apply X|]. intros u' Issued' Same. now rewrite <- (proj2 (identifiers_differ w Reachable u Issued) u').
+    - right. split; auto. intros u [Client _]%(identifiers_differ w Reachable) Same. congruence. }
+  right. split; auto. intros x [Other|(u & Issued & Causal & Id & _)] Same.
+  - symmetry. now apply (safe_outcome w Safe).
+  - rewrite Forced in Causal; congruence.
+Qed.
+
+Lemma holders_replay h : NoDup h -> (forall r, In r h -> is_genuine r) -> forall seen v,
+  (forall r, In r h -> r_op r = Count \/ ~ In (r_id r) seen) ->
   holders (replay seen v h) = holders v ++ grants (forced h).
 Proof.
-  induction 1 as [|r h Once _ IH]; intros Recorded seen v Unseen; [apply app_nil_end|].
+  induction 1 as [|r h Once _ IH]; intros Genuine seen v Unseen; [apply app_nil_end|].
   cbn [replay forced filter]. fold (forced h).
-  assert (Causal : r_origin r <> sequencer -> r_op r = Count).
-  { destruct (safe_record w Safe r) as [(u & _ & _ & X)|(_ & X & _)]; [auto using in_eq| |easy].
-    destruct (u_op u); cbn [is_forced lock] in X; tauto. }
-  destruct (has_id (r_id r) seen) eqn:Seen; rewrite IH; auto using in_cons.
-  - destruct (Nat.eqb_spec (r_origin r) sequencer); auto. destruct (Unseen r); auto using in_eq. now apply has_id_in.
-  - cbn [apply service holders]. rewrite <- app_assoc.
-    destruct (Nat.eqb_spec (r_origin r) sequencer); [|rewrite Causal]; auto.
-  - intros x Hx Forced [Same|]; [|now apply (Unseen x); auto using in_cons].
-    apply Once. rewrite <- (safe_outcome w Safe x r); auto using in_cons, in_eq.
+  assert (Later : forall x, In x h -> r_op x = Count \/ ~ In (r_id x) (r_id r :: seen)).
+  { intros x Hx. destruct (Unseen x (or_intror Hx)), (counts_or_is_unique x) as [|[_ Unique]]; auto using in_cons.
+    right. intros [Same|]; auto. apply Once. rewrite (Unique r); auto using in_eq. }
+  assert (Grant : grants (if r_origin r =? sequencer then r :: forced h else forced h) =
+    granted (r_op r) ++ grants (forced h)).
+  { destruct (Nat.eqb_spec (r_origin r) sequencer), (counts_or_is_unique r) as [E|[]]; auto using in_eq;
+      now rewrite ?E. }
+  rewrite Grant. destruct (has_id (r_id r) seen) eqn:Seen; rewrite IH; auto using in_cons.
+  - apply has_id_in in Seen. now destruct (Unseen r (in_eq _ _)) as [->|].
+  - symmetry. apply app_assoc.
 Qed.
 
 Lemma holders_explained h v t : explains w h v t -> holders v = grants (forced h).
-Proof. intros (-> & [Once _] & Exact). apply (holders_replay h Once); [now intros r []%Exact|auto]. Qed.
+Proof.
+  intros (-> & [Once _] & _ & Only). apply (holders_replay h Once); [|auto].
+  intros r [_ [|(_ & _ & ?)]]%Only; [now left|now right].
+Qed.
 
 (** A record grants the lock only if no earlier one has. *)
 Lemma one_grant i h : forall rest, forced (history (nodes w i)) = h ++ rest -> length (grants h) <= 1.
@@ -74,8 +102,8 @@ Proof.
   induction h as [|r h IH] using rev_ind; [cbn; lia|]. intros rest E. rewrite <- app_assoc in E. specialize (IH _ E).
   assert (In r (forced (history (nodes w i)))) as [Hr Forced%Nat.eqb_eq]%filter_In by (rewrite E; apply in_elt).
   rewrite grants_app, app_length. change (grants [r]) with (granted (r_op r) ++ []).
-  destruct (safe_record w Safe r) as [(u & _ & _ & X)|(_ & _ & v & t & _ & [[= <-]|(n & [= <-])])];
-    [exists i; now left| |cbn; lia..].
+  destruct (safe_record w Safe i r) as [(u & _ & _ & X)|(_ & _ & v & t & _ & [[= <-]|(n & [= <-])])];
+    [now left| |cbn; lia..].
   destruct (is_forced (u_op u)); [|tauto].
   destruct X as (_ & v & t & earlier & (k & Value%holders_explained & _ & Before) & _ & ->). cbn [decide lock].
   fold (grants earlier). rewrite Value, <- grants_app, <- (Before i h rest E).
@@ -83,12 +111,14 @@ Proof.
 Qed.
 End Lock.
 
-(** With any handlers that satisfy the claim: if one replica shows a holder, no replica shows a second one. *)
+(** With any handlers that satisfy the claim: if one replica shows a holder, no replica shows a second one. This
+    includes lost members, and decisions on a value with an update that is lost later. *)
 Theorem lock_has_one_holder (H : handlers) (w : world) i j who : claim_of H -> reachable w ->
   In who (holders (value (nodes w i))) -> holders (value (nodes w j)) = [] \/ holders (value (nodes w j)) = [who].
 Proof.
-  intros C Safe%(safety C). rewrite !(holders_explained w Safe _ _ _ (safe_value w Safe _)).
-  generalize (one_grant w Safe i _ _ (app_nil_end _)), (one_grant w Safe j _ _ (app_nil_end _)).
+  intros C Reachable. pose proof (safety C w Reachable) as Safe.
+  rewrite !(holders_explained w Reachable Safe _ _ _ (safe_value w Safe _)).
+  generalize (one_grant w Reachable Safe i _ _ (app_nil_end _)), (one_grant w Reachable Safe j _ _ (app_nil_end _)).
   destruct (safe_order w Safe i j) as (l & [->| ->]); rewrite grants_app;
     destruct (grants (forced _)) as [|a [|]], (grants l); cbn; intuition (subst; auto; lia).
 Qed.
@@ -109,9 +139,10 @@ Qed.
 (** The service is lawful, although its forced updates do not commute. *)
 Example lock_is_lawful (w : world) : reachable w -> lawful w.
 Proof.
-  intros Safe%(safety lock_claim) h1 h2 Recorded Same [Once1 _] [Once2 _] Order.
+  intros Reachable h1 h2 Recorded Same [Once1 _] [Once2 _] Order. pose proof (safety lock_claim w Reachable) as Safe.
   assert (Holders : holders (result h1) = holders (result h2)).
-  { unfold result. rewrite !(holders_replay w Safe), Order; auto. now intros r ?%Same%Recorded. }
+  { unfold result. rewrite !(holders_replay w Reachable Safe), Order; auto; left; apply Recorded; auto.
+    now apply Same. }
   destruct (counter_replay h1 [] initial_value (NoDup_nil _)) as (l1 & N1 & E1 & Count1).
   destruct (counter_replay h2 [] initial_value (NoDup_nil _)) as (l2 & N2 & E2 & Count2).
   assert (length l1 <= length l2 /\ length l2 <= length l1).
@@ -128,7 +159,10 @@ Proof. symmetry. apply vleb_spec. Qed.
 
 (** They do nothing. *)
 Theorem inaction_refuted : ~ claim_of (fun _ n _ => begin n).
-Proof. intros C. destruct (safe_query _ (safe_after [] C) usual rm0 (u_id one) [] (vle_nil _ _)) as (v & t & []). Qed.
+Proof.
+  intros C. destruct (safe_query _ (safe_after [] C) usual rm0 (u_id one) [] (vle_nil _ _)) as (v & t & []).
+  now apply sees_no_loss.
+Qed.
 
 (** The protocol, except that it handles the updates that satisfy [is_affected] with [f]. *)
 Definition on_updates (is_affected : node -> update -> bool) (f : update -> work -> work) : handlers := fun C n x =>
@@ -175,14 +209,14 @@ Definition refuses_causal : handlers :=
 Theorem refusal_refuted : ~ claim_of refuses_causal.
 Proof.
   intros C. destruct (safe_refusal _ (safe_after [] C) usual rm0 (Update one) (u_id one) Overloaded)
-    as (_ & _ & [] & _); [now left|apply vle_nil].
+    as [[=]|(_ & _ & [[[] _]|Full])]; [now left|apply vle_nil|inversion Full].
 Qed.
 
 (** They refuse each forced update as if too many waited for a position. *)
 Theorem forced_refusal_refuted : ~ claim_of (on_updates (fun _ u => is_forced (u_op u)) (fun u => overloaded (u_id u))).
 Proof.
   intros C. destruct (safe_refusal _ (safe_after [] C) usual rm0 (Update ann) (u_id ann) Overloaded)
-    as (_ & _ & _ & Full); [now left|inversion Full].
+    as [[=]|(_ & _ & _ & Full)]; [now left|inversion Full].
 Qed.
 
 (** The protocol, except that it handles each query that would have to wait with [f]. *)
@@ -197,7 +231,7 @@ Definition reading : request_id := mkid 4 0 1.
 Theorem query_refusal_refuted : ~ claim_of (on_blocked_queries overloaded).
 Proof.
   intros C. destruct (safe_refusal _ (safe_after [] C) usual rm1 (Query reading [1]) reading Overloaded)
-    as (_ & _ & _ & _ & Full); [now left|inversion Full].
+    as [[=]|(_ & _ & _ & _ & Full)]; [now left|inversion Full].
 Qed.
 
 (** They drop each query that would have to wait. *)
@@ -213,7 +247,7 @@ Theorem forgetting_refuted : ~ claim_of forgets_queries.
 Proof.
   intros C. generalize (fun Waits => proj2 (safe_waiting _ (safe_after [Asks rm1 reading [0; 0; 1]] C) rm1 reading
     [0; 0; 1] Waits) usual (Gossip (mkgossip rm0 0 None [] [] [] true false []))).
-  clear. vm_compute. intros [[]|[[p [=]]|[[]|(v & t & [])]]]. now left.
+  clear. vm_compute. intros [[]|[[p [=]]|[[]|[(v & t & [])|[]]]]]. now left.
 Qed.
 
 (** A chosen update does not release the queries that wait for it. *)
@@ -233,8 +267,9 @@ Proof.
   intros C. assert (Reachable : reachable (H := resigns) (issue (new_cluster 3) one)).
   { apply (later _ _ (initially 3)). now apply (issues (new_cluster 3)). }
   destruct (safe_membership _ (safety C _ Reachable) usual rm0 rm0 (Update one))
-    as [[_ Stays]|(_ & c & held & _ & [[=]|[=]])]; [now left|now repeat split|].
-  revert Stays. clear. now vm_compute.
+    as [[_ Stays]|[[[] _]|(_ & c & held & _ & [[=]|[=]])]]; [now left|now repeat split| |].
+  - revert Stays. clear. now vm_compute.
+  - apply (is_member_spec resigns 3 [Sends rm0 one]). now vm_compute.
 Qed.
 
 (** ** Broken handlers: consistency *)
@@ -293,7 +328,7 @@ Proof.
   refine (safe_session _ (safe_after (Sends rm2 one :: Sends rm0 u :: vote rm0 rm1) C) (IsAcknowledged (u_id one) t)
     (Writes u) (mkrecord 2 t (u_id one) 0 [] Count) _ _ (vle_refl _ _) _ (vle_refl _ _)
     rm0 [] (mkrecord 3 [0; 0; 0; 1] (u_id u) 0 [0; 0; 0; 0] (Acquire 3)) [] _ eq_refl);
-    [exists rm2| |exists rm2|]; clear; vm_compute; auto 20.
+    [exists rm2| |apply recorded_at with (i := rm2)|]; clear; vm_compute; auto 20.
 Qed.
 
 (** A replica discards a forced record as soon as it is chosen. *)
@@ -333,6 +368,7 @@ Definition only_pulls : handlers := fun C n x =>
 Theorem unfairness_refuted : ~ claim_of only_pulls.
 Proof.
   intros C. destruct (fair_runs C _ (initially 3)) as (run & _ & First & [_ Next] & Fair & _).
+  { now intros k Open%(is_closing_spec only_pulls 3 []). }
   assert (Same : forall t, is_as_founded (run t)).
   { induction t as [|t IH]; [rewrite First; now split|]. destruct (Next t) as [[| |D i x _]| ->]; auto.
     intros j. cbn [after nodes]. destruct (_ && _) eqn:E; [|apply IH].
@@ -365,8 +401,11 @@ Proof.
     cbn [fst snd] in *. subst n. exists (i + (j + t * 3) * 3), usual.
     split; [lia|]. split; [cbn; lia|]. split; [|now left]. cbn [only_timers].
     now rewrite Nat.mod_add, Nat.div_add, (Nat.div_small i), Nat.add_0_l, Nat.mod_add, !Nat.mod_small by lia.
-  - intros t _. split; [|intros i; now rewrite !Members].
-    intros r (i & Has). exists i. unfold has in *. now rewrite timers_change_nothing in Has.
+  - intros t _. split; [|split; [intros i; now rewrite !Members|]].
+    + intros r [(i & Has) Kept]. split; [exists i; unfold has in *; now rewrite timers_change_nothing in Has|].
+      intros (j & Gone). apply Kept. exists j. now rewrite timers_change_nothing.
+    + intros k (j & Open & _). rewrite timers_change_nothing in Open.
+      now destruct j as [[|] [|]], k as [|[|[|k]]].
   - destruct (Converged t (le_n t) rm0) as [Equal _]; [now apply Members|].
     generalize (Equal rm2 (proj2 (Members t rm2) eq_refl)). rewrite within_iff, !(timers_change_nothing t).
     clear. now vm_compute.
@@ -388,9 +427,10 @@ Proof.
   intros C. destruct (no_dead_end C (issue (new_cluster 3) ann) rm0 ann) as (w & t & Leads & Sent); try reflexivity.
   - apply (later _ _ (initially 3)). now apply (issues (new_cluster 3)).
   - now split.
-  - intros [[|[|[|k]]] [|n]]; try discriminate; now repeat split.
+  - split; [reflexivity|]. intros [[|[|[|k]]] [|n]]; try discriminate; now repeat split.
   - now left.
   - split; [discriminate|]. intros u [<-|[]] _. apply Nat.le_0_l.
   - apply vle_nil.
+  - now intros [j Seen].
   - now destruct (stays_silent _ _ _ _ Leads eq_refl Sent).
 Qed.

@@ -119,13 +119,15 @@ Definition unanswered : stage := play protocol 1 (concat (firstn 4 chapters) ++ 
 Example premises_hold : let w := unanswered in let g := config (nodes w rm2) in
   (reachable w /\ epoch g = 2) /\
   (let u := new_causal in accepts_updates w rm2 /\ in_window w rm2 (u_id u) /\ is_forced (u_op u) = false /\
-    is_outstanding w (u_id u) /\ within (u_prev u) (value_ts (nodes w rm2))) /\
+    is_outstanding w (u_id u) /\ within (u_prev u) (value_ts (nodes w rm2)) /\ ~ has_seen_lost w (u_prev u) /\
+    length (sendable (nodes w rm2)) < log_max) /\
   (let u := new_forced in member w rm2 /\ rests_in w g /\ In u (issued w) /\ is_forced (u_op u) = true /\
     is_outstanding w (u_id u) /\ period (u_id u) = newest_period g /\ within (u_prev u) (value_ts (nodes w rm2)) /\
-    forall t, ~ was_sent w (Reply (u_id u) t)).
+    ~ has_seen_lost w (u_prev u) /\ forall t, ~ was_sent w (Reply (u_id u) t)).
 Proof.
   assert (Member : member unanswered rm2) by (apply is_member_spec; now vm_compute).
   assert (Applied : within [2; 0; 0; 1] (value_ts (nodes unanswered rm2))) by (apply vleb_spec; now vm_compute).
+  assert (Kept : ~ has_seen_lost unanswered [2; 0; 0; 1]) by (apply sees_no_loss; now vm_compute).
   assert (Acks : Forall (fun u => client (u_id u) < 14 \/ u_ack u = 0) (issued unanswered)).
   { vm_compute. repeat (apply Forall_cons; [lia|]). constructor. }
   assert (Waits : forall c, 14 <= client c -> is_outstanding unanswered c).
@@ -134,10 +136,11 @@ Proof.
     (outputs unanswered) = true) by now vm_compute.
   cbv zeta. split; [split; [apply play_reachable|now vm_compute]|split].
   - split; [split; [exact Member|now vm_compute]|]. do 2 (split; [now vm_compute|]).
-    split; [apply Waits, le_n|exact Applied].
-  - split; [exact Member|]. split; [clear; intros [[|[|[|k]]] [|n]]; vm_compute; now intros|].
+    split; [apply Waits, le_n|]. split; [exact Applied|]. split; [exact Kept|]. apply Nat.ltb_lt. now vm_compute.
+  - split; [exact Member|]. split; [clear; split; [|intros [[|[|[|k]]] [|n]]]; vm_compute; now intros|].
     do 2 (split; [vm_compute; auto|]). split; [apply Waits, le_S, le_n|]. split; [now vm_compute|].
-    split; [exact Applied|]. intros t (i & Sent%(proj1 (forallb_forall _ _) Silent)). discriminate Sent.
+    split; [exact Applied|]. split; [exact Kept|].
+    intros t (i & Sent%(proj1 (forallb_forall _ _) Silent)). discriminate Sent.
 Qed.
 
 (** The clients up to the crash are honest. The only update with dependencies has taken them from the reply to Ann. *)

@@ -6,7 +6,8 @@ From Chinwag Require Import Timestamp Replica Configuration Node Handlers Fragme
 
 (** All updates are causal, and the value is the list of the operations that were applied. *)
 Local Instance two : Params nat (list nat) :=
-  { members_max := 2; apply := fun _ o _ _ v => v ++ [o]; merge_duplicate := fun _ _ _ _ v => v; initial_value := [] }.
+  { members_max := 2; log_max := 9; initial_value := [];
+    apply := fun _ o _ _ v => v ++ [o]; merge_duplicate := fun _ _ _ _ v => v }.
 Local Instance causal : Forcing nat (list nat) :=
   { is_forced := fun _ => false; decide := fun _ _ o => o; tick := fun _ _ => None; fence := None }.
 Notation node := (@node nat (list nat)).

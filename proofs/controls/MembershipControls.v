@@ -48,7 +48,7 @@ Qed.
 Definition records_while_leaving : handlers := fun C n x =>
   match x with Update u => if is_leaving n then accept C u (begin n) else protocol C n x | _ => protocol C n x end.
 Theorem leaving_member_refuted : ~ claim_of records_while_leaving.
-Proof. refute 2 [Submits rm1 (Leave 1 []); Says rm1 rm0; Says rm0 rm1; Sends rm1 one; Talk both] (Lost rm1). Qed.
+Proof. refute 2 [Submits rm1 (Leave 1 []); Says rm1 rm0; Says rm0 rm1; Sends rm1 one; Talk both] (Dropped rm1). Qed.
 
 (** The leader proposes a leave before it has the records of the member. *)
 Definition ignores_held_records : handlers := misreading (fun _ x =>
@@ -57,7 +57,7 @@ Definition ignores_held_records : handlers := misreading (fun _ x =>
   | _ => x
   end).
 Theorem early_leave_refuted : ~ claim_of ignores_held_records.
-Proof. refute 2 [Sends rm0 ann; Talk both; Sends rm1 one; Submits rm1 (Leave 1 []); Talk both] (Lost rm1). Qed.
+Proof. refute 2 [Sends rm0 ann; Talk both; Sends rm1 one; Submits rm1 (Leave 1 []); Talk both] (Dropped rm1). Qed.
 
 (** ** Consensus across epochs *)
 
@@ -244,7 +244,7 @@ Qed.
 Definition forgets_blocked : handlers := on_entering (fun _ k =>
   let rows := filter (fun p => is_live (config k) (period (fst p))) (executed k) in
   set_disk (with_data k (mkreplica (replica_ts k) (value_ts k) (value k) (blocked k) (applied k) rows (watermarks k)
-    (everywhere k) (discarded k) (table k) (history k))) k).
+    (everywhere k) (discarded k) (table k) (gaps k) (history k))) k).
 Definition renewal_first (meanwhile : list step) : list step :=
   exchange both ++ [Renews rm0; Says rm0 rm1; Says rm1 rm0] ++ meanwhile ++ [Says rm0 rm1; Says rm1 rm0; Says rm0 rm1].
 Theorem dropped_blocked_refuted : ~ claim_of forgets_blocked.
@@ -258,7 +258,8 @@ Definition orders_expired : handlers := fun C n x =>
   let g := config n in
   match x with
   | Consensus _ (Forward _) =>
-      set_config g (protocol C (set_config (mkconfiguration (epoch g) (changes g) (cut g) (entries g) 0) (begin n)) x)
+      let ageless := mkconfiguration (epoch g) (changes g) (cut g) (entries g) 0 (last_gaps g) in
+      set_config g (protocol C (set_config ageless (begin n)) x)
   | _ => protocol C n x
   end.
 Theorem expired_update_refuted : ~ claim_of orders_expired.

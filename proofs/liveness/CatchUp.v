@@ -1,5 +1,5 @@
-(** Each world leads to a level one, in which the members have just restarted with the same configuration and with all
-    records. [FairRuns] and [NoDeadEnd] begin there.
+(** Each world whose entries are closed leads to a level one, in which the members have just restarted with the same
+    configuration and with all records. [FairRuns] and [NoDeadEnd] begin there.
 
     The members get there by snapshots alone, because a snapshot starts no view and so creates nothing new. First, each
     member installs a snapshot of one with the highest epoch. Then each installs a snapshot of each. *)
@@ -7,13 +7,6 @@ From Coq Require Import List Arith Bool Lia.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim ReplicaInvariant ReplicaFacts Model
   Invariant Refinement Runs.
-
-Lemma highest {A} (f : A -> nat) l : l = [] \/ exists x, In x l /\ forall y, In y l -> f y <= f x.
-Proof.
-  induction l as [|a l [->|(x & X & Top)]]; [now left|right..]; [exists a; split; [now left|now intros y [<-|[]]]|].
-  destruct (le_lt_dec (f a) (f x)); [exists x|exists a]; (split; [auto using in_eq, in_cons|]); intros y [<-|Y]; auto.
-  specialize (Top y Y). lia.
-Qed.
 
 Section CatchUp.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -56,6 +49,7 @@ Record copies (w w' : world) : Prop := {
   K_leads :> leads_to w w';
   K_members : forall p, member w' p <-> member w p;
   K_records : forall r, recorded w' r -> recorded w r;
+  K_closed : forall k, awaits_closing w' k -> awaits_closing w k;
   K_restarted : forall p, has_restarted w p -> has_restarted w' p;
   K_epochs : forall top, (forall p, member w p -> epoch_of w p <= top) -> forall p, member w p -> epoch_of w' p <= top;
   K_rests : forall g, (forall p, member w p -> is_listed g p = true) -> rests_in w g -> rests_in w' g }.
@@ -64,44 +58,53 @@ Lemma copies_refl w : copies w w.
 Proof. split; auto using stays. reflexivity. Qed.
 Lemma copies_trans a b c : copies a b -> copies b c -> copies a c.
 Proof.
-  intros [? Members ? ? Epochs Rests] [? Members' ? ? Epochs' Rests']. split; eauto using leads_trans.
+  intros [? Members ? ? ? Epochs Rests] [? Members' ? ? ? Epochs' Rests']. split; eauto using leads_trans.
   - intros p. now rewrite Members'.
   - intros top Top p Member%Members. apply Epochs'; auto. intros q ?%Members. auto.
   - intros g Listed ?. apply Rests'; auto. intros q ?%Members. auto.
 Qed.
 
-Lemma copies_one (w : world) a b : reachable w -> member w a -> member w b -> epoch_of w b <= epoch_of w a ->
+Lemma copies_one (w : world) a b : reachable w -> member w a -> member w b ->
+  (forall p, member w p -> epoch_of w p <= epoch_of w a) ->
   exists w', copies w w' /\ has_restarted w' b /\ has_caught_up w a w' b.
 Proof.
-  intros Reachable Ma Mb Earlier. destruct (reachable_holds w Reachable) as (G0 & H0).
+  intros Reachable Ma Mb Highest. pose proof (Highest b Mb) as Earlier.
+  destruct (reachable_holds w Reachable) as (G0 & H0).
   destruct (sends_snapshot w a b (member_votes G0 w a H0 Ma)) as (w' & Leads & Installs & Others). clear G0 H0.
   destruct (two_ghosts w w' Reachable (leads_precedes _ _ Leads)) as (G & G' & H & H' & D).
   destruct (install_spec simple (nodes w b) (nodes w a) (proj1 Mb)) as (Restarted & Started & Config & Held & Votes).
-  { unfold may_install, covers. rewrite !andb_true_iff, Nat.leb_le, vleb_spec, (node_name H).
-    splits; [auto| |now apply Mb]. apply (discarded_within H); [now apply (everywhere_held H)|].
-    apply (vle_trans _ _ _ _ (cut_grows H _ _ (node_installed H b) (node_installed H a) Earlier)),
-      (holds_own G w a H). }
+  { apply (can_install H); [exact Mb|apply (holds_own G w a H)|apply (node_installed H)|exact Earlier| |].
+    - now apply (everywhere_held H).
+    - intros c Gap. now apply (highest_has_gaps H). }
   rewrite <- Installs in *. exists w'. unfold has_caught_up. rewrite Config, Held. splits; auto using vle_vmax_l.
+  assert (Source : forall j, exists i, config (nodes w' j) = config (nodes w i))
+    by (intros j; destruct (name_cases j b) as [->|]; [|rewrite Others]; eauto).
   split; auto.
-  - intros p. assert (Source : forall j, exists i, config (nodes w' j) = config (nodes w i))
-      by (intros j; destruct (name_cases j b) as [->|]; [|rewrite Others]; eauto).
-    destruct (name_cases p b) as [->|Other]; split; auto.
+  - intros p. destruct (name_cases p b) as [->|Other]; split; auto.
     + intros _. split; auto. intros j. destruct (Source j) as (i & ->). rewrite Config. intros ?. apply Mb. lia.
     + intros Member. pose proof Member as [? Listed]. specialize (Listed p (le_n _)).
       rewrite Others in * by exact Other.
       split; auto. intros j Later. revert Listed. apply (stays_listed H'); auto; apply D, (node_installed H).
     + unfold member. rewrite (Others p Other). intros [? Listed]. split; auto. intros j.
       destruct (Source j) as (i & ->). auto.
-  - intros r (p & Has). destruct (name_cases p b) as [->|Other]; [|exists p; unfold has in *; now rewrite <- Others].
-    apply (has_iff G' w' b r H') in Has as [R Counts]. pose proof (S_shared _ (holds_sound G' w' H')) as Shared.
-    pose proof (G_wf _ Shared r R) as Wf. rewrite Held, counts_max in Counts by exact Wf.
-    assert (exists i, counts (held w i) r) as (i & Old) by (destruct Counts; eauto).
+  - intros r Recorded. pose proof Recorded as [R Kept]%(recorded_iff G' w' r H'). destruct Recorded as [(p & Has) _].
+    apply (recorded_iff G w r H). split; [|exact (unskipped_incl _ _ _ (D_gaps _ _ D) Kept)].
+    apply (has_iff G' w' p r H') in Has as (_ & Counts & _). pose proof (S_shared _ (holds_sound G' w' H')) as Shared.
+    pose proof (G_wf _ Shared r R) as Wf. assert (exists i, counts (held w i) r) as (i & Old).
+    { destruct (name_cases p b) as [->|]; [rewrite Held, counts_max in Counts|rewrite Others in Counts];
+        intuition eauto. }
     destruct Wf as (Origin & _ & Positive).
-    destruct (X_counted _ _ (holds_own G w i H) _ (r_seq r) Origin) as (x & X & ? & ?); [unfold counts in Old; lia|].
-    apply (recorded_iff G w r H). rewrite <- (G_number _ Shared x r); auto. now apply D.
+    destruct (X_counted _ _ (holds_own G w i H) _ (r_seq r) Origin) as [(x & X & ? & ?)|(c & Gap & Inside)].
+    + unfold counts in Old. lia.
+    + rewrite <- (G_number _ Shared x r); auto. now apply D.
+    + apply (node_settled H i) in Gap as [Gap%(D_gaps _ _ D) _].
+      rewrite (proj2 (is_skipped_spec _ r)) in Kept; [easy|eauto].
+  - intros k (p & Lost & Newest). destruct (Source p) as (i & Same). rewrite Same in *. exists i. split; auto. intros j.
+    rewrite <- (Newest j). destruct (name_cases j b) as [->|]; [rewrite Config|rewrite Others]; auto.
   - intros p. destruct (name_cases p b) as [->|]; auto. unfold has_restarted. now rewrite Others.
   - intros top Top p Member. destruct (name_cases p b) as [->|]; [rewrite Config|rewrite Others]; auto.
-  - intros g Listed Rests p Lists. destruct (name_cases p b) as [->|]; [|rewrite Others; auto].
+  - intros g Listed [Closed Rests]. split; [exact Closed|]. intros p Lists.
+    destruct (name_cases p b) as [->|]; [|rewrite Others; auto].
     destruct (Rests a (Listed a Ma)) as (_ & Same & _), (Rests b Lists) as (_ & ? & ?).
     destruct Votes as (_ & -> & ->); [congruence|]. rewrite Config. auto.
 Qed.
@@ -116,7 +119,7 @@ Proof.
   pose proof (member_grows w w1 a Reachable (leads_precedes _ _ K1) (proj1 Ma)) as Grown.
   pose proof (leads_reachable _ _ K1 Reachable) as Reachable1.
   destruct (copies_one w1 a b) as (w2 & K2 & Restarted & Caught); [auto|now apply K1..| |].
-  { pose proof (K_epochs _ _ K1 top Top b Mb). destruct Grown. lia. }
+  { intros p Member%K1. pose proof (K_epochs _ _ K1 top Top p Member). destruct Grown. lia. }
   exists w2. split; [eauto using copies_trans|]. intros p q [[= <- <-]|Pair]; [eauto using caught_up_trans|].
   destruct (Done p q Pair) as [?%K2 Before]. split; auto. apply (caught_up_trans _ _ _ _ _ _ Before).
   apply member_grows; [auto|apply leads_precedes, K2|]. apply (K_members _ _ K1), (Pairs p q). now right.
@@ -125,9 +128,18 @@ Qed.
 Definition is_level (w : world) : Prop := forall i, member w i -> has_restarted w i /\
   (forall j, member w j -> config (nodes w j) = config (nodes w i)) /\ forall r, recorded w r -> has w i r.
 
-Theorem can_level (w : world) : reachable w -> exists w', copies w w' /\ is_level w'.
+Lemma level_has_all {updates queries} G (w : world) i : Holds updates queries G w -> is_level w -> member w i ->
+  has_all G (nodes w i).
 Proof.
-  intros Reachable. destruct (reachable_holds w Reachable) as (G & H). destruct (members_are_finite H) as (l & Members).
+  intros H Level (_ & Same & Records)%Level. apply (has_all_recorded G w i H).
+  - intros a Gap. apply (before_passed H), (highest_has_gaps H); auto. now intros p ->%Same.
+  - intros r Has%Records. now apply (has_iff G w i r H).
+Qed.
+
+Theorem can_level (w : world) : reachable w -> (forall k, ~ awaits_closing w k) ->
+  exists w', copies w w' /\ is_level w'.
+Proof.
+  intros Reachable Closed. destruct (reachable_holds w Reachable) as (G & H), (members_are_finite H) as (l & Members).
   destruct (highest (fun p => epoch_of w p) l) as [->|(first & First & Top)].
   { exists w. split; [apply copies_refl|]. intros i []%Members. }
   set (top := epoch_of w first).
@@ -148,10 +160,9 @@ Proof.
     destruct (Entered first p) as (_ & _ & ?), (Done p p) as (_ & _ & ?); auto using in_prod, in_eq. unfold top. lia. }
   splits; [now apply (Done i), in_prod| |].
   - intros j J%K2%Members1. now rewrite <- (proj2 (node_installed H2 i)), <- (proj2 (node_installed H2 j)), !Epoch.
-  - intros r R. apply (has_iff G2 w2 i r H2). split; [now apply (recorded_iff G2 w2 r H2)|].
-    apply K2, (recorded_iff G1 w1 r H1) in R. pose proof (holds_sound G1 w1 H1) as Sound.
-    destruct (S_holder _ Sound r R) as (p & Holder%(member_iff G1 w1 p H1)%Members1 & Held).
-    rewrite (holds_disk G1 w1 p H1) in Held. revert Held. apply counts_le; [now apply (S_shared _ Sound)|].
-    now apply (Done p i), in_prod.
+  - intros r R. pose proof R as [Known Kept]%(recorded_iff G2 w2 r H2). apply (has_iff G2 w2 i r H2).
+    splits; [exact Known| |exact (unskipped_incl _ _ _ (settled_gaps _ _ (node_settled H2 i)) Kept)].
+    destruct (has_holder G1 w1 r H1) as (Wf & p & Holder%Members1 & Held); [now intros k ?%K1%Closed|now apply K2|].
+    revert Held. apply (counts_le _ _ _ Wf). now apply (Done p i), in_prod.
 Qed.
 End CatchUp.

@@ -1,15 +1,16 @@
-(** A fair and quiet run starts from each reachable world, so the assumptions of convergence can always be met.
+(** A fair and quiet run starts from each reachable world whose entries are closed, so the assumptions of convergence
+    can be met.
 
     First, all members restart with the same configuration and with all records ([CatchUp.is_level]). Then the pairs of
     members take turns forever. In a turn, the timer of one member fires, and the other one gets its message.
 
-    This gossip has no new record and no new configuration, and finds no leader. So it does not change the [core] of a
+    This gossip has no new record, gap or configuration, and finds no leader. So it does not change the [core] of a
     replica: whether it has started, its configuration, its records and its role in consensus. The members and the
     records therefore stay the same, which makes the run quiet. *)
 From Coq Require Import List Arith Bool Lia.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim ReplicaInvariant ReplicaFacts
-  ConfigurationFacts Responses Invariant Refinement Runs CatchUp.
+From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim ReplicaInvariant ReplicaFacts Logs
+  ConfigurationFacts Model Actions Responses Invariant Refinement Runs CatchUp.
 
 Section FairRuns.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -18,7 +19,7 @@ Notation work := (@work Op Val).
 Notation world := (@world Op Val).
 
 (** ** Gossip without news *)
-Definition core (n : node) := (started n, config n, replica_ts n, history n, blocked n, role n, deferred n).
+Definition core (n : node) := (started n, config n, replica_ts n, history n, blocked n, role n, deferred n, gaps n).
 
 Lemma core_collect C (k : work) : core (collect C k) = core k.
 Proof. unfold collect. now destruct (_ && _). Qed.
@@ -42,7 +43,7 @@ Proof.
   assert (Same : core (answer_requests (drop_redundant_acks C k)) = core k)
     by exact (f_equal core (proj1 (replies_spec _ (drop_redundant_acks C k)))).
   revert Same. generalize (answer_requests (drop_redundant_acks C k)). intros k' Same.
-  pose proof Same as [= _ _ _ _ _ Role' ->]. rewrite Role in Role'. unfold lead_if_joined, propose_next.
+  pose proof Same as [= _ _ _ _ _ Role' -> _]. rewrite Role in Role'. unfold lead_if_joined, propose_next.
   now rewrite Deferred, Role', Role'.
 Qed.
 
@@ -55,16 +56,20 @@ Qed.
 
 Lemma core_gossip C (n : node) g : role n = Follower -> deferred n = None ->
   (forall r, In r (g_log g) -> counts (replica_ts n) r) -> (forall h, g_config g = Some h -> h = config n) ->
+  (forall a, In a (last_gaps (config n)) -> gap_last a < get (replica_ts n) (gap_origin a)) ->
   core (handle C n (Gossip g)) = core n.
 Proof.
-  intros Role Deferred Merge%(merges_nothing g (begin n)) Config. cbn [handle]. unfold on_gossip.
+  intros Role Deferred Merge%(merges_nothing g (begin n)) Config Passed. cbn [handle]. unfold on_gossip.
   destruct (negb _); auto. destruct (_ && _); auto.
-  replace (match g_config g with Some _ => _ | None => _ end) with (begin n).
-  2:{ destruct (g_config g) as [h|]; auto. rewrite Merge, (Config h eq_refl). unfold enter_epoch, may_enter.
-      cbn [begin state]. now rewrite Nat.ltb_irrefl. }
-  rewrite Merge. pose proof (core_table g (begin n)) as Same. rewrite <- (core_collect C), <- core_answers in Same.
+  replace (catch_up C g (begin n)) with (begin n).
+  2:{ unfold catch_up. rewrite Merge. destruct (g_config g) as [h|]; auto. rewrite (Config h eq_refl).
+      replace (pass_gaps _ _) with (begin n).
+      - rewrite Merge. unfold enter_epoch, may_enter. cbn [begin state]. now rewrite Nat.ltb_irrefl.
+      - apply pass_gaps_ind; auto. intros k a Beyond%Passed <-. unfold pass_gap. cbn [begin state].
+        now rewrite (proj2 (Nat.eqb_neq _ _)) by lia. }
+  pose proof (core_table g (begin n)) as Same. rewrite <- (core_collect C), <- core_answers in Same.
   unfold discard_and_answer. set (k := answer_waiting _) in *. clearbody k.
-  pose proof Same as [= _ _ _ _ _ Role' Deferred'].
+  pose proof Same as [= _ _ _ _ _ Role' Deferred' _].
   rewrite <- (core_ordering C (choose_if_accepted C) k) in Same by congruence. revert Same.
   generalize (continue_ordering C (choose_if_accepted C) (drop_redundant_acks C k)). now destruct (needs_snapshot k g).
 Qed.
@@ -80,11 +85,19 @@ Lemma same_members w i : is_unchanged w -> member w i <-> member first i.
 Proof.
   intros [_ Same].
   assert (Config : forall p, config (nodes w p) = config (nodes first p)) by (intros p; now injection (Same p)).
-  unfold member. pose proof (Same i) as [= -> -> _ _ _ _ _]. split; intros [? Listed]; split; auto; intros j;
+  unfold member. pose proof (Same i) as [= -> -> _ _ _ _ _ _]. split; intros [? Listed]; split; auto; intros j;
     specialize (Listed j); now rewrite Config in *.
 Qed.
 Lemma same_records w r : is_unchanged w -> recorded w r -> recorded first r.
-Proof. intros [_ Same] (p & Has). exists p. unfold has. now pose proof (Same p) as [= _ _ _ <- <- _ _]. Qed.
+Proof.
+  intros [_ Same] [(p & Has) Kept]. split; [exists p; unfold has; now pose proof (Same p) as [= _ _ _ <- <- _ _ _]|].
+  intros (q & Lost). apply Kept. exists q. now pose proof (Same q) as [= _ _ _ _ _ _ _ ->].
+Qed.
+Lemma same_closings w k : is_unchanged w -> awaits_closing w k -> awaits_closing first k.
+Proof.
+  intros [_ Same] (p & Lost & Newest). exists p. pose proof (Same p) as [= _ <- _ _ _ _ _ _]. split; auto.
+  intros q. now pose proof (Same q) as [= _ <- _ _ _ _ _ _].
+Qed.
 
 Lemma stays_unchanged w i x : is_unchanged w -> arrives w i x ->
   core (handle simple (nodes w i) x) = core (nodes w i) ->
@@ -114,7 +127,7 @@ Proof.
   destruct (Level j Mj) as ((d & Restarted) & Config & Complete). specialize (Config i Mi).
   destruct (timer_spec simple (nodes w i) (fst j)) as [[Silent _]|(asks & rows & Sent)]; [| |now left|right].
   { now apply (same_members w i Same). }
-  { pose proof (proj2 Same i) as [= _ -> _ _ _ _ _]. rewrite Config. now apply listed_active, Mj. }
+  { pose proof (proj2 Same i) as [= _ -> _ _ _ _ _ _]. rewrite Config. now apply listed_active, Mj. }
   fold said in Sent. rewrite <- (nodes_after simple w i) in Sent. change (after _ _ _ _) with w' in Sent.
   set (g := make_gossip _ _ _ _ _) in Sent. exists g.
   assert (Out : In (i, SendGossip (fst j) g) (outputs w'))
@@ -122,15 +135,17 @@ Proof.
   assert (Arrives : arrives w' j (Gossip g)).
   { exists g. split; [unfold is_fragment; auto 7 using incl_refl|left; now exists (fst j), i]. }
   clearbody w'. destruct (reachable_holds w' (proj1 Same')) as (G & H).
-  pose proof (proj2 Same' i) as [= _ Ci _ _ _ _ _].
-  pose proof (proj2 Same' j) as [= _ Cj _ History Blocked Role Deferred]. splits; auto.
+  pose proof (proj2 Same' i) as [= _ Ci _ _ _ _ _ _].
+  pose proof (proj2 Same' j) as [= _ Cj _ History Blocked Role Deferred _]. splits; auto.
   - left. split; auto. cbn [g make_gossip g_trimmed]. destruct (covers _ _); [apply (vle_nil width)|].
     apply (discarded_within H); [now apply (everywhere_held H), same_members|].
-    rewrite Ci, Config, <- Cj. apply (holds_own G w' j H).
-  - apply stays_unchanged, core_gossip; auto; [now rewrite Role, Restarted|now rewrite Deferred, Restarted| |].
-    + intros r R%(H_outputs _ _ _ _ H _ _ Out)%(recorded_iff G w' r H)%(same_records w' r Same')%Complete.
-      apply (has_iff G w' j r H). unfold has. now rewrite History, Blocked.
+    rewrite Ci, Config, <- Cj. apply (cut_held (holds_own G w' j H)).
+  - apply stays_unchanged, core_gossip; auto; [now rewrite Role, Restarted|now rewrite Deferred, Restarted|..].
+    + intros r (R & _)%in_between. apply (has_iff G w' j r H). unfold has. rewrite History, Blocked.
+      apply Complete, (same_records w' r Same'), (member_records H i); [now apply same_members|].
+      apply (has_iff G w' i r H). apply (in_sendable _ _ _ _ (holds_own G w' i H)) in R. tauto.
     + cbn [g make_gossip g_config]. destruct (_ <? _); congruence.
+    + apply (last_gaps_passed H).
 Qed.
 
 Let pairs := list_prod l l.
@@ -175,8 +190,11 @@ Proof.
   - rewrite After. apply turn_ends, turns_unchanged.
 Qed.
 
-Lemma rounds_quiet : quiet rounds 0.
-Proof. intros t _. split; [intros r; apply same_records|intros i; apply same_members]; apply rounds_unchanged. Qed.
+Lemma rounds_quiet : (forall k, ~ awaits_closing first k) -> quiet rounds 0.
+Proof.
+  intros Closed t _. pose proof (rounds_unchanged t) as Same.
+  splits; [intros r; now apply same_records|intros i; now apply same_members|now intros k ?%same_closings%Closed].
+Qed.
 
 Lemma rounds_fair : fair rounds.
 Proof.
@@ -196,13 +214,14 @@ End Rounds.
 
 (** Finitely many steps before a run change neither its fairness nor its end. *)
 Lemma fair_run_after (w w' : world) : reachable w -> leads_to w w' -> is_level w' ->
+  (forall k, ~ awaits_closing w' k) ->
   exists run t0, run 0 = w /\ is_run run /\ fair run /\ quiet run t0 /\ run t0 = w'.
 Proof.
-  intros Reachable Leads Level. induction Leads as [w|w C i x w' Arrives _ IH].
+  intros Reachable Leads Level Closed. induction Leads as [w|w C i x w' Arrives _ IH].
   { destruct (reachable_holds w Reachable) as (G & H). destruct (members_are_finite H) as (l & Members).
     exists (rounds w l), 0. splits; auto using rounds_run, rounds_fair, rounds_quiet. }
   pose proof (handles w C i x Arrives) as Step.
-  destruct (IH (later _ _ Reachable Step) Level) as (run & t0 & Begins & [_ Steps] & Fair & Quiet & Ends).
+  destruct (IH (later _ _ Reachable Step) Level Closed) as (run & t0 & Begins & [_ Steps] & Fair & Quiet & Ends).
   exists (fun t => match t with 0 => w | S t => run t end), (S t0). splits; auto.
   - split; auto. intros [|t]; auto. rewrite Begins. auto.
   - intros a b t Other Always. destruct (Fair a b t Other) as (t1 & D & Late & Partner & Fires & Outcome).
@@ -212,12 +231,12 @@ Proof.
   - intros [|t] Late; [lia|]. apply Quiet. lia.
 Qed.
 
-Theorem fair_run_exists (w : world) :
-  reachable w -> exists run t0, run 0 = w /\ is_run run /\ fair run /\ quiet run t0 /\
-  forall i, member w i -> member (run t0) i.
+Theorem fair_run_exists (w : world) : reachable w -> (forall k, ~ awaits_closing w k) ->
+  exists run t0, run 0 = w /\ is_run run /\ fair run /\ quiet run t0 /\ forall i, member w i -> member (run t0) i.
 Proof.
-  intros Reachable. destruct (can_level w Reachable) as (w' & Copies & Level).
-  destruct (fair_run_after w w' Reachable Copies Level) as (run & t0 & ? & ? & ? & ? & <-).
+  intros Reachable Closed. destruct (can_level w Reachable Closed) as (w' & Copies & Level).
+  destruct (fair_run_after w w' Reachable Copies Level) as (run & t0 & ? & ? & ? & ? & <-);
+    [now intros k ?%Copies%Closed|].
   exists run, t0. splits; auto. intros i. apply (K_members _ _ Copies).
 Qed.
 End FairRuns.

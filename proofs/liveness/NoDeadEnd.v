@@ -6,7 +6,7 @@
     has the dependencies of the proposal.
 
     These conditions hold along the way:
-    - [Ready]: the update is all that the leader has to propose.
+    - [Ready]: the update is all that the leader has to propose, and it depends on no lost update.
     - [Leads]: the invariant holds, and no replica has a record that the leader lacks.
     - [Calm]: the world is reachable, and the other members are willing: they have the leader's configuration, have
       joined no later view, and have voted for no new configuration.
@@ -53,12 +53,27 @@ Proof.
   apply (record_chosen_acts _ _ _ _ IH). eauto using then_consensus, A_chooses.
 Qed.
 
+(** The replica that has entered the latest epoch has passed each gap. *)
+Lemma gap_is_passed {updates} (G : ghost) a : Global updates G -> In a (all_gaps G) ->
+  exists p, gap_end a <= get (replica_ts (now G p)) (gap_origin a).
+Proof.
+  intros I Gap. pose proof (global_sound I) as Sound.
+  assert (Entry : gap_origin a < width) by apply Nat.lt_lt_succ_r, (S_gaps _ Sound), Gap.
+  assert (exists p, epoch (config (now G p)) = latest G) as [p Newest].
+  { destruct (S_installed _ Sound (0, 0)), (Nat.eq_dec (latest G) 0); [exists (0, 0); lia|].
+    destruct (I_entered _ _ I) as (p & _ & ?); [lia|eauto]. }
+  exists p. apply in_all_gaps in Gap as (x & Last & Gap).
+  rewrite (end_full_cut _ a Gap Entry), <- (O_cut _ _ _ (S_own _ Sound p) _ Entry), <- (proj2 (S_installed _ Sound p)).
+  apply (S_chain _ Sound); auto. lia.
+Qed.
+
 (** The member [leader] of the configuration [g] gets the update [u], and starts the view [v]. *)
 Section View.
 Variables (updates : list (@update Op)) (g : configuration) (leader : name) (round : nat) (u : @update Op).
 Let v : view := (S round, fst leader).
 Let c := u_id u.
 Hypotheses (Named : is_named g) (Listed : is_listed g leader = true) (Period : period c = newest_period g).
+Hypothesis Closed : unclosed g = [].
 Hypothesis Periods : forall p, is_listed g p = true -> own_period (entry_of g (fst p)) = newest_period g.
 Hypothesis Outstanding : client c <> leader_client /\
   forall x, In x updates -> client (u_id x) = client c -> u_ack x <= serial c.
@@ -80,7 +95,8 @@ Record Ready (n : node) : Prop := {
   Y_command : pending_command n = None;
   Y_stays : leave_request n = None;
   Y_due : due n = None;
-  Y_applied : vle (u_prev u) (value_ts n) }.
+  Y_applied : vle (u_prev u) (value_ts n);
+  Y_survives : lies_in (gaps n) (u_prev u) = false }.
 Local Ltac still_ready R := destruct R; split; assumption.
 
 Lemma ready_votes n : Ready n -> is_voter n = true.
@@ -92,7 +108,7 @@ Proof. intros R. unfold peers. now rewrite (Y_started _ R), (Y_config _ R), (rea
 Lemma ready_orders n : Ready n -> is_known n c = false -> can_be_ordered n u = true.
 Proof.
   intros R Unknown. unfold can_be_ordered, covers. fold c.
-  now rewrite Unknown, (Y_config _ R), period_is_live, (proj2 (vleb_spec _ _ _) (Y_applied _ R)).
+  now rewrite Unknown, (Y_config _ R), period_is_live, (Y_survives _ R), (proj2 (vleb_spec _ _ _) (Y_applied _ R)).
 Qed.
 
 (** The invariant holds, and no replica has a record that the leader lacks. *)
@@ -100,8 +116,8 @@ Definition Leads (k : work) : Prop :=
   exists queries G, Sim updates queries G leader k /\ forall p, vle (replica_ts (now G p)) (replica_ts k).
 
 Lemma leads_after queries G x (k k' : work) : Sim updates queries G leader k -> started k = true ->
-  (forall p, vle (replica_ts (now G p)) (replica_ts k)) -> Arrived updates queries G x -> actions simple x k k' ->
-  Leads k'.
+  (forall p, vle (replica_ts (now G p)) (replica_ts k)) -> Arrived updates queries G leader x ->
+  actions simple x k k' -> Leads k'.
 Proof.
   intros Z Started Most Arrived Actions.
   destruct (actions_do simple x G leader k k' Z Arrived Actions) as (G' & E & Z').
@@ -118,8 +134,13 @@ Lemma leader_has_applied (k : work) : Leads k -> get (value_ts k) sequencer = or
 Proof.
   intros (queries & G & Z & Most). pose proof (sim_own Z) as Own. pose proof (global_sound Z) as Sound.
   apply Nat.le_antisymm; [apply (X_behind _ _ Own), sequencer_lt|].
-  apply (positions_applied (n := k) Z); [split; [apply Own|apply Z]| |apply Own].
-  intros r R. destruct (S_holder _ Sound r R) as (p & _ & Held). revert Held. apply counts_le; auto. now apply Sound.
+  apply (positions_applied Z (sim_settled Z)), (sim_settled Z).
+  assert (Gaps : incl (all_gaps G) (gaps k)).
+  { intros a Gap. apply (sim_settled Z). split; auto. destruct (gap_is_passed G a Z Gap) as (p & Passed).
+    rewrite Passed. apply Most, Nat.lt_lt_succ_r, (S_gaps _ Sound), Gap. }
+  split; auto. intros r R. destruct (is_skipped (gaps k) r) eqn:Lost; [exact (skipped_counts _ _ _ Own Lost)|].
+  destruct (S_somewhere _ Sound r R (unskipped_incl _ _ _ Gaps Lost)) as (p & Held). revert Held.
+  apply counts_le; auto. now apply Sound.
 Qed.
 
 (** ** The other members *)
@@ -227,8 +248,9 @@ Proof.
   destruct (M_willing _ M p Lists Other) as (Started & Config & Votes), (reachable_holds w (M_reachable _ M))
     as (G & H).
   destruct (install_spec simple (nodes w p) (nodes w leader) Started) as (_ & Started' & Config' & Held & Kept).
-  { unfold may_install, covers. rewrite !andb_true_iff, Nat.leb_le, vleb_spec, (node_name H), Config, (Y_config _ R).
-    splits; auto. exact (vle_trans _ _ _ _ (proj2 (O_everywhere _ _ _ (holds_own G w p H))) (M_most _ M p)). }
+  { unfold may_install, covers. rewrite !andb_true_iff, Nat.leb_le, !vleb_spec, (node_name H), Config, (Y_config _ R).
+    splits; auto; refine (vle_trans _ _ _ _ _ (M_most _ M p)); [apply (holds_own G w p H)|].
+    apply ends_covered. now intros a []%(node_settled H p). }
   rewrite <- Installs, (Y_config _ R) in *. exists w'. splits; auto; [|rewrite Held; apply vle_vmax_l].
   apply (stays_calm w w' p); auto; [|rewrite Held; apply vmax_lub; apply M].
   unfold is_willing. destruct (Kept Config) as (-> & -> & _). auto.
@@ -292,8 +314,9 @@ Lemma leads_in w x k : Calm w -> started (nodes w leader) = true -> arrives w le
   actions simple x (begin (nodes w leader)) k -> Leads k.
 Proof.
   intros M Started Arrives. destruct (reachable_holds w (M_reachable _ M)) as (G & H). rewrite (M_issued _ M) in H.
-  apply (leads_after _ G x _ k (holds_begin G w leader H) Started); [|exact (holds_arrived G w leader x H Arrives)].
-  intros p. rewrite (holds_disk G w p H). apply M.
+  apply (leads_after _ G x _ k (holds_begin G w leader H) Started).
+  - intros p. rewrite (holds_disk G w p H). apply M.
+  - rewrite <- (effective_started _ x Started). exact (holds_arrived G w leader x H Arrives).
 Qed.
 
 (** The leader handles an input. The rest of the proof may use what the leader has told the others before. *)
@@ -372,7 +395,8 @@ Lemma proposes_update on_quorum count voters (k : work) : Closes true on_quorum 
 Proof.
   intros Closing L R Joins Role Unknown. pose proof (leader_has_applied k L) as Applied.
   assert (Idle : next_action k = None).
-  { unfold next_action, proposable_command. rewrite (Y_stays _ R), (Y_command _ R). cbn [app find].
+  { unfold next_action, may_close, proposable_command. rewrite (Y_stays _ R), (Y_command _ R).
+    rewrite (Y_config _ R) at 1. rewrite Closed. cbn [app find length Nat.eqb negb andb].
     destruct (has_returned_member k) eqn:Returned; auto. apply existsb_exists in Returned as (j & Member & Behind).
     rewrite (Y_config _ R) in *. apply in_members, Named in Member as (p & <- & Lists).
     now rewrite (Periods p Lists), Nat.ltb_irrefl in Behind. }
@@ -396,22 +420,24 @@ Lemma continues fuel count voters (k : work) : Leads k -> Ready k -> joined k = 
 Proof.
   intros L R Joins Role Closing.
   assert (L' : Leads (answer_requests k)) by eauto using leads_on, then_consensus, no_action, A_answers_requests.
-  assert (Answered : answer_requests k = set_requests (if is_known k c then [] else [(u, true)]) (reply_if_known c k)).
-  { unfold answer_requests. rewrite (Y_requests _ R), (Y_config _ R). cbn [filter snd fold_left].
-    change (request_key (u, true)) with c. rewrite period_is_live. now destruct (is_known k c). }
+  assert (Answered : answer_requests k = if is_known k c then set_requests [] (reply_if_known c k)
+    else set_requests [(u, true)] k).
+  { unfold answer_requests, answer_request. rewrite (Y_requests _ R), (Y_config _ R). cbn [filter fst snd fold_left].
+    change (request_key (u, true)) with c. fold c. rewrite period_is_live, (Y_survives _ R).
+    now destruct (is_known k c). }
   replace (continue_ordering _ _ k) with (propose_next simple (choose_times simple fuel) (answer_requests k)).
   2:{ unfold continue_ordering, lead_if_joined. rewrite Answered. unfold reply_if_known.
-      destruct (timestamp_of k c); cbn [set_requests emit state deferred]; rewrite (Y_deferred _ R);
+      destruct (is_known k c), (timestamp_of k c); cbn [set_requests emit state deferred]; rewrite (Y_deferred _ R);
         cbn [set_requests emit state role]; now rewrite Role. }
   revert L'. rewrite Answered. unfold reply_if_known. destruct (is_known k c) eqn:Known; intros L'.
   - destruct L as (queries & G & Z & _).
     destruct (known_timestamp k c Known (not_finished G leader k c Z (proj1 Outstanding) (proj2 Outstanding)))
       as (t & ->).
     intros w _ _ Sent. exists w, t. split; [constructor|]. exists leader. apply Sent.
-    eapply (R_responses _ _ _ _ (rest_serves simple _ _ (propose_next_acts _ _ _ _ (choose_times_acts _ fuel) _
+    eapply (R_responses _ _ _ (rest_serves simple _ _ (propose_next_acts _ _ _ _ (choose_times_acts _ fuel) _
       (no_action _ _ _))));
       [reflexivity|apply in_elt].
-  - destruct (timestamp_of k c); apply (proposes_update _ count voters); auto; destruct R; now split.
+  - apply (proposes_update _ count voters); auto; destruct R; now split.
 Qed.
 
 Lemma records_chosen fuel last : (last = false -> Closes true (choose_times simple fuel)) -> Chooses last (S fuel).
@@ -430,22 +456,24 @@ Proof.
   apply drop_acks_acts, (leads_on k _ L R) in Acts. set (new := r0 :: more) in *. set (merged := commit _ a) in *.
   set (k' := drop_redundant_acks _ _) in *.
   set (parts := fun n : node => (config n, own_name n, started n, requests n, deferred n, pending_command n,
-    leave_request n, due n, value_ts n, joined n, role n, history n ++ blocked n)).
+    leave_request n, due n, value_ts n, joined n, role n, gaps n, history n ++ blocked n)).
   assert (Same : parts k' = parts merged).
   { etransitivity; [exact (f_equal parts (proj1 (answers_spec _ _)))|]. unfold collect. now destruct (_ && _). }
   assert (Rm : Ready merged).
-  { destruct Ra. split; try assumption. eapply vle_trans; [eassumption|apply (stable_value_ts (add_records a t new))]. }
+  { destruct Ra. split; try assumption.
+    - eapply vle_trans; [eassumption|apply (stable_value_ts (add_records a t new))].
+    - change (gaps merged) with (gaps (apply_stable (add_records a t new))). now rewrite stable_gaps. }
   assert (Logged : incl new (history merged ++ blocked merged)).
   { change (incl new (history (apply_stable (add_records a t new)) ++ blocked (apply_stable (add_records a t new)))).
     destruct (stable_history (add_records a t new)) as (l & -> & _ & Moved & _). intros r Part.
     rewrite <- app_assoc. apply in_or_app. right. apply (Permutation_in r Moved), in_or_app. now right. }
   assert (Leading : joined merged = v /\ role merged = Leader count None voters) by now split.
-  clearbody k' merged. injection Same as ? ? ? ? ? ? ? ? Value ? ? Log. destruct Leading.
+  clearbody k' merged. injection Same as ? ? ? ? ? ? ? ? Value ? ? ? Log. destruct Leading.
   assert (R' : Ready k') by (destruct Rm; split; rewrite ?Value; auto; congruence).
   apply (continues fuel count voters); try congruence; auto.
   (* The leader knows the update if it has just received its record. *)
   intros Unknown. destruct last; auto. destruct New as (r & Only & Id), Acts as (queries & G & Z & _); auto.
-  rewrite <- Log, Only in Logged. destruct (proj1 (X_received _ _ (sim_own Z) r) (Logged r (in_eq _ _))).
+  rewrite <- Log, Only in Logged. destruct (proj1 (X_received _ _ (sim_own Z) r) (Logged r (in_eq _ _))) as (? & ? & ?).
   elim (unknown_unreceived _ _ _ c (sim_own Z) Unknown) with (r := r); auto. rewrite (Y_config _ R').
   apply period_is_live.
 Qed.
@@ -528,9 +556,10 @@ Qed.
 
 (** A follower may first forward the update to an old leader. Then its timer starts the view. *)
 Lemma update_wins w : let n := nodes w leader in Calm w -> In u updates -> is_forced (u_op u) = true -> rests_in w g ->
-  has_restarted w leader -> fst (joined n) = round -> vle (u_prev u) (value_ts n) -> wins w.
+  has_restarted w leader -> fst (joined n) = round -> vle (u_prev u) (value_ts n) ->
+  lies_in (gaps n) (u_prev u) = false -> is_closed n = false -> wins w.
 Proof.
-  intros n M Issued Forced Rests (d & Restarted) Round Applied. rewrite <- (M_issued _ M) in Issued.
+  intros n M Issued Forced [_ Rests] (d & Restarted) Round Applied Survives Runs. rewrite <- (M_issued _ M) in Issued.
   fold n in Restarted.
   destruct (Rests leader Listed) as (Started & Config & Own & Stays & Votes). fold n in Started, Config, Stays, Votes.
   destruct (reachable_holds w (M_reachable _ M)) as (G & H). rewrite (M_issued _ M) in H.
@@ -545,8 +574,8 @@ Proof.
   pose proof (ready_votes k R : is_voter n = true) as Voter.
   pose proof (accepted_is_usable w leader M Voter Votes) as Usable.
   assert (Empty : requests n = []) by now rewrite Restarted. assert (Role : role n = Follower) by now rewrite Restarted.
-  unfold is_leaving, is_in_window. rewrite Voter, Stays, Forced, (ready_me k R : me n = _), Config, Own, Period.
-  rewrite (proj2 (is_near_spec _ _)), (proj2 (Nat.ltb_ge _ _)); [cbn [negb orb]| |lia].
+  unfold is_leaving, is_in_window. rewrite Voter, Stays, Runs, Survives, Forced, (ready_me k R : me n = _), Config.
+  rewrite Own, Period, (proj2 (is_near_spec _ _)), (proj2 (Nat.ltb_ge _ _)); [cbn [negb orb]| |lia].
   2:{ apply (vle_trans _ _ _ _ Applied (X_behind _ _ (holds_own G w leader H))). apply listed_lt in Listed.
       unfold width. lia. }
   replace (on_ordered_update _ _ _ _) with
@@ -568,13 +597,10 @@ End View.
 (** ** A resting configuration is the latest *)
 
 (** Otherwise a member has voted for the next configuration, and each of its later votes repeats that one. *)
-Lemma resting_members (w : world) i : reachable w -> let g := config (nodes w i) in rests_in w g ->
-  is_named g /\ forall p, member w p <-> is_listed g p = true.
+Lemma resting_is_latest {updates queries} G (w : world) i : Holds updates queries G w -> let g := config (nodes w i) in
+  rests_in w g -> latest G = epoch g.
 Proof.
-  intros (G & H)%reachable_holds g Rests. destruct (node_installed H i) as [Last Installed]. fold g in Last, Installed.
-  split; [rewrite <- Installed; apply chosen_named; [apply H|exact Last]|]. enough (Latest : latest G = epoch g).
-  { intros p. rewrite (member_iff G w p H). unfold current. rewrite Latest, Installed, (holds_disk G w p H).
-    split; [now intros []|]. intros Listed. split; auto. now apply Rests. }
+  intros H g [_ Rests]. destruct (node_installed H i) as [Last Installed]. fold g in Last, Installed.
   apply Nat.le_antisymm, Last. apply Nat.nlt_ge. intros (b & _ & Chosen)%(I_epochs _ _ H).
   pose proof (I_valid _ _ H _ Last) as Valid. pose proof Chosen as (_ & l & Quorum & Votes).
   destruct (quorums_intersect _ l l Quorum Quorum) as (k & _ & Vote%Votes & _).
@@ -588,27 +614,48 @@ Proof.
   exact (Never _ _ Accepted).
 Qed.
 
+Lemma resting_members (w : world) i : reachable w -> let g := config (nodes w i) in rests_in w g ->
+  is_named g /\ (forall k, ~ awaits_closing w k) /\ forall p, member w p <-> is_listed g p = true.
+Proof.
+  intros (G & H)%reachable_holds g Rests. pose proof (proj2 (node_installed H i)) as Latest.
+  rewrite <- (resting_is_latest G w i H Rests) in Latest. fold g in Latest. destruct Rests as [Closed Rests]. splits.
+  - rewrite <- Latest. apply chosen_named; [apply H|lia].
+  - intros k Open%(awaits_iff G w k H)%in_unclosed. now rewrite Latest, Closed in Open.
+  - intros p. rewrite (member_iff G w p H). unfold current. rewrite Latest, (holds_disk G w p H).
+    split; [now intros []|]. intros Listed. split; auto. now apply Rests.
+Qed.
+
 Theorem forced_reply_possible (w : world) i u : reachable w -> member w i -> rests_in w (config (nodes w i)) ->
   In u (issued w) -> is_forced (u_op u) = true -> is_outstanding w (u_id u) ->
   period (u_id u) = newest_period (config (nodes w i)) -> within (u_prev u) (value_ts (nodes w i)) ->
-  exists w' t, leads_to w w' /\ was_sent w' (Reply (u_id u) t).
+  ~ has_seen_lost w (u_prev u) -> exists w' t, leads_to w w' /\ was_sent w' (Reply (u_id u) t).
 Proof.
-  intros Reachable Member Rests Issued Forced Outstanding Period Applied. set (g := config (nodes w i)) in *.
-  destruct (resting_members w i Reachable Rests) as [Named Members], (can_level w Reachable) as (w1 & K & Level).
-  apply (K_rests _ _ K) in Rests; [|apply Members]. apply (wins_earlier u _ _ K).
+  intros Reachable Member Rests Issued Forced Outstanding Period Applied Survives. set (g := config (nodes w i)) in *.
+  destruct (resting_members w i Reachable Rests) as (Named & Closed & Members).
+  destruct (can_level w Reachable Closed) as (w1 & K & Level).
   destruct (two_ghosts w w1 Reachable (leads_precedes _ _ K)) as (G & G1 & H & H1 & D).
+  pose proof (resting_is_latest G w i H Rests) as Latest.
+  apply (K_rests _ _ K) in Rests; [|apply Members]. apply (wins_earlier u _ _ K).
   destruct (members_are_finite H) as (l & Finite). apply Finite in Member.
   destruct (highest (fun p => fst (joined (nodes w1 p))) l) as [->|(leader & Leader%Finite & Top)]; [contradiction|].
-  destruct (Level leader (proj2 (K_members _ _ K _) Leader)) as (Restarted & _ & Has).
-  assert (Complete : has_all G1 (nodes w1 leader))
-    by (intros r R%(recorded_iff G1 w1 r H1)%Has; now apply (has_iff G1 w1 leader r H1)).
-  apply Members in Leader.
-  apply (update_wins (issued w) g leader (fst (joined (nodes w1 leader)))); auto; [now apply Rests| |].
+  pose proof (proj2 (K_members _ _ K _) Leader) as Stays.
+  pose proof (level_has_all G1 w1 leader H1 Level Stays) as Complete.
+  apply Members in Leader. destruct (proj2 Rests leader Leader) as (_ & Config & _).
+  apply (update_wins (issued w) g leader (fst (joined (nodes w1 leader)))); auto; try now apply Rests.
   - split; [exact (leads_reachable _ _ K Reachable)|exact (leads_issued _ _ K)| |].
-    + intros p. apply (has_most Complete), (holds_own G1 w1 p H1).
-    + intros p Listed _. destruct (Rests p Listed) as (? & ? & _ & _ & ?). apply Members, Finite, Top in Listed.
+    + intros p. apply (has_most (node_settled H1 leader) Complete), (node_settled H1).
+    + intros p Listed _. destruct (proj2 Rests p Listed) as (? & ? & _ & _ & ?). apply Members, Finite, Top in Listed.
       unfold is_willing. splits; auto. left. cbn [fst]. lia.
-  - apply (vle_trans width _ _ _ Applied).
-    exact (applies_most (node_settled H1 leader) Complete _ _ (holds_own G w i H) (D_all _ _ D)).
+  - now apply Level.
+  - apply (vle_trans width _ _ _ Applied), (applies_most (node_settled H1 leader) Complete).
+    apply D, (node_settled H).
+  - (* The latest epoch is still the same, so there is no new gap. *)
+    apply not_true_is_false. intros (a & [(x & Last & Gap)%in_all_gaps _]%(node_settled H1) & Inside)%lies_in_spec.
+    rewrite (resting_is_latest G1 w1 leader H1), Config in Last by now rewrite Config.
+    fold g in Latest. rewrite <- Latest in Last. pose proof (S_numbered _ (holds_sound G w H) x Last) as Epoch.
+    destruct (D_installed _ _ D (chosen G x)) as [_ Same]; [split; now rewrite Epoch|]. rewrite Epoch in Same.
+    apply Survives, (seen_lost_iff G w _ H), lies_in_spec. exists a. split; auto.
+    apply in_all_gaps. rewrite Same in Gap. eauto.
+  - rewrite <- (holds_disk G1 w1 leader H1). now apply (holds_sound G1 w1 H1), (member_iff G1 w1 leader H1).
 Qed.
 End NoDeadEnd.

@@ -193,7 +193,7 @@ Definition on_refused (c : request_id) (why : refusal) (s : client_state) : reac
   match why with
   | ReadOnly => retry (number_of c) 1 s
   | OutsideWindow p => silently (set_label p s)
-  | MissingDependency | Overloaded => silently s
+  | MissingDependency | LostDependency | Overloaded => silently s
   end.
 
 Definition handle_client (s : client_state) (x : client_input) : reaction :=

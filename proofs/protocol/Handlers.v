@@ -95,10 +95,11 @@ Definition merge_log (l : list record) (k : work) : work :=
   match next_records (replica_ts k) l with (_, []) => k | (t, new) => commit (Logged t new) k end.
 
 Definition paced (d : durable) (upto : vec) : vec := vmin width upto (discard_max C (discarded d) upto).
-(** Counts the records that this replica and all members are known to have. *)
+(** Counts the records that this replica and all members are known to have. Nothing is known about a lost member, so
+    garbage collection waits until its entry is closed. *)
 Definition known_everywhere (d : durable) : vec :=
   fold_left (fun v j => vmin width v (row d j))
-    (filter (fun j => negb (is_voter d && (j =? me d))) (members (config d))) (replica_ts d).
+    (filter (fun j => negb (is_voter d && (j =? me d))) (taken (config d))) (replica_ts d).
 
 (** There is garbage if more records are everywhere, or if one that was blocked until now is applied. *)
 Definition collect (k : work) : work :=
@@ -120,10 +121,21 @@ Definition answer_waiting (k : work) : work :=
 Definition discard_and_answer (k : work) : work := answer_waiting (collect k).
 
 Definition on_query (c : request_id) (prev : vec) (k : work) : work :=
-  if covers (value_ts k) prev then answer c k
+  if lies_in (gaps k) prev then emit (Refusal c LostDependency) k
+  else if covers (value_ts k) prev then answer c k
   else if (queries_max C <=? length (waiting k)) && negb (has_id c (map fst (waiting k))) then
     emit (Refusal c Overloaded) k
   else set_waiting (put_id fst (c, prev) (waiting k)) (pull_missing prev k).
+
+(** Passes a gap if all records before it have arrived. The queries that wait for a lost update get a refusal, because
+    their answers would lack it. *)
+Definition refuse_lost_queries (k : work) : work :=
+  let is_lost q := lies_in (gaps k) (snd q) in
+  set_waiting (filter (fun q => negb (is_lost q)) (waiting k))
+    (fold_left (fun (k : work) q => emit (Refusal (fst q) LostDependency) k) (filter is_lost (waiting k)) k).
+Definition pass_gap (k : work) (a : gap) : work :=
+  if get (replica_ts k) (gap_origin a) =? gap_last a then refuse_lost_queries (commit (GapPassed a) k) else k.
+Definition pass_gaps (g : configuration) (k : work) : work := fold_left pass_gap (last_gaps g) k.
 
 Definition reply_if_known (c : request_id) (k : work) : work :=
   match timestamp_of k c with Some t => emit (Reply c t) k | None => k end.
@@ -181,14 +193,19 @@ Definition has_confirmed (n : node) (j : nat) : bool := (j =? me n) || (epoch (c
 Definition has_returned_member (n : node) : bool :=
   existsb (fun j => (own_period (entry_of (config n) j) <? newest_period (config n)) && has_confirmed n j)
     (members (config n)).
+(** Any member may have further records of a lost one. After it has confirmed the epoch, it takes no more of them. *)
+Definition may_close (n : node) : bool :=
+  negb (length (unclosed (config n)) =? 0) && forallb (has_confirmed n) (members (config n)).
 Definition next_action (n : node) : option action :=
+  if may_close n then Some Close else
   match proposable_command n with
   | Some c => Some (requested c)
   | None => if has_returned_member n then Some (Renew (epoch (config n)) false) else None
   end.
 
 Definition can_be_ordered (d : durable) (u : update) : bool :=
-  covers (value_ts d) (u_prev u) && is_live (config d) (period (u_id u)) && negb (is_known d (u_id u)).
+  covers (value_ts d) (u_prev u) && is_live (config d) (period (u_id u)) && negb (is_known d (u_id u))
+  && negb (lies_in (gaps d) (u_prev u)).
 Definition last_accepted_id (d : durable) : option request_id :=
   match accepted d with Some (_, Records l) => fold_left (fun _ r => Some (r_id r)) l None | _ => None end.
 Definition follows_own_update (d : durable) : bool :=
@@ -239,14 +256,19 @@ Definition become_candidate (k : work) : work :=
   let v := (S (fst (joined k)), me k) in
   send_paxos (peers k) (NewView v) (set_role (Candidate [(me k, accepted k)]) (commit (ViewJoined v) k)).
 
-(** Replies to the requests that have a position now. Drops them, and those whose period has ended. *)
+(** Replies to the requests that have a position now, and refuses those that depend on a lost update. Drops them, and
+    those whose period has ended. *)
+Definition answer_request (u : update) (k : work) : work :=
+  if is_known k (u_id u) then reply_if_known (u_id u) k
+  else if lies_in (gaps k) (u_prev u) then emit (Refusal (u_id u) LostDependency) k else k.
 Definition answer_requests (k : work) : work :=
-  let still_waits x := negb (is_known k (request_key x)) && is_live (config k) (period (request_key x)) in
+  let still_waits x := negb (is_known k (request_key x)) && is_live (config k) (period (request_key x))
+    && negb (lies_in (gaps k) (u_prev (fst x))) in
   set_requests (filter still_waits (requests k))
-    (fold_left (fun (k : work) x => reply_if_known (request_key x) k) (filter snd (requests k)) k).
+    (fold_left (fun (k : work) x => answer_request (fst x) k) (filter snd (requests k)) k).
 
 Definition may_enter (d : durable) (g : configuration) : bool :=
-  (epoch (config d) <? epoch g) && covers (replica_ts d) (cut g).
+  (epoch (config d) <? epoch g) && covers (replica_ts d) (full_cut g).
 
 (** Enters a configuration. What is known about an entry is dropped if its member changes. *)
 Definition switch_epoch (g : configuration) (k : work) : work :=
@@ -329,7 +351,7 @@ Definition record_chosen (x : content) (k : work) : work :=
       | [] => k
       | _ => drop_redundant_acks (discard_and_answer (merge_log l k))
       end
-  | NextConfiguration g => discard_and_answer (enter_epoch g k)
+  | NextConfiguration g => discard_and_answer (enter_epoch g (pass_gaps g k))
   end.
 End Leader.
 
@@ -462,13 +484,15 @@ Definition report_loss (known : nat) (k : work) : work := emit (StateLost known 
 Definition on_update (u : update) (k : work) : work :=
   let c := u_id u in
   if started k && is_known k c then (if is_finished k c then k else reply_if_known c k)
-  else if negb (is_voter k) || is_leaving k then emit (Refusal c ReadOnly) k
+  else if negb (is_voter k) || is_leaving k || is_closed k then emit (Refusal c ReadOnly) k
   else if get (replica_ts k) (me k) <? get (u_prev u) (me k) then
     emit (Refusal c MissingDependency) (report_loss (get (u_prev u) (me k)) k)
   else if negb (is_in_window (config k) (me k) (period c)) then
     emit (Refusal c (OutsideWindow (own_period (entry_of (config k) (me k))))) k
+  else if lies_in (gaps k) (u_prev u) then emit (Refusal c LostDependency) k
   else if is_forced (u_op u) then on_ordered_update u true k
-  else if (updates_max C <=? length (blocked k)) && negb (covers (value_ts k) (u_prev u)) then
+  else if (updates_max C <=? length (blocked k)) && negb (covers (value_ts k) (u_prev u))
+          || (log_max <=? length (sendable k)) then
     emit (Refusal c Overloaded) k
   else accept u k.
 
@@ -506,12 +530,18 @@ Definition drop_pulls (j : nat) (k : work) : work :=
 Definition accepts_gossip (d : durable) (g : gossip) : bool :=
   (is_listed (config d) (g_sender g) || (epoch (config d) <? g_epoch g)) && negb (is_removed d).
 
+(** Merges the records, also those after a gap, and then enters the sender's configuration. *)
+Definition catch_up (g : gossip) (k : work) : work :=
+  match g_config g with
+  | Some h => enter_epoch choose_if_accepted h (merge_gossip g (pass_gaps h (merge_gossip g k)))
+  | None => merge_gossip g k
+  end.
+
 Definition on_gossip (g : gossip) (k : work) : work :=
   if negb (accepts_gossip k g) then k
   else if started k && (get (replica_ts k) (me k) <? get (g_ts g) (me k)) then report_loss (get (g_ts g) (me k)) k
   else
-    let k := match g_config g with Some h => enter_epoch choose_if_accepted h (merge_gossip g k) | None => k end in
-    let k := discard_and_answer (update_timestamp_table g (note_question g (merge_gossip g k))) in
+    let k := discard_and_answer (update_timestamp_table g (note_question g (catch_up g k))) in
     let next := continue_ordering choose_if_accepted (drop_redundant_acks k) in
     if needs_snapshot k g then drop_pulls (fst (g_sender g)) next else next.
 
@@ -526,18 +556,21 @@ Definition on_gossip_timer (j : nat) (k : work) : work :=
 (** ** Read replicas and snapshots *)
 
 (** Replies to the poll of a read replica that has the records [t], unless it is so far behind that it needs a
-    snapshot. The table tells it which records are everywhere. *)
+    snapshot. So does one that holds a lost record, or that has missed a gap which the configuration no longer lists.
+    The table tells it which records are everywhere. *)
 Definition on_poll (t : vec) (known_epoch : nat) (recent : list record) (k : work) : work :=
   let is_too_old o :=
-    (get t o <? get (discarded k) o)
-    && match find_record o (S (get t o)) recent with Some _ => false | None => true end in
-  if negb (is_voter k) || existsb is_too_old (seq 0 width) then k else
+    let known := after_gaps (gaps k) o (get t o) in
+    (known <? get (discarded k) o) && match find_record o (S known) recent with Some _ => false | None => true end in
+  let is_missed a := (get t (gap_origin a) <? gap_end a) && negb (existsb (same_gap a) (last_gaps (config k))) in
+  if negb (is_voter k) || lies_in (gaps k) t || existsb is_missed (gaps k) || existsb is_too_old (seq 0 width)
+  then k else
   let log := between t (replica_ts k) (sendable k ++ recent) in
   emit (SendPollReply (make_gossip k known_epoch log false (poll_table k))) k.
 
 Definition may_install (d snapshot : durable) : bool :=
   (epoch (config d) <=? epoch (config snapshot)) && covers (replica_ts snapshot) (discarded d)
-  && is_listed (config snapshot) (own_name d).
+  && covers (replica_ts snapshot) (ends (gaps d)) && is_listed (config snapshot) (own_name d).
 
 (** A member continues with the data of a snapshot and its own log. It keeps its identity and its promises. *)
 Definition install_snapshot (d snapshot : durable) : durable :=

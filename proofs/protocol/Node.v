@@ -52,7 +52,8 @@ Fixpoint newest {A} (l : list (nat * option (ballot * A))) : option (nat * (ball
       end
   end.
 
-Inductive refusal := ReadOnly | MissingDependency | OutsideWindow (own : nat) | Overloaded.
+(** Rust calls [LostDependency] "Restored", because a restore can lose updates too. *)
+Inductive refusal := ReadOnly | MissingDependency | LostDependency | OutsideWindow (own : nat) | Overloaded.
 
 Section Node.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -102,6 +103,8 @@ Definition me (d : durable) : nat := fst (own_name d).
 (** The replica is a member according to its own configuration, which may be out of date. *)
 Definition is_voter (d : durable) : bool := started d && is_listed (config d) (own_name d).
 Definition is_removed (d : durable) : bool := started d && negb (is_listed (config d) (own_name d)).
+(** The replica has passed the gap that closes its own entry, although its configuration is too old to tell it so. *)
+Definition is_closed (d : durable) : bool := get (full_cut (config d)) (me d) <? get (ends (gaps d)) (me d).
 Definition is_leaving (d : durable) : bool := match leave_request d with Some _ => true | None => false end.
 
 Definition with_data (d : durable) (s : replica) : durable :=
@@ -132,7 +135,7 @@ Definition with_configuration (d : durable) (g : configuration) : durable :=
 Inductive change :=
 | Logged (t : vec) (l : list record) | Discarded (upto : vec) | Trimmed (upto : vec)
 | ViewJoined (v : view) | ProposalAccepted (p : proposal)
-| EpochEntered (g : configuration) | LeaveRequested (c : command).
+| GapPassed (a : gap) | EpochEntered (g : configuration) | LeaveRequested (c : command).
 
 Definition apply_change (d : durable) (c : change) : durable :=
   match c with
@@ -141,6 +144,7 @@ Definition apply_change (d : durable) (c : change) : durable :=
   | Trimmed upto => with_data d (remove_records d upto)
   | ViewJoined v => with_votes d v (accepted d)
   | ProposalAccepted p => with_votes d (fst (fst p)) (Some p)
+  | GapPassed a => with_data d (apply_stable (skip d a))
   | EpochEntered g => with_configuration d g
   | LeaveRequested c => mkdurable (own_name d) (started d) d (config d) (Some c) (joined d) (accepted d) (barrier d)
   end.

@@ -14,12 +14,22 @@ Global Arguments has_id : simpl never.
 
 (** The size of timestamps, and the service. At most [members_max] replicas are members at one time. [apply] applies an
     update, given its identifier, operation, dependencies and timestamp. [merge_duplicate] is called instead for each
-    further record of the same update. *)
+    further record of the same update. A member accepts no causal update while its log has [log_max] records. *)
 Class Params (Op Val : Type) := {
   members_max : nat;
+  log_max : nat;
   apply : request_id -> Op -> vec -> vec -> Val -> Val;
   merge_duplicate : request_id -> Op -> vec -> vec -> Val -> Val;
   initial_value : Val }.
+
+(** The numbers of an entry that all replicas skip, because a lost member may have used them: those after [gap_last],
+    up to [gap_end]. *)
+Record gap := mkgap { gap_origin : nat; gap_last : nat; gap_end : nat }.
+Definition same_gap (a b : gap) : bool :=
+  (gap_origin a =? gap_origin b) && (gap_last a =? gap_last b) && (gap_end a =? gap_end b).
+(** The timestamp [t] counts a lost update, because it lies inside one of these gaps. *)
+Definition lies_in (l : list gap) (t : vec) : bool :=
+  existsb (fun a => (gap_last a <? get t (gap_origin a)) && (get t (gap_origin a) <? gap_end a)) l.
 
 Section Replica.
 Context {Op Val : Type} {P : Params Op Val}.
@@ -48,12 +58,13 @@ Record replica := mkreplica {
   everywhere : vec;                    (* counts records that all members are known to have *)
   discarded : vec;                     (* counts records that have left the log, unless they are blocked *)
   table : list vec;                    (* the timestamp table, which a crash loses *)
+  gaps : list gap;                     (* the gaps that the timestamps have passed, oldest first *)
   history : list record }.             (* all applied records, in order. Only the theorems read it *)
 
-Definition empty_replica : replica := mkreplica [] [] initial_value [] [] [] [] [] [] [] [].
+Definition empty_replica : replica := mkreplica [] [] initial_value [] [] [] [] [] [] [] [] [].
 Definition with_table (s : replica) (rows : list vec) : replica :=
   mkreplica (replica_ts s) (value_ts s) (value s) (blocked s) (applied s) (executed s) (watermarks s) (everywhere s)
-    (discarded s) rows (history s).
+    (discarded s) rows (gaps s) (history s).
 
 Definition is_counted (v : vec) (r : record) : bool := r_seq r <=? get v (r_origin r).
 Definition uncounted (v : vec) (l : list record) : list record := filter (fun r => negb (is_counted v r)) l.
@@ -91,7 +102,7 @@ Definition execute (s : replica) (r : record) (rest : list record) : replica :=
   let run := if has_id (r_id r) (map fst (executed s)) then merge_duplicate else apply in
   mkreplica (replica_ts s) (vmax width (value_ts s) (r_ts r)) (run (r_id r) (r_op r) (r_prev r) (r_ts r) (value s))
     rest (r :: applied s) (note_executed (r_id r) (r_ts r) (executed s)) (watermarks s) (everywhere s) (discarded s)
-    (table s) (history s ++ [r]).
+    (table s) (gaps s) (history s ++ [r]).
 
 (** Applies stable records until none is left. *)
 Fixpoint apply_times (n : nat) (s : replica) : replica :=
@@ -117,7 +128,7 @@ Definition note_acknowledgement (marks : list request_id) (r : record) : list re
 (** Adds records to the log, without applying them. [v] is the new replica timestamp. *)
 Definition add_records (s : replica) (v : vec) (l : list record) : replica :=
   mkreplica v (value_ts s) (value s) (blocked s ++ l) (applied s) (executed s)
-    (fold_left note_acknowledgement l (watermarks s)) (everywhere s) (discarded s) (table s) (history s).
+    (fold_left note_acknowledgement l (watermarks s)) (everywhere s) (discarded s) (table s) (gaps s) (history s).
 
 (** Selects the records that continue the replica timestamp [v] without a gap. Returns them, after the timestamp that
     counts them too. *)
@@ -129,6 +140,21 @@ Fixpoint next_records (v : vec) (l : list record) : vec * list record :=
         let (v', t') := next_records (vset width v (r_origin r) (r_seq r)) t in (v', r :: t')
       else next_records v t
   end.
+
+(** ** Gaps *)
+
+(** Raises both timestamps over a gap. The records that wait for a lost one may then be stable. *)
+Definition skip (s : replica) (a : gap) : replica :=
+  let raise v := vset width v (gap_origin a) (gap_end a) in
+  mkreplica (raise (replica_ts s)) (raise (value_ts s)) (value s) (blocked s) (applied s) (executed s) (watermarks s)
+    (everywhere s) (discarded s) (table s) (gaps s ++ [a]) (history s).
+
+(** The least timestamp that has passed these gaps. *)
+Definition ends (l : list gap) : vec :=
+  tab width (fun o => fold_right (fun a m => if gap_origin a =? o then Nat.max (gap_end a) m else m) 0 l).
+(** The number that the next record of origin [o] follows, if the one before has the number [n]. *)
+Definition after_gaps (l : list gap) (o n : nat) : nat :=
+  fold_left (fun n a => if (gap_origin a =? o) && (gap_last a <=? n) && (n <? gap_end a) then gap_end a else n) l n.
 
 (** ** Requests *)
 
@@ -171,11 +197,17 @@ Definition sendable (s : replica) : list record := uncounted (discarded s) (bloc
 Definition find_record (origin number : nat) (l : list record) : option record :=
   find (fun r => (r_origin r =? origin) && (r_seq r =? number)) l.
 
+(** Inserts [r] into a list that is sorted by number. It replaces a record with the same number. *)
+Fixpoint put_record (r : record) (l : list record) : list record :=
+  match l with
+  | [] => [r]
+  | x :: t => if r_seq r <? r_seq x then r :: l else if r_seq r =? r_seq x then r :: t else x :: put_record r t
+  end.
+
 (** The records in [l] that [last] counts and [known] does not, sorted by origin and number. *)
 Definition between (known last : vec) (l : list record) : list record :=
-  flat_map (fun o =>
-    flat_map (fun n => match find_record o n l with Some r => [r] | None => [] end)
-      (seq (S (get known o)) (get last o - get known o))) (seq 0 width).
+  let wanted := filter (is_counted last) (uncounted known l) in
+  flat_map (fun o => fold_right put_record [] (filter (fun r => r_origin r =? o) wanted)) (seq 0 width).
 
 (** Merges the timestamp [t] of the member with entry [j], and the table that it relays, into the timestamp table. *)
 Definition merge_table (s : replica) (j : nat) (t : vec) (relayed : list vec) : replica :=
@@ -195,11 +227,11 @@ Definition remove_records (s : replica) (upto : vec) : replica :=
   let released := filter (fun r => is_counted last r && is_counted (everywhere s) r) (applied s) in
   mkreplica (replica_ts s) (value_ts s) (value s) (blocked s) (uncounted last (applied s))
     (filter (fun p => negb (may_forget s released (fst p))) (executed s)) (watermarks s) (everywhere s) last (table s)
-    (history s).
+    (gaps s) (history s).
 
 Definition note_everywhere (s : replica) (upto : vec) : replica :=
   mkreplica (replica_ts s) (value_ts s) (value s) (blocked s) (applied s) (executed s) (watermarks s)
-    (vmax width (everywhere s) upto) (vmax width (discarded s) upto) (table s) (history s).
+    (vmax width (everywhere s) upto) (vmax width (discarded s) upto) (table s) (gaps s) (history s).
 
 (** Removes the records up to [upto], which all members have. *)
 Definition discard (s : replica) (upto : vec) : replica := remove_records (note_everywhere s upto) upto.
@@ -208,7 +240,7 @@ Definition discard (s : replica) (upto : vec) : replica := remove_records (note_
 Definition expire (is_live : nat -> bool) (s : replica) : replica :=
   mkreplica (replica_ts s) (value_ts s) (value s) (blocked s) (applied s)
     (filter (fun p => is_live (period (fst p)) || has_id (fst p) (map r_id (blocked s))) (executed s))
-    (filter (fun m => is_live (period m)) (watermarks s)) (everywhere s) (discarded s) (table s) (history s).
+    (filter (fun m => is_live (period m)) (watermarks s)) (everywhere s) (discarded s) (table s) (gaps s) (history s).
 
 (** ** Snapshots *)
 
@@ -217,7 +249,11 @@ Definition continue_as (snapshot own : replica) : replica :=
   add_records (with_table snapshot []) (vmax width (replica_ts snapshot) (replica_ts own))
     (uncounted (replica_ts snapshot) (applied own ++ blocked own)).
 
-(** ** The value after a sequence of records. Only the theorems use it. *)
+(** ** Functions that only the theorems use *)
+
+(** The number of record [r] is in one of these gaps. *)
+Definition is_skipped (l : list gap) (r : record) : bool :=
+  existsb (fun a => (gap_origin a =? r_origin r) && (gap_last a <? r_seq r) && (r_seq r <=? gap_end a)) l.
 
 (** Applies each update once, with the first of its records. [seen] has the updates that are applied already. *)
 Fixpoint replay (seen : list request_id) (v : Val) (h : list record) : Val :=

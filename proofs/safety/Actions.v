@@ -15,7 +15,7 @@ Lemma put_id_has {A} (key : A -> request_id) x l : In x (put_id key x l).
 Proof. unfold put_id. induction (remove_id _ _ l); simpl; auto. destruct (id_before _ _); simpl; auto. Qed.
 
 Section Frames.
-Context {Op Val : Type} {P : Params Op Val}.
+Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
 Notation work := (@work Op Val).
 
 Lemma state_pull_missing C prev (k : work) : state (pull_missing C prev k) = k.
@@ -28,6 +28,44 @@ Proof.
   unfold follow. rewrite <- fold_left_rev_right. induction (rev _); auto.
   unfold forward_command. now destruct (proposable_command k).
 Qed.
+
+(** The work [k'] has the same identity, configuration, role, waiting updates and deferred proposal as [k]. *)
+Record same_but_data (k k' : work) : Prop := {
+  D_disk : disk k' = with_data k k';
+  D_config : config k' = config k;
+  D_role : role k' = role k;
+  D_requests : requests k' = requests k;
+  D_deferred : deferred k' = deferred k }.
+Lemma same_but_data_refl k : same_but_data k k.
+Proof. constructor; auto. now destruct (disk k). Qed.
+
+Lemma answers_spec l : forall k : work, let k' :=
+  fold_left (fun (k : work) (q : request_id * vec) => answer (fst q) k) l k in
+  state k' = k /\ sent k' = sent k ++ map (fun q => Answer (fst q) (value k) (value_ts k)) l.
+Proof.
+  induction l as [|q l IH]; intros k; [simpl; now rewrite app_nil_r|]. cbn [fold_left map].
+  destruct (IH (answer (fst q) k)) as [-> ->]. split; auto. symmetry. apply (app_assoc _ [_]).
+Qed.
+Lemma refusals_spec l : forall k : work,
+  let k' := fold_left (fun (k : work) (q : request_id * vec) => emit (Refusal (fst q) LostDependency) k) l k in
+  k' = mkwork k (sent k ++ map (fun q => Refusal (fst q) LostDependency) l) (journal k).
+Proof.
+  induction l as [|q l IH]; intros k; cbn [fold_left map]; [rewrite app_nil_r; now destruct k|].
+  rewrite IH. cbn [emit state sent journal]. now rewrite <- app_assoc.
+Qed.
+Lemma disk_pass_gap (k : work) a :
+  disk (pass_gap k a) = if get (replica_ts k) (gap_origin a) =? gap_last a then apply_change k (GapPassed a) else k.
+Proof. unfold pass_gap, refuse_lost_queries. destruct (_ =? _); auto. now rewrite refusals_spec. Qed.
+Lemma pass_gap_frame first (k : work) a : same_but_data first k -> same_but_data first (pass_gap k a).
+Proof.
+  unfold pass_gap, refuse_lost_queries. destruct (_ =? _); auto. rewrite refusals_spec. intros [Disk].
+  constructor; auto. cbn [set_waiting commit set_disk state disk apply_change]. now rewrite Disk.
+Qed.
+Lemma pass_gaps_ind (Q : work -> Prop) g k :
+  (forall k a, In a (last_gaps g) -> Q k -> Q (pass_gap k a)) -> Q k -> Q (pass_gaps g k).
+Proof. unfold pass_gaps. revert k. induction (last_gaps g); simpl; auto 6. Qed.
+Lemma pass_gaps_frame g (k : work) : same_but_data k (pass_gaps g k).
+Proof. apply pass_gaps_ind; auto using pass_gap_frame, same_but_data_refl. Qed.
 End Frames.
 
 Section Actions.
@@ -44,6 +82,10 @@ Definition is_command (c : command) : Prop := x = Submit c \/ exists from, x = C
 Definition tells_to_leave (j : nat) (c : command) : Prop :=
   exists held, requested c = Leave j held /\ (x = Submit c \/ x = Consensus j (Command c)).
 
+(** The input is the request [c], whose dependencies are [prev]. *)
+Definition is_request (c : request_id) (prev : vec) : Prop :=
+  x = Query c prev \/ exists u, x = Update u /\ u_id u = c /\ u_prev u = prev.
+
 Definition may_propose (k : work) (l : list update) : Prop :=
   l <> [] /\ l = decide_all (value k) [] (next_requests C k) \/
   exists op, l = [own_update k op] /\ (fence = Some op \/ exists timeouts, tick (value k) timeouts = Some op).
@@ -52,7 +94,7 @@ Definition may_propose (k : work) (l : list update) : Prop :=
 Definition take_effect (y : @content Op) (k : work) : work :=
   match y with
   | Records l => match snd (next_records (replica_ts k) l) with [] => k | _ => discard_and_answer C (merge_log l k) end
-  | NextConfiguration g => if may_enter k g then switch_epoch g k else k
+  | NextConfiguration g => if may_enter (pass_gaps g k) g then switch_epoch g (pass_gaps g k) else pass_gaps g k
   end.
 
 Inductive data_action (k : work) : work -> Prop :=
@@ -64,11 +106,12 @@ Inductive data_action (k : work) : work -> Prop :=
 | A_gossips j known : data_action k (send_gossip C j known k)
 | A_serves_poll t known recent : x = Poll t known recent -> data_action k (on_poll t known recent k)
 | A_serves_snapshot : is_voter k = true -> data_action k (emit (SendSnapshot k) k)
-| A_replies c : data_action k (reply_if_known c k)
-| A_refuses c why : (exists u, x = Update u) \/ (exists prev, x = Query c prev) ->
-  data_action k (emit (Refusal c why) k)
-| A_answers c prev : x = Query c prev -> covers (value_ts k) prev = true -> data_action k (answer c k)
-| A_waits c prev : x = Query c prev -> covers (value_ts k) prev = false ->
+| A_replies c : started k = true -> data_action k (reply_if_known c k)
+| A_refuses c why prev : is_request c prev -> (why = LostDependency -> lies_in (gaps k) prev = true) ->
+    data_action k (emit (Refusal c why) k)
+| A_answers c prev : x = Query c prev -> covers (value_ts k) prev = true -> lies_in (gaps k) prev = false ->
+    data_action k (answer c k)
+| A_waits c prev : x = Query c prev -> covers (value_ts k) prev = false -> lies_in (gaps k) prev = false ->
     data_action k (set_waiting (put_id fst (c, prev) (waiting k)) k)
 | A_answers_waiting : data_action k (answer_waiting k)
 | A_gives_up c : x = GiveUp c -> data_action k (on_give_up c k)
@@ -76,13 +119,15 @@ Inductive data_action (k : work) : work -> Prop :=
 | A_trims wanted : x = Trim wanted -> data_action k (on_trim C wanted k)
 | A_records u : x = Update u -> is_forced (u_op u) = false -> is_voter k = true -> is_leaving k = false ->
     is_known k (u_id u) = false -> get (u_prev u) (me k) <= get (replica_ts k) (me k) ->
-    is_in_window (config k) (me k) (period (u_id u)) = true -> data_action k (record_update C u k)
-| A_merges g : x = Gossip g -> data_action k (merge_gossip g k)
+    is_in_window (config k) (me k) (period (u_id u)) = true -> is_closed k = false -> length (sendable k) < log_max ->
+    data_action k (record_update C u k)
+| A_merges g : x = Gossip g -> accepts_gossip k g = true -> data_action k (merge_gossip g k)
 | A_learns_table g : x = Gossip g -> data_action k (update_timestamp_table g k)
 | A_enters g h : x = Gossip g -> g_config g = Some h -> may_enter k h = true -> data_action k (switch_epoch h k)
 | A_installs snapshot : x = Install snapshot -> data_action k (on_snapshot snapshot k)
 | A_starts reply : x = Promote reply -> has_joined k reply = true -> data_action k (begin (start (promote k)))
-| A_restarts : x = Restart -> data_action k (begin (start k)).
+| A_restarts : x = Restart -> data_action k (begin (start k))
+| A_passes g h a : x = Gossip g -> g_config g = Some h -> In a (last_gaps h) -> data_action k (pass_gap k a).
 
 Inductive consensus_action (k : work) : work -> Prop :=
 (* Requests and commands. *)
@@ -255,8 +300,8 @@ Proof.
   assert (Alert : forall k' : work, is_voter k' = true -> reached k' -> reached (alert k')).
   { intros k' Voter' H'. apply alert_acts; auto. intros j. destruct (from =? me k'); auto.
     consensus A_forwards_command. }
-  destruct (requested c) as [| | |j held] eqn:Action.
-  1-3: destruct (_ && _); auto; apply Alert; auto; consensus A_stores_command; now rewrite Action.
+  destruct (requested c) as [| | |j held| |] eqn:Action.
+  1-3, 5-6: destruct (_ && _); auto; apply Alert; auto; consensus A_stores_command; now rewrite Action.
   destruct (Nat.eqb_spec j from) as [->|]; auto. cbn [negb]. destruct (Nat.eqb_spec from (me k)) as [->|Other].
   - destruct (is_leaving k) eqn:Leaving; apply Alert; auto. apply andb_true_iff in Valid as [->%Nat.eqb_eq _].
     apply (then_consensus _ _ _ H), (A_asks_to_leave k c); auto. exists held. tauto.
@@ -310,35 +355,49 @@ Qed.
 (** ** Requests and gossip *)
 Lemma update_acts u k : x = Update u -> reached k -> reached (on_update C u k).
 Proof.
-  intros Input H. unfold on_update.
-  destruct (started k && is_known k (u_id u)) eqn:Known; [destruct (is_finished _ _); auto; data A_replies|].
-  destruct (is_voter k) eqn:Voter; [|data A_refuses]. destruct (is_leaving k) eqn:Leaving; [data A_refuses|].
-  cbn [negb orb].
-  destruct (Nat.ltb_spec (get (replica_ts k) (me k)) (get (u_prev u) (me k))); [data A_refuses; data A_reports_loss|].
-  destruct (is_in_window _ _ _) eqn:Window; [|data A_refuses]. cbn [negb]. destruct (is_forced (u_op u)) eqn:Forced.
-  - unfold on_ordered_update. destruct (_ && negb _); [data A_refuses|].
+  intros Input H. unfold on_update. assert (Request : is_request (u_id u) (u_prev u)) by (right; eauto).
+  assert (Refuses : forall why k, why <> LostDependency -> reached k -> reached (emit (Refusal (u_id u) why) k)).
+  { intros why k' Other H'. data A_refuses. }
+  destruct (started k && is_known k (u_id u)) eqn:Known.
+  { apply andb_true_iff in Known as [Started _]. destruct (is_finished _ _); auto. data A_replies. }
+  destruct (_ || is_closed k) eqn:Open; [now apply Refuses|].
+  apply orb_false_iff in Open as [[Voter%negb_false_iff Leaving]%orb_false_iff Open].
+  destruct (Nat.ltb_spec (get (replica_ts k) (me k)) (get (u_prev u) (me k))).
+  { apply Refuses; [easy|data A_reports_loss]. }
+  destruct (is_in_window _ _ _) eqn:Window; [|now apply Refuses]. cbn [negb].
+  destruct (lies_in _ _) eqn:Lost; [data A_refuses|]. destruct (is_forced (u_op u)) eqn:Forced.
+  - unfold on_ordered_update. destruct (_ && negb _); [now apply Refuses|].
     apply (ordered_update_acts u true); [exact Voter|apply put_id_has|]. consensus A_requests.
-  - destruct (_ && negb _); [data A_refuses|]. apply drop_acks_acts, count_for_batch_acts, discard_and_answer_acts.
+  - destruct (_ || _) eqn:Full; [now apply Refuses|]. apply orb_false_iff in Full as [_ Room%Nat.leb_gt].
+    apply drop_acks_acts, count_for_batch_acts, discard_and_answer_acts.
     data A_records. apply andb_true_iff in Voter as [Started _]. now rewrite Started in Known.
 Qed.
 
 Lemma query_acts c prev k : x = Query c prev -> reached k -> reached (on_query C c prev k).
 Proof.
-  intros Input H. unfold on_query. destruct (covers _ _) eqn:Covers; [data A_answers|].
-  destruct (_ && _); [data A_refuses|]. rewrite <- (state_pull_missing C prev k) in Covers |- *.
+  intros Input H. unfold on_query. assert (Request : is_request c prev) by now left.
+  destruct (lies_in _ _) eqn:Lost; [data A_refuses|]. destruct (covers _ _) eqn:Covers; [data A_answers|].
+  destruct (_ && _); [now data A_refuses|]. rewrite <- (state_pull_missing C prev k) in Lost, Covers |- *.
   data A_waits. now apply pull_missing_acts.
+Qed.
+
+Lemma catch_up_acts g (k : work) : x = Gossip g -> accepts_gossip k g = true -> reached k -> reached (catch_up C g k).
+Proof.
+  intros Input Accepts H. unfold catch_up. assert (Merged : reached (merge_gossip g k)) by data A_merges.
+  destruct (g_config g) as [h|] eqn:Config; auto. apply enter_acts; auto using choose_acts.
+  enough (reached (merge_gossip g (pass_gaps h (merge_gossip g k)))).
+  { destruct (may_enter _ h) eqn:May; auto. data A_enters. }
+  data A_merges; [apply pass_gaps_ind; auto; intros; data A_passes|]. rewrite (D_disk _ _ (pass_gaps_frame h _)).
+  unfold merge_gossip, merge_log. now destruct (next_records _ _) as [t [|]].
 Qed.
 
 Lemma gossip_acts g k : x = Gossip g -> reached k -> reached (on_gossip C g k).
 Proof.
-  intros Input H. unfold on_gossip. destruct (negb _); auto. destruct (_ && _); [data A_reports_loss|].
-  set (entered := match g_config g with Some _ => _ | None => _ end). assert (Entered : reached entered).
-  { unfold entered. destruct (g_config g) as [h|] eqn:Config; auto. apply enter_acts; auto using choose_acts.
-    destruct (may_enter _ h) eqn:May; [data A_enters|]; data A_merges. }
-  clearbody entered. set (next := continue_ordering _ _ _).
+  intros Input H. unfold on_gossip. destruct (accepts_gossip k g) eqn:Accepts; auto. cbn [negb].
+  destruct (_ && _); [data A_reports_loss|]. apply (catch_up_acts g) in H; auto. set (next := continue_ordering _ _ _).
   enough (Next : reached next) by (destruct (needs_snapshot _ _); auto; data A_drops_pulls).
   apply continue_acts, drop_acks_acts, discard_and_answer_acts; auto using choose_acts. data A_learns_table.
-  unfold note_question. destruct (_ && negb _); [data A_paces|]; data A_merges.
+  unfold note_question. destruct (_ && negb _); auto. data A_paces.
 Qed.
 
 Lemma handler_acts n input : x = input -> reached (begin n) -> reached (handle C n input).
@@ -363,8 +422,6 @@ Proof.
 Qed.
 End From.
 
-Lemma continue_ordering_acts k : actions k (continue_ordering C (choose_if_accepted C) k).
-Proof. apply continue_acts; [apply choose_acts|constructor]. Qed.
 Theorem handle_acts n : actions (begin n) (handle C n x).
 Proof. now apply handler_acts, no_action. Qed.
 End Actions.

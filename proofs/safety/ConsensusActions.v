@@ -43,7 +43,8 @@ Notation work := (@work Op Val).
 
 (** The parts of a state that a vote does not change. *)
 Definition surroundings (n : @node Op Val) :=
-  (own_name n, started n, config n, barrier n, waiting n, confirmed n, pending_command n, requests n, deferred n).
+  (own_name n, started n, config n, barrier n, waiting n, gaps n, confirmed n, pending_command n, requests n,
+    deferred n).
 Definition fits_in (G : @ghost Op Val) (i : name) (n : @node Op Val) (r : phase) : Prop :=
   Fits (members (config n)) (said G (epoch (config n))) (fst i) (ordered n) (joined n) (accepted n) r.
 Definition holds_open (s : @replica Op Val) (r : @phase Op) : Prop :=
@@ -55,12 +56,12 @@ Lemma sim_member_later G G' i (k k' : work) : Sim G i k -> is_voter k = true -> 
   (forall c, leave_request k' = Some c -> leave_request k = Some c \/ was_asked G' c) ->
   fits_in G' i k' (role k') -> holds_open k' (role k') -> Sim G' i k'.
 Proof.
-  intros [I L Sent] Voter I' E N [= Name Started Config Barrier Waiting Confirmed Command Requests Deferred] Same
-    Settled More Leave Fit Open.
+  intros [I L Sent] Voter I' E N [= Name Started Config Barrier Waiting Gaps Confirmed Command Requests Deferred]
+    Same Settled More Leave Fit Open.
   pose proof (I_runs _ _ I) as R. pose proof (I_runs _ _ I') as R'.
   assert (Voter' : is_voter k' = true) by (unfold is_voter; now rewrite Name, Started, Config).
   split; auto; [|rewrite Same; intros o Ho; apply (meaning_later i G); auto].
-  split; auto; rewrite ?Config, ?Barrier, ?Waiting, ?Confirmed, ?Command, ?Requests, ?Deferred.
+  split; auto; rewrite ?Config, ?Barrier, ?Waiting, ?Gaps, ?Confirmed, ?Command, ?Requests, ?Deferred.
   - apply L.
   - apply (barrier_later i G); auto. apply L.
   - intros _ p [|(? & m & [] & ?)]%(L_confirmed _ _ _ _ _ L Voter); auto. right. split; auto. exists m.
@@ -159,9 +160,18 @@ Proof. intros Hc. changed_parts. intros d [|[= <-]]; auto. Qed.
 Lemma sim_answer_requests G i (k : work) : Sim G i k -> Sim G i (answer_requests k).
 Proof.
   intros Z. unfold answer_requests. set (replied := fold_left _ _ k).
-  assert (Sim G i replied /\ requests replied = requests k) as [? <-]; [|now apply sim_fewer_requests].
-  unfold replied. rewrite <- fold_left_rev_right. induction (rev _) as [|u l [? E]]; auto. cbn [fold_right].
-  split; [now apply sim_reply|]. unfold reply_if_known at 1. now destruct (timestamp_of _ _).
+  assert (Sim G i replied /\ state replied = k) as [? E]; [|rewrite <- (f_equal requests E)].
+  2: now apply sim_fewer_requests.
+  unfold replied. generalize (incl_filter snd (requests k)). induction (filter _ _) as [|x l IH] using rev_ind; auto.
+  intros [[Z' E]%IH Waits%(fun H => H x (or_introl eq_refl))]%incl_app_inv. rewrite fold_left_app. cbn [fold_left].
+  clear IH replied. set (k' := fold_left _ l k) in *. rewrite <- E in *. unfold answer_request. destruct (is_known _ _).
+  - split; [|unfold reply_if_known; now destruct (timestamp_of _ _)]. apply sim_reply; auto.
+    destruct (is_voter k') eqn:Voter; [now apply (own_listing Z')|].
+    destruct (L_idle _ _ _ _ _ Z' Voter) as (_ & Empty & _). now rewrite Empty in Waits.
+  - destruct (lies_in _ _) eqn:Lost; auto. split; auto. apply sim_emit; auto. exists (u_prev (fst x)).
+    split; [|right; exists (fst x); split; auto; now apply (L_requests _ _ _ _ _ Z')].
+    apply lies_in_spec in Lost as (a & Passed & ?). apply lies_in_spec. exists a. split; auto.
+    rewrite <- (sim_disk Z') in Passed. now apply (S_passed _ (global_sound Z')) in Passed.
 Qed.
 
 Lemma sim_forward_command G i j (k : work) : Sim G i k -> Sim G i (forward_command j k).
@@ -316,20 +326,22 @@ Lemma makes_batch C G i l (k : work) : Sim G i k -> get (value_ts k) sequencer =
   is_batch updates G (epoch (config k)) k l.
 Proof.
   intros Z Applied May. destruct (own_state Z) as (_ & [_ Config] & O). unfold is_batch. rewrite Config.
-  split; [split; [apply O|apply Z]|]. split; auto. split; [apply (O_cut _ _ _ O), sequencer_lt|].
+  split; [split; [apply O|split; [apply Z|rewrite <- (sim_disk Z); apply (global_sound Z)]]|]. split; auto.
+  split; [apply (vle_trans _ _ _ _ (cut_full_cut _) (O_cut _ _ _ O)), sequencer_lt|].
   destruct May as [[Some El]|(op & -> & Made)].
   - destruct (L_requests _ _ _ _ _ Z) as [[Once Asked]%(next_requests_spec C) Forced].
     assert (Ids : map u_id l = map u_id (next_requests C k)) by (rewrite El; apply decide_all_ids).
     rewrite Ids. splits; auto.
     + intros u Hu%(in_map u_id). rewrite Ids in Hu.
-      apply in_map_iff in Hu as (w & <- & [_ [[_ Live]%andb_prop Unknown%negb_true_iff]%andb_prop]%Asked). split; auto.
-      intros (r & E & [Hr Held]%(X_received _ _ O))%in_map_iff.
-      exact (unknown_unreceived _ _ _ _ O Unknown Live r Hr Held E).
+      apply in_map_iff in Hu as (w & <- & [_ [Orderable _]%andb_prop]%Asked).
+      apply andb_prop in Orderable as [[_ Live]%andb_prop Unknown%negb_true_iff]. split; auto.
+      intros (r & E & (Hr & Held & Kept)%(X_received _ _ O))%in_map_iff.
+      exact (unknown_unreceived _ _ _ _ O Unknown Live r Hr Held Kept E).
     + left. exists (next_requests C k). split; auto.
-      intros u [(w & <- & ?)%in_map_iff [[?%vleb_spec _]%andb_prop _]%andb_prop]%Asked. auto.
+      intros u [(w & <- & ?)%in_map_iff [[[?%vleb_spec _]%andb_prop _]%andb_prop _]%andb_prop]%Asked. auto.
   - splits; [easy|repeat constructor; easy| |right; now exists (newest_period (config k)), op].
     intros u [<-|[]]. split; [apply is_live_spec; left; cbn; lia|].
-    intros (r & E & [Hr Held]%(X_received _ _ O))%in_map_iff.
+    intros (r & E & (Hr & Held & _)%(X_received _ _ O))%in_map_iff.
     destruct (leader_id G r Z Hr) as [Origin Serial]; [now rewrite E|].
     unfold counts in Held. rewrite <- Serial, Origin, E in Held. exact (Nat.nle_succ_diag_l _ Held).
 Qed.
@@ -348,42 +360,47 @@ Proof.
     destruct (Nat.eqb_spec j sequencer) as [->|]; [apply le_n|now apply (X_behind _ _ X)].
 Qed.
 
-(** A quorum has a member that stays, because the last member cannot leave and a quorum of several has two. *)
-Lemma quorum_stays g a t moves l : (forall j held, a = Leave j held -> 1 < length (members g)) ->
+(** The entry whose member an action removes. *)
+Definition removed (a : action) : option nat := match a with Leave j _ | RemoveLost j => Some j | _ => None end.
+
+(** A quorum has a member that stays, because the last member cannot be removed and a quorum of several has two. *)
+Lemma quorum_stays g a t moves l : (removed a <> None -> 1 < length (members g)) ->
   is_quorum (members g) l = true -> exists j, In j l /\ keeps_member g (next_configuration g a t moves) j = true.
 Proof.
   intros Several Q%Nat.ltb_lt. set (present := filter _ (members g)) in Q.
-  assert (exists j, In j present /\ forall held, a <> Leave j held) as (j & [Active%in_members Hj]%filter_In & Stays).
+  assert (exists j, In j present /\ removed a <> Some j) as (j & [Active%in_members Hj]%filter_In & Stays).
   { assert (Once : NoDup present) by apply NoDup_filter, members_nodup.
     destruct present as [|j rest]; [cbn in Q; lia|].
-    destruct a as [| | |leaver held]; try (exists j; split; [now left|easy]).
+    destruct (removed a) as [leaver|]; [|exists j; split; [now left|easy]].
     destruct (Nat.eq_dec j leaver) as [<-|]; [|exists j; split; [now left|congruence]].
-    specialize (Several _ _ eq_refl). destruct rest as [|j' rest]; [cbn in Q; lia|].
-    exists j'. split; [right; now left|]. intros ? [= <-]. apply NoDup_cons_iff in Once as [[] _]. now left. }
+    specialize (Several ltac:(easy)). destruct rest as [|j' rest]; [cbn in Q; lia|].
+    exists j'. split; [right; now left|]. intros [= <-]. apply NoDup_cons_iff in Once as [[] _]. now left. }
   exists j. split; [now apply has_entry_spec|]. apply keeps_member_spec. splits; auto.
-  - apply active_next. destruct a; auto. split; auto. intros <-. now apply (Stays held).
-  - unfold next_configuration. rewrite entry_of_tabulate by apply (active_lt _ _ Active). destruct a; auto.
-    + now destruct (_ && _).
-    + destruct (free_entry g) as [free|] eqn:Free; auto. destruct (Nat.eqb_spec j free) as [<-|]; auto.
-      apply free_entry_spec in Free as []. congruence.
-    + now destruct (_ =? _).
+  - apply active_next. destruct a; auto; split; auto; now intros <-.
+  - apply is_active_spec in Active as [Entry Active]. unfold active in Active.
+    destruct (entry_changes g a t moves j Entry) as [| |_ _ Free| | |]; auto. now rewrite Free in Active.
 Qed.
 
-Lemma next_leave (k : work) j held : next_action k = Some (Leave j held) ->
-  exists c, proposable_command k = Some c /\ requested c = Leave j held.
+Lemma next_action_cases (k : work) a : next_action k = Some a -> a = Close /\ may_close k = true \/
+  (exists c, proposable_command k = Some c /\ requested c = a) \/ a = Renew (epoch (config k)) false.
 Proof.
-  unfold next_action. destruct (proposable_command k); [intros [=]; eauto|now destruct (has_returned_member k)].
+  unfold next_action. destruct (may_close k); [intros [= <-]; auto|].
+  destruct (proposable_command k); [|destruct (has_returned_member k)]; intros [= <-]; eauto.
 Qed.
 
 Lemma may_offer_next G i a (k : work) : Sim G i k -> is_voter k = true -> In (i, disk k) (posts G) ->
   next_action k = Some a -> may_offer G i a (has_confirmed k).
 Proof.
-  intros Z Voter Posted Next. unfold may_offer. rewrite (L_disk _ _ _ _ _ Z). destruct a as [| | |j held]; auto.
-  - intros p Listed [Me%Nat.eqb_eq|Confirmed%Nat.leb_le]%orb_prop.
-    + rewrite (own_entry Z) in Me. rewrite (listed_unique _ p i Listed (proj2 (own_listing Z Voter)) Me).
+  intros Z Voter Posted Next%next_action_cases. unfold may_offer. rewrite (L_disk _ _ _ _ _ Z).
+  assert (Heard : forall p, is_listed (config k) p = true -> has_confirmed k (fst p) = true ->
+    exists m, heard G k p m /\ epoch (config m) = epoch (config k)).
+  { intros p Listed [Me%Nat.eqb_eq|Confirmed%Nat.leb_le]%orb_prop.
+    - rewrite (own_entry Z) in Me. rewrite (listed_unique _ p i Listed (proj2 (own_listing Z Voter)) Me).
       exists k. repeat split; auto using vle_refl.
-    + destruct (L_confirmed _ _ _ _ _ Z Voter p Listed) as [|[_ ?]]; [lia|easy].
-  - apply next_leave in Next as (c & (Asked & [Seen%Nat.eqb_eq _]%andb_prop & Held)%(ready_command Z) & E).
+    - destruct (L_confirmed _ _ _ _ _ Z Voter p Listed) as [|[_ ?]]; [lia|easy]. }
+  destruct Next as [[-> [_ All]%andb_prop]|[(c & (Asked & Valid & Held)%(ready_command Z) & E)| ->]]; [| |exact Heard].
+  - intros p Listed. apply (Heard p Listed). now apply (proj1 (forallb_forall _ _) All), listed_member.
+  - apply andb_prop in Valid as [Seen%Nat.eqb_eq Valid]. rewrite E in Valid. destruct a; try easy.
     destruct (Asked _ _ E) as (p & m & ? & ? & ? & ? & <-). exists p, m, c. repeat split; eauto; congruence.
 Qed.
 
@@ -402,9 +419,12 @@ Proof.
   { exists G3. eauto using extends_trans. }
   destruct (in_role Z _ Role) as [_ Fit]; [easy|]. destruct (own_state Z) as (_ & [_ Config] & O).
   apply does_send_proposal; auto; [now apply (propose_rule _ _ _ _ (own_minutes Z) Fit)| |apply vle_refl].
-  unfold may_be_proposed. rewrite Config. splits; auto; [left; now rewrite N|apply O|]. intros l. apply quorum_stays.
-  intros j held ->. apply next_leave in Next as (c & (_ & [_ Valid]%andb_prop & _)%(ready_command Z) & E).
-  rewrite E in Valid. now apply andb_prop in Valid as [_ ?%Nat.ltb_lt].
+  unfold may_be_proposed. rewrite Config. splits; auto; [left; now rewrite N| |].
+  { exact (vle_trans _ _ _ _ (cut_full_cut _) (O_cut _ _ _ O)). }
+  intros l. apply quorum_stays.
+  apply next_action_cases in Next as [[-> _]|[(c & (_ & [_ Valid]%andb_prop & _)%(ready_command Z) & <-)| ->]];
+    try easy.
+  destruct (requested c); try easy; now apply andb_prop in Valid as [_ ?%Nat.ltb_lt].
 Qed.
 
 (** ** Chosen proposals *)
@@ -425,6 +445,13 @@ Lemma switch_ignores_role g r (k : work) : switch_epoch g (set_role r k) = switc
 Proof.
   now lazy [switch_epoch set_requests set_role set_deferred set_command set_confirmed set_pacing set_table set_disk
     commit state sent journal disk waiting pending_acks unsent confirmed role requests deferred pending_command due].
+Qed.
+
+Lemma gaps_ignore_role g r (k : work) : pass_gaps g (set_role r k) = set_role r (pass_gaps g k).
+Proof.
+  unfold pass_gaps. revert k. induction (last_gaps g) as [|a l IH]; intros k; auto. cbn [fold_left]. rewrite <- IH.
+  f_equal. unfold pass_gap, refuse_lost_queries. change (disk (set_role r k)) with (disk k). destruct (_ =? _); auto.
+  now rewrite !refusals_spec.
 Qed.
 
 (** A leader without an open proposal must have the chosen records. So the proof closes the proposal only after its
@@ -454,7 +481,8 @@ Proof.
     apply sim_role; auto; [|easy]. apply (continue_rule _ _ _ _ (own_minutes Z3) Fit''); [|now rewrite Content].
     rewrite Config, Disk. apply (chosen_later _ _ _ _ (E_said _ _ _ E2 _)).
     change (config voted) with (config k). now rewrite Said.
-  - cbn [take_effect] in *. change (disk (set_role _ told)) with (disk told). rewrite Ends in *.
+  - cbn [take_effect] in *. rewrite gaps_ignore_role. set (passed := pass_gaps g told) in *.
+    change (disk (set_role _ passed)) with (disk passed). rewrite Ends in *.
     now rewrite switch_ignores_role.
 Qed.
 
@@ -481,8 +509,8 @@ Proof.
   destruct (Nat.ltb_spec (ordered k) (last_position l)); [eauto|]. now intros ? ? ? [= _ _ <-].
 Qed.
 
-Theorem consensus_action_does C x G i k k' : Sim G i k -> Arrived updates queries G x -> consensus_action C x k k' ->
-  Does G i k'.
+Theorem consensus_action_does C x G i k k' : Sim G i k -> Arrived updates queries G i x ->
+  consensus_action C x k k' -> Does G i k'.
 Proof.
   intros Z Input Action. pose proof (own_minutes Z) as V. pose proof (L_fits _ _ _ _ _ Z) as Fits.
   destruct Action as [u replies Voter Source|j u replies Hu| |c Source Local|c _ Voter Stays|j|j| |v Voter Role Later

@@ -80,6 +80,9 @@ Proof. pattern (apply_stable s). now apply stable_ind. Qed.
 Lemma stable_watermarks (s : replica) : watermarks (apply_stable s) = watermarks s.
 Proof. pattern (apply_stable s). now apply stable_ind. Qed.
 
+Lemma stable_gaps (s : replica) : gaps (apply_stable s) = gaps s.
+Proof. pattern (apply_stable s). now apply stable_ind. Qed.
+
 Lemma stable_value_ts (s : replica) : vle (value_ts s) (value_ts (apply_stable s)).
 Proof.
   pattern (apply_stable s). apply stable_ind; [|apply vle_refl]. intros a r rest H _.
@@ -160,12 +163,12 @@ Proof.
 Qed.
 
 Lemma next_in_order all (s : replica) r rest d : Shared all -> Executes all s -> is_next s r rest -> In d all ->
-  vle (r_ts d) (r_prev r) -> In d (history s).
+  is_skipped (gaps s) d = false -> vle (r_ts d) (r_prev r) -> In d (history s).
 Proof.
-  intros G X Next Hd Before. destruct (next_is_first s r rest d) as [Covered Unblocked]; auto using (G_wf _ G).
+  intros G X Next Hd Kept Before. destruct (next_is_first s r rest d) as [Covered Unblocked]; auto using (G_wf _ G).
   { apply G, (blocked_all _ _ _ X). rewrite (proj1 Next). now left. }
   destruct (in_app_or (history s) (blocked s) d); [|assumption|contradiction].
-  apply X. split; [exact Hd|]. apply covers_counts; [now apply G|]. apply (vle_trans _ _ _ _ Covered), X.
+  apply X. splits; auto. apply covers_counts; [now apply G|]. apply (vle_trans _ _ _ _ Covered), X.
 Qed.
 
 Lemma executes_next all (s : replica) r rest :
@@ -174,13 +177,14 @@ Proof.
   intros G X Next. pose proof Next as (Pm & Stable & _).
   assert (Blocked : In r (blocked s)) by (rewrite Pm; now left).
   assert (Same : Permutation (history s ++ blocked s) ((history s ++ [r]) ++ rest)) by now rewrite Pm, <- app_assoc.
-  assert (Old : forall v, generated (history s) v -> generated (history s ++ [r]) v).
-  { intros v. apply generated_incl, incl_appl, incl_refl. }
-  assert (New : generated (history s ++ [r]) (r_ts r)) by apply generated_ts, in_elt.
+  assert (Old : forall v, generated (history s) (gaps s) v -> generated (history s ++ [r]) (gaps s) v).
+  { intros v. apply generated_incl; auto using incl_appl, incl_refl. }
+  assert (New : generated (history s ++ [r]) (gaps s) (r_ts r)) by apply generated_ts, in_elt.
   assert (Left : forall t u v, vle t u -> vle t (vmax width u v)) by eauto using vle_trans, vle_vmax_l.
   pose proof (vle_vmax_r width) as Right.
-  constructor; cbn [execute history blocked replica_ts value_ts value].
+  constructor; cbn [execute history blocked replica_ts value_ts value gaps].
   - apply X.
+  - intros a [Origin End]%(X_gaps _ _ X). rewrite get_vmax by (unfold width; lia). lia.
   - intros x. rewrite <- Same. apply X.
   - rewrite <- Same. apply X.
   - apply vmax_lub; [apply X|]. apply ts_covered; [apply (vle_trans _ _ _ _ Stable), X|]. apply X, in_or_app. now right.
@@ -206,13 +210,23 @@ Proof. intros G. apply stable_ind. intros. now apply executes_next. Qed.
 
 (** ** Consequences of the invariant *)
 
-(** Between the steps of a replica, its history has exactly the records that its value timestamp covers. *)
+Lemma gap_passed all (s : replica) a : Executes all s -> In a (gaps s) ->
+  gap_end a <= get (replica_ts s) (gap_origin a).
+Proof. intros X [Origin End]%(X_gaps _ _ X). rewrite End. apply X. unfold width. lia. Qed.
+
+Lemma skipped_counts all (s : replica) (r : record) : Executes all s -> is_skipped (gaps s) r = true ->
+  counts (replica_ts s) r.
+Proof. intros X (a & H%(gap_passed _ _ _ X) & E & N)%is_skipped_spec. unfold counts. rewrite <- E. lia. Qed.
+
+(** Between the steps of a replica, its history has exactly the records that its value timestamp covers, except
+    the skipped ones. *)
 Lemma history_covered all (s : replica) : Shared all -> Executes all s -> is_settled s ->
-  forall r, In r (history s) <-> In r all /\ vle (r_ts r) (value_ts s).
+  forall r, In r (history s) <-> In r all /\ vle (r_ts r) (value_ts s) /\ is_skipped (gaps s) r = false.
 Proof.
-  intros G X Settled r. split; [eauto using history_all, X_covered|]. intros [H V]. pose proof (G_wf _ G r H) as W.
+  intros G X Settled r. split; [intros H; splits; [| |apply X]; eauto using history_all, X_covered, in_or_app|].
+  intros (H & V & Kept). pose proof (G_wf _ G r H) as W.
   destruct (in_app_or (history s) (blocked s) r) as [|B]; [|assumption|].
-  - apply X. eauto 6 using covers_counts, vle_trans, X_behind.
+  - apply X. eauto 7 using covers_counts, vle_trans, X_behind.
   - destruct (Settled r B). eauto using vle_trans, awaited_ts.
 Qed.
 
@@ -227,12 +241,14 @@ Lemma history_positions all (s : replica) : Shared all -> Executes all s ->
   positions (history s) = seq 1 (get (value_ts s) sequencer).
 Proof.
   intros G X. pose proof sequencer_lt as Entry.
+  assert (NoGap : forall n a, In a (gaps s) -> gap_origin a = sequencer -> gap_end a <= n).
+  { intros n a [Origin _]%(X_gaps _ _ X). unfold sequencer. lia. }
   (* In each prefix, no timestamp counts more forced updates than the prefix has. *)
   assert (Prefix : forall k l, history s = k ++ l ->
     exists n, positions k = seq 1 n /\ forall r, In r k -> get (r_ts r) sequencer <= n).
   { induction k as [|r k IH] using rev_ind; intros l E; [now exists 0|]. rewrite <- app_assoc in E.
     destruct (IH _ E) as (n & T & B), (X_stable _ _ X k r l E) as (v & V & Le).
-    pose proof (generated_bound _ _ _ _ Entry V B) as Bound. specialize (Le _ Entry).
+    pose proof (generated_bound _ _ _ _ _ Entry V B (NoGap _)) as Bound. specialize (Le _ Entry).
     unfold awaited in Le. rewrite get_vset, Nat.eqb_sym in Le by assumption.
     pose proof (fun x => history_all _ _ x X) as A. pose proof (history_once _ _ X) as N. rewrite E in A, N.
     assert (Hr : In r all) by apply A, in_elt. unfold positions. rewrite filter_app, map_app. fold (positions k).
@@ -245,21 +261,22 @@ Proof.
     exists (S n). rewrite seq_S. cbn [map]. rewrite Sq. split; [reflexivity|].
     intros x [H|[<-|[]]]%in_app_or; [auto|now rewrite <- Sq, <- Q]. }
   destruct (Prefix _ [] (app_nil_end _)) as (n & T & B). rewrite T. f_equal.
-  apply Nat.le_antisymm; [|exact (generated_bound _ _ _ _ Entry (X_generated _ _ X) B)]. destruct n as [|n]; [lia|].
-  assert (H : In (S n) (positions (history s))) by (rewrite T, in_seq; lia).
+  apply Nat.le_antisymm; [|exact (generated_bound _ _ _ _ _ Entry (X_generated _ _ X) B (NoGap _))].
+  destruct n as [|n]; [lia|]. assert (H : In (S n) (positions (history s))) by (rewrite T, in_seq; lia).
   apply in_positions in H as (r & Hr & Q & <-). unfold r_seq. rewrite Q. now apply (X_covered _ _ X).
 Qed.
 
-(** The timestamp in a reply covers a record of the update, and comes from received records. *)
+(** The timestamp in a reply covers a record of the update, and comes from received records and passed gaps. *)
 Lemma timestamp_of_spec all (s : replica) c t : Executes all s -> timestamp_of s c = Some t ->
-  generated (history s ++ blocked s) t /\ exists r, In r (history s ++ blocked s) /\ r_id r = c /\ vle (r_ts r) t.
+  generated (history s ++ blocked s) (gaps s) t /\
+  exists r, In r (history s ++ blocked s) /\ r_id r = c /\ vle (r_ts r) t.
 Proof.
   intros X. unfold timestamp_of. fold (stamps s c).
-  assert (H : forall u, In u (stamps s c) -> generated (history s ++ blocked s) u /\
+  assert (H : forall u, In u (stamps s c) -> generated (history s ++ blocked s) (gaps s) u /\
     exists r, In r (history s ++ blocked s) /\ r_id r = c /\ vle (r_ts r) u).
   { intros u [(r & H & E & <-)|((r & E & H)%in_map_iff & B & _ & D)%(X_rows _ _ X)]%in_stamps.
     - split; [apply generated_ts|exists r]; auto using in_or_app, vle_refl.
-    - split; [revert D; apply generated_incl, incl_appl, incl_refl|exists r; auto using in_or_app]. }
+    - split; [revert D; apply generated_incl|exists r]; auto using in_or_app, incl_appl, incl_refl. }
   destruct (stamps s c) as [|u l]; [easy|]. intros [= <-]. revert u H.
   induction l as [|v l IH]; intros u H; [apply H, in_eq|]. apply IH. intros x [<-|Hx]; [|apply H; simpl; auto].
   destruct (H u) as (Gu & r & ? & ? & ?), (H v) as [Gv _]; simpl; auto.

@@ -27,7 +27,7 @@ Definition are_distinct : Prop :=
 Definition is_forced_request (u : update) : Prop := In u updates /\ is_forced (u_op u) = true.
 
 (** Some replica could have the data [s] between its steps. *)
-Definition Settled (G : ghost) (s : replica) : Prop := Executes (all G) s /\ is_settled s.
+Definition Settled (G : ghost) (s : replica) : Prop := Executes (all G) s /\ is_settled s /\ has_passed (all_gaps G) s.
 Definition chosen_in (G : ghost) (x : nat) (p : @proposal Op) : Prop :=
   x <= latest G /\ is_chosen (members (chosen G x)) (said G x) p.
 
@@ -74,7 +74,9 @@ Record Global (G : ghost) : Prop := {
   I_backed : forall x k s, In (k, s) (said G x) -> is_backed G x k s;
   I_records : forall r, In r (all G) -> is_causal_record G r \/ is_forced_record G r;
   I_epochs : forall x, x < latest G -> exists b, chosen_in G x (b, NextConfiguration (chosen G (S x)));
-  I_entered : 0 < latest G -> exists p, started (now G p) = true /\ epoch (config (now G p)) = latest G }.
+  I_entered : 0 < latest G -> exists p,
+    (started (now G p) = true /\ is_listed (chosen G (pred (latest G))) p = true) /\
+    epoch (config (now G p)) = latest G }.
 
 (** If [c] is a request to leave, then that member has stored it, when it had the records that it reports. *)
 Definition was_asked (G : ghost) (c : command) : Prop := forall k held, requested c = Leave k held ->
@@ -84,7 +86,7 @@ Definition was_asked (G : ghost) (c : command) : Prop := forall k held, requeste
 Record Local (G : ghost) (i : name) (n : @node Op Val) : Prop := {
   L_disk : now G i = disk n;
   L_settled : is_settled n;
-  L_waiting : incl (waiting n) queries;
+  L_waiting : forall q, In q (waiting n) -> In q queries /\ lies_in (gaps n) (snd q) = false;
   L_barrier : is_barrier G (barrier n);
   L_confirmed : is_voter n = true -> forall p, is_listed (config n) p = true ->
     nth (fst p) (confirmed n) 0 < epoch (config n) \/
@@ -106,7 +108,8 @@ Definition is_posted (G : ghost) (g : gossip) : Prop := exists m, In (g_sender g
 Definition is_from_former (G : ghost) (g : gossip) : Prop := exists x, x <= g_epoch g <= latest G /\
   is_listed (chosen G x) (g_sender g) = true /\ is_listed (chosen G (g_epoch g)) (g_sender g) = false.
 Definition is_true_gossip (G : ghost) (g : gossip) : Prop :=
-  incl (g_log g) (all G) /\ (forall h, g_config g = Some h -> is_installed G h) /\
+  (forall r, In r (g_log g) -> In r (all G) /\ has_shown G (g_sender g) (g_epoch g) r) /\
+  (forall h, g_config g = Some h -> is_installed G h) /\
   (g_complete g = true -> is_posted G g \/ is_from_former G g).
 
 Definition is_true_message (G : ghost) (from : nat) (m : @consensus_message Op) : Prop :=
@@ -122,24 +125,27 @@ Definition is_true_message (G : ghost) (from : nat) (m : @consensus_message Op) 
 
 Definition Meaning (G : ghost) (i : name) (o : @output Op Val) : Prop :=
   match o with
-  | Reply c t => generated (all G) t /\ exists r, In r (all G) /\ r_id r = c /\ vle (r_ts r) t
-  | Answer c v t =>
-      (exists prev, In (c, prev) queries /\ vle prev t) /\ exists s, Settled G s /\ value s = v /\ value_ts s = t
+  | Reply c t => generated (all G) (all_gaps G) t /\ exists r s, r_id r = c /\ vle (r_ts r) t /\ has_shown G i 0 r /\
+      Settled G s /\ In r (history s ++ blocked s) /\ get t (r_origin r) <= get (replica_ts s) (r_origin r)
+  | Answer c v t => exists prev s, (In (c, prev) queries /\ vle prev t /\ lies_in (gaps s) prev = false) /\
+      Settled G s /\ value s = v /\ value_ts s = t
   | SendGossip _ g => is_true_gossip G g
   | SendPollReply g => is_true_gossip G g /\ is_posted G g
   | SendSnapshot snapshot => In (i, snapshot) (posts G) /\ is_settled snapshot
   | SendConsensus _ m => is_true_message G (fst i) m
+  | Refusal c LostDependency => exists prev, lies_in (all_gaps G) prev = true /\
+      (In (c, prev) queries \/ exists u, In u updates /\ u_id u = c /\ u_prev u = prev)
   | Refusal _ _ | SendPull _ _ | StateLost _ _ => True
   end.
 
-(** What an input tells a replica. *)
-Definition Arrived (G : ghost) (x : @input Op Val) : Prop :=
+(** What an input tells replica [i]. *)
+Definition Arrived (G : ghost) (i : name) (x : @input Op Val) : Prop :=
   match x with
   | Update u => In u updates
   | Query c prev => In (c, prev) queries
   | Gossip g => is_true_gossip G g
   | Consensus from m => is_true_message G from m
-  | Poll _ _ recent => incl recent (all G)
+  | Poll _ _ recent => forall r, In r recent -> In r (all G) /\ has_shown G i 0 r
   | Install snapshot => (exists p, In (p, snapshot) (posts G)) /\ is_settled snapshot
   | Promote reply => is_posted G reply
   | _ => True

@@ -3,7 +3,7 @@
     The proposals that are chosen in one epoch are equal or follow each other, by [chosen_is_kept]. Its batches lie
     between its own cut and the next one. So no position gets two records ([one_record]). The first replica that puts a
     chosen proposal into effect takes the step [orders] or [chooses] of the model, and the others find the result there
-    ([does_take_effect]). *)
+    ([does_take_effect]). A configuration takes effect in two parts: the member passes its gaps, and then enters it. *)
 From Coq Require Import List Arith Bool Lia.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim ReplicaInvariant ReplicaFacts Execution
@@ -13,6 +13,7 @@ Section Order.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
 Context {updates : list (@update Op)} {queries : list (request_id * vec)}.
 Notation Sim := (Sim updates queries).
+Notation Midway := (@Midway Op Val P F updates queries).
 Notation Does := (Does updates queries).
 Notation Global := (Global updates).
 Notation vle := (vle width).
@@ -76,9 +77,35 @@ Qed.
 
 (** ** Identifiers *)
 
+(** Only the entries of members have gaps. *)
+Lemma forced_unskipped some (s : @replica Op Val) (r : @Replica.record Op) : Executes some s ->
+  r_origin r = sequencer -> is_skipped (gaps s) r = false.
+Proof.
+  intros X O. apply not_true_is_false. intros (a & [Entry _]%(X_gaps _ _ X) & ? & _)%is_skipped_spec.
+  unfold sequencer in O. lia.
+Qed.
+
 Lemma sequenced_is_forced G r : Global G -> In r (all G) -> r_origin r = sequencer -> is_forced_record G r.
 Proof.
   intros I [(u & s & j & n & _ & _ & L & _ & ->)|]%(I_records _ _ I) E; auto. unfold sequencer in E. cbn in E. lia.
+Qed.
+
+Lemma counted_exists G p r : Global G -> is_forced_record G r -> 0 < r_seq r <= ordered (now G p) -> In r (all G).
+Proof.
+  intros I Hr L. destruct (X_counted _ _ (S_own _ (global_sound I) p) _ _ sequencer_lt L)
+    as [(e & He & ? & ?)|(a & Ha & ? & _)].
+  - rewrite <- (one_record G e r); auto using sequenced_is_forced.
+  - apply (X_gaps _ _ (S_own _ (global_sound I) p)) in Ha. unfold sequencer in *. lia.
+Qed.
+
+(** A member has each forced record, and all positions before it. *)
+Lemma earlier_exists G r e : Global G -> is_forced_record G r -> In e (all G) -> r_origin e = sequencer ->
+  0 < r_seq r <= r_seq e -> In r (all G).
+Proof.
+  intros I Hr Held%(S_holder _ (global_sound I)) O L.
+  destruct Held as [(p & _ & Held)|[[? _]%is_unclosed_spec|(a & Gap & ? & _)%is_skipped_spec]];
+    [| |apply (S_gaps _ (global_sound I)) in Gap]; [|unfold sequencer in *; lia..].
+  apply (counted_exists G p); auto. unfold counts in Held. rewrite O in Held. unfold ordered. lia.
 Qed.
 
 Lemma forced_id G r : Global G -> is_forced_record G r ->
@@ -111,29 +138,24 @@ Proof.
     - rewrite (nodup_map_same u_id updates u w) in Causal; congruence.
     - apply (Clients u); congruence. }
   assert (Origin : r_origin e = sequencer) by (destruct Earlier as (? & ? & ? & ? & ?); eapply batch_span; eauto).
-  destruct Forced as (x & b & l & Hl & Hr). destruct (batch_span _ _ _ _ _ I Hl Hr) as (O & _ & Last & _).
-  specialize (Fresh e He ltac:(congruence)).
+  pose proof Forced as (x & b & l & Hl & Hr). destruct (batch_span _ _ _ _ _ I Hl Hr) as (O & ? & Last & _).
+  assert (Before : r_seq e < r_seq r).
+  { apply Nat.nle_gt. intros L. apply (Fresh r); auto. apply (earlier_exists G r e); auto. lia. }
   destruct (chosen_may_be_proposed _ _ _ I Hl) as (s & us & ([X _] & _ & _ & ? & Once & New & _) & El).
   assert (Ids : map r_id l = map u_id us) by (rewrite El; apply sequence_ids).
   destruct (le_lt_dec (r_seq e) (ordered s)).
   - apply (in_map r_id) in Hr. rewrite Ids in Hr. apply in_map_iff in Hr as (u & Eu & [_ []]%New).
-    rewrite Eu, <- E. apply in_map, (X_received _ _ X). unfold counts. now rewrite Origin.
+    rewrite Eu, <- E. apply in_map, (X_received _ _ X). unfold counts. rewrite Origin. eauto using forced_unskipped.
   - assert (In (r_seq e) (map r_seq l)) as (e' & ? & He')%in_map_iff.
     { rewrite El, sequence_last in Last by easy. rewrite El, sequence_numbers. apply in_seq. lia. }
     rewrite (one_record G e' e) in He'; auto; [|now exists x, b, l].
-    rewrite (nodup_map_same r_id l e r) in Fresh; auto; [lia|now rewrite Ids].
+    rewrite (nodup_map_same r_id l e r) in Before; auto; [lia|now rewrite Ids].
 Qed.
 
 (** ** The steps of the model *)
 
 Lemma extends_silently (G : ghost) i (y : @model Op Val) : grows i G y -> Extends i G (mkghost y (said G)).
 Proof. intros H. split; auto using incl_refl. Qed.
-
-Lemma counted_exists G p r : Global G -> is_forced_record G r -> 0 < r_seq r <= ordered (now G p) -> In r (all G).
-Proof.
-  intros I Hr L. destruct (X_counted _ _ (S_own _ (global_sound I) p) _ _ sequencer_lt L) as (e & He & ? & ?).
-  rewrite <- (one_record G e r); auto using sequenced_is_forced.
-Qed.
 
 (** A chosen record exists already, or it takes the next position in the latest epoch. *)
 Lemma exists_or_fresh G x b l r : Global G -> chosen_in G x (b, Records l) -> In r l -> well_formed r ->
@@ -145,12 +167,12 @@ Proof.
   { left. destruct (I_entered _ _ I ltac:(lia)) as (p & _ & Ep). apply (counted_exists G p); auto.
     pose proof (below_later_cut _ _ _ _ _ _ I Hl Hr (conj L (le_n _))) as Cut.
     rewrite <- Ep, (proj2 (S_installed _ S p)) in Cut.
-    pose proof (O_cut _ _ _ (S_own _ S p) _ sequencer_lt). unfold ordered. lia. }
+    pose proof (vle_trans _ _ _ _ (cut_full_cut _) (O_cut _ _ _ (S_own _ S p)) _ sequencer_lt). unfold ordered. lia. }
   destruct (find (fun e => (r_origin e =? sequencer) && (r_seq r <=? r_seq e)) (all G)) as [e|] eqn:Found.
-  - left. apply find_some in Found as [(p & _ & Held)%(S_holder _ S) [Oe%Nat.eqb_eq ?%Nat.leb_le]%andb_prop].
-    apply (counted_exists G p); auto. unfold counts in Held. rewrite Oe in Held. unfold ordered. lia.
+  - left. apply find_some in Found as [He [Oe%Nat.eqb_eq ?%Nat.leb_le]%andb_prop].
+    apply (earlier_exists G r e); auto. lia.
   - right. split; auto. split; auto. intros e He%(find_none _ _ Found) Oe.
-    rewrite Oe, O, Nat.eqb_refl in He. now apply Nat.leb_gt.
+    rewrite Oe, O, Nat.eqb_refl in He. apply Nat.leb_gt in He. lia.
 Qed.
 
 (** Replica [i] can take steps of the model that lead to the durable state [d], while all acceptors are silent.
@@ -181,7 +203,7 @@ Proof.
   rewrite (proj2 (S_installed _ (global_sound I) i)) in Hu.
   destruct (exists_or_fresh _ _ _ _ _ I Hl Hr) as [Old|[Fresh Latest]].
   { rewrite Er. apply placed_well_formed. }
-  { now apply moves_by_step, receives. }
+  { apply moves_by_step, receives; auto. left. now rewrite Er. }
   assert (Step : model_step G i (adds G i r (made G))).
   { apply orders; auto using new_id; subst r; auto. rewrite placed_number. symmetry. f_equal. apply get_position. }
   pose proof (extends_silently _ _ _ (step_grows _ _ _ R Step)) as E. pose proof (at_next _ _ _ R Step) as R'.
@@ -214,32 +236,88 @@ Proof.
   exact (below_next_cut _ _ _ _ _ _ _ _ I Hm Hrm (proj1 Hm) Hg).
 Qed.
 
-Lemma enters_first G i b g (k : work) : Global G -> now G i = disk k -> started k = true ->
-  epoch (config k) = latest G -> chosen_in G (latest G) (b, NextConfiguration g) -> vle (cut g) (replica_ts k) ->
-  moves_to G i (disk (switch_epoch g k)).
+(** A member that has the cut of the next configuration can pass its gaps, because it holds no lost record. *)
+Lemma passes_gaps G i g (k : work) : Midway G i k -> is_installed G g -> started k = true ->
+  is_listed (chosen G (pred (epoch g))) i = true -> vle (cut g) (replica_ts k) ->
+  vle (full_cut g) (replica_ts (pass_gaps g k)) /\
+  exists G', Extends i G G' /\ Midway G' i (pass_gaps g k) /\
+    said G' = said G /\ all G' = all G /\ latest G' = latest G.
 Proof.
-  intros I N Started Latest Hg Cut. destruct (chosen_may_be_proposed _ _ _ I Hg) as (_ & Epoch & _).
+  intros Z [Latest Config] Started Listed Cut.
+  assert (Grows : forall G' (k' : work), Extends i G G' -> Midway G' i k' ->
+    started k' = true /\ vle (cut g) (replica_ts k')).
+  { intros G' k' E Z'. rewrite <- (L_disk _ _ _ _ _ Z) in *. rewrite <- (L_disk _ _ _ _ _ Z').
+    destruct (W_started _ _ _ E i Started) as (? & ? & _). eauto using vle_trans. }
+  enough (Passes : forall l, incl l (last_gaps g) -> let k' := fold_left pass_gap l k in
+    (forall a, In a l -> gap_end a <= get (replica_ts k') (gap_origin a)) /\
+    exists G', Extends i G G' /\ Midway G' i k' /\ said G' = said G /\ all G' = all G /\ latest G' = latest G).
+  { destruct (Passes _ (incl_refl _)) as [Ends Later]. split; [|exact Later]. destruct Later as (G' & E & Z' & _).
+    apply vmax_lub; [now apply (Grows G')|apply ends_covered; auto]. }
+  induction l as [|a l IH] using rev_ind; [split; [easy|exists G; auto using extends_refl]|].
+  intros [Before Gap%(fun H => H a (or_introl eq_refl))]%incl_app_inv. rewrite fold_left_app. cbn [fold_left].
+  destruct (IH Before) as (Ends & A & E & ZA & Said & All & Same). clear IH. set (n := fold_left pass_gap l k) in *.
+  destruct (Grows A n E ZA) as [Begun Held]. pose proof (M_runs _ _ _ ZA) as R. pose proof (model_sound _ R) as S.
+  pose proof (L_disk _ _ _ _ _ ZA) as N. rewrite <- (W_chosen _ _ _ E) in Config, Listed by lia.
+  assert (Known : forall b, In b (last_gaps g) -> In b (all_gaps A)).
+  { intros b Hb. apply in_flat_map. exists (epoch g). rewrite in_seq, Config. split; [lia|exact Hb]. }
+  assert (Entry : forall b, In b (last_gaps g) -> gap_origin b < width).
+  { intros b [? _]%Known%(S_gaps _ S). unfold width. lia. }
+  unfold pass_gap. destruct (Nat.eqb_spec (get (replica_ts n) (gap_origin a)) (gap_last a)) as [Next|Other].
+  - pose proof (passes A i a (Known a Gap)) as Skip. rewrite N in Skip. specialize (Skip Next).
+    pose proof (at_next _ _ _ R Skip) as R1. pose proof (applies (becomes A i (with_data n (skip n a))) i) as Apply.
+    pose proof (grows_trans _ _ _ _ (step_grows _ _ _ R Skip) (step_grows _ _ _ R1 Apply)) as E'%extends_silently.
+    pose proof (at_next _ _ _ R1 Apply) as R2. split.
+    + destruct (S_gaps _ S a (Known a Gap)) as (_ & ? & _). unfold refuse_lost_queries. rewrite refusals_spec.
+      cbn [set_waiting commit set_disk state disk apply_change with_data data]. rewrite stable_replica_ts.
+      cbn [skip replica_ts]. intros b [Hb|[<-|[]]]%in_app_or; [|rewrite get_vset_eq; auto].
+      rewrite get_vset by auto. apply Ends in Hb. destruct (Nat.eqb_spec (gap_origin b) (gap_origin a)) as [O|]; auto.
+      rewrite O in Hb. lia.
+    + eexists. splits; [exact (extends_trans _ _ _ _ E E')| |assumption..].
+      apply (midway_pass_gap A); auto. cbn [abstract becomes now]. now rewrite !replace_own.
+  - (* The member is past the last record before the gap, and not inside the gap. *)
+    split; [|now exists A]. intros b [|[<-|[]]]%in_app_or; auto. apply Nat.nlt_ge. intros Inside.
+    pose proof (S_gap_last _ S (epoch g) a) as Last.
+    pose proof (S_survivor _ S (epoch g) (pred (epoch g)) i) as Outside.
+    rewrite Config, ?N in *. specialize (Last ltac:(lia) Gap). specialize (Held _ (Entry a Gap)).
+    rewrite <- not_true_iff_false, lies_in_spec in Outside. apply Outside; auto; try lia. exists a. split; [easy|lia].
+Qed.
+
+(** The steps in which the first member chooses a configuration, passes its gaps, and enters it. *)
+Lemma enters_first G i b g (k : work) : Sim G i k -> started k = true -> is_listed (chosen G (latest G)) i = true ->
+  epoch (config k) = latest G -> chosen_in G (latest G) (b, NextConfiguration g) -> vle (cut g) (replica_ts k) ->
+  may_enter (pass_gaps g k) g = true /\ Does G i (switch_epoch g (pass_gaps g k)).
+Proof.
+  intros Z Started Listed Latest Hg Cut. pose proof Z as [I _ _].
+  destruct (chosen_may_be_proposed _ _ _ I Hg) as (_ & Epoch & _).
   pose proof (I_runs _ _ I) as R. pose proof (chooses_configuration G i b g I Hg) as Step.
-  set (y := mkmodel _ _ _ _ _ _ _) in Step.
-  assert (New : chosen y (S (latest G)) = g) by (cbn [y chosen]; now rewrite Nat.eqb_refl).
-  set (rows := tabulate (fun j => if is_unchanged (config k) g j then nth j (table k) [] else [])).
-  change (disk (switch_epoch g k)) with (with_rows (with_configuration k g) rows).
-  assert (Enter : model_step y i (becomes y i (with_rows (with_configuration k g) rows))).
-  { rewrite <- N. apply (enters y i g rows); cbn [y now]; rewrite ?N; auto; [|lia|].
-    - split; rewrite Epoch; auto.
-    - intros j. unfold rows. rewrite nth_tabulate. destruct (j <? _), (is_unchanged _ _ _); auto. }
-  pose proof (at_next _ _ _ R Step) as Ry. pose proof (at_next _ _ _ Ry Enter) as R'.
-  pose proof (extends_silently _ _ _ (grows_trans _ _ _ _ (step_grows _ _ _ R Step) (step_grows _ _ _ Ry Enter))) as E.
-  eexists. splits; [exact E| |easy|apply replace_own]. apply (global_later i G (mkghost _ _) R R' E I); auto.
-  - intros x L. cbn [abstract said becomes y chosen latest] in *.
-    destruct (Nat.eqb_spec x (S (latest G))) as [->|]; [|apply I; lia].
+  set (y := mkmodel _ _ _ _ _ _ _) in Step. pose proof (extends_silently _ _ _ (step_grows _ _ _ R Step)) as E0.
+  assert (New : is_installed y g) by (split; rewrite Epoch; cbn [y chosen]; now rewrite ?Nat.eqb_refl).
+  destruct (passes_gaps (mkghost y (said G)) i g k) as (Full & A & E1 & ZA & Said & All & Last); auto.
+  { apply (midway_later G); auto using sim_midway. exact (at_next _ _ _ R Step). }
+  { now rewrite Epoch, (W_chosen _ _ _ E0). }
+  apply (installed_later _ _ _ E1) in New. pose proof (pass_gaps_frame g k) as [Disk Config _ _ _].
+  set (n := pass_gaps g k) in *. pose proof (L_disk _ _ _ _ _ ZA) as N. cbn [abstract said y latest all] in *.
+  assert (May : may_enter n g = true).
+  { apply andb_true_intro. split; [apply Nat.ltb_lt; rewrite Config; lia|now apply vleb_spec]. }
+  set (rows := tabulate (fun j => if is_unchanged (config n) g j then nth j (table n) [] else [])).
+  assert (Enter : model_step A i (becomes A i (with_rows (with_configuration n g) rows))).
+  { rewrite <- N. apply (enters A i g rows); rewrite ?N; auto; [rewrite Config; lia|].
+    intros j. unfold rows. rewrite nth_tabulate. destruct (j <? _), (is_unchanged _ _ _); auto. }
+  pose proof (M_runs _ _ _ ZA) as RA. pose proof (at_next _ _ _ RA Enter) as R'.
+  pose proof (extends_silently _ _ _ (step_grows _ _ _ RA Enter)) as E2. set (G' := mkghost _ (said A)) in E2.
+  pose proof (extends_trans _ _ _ _ (extends_trans _ _ _ _ E0 E1) E2) as E. split; [exact May|]. exists G'.
+  split; [exact E|]. apply (sim_switch_epoch A); auto; [|apply replace_own|].
+  2:{ intros Member held. rewrite Said. apply (fits_silent G i g _ I); [lia|easy|right]. rewrite (sim_disk Z). lia. }
+  apply (global_later i G G' R R' E I); cbn [G' abstract said becomes latest all]; rewrite ?Said, ?All, ?Last; auto.
+  - intros x L. destruct (Nat.eq_dec x (S (latest G))) as [->|].
+    2:{ rewrite (W_chosen _ _ _ E) by lia. apply I. lia. }
     (* Nobody has spoken in the new epoch, because nobody has entered it. *)
-    destruct (said G (S (latest G))) as [|[j s] z] eqn:Said; [apply valid_nil|].
-    destruct (I_backed _ _ I (S (latest G)) j s) as (p & _ & _ & ? & _); [rewrite Said; now left|].
+    destruct (said G (S (latest G))) as [|[j s] z] eqn:Spoken; [apply valid_nil|].
+    destruct (I_backed _ _ I (S (latest G)) j s) as (p & _ & _ & ? & _); [rewrite Spoken; now left|].
     destruct (S_installed _ (global_sound I) p). lia.
-  - intros x L. cbn [abstract becomes y latest] in L. replace x with (latest G) by lia. exists b.
-    apply (chosen_in_later i G (mkghost _ _) R R' E). cbn [abstract becomes chosen]. now rewrite New.
-  - right. cbn [abstract becomes now]. now rewrite replace_own.
+  - intros x L. replace x with (latest G) by lia. exists b. apply (chosen_in_later i G G' R R' E).
+    cbn [becomes chosen]. now rewrite <- Epoch, (proj2 New).
+  - right. rewrite (W_chosen _ _ _ E) by apply le_n. cbn [becomes now]. rewrite replace_own, Disk. auto.
 Qed.
 
 (** ** The effect on a replica *)
@@ -290,7 +368,7 @@ Proof.
   destruct (receives_batch G i k b l I (L_disk _ _ _ _ _ L) Voter Hl) as (G' & E & I' & Said & N).
   destruct (next_records _ l) as [t [|r new]]; cbn [fst snd] in *; [now apply does_now|].
   eapply does_then; [|intros ? _; apply does_discard_and_answer]. exists G'. split; auto.
-  apply (sim_data G G' i k); auto. apply stable_settled.
+  apply (sim_data G G' i k); auto; [apply stable_settled|now rewrite stable_gaps].
 Qed.
 
 (** A member puts a proposal into effect that is chosen in its epoch, and whose dependencies it has. *)
@@ -299,7 +377,7 @@ Theorem does_take_effect C G i p (k : work) : Sim G i k -> is_voter k = true -> 
   Does G i (take_effect C (snd p) k) /\
   match snd p with
   | Records l => last_position l <= ordered (take_effect C (snd p) k)
-  | NextConfiguration g => may_enter k g = true
+  | NextConfiguration g => may_enter (pass_gaps g k) g = true
   end.
 Proof.
   intros Z Voter Hp Held. pose proof Z as [I L _]. pose proof (chosen_may_be_proposed _ _ _ I Hp) as Content.
@@ -308,13 +386,18 @@ Proof.
     destruct Content as (s & us & (_ & _ & _ & ? & _) & ->). specialize (Held _ sequencer_lt).
     rewrite sequence_dependencies, get_position in Held by easy. rewrite sequence_last by easy.
     now apply receives_sequence.
-  - destruct Content as (_ & Epoch & _). assert (May : may_enter k g = true).
-    { apply andb_true_intro. split; [apply Nat.ltb_lt; lia|now apply vleb_spec]. }
-    split; auto. cbn [take_effect]. rewrite May. destruct (le_lt_eq_dec _ _ (proj1 Hp)) as [Old|Latest].
-    + apply does_switch_epoch; auto. destruct (I_epochs _ _ I _ Old) as (c & Next).
-      destruct (chosen_follow _ _ _ _ I Hp Next) as [[= Eg]|[[]|[]]]. split; rewrite Epoch; auto.
-    + rewrite Latest in Hp. apply andb_prop in Voter as [Started _].
-      destruct (enters_first G i b g k I (L_disk _ _ _ _ _ L) Started Latest Hp Held) as (G' & ? & ? & ? & ?).
-      exists G'. split; auto. now apply (sim_switch_epoch G).
+  - destruct Content as (_ & Epoch & _). apply andb_prop in Voter as [Started Listed].
+    rewrite (sim_name Z), <- (proj2 (sim_installed Z)) in Listed. cbn [take_effect].
+    enough (may_enter (pass_gaps g k) g = true /\ Does G i (switch_epoch g (pass_gaps g k))) as [-> ?] by easy.
+    destruct (le_lt_eq_dec _ _ (proj1 Hp)) as [Old|Latest].
+    2:{ rewrite Latest in Hp, Listed. now apply (enters_first G i b). }
+    assert (Installed : is_installed G g).
+    { destruct (I_epochs _ _ I _ Old) as (c & Next).
+      destruct (chosen_follow _ _ _ _ I Hp Next) as [[= Eg]|[[]|[]]]. split; rewrite Epoch; auto. }
+    assert (May : may_enter (pass_gaps g k) g = true).
+    { apply andb_true_intro. split; [apply Nat.ltb_lt; rewrite (D_config _ _ (pass_gaps_frame g k)); lia|].
+      apply vleb_spec, (passes_gaps G i); auto using sim_midway. now rewrite Epoch. }
+    split; [exact May|]. apply (does_then _ _ _ _ (does_pass_gaps G i g k Z Installed)). intros G' E Z'.
+    apply does_switch_epoch; auto. now apply (installed_later i G).
 Qed.
 End Order.

@@ -88,12 +88,6 @@ Proof. intros (_ & _ & W). unfold counts. rewrite get_nil. lia. Qed.
 Lemma covers_counts v (r : record) : well_formed r -> vle (r_ts r) v -> counts v r.
 Proof. intros [W _] H. now apply H. Qed.
 
-Lemma fresh_uncounted all v (r : record) : Counted all v -> fresh all r -> ~ counts v r.
-Proof.
-  intros C [(W & _ & Pos) N] X. destruct (C (r_origin r) (r_seq r) W) as (x & Hx & O & E); [unfold counts in X; lia|].
-  specialize (N x Hx O). lia.
-Qed.
-
 Lemma prev_awaited (r : record) : well_formed r -> vle (r_prev r) (awaited r).
 Proof.
   intros (_ & W & _) k Hk. unfold awaited. rewrite get_vset by assumption.
@@ -112,25 +106,56 @@ Proof.
   destruct (Nat.eqb_spec k (r_origin r)) as [E|]; [now rewrite E|exact A].
 Qed.
 
-Lemma generated_nil (l : list record) : generated l [].
-Proof. intros k _. left. apply get_nil. Qed.
+(** ** Gaps, and the timestamps that pass them *)
 
-Lemma generated_incl (l l' : list record) v : incl l l' -> generated l v -> generated l' v.
-Proof. intros I G k Hk. destruct (G k Hk) as [|(r & ? & ?)]; eauto. Qed.
-
-Lemma generated_vmax (l : list record) u v : generated l u -> generated l v -> generated l (vmax width u v).
+Lemma is_skipped_spec l (r : record) :
+  is_skipped l r = true <-> exists a, In a l /\ gap_origin a = r_origin r /\ gap_last a < r_seq r <= gap_end a.
 Proof.
-  intros Gu Gv k Hk. rewrite get_vmax by assumption. destruct (Nat.max_dec (get u k) (get v k)) as [-> | ->].
-  - destruct (Gu k Hk) as [|(r & ? & ? & ?)]; [auto|]. right. exists r. eauto using vle_trans, vle_vmax_l.
-  - destruct (Gv k Hk) as [|(r & ? & ? & ?)]; [auto|]. right. exists r. eauto using vle_trans, vle_vmax_r.
+  unfold is_skipped. rewrite existsb_exists.
+  split; intros (a & H); exists a; rewrite !andb_true_iff, Nat.eqb_eq, Nat.ltb_lt, Nat.leb_le in *; tauto.
 Qed.
 
-Lemma generated_bound (l : list record) v k n : k < width -> generated l v ->
-  (forall r, In r l -> get (r_ts r) k <= n) -> get v k <= n.
-Proof. intros Hk G B. destruct (G k Hk) as [|(r & H%B & _ & ?)]; lia. Qed.
+Lemma lies_in_spec l t : lies_in l t = true <-> exists a, In a l /\ gap_last a < get t (gap_origin a) < gap_end a.
+Proof.
+  unfold lies_in. rewrite existsb_exists. split; intros (a & H); exists a; now rewrite andb_true_iff, !Nat.ltb_lt in *.
+Qed.
 
-Lemma generated_ts l (r : record) : In r l -> generated l (r_ts r).
-Proof. intros H k _. right. exists r. auto using vle_refl. Qed.
+Lemma unskipped_incl l l' (r : record) : incl l l' -> is_skipped l' r = false -> is_skipped l r = false.
+Proof. rewrite <- !not_true_iff_false, !is_skipped_spec. intros I N (a & H%I & E). eauto. Qed.
+
+Lemma counted_incl (all more : list record) passed passed' v : incl all more -> incl passed passed' ->
+  Counted all passed v -> Counted more passed' v.
+Proof. intros I J C o n Ho Hn. destruct (C o n Ho Hn) as [(r & ? & ?)|(a & ? & ?)]; eauto. Qed.
+
+Lemma fresh_skipped all passed v (r : record) : Counted all passed v -> fresh all r -> counts v r ->
+  is_skipped passed r = true.
+Proof.
+  intros C [(W & _ & Pos) N] X. apply is_skipped_spec.
+  destruct (C (r_origin r) (r_seq r) W) as [(x & Hx & O & E)|]; [unfold counts in X; lia|now destruct (N x)|assumption].
+Qed.
+
+Lemma generated_nil (l : list record) passed : generated l passed [].
+Proof. intros k _. left. apply get_nil. Qed.
+
+Lemma generated_incl (l l' : list record) passed passed' v : incl l l' -> incl passed passed' ->
+  generated l passed v -> generated l' passed' v.
+Proof. intros I J G k Hk. destruct (G k Hk) as [|[(r & ? & ?)|(a & ? & ?)]]; eauto 6. Qed.
+
+Lemma generated_vmax (l : list record) passed u v : generated l passed u -> generated l passed v ->
+  generated l passed (vmax width u v).
+Proof.
+  intros Gu Gv k Hk. rewrite get_vmax by assumption. destruct (Nat.max_dec (get u k) (get v k)) as [-> | ->].
+  - destruct (Gu k Hk) as [|[(r & ? & ? & ?)|]]; auto. right. left. exists r. eauto using vle_trans, vle_vmax_l.
+  - destruct (Gv k Hk) as [|[(r & ? & ? & ?)|]]; auto. right. left. exists r. eauto using vle_trans, vle_vmax_r.
+Qed.
+
+Lemma generated_bound (l : list record) passed v k n : k < width -> generated l passed v ->
+  (forall r, In r l -> get (r_ts r) k <= n) -> (forall a, In a passed -> gap_origin a = k -> gap_end a <= n) ->
+  get v k <= n.
+Proof. intros Hk G B Ends. destruct (G k Hk) as [|[(r & H%B & _ & ?)|(a & H & E & <-)]]; auto; lia. Qed.
+
+Lemma generated_ts l passed (r : record) : In r l -> generated l passed (r_ts r).
+Proof. intros H k _. right. left. exists r. auto using vle_refl. Qed.
 
 (** ** Sending and receiving records *)
 
@@ -180,20 +205,35 @@ Qed.
 Lemma find_record_some o n l (r : record) : find_record o n l = Some r -> In r l /\ r_origin r = o /\ r_seq r = n.
 Proof. intros H%find_some. now rewrite andb_true_iff, !Nat.eqb_eq in H. Qed.
 
+Lemma in_sorted l (r : record) : In r (fold_right put_record [] l) -> In r l.
+Proof.
+  induction l as [|a l IH]; [easy|]. cbn [fold_right In]. enough (forall k, In r (put_record a k) -> a = r \/ In r k).
+  { intros [|]%H; auto. }
+  induction k as [|x k IHk]; cbn [put_record]; [|destruct (r_seq a <? r_seq x), (r_seq a =? r_seq x)]; simpl; tauto.
+Qed.
+
+Lemma sorted_numbers (l : list record) : incl (map r_seq l) (map r_seq (fold_right put_record [] l)).
+Proof.
+  intros n. induction l as [|a l IH]; [easy|]. cbn [fold_right map In].
+  enough (forall k, r_seq a = n \/ In n (map r_seq k) -> In n (map r_seq (put_record a k))) by intuition.
+  induction k as [|x k IHk]; cbn [put_record]; [|destruct (_ <? _), (Nat.eqb_spec (r_seq a) (r_seq x)) as [E|]];
+    simpl; rewrite ?E; tauto.
+Qed.
+
 Lemma in_between known last l (r : record) : In r (between known last l) -> In r l /\ ~ counts known r /\ counts last r.
 Proof.
-  intros (o & _ & (n & N%in_seq & H)%in_flat_map)%in_flat_map. destruct (find_record o n l) as [x|] eqn:F; [|easy].
-  destruct H as [->|[]]. apply find_record_some in F as (H & <- & <-). unfold counts. split; [exact H|lia].
+  now intros (o & _ & [[[H K]%in_uncounted L%is_counted_spec]%filter_In _]%in_sorted%filter_In)%in_flat_map.
 Qed.
 
 Lemma between_has known last l (r : record) : In r l -> r_origin r < width -> ~ counts known r -> counts last r ->
   exists x, In x (between known last l) /\ r_origin x = r_origin r /\ r_seq x = r_seq r.
 Proof.
-  unfold counts. intros H W K L. destruct (find_record (r_origin r) (r_seq r) l) as [x|] eqn:F.
-  - exists x. split; [|apply (find_record_some _ _ _ _ F)].
-    apply in_flat_map. exists (r_origin r). split; [apply in_seq; lia|].
-    apply in_flat_map. exists (r_seq r). rewrite F, in_seq. split; [lia|now left].
-  - apply (find_none _ _ F) in H. now rewrite !Nat.eqb_refl in H.
+  intros H W K L.
+  set (same := filter (fun x => r_origin x =? r_origin r) (filter (is_counted last) (uncounted known l))).
+  assert (Wanted : In r same) by (unfold same; now rewrite !filter_In, in_uncounted, is_counted_spec, Nat.eqb_eq).
+  apply (in_map r_seq), sorted_numbers, in_map_iff in Wanted as (x & E & Hx). exists x. splits; [| |exact E].
+  - apply in_flat_map. exists (r_origin r). split; [apply in_seq; lia|exact Hx].
+  - now apply in_sorted, filter_In in Hx as [_ Hx%Nat.eqb_eq].
 Qed.
 
 (** ** Requests *)

@@ -1,5 +1,6 @@
 (** The invariant of the data of one replica, or of a snapshot. It mentions no other replica, but only the list [all] of
-    all records that were ever made. [Execution] and [Logs] prove that the functions of [Replica] keep it.
+    all records that were ever made, including lost ones. A replica that has passed a gap ignores the records in it.
+    [Execution] and [Logs] prove that the functions of [Replica] keep it.
 
     - [Shared]: the records are well formed and have unique numbers.
     - [Executes]: the timestamps count the received and the applied records, and the value is the result of a history
@@ -32,31 +33,37 @@ Record Shared (all : list record) : Prop := {
   G_number : forall x r, In x all -> In r all -> r_origin x = r_origin r -> r_seq x = r_seq r -> x = r;
   G_outcome : forall x r, In x all -> In r all -> r_origin x = sequencer -> r_id x = r_id r -> x = r }.
 
-(** Each number up to [v] has a record, so [v] counts no [fresh] one. *)
-Definition Counted (all : list record) (v : vec) : Prop :=
-  forall o n, o < width -> 0 < n <= get v o -> exists r, In r all /\ r_origin r = o /\ r_seq r = n.
+(** Each number up to [v] has a record or is in a gap. So if [v] counts a [fresh] record, then that is skipped. *)
+Definition Counted (all : list record) (passed : list gap) (v : vec) : Prop :=
+  forall o n, o < width -> 0 < n <= get v o -> (exists r, In r all /\ r_origin r = o /\ r_seq r = n) \/
+    exists a, In a passed /\ gap_origin a = o /\ gap_last a < n <= gap_end a.
 Definition fresh (all : list record) (r : record) : Prop :=
-  well_formed r /\ forall x, In x all -> r_origin x = r_origin r -> r_seq x < r_seq r.
+  well_formed r /\ forall x, In x all -> r_origin x = r_origin r -> r_seq x <> r_seq r.
 
-(** Each entry of [v] comes from the timestamp of one of these records, which [v] covers. *)
-Definition generated (l : list record) (v : vec) : Prop :=
-  forall k, k < width -> get v k = 0 \/ exists r, In r l /\ vle (r_ts r) v /\ get (r_ts r) k = get v k.
+(** Each entry of [v] comes from the timestamp of one of these records, which [v] covers, or is the end of a gap. *)
+Definition generated (l : list record) (passed : list gap) (v : vec) : Prop :=
+  forall k, k < width -> get v k = 0 \/ (exists r, In r l /\ vle (r_ts r) v /\ get (r_ts r) k = get v k) \/
+    exists a, In a passed /\ gap_origin a = k /\ gap_end a = get v k.
 
-Definition causally_ordered (all h : list record) : Prop :=
-  forall l1 r l2, h = l1 ++ r :: l2 -> forall d, In d all -> vle (r_ts d) (r_prev r) -> In d l1.
+Definition causally_ordered (all : list record) (passed : list gap) (h : list record) : Prop :=
+  forall l1 r l2, h = l1 ++ r :: l2 ->
+  forall d, In d all -> is_skipped passed d = false -> vle (r_ts d) (r_prev r) -> In d l1.
 
 Record Executes (all : list record) (s : replica) : Prop := {
-  X_counted : Counted all (replica_ts s);
-  X_received : forall r, In r (history s ++ blocked s) <-> In r all /\ counts (replica_ts s) r;
+  X_counted : Counted all (gaps s) (replica_ts s);
+  X_gaps : forall a, In a (gaps s) -> gap_origin a < members_max /\ gap_end a <= get (value_ts s) (gap_origin a);
+  X_received : forall r, In r (history s ++ blocked s) <->
+    In r all /\ counts (replica_ts s) r /\ is_skipped (gaps s) r = false;
   X_once : NoDup (history s ++ blocked s);
   X_behind : vle (value_ts s) (replica_ts s);
   X_covered : forall r, In r (history s) -> vle (r_ts r) (value_ts s);
-  X_generated : generated (history s) (value_ts s);
-  X_ordered : causally_ordered all (history s);
-  X_stable : forall l1 r l2, history s = l1 ++ r :: l2 -> exists v, generated l1 v /\ vle (awaited r) v;
+  X_generated : generated (history s) (gaps s) (value_ts s);
+  X_ordered : causally_ordered all (gaps s) (history s);
+  X_stable : forall l1 r l2, history s = l1 ++ r :: l2 -> exists v, generated l1 (gaps s) v /\ vle (awaited r) v;
   X_value : value s = replay [] initial_value (history s);
   X_rows : forall c t, In (c, t) (executed s) -> In c (map r_id (history s)) /\
-    (forall r, In r (history s) -> r_id r = c -> vle (r_ts r) t) /\ vle t (value_ts s) /\ generated (history s) t;
+    (forall r, In r (history s) -> r_id r = c -> vle (r_ts r) t) /\ vle t (value_ts s) /\
+    generated (history s) (gaps s) t;
   X_remembers : forall r, In r (blocked s) -> In (r_id r) (map r_id (history s)) -> In (r_id r) (keys s) }.
 
 (** No blocked record is stable. This holds between the steps of a replica. *)
@@ -69,7 +76,7 @@ Definition released (g : configuration) (s : replica) (c : request_id) : Prop :=
 Record Own (all : list record) (g : configuration) (s : replica) : Prop := {
   O_executes :> Executes all s;
   O_forgot : forall r, In r (history s) -> ~ In (r_id r) (keys s) ->
-    released g s (r_id r) /\ forall x, In x all -> r_id x = r_id r -> In x (history s);
+    released g s (r_id r) /\ forall x, In x all -> r_id x = r_id r -> is_skipped (gaps s) x = false -> In x (history s);
   O_marked : forall r, In r (history s ++ blocked s) -> is_live g (period (r_id r)) = true ->
     exists m, In m (watermarks s) /\ is_as_high m (watermark r) = true;
   O_marks : forall m, In m (watermarks s) -> exists r, In r all /\ m = watermark r;
@@ -77,7 +84,7 @@ Record Own (all : list record) (g : configuration) (s : replica) : Prop := {
   O_kept : forall r, In r (history s) -> In r (applied s) \/ counts (discarded s) r;
   O_everywhere : vle (everywhere s) (discarded s) /\ vle (discarded s) (replica_ts s);
   O_discarded : vle (discarded s) (vmax width (everywhere s) (cut g));
-  O_cut : vle (cut g) (replica_ts s) }.
+  O_cut : vle (full_cut g) (replica_ts s) }.
 
 (** The numbers of the forced updates in a list. *)
 Definition positions (l : list record) : list nat := map r_seq (filter (fun r => r_origin r =? sequencer) l).

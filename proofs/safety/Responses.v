@@ -2,7 +2,8 @@
     and refuse only for a permitted reason. Without the clauses of [Claim] that follow from this, handlers that do
     nothing would satisfy it. The lemmas are about one call in any state, and need no invariant.
 
-    Most actions are [calm]: no client can notice them. The others still satisfy [serves], which is transitive. *)
+    Most actions are [calm]: no client can notice them. The others still satisfy [serves], which is transitive.
+    Only [patient] can be false between two actions, so its proof follows the functions of [Handlers]. *)
 From Coq Require Import List Arith Bool Lia.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim ReplicaInvariant Execution ReplicaFacts
@@ -83,49 +84,46 @@ Proof. now apply calm_paxos. Qed.
 
 (** ** All actions *)
 
-(** Responses stay, and a query waits until it is answered. The last two fields have exceptions for some inputs. *)
-Record serves (may_refuse may_apply : Prop) (k k' : work) : Prop := {
+(** Responses stay, and a query waits until it gets one. Only some inputs cause a refusal other than for a loss. *)
+Record serves (may_refuse : Prop) (k k' : work) : Prop := {
   R_responses : forall o, is_response o = true -> In o (sent k) -> In o (sent k');
-  R_queries : forall q, In q (waiting k) -> In q (waiting k') \/ exists v t, In (Answer (fst q) v t) (sent k');
-  R_refusals : forall c why, In (Refusal c why) (sent k') -> In (Refusal c why) (sent k) \/ may_refuse;
-  R_patient : may_apply \/ (patient k -> patient k') }.
+  R_queries : forall q, In q (waiting k) -> In q (waiting k') \/
+    (exists v t, In (Answer (fst q) v t) (sent k')) \/ In (Refusal (fst q) LostDependency) (sent k');
+  R_refusals : forall c why, why <> LostDependency -> In (Refusal c why) (sent k') ->
+    In (Refusal c why) (sent k) \/ may_refuse }.
 
 Section Serves.
-Variables may_refuse may_apply : Prop.
-Notation serves := (serves may_refuse may_apply).
+Variable may_refuse : Prop.
+Notation serves := (serves may_refuse).
 
 Lemma calm_serves k k' : calm k k' -> serves k k'.
-Proof.
-  intros [V W S _]. constructor; unfold patient; rewrite ?V, ?W; auto; [intros; now apply S|left; now apply S].
-Qed.
+Proof. intros [_ W S _]. constructor; rewrite ?W; auto; [intros; now apply S|left; now apply S]. Qed.
 Lemma serves_trans a b c : serves a b -> serves b c -> serves a c.
 Proof.
-  intros [S Q R Pa] [S' Q' R' Pa']. constructor; auto; [|now intros d why [[|]%R|]%R'; auto|tauto].
-  intros q [|(v & t & ?)]%Q; eauto 6.
+  intros [S Q R] [S' Q' R']. constructor; auto; [|intros d why N [[|]%(R _ _ N)|]%(R' _ _ N); auto].
+  intros q [|[(v & t & ?)|]]%Q; eauto 7.
 Qed.
-Lemma serves_emit o k : (forall c why, o = Refusal c why -> may_refuse) -> serves k (emit o k).
+Lemma serves_emit o k : (forall c why, o = Refusal c why -> why <> LostDependency -> may_refuse) -> serves k (emit o k).
 Proof.
-  intros N. constructor; cbn [emit sent]; auto using in_or_app. intros c why [|[E|[]]]%in_app_or; eauto.
+  intros N. constructor; cbn [emit sent]; auto using in_or_app. intros c why Other [|[E|[]]]%in_app_or; eauto.
 Qed.
 Lemma serves_requests l k : serves k (set_requests l k).
 Proof. constructor; auto. Qed.
 Lemma serves_reply c k : serves k (reply_if_known c k).
 Proof. unfold reply_if_known. destruct (timestamp_of _ _); [now apply serves_emit|apply calm_serves, calm_refl]. Qed.
+Lemma serves_answer_request u k : serves k (answer_request u k).
+Proof.
+  unfold answer_request. destruct (is_known _ _); [apply serves_reply|].
+  destruct (lies_in _ _); [apply serves_emit; congruence|apply calm_serves, calm_refl].
+Qed.
 Lemma serves_answer_requests k : serves k (answer_requests k).
 Proof.
   eapply serves_trans; [|apply serves_requests]. rewrite <- fold_left_rev_right.
-  induction (rev _); [apply calm_serves, calm_refl|]. eapply serves_trans; [eassumption|apply serves_reply].
+  induction (rev _); [apply calm_serves, calm_refl|]. eapply serves_trans; [eassumption|apply serves_answer_request].
 Qed.
 Lemma serves_switch g k : serves k (switch_epoch g k).
 Proof. constructor; auto. Qed.
 
-Lemma answers_spec l : forall k : work, let k' :=
-  fold_left (fun (k : work) (q : request_id * vec) => answer (fst q) k) l k in
-  state k' = k /\ sent k' = sent k ++ map (fun q => Answer (fst q) (value k) (value_ts k)) l.
-Proof.
-  induction l as [|q l IH]; intros k; [simpl; now rewrite app_nil_r|]. cbn [fold_left map].
-  destruct (IH (answer (fst q) k)) as [-> ->]. split; auto. symmetry. apply (app_assoc _ [_]).
-Qed.
 Lemma answered_patient k : patient (answer_waiting k).
 Proof.
   intros q [_ Waits%negb_true_iff]%filter_In. unfold answer_waiting. cbn [set_waiting state disk].
@@ -133,41 +131,46 @@ Proof.
 Qed.
 Lemma serves_answer_waiting k : serves k (answer_waiting k).
 Proof.
-  constructor; [..|right; intros _; apply answered_patient]; unfold answer_waiting;
-    cbn [set_waiting sent state waiting];
-    rewrite (proj2 (answers_spec _ k)).
+  constructor; unfold answer_waiting; cbn [set_waiting sent state waiting]; rewrite (proj2 (answers_spec _ k)).
   - auto using in_or_app.
   - intros q Waits. destruct (covers (value_ts k) (snd q)) eqn:Ready; [right|left; apply filter_In; now rewrite Ready].
-    eexists _, _. apply in_or_app. right. apply in_map_iff. exists q. now rewrite filter_In.
-  - intros c why [|(q & [=] & _)%in_map_iff]%in_app_or. auto.
+    left. eexists _, _. apply in_or_app. right. apply in_map_iff. exists q. now rewrite filter_In.
+  - intros c why _ [|(q & [=] & _)%in_map_iff]%in_app_or. auto.
 Qed.
 
-(** Applying records may leave queries that can be answered, until [answer_waiting] runs. *)
-Lemma serves_merge l k : may_apply -> serves k (merge_log l k).
-Proof. intros May. unfold merge_log. destruct (next_records _ _) as [t [|r new]]; constructor; auto. Qed.
-End Serves.
+Lemma serves_merge l k : serves k (merge_log l k).
+Proof. unfold merge_log. destruct (next_records _ _) as [t [|r new]]; constructor; auto. Qed.
 
-Lemma serves_effect C R A y k : serves R A k (take_effect C y k).
+Lemma serves_pass k a : serves k (pass_gap k a).
 Proof.
-  destruct y as [l|g]; cbn [take_effect]; [destruct (snd _)|destruct (may_enter k g)];
-    auto using calm_serves, calm_refl, serves_switch.
-  assert (S : serves R True k (discard_and_answer C (merge_log l k))).
-  { eapply serves_trans; [now apply serves_merge|].
-    eapply serves_trans; [apply calm_serves, calm_collect|apply serves_answer_waiting]. }
-  constructor; try apply S. right. intros _. apply answered_patient.
+  unfold pass_gap, refuse_lost_queries. destruct (_ =? _); [|apply calm_serves, calm_refl]. rewrite refusals_spec.
+  set (l := gaps _). constructor; cbn [set_waiting commit set_disk sent state waiting]; auto using in_or_app.
+  - intros q Waits. destruct (lies_in l (snd q)) eqn:Lost; [right; right|left; apply filter_In; now rewrite Lost].
+    apply in_or_app. right. apply in_map_iff. exists q. now rewrite filter_In.
+  - intros c why Other [|(q & ? & _)%in_map_iff]%in_app_or; [auto|congruence].
 Qed.
+
+Lemma serves_effect C y k : serves k (take_effect C y k).
+Proof.
+  destruct y as [l|g]; cbn [take_effect].
+  - destruct (snd _); [apply calm_serves, calm_refl|]. apply (serves_trans _ _ _ (serves_merge l k)).
+    eapply serves_trans; [apply calm_serves, calm_collect|apply serves_answer_waiting].
+  - assert (serves k (pass_gaps g k)).
+    { apply pass_gaps_ind; eauto using serves_trans, serves_pass, calm_serves, calm_refl. }
+    destruct (may_enter _ g); eauto using serves_trans, serves_switch.
+Qed.
+End Serves.
 
 Section Input.
 Variables (C : settings) (x : input).
 Definition is_plain : Prop := match x
   with Query _ _ | GiveUp _ | Install _ | Promote _ | Restart => False | _ => True end.
 Definition is_update : Prop := exists u, x = Update u.
-Definition brings_records : Prop := (exists g, x = Gossip g) \/ exists u, x = Update u /\ is_forced (u_op u) = false.
 Hypothesis plain : is_plain.
 
 (** The actions that are not calm. *)
 Lemma data_cases k k' : data_action C x k k' -> calm k k' \/
-  serves is_update brings_records k k' /\ requests k' = requests k \/ exists g, k' = switch_epoch g k.
+  serves is_update k k' /\ requests k' = requests k \/ exists g, k' = switch_epoch g k.
 Proof.
   unfold is_plain in plain. destruct 1; try (match goal with E : x = _ |- _ => rewrite E in plain; contradiction end);
     eauto; try (left; now constructor); try (left; now apply calm_emit, calm_refl).
@@ -175,18 +178,20 @@ Proof.
   - left. unfold send_gossip. destruct (started k); auto using calm_emit, calm_refl.
   - left. unfold on_poll. destruct (_ || _); auto using calm_emit, calm_refl.
   - right; left. split; [apply serves_reply|]. unfold reply_if_known. now destruct (timestamp_of _ _).
-  - right; left. split; auto. apply serves_emit. intros _ _ _. destruct H as [|[prev E]]; auto. now rewrite E in plain.
+  - right; left. split; auto. apply serves_emit. intros _ _ _ _.
+    destruct H as [E|(u & E & _)]; [now rewrite E in plain|now exists u].
   - right; left. split; [apply serves_answer_waiting|]. unfold answer_waiting. cbn [set_waiting state requests].
     now rewrite (proj1 (answers_spec _ k)).
   - left. apply calm_collect.
   - left. unfold on_trim. destruct (covers _ _); now constructor.
   - right; left. unfold record_update. set (logged := commit _ k).
     split; [|cbn [emit state]; now rewrite state_pull_missing].
-    apply (serves_trans _ _ _ logged); [constructor; auto; left; right; eauto|].
+    apply (serves_trans _ _ logged); [constructor; auto|].
     eapply serves_trans; [apply calm_serves, calm_pull_missing, calm_refl|now apply serves_emit].
-  - right; left. split; [apply serves_merge; left; eauto|]. unfold merge_gossip, merge_log.
+  - right; left. split; [apply serves_merge|]. unfold merge_gossip, merge_log.
     now destruct (next_records _ _) as [t [|]].
   - left. unfold update_timestamp_table. destruct (negb _); now constructor.
+  - right; left. split; [apply serves_pass|apply pass_gap_frame, same_but_data_refl].
 Qed.
 
 Lemma consensus_cases k k' : consensus_action C x k k' -> calm k k' \/ k' = answer_requests k \/
@@ -202,9 +207,9 @@ Proof.
   - now apply (calm_trans _ (set_deferred None k)), calm_proposal.
 Qed.
 
-Theorem actions_serve k k' : actions C x k k' -> serves is_update brings_records k k'.
+Theorem actions_serve k k' : actions C x k k' -> serves is_update k k'.
 Proof.
-  induction 1 as [|k1 k2 _ IH Step|k1 k2 _ IH Step]; [apply calm_serves, calm_refl|apply (serves_trans _ _ _ _ _ IH)..].
+  induction 1 as [|k1 k2 _ IH Step|k1 k2 _ IH Step]; [apply calm_serves, calm_refl|apply (serves_trans _ _ _ _ IH)..].
   - apply data_cases in Step as [|[[]|(g & ->)]]; auto using calm_serves, serves_switch.
   - apply consensus_cases in Step as [|[->|(y & announced & Calm & ->)]];
       auto using calm_serves, serves_answer_requests.
@@ -220,89 +225,132 @@ Proof.
 Qed.
 
 Lemma replies_spec (l : list (@update Op * bool)) (k : work) :
-  let k' := fold_left (fun (k : work) r => reply_if_known (request_key r) k) l k in
-  state k' = k /\ forall r t, In r l -> timestamp_of k (request_key r) = Some t ->
-    In (Reply (request_key r) t) (sent k').
+  let k' := fold_left (fun (k : work) r => answer_request (fst r) k) l k in
+  state k' = k /\ forall r, In r l -> incl (sent (answer_request (fst r) (begin k))) (sent k').
 Proof.
   induction l as [|last l [State Sent]] using rev_ind; [easy|]. rewrite fold_left_app. cbn [fold_left].
-  set (k' := fold_left _ l k) in *. unfold reply_if_known. rewrite State.
-  destruct (timestamp_of k (request_key last)) eqn:Last; split; auto; intros r t [|[<-|[]]]%in_app_or Found; auto;
-    try congruence; apply in_or_app; auto. right. left. congruence.
+  set (k' := fold_left _ l k) in *.
+  assert (state (answer_request (fst last) k') = k /\
+    sent (answer_request (fst last) k') = sent k' ++ sent (answer_request (fst last) (begin k))) as [-> ->].
+  { unfold answer_request, reply_if_known. cbn [begin state]. rewrite State.
+    destruct (is_known _ _); [destruct (timestamp_of _ _)|destruct (lies_in _ _)];
+      cbn [begin sent]; now rewrite ?app_nil_r. }
+  split; auto. intros r [|[<-|[]]]%in_app_or; auto using incl_appl, incl_appr, incl_refl.
 Qed.
 
 Theorem action_keeps_request (k k' : work) c : data_action C x k k' \/ consensus_action C x k k' -> owes_reply k c ->
   is_finished k c = false -> is_live (config k) (period c) = true ->
-  owes_reply k' c \/ (exists t, In (Reply c t) (sent k')) \/ is_voter k' = false.
+  owes_reply k' c \/ (exists t, In (Reply c t) (sent k')) \/ In (Refusal c LostDependency) (sent k') \/
+  is_voter k' = false.
 Proof.
   intros [Step%data_cases|Step%consensus_cases] Owes Unfinished Live.
   - destruct Step as [Calm|[[_ Same]|(g & ->)]]; [left; now apply Calm|left; unfold owes_reply; now rewrite Same|].
     destruct (switch_keeps g k c Owes); auto.
   - destruct Step as [Calm|[->|(y & announced & Calm & ->)]]; [left; now apply Calm| |].
-    + destruct Owes as (u & Waits & <-). destruct (is_known k (u_id u)) eqn:Known.
-      * right; left. destruct (known_timestamp k _ Known Unfinished) as (t & Found). exists t.
-        apply (proj2 (replies_spec _ k) (u, true)); auto. now apply filter_In.
-      * left. exists u. split; auto. apply filter_In. unfold request_key. cbn [fst]. now rewrite Known, Live.
+    + destruct Owes as (u & Waits & <-).
+      pose proof (proj2 (replies_spec (filter snd (requests k)) k) (u, true)) as Sent. rewrite filter_In in Sent.
+      specialize (Sent (conj Waits eq_refl)). unfold answer_request at 1, reply_if_known in Sent.
+      cbn [fst begin state] in Sent.
+      destruct (is_known k (u_id u)) eqn:Known; [|destruct (lies_in (gaps k) (u_prev u)) eqn:Lost].
+      * right; left. destruct (known_timestamp k _ Known Unfinished) as (t & Found). exists t. rewrite Found in Sent.
+        apply Sent. now left.
+      * right; right; left. apply Sent. now left.
+      * left. exists u. split; auto. apply filter_In. unfold request_key. cbn [fst]. now rewrite Known, Live, Lost.
     + apply Calm in Owes. destruct y as [l|g]; cbn [take_effect].
       * left. destruct (snd _); auto. unfold owes_reply, discard_and_answer, answer_waiting.
         cbn [set_waiting state requests].
         rewrite (proj1 (answers_spec _ _)). apply calm_collect. unfold merge_log.
         now destruct (next_records _ _) as [t [|]].
-      * destruct (may_enter _ g); auto. destruct (switch_keeps g _ c Owes); auto.
+      * unfold owes_reply in Owes. rewrite <- (D_requests _ _ (pass_gaps_frame g announced)) in Owes.
+        destruct (may_enter _ g); auto. destruct (switch_keeps g _ c Owes); auto.
 Qed.
 End Input.
 
 (** ** Whole handlers *)
 
 (** The later parts of a handler are sequences of actions even for a timer, which permits no exception. *)
-Lemma rest_serves C k k' : actions C ConsensusTimer k k' -> serves False False k k'.
+Lemma rest_serves C k k' : actions C ConsensusTimer k k' -> serves False k k'.
+Proof. intros [S Q R]%actions_serve; [|easy]. constructor; auto. intros c why N [|(u & [=])]%(R _ _ N). auto. Qed.
+Lemma rest_refuses_nothing C k k' c why : actions C ConsensusTimer k k' -> why <> LostDependency ->
+  In (Refusal c why) (sent k') -> In (Refusal c why) (sent k).
+Proof. intros [_ _ R]%rest_serves N [|[]]%(R _ _ N). auto. Qed.
+
+(** *** Each function that applies records or passes a gap is followed by [answer_waiting] *)
+Lemma patient_calm (k k' : work) : calm k k' -> patient k -> patient k'.
+Proof. intros [V W _ _]. unfold patient. now rewrite V, W. Qed.
+Lemma patient_fold {A} (f : work -> A -> work) l : (forall (k : work) a, patient k -> patient (f k a)) ->
+  forall k : work, patient k -> patient (fold_left f l k).
+Proof. induction l; simpl; auto. Qed.
+
+(** Follows a function from its last step to its first, and unfolds the steps for which [known] has no lemma. *)
+Local Ltac backwards known := repeat (cbv beta zeta; lazymatch goal with |- patient (state ?k) =>
+  lazymatch k with
+  | match ?b with _ => _ end => destruct b
+  | discard_and_answer _ _ => apply answered_patient
+  | fold_left _ _ _ => apply patient_fold; [intros|]
+  | begin (start _) => intros ? []
+  | _ ?before => first
+      [ known
+      | assert_fails (is_var before); cut (patient before); [generalize before; intros ? ?|]
+      | let body := eval red in k in
+        lazymatch body with mkwork _ _ _ => change (patient before) | _ => change (patient body) end ]
+  end end); try assumption.
+
+Lemma patient_proposal p (k : work) : patient k -> patient (on_proposal p k).
+Proof. apply patient_calm, calm_proposal. Qed.
+
+Section Leader.
+Variables (C : settings) (next : work -> work).
+Hypothesis patient_next : forall k : work, patient k -> patient (next k).
+
+Lemma patient_propose (k : work) : patient k -> patient (propose_next C next k).
+Proof. intros H. backwards ltac:(simple apply patient_next). Qed.
+Lemma patient_lead (k : work) : patient k -> patient (lead_if_joined C next k).
+Proof. intros H. backwards ltac:(simple apply patient_next || simple apply patient_propose). Qed.
+Lemma patient_continue (k : work) : patient k -> patient (continue_ordering C next k).
 Proof.
-  intros [S Q R [[(g & [=])|(u & [=] & _)]|Pa]]%actions_serve; [|easy]. constructor; auto.
-  intros c why [|(u & [=])]%R. auto.
+  intros H. apply patient_propose, patient_lead. backwards ltac:(simple apply patient_proposal).
 Qed.
-Lemma rest_patient C k k' : actions C ConsensusTimer k k' -> patient k -> patient k'.
-Proof. now intros [_ _ _ [|]]%rest_serves. Qed.
-Lemma rest_refuses_nothing C k k' c why : actions C ConsensusTimer k k' -> In (Refusal c why) (sent k') ->
-  In (Refusal c why) (sent k).
-Proof. intros [_ _ R _]%rest_serves [|[]]%R. auto. Qed.
+End Leader.
+
+Lemma patient_choose C (k : work) : patient k -> patient (choose_if_accepted C k).
+Proof.
+  unfold choose_if_accepted. generalize (8 + length (requests k)). intros n. revert k.
+  induction n as [|n IH]; intros k H; [exact H|]. cbn [choose_times].
+  backwards ltac:(simple apply (patient_continue C _ IH)).
+Qed.
 
 Theorem handle_patient C n x : patient n -> patient (handle C n x).
 Proof.
-  intros Patient. pose proof (fun plain => R_patient _ _ _ _ (actions_serve C x plain _ _ (handle_acts C x n))) as
-    Plain.
-  destruct x; try (destruct (Plain I) as [[(? & [=])|(? & [=] & _)]|]; now auto); cbn [handle] in *.
-  - destruct (is_forced (u_op u)) eqn:Forced;
-      [destruct (Plain I) as [[(? & [=])|(? & [= <-] & ?)]|]; auto; congruence|].
-    unfold on_update, reply_if_known. rewrite Forced.
-    destruct (_ && is_known _ _); [destruct (is_finished _ _); [|destruct (timestamp_of _ _)]; auto|].
-    do 4 (match goal with |- context [if ?b then _ else _] => destruct b end; [exact Patient|]).
-    eapply (rest_patient C); [apply drop_acks_acts, count_for_batch_acts, no_action|apply answered_patient].
-  - unfold on_query. destruct (covers _ prev) eqn:Covers; auto. destruct (_ && _); auto. intros q.
-    cbn [set_waiting state waiting disk]. rewrite in_put, state_pull_missing. intros [<-|[]]; auto.
-  - intros q [Waits _]%in_remove_id. now apply Patient.
-  - unfold on_gossip. destruct (negb _); auto. destruct (_ && _); auto. set (next := continue_ordering _ _ _).
-    enough (patient next) by now destruct (needs_snapshot _ _).
-    eapply (rest_patient C); [apply continue_ordering_acts|apply answered_patient].
-  - unfold on_snapshot. destruct (negb _); [now intros q []|]. destruct (may_install _ _); [now intros q []|auto].
-  - destruct (has_joined _ _); [now intros q []|auto].
-  - now intros q [].
+  intros Patient. destruct x as [|c prev|c| | | | | | | | | | | | |]; cbn [handle].
+  2: { unfold on_query. destruct (lies_in _ _); auto. destruct (covers _ prev) eqn:Covers; auto.
+       destruct (_ && _); auto. intros q. cbn [set_waiting state waiting disk]. rewrite in_put, state_pull_missing.
+       intros [<-|[]]; auto. }
+  2: { intros q [Waits _]%in_remove_id. now apply Patient. }
+  all: pose proof (patient_choose C) as Next; change (patient (begin n)) in Patient;
+    backwards ltac:(simple apply Next || simple apply patient_proposal || simple apply (patient_propose C _ Next) ||
+      simple apply (patient_lead C _ Next) || simple apply (patient_continue C _ Next)).
 Qed.
 
 Theorem handle_keeps_query C (n : @node Op Val) x c prev :
   In (c, prev) (waiting n) -> drops x c \/ (exists p, x = Query c p) \/
-  In (c, prev) (waiting (handle C n x)) \/ exists v t, In (Answer c v t) (sent (handle C n x)).
+  In (c, prev) (waiting (handle C n x)) \/ (exists v t, In (Answer c v t) (sent (handle C n x))) \/
+  In (Refusal c LostDependency) (sent (handle C n x)).
 Proof.
-  intros Waits. pose proof (fun plain => R_queries _ _ _ _ (actions_serve C x plain _ _ (handle_acts C x n)) _ Waits) as
-    Plain.
+  intros Waits.
+  pose proof (fun plain => R_queries _ _ _ (actions_serve C x plain _ _ (handle_acts C x n)) _ Waits) as Plain.
   destruct x as [|d p|d| | | | | | | | | | | | |]; try (right; right; exact (Plain I)); cbn [drops handle]; auto;
     destruct (id_cases d c) as [->|]; eauto; right; right; left.
-  - unfold on_query. destruct (covers _ _); auto. destruct (_ && _); auto. apply in_put. auto.
+  - unfold on_query. destruct (lies_in _ _); auto. destruct (covers _ _); auto. destruct (_ && _); auto.
+    apply in_put. auto.
   - now apply in_remove_id.
 Qed.
 
 Theorem query_response C (n : @node Op Val) c prev : let k := handle C n (Query c prev) in
   (exists v t, In (Answer c v t) (sent k)) \/ (exists why, In (Refusal c why) (sent k)) \/ In (c, prev) (waiting k).
 Proof.
-  cbn [handle]. unfold on_query. destruct (covers _ _); [left; eexists _, _; now left|].
+  cbn [handle]. unfold on_query. destruct (lies_in _ _); [right; left; eexists; now left|].
+  destruct (covers _ _); [left; eexists _, _; now left|].
   destruct (_ && _); [right; left; eexists; now left|]. right; right. apply put_id_has.
 Qed.
 
@@ -313,14 +361,16 @@ Inductive outcome (C : settings) (n : @node Op Val) (u : update) : work -> Prop 
 | is_refused why k : state k = n -> (forall c w, In (Refusal c w) (sent k) <-> c = u_id u /\ w = why) ->
     started n && is_known n (u_id u) = false ->
     match why with
-    | ReadOnly => is_voter n = false \/ is_leaving n = true
+    | ReadOnly => is_voter n = false \/ is_leaving n = true \/ is_closed n = true
     | MissingDependency => get (replica_ts n) (me n) < get (u_prev u) (me n)
+    | LostDependency => lies_in (gaps n) (u_prev u) = true
     | OutsideWindow _ => is_in_window (config n) (me n) (period (u_id u)) = false
     | Overloaded =>
         if is_forced (u_op u) then ~ In (u_id u) (map request_key (requests n)) /\ updates_max C <= length (requests n)
-        else covers (value_ts n) (u_prev u) = false /\ updates_max C <= length (blocked n)
+        else covers (value_ts n) (u_prev u) = false /\ updates_max C <= length (blocked n) \/
+          log_max <= length (sendable n)
     end -> outcome C n u k
-| is_taken first k : is_voter n = true -> is_leaving n = false -> is_known n (u_id u) = false ->
+| is_accepted first k : is_voter n = true -> is_leaving n = false -> is_known n (u_id u) = false ->
     is_in_window (config n) (me n) (period (u_id u)) = true ->
     actions C (Update u) (begin n) first -> (forall x, actions C x first k) ->
     (forall c why, ~ In (Refusal c why) (sent first)) ->
@@ -335,44 +385,47 @@ Proof.
   cbn [handle]. unfold on_update. cbn [begin state].
   destruct (started n && is_known n (u_id u)) eqn:Known; [apply is_duplicate; now apply andb_true_iff in Known|].
   destruct (is_voter n) eqn:Voter; [|apply (is_refused C n u ReadOnly); auto; apply Only].
-  destruct (is_leaving n) eqn:Leaving; [apply (is_refused C n u ReadOnly); auto; apply Only|]. cbn [negb orb].
+  destruct (is_leaving n) eqn:Leaving; [apply (is_refused C n u ReadOnly); auto; apply Only|].
+  destruct (is_closed n) eqn:Closed; [apply (is_refused C n u ReadOnly); auto; apply Only|]. cbn [negb orb].
   destruct (Nat.ltb_spec (get (replica_ts n) (me n)) (get (u_prev u) (me n))) as [|Plausible].
   { apply (is_refused C n u MissingDependency); auto. intros c w. simpl. intuition congruence. }
   destruct (is_in_window _ _ _) eqn:Window; [|eapply (is_refused C n u (OutsideWindow _)); auto; apply Only].
-  cbn [negb].
+  cbn [negb]. destruct (lies_in _ _) eqn:Lost; [apply (is_refused C n u LostDependency); auto; apply Only|].
   assert (Unknown : is_known n (u_id u) = false) by (apply andb_true_iff in Voter as [Started _]; now rewrite Started in
     Known).
-  destruct (is_forced (u_op u)) eqn:Forced; [unfold on_ordered_update; cbn [begin state]|];
-    destruct (_ && negb _) eqn:Full.
+  destruct (is_forced (u_op u)) eqn:Forced;
+    [unfold on_ordered_update; cbn [begin state]; destruct (_ && negb _) eqn:Full|destruct (_ || _) eqn:Full].
   1, 3: apply (is_refused C n u Overloaded); auto; [apply Only|]; rewrite Forced, <- ?has_id_spec, ?not_true_iff_false;
-    now apply andb_true_iff in Full as [?%Nat.leb_le ?%negb_true_iff].
-  - apply (is_taken C n u (set_requests (put_id request_key (u, true) (requests n)) (begin n))); auto.
+    rewrite ?orb_true_iff, andb_true_iff, negb_true_iff, !Nat.leb_le in Full; tauto.
+  - apply (is_accepted C n u (set_requests (put_id request_key (u, true) (requests n)) (begin n))); auto.
     + apply (then_consensus _ _ _ _ _ (no_action _ _ _)), (A_requests C (Update u) (begin n) u true); auto.
     + intros x. apply (ordered_update_acts C x _ u true); [exact Voter|apply put_id_has|constructor].
     + rewrite Forced. exists u. split; auto. apply put_id_has.
-  - apply (is_taken C n u (record_update C u (begin n))); auto.
-    + now apply (then_data _ _ _ _ _ (no_action _ _ _)), A_records.
+  - apply (is_accepted C n u (record_update C u (begin n))); auto.
+    + apply orb_false_iff in Full as [_ Room%Nat.leb_gt]. now apply (then_data _ _ _ _ _ (no_action _ _ _)), A_records.
     + intros x. apply drop_acks_acts, count_for_batch_acts, discard_and_answer_acts, no_action.
     + intros c why [Pulled|[[=]|[]]]%in_app_or. revert Pulled. now apply pull_refuses_nothing.
     + rewrite Forced. eexists. apply in_elt.
 Qed.
 
-Theorem query_refuses C (n : @node Op Val) d prev c why : In (Refusal c why) (sent (handle C n (Query d prev))) ->
+Theorem query_refuses C (n : @node Op Val) d prev c why : why <> LostDependency ->
+  In (Refusal c why) (sent (handle C n (Query d prev))) ->
   c = d /\ why = Overloaded /\ covers (value_ts n) prev = false /\ ~ In c (map fst (waiting n)) /\
   queries_max C <= length (waiting n).
 Proof.
-  cbn [handle]. unfold on_query. cbn [begin state]. destruct (covers _ _); [now intros [[=]|[]]|].
-  destruct (_ && _) eqn:Full.
+  intros Other. cbn [handle]. unfold on_query. cbn [begin state]. destruct (lies_in _ _); [intros [|[]]; congruence|].
+  destruct (covers _ _); [now intros [[=]|[]]|]. destruct (_ && _) eqn:Full.
   - intros [[= <- <-]|[]]. rewrite <- has_id_spec, not_true_iff_false.
     now apply andb_true_iff in Full as [?%Nat.leb_le ?%negb_true_iff].
   - now intros []%(pull_refuses_nothing C prev (begin n)).
 Qed.
 
-Theorem others_refuse_nothing C n x c why : In (Refusal c why) (sent (handle C n x)) ->
+Theorem others_refuse_nothing C n x c why : why <> LostDependency -> In (Refusal c why) (sent (handle C n x)) ->
   (exists u, x = Update u) \/ exists d prev, x = Query d prev.
 Proof.
-  intros Refused.
-  pose proof (fun plain => R_refusals _ _ _ _ (actions_serve C x plain _ _ (handle_acts C x n)) _ _ Refused) as Plain.
+  intros Other Refused.
+  pose proof (fun plain => R_refusals _ _ _ (actions_serve C x plain _ _ (handle_acts C x n)) c _ Other Refused)
+    as Plain.
   destruct x; eauto; try (now destruct (Plain I) as [[]|[? [=]]]); exfalso; revert Refused; cbn [handle]; auto.
   - unfold on_snapshot. destruct (negb _); [|destruct (may_install _ _)]; auto.
   - now destruct (has_joined _ _).

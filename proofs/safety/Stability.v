@@ -4,8 +4,8 @@
     Throughout, [G] is a ghost state, and [G'] is a later one that replica [i] has brought about. *)
 From Coq Require Import List Arith Bool Lia.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim ReplicaInvariant ReplicaFacts Logs
-  ConfigurationFacts Model ModelHolds Paxos Actions Invariant.
+From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim ReplicaInvariant ReplicaFacts Execution
+  Logs ConfigurationFacts Model ModelHolds Paxos Actions Invariant.
 
 Section Stability.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -26,15 +26,29 @@ Proof.
   right. rewrite (W_chosen _ _ _ W2) by exact L. pose proof (W_latest _ _ _ W2). splits; auto; lia.
 Qed.
 
+Lemma in_all_gaps (G : ghost) a : In a (all_gaps G) <-> exists x, x <= latest G /\ In a (last_gaps (chosen G x)).
+Proof.
+  unfold all_gaps, gaps_until. rewrite in_flat_map.
+  split; intros (x & X & H); exists x; rewrite in_seq in *; split; auto; lia.
+Qed.
+
 Section Later.
 Variables (i : name) (G G' : ghost).
 Hypotheses (R : runs_to G) (R' : runs_to G') (E : Extends i G G').
 
-Local Ltac unpack := pose proof E as [[Wall Wfresh Wposts Woffers Wlatest Wchosen Wothers Wstarted] Wsaid Wspeaker].
+Local Ltac unpack :=
+  pose proof E as [[Wall Wfresh Wposts Woffers Wlatest Wchosen Wpassed Wshown Wothers Wstarted] Wsaid Wspeaker].
+
+Lemma gaps_later : incl (all_gaps G) (all_gaps G').
+Proof using E.
+  unpack. intros a (x & L & H)%in_all_gaps. apply in_all_gaps. exists x. rewrite Wchosen by exact L.
+  split; [lia|exact H].
+Qed.
 
 Lemma settled_later s : Settled G s -> Settled G' s.
 Proof using R R' E.
-  unpack. intros [X S]. split; [|exact S]. eapply executes_later; eauto. apply S_shared, model_sound, R'.
+  unpack. intros (X & S & Passed). split; [|split; [exact S|apply Wpassed; [apply X|exact Passed]]].
+  eapply executes_later; eauto. apply S_shared, model_sound, R'.
 Qed.
 
 Lemma chosen_in_later x p : chosen_in G x p -> chosen_in G' x p.
@@ -68,7 +82,7 @@ Proof using E. unpack. intros (m & I & H). exists m. auto. Qed.
 
 Lemma gossip_later g : is_true_gossip G g -> is_true_gossip G' g.
 Proof using E.
-  unpack. intros (I & Cf & H). split; [eapply incl_tran; eauto|]. split; [auto using installed_later|].
+  unpack. intros (I & Cf & H). split; [intros r []%I; auto|]. split; [auto using installed_later|].
   intros [Q|(x & L & Q)]%H; [left; now apply posted_later|right]. exists x. rewrite !Wchosen by lia.
   split; [lia|exact Q].
 Qed.
@@ -84,29 +98,34 @@ Qed.
 Lemma meaning_later p o : Meaning updates queries G p o -> Meaning updates queries G' p o.
 Proof using R R' E.
   unpack. destruct o; cbn [Meaning]; auto using gossip_later, message_later.
-  - intros (H & r & I & Q). split; [eapply generated_incl|]; eauto.
-  - intros (H & s & S & Q). eauto using settled_later.
+  - intros (H & r & s & Id & Ts & Shown & S & Has & Q). split; [eapply generated_incl; eauto using gaps_later|].
+    exists r, s. splits; auto using settled_later. apply Wshown; [now apply S in Has|exact Shown].
+  - intros (prev & s & H & S & Q). exists prev, s. auto using settled_later.
+  - destruct why; auto. intros (prev & (a & H%gaps_later & Q)%lies_in_spec & Asked). exists prev.
+    rewrite lies_in_spec. eauto.
   - intros []. auto using gossip_later, posted_later.
   - intros []. auto.
 Qed.
 
-Lemma arrived_later x : Arrived updates queries G x -> Arrived updates queries G' x.
+Lemma arrived_later x : Arrived updates queries G i x -> Arrived updates queries G' i x.
 Proof using R R' E.
   unpack. destruct x; cbn [Arrived]; auto using gossip_later, message_later, posted_later.
-  - eauto using incl_tran.
+  - intros H r []%H. auto.
   - intros [[p H] S]. eauto.
 Qed.
 
 (** Replica [p] has the new data [s], and has said nothing new. *)
 Lemma local_grows p n s : Local G p n -> now G' p = with_data n s -> is_settled s ->
+  (forall q, In q (waiting n) -> lies_in (gaps s) (snd q) = false) ->
   (is_voter n = true -> forall x, In (fst p, x) (said G' (epoch (config n))) ->
     In (fst p, x) (said G (epoch (config n)))) ->
   Local G' p (set_disk (with_data n s) (begin n)).
 Proof using R R' E.
-  unpack. intros [Disk _ Waits Barrier Confirmed Commands Requests Idle Fit Open Deferred] Now Settles Silent.
+  unpack. intros [Disk _ Waits Barrier Confirmed Commands Requests Idle Fit Open Deferred] Now Settles Unlost Silent.
   assert (Ts : is_voter n = true -> vle width (replica_ts n) (replica_ts s)).
   { intros [St _]%andb_prop. specialize (Wstarted p). rewrite Disk, Now in Wstarted. now apply Wstarted. }
   split; try assumption.
+  - intros q H. split; [apply Waits, H|apply Unlost, H].
   - now apply barrier_later.
   - intros V q Q. destruct (Confirmed V q Q) as [H|(H & m & [I Le] & Ep)]; [now left|right].
     split; [exact H|]. exists m. split; [|exact Ep]. split; [auto|]. exact (vle_trans _ _ _ _ Le (Ts V)).
@@ -122,7 +141,7 @@ Lemma local_later p n : p <> i -> Local G p n -> Local G' p n.
 Proof using R R' E.
   unpack. intros Other L. pose proof (L_disk _ _ _ _ _ L) as Disk.
   replace n with (state (set_disk (with_data n n) (begin n))) by now destruct n as [[]].
-  apply local_grows; [exact L|rewrite Wothers, Disk by exact Other; now destruct n as [[]]|apply L|].
+  apply local_grows; [exact L|rewrite Wothers, Disk by exact Other; now destruct n as [[]]|apply L|apply L|].
   (* Only one member has the entry of [p] in its epoch. *)
   intros [_ V]%andb_prop s [H|(K & _ & H)]%Wspeaker; [exact H|]. destruct Other. pose proof (model_sound _ R) as S.
   destruct (installed_later _ (S_installed _ S p)) as [_ Cf]. rewrite <- Disk in *. rewrite Cf in H.
@@ -136,7 +155,8 @@ Lemma global_later : Global G ->
   (forall x k s, In (k, s) (said G' x) -> In (k, s) (said G x) \/ is_backed updates G' x k s) ->
   (forall r, In r (all G') -> In r (all G) \/ is_causal_record updates G' r \/ is_forced_record G' r) ->
   (forall x, latest G <= x < latest G' -> exists b, chosen_in G' x (b, NextConfiguration (chosen G' (S x)))) ->
-  (latest G' = latest G \/ started (now G' i) = true /\ epoch (config (now G' i)) = latest G') -> Global G'.
+  (latest G' = latest G \/ (started (now G' i) = true /\ is_listed (chosen G' (pred (latest G'))) i = true) /\
+    epoch (config (now G' i)) = latest G') -> Global G'.
 Proof using R R' E.
   unpack. intros [Distinct _ _ Backed Recs Epochs Entered] Valid' Backed' Recs' Epochs' Entered'. split; auto.
   - intros x k s [H|H]%Backed'; auto using backed_later.
@@ -145,8 +165,9 @@ Proof using R R' E.
     + exists x, b, l. auto using chosen_in_later.
   - intros x L. destruct (le_lt_dec (latest G) x) as [Le|Lt]; [auto|]. destruct (Epochs x Lt) as [b H].
     exists b. rewrite Wchosen by exact Lt. now apply chosen_in_later.
-  - intros L. destruct Entered' as [Same|H]; [|eauto]. destruct Entered as (p & St & Ep); [lia|].
-    destruct (Wstarted p St) as (St' & _ & Le), (S_installed _ (model_sound _ R') p). exists p. split; [exact St'|lia].
+  - intros L. destruct Entered' as [Same|H]; [|eauto]. destruct Entered as (p & [St Listed] & Ep); [lia|].
+    destruct (Wstarted p St) as (St' & _ & Le), (S_installed _ (model_sound _ R') p). exists p.
+    split; [now rewrite Same, Wchosen by lia|lia].
 Qed.
 End Later.
 
@@ -178,4 +199,37 @@ Qed.
 Lemma global_step (G : ghost) i y : Global G -> model_step G i y -> all y = all G -> latest y = latest G ->
   Extends i G (mkghost y (said G)) /\ Global (mkghost y (said G)).
 Proof. intros I Step All Same. apply global_causal_step; auto. rewrite All. auto. Qed.
+
+(** ** Gaps *)
+
+(** The part of [Sim] that also holds while the first replica enters an epoch, when [I_entered] is false. *)
+Record Midway (G : ghost) (i : name) (k : @work Op Val) : Prop := {
+  M_runs : runs_to G;
+  M_local :> Local G i k;
+  M_sent : forall o, In o (sent k) -> Meaning updates queries G i o }.
+
+Lemma sim_midway G i k : Sim G i k -> Midway G i k.
+Proof. intros Z. split; apply Z. Qed.
+
+Lemma midway_later (G G' : ghost) i (k : @work Op Val) : Midway G i k -> runs_to G' -> Extends i G G' ->
+  said G' = said G -> now G' i = now G i -> Midway G' i k.
+Proof.
+  intros [R L Sent] R' E Said Now. split; [exact R'| |eauto using meaning_later]. rewrite (L_disk _ _ _ _ _ L) in Now.
+  destruct k as [[[? ? s]]]. apply (local_grows i G G' R R' E i _ s L Now); [apply L..|now rewrite Said].
+Qed.
+
+Lemma midway_pass_gap (G G' : ghost) i a (k : @work Op Val) : Midway G i k -> runs_to G' -> Extends i G G' ->
+  said G' = said G -> now G' i = apply_change k (GapPassed a) ->
+  Midway G' i (refuse_lost_queries (commit (GapPassed a) k)).
+Proof.
+  intros [R L Sent] R' E Said Now. unfold refuse_lost_queries. rewrite refusals_spec. split; [exact R'|..].
+  - set (rest := filter (fun q => negb _) _). assert (Fewer : Local G i (set_waiting rest k)).
+    { destruct L. split; try assumption. intros q [? _]%filter_In. auto. }
+    apply (local_grows i G G' R R' E i _ _ Fewer Now); [apply stable_settled| |now rewrite Said].
+    now intros q [_ ?%negb_true_iff]%filter_In.
+  - intros o [|([c prev] & <- & [Waits (b & Passed & Inside)%lies_in_spec]%filter_In)%in_map_iff]%in_app_or.
+    { eauto using meaning_later. }
+    exists prev. split; [|left; now apply L]. apply lies_in_spec. exists b. split; [|exact Inside].
+    apply (S_passed _ (model_sound _ R') i). now rewrite Now.
+Qed.
 End Stability.

@@ -76,17 +76,17 @@ macro_rules! inductives {
 records! {
     #[derive(Copy)]
     Id = Mkid { client: u64, period: u64, serial: u64 }
+    Gap = Mkgap { origin: u64, last: u64, end: u64 }
     Update = Mkupdate { id: Id, ack: u64, prev: Ts, op: u64 }
     Record = Mkrecord { origin: u64, ts: Ts, id: Id, ack: u64, prev: Ts, op: u64 }
     Replica = Mkreplica {
         replica_ts: Ts, value_ts: Ts, value: u64, blocked: Unordered<Record>, applied: Unordered<Record>,
         executed: Unordered<(Id, Ts)>, watermarks: Unordered<Id>, everywhere: Ts, discarded: Ts,
-        table: Padded<Ts>, history: Vec<Record>,
+        table: Padded<Ts>, gaps: Vec<Gap>, history: Vec<Record>,
     }
-    #[derive(Default)]
-    Entry = Mkentry { owners: u64, active: bool, own_period: u64, previous_period: u64 }
+    Entry = Mkentry { owners: u64, standing: EntryState, own_period: u64, previous_period: u64 }
     Configuration = Mkconfiguration {
-        epoch: u64, changes: u64, cut: Ts, entries: Padded<Entry>, newest_period: u64,
+        epoch: u64, changes: u64, cut: Ts, entries: Padded<Entry>, newest_period: u64, last_gaps: Vec<Gap>,
     }
     Command = Mkcommand { seen_changes: u64, requested: Action }
     Durable = Mkdurable {
@@ -116,8 +116,12 @@ records! {
 }
 
 inductives! {
-    Action { Renew(seen_epoch: u64, ends_period: bool), Configure, Join, Leave(entry: u64, held: Ts) }
-    Refusal { ReadOnly, MissingDependency, OutsideWindow(own: u64), Overloaded }
+    EntryState { Active, Lost, Free }
+    Action {
+        Renew(seen_epoch: u64, ends_period: bool), Configure, Join, Leave(entry: u64, held: Ts),
+        RemoveLost(entry: u64), Close,
+    }
+    Refusal { ReadOnly, MissingDependency, LostDependency, OutsideWindow(own: u64), Overloaded }
     Content { Records(records: Vec<Record>), NextConfiguration(next: Configuration) }
     Phase {
         Follower,
@@ -131,7 +135,7 @@ inductives! {
     Consensus { Forward(update: Update), Command(command: Command), Paxos(epoch: u64, message: Paxos) }
     Change {
         Logged(ts: Ts, records: Vec<Record>), Discarded(upto: Ts), Trimmed(upto: Ts), ViewJoined(view: View),
-        ProposalAccepted(proposal: Proposal), EpochEntered(next: Configuration),
+        ProposalAccepted(proposal: Proposal), GapPassed(gap: Gap), EpochEntered(next: Configuration),
         LeaveRequested(command: Command),
     }
     Output {
@@ -164,6 +168,13 @@ inductives! {
         StartTimer(number: u64), CancelTimer(number: u64), Begins(number: u64, request: Request),
     }
     RegisterOp { Put(key: Vec<u64>, text: Vec<u64>), Delete(key: Vec<u64>) }
+}
+
+/// An entry that has never had a member.
+impl Default for Entry {
+    fn default() -> Self {
+        Self { owners: 0, standing: EntryState::Free, own_period: 0, previous_period: 0 }
+    }
 }
 
 impl<T: Default + PartialEq> Padded<T> {

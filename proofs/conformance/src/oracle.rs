@@ -203,7 +203,7 @@ impl Oracle {
         let mut buffer = RecentRecords::default();
         let replica_ts = member.durable.replica_ts().clone();
         buffer.append(&[Change::Log { replica_ts, records: recent.to_vec() }], usize::MAX);
-        let reply = node.reply_to_read_replica(member, &buffer, poll);
+        let reply = node.reply_to_read_replica(member, &buffer, &self.received(member, poll));
 
         let (translator, (input, rust)) = Translator::run(|this| {
             let mut rust = without_effects(this.node(node, member)?);
@@ -266,6 +266,21 @@ impl Oracle {
 
     fn started<S: Hashable>(&self, node: &ReplicaNode, saved: DurableState<S>) -> ReplicaState<S> {
         self.driver.get().start(node, saved, &mut Effects::default())
+    }
+
+    /// Returns a poll as the member reads it.
+    fn received<S: Hashable>(
+        &self,
+        member: &ReplicaState<S>,
+        poll: &ReadReplicaProgress,
+    ) -> ReadReplicaProgress {
+        let mut received = poll.clone();
+        if self.driver.get() == DriverBug::Snapshot(SnapshotBug::ReadReplicaKeepsLost) {
+            for gap in member.durable.gaps().iter().filter(|gap| gap.has_lost(&poll.replica_ts)) {
+                received.replica_ts.set(gap.origin, gap.last);
+            }
+        }
+        received
     }
 
     /// Returns the durable state of a replica after a snapshot, unless it refuses the snapshot.
@@ -404,7 +419,7 @@ fn compare_durable<S: Hashable>(
         replica_ts: "replica timestamp", value_ts: "value timestamp", blocked: "waiting records",
         applied: "executed records in the log", executed: "executed operation table",
         watermarks: "watermarks", everywhere: "records that all members have", discarded: "discarded",
-        table: "timestamp table"
+        table: "timestamp table", gaps: "gaps"
     }, except value, history);
     compare_fields!(Durable, rust, proved, {
         own_name: "name", started: "membership", config: "configuration", leave_request: "request to leave",

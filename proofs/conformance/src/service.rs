@@ -7,6 +7,7 @@ use crate::{
     value::{CoqValue, Tag, Value},
 };
 use chinwag_proto::{
+    membership::GAP_NUMBERS,
     node::{DurableState, ReplicaNode},
     service::{AppliedUpdate, Hashable, Order},
 };
@@ -29,8 +30,9 @@ pub(crate) fn params<S: Hashable>(translator: &Rc<Translator<S>>) -> Value {
     };
 
     let members_max = translator.entries.members_max().encode();
+    let log_max = (GAP_NUMBERS - 1).encode();
     let initial_value = translator.values.number(&S::default()).encode();
-    let fields = [members_max, call(S::apply), call(S::merge_duplicate), initial_value];
+    let fields = [members_max, log_max, call(S::apply), call(S::merge_duplicate), initial_value];
     Value::construct(const { Tag::named("Build_Params") }, fields)
 }
 

@@ -10,7 +10,7 @@ use chinwag_proto::{
     Destination, Effects, Event, Gossip, Message, Refusal, Sender, Timer,
     causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
     membership::{
-        ChangeRefusal, Configuration, ConfigurationAction, ConfigurationCommand, MemberState,
+        ChangeRefusal, Configuration, ConfigurationAction, ConfigurationCommand, Gap, MemberState,
         Period, Timeline,
     },
     node::{Change, DurableState, Input, ReplicaNode, ReplicaState},
@@ -23,7 +23,7 @@ use std::{collections::BTreeSet, iter, rc::Rc, sync::Arc};
 pub(crate) type Translated<T> = Result<T, Mismatch>;
 
 const IMMEDIATE_UPDATES: Mismatch = Mismatch::Unproved("immediate updates");
-const LOSSES: Mismatch = Mismatch::Unproved("lost members or restores");
+const RESTORES: Mismatch = Mismatch::Unproved("restores");
 const PANICS: Mismatch = Mismatch::Unproved("panics of the service");
 
 /// The numbers of everything that occurs in one step.
@@ -86,7 +86,7 @@ impl<S: Hashable> Translator<S> {
                     return Ok(None);
                 }
                 ConsensusMessage::Command(command) if *from == node.id => {
-                    coq::Input::Submit(self.command(command)?)
+                    coq::Input::Submit(self.command(command))
                 }
                 ConsensusMessage::Forward(update) => {
                     let update = self.arriving_update(replica, update)?;
@@ -184,7 +184,7 @@ impl<S: Hashable> Translator<S> {
             role,
             requests: requests.collect::<Translated<_>>()?,
             deferred: self.vote(&consensus.deferred_proposal, epoch)?,
-            pending_command: consensus.command.as_ref().map(|c| self.command(c)).transpose()?,
+            pending_command: consensus.command.as_ref().map(|c| self.command(c)),
             due: self.due(state),
         })
     }
@@ -195,9 +195,6 @@ impl<S: Hashable> Translator<S> {
         node: &ReplicaNode,
         replica: &DurableState<S>,
     ) -> Translated<coq::Durable> {
-        if !replica.gaps().is_empty() {
-            return Err(LOSSES);
-        }
         if !replica.failures().is_empty() {
             return Err(PANICS);
         }
@@ -215,7 +212,7 @@ impl<S: Hashable> Translator<S> {
             started: !node.is_read_replica(),
             data: self.replica(replica)?,
             config: self.configuration(&configuration)?,
-            leave_request: replica.leave_request().map(|c| self.command(c)).transpose()?,
+            leave_request: replica.leave_request().map(|c| self.command(c)),
             joined: self.view(acceptor.view, replica.epoch()),
             accepted: self.vote(&acceptor.accepted, replica.epoch())?,
             barrier: acceptor.barrier,
@@ -247,6 +244,7 @@ impl<S: Hashable> Translator<S> {
             everywhere: self.ts(replica.everywhere()),
             discarded: self.ts(replica.discarded()),
             table: Padded::default(),
+            gaps: self.gaps(replica.gaps()),
             history: Vec::new(),
         })
     }
@@ -275,9 +273,9 @@ impl<S: Hashable> Translator<S> {
                     epoch = configuration.epoch;
                     coq::Change::EpochEntered(self.configuration(configuration)?)
                 }
-                Change::Leave { command } => coq::Change::LeaveRequested(self.command(command)?),
+                Change::Leave { command } => coq::Change::LeaveRequested(self.command(command)),
+                Change::PassGap { gap } => coq::Change::GapPassed(self.gap(gap)),
                 Change::RaiseBarrier { .. } => return Err(IMMEDIATE_UPDATES),
-                Change::PassGap { .. } => return Err(LOSSES),
             })
         };
         journal.iter().map(change).collect()
@@ -329,7 +327,7 @@ impl<S: Hashable> Translator<S> {
     pub fn gossip(&self, from: ReplicaId, gossip: &Gossip<S>) -> Translated<coq::Gossip> {
         let report = &gossip.configuration;
         if report.sender.timeline != Timeline::FIRST {
-            return Err(LOSSES);
+            return Err(RESTORES);
         }
 
         Ok(coq::Gossip {
@@ -352,7 +350,7 @@ impl<S: Hashable> Translator<S> {
                 return self.update(update).map(coq::Consensus::Forward);
             }
             ConsensusMessage::Command(command) => {
-                return self.command(command).map(coq::Consensus::Command);
+                return Ok(coq::Consensus::Command(self.command(command)));
             }
             ConsensusMessage::RaiseBarrier { .. } | ConsensusMessage::BarrierRaised { .. } => {
                 return Err(IMMEDIATE_UPDATES);
@@ -407,15 +405,18 @@ impl<S: Hashable> Translator<S> {
 
     fn configuration(&self, configuration: &Configuration) -> Translated<coq::Configuration> {
         let Configuration { epoch, changes, cut, entries, gaps, period, .. } = configuration;
-        let has_lost = entries.iter().any(|member| member.state == MemberState::Lost);
-        if has_lost || !gaps.is_empty() || configuration.timeline() != Timeline::FIRST {
-            return Err(LOSSES);
+        if configuration.timeline() != Timeline::FIRST {
+            return Err(RESTORES);
         }
 
         self.entries.reserve(entries.len());
         let entries = entries.iter().map(|member| coq::Entry {
             owners: u64::from(member.generation) + 1,
-            active: member.state == MemberState::Active,
+            standing: match member.state {
+                MemberState::Active => coq::EntryState::Active,
+                MemberState::Lost => coq::EntryState::Lost,
+                MemberState::Free => coq::EntryState::Free,
+            },
             own_period: member.period.into(),
             previous_period: member.previous_period.into(),
         });
@@ -425,10 +426,19 @@ impl<S: Hashable> Translator<S> {
             cut: self.ts(cut),
             entries: Padded::new(entries),
             newest_period: (*period).into(),
+            last_gaps: self.gaps(gaps),
         })
     }
 
-    fn command(&self, command: &ConfigurationCommand) -> Translated<coq::Command> {
+    fn gaps(&self, gaps: &[Gap]) -> Vec<coq::Gap> {
+        gaps.iter().map(|gap| self.gap(gap)).collect()
+    }
+
+    fn gap(&self, gap: &Gap) -> coq::Gap {
+        coq::Gap { origin: self.entries.entry(gap.origin), last: gap.last, end: gap.end }
+    }
+
+    fn command(&self, command: &ConfigurationCommand) -> coq::Command {
         let requested = match &command.action {
             ConfigurationAction::Join { .. } => coq::Action::Join,
             ConfigurationAction::Leave { id, replica_ts } => {
@@ -440,9 +450,11 @@ impl<S: Hashable> Translator<S> {
             ConfigurationAction::Move { .. }
             | ConfigurationAction::Set { .. }
             | ConfigurationAction::Revoke { .. } => coq::Action::Configure,
-            ConfigurationAction::RemoveLost { .. } => return Err(LOSSES),
+            ConfigurationAction::RemoveLost { id } => {
+                coq::Action::RemoveLost(self.entries.entry(*id))
+            }
         };
-        Ok(coq::Command { seen_changes: command.changes, requested })
+        coq::Command { seen_changes: command.changes, requested }
     }
 
     // ---- records ----
@@ -535,6 +547,7 @@ pub(crate) fn proved_refusal(reason: Refusal) -> Option<coq::Refusal> {
     match reason {
         Refusal::ReadOnly => Some(coq::Refusal::ReadOnly),
         Refusal::MissingDependency => Some(coq::Refusal::MissingDependency),
+        Refusal::Restored => Some(coq::Refusal::LostDependency),
         Refusal::OutsideWindow { period } => Some(coq::Refusal::OutsideWindow(period.into())),
         Refusal::Overloaded => Some(coq::Refusal::Overloaded),
         _ => None,

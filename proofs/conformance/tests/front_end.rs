@@ -147,6 +147,7 @@ impl Run<'_> {
             Refusal::ReadOnly,
             Refusal::OutsideWindow { period: 1 },
             Refusal::MissingDependency,
+            Refusal::Restored,
             Refusal::Overloaded,
             Refusal::DiskFull,
         ];

@@ -7,17 +7,21 @@ use chinwag_node::{
     config::{ClientConfig, Config, ReplicaConfig},
     protocol::{ErasedQuery, Message, ServiceVTable},
     replica::{self, Input},
-    wire::Packet,
+    transport::Transport,
+    wire::{ConfigurationRequest, Packet},
 };
 use chinwag_proto::{
     Sender,
     causal::{ClientId, ReplicaId, RequestId, Serial},
+    membership::{ConfigurationAction, ConfigurationCommand, Timeline},
 };
 use chinwag_runtime::{
     client::blocking::Client,
     disk,
     net::{self, SystemClock},
+    quic::ReplicaTransport,
     server::{self, Server, ServerOptions, creation},
+    settings::replica_options,
 };
 use chinwag_service::store::{Store, StoreOp, StoreQuery};
 use std::{
@@ -101,6 +105,32 @@ fn become_member(config: &Config, directory: &Path, id: u16) {
     creation::prepare(configs).expect("the settings are valid");
     creation::init(ServiceVTable::for_service::<Store>(), configs).expect("the directory is new");
     Server::<Store>::start(config, ServerOptions::default()).expect("the cluster admits it");
+}
+
+/// Does what `chinwag remove` does for a silent member, and waits until its entry is closed.
+fn remove_as_lost(config: &Config, directory: &Path, id: u16) {
+    // The only changes so far were the joins.
+    let changes = ALL.len() as u64 - 1;
+    let action = ConfigurationAction::RemoveLost { id: ReplicaId(id) };
+    let request =
+        ConfigurationRequest::Submit(Timeline::FIRST, ConfigurationCommand { changes, action });
+    let codec = config.codec(ServiceVTable::for_service::<Store>());
+    let packet = Packet::ConfigurationRequest(request);
+    let bytes =
+        codec.encode(Sender::Replica(ReplicaId::READ_REPLICA), &packet).expect("it is short");
+
+    let options = replica_options(config, ReplicaId::READ_REPLICA).expect("there is no key file");
+    let mut transport =
+        ReplicaTransport::bind(([127, 0, 0, 1], 0).into(), options).expect("loopback has ports");
+    let founder: SocketAddr = config.replicas[0].parse().expect("it is an address");
+
+    // The founder refuses the command until it has noticed the member's silence.
+    let start = Instant::now();
+    while !reported(directory, &ALL).contains_key("event: a gap is passed") {
+        assert!(start.elapsed() < TIMEOUT, "the entry is not closed");
+        transport.send(founder.into(), bytes.clone()).expect("it can be sent");
+        while transport.receive(UPDATE_INTERVAL).expect("the socket works").is_some() {}
+    }
 }
 
 /// A replica in a process of its own, which is killed when this value is dropped.
@@ -203,7 +233,15 @@ fn serving_replicas_take_only_proved_steps() {
         work_until(&survivors, "event: a log is trimmed", survivors.len());
         processes[usize::from(killed)] = Some(Process::start(directory, killed));
     }
-    work_until(&ALL, "event: a period begins", 2 * ALL.len());
+    work_until(&ALL, "event: a period begins", ALL.len());
+
+    // rm2 loses its disk, and a new member takes its entry.
+    processes[2] = None;
+    fs::remove_dir_all(replica_config(2, directory).data_dir).expect("it exists");
+    remove_as_lost(&config, directory, 2);
+    become_member(&config, directory, 2);
+    processes[2] = Some(Process::start(directory, 2));
+    work_until(&ALL, "event: a period begins", ALL.len());
     work_until(&ALL, "event: a period expires", 1);
 
     drop(processes);

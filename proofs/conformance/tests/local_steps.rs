@@ -50,6 +50,7 @@ fn compare_all(models: &[&Model], states_max: Option<u64>) -> Compared {
 
             let mut sum = sum.lock().expect("no other thread panicked");
             sum.steps += compared.steps;
+            sum.steps_after_loss += compared.steps_after_loss;
             sum.transitions += compared.transitions;
             sum.client_steps += compared.client_steps;
         }
@@ -65,7 +66,7 @@ fn compare_all(models: &[&Model], states_max: Option<u64>) -> Compared {
 }
 
 /// Returns whether a model can use something that the extracted functions lack: immediate updates, feeds,
-/// held replies, handshakes, lost members, checked updates, or the low limits of the outage models.
+/// held replies, handshakes, restores, checked updates, or the low limits of the outage models.
 fn is_beyond_proofs(model: &Model) -> bool {
     matches!(
         model.family(),
@@ -95,8 +96,8 @@ fn steps_in_the_small_models_equal_the_proved_ones() {
     assert_eq!((small.len(), steps, transitions, client_steps), (47, 98_486, 22_052_758, 2_295));
 }
 
-/// These models are large, and some have lost members. So this test takes the steps in their first states, as
-/// far as the proofs cover them.
+/// These models are large, and some have restores or immediate updates. So this test takes the steps in their
+/// first states, as far as the proofs cover them.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_in_the_models_of_membership_equal_the_proved_ones() {
@@ -106,9 +107,10 @@ fn steps_in_the_models_of_membership_equal_the_proved_ones() {
     };
     let models: Vec<_> = CATALOGUE.iter().filter(has_membership).collect();
 
-    let Compared { steps, client_steps, .. } = compare_all(&models, Some(MEMBERSHIP_STATES_MAX));
+    let Compared { steps, steps_after_loss, client_steps, .. } =
+        compare_all(&models, Some(MEMBERSHIP_STATES_MAX));
 
-    assert_eq!((models.len(), steps, client_steps), (46, 16_162, 362));
+    assert_eq!((models.len(), steps, steps_after_loss, client_steps), (46, 21_064, 2_730, 362));
 }
 
 /// Run it with `cargo test --release -p chinwag-conformance --test conformance -- --ignored larger`.

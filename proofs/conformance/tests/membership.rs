@@ -1,5 +1,5 @@
-//! Compares random runs of a cluster that starts with one founder, and has joins, leaves, read replicas,
-//! renewals, trims, snapshots and crashes. `support/changing_cluster.rs` plays the runs.
+//! Compares random runs of a cluster that starts with one founder, and has joins, leaves, lost members, read
+//! replicas, renewals, trims, snapshots and crashes. `support/changing_cluster.rs` plays the runs.
 
 use crate::support::{
     cases::{self, Case, Rm},
@@ -10,13 +10,13 @@ use chinwag_models::seeded_bugs::Variant;
 use std::collections::BTreeSet;
 
 /// The number of runs of the correct protocol.
-const RUNS: u64 = 60;
+const RUNS: u64 = 48;
 
 /// Maximum number of runs that look for one seeded bug.
-const BUG_SEARCH_RUNS_MAX: u64 = 40;
+const BUG_SEARCH_RUNS_MAX: u64 = 100;
 
 /// Without these events, the comparison would miss most rules of membership.
-const REQUIRED_EVENTS: [&str; 12] = [
+const REQUIRED_EVENTS: [&str; 21] = [
     "a member joins",
     "a member leaves",
     "an entry is reused",
@@ -29,6 +29,15 @@ const REQUIRED_EVENTS: [&str; 12] = [
     "a read replica is too old",
     "a leader proposes a tick",
     "a leader proposes a fence",
+    "an entry is closed",
+    "a record is lost",
+    "a record is applied without its lost dependency",
+    "a session is refused",
+    "a waiting request is refused",
+    "a lost member is ignored",
+    "a lost member records an update",
+    "a read replica holds a lost record",
+    "a closed entry is reused",
 ];
 
 fn oracle() -> Oracle {
@@ -63,22 +72,9 @@ const SECTIONS: [&str; 6] = [
 ];
 
 /// The bugs in these sections that the comparison cannot find, by reason.
-const EXCLUDED: [(&str, &[&str]); 4] = [
-    (
-        "the proved handlers have no lost members",
-        &[
-            "lets a read replica keep lost records",
-            "closes an entry without confirmations",
-            "reuses an entry without a gap",
-            "keeps its value before a gap",
-            "serves sessions with lost updates",
-            "forgets the barrier of a lost member",
-            "lets a subscriber keep a lost update",
-            "skips only a million numbers",
-            "discards before a lost entry is closed",
-            "drops the window of a lost member",
-        ],
-    ),
+const EXCLUDED: [(&str, &[&str]); 5] = [
+    ("the proved handlers have no immediate updates", &["forgets the barrier of a lost member"]),
+    ("the proved handlers have no subscribers", &["lets a subscriber keep a lost update"]),
     (
         "the proved handlers have no restores",
         &[
@@ -106,6 +102,7 @@ fn rare_case(bug: &str) -> Option<Case> {
         "expires identifiers of blocked records" => Some(cases::period_ends_while_blocked()),
         "hears removed members" => Some(cases::gossip_of_a_stranger()),
         "never takes a snapshot as a member" => Some(cases::cut_is_trimmed()),
+        "records updates after its own gap" => Some(cases::update_after_own_gap()),
         _ => None,
     }
 }
@@ -153,5 +150,5 @@ fn every_seeded_bug_of_membership_is_found() {
         }
     }
 
-    assert_eq!(bugs.len(), 38);
+    assert_eq!(bugs.len(), 47);
 }

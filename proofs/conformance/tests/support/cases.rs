@@ -6,7 +6,7 @@ use chinwag_models::Transcript;
 use chinwag_proto::{
     Effects, Gossip, Message, Sender, Timer,
     causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
-    membership::{Configuration, Membership, Period},
+    membership::{Configuration, GAP_NUMBERS, Gap, MemberState, Membership, Period},
     node::{DurableState, Input, ReplicaNode, ReplicaState},
     ordered::{Ballot, ConsensusMessage, Proposal, View},
 };
@@ -342,4 +342,17 @@ pub fn cut_is_trimmed() -> Case {
     let mut gossip = Gossip::new(Vec::new(), cut.clone());
     gossip.configuration.trimmed = Some(cut);
     (rm0, gossip_input(1, gossip))
+}
+
+/// An update arrives at a lost member that has passed its own gap, but lacks the cut of the closing epoch.
+pub fn update_after_own_gap() -> Case {
+    let gaps = vec![Gap { origin: ReplicaId(0), last: 0, end: GAP_NUMBERS }];
+    let mut closing =
+        Configuration { epoch: 2, changes: 1, cut: ts([0, 1, 0]), gaps, ..renewed(0) };
+    closing.entries[0].state = MemberState::Free;
+
+    let mut fragment = Gossip { complete: false, ..Gossip::new(Vec::new(), ts([0; 3])) };
+    fragment.configuration.sender.epoch = closing.epoch;
+    fragment.configuration.record = Some(Arc::new(closing));
+    (Rm::new(0).after(gossip_input(1, fragment)), update(CLIENT, 1, 0, [0; 3]))
 }

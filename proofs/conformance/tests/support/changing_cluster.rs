@@ -3,15 +3,15 @@
 //! This file plays the parts of the hosts, the clients and the operator. A *machine* is a member or a read
 //! replica, and its index is the number of its data directory.
 
-use super::kind_of;
+use super::{kind_of, knows_of_loss};
 use chinwag_conformance::{Mismatch, Oracle};
 use chinwag_models::seeded_bugs::Variant;
 use chinwag_proto::{
-    Destination, Effects, Message, Sender, Timer,
+    Destination, Effects, Message, Refusal, Sender, Timer,
     causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
     membership::{
-        ConfigurationAction, ConfigurationCommand, MemberName, Membership, ReadReplicaProgress,
-        ReadReplicaReply, Setting,
+        ConfigurationAction, ConfigurationCommand, Gap, MemberName, Membership,
+        ReadReplicaProgress, ReadReplicaReply, Setting,
     },
     node::{Change, DurableState, Input, ReplicaNode, ReplicaState, Steps},
     ordered::ConsensusMessage,
@@ -21,7 +21,7 @@ use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The number of random actions in one run.
+/// The number of random actions in one run. A run with losses has twice as many, to replace members.
 const ACTIONS: usize = 800;
 
 const CLIENTS: usize = 3;
@@ -33,6 +33,16 @@ const READ_REPLICAS_MAX: usize = 2;
 pub struct Counts {
     pub steps: BTreeMap<&'static str, usize>,
     pub events: BTreeMap<&'static str, usize>,
+}
+
+/// The way in which members disappear in a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scenario {
+    Leaves,
+    /// The members stay once there are three, and one of them is isolated for many periods.
+    LongAbsence,
+    /// Isolated members are removed as lost. They keep running.
+    Losses,
 }
 
 /// Plays the run with this seed, up to its first difference.
@@ -49,7 +59,8 @@ pub fn play(
         counts,
         random: Xoshiro256PlusPlus::seed_from_u64(seed),
         machines: Vec::new(),
-        has_long_absence: seed % 2 == 1,
+        scenario: [Scenario::Leaves, Scenario::LongAbsence, Scenario::Losses][seed as usize % 3],
+        lost: Vec::new(),
         isolated: None,
         network: Vec::new(),
         old_packets: Vec::new(),
@@ -59,7 +70,8 @@ pub fn play(
         last_number: 0,
     };
     cluster.add_machine(ReplicaId(0))?;
-    (0..ACTIONS).try_for_each(|_| cluster.act())
+    let actions = if cluster.scenario == Scenario::Losses { 2 * ACTIONS } else { ACTIONS };
+    (0..actions).try_for_each(|_| cluster.act())
 }
 
 /// A service that records each call, so that its value shows a wrong order or decision.
@@ -161,9 +173,10 @@ struct Cluster<'a> {
     counts: &'a mut Counts,
     random: Xoshiro256PlusPlus,
     machines: Vec<Machine>,
-    /// Whether the members stay once there are three, and one of them is isolated for many periods.
-    has_long_absence: bool,
-    /// The machine that receives no packets at present.
+    scenario: Scenario,
+    /// The members that were removed as lost, whether they know it or not.
+    lost: Vec<MemberName>,
+    /// The machine that receives no packets at present. In [`Scenario::Losses`], it cannot send any either.
     isolated: Option<usize>,
     network: Vec<Packet>,
     /// The packets that have left the network. Each can arrive again, however late.
@@ -177,12 +190,12 @@ struct Cluster<'a> {
 
 impl Cluster<'_> {
     fn act(&mut self) -> Result<(), Mismatch> {
-        let member = self.pick(Machine::is_member);
+        let member = self.pick_member();
         // Mostly a member, but also read replicas and former members.
         let any = if self.one_in(5) { self.below(self.machines.len()) } else { member };
 
         let members = self.machines.iter().filter(|machine| machine.is_member()).count();
-        let is_settled = self.has_long_absence && members >= 3;
+        let is_settled = self.scenario == Scenario::LongAbsence && members >= 3;
 
         match self.below(100) {
             0..10 => self.update(any),
@@ -199,17 +212,20 @@ impl Cluster<'_> {
             55 => self.crash(any),
             56 => self.give_up(any),
             57 => self.expire_values(any),
-            58 if self.has_long_absence => {
+            58 if self.scenario == Scenario::LongAbsence => {
                 let stays = self.isolated.filter(|_| !self.one_in(4));
                 self.isolated =
                     if self.isolated.is_none() && is_settled { Some(member) } else { stays };
                 Ok(())
             }
+            58..61 if self.scenario == Scenario::Losses => self.lose_member(member),
             58 => {
                 self.isolated = self.one_in(2).then_some(member);
                 Ok(())
             }
             59..65 => self.repeat_packet(),
+            // Consensus needs a faster network if it must do without a member.
+            _ if self.scenario == Scenario::Losses => (0..6).try_for_each(|_| self.deliver()),
             _ => (0..2).try_for_each(|_| self.deliver()),
         }
     }
@@ -258,7 +274,7 @@ impl Cluster<'_> {
     /// Returns the timestamp of a client that is new, has just got a reply, or has read somewhere. Some
     /// clients also claim the next forced update. That raises barriers, as an immediate update would.
     fn dependencies(&mut self) -> Timestamp {
-        let source = self.pick(Machine::is_member);
+        let source = self.pick_member();
         let read = self.machines[source].state.durable.value_ts().clone();
         match self.below(24) {
             0..6 => Timestamp::zero(1),
@@ -299,7 +315,7 @@ impl Cluster<'_> {
                 directory: applicant as u32,
                 key: None,
             },
-            4..6 if !self.has_long_absence && (members > 2 || choice == 4) => {
+            4..6 if self.scenario == Scenario::Leaves && (members > 2 || choice == 4) => {
                 ConfigurationAction::Leave { id: node.id, replica_ts: Timestamp::zero(1) }
             }
             // With a seeded bug, a single member would carry out this command again and again in one step.
@@ -318,8 +334,33 @@ impl Cluster<'_> {
         }
 
         let changes = state.durable.changes().saturating_add_signed(offset);
-        let command = ConsensusMessage::Command(ConfigurationCommand { changes, action });
-        self.step(at, Input::Message(Sender::Replica(node.id), Message::Consensus(command)))
+        self.submit(at, ConfigurationCommand { changes, action })
+    }
+
+    /// Takes the next step towards the loss of a member: isolates it, lets it serve clients and read
+    /// replicas, and asks the member `at` to remove it. Afterwards the lost member is reachable again.
+    fn lose_member(&mut self, at: usize) -> Result<(), Mismatch> {
+        let known = self.machines.iter().map(|any| any.node.configuration(&any.state.durable));
+        let newest =
+            known.max_by_key(|known| known.epoch).expect("the founder exists").into_owned();
+        let is_listed = |machine: &Machine| newest.name_of(machine.node.id) == Some(machine.name());
+
+        let Some(isolated) = self.isolated.filter(|at| is_listed(&self.machines[*at])) else {
+            let has_quorum_without_it = newest.members().count() >= 3;
+            self.isolated = (has_quorum_without_it && self.one_in(2)).then_some(at);
+            return Ok(());
+        };
+        self.update(isolated)?;
+        self.poll(isolated)?;
+        self.query(at)?;
+
+        let action = ConfigurationAction::RemoveLost { id: self.machines[isolated].node.id };
+        self.submit(at, ConfigurationCommand { changes: newest.changes, action })
+    }
+
+    fn submit(&mut self, at: usize, command: ConfigurationCommand) -> Result<(), Mismatch> {
+        let message = Message::Consensus(ConsensusMessage::Command(command));
+        self.step(at, Input::Message(Sender::Replica(self.machines[at].node.id), message))
     }
 
     fn gossip_timer(&mut self, at: usize) -> Result<(), Mismatch> {
@@ -389,7 +430,9 @@ impl Cluster<'_> {
         let reply = self.oracle.poll(&source.node, &source.state, recent, &progress)?;
 
         let from = source.name();
+        let holds_lost_record = source.state.durable.has_lost(&progress.replica_ts);
         self.count_step("poll");
+        self.count_event("a read replica holds a lost record", holds_lost_record);
         match reply {
             ReadReplicaReply::Records(gossip) => {
                 let message = Message::Gossip(gossip);
@@ -464,7 +507,14 @@ impl Cluster<'_> {
 
     fn repeat_packet(&mut self) -> Result<(), Mismatch> {
         let Some(index) = self.mostly_recent(self.old_packets.len()) else { return Ok(()) };
-        self.arrive(self.old_packets[index].clone())
+        let mut packet = self.old_packets[index].clone();
+
+        // A lost member can get gossip that was meant for another one, such as its successor at that address.
+        if !self.lost.is_empty() && matches!(packet.message, Message::Gossip(_)) && self.one_in(4) {
+            let lost = self.lost.clone();
+            packet.to = self.pick(|machine| lost.contains(&machine.name()));
+        }
+        self.arrive(packet)
     }
 
     fn arrive(
@@ -476,19 +526,28 @@ impl Cluster<'_> {
         let is_from_member = node.configuration(&state.durable).name_of(from.id) == Some(from);
         let is_heard = is_from_member || matches!(message, Message::Gossip(_));
         let is_expected = from.id != node.id && is_poll_reply == node.is_read_replica();
-        if !is_heard || !is_expected || self.isolated == Some(to) {
+        let is_muted = self.scenario == Scenario::Losses
+            && self.isolated.is_some_and(|isolated| self.machines[isolated].name() == from);
+        if !is_heard || !is_expected || is_muted || self.isolated == Some(to) {
             return Ok(());
         }
 
+        let before = state.clone();
         self.step(to, Input::Message(Sender::Replica(from.id), message.clone()))?;
 
         let Message::Gossip(gossip) = &message else { return Ok(()) };
+        let has_lost_record = self.lost.contains(&from) && before.durable.has_lost(&gossip.ts);
+        let is_ignored = !is_from_member && self.machines[to].state == before;
+        self.count_event("a lost member is ignored", has_lost_record && is_ignored);
+
         let Machine { node, state, .. } = &self.machines[to];
         if is_poll_reply {
             let member = self.oracle.promote(node, state, to as u32, (from.id, gossip))?;
             self.count_step("promotion");
             if let Some((node, state)) = member {
+                let was_closed = self.lost.iter().any(|lost| lost.id == node.id);
                 self.machines[to] = Machine::new(node, state);
+                self.count_event("a closed entry is reused", was_closed);
                 self.count_event("a member joins", true);
                 self.count_event("an entry is reused", self.machines[to].name().generation > 0);
             }
@@ -505,12 +564,13 @@ impl Cluster<'_> {
             Some(result) => result,
             None => self.oracle.step(&self.machines[at].node, &self.machines[at].state, &input)?,
         };
+        self.note_losses(at, &after.durable, &fx);
         let machine = &mut self.machines[at];
 
         let was_member = machine.is_member();
         let before = std::mem::replace(&mut machine.state, after).durable;
         let after = &machine.state.durable;
-        let has_left = was_member && !machine.is_member();
+        let has_left = was_member && !machine.is_member() && after.leave_request().is_some();
         let has_expired =
             before.kept_periods().any(|old| after.kept_periods().all(|new| new != old));
 
@@ -555,6 +615,57 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    /// Notes the members that a step removes as lost, and counts the consequences of earlier losses.
+    fn note_losses(&mut self, at: usize, after: &DurableState<Leases>, fx: &Effects<Leases>) {
+        let machine = &self.machines[at];
+        let before = &machine.state;
+        let configuration = machine.node.configuration(after);
+        for (id, member) in (0..).map(ReplicaId).zip(&configuration.entries) {
+            let name = MemberName { id, generation: member.generation };
+            if configuration.membership().is_lost(id) && !self.lost.contains(&name) {
+                self.lost.push(name);
+            }
+        }
+
+        // Each gap counts once, at the first replica that passes it.
+        let is_new =
+            |gap: &&Gap| self.machines.iter().all(|any| !any.state.durable.gaps().contains(gap));
+        let closed: Vec<_> = after.gaps().iter().filter(is_new).collect();
+        let loses_record = self
+            .machines
+            .iter()
+            .any(|any| closed.iter().any(|gap| gap.has_lost(any.state.durable.replica_ts())));
+        let refused = fx.sends.iter().filter_map(|(_, message)| match message {
+            Message::Refused { id, reason: Refusal::Restored } => Some(id),
+            _ => None,
+        });
+        let was_waiting = |id| {
+            before.causal.waiting.contains_key(id) || before.consensus.requests.contains_key(id)
+        };
+        let id = machine.node.id;
+        let has_recorded = after.count_of(id) == before.durable.count_of(id) + 1;
+
+        let events = [
+            ("a replica that knows of a loss takes a step", knows_of_loss(after)),
+            ("a record is lost", loses_record),
+            (
+                "a record is applied without its lost dependency",
+                fx.processed.iter().any(|applied| after.has_lost(&applied.record.update.prev)),
+            ),
+            ("a session is refused", refused.clone().next().is_some()),
+            ("a waiting request is refused", refused.clone().any(was_waiting)),
+            ("a lost member takes a step", self.lost.contains(&machine.name())),
+            (
+                "a lost member records an update",
+                self.lost.contains(&machine.name()) && has_recorded,
+            ),
+        ];
+        *self.counts.events.entry("an entry is closed").or_default() += closed.len();
+        for (event, has_happened) in events {
+            self.count_event(event, has_happened);
+        }
+    }
+
     /// Returns the result of a step if there is a seeded bug that does not change it. The search for the bug
     /// skips the comparison of such steps, which takes most of the time.
     fn unaffected_step(
@@ -580,6 +691,12 @@ impl Cluster<'_> {
 
     fn count_event(&mut self, event: &'static str, has_happened: bool) {
         *self.counts.events.entry(event).or_default() += usize::from(has_happened);
+    }
+
+    /// Returns a machine that takes itself for a member. It is seldom a lost one.
+    fn pick_member(&mut self) -> usize {
+        let avoided = if self.one_in(3) { Vec::new() } else { self.lost.clone() };
+        self.pick(|machine| machine.is_member() && !avoided.contains(&machine.name()))
     }
 
     /// Returns a machine that fits, or the founder if none does.

@@ -124,6 +124,9 @@ impl Observer for Guard {
         if step.journal.iter().any(|change| matches!(change, Change::Trim { .. })) {
             self.note("event: a log is trimmed");
         }
+        if step.journal.iter().any(|change| matches!(change, Change::PassGap { .. })) {
+            self.note("event: a gap is passed");
+        }
         if let Some(before) = self.state.replace(after.clone()) {
             if before.durable.period() < after.durable.period() {
                 self.note("event: a period begins");

@@ -31,6 +31,8 @@ use std::{collections::HashSet, sync::Arc};
 pub struct Compared {
     /// Different pairs of a replica's state and input.
     pub steps: usize,
+    /// Those of the steps in which the replica knows of a lost member.
+    pub steps_after_loss: usize,
     /// Further such pairs, which involve a feature that the proved handlers lack.
     pub unproved: usize,
     /// Transitions of the whole system that contain one of these steps.
@@ -59,6 +61,12 @@ pub fn kind_of<S: Service>(input: &Input<S>) -> &'static str {
     }
 }
 
+/// Returns whether a replica knows that a member was lost, whether or not its entry is closed.
+pub fn knows_of_loss<S: Service>(replica: &DurableState<S>) -> bool {
+    !replica.gaps().is_empty()
+        || replica.configuration().is_some_and(|known| known.membership().lost != 0)
+}
+
 /// Searches a model and compares every step that a replica took in it.
 pub fn compare(
     oracle: &Oracle,
@@ -81,7 +89,7 @@ pub fn compare(
     let mut differs = None;
     tables.for_each_step(|taken| {
         if differs.is_none() {
-            let result = step(oracle, &system, &taken, &mut seen);
+            let result = step(oracle, &system, &taken, &mut seen, &mut compared);
             match result.and_then(|()| client_step(oracle, &system, &taken, &mut seen_by_clients)) {
                 Ok(()) => {}
                 Err((_, Mismatch::Unproved(_))) => compared.unproved += 1,
@@ -111,6 +119,7 @@ fn step(
     system: &System,
     taken: &LocalTransition<'_, System>,
     seen: &mut HashSet<Situation>,
+    compared: &mut Compared,
 ) -> Result<(), (String, Mismatch)> {
     let (Node::Replica(actor), NodeState::Replica(before)) =
         (&system.nodes[taken.node], taken.before)
@@ -143,6 +152,7 @@ fn step(
         StepCause::Start(disk) => oracle.start(&node, (**disk).clone()),
     };
     let rust = rust.map_err(|mismatch| (format!("{cause:?}\nat {:?}", before.state), mismatch))?;
+    compared.steps_after_loss += usize::from(knows_of_loss(&rust.durable));
     if has_only_handlers {
         assert_eq!(rust, after.state, "the search took another step than the handler");
     }
