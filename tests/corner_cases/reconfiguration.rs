@@ -397,17 +397,25 @@ fn lost_member_never_uses_a_number_of_its_successor() {
 /// The replica timestamp stands in for a log with billions of records that no peer has confirmed.
 #[test]
 fn member_uses_fewer_numbers_than_a_gap_skips() {
-    let is_refused = |unconfirmed| {
+    let member = |unconfirmed| {
         let mut saved = DurableState::empty(2);
         let replica_ts = ts([unconfirmed, 0]);
         saved.commit(&STANDARD, &Change::Log { replica_ts, records: Vec::new() });
-        let mut member = TestNode::start(rm(0), 2, &STANDARD, saved);
-
+        TestNode::start(rm(0), 2, &STANDARD, saved)
+    };
+    let refuses_update = |mut member: TestNode| {
         let fx = member.handle(CLIENT, Message::Update(deposit(ts([0, 0]))));
         matches!(fx.sends[..], [(_, Message::Refused { reason: Refusal::Overloaded, .. })])
     };
+    let skips_expiry = |TestNode { node, mut state }| {
+        let before = state.durable.replica_ts().clone();
+        node.handle(&mut state, Input::Expiry(deposit(ts([0, 0])).op), &mut Effects::default());
+        *state.durable.replica_ts() == before
+    };
 
-    assert_eq!([GAP_NUMBERS - 2, GAP_NUMBERS - 1].map(is_refused), [false, true]);
+    let lengths = [GAP_NUMBERS - 2, GAP_NUMBERS - 1];
+    assert_eq!(lengths.map(member).map(refuses_update), [false, true]);
+    assert_eq!(lengths.map(member).map(skips_expiry), [false, true]);
 }
 
 #[test]
