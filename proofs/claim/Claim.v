@@ -255,6 +255,9 @@ Record safe (w : world) : Prop := {
   (** A replica that has passed a gap answers no query that depends on a lost update. *)
   safe_lost_query : forall C i c prev, lies_in (gaps (nodes w i)) prev = true ->
     sent (react C (nodes w i) (Query c prev)) = [Refusal c LostDependency] /\ ~ query_waits w i c prev;
+  (** Nor does it accept such an update from a client. *)
+  safe_lost_update : forall C i u, lies_in (gaps (nodes w i)) (u_prev u) = true ->
+    state (react C (nodes w i) (Update u)) = nodes w i;
 
   (** *** Promises to clients: availability *)
   (** A causal update whose dependencies are applied gets its reply at once, whatever consensus does. *)

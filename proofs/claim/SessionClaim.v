@@ -10,8 +10,8 @@
 
     If a member is lost, the updates that it has not passed on are lost with it, even if it has acknowledged them. A
     call still reflects each update of its past that has [survived], even one that depends on a lost update. A result
-    [stands] unless its timestamp counts a lost update. Only two promises need this: that an acknowledged update has
-    survived, and that an answer is the result of the records that it includes. Without a loss, every result stands. *)
+    [stands] unless its timestamp lies in the gap of a lost member. Otherwise an acknowledged update may be lost, and an
+    answer may show lost updates beside the surviving ones. Without a loss, every result stands. *)
 From Coq Require Import List Arith.
 Import ListNotations.
 From Chinwag Require Import Timestamp Replica Node Claim FrontEnd.
@@ -116,15 +116,18 @@ Definition identifies (id : request_id) (k : call) : Prop := is_tell (call_reque
 Definition is_result_of (id : request_id) (e : client_event) : Prop :=
   match e with Acknowledged c _ | Answered c _ _ => c = id | Told _ => False end.
 
-(** The result with the timestamp [t] rests on no lost update. *)
+(** The timestamp [t] of a result lies in no gap, so it counts no lost update. *)
 Definition stands (y : system) (t : vec) : Prop := ~ has_seen_lost (cluster y) t.
 (** The update [id] has a record under [t] that is not lost. *)
 Definition survived (y : system) (id : request_id) (t : vec) : Prop :=
   exists r, recorded (cluster y) r /\ r_id r = id /\ within (r_ts r) t.
 
 Section Guarantees.
-(** [includes e r] says that the answer [e] includes the record [r]. *)
-Variables (y : system) (includes : client_event -> record -> Prop).
+Variable y : system.
+
+(** The answer [e] includes the record [r], which is not lost. [answers_explained] says what this means for its value. *)
+Definition includes (e : client_event) (r : record) : Prop :=
+  match e with Answered _ _ t => recorded (cluster y) r /\ within (r_ts r) t | _ => False end.
 
 (** In the history [h], each update comes after the updates that were acknowledged in its past. *)
 Definition monotonic_writes (h : list record) : Prop := forall k l1 r l2 id t, In k (calls y) -> h = l1 ++ r :: l2 ->
@@ -136,8 +139,9 @@ Definition writes_follow_reads (h : list record) : Prop := forall k l1 r l2 e d,
 Record session_guarantees : Prop := {
   (** An answer is the result of the records that it includes, in an order that keeps both guarantees for writes. *)
   answers_explained : forall id v t, In (Answered id v t) (results y) -> stands y t -> exists h, v = result h /\
-    NoDup h /\ (forall r, In r h <-> includes (Answered id v t) r) /\ (forall r, In r h -> recorded (cluster y) r) /\
-    monotonic_writes h /\ writes_follow_reads h;
+    NoDup h /\ (forall r, In r h <-> includes (Answered id v t) r) /\ monotonic_writes h /\ writes_follow_reads h;
+  (** An answer that does not stand is the result of these records and of lost ones, in causal order. *)
+  answers_with_losses : forall id v t, In (Answered id v t) (results y) -> exists h, explains (cluster y) h v t;
   (** An answer includes each update that was acknowledged in the past of its query. *)
   read_your_writes : forall k id v t id' t', In k (calls y) -> In (Answered id v t) (results y) -> identifies id k ->
     In (Acknowledged id' t') (past k) -> survived y id' t' -> exists r, r_id r = id' /\ includes (Answered id v t) r;
@@ -153,7 +157,7 @@ Definition queue_after (x : client_input) (l : list request) : list request :=
   match x with Request r => l ++ [r] | CancelQueued index => without_index index l | Resume => [] | _ => l end.
 
 Record session_claim : Prop := {
-  session_consistency : forall y, possible y -> exists includes, session_guarantees y includes;
+  session_consistency : forall y, possible y -> session_guarantees y;
   session_survival : forall y id t, possible y -> In (Acknowledged id t) (results y) -> stands y t -> survived y id t;
   (** Each update has the identifier and the operation of a call, and each result has the identifier of a call. *)
   session_updates : forall y u, possible y -> In u (issued (cluster y)) -> exists k, In k (calls y) /\

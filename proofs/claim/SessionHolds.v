@@ -463,17 +463,14 @@ Qed.
 
 (** ** The guarantees *)
 
-(** An answer includes the records under its timestamp. *)
-Definition under (w : world) (e : client_event) (r : record) : Prop :=
-  match e with Answered _ _ t => recorded w r /\ within (r_ts r) t | _ => False end.
-
-Lemma guarantees_hold y : invariant y -> session_guarantees y (under (cluster y)).
+Lemma guarantees_hold y : invariant y -> session_guarantees y.
 Proof.
   intros Holds. pose proof (safety claim_holds _ (cluster_reachable y Holds)) as Safe. set (w := cluster y) in *.
   assert (Write : forall t l id t', backs (results y) t l -> In (Acknowledged id t') l -> survived y id t' ->
     exists r, r_id r = id /\ recorded w r /\ within (r_ts r) t).
   { intros t l id t' Backs [_ Covered]%Backs (r & ? & ? & ?). eauto using within_trans. }
-  assert (Read : forall t l e r, backs (results y) t l -> In e l -> under w e r -> recorded w r /\ within (r_ts r) t).
+  assert (Read : forall t l e r, backs (results y) t l -> In e l -> includes y e r ->
+    recorded w r /\ within (r_ts r) t).
   { intros t l [] r Backs [_ Covered]%Backs []. eauto using within_trans. }
   assert (Query : forall k id v t, In k (calls y) -> In (Answered id v t) (results y) -> identifies id k ->
     backs (results y) t (past k)).
@@ -490,7 +487,7 @@ Proof.
     destruct (is_forced _); [|now destruct Stems as (_ & -> & _)].
     destruct Stems as (_ & v & t & earlier & (h & _ & ? & _) & ? & _). eauto using within_trans. }
   assert (Order : forall h, in_causal_order w h -> (forall r, In r h -> exists i, has w i r) ->
-    monotonic_writes y h /\ writes_follow_reads y (under w) h).
+    monotonic_writes y h /\ writes_follow_reads y h).
   { intros h [_ Causal] Exists.
     assert (Backs : forall k l1 r l2, In k (calls y) -> h = l1 ++ r :: l2 -> identifies (r_id r) k ->
       backs (results y) (r_prev r) (past k)).
@@ -498,13 +495,14 @@ Proof.
     split.
     - intros k l1 r l2 id t' Begun E Id Past Survived.
       destruct (Write (r_prev r) (past k) id t') as (d & <- & ? & ?); eauto using in_map.
-    - intros k l1 r l2 e d Begun E Id Past Under. destruct (Read (r_prev r) (past k) e d); eauto. }
+    - intros k l1 r l2 e d Begun E Id Past Included. destruct (Read (r_prev r) (past k) e d); eauto. }
   split.
   - intros id v t Sent%(results_genuine y Holds) Stands.
     destruct (safe_answer w Safe _ _ _ Sent) as (_ & h & Value & Causal & Complete & Only). exists h.
     assert (Exactly : forall r, In r h <-> recorded w r /\ within (r_ts r) t).
     { split; [now intros [? [|(_ & []%Stands & _)]]%Only|intros []; auto]. }
-    do 3 (split; [assumption || apply Causal|]). split; [apply Exactly|]. apply Order; auto. apply Exactly.
+    do 3 (split; [assumption || apply Causal|]). apply Order; auto. apply Exactly.
+  - now intros id v t [_ Explained]%(results_genuine y Holds)%(safe_answer w Safe).
   - intros k id v t id' t' Begun Answer Id. apply Write. eauto.
   - intros k id v t e r Begun Answer Id. apply Read. eauto.
   - intros i. apply Order; [apply (safe_value w Safe i)|]. exists i. now left.

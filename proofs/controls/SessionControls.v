@@ -107,7 +107,7 @@ Proof.
   intros NoGap (k & Begun & (e & Result & Stale)%existsb_exists)%existsb_exists Claim.
   set (y := perform script) in *.
   pose proof (session_past h Claim y k (perform_possible script) Begun) as Genuine.
-  destruct (session_consistency h Claim y (perform_possible script)) as (includes & [Explained Writes Reads _]).
+  destruct (session_consistency h Claim y (perform_possible script)) as [Explained _ Writes Reads _].
   pose proof (fun id t => session_survival h Claim y id t (perform_possible script)) as Survives.
   clearbody y. assert (Stands : forall t, stands y t) by (intros t [i Seen]; now rewrite NoGap in Seen).
   destruct e as [|id v t|]; try discriminate. cbn [is_stale] in Stale.

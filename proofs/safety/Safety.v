@@ -549,6 +549,8 @@ Proof.
   - intros C i c prev Lost. split; [unfold react, protocol; cbn [handle]; unfold on_query; cbn [begin state]|].
     + now rewrite Lost.
     + intros [_ Outside]%(L_waiting _ _ _ _ _ (H_local _ _ _ _ holds i)). cbn [snd] in Outside. congruence.
+  - intros C i u Lost. unfold react, protocol. cbn [handle]. unfold on_update, reply_if_known. cbn [begin state].
+    rewrite Lost. now repeat match goal with |- context [match ?x with _ => _ end] => destruct x end.
   - exact update_reply.
   - intros C i u Causal Open. destruct (update_response C i u Causal Open) as [|(why & ? & _)]; eauto.
   - exact forced_response.

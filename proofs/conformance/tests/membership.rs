@@ -61,6 +61,27 @@ fn steps_with_changing_members_equal_the_proved_ones() {
     }
 }
 
+/// Random runs do not reach this step.
+#[test]
+fn replica_with_a_lost_record_stays_out_of_the_closing_epoch() {
+    let Rm(node, state) = cases::holds_one();
+
+    let (after, _) = oracle().step(&node, &state, &cases::closing_of_rm0([0; 3])).unwrap();
+
+    assert_eq!(after.durable.epoch(), 0);
+}
+
+/// Random runs do not reach this step either. The replica lacks the cut, so it has the epoch of the snapshot.
+#[test]
+fn snapshot_from_before_a_passed_gap_is_refused() {
+    let Rm(node, state) = Rm::new(2).after(cases::closing_of_rm0([0, 1, 0]));
+    let Rm(_, source) = cases::holds_one();
+
+    let after = oracle().install(&node, &state, &source.durable).unwrap();
+
+    assert_eq!(after.durable.replica_ts(), state.durable.replica_ts());
+}
+
 /// The sections of the table of seeded bugs that concern membership.
 const SECTIONS: [&str; 6] = [
     "reconfiguration",

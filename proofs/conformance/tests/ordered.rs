@@ -1,6 +1,7 @@
 //! Compares random steps of clusters that order updates with the proved functions.
 
 use crate::support::{
+    cases::{self, CLIENT, serial, ts},
     changes::{self, changed},
     comparison::NETWORK_MAX,
 };
@@ -420,4 +421,31 @@ fn candidate_drops_the_same_answers_as_the_proved_one() {
     assert!(matches!(compare(oracle()).unwrap().consensus.phase, Phase::Leader { .. }));
     let keeps_all = changed(&[changes::Change::Skip("on_order_timer", "usable_answers")]);
     assert!(matches!(compare(keeps_all), Err(Mismatch::Differs { .. })));
+}
+
+/// rm1 forwards an update that depends on a lost one, before it has passed the gap itself. Random runs do not
+/// reach this.
+#[test]
+fn leader_orders_no_forwarded_update_with_a_lost_dependency() {
+    let oracle = Oracle::new().unwrap();
+    let proposes = |prev| {
+        let node = ReplicaNode::new(ReplicaId(2), Membership::new(3));
+        let mut state = oracle.start::<Applied>(&node, DurableState::empty(3)).unwrap();
+        let id = RequestId { client: CLIENT, serial: serial(1) };
+        let update = Update::new(1, ts(prev), id, serial(0), Default::default());
+        let view = View { round: 1, leader: node.id };
+        let from_rm1 =
+            |message| Input::Message(Sender::Replica(ReplicaId(1)), Message::Consensus(message));
+
+        for input in [
+            cases::closing_of_rm0([0, 1, 0]),
+            from_rm1(ConsensusMessage::Forward(update)),
+            from_rm1(ConsensusMessage::Joined { view, accepted: None }),
+        ] {
+            (state, _) = oracle.step(&node, &state, &input).unwrap();
+        }
+        matches!(state.consensus.phase, Phase::Leader { proposal: Some(_), .. })
+    };
+
+    assert_eq!([[0, 0, 0], [1, 0, 0]].map(proposes), [true, false]);
 }

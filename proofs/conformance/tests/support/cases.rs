@@ -9,6 +9,7 @@ use chinwag_proto::{
     membership::{Configuration, GAP_NUMBERS, Gap, MemberState, Membership, Period},
     node::{DurableState, Input, ReplicaNode, ReplicaState},
     ordered::{Ballot, ConsensusMessage, Proposal, View},
+    service::Service,
 };
 use std::sync::Arc;
 
@@ -344,15 +345,19 @@ pub fn cut_is_trimmed() -> Case {
     (rm0, gossip_input(1, gossip))
 }
 
-/// An update arrives at a lost member that has passed its own gap, but lacks the cut of the closing epoch.
-pub fn update_after_own_gap() -> Case {
+/// Returns gossip of rm1 with a configuration that has this cut, and closes the entry of rm0 without a record.
+pub fn closing_of_rm0<S: Service>(cut: [u64; 3]) -> Input<S> {
     let gaps = vec![Gap { origin: ReplicaId(0), last: 0, end: GAP_NUMBERS }];
-    let mut closing =
-        Configuration { epoch: 2, changes: 1, cut: ts([0, 1, 0]), gaps, ..renewed(0) };
+    let mut closing = Configuration { epoch: 2, changes: 1, cut: ts(cut), gaps, ..renewed(0) };
     closing.entries[0].state = MemberState::Free;
 
     let mut fragment = Gossip { complete: false, ..Gossip::new(Vec::new(), ts([0; 3])) };
     fragment.configuration.sender.epoch = closing.epoch;
     fragment.configuration.record = Some(Arc::new(closing));
-    (Rm::new(0).after(gossip_input(1, fragment)), update(CLIENT, 1, 0, [0; 3]))
+    Input::Message(Sender::Replica(ReplicaId(1)), Message::Gossip(fragment))
+}
+
+/// An update arrives at a lost member that has passed its own gap, but lacks the cut of the closing epoch.
+pub fn update_after_own_gap() -> Case {
+    (Rm::new(0).after(closing_of_rm0([0, 1, 0])), update(CLIENT, 1, 0, [0; 3]))
 }
