@@ -345,7 +345,7 @@ pub fn cut_is_trimmed() -> Case {
     (rm0, gossip_input(1, gossip))
 }
 
-/// Returns gossip of rm1 with a configuration that has this cut, and closes the entry of rm0 without a record.
+/// Returns gossip of rm1 that closes the empty entry of rm0, in a configuration with this cut.
 pub fn closing_of_rm0<S: Service>(cut: [u64; 3]) -> Input<S> {
     let gaps = vec![Gap { origin: ReplicaId(0), last: 0, end: GAP_NUMBERS }];
     let mut closing = Configuration { epoch: 2, changes: 1, cut: ts(cut), gaps, ..renewed(0) };
