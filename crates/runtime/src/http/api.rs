@@ -12,7 +12,7 @@ use crate::{
         routes::routes,
         sessions::Sessions,
     },
-    net::STOP_POLL,
+    net::{self, STOP_POLL},
     quic::InProcess,
     settings,
     telemetry::ApiMetrics,
@@ -28,7 +28,7 @@ use hyper::server::conn::http1;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
     io, mem,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     sync::{Arc, atomic::AtomicBool},
     thread,
     time::Duration,
@@ -160,7 +160,7 @@ impl Api {
             );
         }
 
-        let socket = TcpListener::bind(at)
+        let socket = net::listen(at)
             .map_err(|error| io::Error::new(error.kind(), format!("{at}: {error}")))?;
 
         let mut http = http1::Builder::new();

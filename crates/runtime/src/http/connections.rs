@@ -9,10 +9,9 @@
 use crate::http::quota::{Permit, Quota};
 use chinwag_node::transport::machine_address;
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
-    ptr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 use tokio::sync::Notify;
 use tracing::debug;
@@ -20,22 +19,31 @@ use tracing::debug;
 /// The open connections of a server.
 pub struct Connections {
     anonymous_max: usize,
-    /// The anonymous connections, oldest first.
-    anonymous: Mutex<VecDeque<Anonymous>>,
+    anonymous: Mutex<Anonymous>,
     authenticated: Quota,
 }
 
+/// The anonymous connections. No operation scans them, because a spike opens thousands in a second, when the
+/// server has the least time for it.
+#[derive(Default)]
 struct Anonymous {
-    address: IpAddr,
-    connection: Weak<Connection>,
+    /// The number of the last connection. Lower numbers are older.
+    last_number: u64,
+    /// The address of each connection, and the signal that evicts it.
+    by_number: BTreeMap<u64, (IpAddr, Arc<Notify>)>,
+    /// The numbers of each address. No set is empty.
+    by_address: BTreeMap<IpAddr, BTreeSet<u64>>,
+    /// Each address of `by_address`, after the number of its connections.
+    by_count: BTreeSet<(usize, IpAddr)>,
 }
 
 /// The slot of one open connection. Dropping this value frees the slot.
 pub struct Connection {
     all: Arc<Connections>,
+    number: u64,
     /// The name of the last access token on this connection, with its permit.
     owner: Mutex<Option<(String, Permit)>>,
-    evicted: Notify,
+    evicted: Arc<Notify>,
 }
 
 impl Connections {
@@ -48,25 +56,18 @@ impl Connections {
     /// Adds an anonymous connection. At the limit, it evicts an old one, because otherwise idle connections
     /// would lock out everybody behind the same proxy.
     pub fn open(self: &Arc<Self>, from: IpAddr) -> Arc<Connection> {
-        let address = machine_address(from);
         let mut anonymous = lock(&self.anonymous);
-        anonymous.retain(|other| other.connection.strong_count() > 0);
-
-        if anonymous.len() >= self.anonymous_max
-            && let Some(oldest) = remove_oldest(&mut anonymous)
-            && let Some(connection) = oldest.connection.upgrade()
+        if anonymous.by_number.len() >= self.anonymous_max
+            && let Some(oldest) = anonymous.next_to_evict()
+            && let Some((address, evicted)) = anonymous.remove(oldest)
         {
-            debug!("closing an HTTP connection from {}: too many have no token", oldest.address);
-            connection.evicted.notify_one();
+            debug!("closing an HTTP connection from {address}: too many have no token");
+            evicted.notify_one();
         }
 
-        let connection = Arc::new(Connection {
-            all: Arc::clone(self),
-            owner: Mutex::default(),
-            evicted: Notify::new(),
-        });
-        anonymous.push_back(Anonymous { address, connection: Arc::downgrade(&connection) });
-        connection
+        let evicted = Arc::new(Notify::new());
+        let number = anonymous.insert(machine_address(from), Arc::clone(&evicted));
+        Arc::new(Connection { all: Arc::clone(self), number, owner: Mutex::default(), evicted })
     }
 }
 
@@ -80,7 +81,7 @@ impl Connection {
 
         let Some(permit) = self.all.authenticated.try_acquire(name, 1) else { return false };
         *owner = Some((name.to_owned(), permit));
-        lock(&self.all.anonymous).retain(|other| !ptr::eq(other.connection.as_ptr(), self));
+        lock(&self.all.anonymous).remove(self.number);
         true
     }
 
@@ -90,19 +91,52 @@ impl Connection {
     }
 }
 
-/// Removes the oldest connection. If one address holds more than half of them, it removes the oldest
-/// connection of that address.
-///
-/// An address has no limit while there is room, because an honest client can open all connections of a burst
-/// before it sends its first access token.
-fn remove_oldest(anonymous: &mut VecDeque<Anonymous>) -> Option<Anonymous> {
-    let mut counts = BTreeMap::<IpAddr, usize>::new();
-    for one in anonymous.iter() {
-        *counts.entry(one.address).or_default() += 1;
+impl Drop for Connection {
+    fn drop(&mut self) {
+        lock(&self.all.anonymous).remove(self.number);
+    }
+}
+
+impl Anonymous {
+    /// Adds a connection, and returns its number.
+    fn insert(&mut self, address: IpAddr, evicted: Arc<Notify>) -> u64 {
+        self.last_number += 1;
+        self.by_number.insert(self.last_number, (address, evicted));
+
+        let numbers = self.by_address.entry(address).or_default();
+        self.by_count.remove(&(numbers.len(), address));
+        numbers.insert(self.last_number);
+        self.by_count.insert((numbers.len(), address));
+        self.last_number
     }
 
-    let greedy_index = anonymous.iter().position(|one| counts[&one.address] > anonymous.len() / 2);
-    anonymous.remove(greedy_index.unwrap_or(0))
+    /// Removes a connection. Returns `None` if it is no longer anonymous, or has been evicted.
+    fn remove(&mut self, number: u64) -> Option<(IpAddr, Arc<Notify>)> {
+        let (address, evicted) = self.by_number.remove(&number)?;
+
+        let numbers = self.by_address.get_mut(&address).expect("`insert` has added the address");
+        self.by_count.remove(&(numbers.len(), address));
+        numbers.remove(&number);
+        if numbers.is_empty() {
+            self.by_address.remove(&address);
+        } else {
+            self.by_count.insert((numbers.len(), address));
+        }
+        Some((address, evicted))
+    }
+
+    /// Returns the number of the oldest connection. If one address holds more than half of them, it returns
+    /// the oldest connection of that address.
+    ///
+    /// An address has no limit while there is room, because an honest client can open all connections of a
+    /// burst before it sends its first access token.
+    fn next_to_evict(&self) -> Option<u64> {
+        let (count, address) = self.by_count.last()?;
+        if *count > self.by_number.len() / 2 {
+            return self.by_address[address].first().copied();
+        }
+        self.by_number.keys().next().copied()
+    }
 }
 
 /// Locks a mutex, even if another thread has panicked while holding it.
