@@ -6,6 +6,7 @@ use crate::http::{
     connections::Connection,
     listener::HttpService,
     problem::{ErrorCode, Problem, is_debug_enabled},
+    quota::Permit,
     readiness, session_tokens,
     sessions::{Api, Sessions},
     store, strict,
@@ -53,6 +54,17 @@ const BODY_COPIES: usize = 3;
 
 /// How long a browser may cache the result of a CORS preflight request.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
+
+/// The request extension with the memory of a large body. An update keeps it until it ends, even if its
+/// client disconnects.
+#[derive(Clone)]
+pub struct BodyMemory {
+    pub _permit: Arc<Permit>,
+}
+
+/// The response extension which says that [`charge_response`] has charged the body.
+#[derive(Clone)]
+struct Charged;
 
 /// Wraps the routes in all layers. A request passes them from top to bottom.
 pub fn wrap(routes: Router, api: &Arc<Sessions>) -> HttpService {
@@ -156,7 +168,7 @@ fn next_request_number() -> u64 {
 async fn run_within_quotas(
     api: &Sessions,
     name: &str,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     if let Some(connection) = request.extensions().get::<Arc<Connection>>()
@@ -167,42 +179,51 @@ async fn run_within_quotas(
 
     let declared = request.body().size_hint().upper().and_then(|bytes| bytes.try_into().ok());
     let bytes = declared.unwrap_or(usize::MAX).min(api.body_bytes_max());
-    let mut permit = None;
+    let mut memory = None;
     if bytes > BODY_BYTES_FREE {
-        permit = api.request_memory().acquire(name, BODY_COPIES * bytes, ANSWER_TIMEOUT).await;
-        if permit.is_none() {
-            return Err(Problem::overloaded(name, "large requests in progress"));
-        }
+        let permit = api.request_memory().acquire(name, BODY_COPIES * bytes, ANSWER_TIMEOUT).await;
+        let permit =
+            permit.ok_or_else(|| Problem::overloaded(name, "large requests in progress"))?;
+        let held = BodyMemory { _permit: Arc::new(permit) };
+        request.extensions_mut().insert(held.clone());
+        memory = Some(held);
     }
 
     let response = next.run(request).await;
-    drop(permit);
-    charge_response(api, name, response).await
+    drop(memory);
+
+    // The response may be the large outcome of an ordered update, which has already taken effect.
+    let may_take_effect = response.extensions().get::<RequestId>().is_some();
+    // It cannot wait for the quota, because it would occupy its memory meanwhile.
+    charge_response(api, name, response, None).await.map_err(|_| {
+        let mut problem = Problem::overloaded(name, "unread responses");
+        problem.may_take_effect = may_take_effect;
+        problem
+    })
 }
 
-/// Charges a large response to the memory quota. If the quota is exhausted, it fails immediately, because a
-/// waiting response would still occupy its memory. An event stream (`watch.rs`) charges each of its events
-/// instead.
-async fn charge_response(
+/// Charges a large response to the memory quota, unless that has been done. `reserved` is the memory that the
+/// request holds already. An event stream (`watch.rs`) charges each of its events instead.
+///
+/// If the quota is exhausted, it drops the response, and fails with its size in bytes.
+pub async fn charge_response(
     api: &Sessions,
     name: &str,
     response: Response,
-) -> Result<Response, Problem> {
-    if response.body().size_hint().lower() <= BODY_BYTES_FREE as u64 {
+    reserved: Option<Permit>,
+) -> Result<Response, usize> {
+    if response.body().size_hint().lower() <= BODY_BYTES_FREE as u64
+        || response.extensions().get::<Charged>().is_some()
+    {
         return Ok(response);
     }
 
-    let (head, body) = response.into_parts();
+    let (mut head, body) = response.into_parts();
     let bytes = to_bytes(body, usize::MAX).await.expect("a body of known size is in memory");
-    match api.response_memory().try_acquire(name, bytes.len()) {
-        Some(permit) => Ok(Response::from_parts(head, Body::from(permit.attach(bytes)))),
-        None => {
-            let mut problem = Problem::overloaded(name, "unread responses");
-            // The response may be the large outcome of an ordered update, which has already taken effect.
-            problem.may_take_effect = head.extensions.get::<RequestId>().is_some();
-            Err(problem)
-        }
-    }
+    let permit =
+        api.response_memory().try_extend(name, reserved, bytes.len()).ok_or(bytes.len())?;
+    head.extensions.insert(Charged);
+    Ok(Response::from_parts(head, Body::from(permit.attach(bytes))))
 }
 
 /// Replaces the plain-text error of [`RequestBodyLimitLayer`] with our JSON error.

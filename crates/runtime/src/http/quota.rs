@@ -25,7 +25,7 @@ pub struct Quota {
 /// A part of a [`Quota`], which is free again when this value is dropped.
 pub struct Permit {
     total: OwnedSemaphorePermit,
-    _token: OwnedSemaphorePermit,
+    token: OwnedSemaphorePermit,
 }
 
 impl Quota {
@@ -46,7 +46,7 @@ impl Quota {
             // Take the token's share first, so that its excess requests never queue ahead of other tokens.
             let token = self.semaphore(name).acquire_many_owned(amount).await.ok()?;
             let total = Arc::clone(&self.total).acquire_many_owned(amount).await.ok()?;
-            Some(Permit { total, _token: token })
+            Some(Permit { total, token })
         };
         timeout(wait, acquire).await.ok()?
     }
@@ -57,7 +57,14 @@ impl Quota {
 
         let token = self.semaphore(name).try_acquire_many_owned(amount).ok()?;
         let total = Arc::clone(&self.total).try_acquire_many_owned(amount).ok()?;
-        Some(Permit { total, _token: token })
+        Some(Permit { total, token })
+    }
+
+    /// Returns `held` if it covers the amount. Otherwise, it exchanges it for a permit that does, if that
+    /// much is free now.
+    pub fn try_extend(&self, name: &str, held: Option<Permit>, amount: usize) -> Option<Permit> {
+        let held = held.filter(|held| held.total.num_permits() >= amount);
+        held.or_else(|| self.try_acquire(name, amount))
     }
 
     fn semaphore(&self, name: &str) -> Arc<Semaphore> {
@@ -68,12 +75,12 @@ impl Quota {
 }
 
 impl Permit {
-    pub fn amount(&self) -> usize {
-        self.total.num_permits()
-    }
+    /// Ties this permit to the bytes, so that it is released when they have been sent or dropped. The part
+    /// that exceeds their size is released now.
+    pub fn attach(mut self, bytes: Bytes) -> Bytes {
+        let excess = self.total.num_permits().saturating_sub(bytes.len());
+        drop((self.total.split(excess), self.token.split(excess)));
 
-    /// Ties this permit to the bytes, so that it is released when they have been sent or dropped.
-    pub fn attach(self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(CountedBytes { bytes, _permit: self })
     }
 }

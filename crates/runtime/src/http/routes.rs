@@ -9,7 +9,7 @@ use crate::http::{
     access::Rights,
     bodies::{Answered, Empty, Recorded, ReplicaStatus, Replicas},
     data_page, description, idempotency,
-    middleware::BODY_TIMEOUT,
+    middleware::{BODY_BYTES_FREE, BODY_TIMEOUT, charge_response},
     preconditions::{self, has_preconditions},
     problem::Problem,
     session_tokens::SessionTokens,
@@ -30,7 +30,7 @@ use axum::{
 use chinwag_node::{
     client::{
         ClientError, IdempotencyKey, Output, Scope,
-        pool::{ApiRequest, TokenSource, reveals_data},
+        pool::{ANSWER_TIMEOUT, ApiRequest, TokenSource, reveals_data},
     },
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable, validate},
     replica::Subscriptions,
@@ -47,7 +47,7 @@ use std::{
     error::Error,
     iter::successors,
     sync::{Arc, LazyLock},
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tower_http::timeout::TimeoutError;
 
@@ -56,6 +56,9 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The header with which a query asks to see every ordered update that was acknowledged before it.
 const FRESH: &str = "Chinwag-Fresh";
+
+/// How many copies of an answer are in memory at the same time: the answer, and its JSON.
+const ANSWER_COPIES: usize = 2;
 
 pub type Result<T = Response> = std::result::Result<T, Problem>;
 
@@ -144,10 +147,13 @@ async fn query(
     let query = json::parse_data(version.table(), &read_body(body, api.body_bytes_max()).await?)
         .map_err(Problem::invalid)?;
 
-    let (answer, seen) = run_query(&api, &rights, &head.headers, version.query(query)?).await?;
-    let answer = version.answer(answer)?;
-    let context = api.service().is::<Store>().then(|| seen.context().to_string());
-    Ok(seen.respond(json_body(json::write_data(version.table(), &Answered { answer, context }))?))
+    run_query(&api, &rights, &head.headers, version.query(query)?, |answer, seen| {
+        let answer = version.answer(answer)?;
+        let context = api.service().is::<Store>().then(|| seen.context().to_string());
+        let body = json::write_data(version.table(), &Answered { answer, context });
+        Ok(seen.respond(json_body(body)?))
+    })
+    .await
 }
 
 /// Sends an update to the cluster. If the client sent JSON, `source` is this JSON and the service version in
@@ -188,7 +194,7 @@ pub async fn run_update(
     let lacks_token = has_key && !session.with_session(|session| session.has_token_for(&op, reuse));
     let tokens = if is_indirect || lacks_token { TokenSource::None } else { seen.source() };
     let request = ApiRequest::Update { op, key, reuse, tokens };
-    api.prepare(&session, request.preparation()).await?;
+    let session = session.prepare(request.preparation()).await?;
 
     // An update with an idempotency key but no usable session token is refused, and gets a token for its
     // retry.
@@ -202,7 +208,7 @@ pub async fn run_update(
         return Ok(seen.with_token(token).attach(problem.into_response()));
     };
 
-    let (session, result) = session.send_update(operation).await;
+    let (session, result) = session.send_update(operation, head.extensions.get().cloned()).await;
     let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
     let needs_token = reveals_data(&result) || is_expired;
     let ack = match result {
@@ -242,26 +248,64 @@ pub async fn run_update(
     Ok((Extension(ack.id), response).into_response())
 }
 
-/// Checks the rights of the client, and sends its query to the cluster.
+/// Checks the rights of the client, sends its query to the cluster, and lets `respond` make the response.
+///
+/// Nobody knows the size of an answer in advance. Reserving the largest size for every query would let a few
+/// slow or blocked ones hold up all reads. So an answer is charged when it arrives. If it does not fit into
+/// the quota, the request frees it and its session, waits for that much memory, and then asks again.
 pub async fn run_query(
     api: &Arc<Sessions>,
     rights: &Rights,
     headers: &HeaderMap,
     query: ErasedQuery,
-) -> Result<(ErasedAnswer, SessionTokens)> {
+    respond: impl Fn(ErasedAnswer, SessionTokens) -> Result,
+) -> Result {
     rights.check_read(&ErasedService::keys_of_query(&query))?;
-    let is_fresh = is_true(headers, FRESH)?;
+    let (name, memory) = (rights.token_name(), api.response_memory());
+    let mut reserved = None;
+    let mut waiting_since = None;
 
+    loop {
+        let (answer, bytes, seen) = send_query(api, rights, headers, query.clone()).await?;
+        let mut needed = ANSWER_COPIES * bytes;
+        if bytes > BODY_BYTES_FREE {
+            reserved = memory.try_extend(name, reserved, needed);
+        }
+
+        if bytes > BODY_BYTES_FREE && reserved.is_none() {
+            drop(answer);
+        } else {
+            let response = api.convert(bytes, || respond(answer, seen)).await?;
+            match charge_response(api, name, response, reserved).await {
+                Ok(response) => return Ok(response),
+                Err(response_bytes) => needed = needed.max(response_bytes),
+            }
+        }
+
+        let waited = waiting_since.get_or_insert_with(Instant::now).elapsed();
+        reserved = memory.acquire(name, needed, ANSWER_TIMEOUT.saturating_sub(waited)).await;
+        if reserved.is_none() {
+            return Err(Problem::overloaded(name, "unread responses"));
+        }
+    }
+}
+
+/// Sends a query with a borrowed session. Returns the answer, its encoded size in bytes, and the token.
+async fn send_query(
+    api: &Arc<Sessions>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    query: ErasedQuery,
+) -> Result<(ErasedAnswer, usize, SessionTokens)> {
+    let is_fresh = is_true(headers, FRESH)?;
     let (session, seen) = begin(api, rights, headers, is_fresh).await?;
     let request = ApiRequest::Query { query, is_fresh, tokens: seen.source() };
-    api.prepare(&session, request.preparation()).await?;
+    let mut session = session.prepare(request.preparation()).await?;
 
     let operation = request.into_operation().expect("only an update can lack a token");
-    let Output::Answer { answer, .. } = session.execute(operation).await? else {
-        unreachable!("a query ends with its answer")
-    };
+    let (answer, bytes) = session.send_query(operation).await?;
     api.note_served(&session);
-    Ok((answer, seen.after(&session)))
+    Ok((answer, bytes, seen.after(&session)))
 }
 
 /// Reads a header that is `true` or `false`. A missing one is `false`.
@@ -306,7 +350,7 @@ async fn issue_session_token(State(api): Api, rights: Rights, headers: HeaderMap
     let mut seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
 
     if seen.is_empty() {
-        api.catch_up(&session, Some(Order::Causal)).await?;
+        session = session.share_catch_up(Some(Order::Causal)).await?;
     } else if api.service().replaces_latest {
         session.catch_up(Some(Order::Causal), Scope::Nearest).await?;
         // After the loss of a member, only a further reply shows whether the token's updates were kept.

@@ -14,6 +14,7 @@ use crate::{
         access::Rights,
         connections::lock,
         credentials::Credentials,
+        middleware::BodyMemory,
         problem::Problem,
         quota::{Permit, Quota},
     },
@@ -27,7 +28,7 @@ use chinwag_node::{
         pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
     },
     config::Config,
-    protocol::ServiceVTable,
+    protocol::{ErasedAnswer, ServiceVTable},
     wire::VALUE_BYTES_DEFAULT,
 };
 use chinwag_proto::{
@@ -43,8 +44,10 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
+    thread,
     time::Instant,
 };
+use tokio::{sync::Semaphore, task};
 use tracing::Instrument;
 
 /// The extractor with which a handler gets the shared state of the server.
@@ -60,6 +63,9 @@ const REQUEST_MEMORY_VALUES: usize = 64;
 /// so that a queue of large writes cannot make reads fail.
 const RESPONSE_MEMORY_VALUES: usize = 128;
 
+/// An answer with more bytes than this is *large*. Smaller ones take at most 32 MiB in all sessions together.
+const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
+
 /// The state that all requests of a server share: the session pool, the quotas and the credentials.
 pub struct Sessions {
     service: &'static ServiceVTable,
@@ -69,6 +75,8 @@ pub struct Sessions {
     in_process: Option<InProcess>,
     request_memory: Quota,
     response_memory: Quota,
+    /// Limits the large answers that are being converted to JSON: see [`Sessions::convert`].
+    conversions: Semaphore,
     metrics: ApiMetrics,
     pool: Mutex<Pool<PooledConnection>>,
     /// At a gateway, the newest cluster configuration that any session has learnt.
@@ -89,7 +97,7 @@ pub struct Sessions {
     slow_turns: Quota,
     /// The latest catch-up for each kind of request. A session holds the lock while it catches up, so that
     /// waiting requests can share the result of the next one.
-    catch_ups: [tokio::sync::Mutex<SharedCatchUp>; SharedCatchUp::KINDS],
+    catch_ups: [Arc<tokio::sync::Mutex<SharedCatchUp>>; SharedCatchUp::KINDS],
     started: Instant,
 }
 
@@ -108,6 +116,9 @@ pub struct Session {
     sessions: Arc<Sessions>,
     /// The stranded updates that the server knew when it lent the session.
     stranded: Option<Timestamp>,
+    /// Whether a large answer may still arrive. An idle session reads no messages, so it would keep that
+    /// answer in memory. Such a session is therefore closed instead of returned.
+    may_get_answer: bool,
     _turn: Permit,
     _slow_turn: Option<Permit>,
 }
@@ -135,6 +146,7 @@ impl Sessions {
         }
 
         let value_bytes = config.value_bytes_max.unwrap_or(0).max(VALUE_BYTES_DEFAULT);
+        let threads = thread::available_parallelism().map_or(1, usize::from);
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
             configuration: Mutex::default(),
@@ -150,6 +162,7 @@ impl Sessions {
             in_process,
             request_memory: Quota::new(REQUEST_MEMORY_VALUES * value_bytes),
             response_memory: Quota::new(RESPONSE_MEMORY_VALUES * value_bytes),
+            conversions: Semaphore::new((threads - 1).max(1)),
             metrics,
             turns: Quota::new(SESSIONS_MAX),
             catch_ups: Default::default(),
@@ -240,44 +253,25 @@ impl Sessions {
             connection: Some(connection),
             sessions: Arc::clone(self),
             stranded,
+            may_get_answer: false,
             _turn: turn,
             _slow_turn: None,
         })
     }
 
-    /// Does the work that a request needs before it is sent.
-    pub async fn prepare(
-        &self,
-        session: &Session,
-        preparation: Option<Preparation>,
-    ) -> Result<(), ClientError> {
-        match preparation {
-            None => Ok(()),
-            Some(Preparation::CatchUp(order)) => self.catch_up(session, order).await,
-            Some(Preparation::Synchronize) => session.synchronize().await,
+    /// Runs `to_json` for an answer of this size in bytes.
+    ///
+    /// A replica builds large answers faster than we convert them, and each one occupies memory outside the
+    /// quota until its request runs. So a conversion lets the other requests run first, and leaves a thread
+    /// to them.
+    pub async fn convert<T>(&self, bytes: usize, to_json: impl FnOnce() -> T) -> T {
+        if bytes <= SMALL_ANSWER_BYTES_MAX {
+            return to_json();
         }
-    }
 
-    /// Makes a new session depend on the updates that the replicas of this site hold now.
-    pub async fn catch_up(
-        &self,
-        session: &Session,
-        order: Option<Order>,
-    ) -> Result<(), ClientError> {
-        let arrived = self.started.elapsed();
-        let mut shared = self.catch_ups[SharedCatchUp::index(order)].lock().await;
-        let result = match shared.result_for(arrived) {
-            Some(result) => result,
-            None => {
-                let begun = self.started.elapsed();
-                let result = session.catch_up(order, Scope::Site).await;
-                shared.record(begun, result.clone());
-                result
-            }
-        };
-
-        session.adopt_catch_up(&result?);
-        Ok(())
+        let _permit = self.conversions.acquire().await.expect("it is never closed");
+        task::yield_now().await;
+        to_json()
     }
 
     /// Opens a session outside the pool.
@@ -349,6 +343,45 @@ async fn take_turn(turns: &Quota, rights: &Rights) -> Result<Permit, Problem> {
 }
 
 impl Session {
+    /// Does the work that a request needs before it is sent.
+    pub async fn prepare(self, preparation: Option<Preparation>) -> Result<Self, ClientError> {
+        match preparation {
+            None => Ok(self),
+            Some(Preparation::CatchUp(order)) => self.share_catch_up(order).await,
+            Some(Preparation::Synchronize) => self.synchronize().await.map(|()| self),
+        }
+    }
+
+    /// Makes a new session depend on the updates that the replicas of this site hold now.
+    ///
+    /// A catch-up continues if its client disconnects, because other requests wait for it. The oldest request
+    /// runs it, so on a busy server each one would otherwise begin it again, just before its client gives up.
+    pub async fn share_catch_up(self, order: Option<Order>) -> Result<Self, ClientError> {
+        let started = self.sessions.started;
+        let arrived = started.elapsed();
+        let shared = Arc::clone(&self.sessions.catch_ups[SharedCatchUp::index(order)]);
+        let mut shared = shared.lock_owned().await;
+
+        let (session, result) = match shared.result_for(arrived) {
+            Some(result) => {
+                drop(shared);
+                (self, result)
+            }
+            None => {
+                run_to_end(async move {
+                    let begun = started.elapsed();
+                    let result = self.catch_up(order, Scope::Site).await;
+                    shared.record(begun, result.clone());
+                    (self, result)
+                })
+                .await
+            }
+        };
+
+        session.adopt_catch_up(&result?);
+        Ok(session)
+    }
+
     /// Asks the nearest replica for the current period, the numbered window within which replicas recognise a
     /// retry. The session has seen nothing afterwards.
     pub async fn learn_period(&mut self) -> Result<(), ClientError> {
@@ -361,15 +394,45 @@ impl Session {
 
     /// Sends an update, and returns the session with the result.
     ///
-    /// The update runs in its own task, so that it keeps its share of the quota if the client disconnects.
-    pub async fn send_update(self, operation: Operation) -> (Self, Result<Output, ClientError>) {
-        let update = async move {
+    /// If the client disconnects, the update keeps its turn and the memory of its body until it ends.
+    pub async fn send_update(
+        self,
+        operation: Operation,
+        memory: Option<BodyMemory>,
+    ) -> (Self, Result<Output, ClientError>) {
+        run_to_end(async move {
             let result = self.execute(operation).await;
+            drop(memory);
             (self, result)
-        };
-        let task = tokio::spawn(update.in_current_span());
-        task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+        })
+        .await
     }
+
+    /// Sends a query, and returns its answer with the encoded size in bytes.
+    pub async fn send_query(
+        &mut self,
+        operation: Operation,
+    ) -> Result<(ErasedAnswer, usize), ClientError> {
+        let sent_at = Instant::now();
+        self.may_get_answer = true;
+        let result = self.execute(operation).await;
+        // Each copy of a retried query can get an answer.
+        self.may_get_answer = sent_at.elapsed() >= self.sessions.config.retry_after();
+
+        let Output::Answer { answer, .. } = result? else {
+            unreachable!("a query ends with its answer")
+        };
+        // An answer that cannot be encoded is charged only once it is JSON.
+        let bytes = answer.size().unwrap_or(0);
+        self.may_get_answer &= bytes > SMALL_ANSWER_BYTES_MAX;
+        Ok((answer, bytes))
+    }
+}
+
+/// Runs work in its own task, so that it is not cancelled with its request.
+async fn run_to_end<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    let task = tokio::spawn(work.in_current_span());
+    task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
 
 impl Deref for Session {
@@ -389,7 +452,9 @@ impl Drop for Session {
             }
 
             self.sessions.exchange_configuration(&connection);
-            self.sessions.pool().give_back(connection);
+            if !self.may_get_answer {
+                self.sessions.pool().give_back(connection);
+            }
         }
     }
 }

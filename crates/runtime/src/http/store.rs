@@ -6,6 +6,7 @@ use crate::http::{
     preconditions::{self, Preconditions},
     problem::{Problem, no_store},
     routes::{Result, json_body, read_body, run_query, run_update},
+    session_tokens::SessionTokens,
     sessions::Api,
 };
 use axum::{
@@ -17,7 +18,7 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use chinwag_node::protocol::ServiceVTable;
+use chinwag_node::protocol::{ErasedAnswer, ServiceVTable};
 use chinwag_proto::causal::RequestId;
 use chinwag_service::{
     dynamic::{
@@ -189,7 +190,17 @@ pub async fn read(
     let preconditions = Preconditions::from_headers(&headers)?;
 
     let query = erase_store(api.service(), StoreQuery::Read(vec![key.clone()]))?;
-    let (answer, seen) = run_query(&api, &rights, &headers, query).await?;
+    let respond = |answer, seen| respond_with_value(&key, raw, &preconditions, answer, seen);
+    run_query(&api, &rights, &headers, query, respond).await
+}
+
+fn respond_with_value(
+    key: &str,
+    is_raw: bool,
+    preconditions: &Preconditions,
+    answer: ErasedAnswer,
+    seen: SessionTokens,
+) -> Result {
     let StoreAnswer::Items(mut items) = answer.into_typed::<Store>() else {
         unreachable!("the store answers a read with items")
     };
@@ -203,7 +214,7 @@ pub async fn read(
 
     let mut response = match preconditions.instead_of_read(version) {
         Some(response) => seen.attach(response),
-        None if raw => seen.attach(raw_value(&key, values).into_response()),
+        None if is_raw => seen.attach(raw_value(key, values).into_response()),
         None => seen.respond(json_body(json::write(&StoreAnswer::Values(values)))?),
     };
     response.headers_mut().insert(ETAG, preconditions::tag(version));
@@ -254,8 +265,7 @@ pub async fn entries(
     let ListParams { prefix, after, limit } = valid(parameters)?;
     let query = StoreQuery::Entries(Page { prefix, after, limit });
     let query = erase_store(api.service(), query)?;
-    let (answer, seen) = run_query(&api, &rights, &headers, query).await?;
-    Ok(seen.respond(json_body(json::write_data(api.service(), &answer))?))
+    run_query(&api, &rights, &headers, query, respond_with_page).await
 }
 
 /// Selects a page of the elements of a key.
@@ -277,6 +287,9 @@ pub async fn elements(
     let ElementsParams { after, limit } = valid(parameters)?;
     let query =
         erase_store(api.service(), StoreQuery::Elements(ElementPage { key, after, limit }))?;
-    let (answer, seen) = run_query(&api, &rights, &headers, query).await?;
-    Ok(seen.respond(json_body(json::write_data(api.service(), &answer))?))
+    run_query(&api, &rights, &headers, query, respond_with_page).await
+}
+
+fn respond_with_page(answer: ErasedAnswer, seen: SessionTokens) -> Result {
+    Ok(seen.respond(json_body(json::write_data(answer.service(), &answer))?))
 }

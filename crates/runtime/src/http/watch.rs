@@ -13,7 +13,7 @@ use crate::{
         problem::Problem,
         quota::Permit,
         session_tokens::SessionTokens,
-        sessions::{Api, Sessions},
+        sessions::{Api, Session, Sessions},
         store::{downcast_store, erase_store},
         versions::{self, ClientVersion},
     },
@@ -27,7 +27,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use chinwag_node::{
-    client::ClientError,
+    client::{ClientError, Operation},
     protocol::{ErasedQuery, ErasedService, ServiceVTable},
     replica::{Subscription, Subscriptions},
     wire::{Notification, NotificationKind, SeenUpdate, Since, SubscribeError},
@@ -111,11 +111,11 @@ pub async fn watch(
             Since::Position(position.map_err(|error| Problem::invalid(format!("since: {error}")))?)
         }
         None => {
-            let session = api.begin(&rights).await?;
+            let mut session = api.begin(&rights).await?;
             is_new_session =
                 SessionTokens::from_headers(&headers, &session, api.cluster())?.is_empty();
             if is_new_session {
-                api.catch_up(&session, None).await?;
+                session = session.share_catch_up(None).await?;
             }
             Since::Session(session.token())
         }
@@ -128,7 +128,7 @@ pub async fn watch(
     // would wait forever for unreachable updates, so on a replica the test fails only for unreachable
     // updates.
     if (local.is_none() || !is_new_session)
-        && let Err(problem) = check_start(&*api.begin_slow(&rights).await?, &query, &since).await
+        && let Err(problem) = check_start(api.begin_slow(&rights).await?, &query, &since).await
         && (local.is_none() || problem.is_unreachable())
     {
         return Err(problem);
@@ -254,7 +254,7 @@ enum Source {
 /// Sends a query to check that the cluster has issued the session token in `since`, and has all of its
 /// dependencies.
 async fn check_start(
-    client: &AsyncConnection,
+    mut client: Session,
     query: &ErasedQuery,
     since: &Since,
 ) -> Result<(), Problem> {
@@ -264,7 +264,7 @@ async fn check_start(
         Since::Position(position) => client.merge_token(position.session())?,
     }
 
-    client.query(query.clone()).await?;
+    client.send_query(Operation::Query(query.clone())).await?;
     match client.subscribe(query, since.clone()) {
         Err(SubscribeError::Token(error)) => Err(error.into()),
         _ => Ok(()),
@@ -350,9 +350,7 @@ impl Watcher {
             let bytes = event.len();
             if bytes > BODY_BYTES_FREE {
                 let memory = self.api.response_memory();
-                let permit = reserved.take().filter(|permit| permit.amount() >= bytes);
-                let Some(permit) =
-                    permit.or_else(|| memory.try_acquire(self.rights.token_name(), bytes))
+                let Some(permit) = memory.try_extend(self.rights.token_name(), reserved, bytes)
                 else {
                     // A new subscription would not report the end of this isolation.
                     if self.is_isolated {

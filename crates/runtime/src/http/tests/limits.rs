@@ -9,7 +9,7 @@ use chinwag_proto::causal::ReplicaId;
 use chinwag_service::store::Store;
 use futures_util::FutureExt;
 use serde_json::json;
-use std::{iter::from_fn, pin::pin, time::Duration};
+use std::{pin::pin, time::Duration};
 
 #[tokio::test]
 async fn token_waits_only_behind_its_own_requests() {
@@ -23,6 +23,16 @@ async fn token_waits_only_behind_its_own_requests() {
 
     drop(held);
     assert!(queued.await.is_some());
+}
+
+#[test]
+fn response_keeps_only_the_memory_of_its_bytes() {
+    let quota = Quota::new(64);
+    let reserved = quota.try_acquire("shop", 48).unwrap();
+
+    let _response = reserved.attach(vec![0; 8].into());
+
+    assert_eq!([41, 40].map(|bytes| quota.try_acquire("shop", bytes).is_some()), [false, true]);
 }
 
 #[test]
@@ -52,6 +62,19 @@ fn burst_from_one_address_can_use_all_room() {
 }
 
 #[test]
+fn closed_connections_no_longer_count_for_their_address() {
+    let connections = Connections::new(3, 0);
+    let open = |address| connections.open([10, 0, 0, address].into());
+    let oldest = open(1);
+    drop([open(2), open(2)]);
+
+    let all = [oldest, open(2), open(3), open(4)];
+
+    let evicted = all.map(|one| one.evicted().now_or_never().is_some());
+    assert_eq!(evicted, [true, false, false, false]);
+}
+
+#[test]
 fn ipv6_network_counts_as_one_address() {
     let connections = Connections::new(4, 4);
     let open = |network, host| connections.open([0x2001, 0xdb8, 0, network, 0, 0, 0, host].into());
@@ -71,7 +94,8 @@ fn token_cannot_take_all_connections() {
     assert!(all[3].try_assign("greedy"), "a reused connection counts for its last token");
 }
 
-/// The quota fills with unread responses. A watcher of that token then waits, and loses no update.
+/// The quota fills with unread responses. A large read and a watcher of that token then wait, and the
+/// watcher loses no update.
 #[test]
 fn unread_responses_fill_only_their_own_quota() {
     let files = Files::new(&[("greedy", ""), ("modest", "")]);
@@ -91,20 +115,22 @@ fn unread_responses_fill_only_their_own_quota() {
 
     let accepted = |token| {
         let mut response = get(token, "kv/a");
-        let status = read_until(&mut response, "HTTP");
-        if status.contains("200") {
-            return Some(response);
-        }
-        assert_eq!(status, "HTTP/1.1 503 Service Unavailable");
-        assert_eq!(read_until(&mut response, "retry-after"), "retry-after: 1");
-        None
+        assert_eq!(read_until(&mut response, "HTTP"), "HTTP/1.1 200 OK");
+        response
     };
-    let unread: Vec<_> = from_fn(|| accepted("greedy")).take(30).collect();
+    // These fill the 96 MiB of their token.
+    let unread = [(); 16].map(|()| accepted("greedy"));
+    let mut waiting = get("greedy", "kv/a");
     put("b", &large);
 
-    assert!((10..30).contains(&unread.len()), "{}", unread.len());
-    assert!(accepted("modest").is_some());
+    accepted("modest");
+    assert!(read_until(&mut get("greedy", "kv/small"), "HTTP").contains("404"));
+    waiting.get_ref().set_nonblocking(true).unwrap();
+    assert!(waiting.get_ref().peek(&mut [0]).is_err(), "the quota has no room for this response");
+    waiting.get_ref().set_nonblocking(false).unwrap();
+
     drop(unread);
+    assert_eq!(read_until(&mut waiting, "HTTP"), "HTTP/1.1 200 OK");
     assert_eq!(read_until(&mut watcher, "changed").matches(r#""put""#).count(), 1);
 }
 
