@@ -374,6 +374,56 @@ async def server_gets_no_retry_before_the_time_that_it_names(site, key):
 
 
 @http_scenario
+async def proxy_that_keeps_refusing_gets_few_retries(site, key):
+    client = await site.client(0, timeout=2)
+    client.doors[0].responses["query"] = refusals = [(503, "<html>")] * 99
+
+    with fails("Unavailable"):
+        await client.get(key)
+
+    assert 99 - len(refusals) <= 3
+
+
+@http_scenario
+async def broken_new_connection_is_not_retried_at_once(site, key):
+    """Only a connection that was idle can be stale. A server that ends a new one may be shedding load."""
+    client = await site.client(0, 1)
+    first, queries = client.doors[0], []
+
+    async def end_the_connection(query):
+        queries.append(query)
+        raise ConnectionResetError
+
+    first.before_query = end_the_connection
+    await client.get(key)
+
+    assert len(queries) == 1
+
+
+@http_scenario
+async def call_stays_at_a_server_that_is_only_busy(site, key):
+    """The last read outlasts the check for lag and its server's share of the timeout, which is 4 s."""
+    client = await site.client(0, 1, 2, timeout=12)
+    first, *others = client.doors
+    await client.put(key, "saved")
+    elsewhere = []
+
+    async def record(query):
+        elsewhere.append(query)
+
+    # A session without a token makes no check for lag.
+    first.before_query = lambda _: asyncio.sleep(3)
+    await (await client.with_session("", timeout=LONG)).get(key)
+
+    first.before_query = lambda _: asyncio.sleep(4.1)
+    for door in others:
+        door.before_query = record
+    assert await client.get(key) == "saved"
+
+    assert elsewhere == []
+
+
+@http_scenario
 async def new_sessions_avoid_a_server_until_it_has_caught_up(site, key):
     """The first server answers pings, but no query with a token."""
     client = await site.client(0, 1, timeout=LONG)

@@ -15,6 +15,7 @@ if KIND != "asyncio":
 
 import asyncio
 import os
+import re
 import resource
 import select
 import signal
@@ -32,6 +33,8 @@ from urllib.parse import urlsplit
 
 from chinwag import AsyncClient, Client, Unavailable
 from chinwag._servers import CALLS, ORDERED
+from chinwag._sockets import sockets
+from chinwag._transport import Slots, Span, finish
 
 signal.alarm(300)  # A wait that never ends fails the test.
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
@@ -119,6 +122,70 @@ class Tests(unittest.TestCase):
         start(lock.release).result()
         relay.resume.set()
         self.assertEqual([read.result() for read in reads], [None] * 600)
+
+    def order_of_reads(self, timeouts):
+        """Queues a read for each timeout, behind one that seems to have had the only connection for 100 s."""
+        client = connect(self.relay.url)
+        core, pool = getattr(client, "_inner", client), CALLS._replace(purpose=self.key, size=1)
+        self.enterContext(mock.patch("chinwag._client.CALLS", pool))
+
+        async def find_slots():
+            return core._session.current.slots(core._transport(), pool)
+
+        slots = start(find_slots).result() if KIND == "asyncio" else finish(find_slots())
+        slots.try_acquire(self)
+        slots._owners[self] -= 100
+
+        reads = []
+        for number, timeout in enumerate(timeouts):
+            reads.append(start(client.with_session("", timeout=timeout).get, f"read {number}"))
+            until(lambda: len(slots._queue) == len(reads))
+        slots.release(self)
+
+        for read in reads:
+            read.result()
+        return [int(number) for number in re.findall(rb'"read (\d)"', b"".join(self.relay.requests))]
+
+    def test_calls_with_enough_time_are_served_in_order(self):
+        self.assertEqual(self.order_of_reads([300, 900, 900]), [0, 1, 2])
+
+    def test_newest_call_overtakes_one_with_too_little_time(self):
+        self.assertEqual(self.order_of_reads([150, 900, 900]), [2, 0, 1])
+
+    def test_burst_keeps_its_order_until_its_deadline(self):
+        self.assertEqual(self.order_of_reads([150, 150, 150]), [0, 1, 2])
+
+    @blocking_only
+    def test_retry_of_an_old_call_does_not_count_as_the_newest(self):
+        slots, now = Slots(sockets(), 1), time.monotonic()
+        slots.try_acquire(self)
+
+        turns = []
+        for age in (2, 1, 100):
+            turns.append(
+                start(finish, slots.acquire(age, lambda: now + 600, Span(now - age, now - age + 600)))
+            )
+            until(lambda: len(slots._queue) == len(turns))
+
+        self.assertEqual(list(slots._queue), [100, 2, 1])
+        for owner in (self, 100, 2):
+            slots.release(owner)
+
+    def test_queued_call_stays_with_a_server_that_completes_others(self):
+        second = self.enterContext(Relay())
+        second.is_silent = True  # Otherwise a late ping on a busy machine would cause a failover.
+        client = connect([self.relay.url, second.url], timeout=600)
+        reads = [start(client.with_session("").get, "slow") for _ in range(CALLS.size)]
+        until(lambda: self.relay.count(b'"slow"') == CALLS.size)
+
+        queued = start(client.with_session("", timeout=6).get, self.key)
+        # Fresh reads have a pool of their own.
+        until(lambda: start(client.with_session("").get, self.key, fresh=True).result() or queued.done())
+
+        self.assertRaisesRegex(Unavailable, "connections", queued.result)
+        self.assertEqual(second.count(b"/v1/query"), 0)
+        self.relay.resume.set()
+        self.assertEqual({read.result() for read in reads}, {None})
 
     def test_queued_calls_leave_a_silent_server_together(self):
         self.relay.is_silent = True

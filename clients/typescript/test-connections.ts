@@ -7,6 +7,7 @@ import { createServer, type IncomingMessage, type ServerResponse } from "node:ht
 import type { AddressInfo } from "node:net";
 import { text } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 import { Client } from "chinwag";
 
@@ -104,6 +105,69 @@ test("a write that times out in the queue has no effect", LIMIT, async (context)
   assert.deepEqual(server.updates, []);
 });
 
+/**
+ * Fills the pool, queues the calls, and frees one connection when 100 s seem to have passed. Returns the
+ * values of the writes in the order in which the server has got them.
+ */
+async function orderOfWrites(context: TestContext, write: (client: Client) => Promise<unknown>[]) {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url, { timeoutMs: LONG_MS });
+  const reads = times(POOL_SIZE, () => client.get("slow"));
+  await server.until(() => server.held.length === POOL_SIZE);
+
+  const writes = write(client);
+  await new Promise(setImmediate);
+  const realNow = performance.now.bind(performance);
+  context.mock.method(performance, "now", () => realNow() + 100_000);
+  server.held.shift()?.();
+  await Promise.all(writes);
+
+  server.resume();
+  await reads;
+  return server.updates.map((body) => JSON.parse(body).put.value);
+}
+
+/** Starts a write of its own key for each timeout. */
+function writesWithin(...seconds: number[]): (client: Client) => Promise<unknown>[] {
+  return (client) =>
+    seconds.map((timeout, at) => client.withSession("", { timeoutMs: 1000 * timeout }).put(`${at}`, `${at}`));
+}
+
+test("calls with enough time are served in order", LIMIT, async (context) => {
+  assert.deepEqual(await orderOfWrites(context, writesWithin(400, 900, 900)), ["0", "1", "2"]);
+});
+
+test("the newest call overtakes one with too little time", LIMIT, async (context) => {
+  assert.deepEqual(await orderOfWrites(context, writesWithin(250, 900, 900)), ["2", "0", "1"]);
+});
+
+test("a burst keeps its order until its deadline", LIMIT, async (context) => {
+  assert.deepEqual(await orderOfWrites(context, writesWithin(250, 250, 250)), ["0", "1", "2"]);
+});
+
+test("no write overtakes one of the same key", LIMIT, async (context) => {
+  const order = await orderOfWrites(context, (client) => {
+    const hurried = client.withSession("", { timeoutMs: 250_000 }).put("other", "hurried");
+    return [hurried, client.put("key", "first"), client.put("key", "second")];
+  });
+
+  assert.deepEqual(order, ["first", "hurried", "second"]);
+});
+
+test("writes behind an overloaded one fail as overloaded", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url, { timeoutMs: LONG_MS });
+  const reads = times(POOL_SIZE, () => client.get("slow"));
+  const writer = client.withSession("", { timeoutMs: 200 });
+
+  await times(5, () =>
+    assert.rejects(writer.put("key", "value"), { code: "overloaded", mayTakeEffect: false }),
+  );
+
+  server.resume();
+  await reads;
+});
+
 test("only a write that was sent is in doubt", LIMIT, async (context) => {
   const server = await FakeServer.start(context);
   const client = new Client(server.url);
@@ -141,6 +205,7 @@ test("full pools and watches starve no lease", LIMIT, async (context) => {
   const updates = server.updates.length;
   await server.until(() => server.updates.length > updates);
   await lock.release();
+  await (await client.lock("another lock")).release();
 
   server.resume();
   for (const watch of watches) watch.close();
@@ -169,6 +234,30 @@ test("queued requests leave only a silent server", LIMIT, async (context) => {
   second.resume();
   await reads;
   assert.equal(first.queries, POOL_SIZE);
+});
+
+test("queued requests stay with a server that completes others", LIMIT, async (context) => {
+  const [first, second] = [await FakeServer.start(context), await FakeServer.start(context)];
+  const client = new Client([first.url, second.url], { timeoutMs: LONG_MS });
+  second.isSilent = true; // Otherwise a late ping on a busy machine would cause a failover.
+  const reads = times(POOL_SIZE, () => client.withSession("").get("slow"));
+
+  let isWaiting = true;
+  const queued = assert.rejects(client.withSession("", { timeoutMs: 6_000 }).get("key"), {
+    code: "overloaded",
+  });
+  void queued
+    .catch(() => {})
+    .then(() => {
+      isWaiting = false;
+    });
+  // Fresh reads have a pool of their own.
+  while (isWaiting) await client.get("key", { fresh: true }).then(() => setTimeout(50));
+
+  await queued;
+  assert.equal(second.queries, 0);
+  first.resume();
+  await reads;
 });
 
 test("an idle client keeps no program running", LIMIT, async (context) => {

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 from ._process import process
 from ._transport import IDLE_TIME, Flag, Limit, Request, Response, Transport
@@ -32,7 +33,7 @@ class Aiohttp(Transport):
         super().__init__()
         self._loop = loop
         self.http = aiohttp.ClientSession(
-            connector=_Connector(limit=0, keepalive_timeout=IDLE_TIME),
+            connector=_Connector(),
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(),
         )
@@ -154,6 +155,11 @@ def _abandon_all() -> None:
 class _Connector(aiohttp.TCPConnector):
     """Tells each request on which socket it will be written."""
 
+    def __init__(self) -> None:
+        super().__init__(limit=0, keepalive_timeout=IDLE_TIME)
+        #: The connections that have had a request.
+        self._used: WeakSet[Any] = WeakSet()
+
     async def connect(self, req: Any, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
         connection = await super().connect(req, *arguments, **options)
         wire = connection.transport
@@ -162,7 +168,10 @@ class _Connector(aiohttp.TCPConnector):
             connection.close()
             raise aiohttp.ClientConnectionError("it has closed the connection")
 
-        req.headers.update(_sending.get().on_connection(*addresses))
+        request = _sending.get()
+        request.may_be_stale = connection.protocol in self._used
+        self._used.add(connection.protocol)
+        req.headers.update(request.on_connection(*addresses))
         return connection
 
     def __del__(self, *_: Any) -> None:  # type: ignore[override, unused-ignore]

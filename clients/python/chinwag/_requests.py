@@ -17,7 +17,7 @@ from ._process import process
 from ._servers import CALLS, CHECK_TIME, PROBES, Failures, Pool, Probe, Server, Watchdog, parse_timeline
 from ._session import Session, Tokens
 from ._sockets import sockets
-from ._transport import Expired, Limit, Request, Response, Transport, finish
+from ._transport import Expired, Limit, Request, Response, Slots, Span, Transport, finish
 
 T = TypeVar("T")
 
@@ -77,7 +77,9 @@ class Requests:
         """
         session, servers = self.session, self.session.servers
         timeout = min(timeout, session.timeout)
-        end = monotonic() + timeout
+        began = monotonic()
+        end = began + timeout
+        call = Span(began, end)
         were_down = servers.are_down
         self._return_by = monotonic() + servers.return_time() if were_down else math.inf
 
@@ -94,7 +96,7 @@ class Requests:
                 if monotonic() >= failures.retry_at(server) or session.loss:
                     # A server that hangs must leave time for the others.
                     share = min(end - monotonic(), timeout / len(servers.all))
-                    reply = await self.attempt(send, server, share, failures.stall_timeout(server))
+                    reply = await self.attempt(send, server, share, failures.stall_timeout(server), call)
                     self._move(first, server, failures)
                     return reply
             except Error as error:
@@ -131,14 +133,25 @@ class Requests:
             await self.sleep(pause)
 
     async def attempt(
-        self, send: Callable[["Attempt"], Awaitable[T]], server: Server, timeout: float, stall_timeout: float
+        self,
+        send: Callable[["Attempt"], Awaitable[T]],
+        server: Server,
+        timeout: float,
+        stall_timeout: float,
+        call: Span | None = None,
     ) -> T:
-        """Waits for a free connection, and sends a request. Retries on broken connections."""
+        """Waits for a free connection, and sends a request. Retries on stale connections.
+
+        The timeout can be extended up to the deadline of the `call`.
+        """
         attempt = Attempt(self, server, timeout, stall_timeout, self._probe_query, self._return_by)
+        if call:
+            attempt.deadline = call.deadline
+
         slots = server.slots(self.transport, self._pool)
         try:
             if not slots.try_acquire(attempt):
-                if not await slots.acquire(attempt, attempt.end):
+                if not await attempt.wait_for(slots, call if self._pool.allows_overtaking else None):
                     raise Error("overloaded", f"all of this client's connections to {server.url} are busy")
                 self.session.check()
                 # Skip a server that went silent while we were queued. Otherwise each batch of queued requests
@@ -150,7 +163,8 @@ class Requests:
                 try:
                     return await send(attempt)
                 except Error as error:
-                    if error.code != "no_answer" or error.status or isinstance(error, NotSent):
+                    # If a new connection breaks, the server may be shedding load.
+                    if error.code != "no_answer" or error.status or not attempt.may_be_stale:
                         raise
             return await send(attempt)
         finally:
@@ -203,7 +217,9 @@ class Requests:
     def _move(self, old: Server, new: Server, failures: Failures) -> None:
         if old is not new:
             self.session.move(old, new, failures)
-            _probe_later(self.session)
+            # A named session may never be used again, so it leaves the probe to its next request.
+            if not self.session.is_named:
+                _probe_later(self.session)
 
 
 class Attempt(Limit):
@@ -227,8 +243,13 @@ class Attempt(Limit):
         requests.session.check()
         super().__init__(timeout)
         self.server = server
+        #: The time at which the attempt ends even if its server is only busy.
+        self.deadline = self.end
+        #: Whether the last request has used a connection that was idle before.
+        self.may_be_stale = False
         self._requests = requests
         self._session = requests.session
+        self._timeout = timeout
         self._stall_timeout = stall_timeout
         self._probe_query = probe_query
         self._return_by = return_by
@@ -238,7 +259,9 @@ class Attempt(Limit):
         now, until, servers = monotonic(), self._requests.until, self._session.servers
         if now >= until:
             raise Cancelled
-        if now >= self.end or self._session.loss or (now >= self._return_by and servers.are_down):
+
+        end = min(self.end + self.server.allowance, self.deadline)
+        if now >= end or self._session.loss or (now >= self._return_by and servers.are_down):
             raise Expired
 
         # The watchdog begins only now, because a wait for the pool says nothing about the server.
@@ -246,7 +269,19 @@ class Attempt(Limit):
             self._watchdog = Watchdog(servers, self.server, self._stall_timeout, self._probe())
         elif self._watchdog.should_leave():
             raise Expired
-        return min(self.interval, self.end - now, until - now)
+        return min(self.interval, end - now, until - now)
+
+    async def wait_for(self, slots: Slots, call: Span | None = None) -> bool:
+        """Returns whether this attempt has got a slot in time. Only a hanging server uses up the timeout."""
+
+        # Stay in the queue while the server completes other calls. All replicas apply each update, so more
+        # connections at the next one would only make every call slower.
+        def leave_at() -> float:
+            return min(max(self.end, self.server.completed_at + self._timeout), self.deadline)
+
+        has_slot = await slots.acquire(self, leave_at, call)
+        self.end = leave_at()
+        return has_slot
 
     def _probe(self) -> Probe | None:
         tokens = ",".join(islice(self._session.seen, TOKENS_MAX))
@@ -267,11 +302,18 @@ class Attempt(Limit):
             return seen
 
         # Only one caller merges at a time, and those that wait for it profit from its result.
+        arrived_at = monotonic()
         turn = self._requests.transport.slots((id(session), self.server), 1)
         try:
-            if not await turn.acquire(self, self.end):
+            if not await self.wait_for(turn):
                 raise self.server.explain(Expired(), is_sent=False)
 
+            # Under load, the session has too many tokens again by now, but this call does not need those.
+            merged_at, result = session.last_merge
+            if merged_at > arrived_at:
+                return result
+
+            began = monotonic()
             tokens = list(session.seen)
             while len(tokens) > TOKENS_MAX:
                 if self.server.is_silent and session.servers.another_answers(self.server):
@@ -282,6 +324,8 @@ class Attempt(Limit):
                 merged = await self.fetch_token(part)
                 session.adopt(merged, part)
                 tokens = [*tokens[TOKENS_MAX:], merged]
+
+            session.last_merge = began, Tokens(tokens)
             return Tokens(tokens)
         finally:
             turn.release(self)
@@ -299,7 +343,16 @@ class Attempt(Limit):
     async def send(self, request: Request, tokens: Tokens) -> Response:
         """Returns a response with any status, if it belongs to the timeline of the session."""
         request.headers["Chinwag-Session"] = ",".join(tokens)
-        response = await self.server.send(self._requests.transport, request, self)
+        sent_at = monotonic()
+        try:
+            response = await self.server.send(self._requests.transport, request, self)
+        finally:
+            self.may_be_stale = request.may_be_stale
+        if response.status == 200:
+            self.server.on_completion(sent_at)
+            # An attempt can take several requests, and the server has just shown that it does not hang.
+            self.end = monotonic() + self._timeout
+
         try:
             if response.token or (response.status == 410 and not is_not_issued(response.body)):
                 await self._requests.check_timeline(self.server, response.token, request.method == "POST")

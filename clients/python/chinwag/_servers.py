@@ -2,6 +2,7 @@
 
 A server is silent if it answers no ping, and down if it has answered nothing for longer than a restart takes.
 It lags if it answers, but keeps a session waiting that another server can serve, as during a catch-up.
+It is only busy if it completes requests slowly. Then calls wait longer, because a retry adds to the load.
 
 A timeline is one history of a cluster, and each restore from a backup starts a new one. A client must follow
 when its whole cluster is restored, but must avoid a machine that was restored while the original cluster
@@ -44,6 +45,9 @@ _PING_TIMEOUT = 4.0
 #: Seconds for which a server must be unreachable before a session gives up the updates that only it has.
 _GONE_AFTER = 3.0
 
+#: Seconds between retries at a proxy that keeps refusing a call. A busy server asks for the same pause.
+_REFUSAL_PAUSE = 1.0
+
 #: The greatest number in an idempotency key.
 _KEY_NUMBER_MAX = 2**30 - 1
 
@@ -56,11 +60,14 @@ class Pool(NamedTuple):
 
     purpose: str
     size: int
+    #: Whether new calls may overtake those that have too little time left. This would be wrong for a lease,
+    #: whose renewal is then most urgent.
+    allows_overtaking: bool = False
 
 
 # The pools are separate, so that a burst of calls neither ends a lease nor makes a server look silent.
-CALLS = Pool("calls", 64)
-ORDERED = Pool("calls that wait for a quorum, and so perhaps for other sites", 64)
+CALLS = Pool("calls", 64, allows_overtaking=True)
+ORDERED = Pool("calls that wait for a quorum, and so perhaps for other sites", 64, allows_overtaking=True)
 LOCK_QUEUES = Pool("joining and leaving the queues of locks", 16)
 RENEWALS = Pool("renewals of leases", 32)
 PROBES = Pool("probes of preferred servers", 4)
@@ -99,6 +106,9 @@ class Server:
         self._unanswered_since = math.inf
         #: The seconds of the fastest response so far.
         self.round_trip: float | None = None
+        #: The time of the last successful response to a call.
+        self.completed_at = -math.inf
+        self._busy_until = -math.inf
         #: While the server lags: a probe that it must answer before new sessions begin here again.
         self._overdue: Probe | None = None
         self._pings: SharedJob[None] = SharedJob()
@@ -122,6 +132,19 @@ class Server:
     @property
     def is_lagging(self) -> bool:
         return self._overdue is not None
+
+    @property
+    def allowance(self) -> float:
+        """The extra seconds that a request gets, because this server has just completed others slowly.
+
+        It is twice the time of such a request, and runs down from the moment of its response.
+        """
+        return max(self._busy_until - monotonic(), 0)
+
+    def on_completion(self, sent_at: float) -> None:
+        with process().mutex:
+            self.completed_at = now = monotonic()
+            self._busy_until = max(self._busy_until, now + 2 * (now - sent_at))
 
     def _on_response(self, sent_at: float) -> None:
         with process().mutex:
@@ -207,11 +230,14 @@ class Server:
             self._pinged_since = math.inf
 
     async def _check_lag(self, probe: Probe, others: list["Server"]) -> None:
-        if await self._send_probe(probe, _STALL_TIMEOUT) or self.is_silent:
+        timeout = _STALL_TIMEOUT + self.allowance
+        if await self._send_probe(probe, timeout) or self.is_silent:
             return
 
         for other in others:
             response = None if other.is_silent else await other._send_probe(probe, CHECK_TIME)
+            if self.allowance > timeout:
+                return  # The server has turned out to be so busy that the probe had too little time.
             if response and response.status == 200 and response.token:
                 # This token covers all that the other server has. With an earlier one, sessions would return
                 # in the middle of the catch-up.
@@ -237,7 +263,7 @@ class Server:
         limit, slots = Limit(timeout), self.slots(sockets(), pool)
         try:
             with suppress(Error):
-                if await slots.acquire(limit, limit.end):
+                if await slots.acquire(limit, lambda: limit.end):
                     return await self.send(sockets(), request, limit)
             return None
         finally:
@@ -440,8 +466,12 @@ class Failures:
         self._stall_timeout: dict[Server, float] = {}
 
     def add(self, server: Server, error: Error) -> None:
+        pause = error.retry_after
+        if _is_busy_proxy(error) and _is_busy_proxy(self.last.get(server)):
+            pause = max(pause, _REFUSAL_PAUSE)
+
         self.last[server] = error
-        self._retry_at[server] = monotonic() + error.retry_after
+        self._retry_at[server] = monotonic() + pause
         if not self.reported or _rank(error) >= _rank(self.reported):
             self.reported = error
 
@@ -481,6 +511,10 @@ class Failures:
 
         usable = [one for one in self._servers if not one.is_gone and self.last[one].code != "other_timeline"]
         return usable[0] if usable and all(self.last[one].code in codes for one in usable) else None
+
+
+def _is_busy_proxy(error: Error | None) -> bool:
+    return error is not None and error.code == "no_answer" and error.status in (429, 503)
 
 
 def _rank(error: Error) -> tuple[bool, ...]:

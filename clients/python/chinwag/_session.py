@@ -38,6 +38,8 @@ class Session:
         self.seen = Tokens((token or "").split(",")) - {""}
         #: The server and the time of the last successful query or update. `seen` covers its token.
         self.last_success: tuple[Server | None, float] = (None, -math.inf)
+        #: The start of the last merge of tokens, and its result, which covers all that was seen before.
+        self.last_merge = (-math.inf, Tokens())
 
         #: The reason for which the session has ended.
         self.loss: Error | None = None

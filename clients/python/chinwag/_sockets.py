@@ -46,6 +46,7 @@ class Sockets(Transport):
 
     async def send(self, request: Request, limit: Limit) -> Response:
         if connection := self._take_idle(request.origin):
+            request.may_be_stale = True
             try:
                 return self._exchange(connection, request, limit)
             except ConnectionError:
@@ -54,6 +55,7 @@ class Sockets(Transport):
                 if request.method == "POST":
                     raise
 
+        request.may_be_stale = False
         self.close_idle(monotonic() - IDLE_TIME)
         connected = _connect(await self._resolve(request.origin, limit), limit)
         return self._exchange(_Connection(connected, request.origin, limit), request, limit)

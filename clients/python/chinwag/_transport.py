@@ -65,6 +65,8 @@ class Request:
     is_checked: bool = False
     #: Whether the server can have received the request.
     is_sent: bool = False
+    #: Whether its connection was idle before, and so may have ended unnoticed.
+    may_be_stale: bool = False
 
     def on_connection(self, local: Any, remote: Any) -> dict[str, str]:
         """Marks the request as sent, just before it is written, and returns additional headers.
@@ -161,42 +163,94 @@ class Flag:
             wake()
 
 
+class Span(NamedTuple):
+    """The start and the deadline of a call, with all its attempts."""
+
+    began: float
+    deadline: float
+
+
+class _Waiter(NamedTuple):
+    turn: Flag
+    call: Span
+
+
 class Slots:
-    """A fair semaphore. It tracks its owners, so `release` is safe even after an interrupted `acquire`."""
+    """A semaphore. It tracks its owners, so `release` is safe even after an interrupted `acquire`.
+
+    It serves its queue in order, so that nobody starves under a load that fits. But under overload, the
+    oldest call is always about to time out. If it got the slot, the server would work only for callers that
+    have left. So the newest call goes first while the oldest has too little time.
+    """
 
     def __init__(self, transport: Transport, size: int) -> None:
         self._transport = transport
         self._mutex = transport.process.mutex
         self._size = size
-        self._owners: set[object] = set()
-        self._queue: OrderedDict[object, Flag] = OrderedDict()
+        #: The time at which each owner got its slot.
+        self._owners: dict[object, float] = {}
+        self._queue: OrderedDict[object, _Waiter] = OrderedDict()
 
     def try_acquire(self, owner: object) -> bool:
         with self._mutex:
             if len(self._owners) < self._size:
-                self._owners.add(owner)
+                self._owners[owner] = monotonic()
             return owner in self._owners
 
-    async def acquire(self, owner: object, end: float) -> bool:
-        """Returns whether the owner has got a slot before the time `end`. Call `release` in any case."""
+    async def acquire(self, owner: object, end: Callable[[], float], call: Span | None = None) -> bool:
+        """Returns whether the owner has got a slot before the time `end()`. Call `release` in any case.
+
+        Owners without a `call` are served strictly in order.
+        """
         with self._mutex:
             if self.try_acquire(owner):
                 return True
-            turn = self._queue[owner] = Flag()
 
-        await self._transport.wait(turn, end - monotonic())
-        return turn.is_set and monotonic() < end
+            waiter = _Waiter(Flag(), call or Span(monotonic(), math.inf))
+            is_old = self._is_old(waiter.call)
+            self._queue[owner] = waiter
+            if is_old:
+                self._queue.move_to_end(owner, last=False)
+
+        while (rest := end() - monotonic()) > 0:
+            if waiter.turn.is_set:
+                return True
+            await self._transport.wait(waiter.turn, rest)
+        return False
 
     def release(self, owner: object) -> None:
         with self._mutex:
+            now = monotonic()
             self._queue.pop(owner, None)
-            self._owners.discard(owner)
+            held_for = now - self._owners.pop(owner, now)
             if not self._queue or len(self._owners) == self._size:
                 return
 
-            successor, turn = self._queue.popitem(last=False)
-            self._owners.add(successor)
-        turn.set()
+            successor, waiter = self._queue.popitem(last=self._is_overloaded(held_for))
+            self._owners[successor] = now
+        waiter.turn.set()
+
+    def _is_old(self, call: Span) -> bool:
+        """Tells whether a call belongs at the front, like a retry that has used up most of its time."""
+        if not self._queue:
+            return False
+
+        oldest, newest = self._ends()
+        return call.began < (oldest.began + newest.began) / 2
+
+    def _is_overloaded(self, held_for: float) -> bool:
+        """Tells whether the oldest call would probably time out, while the newest has far more time."""
+        oldest, newest = self._ends()
+        now = monotonic()
+        remaining = oldest.deadline - now
+
+        # The last owner may have been unusually quick, so a call also needs a tenth of its age.
+        needed = max(2 * held_for, (now - oldest.began) / 10)
+        return remaining < needed and newest.deadline - now > 2 * remaining
+
+    def _ends(self) -> tuple[Span, Span]:
+        waiters = self._queue.values()
+        return next(iter(waiters)).call, next(reversed(waiters)).call
 
 
 class Job(Generic[T]):

@@ -14,7 +14,9 @@ export interface Reply {
 }
 interface Limits {
     timeoutMs: number;
-    /** The deadline of the whole call. The timeout is never extended beyond it. */
+    /** The start of the whole call. The default is now. */
+    began?: number;
+    /** The deadline of the whole call. If there is one, a busy server can get more time, but never beyond it. */
     deadline?: number;
     signal?: AbortSignal;
 }
@@ -26,13 +28,15 @@ export declare class Attempt {
     readonly scope: Scope;
     /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
     mayTakeEffect: boolean;
-    /** Whether a request has failed before it had a connection. */
-    couldNotConnect: boolean;
+    /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */
+    mayBeStale: boolean;
     /** The earliest time for a retry, from the server's header `Retry-After`. */
     retryAt: number | undefined;
-    constructor(session: Session, server: Server, { timeoutMs, deadline, signal }: Limits);
+    constructor(session: Session, server: Server, limits: Limits);
     /** Reserves a connection for the whole attempt, so that no token grows old in the queue. */
     reserveConnection(purpose: Purpose): Promise<void>;
+    /** Begins the timeout again, after a step that has shown that the server does not hang. */
+    restartTimeout(ms?: number): void;
     /** Extends the timeout, after the server has shown that it runs. */
     allowTimeForConsensus(): void;
     /** Sends a GET request with these tokens. If it succeeds, the session does not adopt the reply's token. */

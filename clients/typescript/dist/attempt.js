@@ -4,7 +4,7 @@
 import { parseJson } from "./json.js";
 import { errorOf, foreignProblem } from "./problems.js";
 import { now, Scope } from "./time.js";
-import { isSuccess, NotSentError } from "./transport.js";
+import { isSuccess, NotSentError, StaleConnectionError, } from "./transport.js";
 /** A running server gets this time for a consensus round, even if its share of the timeout is less. */
 export const CONSENSUS_TIMEOUT_MS = 2_000;
 export class Attempt {
@@ -14,21 +14,24 @@ export class Attempt {
     scope;
     /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
     mayTakeEffect = false;
-    /** Whether a request has failed before it had a connection. */
-    couldNotConnect = false;
+    /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */
+    mayBeStale = false;
     /** The earliest time for a retry, from the server's header `Retry-After`. */
     retryAt;
     #timeoutMs;
+    #began;
     #deadline;
     /** The pool in whose queue this attempt has spent some of its time. */
     #fullPool;
-    constructor(session, server, { timeoutMs, deadline = Infinity, signal }) {
+    constructor(session, server, limits) {
+        const { timeoutMs, began = now(), deadline = Infinity, signal } = limits;
         this.session = session;
         this.server = server;
         this.scope = new Scope(signal);
         this.#timeoutMs = timeoutMs;
+        this.#began = began;
         this.#deadline = deadline;
-        this.#restartTimeout(timeoutMs);
+        this.restartTimeout();
         this.scope.onClose(session.onLoss(this.scope.close));
     }
     /** Reserves a connection for the whole attempt, so that no token grows old in the queue. */
@@ -37,14 +40,25 @@ export class Attempt {
         if (pool.tryReserve(this.scope))
             return;
         this.#fullPool = pool;
-        await pool.wait(this.scope);
+        // Stay in the queue while the server completes other calls. All replicas apply each update, so more
+        // connections at the next one would only make every call slower.
+        this.#closeAfter(this.#timeoutMs, () => this.server.completedAt + this.#timeoutMs);
+        const queuedAt = now();
+        await pool.wait(this.scope, { began: this.#began, deadline: this.#deadline });
         if (this.scope.isClosed)
             throw this.timeoutError();
-        this.#restartTimeout(this.#timeoutMs);
+        // A server that hangs must not get a second share of the timeout.
+        if (this.server.completedAt >= queuedAt)
+            this.restartTimeout();
+    }
+    /** Begins the timeout again, after a step that has shown that the server does not hang. */
+    restartTimeout(ms = this.#timeoutMs) {
+        const end = now() + ms;
+        this.#closeAfter(ms, () => end + this.server.allowanceMs);
     }
     /** Extends the timeout, after the server has shown that it runs. */
     allowTimeForConsensus() {
-        this.#restartTimeout(Math.max(this.#timeoutMs, CONSENSUS_TIMEOUT_MS));
+        this.restartTimeout(Math.max(this.#timeoutMs, CONSENSUS_TIMEOUT_MS));
     }
     /** Sends a GET request with these tokens. If it succeeds, the session does not adopt the reply's token. */
     async get(path, tokens, options) {
@@ -58,17 +72,20 @@ export class Attempt {
         const isUpdate = request.path === "/v1/update";
         const wasInDoubt = this.mayTakeEffect;
         this.mayTakeEffect ||= isUpdate;
+        const sentAt = now();
         let response;
         try {
             response = await this.server.send(request, this.scope);
         }
         catch (error) {
-            this.couldNotConnect = error instanceof NotSentError;
-            if (this.couldNotConnect)
+            this.mayBeStale = error instanceof StaleConnectionError;
+            if (error instanceof NotSentError)
                 this.mayTakeEffect = wasInDoubt;
             throw this.connectionError(error);
         }
         const { status, headers } = response;
+        if (isSuccess(status))
+            this.server.onCompletion(sentAt);
         const token = headers["chinwag-session"];
         const mayBeRestored = status === 410 && !parseJson(response.body)?.not_issued;
         if (token || mayBeRestored)
@@ -141,8 +158,15 @@ export class Attempt {
         this.session.adopt(token, sent);
         throw error;
     }
-    #restartTimeout(ms) {
-        this.scope.closeAfter(Math.min(ms, this.#deadline - now()));
+    /** Sets the timeout. If the call has a deadline and time is left, it lasts until `extendedEnd()`. */
+    #closeAfter(ms, extendedEnd) {
+        const remainingMs = this.#deadline - now();
+        if (ms < remainingMs && remainingMs < Infinity) {
+            this.scope.closeAfter(ms, () => Math.min(extendedEnd(), this.#deadline) - now());
+        }
+        else {
+            this.scope.closeAfter(Math.min(ms, remainingMs));
+        }
     }
 }
 export function sessionHeaders(tokens) {

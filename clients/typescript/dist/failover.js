@@ -49,6 +49,7 @@ class Call {
     #session;
     #options;
     #first;
+    #began;
     #deadline;
     /** Each attempt's share of the timeout, so that a server that hangs leaves time for the others. */
     #shareMs;
@@ -63,6 +64,7 @@ class Call {
         this.#session = session;
         this.#options = options;
         this.#first = server;
+        this.#began = began;
         this.#deadline = began + timeoutMs;
         this.#shareMs = Math.max(timeoutMs / servers.length, RETRY_PAUSE_MS);
         this.#failures = new Failures(servers);
@@ -110,7 +112,12 @@ class Call {
         throw this.#finalError(this.#failures.mostInformative ?? NOT_SENT);
     }
     #beginAttempt(server) {
-        const limits = { timeoutMs: this.#shareMs, deadline: this.#deadline, signal: this.#options.signal };
+        const limits = {
+            timeoutMs: this.#shareMs,
+            began: this.#began,
+            deadline: this.#deadline,
+            signal: this.#options.signal,
+        };
         const attempt = new Attempt(this.#session, server, limits);
         attempt.mayTakeEffect = this.#mayTakeEffect;
         if (this.#returnBy < Infinity) {
@@ -192,7 +199,8 @@ async function runAttempt(attempt, { purpose, query }, stallTimeoutMs, request) 
                 if (!(error instanceof ChinwagError) || tries === STALE_CONNECTIONS_MAX)
                     throw error;
                 const needsNewToken = error.code === "token_expired" && !attempt.mayTakeEffect;
-                const mayBeStale = isConnectionFailure(error) && !attempt.couldNotConnect;
+                // If a new connection breaks, the server may be shedding load.
+                const mayBeStale = isConnectionFailure(error) && attempt.mayBeStale;
                 if (!needsNewToken && !mayBeStale)
                     throw error;
             }

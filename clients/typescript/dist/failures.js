@@ -1,6 +1,9 @@
 // Collects the failures of one request or watch at all servers, and decides when to give up.
 import { BUSY_CODES, LOCAL_CODES } from "./problems.js";
 import { IDLE_TIMEOUT_MS, STALL_TIMEOUT_MS } from "./server.js";
+import { now } from "./time.js";
+/** The pause between retries at a proxy that keeps refusing a call. A busy server asks for the same pause. */
+const REFUSAL_PAUSE_MS = 1_000;
 export class Failures {
     #servers;
     #last = new Map();
@@ -12,6 +15,9 @@ export class Failures {
         return this.#mostInformative;
     }
     add({ server, retryAt = 0 }, error) {
+        if (isBusyProxy(error) && isBusyProxy(this.lastError(server))) {
+            retryAt = Math.max(retryAt, now() + REFUSAL_PAUSE_MS);
+        }
         // If a silent server turns out to be only slow, a later attempt must get enough time.
         const factor = server.isSilent || server.isLagging ? 2 : 1;
         const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * factor, IDLE_TIMEOUT_MS);
@@ -60,6 +66,9 @@ export class Failures {
             return [];
         return this.#servers.flatMap((server) => this.#last.get(server) ?? []);
     }
+}
+function isBusyProxy(error) {
+    return error?.code === "no_answer" && (error.status === 429 || error.status === 503);
 }
 /**
  * Ranks an error by how much it tells the caller.

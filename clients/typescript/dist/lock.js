@@ -108,7 +108,7 @@ export class Lease {
             this.#session.throwIfLost();
         }
         catch (error) {
-            const leaving = this.#unlock({ purpose: "ordered requests", timeoutMs: CONSENSUS_TIMEOUT_MS });
+            const leaving = this.#unlock({ purpose: "queues of locks", timeoutMs: CONSENSUS_TIMEOUT_MS });
             await within(LEAVE_WAIT_MS, leaving).catch(() => { });
             throw error;
         }
@@ -155,7 +155,7 @@ export class Lease {
     /** Joins the queue or keeps the place in it, and returns whether this object now holds the lock. */
     async #tryToAcquire(deadline, signal) {
         const options = () => ({
-            purpose: "ordered requests",
+            purpose: "queues of locks",
             timeoutMs: this.#consensusTimeoutMs(deadline - now()),
             signal,
         });

@@ -1,4 +1,5 @@
 // Limits the connections that a client uses at one server. The transport opens and reuses them.
+import { now } from "./time.js";
 /**
  * Each purpose has its own pool, so that requests that are slow or many cannot starve the others. Pings and
  * checks for lag need none, because a client has only a few at a time.
@@ -6,57 +7,120 @@
 const CONNECTIONS_MAX = {
     /** Requests that one replica can answer alone. */
     "causal requests": 64,
-    /** Requests that wait for other replicas, including those that keep a place in the queue of a lock. */
+    /** Requests that wait for other replicas. */
     "ordered requests": 64,
+    /** Requests that take or keep a place in the queue of a lock. */
+    "queues of locks": 64,
     /** Renewals and releases of held locks. */
     leases: 64,
     watches: 512,
     /** Watches that wake the waiters of locks. Without one, a waiter sees its turn at its next renewal. */
     "lock waiters": 128,
 };
-/** A semaphore whose permits belong to scopes, and which serves its queue in order. */
+/**
+ * The pools in which new calls may overtake those that have too little time left. This would be wrong for a
+ * lease, whose renewal is then most urgent.
+ */
+const ALLOW_OVERTAKING = ["causal requests", "ordered requests"];
+/**
+ * A semaphore whose permits belong to scopes.
+ *
+ * It serves its queue in order, so that nobody starves under a load that fits. But under overload, the oldest
+ * call is always about to time out. If it got the connection, the server would work only for callers that have
+ * left. So the newest call goes first while the oldest has too little time.
+ */
 export class Pool {
     description;
+    #allowsOvertaking;
     /** The number of free connections. It is positive only while the queue is empty. */
     #free;
-    #queue = new Map();
+    /** The ends of the queue, which is a linked list. */
+    #oldest;
+    #newest;
     constructor(purpose) {
         this.description = `${CONNECTIONS_MAX[purpose]} connections for ${purpose}`;
+        this.#allowsOvertaking = ALLOW_OVERTAKING.includes(purpose);
         this.#free = CONNECTIONS_MAX[purpose];
+    }
+    get isFull() {
+        return this.#free === 0;
     }
     /** Reserves a connection until the scope closes, or returns false if all are busy. */
     tryReserve(scope) {
         if (this.#free === 0)
             return false;
         this.#free--;
-        scope.onClose(() => this.#release());
+        this.#holdUntilClosed(scope);
         return true;
     }
     /** Waits after a failed `tryReserve`, until the scope has a reservation or is closed. */
-    wait(scope) {
+    wait(scope, { began, deadline }) {
         return new Promise((resume) => {
-            this.#queue.set(scope, resume);
+            const waiter = { began, deadline, scope, resume, isWaiting: true };
+            if (this.#isOld(waiter))
+                this.#insert(waiter, undefined, this.#oldest);
+            else
+                this.#insert(waiter, this.#newest, undefined);
             scope.onClose(() => {
-                const wasWaiting = this.#queue.delete(scope);
-                if (wasWaiting)
-                    resume();
-                else
-                    this.#release();
+                if (waiter.isWaiting)
+                    this.#resume(waiter);
             });
         });
     }
     /** Closes the scopes that wait. */
     clearQueue() {
-        for (const scope of this.#queue.keys())
-            scope.close();
+        while (this.#oldest)
+            this.#oldest.scope.close();
     }
-    #release() {
-        if (this.#queue.size === 0) {
+    #holdUntilClosed(scope) {
+        const since = now();
+        scope.onClose(() => this.#release(now() - since));
+    }
+    #release(heldMs) {
+        const successor = this.#isOverloaded(heldMs) ? this.#newest : this.#oldest;
+        if (!successor) {
             this.#free++;
             return;
         }
-        const [[scope, resume]] = this.#queue;
-        this.#queue.delete(scope);
-        resume();
+        this.#resume(successor);
+        this.#holdUntilClosed(successor.scope);
+    }
+    /** Tells whether a call belongs at the front, like a retry that has used up most of its time. */
+    #isOld({ began }) {
+        if (!this.#allowsOvertaking || !this.#oldest || !this.#newest)
+            return false;
+        return began < (this.#oldest.began + this.#newest.began) / 2;
+    }
+    /** Tells whether the oldest call would probably time out, while the newest has far more time. */
+    #isOverloaded(heldMs) {
+        if (!this.#allowsOvertaking || !this.#oldest || !this.#newest)
+            return false;
+        const remainingMs = this.#oldest.deadline - now();
+        // The last owner may have been unusually quick, so a call also needs a tenth of its age.
+        const neededMs = Math.max(2 * heldMs, (now() - this.#oldest.began) / 10);
+        return remainingMs < neededMs && this.#newest.deadline - now() > 2 * remainingMs;
+    }
+    #insert(waiter, older, newer) {
+        this.#link(older, waiter);
+        this.#link(waiter, newer);
+    }
+    #resume(waiter) {
+        this.#link(waiter.older, waiter.newer);
+        // The scope keeps its waiter, which must not keep a chain of others in memory.
+        waiter.older = undefined;
+        waiter.newer = undefined;
+        waiter.isWaiting = false;
+        waiter.resume();
+    }
+    /** Makes two waiters neighbours. `undefined` stands for an end of the queue. */
+    #link(older, newer) {
+        if (older)
+            older.newer = newer;
+        else
+            this.#oldest = newer;
+        if (newer)
+            newer.older = older;
+        else
+            this.#newest = older;
     }
 }

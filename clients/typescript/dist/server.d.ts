@@ -25,6 +25,8 @@ export declare class Server {
     constructor(url: string, commonHeaders: Record<string, string>, isClientBusy: () => boolean);
     /** The time of the last response. */
     get heardAt(): number;
+    /** The time of the last successful response to a call. */
+    get completedAt(): number;
     get hasJustAnswered(): boolean;
     /**
      * Whether a ping has gone unanswered, so that a request would probably hang too.
@@ -39,10 +41,16 @@ export declare class Server {
     /** The time of the fastest response so far, or 0 without one. */
     get roundTripMs(): number;
     get isLagging(): boolean;
+    /**
+     * The extra time that a request gets, because this server has just completed others slowly. It is twice the
+     * time of such a request, and runs down from the moment of its response.
+     */
+    get allowanceMs(): number;
     pool(purpose: Purpose): Pool;
     /** Ends the attempts that wait for a connection, so that their calls go to the next server. */
     clearQueues(): void;
     send(request: HttpRequest, scope: Scope): Promise<HttpResponse>;
+    onCompletion(sentAt: number): void;
     onFailure(): void;
     /** Sends a request that waits for no replica, to tell a silent server from a slow request. */
     ping(): Promise<void>;

@@ -2,7 +2,8 @@
 //
 // A server is silent if it answers no ping, and down if it has answered nothing for longer than a restart
 // takes. It lags if it answers, but keeps a session waiting that another server can serve, as during a
-// catch-up.
+// catch-up. It is only busy if it completes requests slowly. Then calls wait longer, because a retry adds to
+// the load.
 import { Pool } from "./pool.js";
 import { now, Scope } from "./time.js";
 import { isSuccess } from "./transport.js";
@@ -39,6 +40,8 @@ export class Server {
     #unansweredSince = Infinity;
     #isDown = false;
     #fastestMs = Infinity;
+    #completedAt = -Infinity;
+    #busyUntil = -Infinity;
     /** While the server lags: a probe that it must answer before new sessions begin here again. */
     #overdue;
     #pendingPing;
@@ -52,6 +55,10 @@ export class Server {
     /** The time of the last response. */
     get heardAt() {
         return this.#heardAt;
+    }
+    /** The time of the last successful response to a call. */
+    get completedAt() {
+        return this.#completedAt;
     }
     get hasJustAnswered() {
         return this.#heardAt > now() - 2 * STALL_TIMEOUT_MS;
@@ -80,6 +87,13 @@ export class Server {
     get isLagging() {
         return this.#overdue !== undefined;
     }
+    /**
+     * The extra time that a request gets, because this server has just completed others slowly. It is twice the
+     * time of such a request, and runs down from the moment of its response.
+     */
+    get allowanceMs() {
+        return Math.max(this.#busyUntil - now(), 0);
+    }
     pool(purpose) {
         this.#pools[purpose] ??= new Pool(purpose);
         return this.#pools[purpose];
@@ -105,6 +119,10 @@ export class Server {
         else
             this.#onNoResponse(sentAt);
         return response;
+    }
+    onCompletion(sentAt) {
+        this.#completedAt = now();
+        this.#busyUntil = Math.max(this.#busyUntil, now() + 2 * (now() - sentAt));
     }
     onFailure() {
         this.#failedAt = now();
@@ -150,11 +168,15 @@ export class Server {
             this.#pingedSince = Infinity;
     }
     async #checkLag(probe, others) {
-        const isBlocked = !(await this.#sendProbe(probe, STALL_TIMEOUT_MS)) && !this.isSilent;
+        const timeoutMs = STALL_TIMEOUT_MS + this.allowanceMs;
+        const isBlocked = !(await this.#sendProbe(probe, timeoutMs)) && !this.isSilent;
         for (const other of others) {
             if (!isBlocked || this.#overdue || other.isSilent)
                 continue;
             const response = await other.#sendProbe(probe, CHECK_TIMEOUT_MS);
+            // The server can turn out to be so busy that the probe had too little time.
+            if (this.allowanceMs > timeoutMs)
+                break;
             // This token covers all that the other server has. With an earlier one, sessions would return in the
             // middle of the catch-up.
             const tokens = response?.headers["chinwag-session"];

@@ -76,6 +76,7 @@ export class Session {
             await Promise.race([this.#merges.get(server), scope.closed()]);
             if (scope.isClosed)
                 throw attempt.timeoutError();
+            attempt.restartTimeout();
         }
         return [...this.#seen];
     }
@@ -155,6 +156,9 @@ export class Session {
         void this.#tryToReturn(this.cluster.preferred);
     }
     async #tryToReturn(server) {
+        // The probes of many sessions must not displace the calls at a busy server.
+        if (server.pool("causal requests").isFull)
+            return;
         const copy = this.fork();
         const attempt = new Attempt(copy, server, { timeoutMs: PROBE_MS });
         try {
@@ -180,7 +184,8 @@ export class Session {
      * that wait for the merge may hold all their connections.
      */
     async #mergeTokens(server) {
-        const attempt = new Attempt(this, server, { timeoutMs: this.timeoutPerServerMs });
+        const limits = { timeoutMs: this.timeoutPerServerMs, deadline: now() + this.timeoutMs };
+        const attempt = new Attempt(this, server, limits);
         const merge = async (tokens) => attempt.accept(await attempt.get("/v1/session", tokens), tokens);
         const remaining = [...this.#seen];
         const merges = [];

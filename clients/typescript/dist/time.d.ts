@@ -7,8 +7,11 @@ export declare class Scope {
     #private;
     constructor(signal?: AbortSignal);
     get isClosed(): boolean;
-    /** Sets the timeout, and replaces an earlier one. */
-    closeAfter(ms: number): this;
+    /**
+     * Sets the timeout, and replaces an earlier one.
+     * @param graceMs Is asked at the timeout, and returns how much longer the scope should stay open.
+     */
+    closeAfter(ms: number, graceMs?: () => number): this;
     /** Calls `cleanup` when the scope closes, or at once if it is closed. */
     onClose(cleanup: () => void): void;
     closed(): Promise<void>;

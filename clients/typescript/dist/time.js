@@ -20,11 +20,21 @@ export class Scope {
     get isClosed() {
         return this.#isClosed;
     }
-    /** Sets the timeout, and replaces an earlier one. */
-    closeAfter(ms) {
+    /**
+     * Sets the timeout, and replaces an earlier one.
+     * @param graceMs Is asked at the timeout, and returns how much longer the scope should stay open.
+     */
+    closeAfter(ms, graceMs) {
+        const onTimeout = () => {
+            const moreMs = graceMs?.() ?? 0;
+            if (moreMs > 0)
+                this.closeAfter(moreMs, graceMs);
+            else
+                this.close();
+        };
         clearTimeout(this.#timer);
         if (ms < Infinity && !this.#isClosed) {
-            this.#timer = setTimeout(this.close, Math.min(Math.max(Math.ceil(ms), 0), DELAY_MS_MAX));
+            this.#timer = setTimeout(onTimeout, Math.min(Math.max(Math.ceil(ms), 0), DELAY_MS_MAX));
         }
         return this;
     }

@@ -1,5 +1,5 @@
 // The transport for browsers, and for other runtimes without undici.
-import { NotSentError } from "./transport.js";
+import { NotSentError, StaleConnectionError, } from "./transport.js";
 export class FetchTransport {
     knowsAddresses = false;
     #url;
@@ -22,6 +22,9 @@ export class FetchTransport {
             // With a cache, a browser lets the second request for an address wait for the end of the first.
             cache: "no-store",
             redirect: "manual",
+        }).catch((error) => {
+            // `fetch` does not tell whether its connection was new.
+            throw new StaleConnectionError(error);
         });
         const head = { status: response.status, headers: Object.fromEntries(response.headers) };
         if (request.isStreamed && response.ok && response.body) {

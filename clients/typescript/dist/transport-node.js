@@ -1,7 +1,7 @@
 // The transport for Node.js, where undici's own interface needs far less processor time than `fetch`.
 //
 // This module imports only types, so that browsers can load it too, and their bundles contain no undici.
-import { isSuccess, NotSentError } from "./transport.js";
+import { isSuccess, NotSentError, StaleConnectionError, } from "./transport.js";
 /** An idle connection closes after this time, before most servers, proxies and NATs would drop it. */
 const IDLE_TIMEOUT_MS = 4_000;
 /** The most idle connections of this process to one server. pool.ts limits the busy ones. */
@@ -39,8 +39,10 @@ export class NodeTransport {
             }
             catch (error) {
                 // An idle connection can close just before we write, which says nothing about the server.
-                if (!idle || !(error instanceof NotSentError))
+                if (!idle)
                     throw error;
+                if (!(error instanceof NotSentError))
+                    throw new StaleConnectionError(error);
             }
         }
         throw new NotSentError();

@@ -30,4 +30,8 @@ export interface HttpResponse {
 export declare class NotSentError extends Error {
     constructor(cause?: unknown);
 }
+/** A request failed on a connection that may have ended while it was idle, so the server may be healthy. */
+export declare class StaleConnectionError extends Error {
+    constructor(cause: unknown);
+}
 export declare function isSuccess(status: number): boolean;

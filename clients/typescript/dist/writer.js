@@ -1,6 +1,7 @@
 // Sends the writes of one client, and keeps those of the same key in the order of their calls.
+import { UnavailableError } from "./errors.js";
 import { toJson } from "./json.js";
-import { isTransient } from "./problems.js";
+import { hasCode, isTransient } from "./problems.js";
 import { summarise } from "./store.js";
 import { now } from "./time.js";
 import { sendUpdate } from "./update.js";
@@ -16,13 +17,17 @@ export class Writer {
         const purpose = summary.isCausal ? "causal requests" : "ordered requests";
         const isCheckable = summary.isCheckable && session.cluster.isStore;
         const calledAt = now();
-        const result = Promise.all(this.#predecessors(summary)).then((outages) => {
+        const result = Promise.all(this.#predecessors(summary)).then((errors) => {
             // Time in the queue counts towards the timeout only if an earlier write failed in an outage. So a long
             // queue does not time out while it makes progress, but fails quickly when the cluster is down.
-            const began = outages.includes(true) ? calledAt : now();
+            const began = errors.some(isTransient) ? calledAt : now();
+            if (now() >= began + session.timeoutMs && errors.some((error) => hasCode(error, "overloaded"))) {
+                const message = "the time ran out behind earlier writes of the same key: start fewer at once";
+                throw new UnavailableError("overloaded", message);
+            }
             return sendUpdate(session, body, { purpose, began, server, isCheckable });
         });
-        const pending = result.then(() => false, isTransient);
+        const pending = result.then(() => undefined, (error) => error);
         this.#remember(pending, summary);
         void pending.then(() => this.#forget(pending, summary));
         return result;

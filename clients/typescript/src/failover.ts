@@ -82,6 +82,7 @@ class Call {
   readonly #session: Session;
   readonly #options: CallOptions;
   readonly #first: Server;
+  readonly #began: number;
   readonly #deadline: number;
   /** Each attempt's share of the timeout, so that a server that hangs leaves time for the others. */
   readonly #shareMs: number;
@@ -98,6 +99,7 @@ class Call {
     this.#session = session;
     this.#options = options;
     this.#first = server;
+    this.#began = began;
     this.#deadline = began + timeoutMs;
     this.#shareMs = Math.max(timeoutMs / servers.length, RETRY_PAUSE_MS);
     this.#failures = new Failures(servers);
@@ -150,7 +152,12 @@ class Call {
   }
 
   #beginAttempt(server: Server): Attempt {
-    const limits = { timeoutMs: this.#shareMs, deadline: this.#deadline, signal: this.#options.signal };
+    const limits = {
+      timeoutMs: this.#shareMs,
+      began: this.#began,
+      deadline: this.#deadline,
+      signal: this.#options.signal,
+    };
     const attempt = new Attempt(this.#session, server, limits);
     attempt.mayTakeEffect = this.#mayTakeEffect;
 
@@ -245,7 +252,8 @@ async function runAttempt<T>(
         if (!(error instanceof ChinwagError) || tries === STALE_CONNECTIONS_MAX) throw error;
 
         const needsNewToken = error.code === "token_expired" && !attempt.mayTakeEffect;
-        const mayBeStale = isConnectionFailure(error) && !attempt.couldNotConnect;
+        // If a new connection breaks, the server may be shedding load.
+        const mayBeStale = isConnectionFailure(error) && attempt.mayBeStale;
         if (!needsNewToken && !mayBeStale) throw error;
       }
     }

@@ -4,6 +4,10 @@ import type { Attempt } from "./attempt.js";
 import type { ChinwagError } from "./errors.js";
 import { BUSY_CODES, LOCAL_CODES } from "./problems.js";
 import { IDLE_TIMEOUT_MS, type Server, STALL_TIMEOUT_MS } from "./server.js";
+import { now } from "./time.js";
+
+/** The pause between retries at a proxy that keeps refusing a call. A busy server asks for the same pause. */
+const REFUSAL_PAUSE_MS = 1_000;
 
 export interface Failure {
   server: Server;
@@ -27,6 +31,10 @@ export class Failures {
   }
 
   add({ server, retryAt = 0 }: Attempt, error: ChinwagError): void {
+    if (isBusyProxy(error) && isBusyProxy(this.lastError(server))) {
+      retryAt = Math.max(retryAt, now() + REFUSAL_PAUSE_MS);
+    }
+
     // If a silent server turns out to be only slow, a later attempt must get enough time.
     const factor = server.isSilent || server.isLagging ? 2 : 1;
     const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * factor, IDLE_TIMEOUT_MS);
@@ -85,6 +93,10 @@ export class Failures {
     if (this.#last.size < this.#servers.length) return [];
     return this.#servers.flatMap((server) => this.#last.get(server) ?? []);
   }
+}
+
+function isBusyProxy(error: ChinwagError | undefined): boolean {
+  return error?.code === "no_answer" && (error.status === 429 || error.status === 503);
 }
 
 /**

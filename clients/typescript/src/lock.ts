@@ -132,7 +132,7 @@ export class Lease implements Lock {
       await this.#waitForTurn(deadline, signal);
       this.#session.throwIfLost();
     } catch (error) {
-      const leaving = this.#unlock({ purpose: "ordered requests", timeoutMs: CONSENSUS_TIMEOUT_MS });
+      const leaving = this.#unlock({ purpose: "queues of locks", timeoutMs: CONSENSUS_TIMEOUT_MS });
       await within(LEAVE_WAIT_MS, leaving).catch(() => {});
       throw error;
     }
@@ -179,7 +179,7 @@ export class Lease implements Lock {
   /** Joins the queue or keeps the place in it, and returns whether this object now holds the lock. */
   async #tryToAcquire(deadline: number, signal?: AbortSignal): Promise<boolean> {
     const options = (): CallOptions => ({
-      purpose: "ordered requests",
+      purpose: "queues of locks",
       timeoutMs: this.#consensusTimeoutMs(deadline - now()),
       signal,
     });

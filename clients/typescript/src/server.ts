@@ -2,7 +2,8 @@
 //
 // A server is silent if it answers no ping, and down if it has answered nothing for longer than a restart
 // takes. It lags if it answers, but keeps a session waiting that another server can serve, as during a
-// catch-up.
+// catch-up. It is only busy if it completes requests slowly. Then calls wait longer, because a retry adds to
+// the load.
 
 import { Pool, type Purpose } from "./pool.js";
 import { now, Scope } from "./time.js";
@@ -54,6 +55,8 @@ export class Server {
   #unansweredSince = Infinity;
   #isDown = false;
   #fastestMs = Infinity;
+  #completedAt = -Infinity;
+  #busyUntil = -Infinity;
   /** While the server lags: a probe that it must answer before new sessions begin here again. */
   #overdue: Probe | undefined;
   #pendingPing: Promise<void> | undefined;
@@ -69,6 +72,11 @@ export class Server {
   /** The time of the last response. */
   get heardAt(): number {
     return this.#heardAt;
+  }
+
+  /** The time of the last successful response to a call. */
+  get completedAt(): number {
+    return this.#completedAt;
   }
 
   get hasJustAnswered(): boolean {
@@ -104,6 +112,14 @@ export class Server {
     return this.#overdue !== undefined;
   }
 
+  /**
+   * The extra time that a request gets, because this server has just completed others slowly. It is twice the
+   * time of such a request, and runs down from the moment of its response.
+   */
+  get allowanceMs(): number {
+    return Math.max(this.#busyUntil - now(), 0);
+  }
+
   pool(purpose: Purpose): Pool {
     this.#pools[purpose] ??= new Pool(purpose);
     return this.#pools[purpose];
@@ -128,6 +144,11 @@ export class Server {
     if (response.status < 500 || "chinwag-service-version" in response.headers) this.#onResponse(sentAt);
     else this.#onNoResponse(sentAt);
     return response;
+  }
+
+  onCompletion(sentAt: number): void {
+    this.#completedAt = now();
+    this.#busyUntil = Math.max(this.#busyUntil, now() + 2 * (now() - sentAt));
   }
 
   onFailure(): void {
@@ -180,12 +201,16 @@ export class Server {
   }
 
   async #checkLag(probe: Probe, others: Server[]): Promise<void> {
-    const isBlocked = !(await this.#sendProbe(probe, STALL_TIMEOUT_MS)) && !this.isSilent;
+    const timeoutMs = STALL_TIMEOUT_MS + this.allowanceMs;
+    const isBlocked = !(await this.#sendProbe(probe, timeoutMs)) && !this.isSilent;
 
     for (const other of others) {
       if (!isBlocked || this.#overdue || other.isSilent) continue;
 
       const response = await other.#sendProbe(probe, CHECK_TIMEOUT_MS);
+      // The server can turn out to be so busy that the probe had too little time.
+      if (this.allowanceMs > timeoutMs) break;
+
       // This token covers all that the other server has. With an earlier one, sessions would return in the
       // middle of the catch-up.
       const tokens = response?.headers["chinwag-session"];

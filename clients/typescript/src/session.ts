@@ -103,6 +103,7 @@ export class Session {
       if (!this.#merges.has(server)) this.#merges.set(server, this.#mergeTokens(server));
       await Promise.race([this.#merges.get(server), scope.closed()]);
       if (scope.isClosed) throw attempt.timeoutError();
+      attempt.restartTimeout();
     }
     return [...this.#seen];
   }
@@ -189,6 +190,9 @@ export class Session {
   }
 
   async #tryToReturn(server: Server): Promise<void> {
+    // The probes of many sessions must not displace the calls at a busy server.
+    if (server.pool("causal requests").isFull) return;
+
     const copy = this.fork();
     const attempt = new Attempt(copy, server, { timeoutMs: PROBE_MS });
     try {
@@ -213,7 +217,8 @@ export class Session {
    * that wait for the merge may hold all their connections.
    */
   async #mergeTokens(server: Server): Promise<void> {
-    const attempt = new Attempt(this, server, { timeoutMs: this.timeoutPerServerMs });
+    const limits = { timeoutMs: this.timeoutPerServerMs, deadline: now() + this.timeoutMs };
+    const attempt = new Attempt(this, server, limits);
     const merge = async (tokens: string[]) =>
       attempt.accept(await attempt.get("/v1/session", tokens), tokens);
 

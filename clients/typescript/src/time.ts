@@ -26,11 +26,20 @@ export class Scope {
     return this.#isClosed;
   }
 
-  /** Sets the timeout, and replaces an earlier one. */
-  closeAfter(ms: number): this {
+  /**
+   * Sets the timeout, and replaces an earlier one.
+   * @param graceMs Is asked at the timeout, and returns how much longer the scope should stay open.
+   */
+  closeAfter(ms: number, graceMs?: () => number): this {
+    const onTimeout = () => {
+      const moreMs = graceMs?.() ?? 0;
+      if (moreMs > 0) this.closeAfter(moreMs, graceMs);
+      else this.close();
+    };
+
     clearTimeout(this.#timer);
     if (ms < Infinity && !this.#isClosed) {
-      this.#timer = setTimeout(this.close, Math.min(Math.max(Math.ceil(ms), 0), DELAY_MS_MAX));
+      this.#timer = setTimeout(onTimeout, Math.min(Math.max(Math.ceil(ms), 0), DELAY_MS_MAX));
     }
     return this;
   }

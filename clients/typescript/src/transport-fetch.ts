@@ -1,7 +1,13 @@
 // The transport for browsers, and for other runtimes without undici.
 
 import type { Scope } from "./time.js";
-import { type HttpRequest, type HttpResponse, NotSentError, type Transport } from "./transport.js";
+import {
+  type HttpRequest,
+  type HttpResponse,
+  NotSentError,
+  StaleConnectionError,
+  type Transport,
+} from "./transport.js";
 
 export class FetchTransport implements Transport {
   readonly knowsAddresses = false;
@@ -27,6 +33,9 @@ export class FetchTransport implements Transport {
       // With a cache, a browser lets the second request for an address wait for the end of the first.
       cache: "no-store",
       redirect: "manual",
+    }).catch((error) => {
+      // `fetch` does not tell whether its connection was new.
+      throw new StaleConnectionError(error);
     });
 
     const head = { status: response.status, headers: Object.fromEntries(response.headers) };

@@ -6,7 +6,14 @@ import type { Socket } from "node:net";
 import type { Readable } from "node:stream";
 import type * as Undici from "undici";
 import type { Scope } from "./time.js";
-import { type HttpRequest, type HttpResponse, isSuccess, NotSentError, type Transport } from "./transport.js";
+import {
+  type HttpRequest,
+  type HttpResponse,
+  isSuccess,
+  NotSentError,
+  StaleConnectionError,
+  type Transport,
+} from "./transport.js";
 
 /** An idle connection closes after this time, before most servers, proxies and NATs would drop it. */
 const IDLE_TIMEOUT_MS = 4_000;
@@ -51,7 +58,8 @@ export class NodeTransport implements Transport {
         return await this.#exchange(idle ?? (await this.#origin.connect(scope)), request, scope);
       } catch (error) {
         // An idle connection can close just before we write, which says nothing about the server.
-        if (!idle || !(error instanceof NotSentError)) throw error;
+        if (!idle) throw error;
+        if (!(error instanceof NotSentError)) throw new StaleConnectionError(error);
       }
     }
     throw new NotSentError();

@@ -40,6 +40,13 @@ export class NotSentError extends Error {
   }
 }
 
+/** A request failed on a connection that may have ended while it was idle, so the server may be healthy. */
+export class StaleConnectionError extends Error {
+  constructor(cause: unknown) {
+    super("the connection has ended", { cause: (cause as Error).cause ?? cause });
+  }
+}
+
 export function isSuccess(status: number): boolean {
   return status >= 200 && status < 300;
 }
