@@ -6,7 +6,7 @@ run. Needs Linux, Python 3.11 and micromamba, and installs absent peers into tar
 
 To measure another version, set CHINWAG to its program, CHINWAG_LOAD to its program `load`, and
 CHINWAG_CLIENTS to its directory `clients`. If both programs are given, nothing is compiled. The parts
-python, javascript and web need only CHINWAG.
+python, javascript, web and overload need only CHINWAG.
 """
 
 import argparse
@@ -23,7 +23,7 @@ import traceback
 import types
 
 sys.dont_write_bytecode = True
-from benchmarks import kills, loopback, mixed, operation, sites, size, size_rows, table, tools, web
+from benchmarks import kills, loopback, mixed, operation, overload, sites, size, size_rows, table, tools, web
 from benchmarks.servers import Bench, Chinwag, Etcd, Valkey
 
 # Set when the script has started itself again in a network namespace of its own.
@@ -40,6 +40,7 @@ SIZES = {
     "processes": (16, 2), "few_keys": (1000, 20), "etcd_keys_max": (10**6, 2000),
     "mixed_s": (3600, 6), "mixed_rate": (10, 1),
     "web_rounds": (7, 1), "web_warm_up_tours": (50, 1), "web_rtt_ms": (100, 4),
+    "quota_percent": (5, 10), "overload_s": (8, 1), "overload_multiples": ([1, 2, 5, 10], [10]), "recovery_s": (20, 2),
 }
 
 WITH_SERVERS = [loopback.python, loopback.javascript, loopback.one_replica, loopback.ycsb,
@@ -49,9 +50,10 @@ WITH_SERVERS = [loopback.python, loopback.javascript, loopback.one_replica, loop
 BY_SIZE = {size.keys: [Chinwag, Valkey, Etcd], size.large: [Chinwag, Etcd]} | {
     part: [Chinwag] for part in [size.limit, size.churn, size.backlog, size.watches, size.counter, size.collections,
                                  kills.kills]}
-PARTS = {part.__name__: part for part in [*WITH_SERVERS, *sites.ALL, *BY_SIZE, web.web]}
+WITH_OWN_TABLES = [overload.overload, web.web]
+PARTS = {part.__name__: part for part in [*WITH_SERVERS, *sites.ALL, *BY_SIZE, *WITH_OWN_TABLES]}
 WITH_NETWORKS = [*sites.ALL, web.web]
-WITHOUT_RUST_LOAD = {"python", "javascript", "web"}
+WITHOUT_RUST_LOAD = {"python", "javascript", "web", "overload"}
 COMPARISON = ["python", "javascript", "one_replica", "three_replicas", "ycsb", "ordered", "request_times",
               "instructions"]
 
@@ -81,8 +83,8 @@ def read_arguments():
     for name in arguments.parts:
         if name not in PARTS:
             parser.error(f"there is no part {name}; choose among {', '.join(PARTS)}")
-    # The tables of `web` must not interrupt the main one.
-    arguments.parts = sorted(arguments.parts or COMPARISON, key=lambda name: name == "web")
+    # Other tables must not interrupt the main one.
+    arguments.parts = sorted(arguments.parts or COMPARISON, key=lambda name: PARTS[name] in WITH_OWN_TABLES)
     return arguments, types.SimpleNamespace(samples={}, **options)
 
 
@@ -94,8 +96,9 @@ def prepare(arguments):
     versions = tools.install_servers()
     if "web" in parts:
         versions |= tools.install_postgres()
-    if parts & {"python", "instructions", "web"}:
-        versions |= tools.install_python(tools.DJANGO_PACKAGES if "web" in parts else {})
+    if parts & {"python", "instructions", "web", "overload"}:
+        packages = tools.DJANGO_PACKAGES if "web" in parts else {}
+        versions |= tools.install_python(packages | (tools.ASYNC_PACKAGES if "overload" in parts else {}))
     if parts & {"javascript", "web"}:
         versions |= tools.install_javascript(tools.EXPRESS_PACKAGES if "web" in parts else {})
 
@@ -132,7 +135,7 @@ def measure(part, options):
         print(f"SKIPPED: {part.__name__}, because it needs network namespaces with TUN devices", file=sys.stderr)
     elif part in sites.ALL:
         yield from part(options)
-    elif part is web.web:
+    elif part in WITH_OWN_TABLES:
         with new_bench() as bench:
             part(bench, options)
     elif part in WITH_SERVERS:
@@ -164,7 +167,7 @@ def main():
     # Each watch is a connection.
     resource.setrlimit(resource.RLIMIT_NOFILE, 2 * resource.getrlimit(resource.RLIMIT_NOFILE)[1:])
     rows, has_failed = [], False
-    if arguments.parts != ["web"]:
+    if any(PARTS[name] not in WITH_OWN_TABLES for name in arguments.parts):
         print(table.HEAD, flush=True)
     for name in arguments.parts:
         try:

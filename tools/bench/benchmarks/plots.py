@@ -23,7 +23,7 @@ def draw(rows, samples, directory):
     sizes = samples if sizes_of(samples, "chinwag", "keys") else None
     directory.mkdir(parents=True, exist_ok=True)
     for name, plot, results in [("ratios", ratios, rates), ("three-sites", three_sites, times), ("size", size, sizes),
-                                ("soak", soak, samples.get("soak"))]:
+                                ("soak", soak, samples.get("soak")), ("overload", overload, samples.get("overload"))]:
         if results:
             figure = Figure(figsize=(9, 3.2), layout="constrained")
             plot(figure, results)
@@ -85,3 +85,20 @@ def soak(figure, samples):
         panel.set_title(title)
     panel.legend(frameon=False)
     figure.supxlabel("sessions, millions; rm2 is absent for most of them", fontsize=9)
+
+
+def overload(figure, results):
+    load, *recoveries = figure.subplots(1, 3, sharey=True)
+    for client, result in results.items():
+        style = {"color": COLOURS[client.split()[0]], "linestyle": "--" if "pool" in client else "-", "label": client}
+        load.plot(*zip(*result["goodput"]), marker="o", markersize=4, **style)
+        for panel, event in zip(recoveries, ["stall", "spike"]):
+            panel.plot(*zip(*result[event][1]), **style)
+
+    load.set(title="Lasting load", xlabel="offered load, as a multiple of the capacity",
+             ylabel="puts a second that succeed in time", xlim=0, ylim=0)
+    for panel, event in zip(recoveries, ["stall", "spike"]):
+        seconds = results["chinwag"][event][0]
+        panel.axvspan(-seconds, 0, color="0.9")
+        panel.set(title=f"A {event} of {seconds:g} s", xlabel=f"seconds after the {event}")
+    figure.legend(*load.get_legend_handles_labels(), loc="outside upper center", ncols=len(results), frameon=False)

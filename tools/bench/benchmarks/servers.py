@@ -284,7 +284,7 @@ class Etcd(Server):
     def __init__(self, bench, peers, number):
         self.bench = bench
         self.port = free_port()
-        self.data = bench.directory / f"etcd{number}"
+        self.data = bench.directory / f"etcd{self.port}"
         self.address = f"127.0.0.1:{self.port}"
         url = f"http://{self.address}"
         self.words = ["etcd", "--data-dir", self.data, "--listen-client-urls", url, "--advertise-client-urls", url,

@@ -1,4 +1,4 @@
-"""The rows of the main table that `run.py` prints. The parts measure them."""
+"""The rows of the tables that `run.py` prints. The parts measure them."""
 
 import dataclasses
 
@@ -45,3 +45,13 @@ def number(value):
     if value is None:
         return "-"
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
+
+
+def print_head(*cells):
+    print()
+    print_row(*cells)
+    print("|---|" + "--:|" * (len(cells) - 1), flush=True)
+
+
+def print_row(*cells):
+    print(f"| {' | '.join(cells)} |", flush=True)

@@ -23,6 +23,8 @@ JAVASCRIPT_LOAD = ["node", NODE_PROJECT / "load.mjs"]
 # The packages of the shops, with their release series.
 DJANGO_PACKAGES = {"Django": "5.2", "gunicorn": "27", "psycopg": "3", "psycopg-binary": "3"}
 EXPRESS_PACKAGES = {"express": "5", "express-session": "1", "connect-redis": "9", "redis": "6"}
+# The packages with which asyncio reaches chinwag and etcd.
+ASYNC_PACKAGES = {"aiohttp": "3", "grpcio": "1"}
 
 # Older versions read much more slowly while others write, which would flatter chinwag.
 ETCD_VERSION_MIN = [3, 5]

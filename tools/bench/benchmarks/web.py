@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from . import site_clusters
 from .network import Network, address, now
 from .servers import Chinwag, Failure
-from .table import number
+from .table import number, print_head, print_row
 from .web_servers import DefaultValkey, Postgres, Shop, cpu_s_by_process, requests_to
 
 # Each user logs in, and then repeats this tour.
@@ -177,13 +177,3 @@ def requests_per_page(shop, store):
     for page in TOUR:
         user.get(page)
     return (requests_to(store) - before) / len(TOUR)
-
-
-def print_head(*cells):
-    print()
-    print_row(*cells)
-    print("|---|" + "--:|" * (len(cells) - 1), flush=True)
-
-
-def print_row(*cells):
-    print(f"| {' | '.join(cells)} |", flush=True)
