@@ -79,11 +79,13 @@ class Balancer:
         self.tls = ssl.create_default_context(cafile=self.ca)
         self.log = servers.haproxy(program, config)
 
-    def send(self, method, path, body=None, session="", user=USERS[0]):
+    def begin(self, method, path, body=None, user=USERS[0], headers={}):
         connection = http.client.HTTPSConnection(self.address, timeout=TIMEOUT, source_address=(user, 0), context=self.tls)
-        headers = {"Authorization": f"Bearer {FULL_TOKEN}", "Chinwag-Session": session, "Connection": "close"}
-        connection.request(method, path, body, headers)
-        return connection.getresponse()
+        connection.request(method, path, body, {"Authorization": f"Bearer {FULL_TOKEN}", "Connection": "close", **headers})
+        return connection
+
+    def send(self, method, path, body=None, session="", user=USERS[0]):
+        return self.begin(method, path, body, user, {"Chinwag-Session": session}).getresponse()
 
     def statuses(self, method, path, body=None):
         """Sends a request from each address."""
@@ -290,6 +292,23 @@ def balancer_avoids_failed_members(servers, nginx, haproxy, member):
     print("ok HAProxy avoids members that are not ready, marks a request as proxied, and sends it only once")
 
 
+def balancer_limits_requests(balancer):
+    """All requests come from one address, so they go to one member."""
+    limit = int(re.search(r"maxconn (\d+)", documented("Load balancers", "haproxy"))[1])
+    watches = [balancer.send("GET", "/v1/watch?key=quiet") for _ in range(limit + 1)]
+    assert {watch.status for watch in watches} == {200}
+    assert balancer.send("GET", "/v1/kv").status == 200
+
+    # These requests stay in progress, because their bodies never arrive.
+    unfinished = [balancer.begin("PUT", "/v1/kv/slow", headers={"Content-Length": "1"}) for _ in range(limit)]
+    until(lambda: balancer.send("GET", "/v1/kv").status == 503)
+
+    for connection in unfinished + watches:
+        connection.close()
+    until(lambda: balancer.send("GET", "/v1/kv").status == 200)
+    print("ok HAProxy limits the requests in progress, but not the watches")
+
+
 def balancer_during_a_cut(servers, balancer, disk, page):
     """All links are cut, so a session fails at every member but the one at which it has written."""
     watches = [balancer.send("GET", "/v1/watch?key=quiet", user=user) for user in USERS]
@@ -354,6 +373,7 @@ def load_balancer(program, nginx, haproxy, page, site):
         assert balancer.send("PUT", "/v1/kv/old", "junk").status == 200
         watch = balancer.send("GET", "/v1/watch?key=old")
         read_until(watch, "data: .*junk")
+        balancer_limits_requests(balancer)
         balancer_avoids_failed_members(servers, nginx, haproxy, members[0])
         balancer_with_full_disks(balancer, disk, watch)
 
