@@ -1,10 +1,10 @@
 //! Tests backup and restore with real processes: a running cluster is backed up, and a new one starts from
 //! the backup.
 
-use crate::common::{
+use crate::{common::{
     history::{History, Outcome},
-    processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until},
-};
+    metrics_text,
+    processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until},}, wrong_value::page};
 use chinwag_node::{
     client::{ClientError, Route},
     config::Config,
@@ -302,6 +302,29 @@ fn restored_member_starts_after_an_old_one() {
 
     assert_eq!(cluster.exit(1).code(), Some(5));
     assert!(!cluster.has_ended(0));
+}
+
+#[test]
+fn metrics_do_not_count_skipped_numbers() {
+    let mut cluster = Cluster::start::<Counter>(1, 0);
+    text(&super::run(&cluster, &["update", "add", "1"]));
+    text(&super::run(&cluster, &["backup", "monday"]));
+    lose_everything(&mut cluster);
+    text(&super::run(&cluster, &["restore", "monday"]));
+    let pages = net::free_addresses(1).unwrap()[0];
+    cluster.run_with(0, |serve| {
+        serve.args(["--http", &pages.to_string()]);
+    });
+
+    text(&super::run(&cluster, &["update", "add", "1"]));
+
+    wait_until("both updates are counted", || {
+        let metrics = metrics_text::read(page(pages, "/metrics").split_once("\r\n\r\n").unwrap().1);
+        let held = metrics.iter().filter(|(name, _)| name.starts_with("chinwag_updates_held"));
+        let count: f64 = held.map(|(_, count)| count).sum();
+        assert!(count <= 2.0, "{metrics:?}");
+        count == 2.0
+    });
 }
 
 #[test]

@@ -65,17 +65,16 @@ pub enum HostError {
     /// A peer knows that this replica has held updates which it does not hold now: it has lost state, and
     /// must not continue under its old identity.
     #[error(
-        "state was lost: a peer knows that this replica had {known} updates of {origin:?}, but it has \
-         {remembered}. The data directory is an old copy. Put back the newest copy; if \
-         there is none, run \
-         `chinwag remove` for this member, and let it --join with an empty directory"
+        "state was lost: a peer knows that this replica had the updates of {origin:?} up to number {known}, \
+         but it has them only up to {remembered}. The data directory is an old copy. Put back the newest \
+         copy; if there is none, run `chinwag remove` for this member, and let it --join with an empty directory"
     )]
     StateLost {
         /// The replica that accepted the updates.
         origin: ReplicaId,
-        /// The number of these updates that this replica had, at least.
+        /// The sequence number up to which this replica had these updates, at least.
         known: u64,
-        /// The number of these updates that this replica has now.
+        /// The sequence number up to which this replica has them now.
         remembered: u64,
     },
     /// A peer holds different updates under this replica's sequence numbers. So some process has accepted

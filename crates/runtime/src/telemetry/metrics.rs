@@ -418,7 +418,9 @@ impl Metrics {
             gauges.lag.get_or_create_owned(&label).set(gauge_value(lag));
         }
 
-        for (origin, count) in replica.replica_ts().entries() {
+        for (origin, _) in replica.replica_ts().entries() {
+            // The timestamp itself also counts the numbers that were skipped after a removal or a restore.
+            let count = replica.count_beyond(&replica.replica_ts().with(origin, 0));
             gauges
                 .held
                 .get_or_create_owned(&[("origin", format!("{origin:?}"))])
