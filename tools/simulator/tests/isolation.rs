@@ -1,11 +1,12 @@
 //! Tests how requests fail or move elsewhere when a member is cut off from its peers. *Ordered* updates go
 //! through consensus and need a quorum, while causal updates, such as deposits, do not.
 
-use chinwag_harness::blocking::{SharedCluster, Socket, first_update};
+use crate::support::session::{bound_session, run};
+use chinwag_harness::blocking::{SharedCluster, first_update};
 use chinwag_node::{
     client::{ClientError, Operation, Output, Route, Scope, Session, SessionKind},
     protocol::{ErasedOp, ErasedQuery, Message},
-    transport::{Clock, Transport},
+    transport::Clock,
     wire::{Packet, Since},
 };
 use chinwag_proto::{
@@ -17,7 +18,6 @@ use chinwag_service::{
     demos::{BankAccount, BankOp},
     store::{Store, StoreOp, StoreQuery},
 };
-use chinwag_simulator::cluster::node_address;
 use std::time::Duration;
 
 type Bank = SharedCluster<BankAccount>;
@@ -247,41 +247,6 @@ fn own_session<S: Service>(cluster: &SharedCluster<S>) -> (Session, Socket<S>) {
     (session, socket)
 }
 
-/// Returns a session that is bound to rm1 in a cluster of three, like a session of that member's HTTP API.
-fn bound_session(cluster: &Bank) -> (Session, Socket<BankAccount>) {
-    let (mut setup, socket) = cluster.socket(0);
-    setup.replicas.fill(Some(node_address(ReplicaId(1))));
-    let mut session = Session::new(setup, Timestamp::zero(3));
-    session.bind_to_member(ReplicaId(1));
-    session.set_timeout(TIMEOUT);
-    (session, socket)
-}
-
 fn lacks_quorum<T>(result: &Result<T, ClientError>) -> bool {
     matches!(result, Err(ClientError::Refused(Refusal::NoQuorum)))
-}
-
-/// Submits an operation, and drives the session until the operation completes.
-fn run<S: Service>(
-    cluster: &SharedCluster<S>,
-    session: &mut Session,
-    socket: &mut Socket<S>,
-    operation: Operation,
-) -> Result<Output, ClientError> {
-    session.submit(cluster.now(), operation)?;
-
-    loop {
-        while let Some(transmit) = session.poll_transmit() {
-            socket.send(transmit.to.into(), transmit.bytes).unwrap();
-        }
-        if let Some(completion) = session.poll_completion() {
-            return completion.result;
-        }
-
-        session.measure_links(|to| socket.link(to));
-        match socket.receive(SECOND / 100).unwrap() {
-            Some((from, bytes)) => session.handle_message_from(cluster.now(), from.socket, &bytes),
-            None => session.handle_timeout(cluster.now()),
-        }
-    }
 }

@@ -5,6 +5,7 @@ mod support;
 mod absences;
 mod audits;
 mod blocked;
+mod busy;
 mod client;
 mod end_to_end;
 mod isolation;

@@ -244,6 +244,10 @@ impl Transport for CountingTransport {
         self.socket.take_read()
     }
 
+    fn on_commit(&mut self, deferred_for: Duration) {
+        self.socket.on_commit(deferred_for);
+    }
+
     fn link(&self, to: SocketAddr) -> Option<Link> {
         self.socket.link(to)
     }

@@ -8,7 +8,8 @@ use chinwag_runtime::net::SystemClock;
 use hdrhistogram::Histogram;
 use std::{collections::VecDeque, io, net::SocketAddr, time::Duration};
 
-/// How long a client waits for a reply before it retries the request.
+/// How long a client waits for a reply before it retries the request. Like a real session, it waits longer
+/// for a replica that is only busy.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// How long the load runs before it is measured.
@@ -180,7 +181,10 @@ impl Run {
 
         self.retry_at = self.now + RETRY_AFTER / 4;
         for request in self.in_flight.iter_mut().flatten() {
-            if request.sent + RETRY_AFTER <= self.now {
+            let waited = self.now.saturating_sub(request.sent);
+            if waited >= RETRY_AFTER
+                && !transport.link(request.to).is_some_and(|link| link.may_be_queued(waited))
+            {
                 request.sent = self.now;
                 self.measured.retried += 1;
                 transport.send(request.to.into(), request.bytes.clone())?;

@@ -330,8 +330,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
              has lost data, or the session belongs to another cluster"
         }
         Refusal::Overloaded => {
-            "the request would have to wait, but too many are waiting at the replica, or updates of this \
-             client made the service panic. Try again"
+            "too many requests are waiting, at the replica or in this client, or updates of this client made \
+             the service panic. Try again later"
         }
         Refusal::OutsideWindow { .. } => {
             "the update or its session token is too old for the replica, or the replica has been cut off \

@@ -47,6 +47,10 @@ const UNKNOWN_RESPONSE_TIME: Duration = Duration::from_millis(500);
 /// updates may not have arrived at the other replica yet.
 const STICKINESS: u32 = 2;
 
+/// A request leaves a replica with a slow disk if another member is this many times faster. The other one
+/// starts from the beginning, and may slow down too once it gets the load.
+const SLOW_DISK_LEFT_FROM: u32 = 4;
+
 /// The replicas that a client uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
@@ -110,6 +114,8 @@ struct ReplicaStats {
     probed_at: Option<Duration>,
     /// When the first request for a status was sent. Its answer gives the first response time.
     first_asked_at: Option<Duration>,
+    /// The round and the time of the last status request, until a status arrives.
+    asked: Option<(u32, Duration)>,
     link: Link,
     /// The round trip to this replica, according to the last status of another one.
     reported_round_trip: Duration,
@@ -223,6 +229,7 @@ impl Replicas {
             // Earlier measurements say nothing about the new address.
             self.replicas[replica.index()].response_time = None;
             self.replicas[replica.index()].penalty = Duration::ZERO;
+            self.replicas[replica.index()].asked = None;
         }
         has_changed
     }
@@ -380,7 +387,7 @@ impl Replicas {
 
     /// Returns the time that a request at this replica is expected to take.
     pub fn cost(&self, replica: Contact) -> Duration {
-        let ReplicaStats { response_time, penalty, .. } = self.replicas[replica.index()];
+        let ReplicaStats { response_time, penalty, link, .. } = self.replicas[replica.index()];
         if self.is_avoided(replica) {
             return penalty + AVOIDED_READ_REPLICA_COST;
         }
@@ -388,7 +395,8 @@ impl Replicas {
             return penalty;
         }
 
-        let time = response_time.unwrap_or(UNKNOWN_RESPONSE_TIME);
+        // A probe passes the queue of updates, so it makes a busy replica look faster than it is.
+        let time = response_time.unwrap_or(UNKNOWN_RESPONSE_TIME).max(link.delay);
         penalty + if self.current == Some(replica) { time / STICKINESS } else { time }
     }
 
@@ -415,6 +423,22 @@ impl Replicas {
 
     pub fn link(&self, replica: Contact) -> Link {
         self.replicas[replica.index()].link
+    }
+
+    /// Returns whether a message that has had no reply for the time `waited` is only waiting for its turn at
+    /// a busy replica. Its timeout then says nothing, and must cause no further message.
+    ///
+    /// A session that has a choice does not wait for a replica that may be dead, or whose disk is much slower
+    /// than another member.
+    pub fn is_queued_at(&self, replica: Contact, waited: Duration) -> bool {
+        let link = self.link(replica);
+        let is_much_faster =
+            |other| other != replica && self.cost(other) * SLOW_DISK_LEFT_FROM < link.delay;
+        let should_leave = || {
+            link.is_stalled() || link.has_slow_disk && self.directory.members().any(is_much_faster)
+        };
+
+        link.may_be_queued(waited) && !(self.route == Route::Fastest && should_leave())
     }
 
     /// Returns the round trip to the most distant member, from here or from another replica.
@@ -507,6 +531,12 @@ impl Replicas {
         self.replicas[replica.index()].response_time.is_some()
     }
 
+    /// Returns the smoothed response time of the replica that has answered last, or zero if there is none.
+    pub fn response_time(&self) -> Duration {
+        let current = self.current.map(|current| &self.replicas[current.index()]);
+        current.and_then(|current| current.response_time).unwrap_or_default()
+    }
+
     // ---- status and probes ----
 
     pub fn status(&self, replica: Contact) -> Option<&Status> {
@@ -573,6 +603,13 @@ impl Replicas {
         self.status_requests.push((replica, self.status_round));
     }
 
+    /// Returns whether a status request of this round is waiting for its turn at a busy replica.
+    pub fn is_status_queued(&self, now: Duration, replica: Contact) -> bool {
+        self.replicas[replica.index()].asked.is_some_and(|(round, at)| {
+            round == self.status_round && self.is_queued_at(replica, now.saturating_sub(at))
+        })
+    }
+
     /// Asks all replicas for their status. A session that is bound to a member asks only that member, because
     /// no other one can serve it.
     pub fn request_all_statuses(&mut self) {
@@ -594,7 +631,7 @@ impl Replicas {
     }
 
     /// Returns the status requests to send now. Different clients ask different replicas first, so that
-    /// equally near replicas share the clients.
+    /// equally near replicas share the clients. A busy replica is not asked twice.
     pub fn take_status_requests(&mut self, now: Duration) -> Vec<(SocketAddr, Packet)> {
         self.discover_configuration(now);
         let mut requests = std::mem::take(&mut self.status_requests);
@@ -603,6 +640,10 @@ impl Replicas {
         let mut packets = Vec::new();
         for (replica, round) in requests {
             let Some(address) = self.directory.address(replica) else { continue };
+            if self.is_status_queued(now, replica) {
+                continue;
+            }
+            self.replicas[replica.index()].asked = Some((round, now));
             self.replicas[replica.index()].first_asked_at.get_or_insert(now);
 
             let request = if self.directory.relay().is_some_and(|relay| relay != replica) {
@@ -658,6 +699,7 @@ impl Replicas {
         let is_joining =
             self.directory.is_member(replica) && !self.directory.takes_updates(replica);
         let replica = &mut self.replicas[replica.index()];
+        replica.asked.take_if(|(asked, _)| *asked == round);
         let first_asked_at = replica.first_asked_at.take();
         let first = if replica.response_time.is_none() { first_asked_at } else { None };
         replica.overdue.take_if(|prev| status.value_ts.covers(prev));

@@ -63,6 +63,8 @@ struct PollState {
     /// The receiver of the latest poll, or `None` if there was no suitable one, and the deadline for the
     /// reply.
     sent: Option<(Option<Contact>, Duration)>,
+    /// When the latest poll was sent.
+    sent_at: Duration,
     /// Whether the poll waits for the first status, which shows the nearest replica.
     is_held: bool,
     /// The encoded reply, until an operation waits for it.
@@ -91,6 +93,7 @@ impl Subscription {
             poll,
             resumed,
             sent: None,
+            sent_at: Duration::ZERO,
             is_held: false,
             reply: None,
             failures: 0,
@@ -331,11 +334,18 @@ impl Subscription {
 
         if let Some((replica, deadline)) = &mut state.sent {
             let replica = *replica;
-            if replica.is_some_and(|replica| cx.replicas.link(replica).is_busy()) {
+            if replica.is_some_and(|replica| cx.replicas.link(replica).is_transferring()) {
                 // A large reply may be in transit, so keep waiting.
                 *deadline = cx.now + timeout;
             }
             if cx.now < *deadline {
+                return Ok(None);
+            }
+
+            let overdue_by = cx.now.saturating_sub(state.sent_at + POLL_HELD_FOR);
+            let is_queued = replica.is_some_and(|at| cx.replicas.is_queued_at(at, overdue_by));
+            if is_queued && overdue_by < cx.setup.give_up_after {
+                *deadline = cx.now + cx.setup.retry_after;
                 return Ok(None);
             }
 
@@ -388,6 +398,7 @@ impl Subscription {
         };
 
         state.sent = Some((replica, cx.now + timeout));
+        state.sent_at = cx.now;
         Ok(replica.and_then(address).map(|address| (address, state.poll.clone())))
     }
 }

@@ -12,7 +12,7 @@ pub const COPIES_MAX: u16 = 8;
 #[serde(deny_unknown_fields, default)]
 pub struct ClientConfig {
     /// How long to wait for a reply before turning to the next replica: milliseconds, 1 to
-    /// [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX).
+    /// [`INTERVAL_MS_MAX`](crate::config::INTERVAL_MS_MAX). A replica that is only busy gets longer.
     pub retry_after_ms: u64,
     /// How many replicas the client sends each update to at once: 1 to [`COPIES_MAX`]. The update is applied
     /// only once, but each of these replicas logs its own record of it.

@@ -35,7 +35,7 @@ impl Host {
     /// Decodes a packet, checks that the sender's key permits it, and handles or defers it.
     ///
     /// `would_overtake` is true if earlier messages are still deferred. Updates and gossip then queue up
-    /// behind them.
+    /// with them.
     pub(super) fn on_bytes(
         &mut self,
         from: Address,
@@ -56,7 +56,8 @@ impl Host {
             Ok((_, Packet::Message(Message::Update(_) | Message::Gossip(_))))
                 if would_overtake || self.cx.journal.is_behind() =>
             {
-                if self.deferred.push(from, bytes) { None } else { Some(DropReason::Overloaded) }
+                let is_held = self.deferred.push(now, from, bytes);
+                if is_held { None } else { Some(DropReason::Overloaded) }
             }
             Ok((header, packet)) => {
                 self.on_packet(Envelope { now, header: &header, from, bytes }, packet)?

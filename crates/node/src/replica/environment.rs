@@ -59,7 +59,7 @@ impl Host {
         let state = self.cx.machine.state();
         self.timers.set_sync_time(self.peers.consensus_sync_time(now), state);
         if state.consensus.phase == Phase::Follower
-            && self.peers.link(state.durable.acceptor().view.leader).is_busy()
+            && self.peers.link(state.durable.acceptor().view.leader).is_transferring()
         {
             self.timers.extend_leader_timeout(now);
         }

@@ -423,6 +423,12 @@ impl Host {
         self.cx.journal.sync_times().expected()
     }
 
+    /// Returns for how long the oldest update of a client has been waiting for a checkpoint, or zero if none
+    /// is.
+    pub fn deferred_for(&self) -> Duration {
+        self.deferred.longest_wait(self.cx.now)
+    }
+
     /// Returns a handle for subscribers inside this process. A new subscriber calls `waker`, and gets its
     /// first notification with the next commit.
     pub fn subscriptions(&self, waker: Waker) -> Subscriptions {

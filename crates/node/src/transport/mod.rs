@@ -4,6 +4,12 @@
 //! The QUIC implementation, including its TLS handshake, is in `crates/runtime/src/quic/`. `wire/` encodes
 //! the messages.
 
+mod delay;
+mod fair_queue;
+
+pub use delay::{DelayMeter, Delays};
+pub use fair_queue::{FairQueue, Lane, Queued};
+
 use crate::wire::LinkError;
 use chinwag_proto::membership::KeyId;
 use serde::{Deserialize, Serialize};
@@ -40,6 +46,14 @@ pub trait Transport {
     /// messages. Never blocks.
     fn take_read(&mut self) -> Option<(Address, Vec<u8>)> {
         None
+    }
+
+    /// Notes that a replica has handled the messages that it has taken, and made their effects durable. The
+    /// transport derives the replica's [`Link::delay`] from these calls.
+    ///
+    /// `deferred_for` is how long the oldest update has waited among those that the replica has put aside.
+    fn on_commit(&mut self, deferred_for: Duration) {
+        let _ = deferred_for;
     }
 
     /// Returns whether the socket can send to IPv6 addresses.
@@ -187,7 +201,24 @@ pub struct Link {
     pub is_distant: bool,
     /// Whether the other end has said in the last seconds that it is waiting for its disk.
     pub has_slow_disk: bool,
+    /// The longest time that the replica at the other end has lately needed until it had committed a message.
+    /// It includes the wait for its disk, and for a client also the wait in its queue. Zero unless it is
+    /// busy.
+    pub delay: Duration,
+    /// For how long a message has been outstanding without any sign of progress at the other end.
+    pub stalled_for: Duration,
 }
+
+/// A message may take this many times the [`Link::delay`] before it counts as lost. The queue may have grown
+/// since the last measurement, and the reply may also wait for a peer that is just as busy.
+const DELAY_FACTOR: u32 = 3;
+
+/// From this [`Link::delay`] on, a missing answer is blamed on the load of the other end.
+const BUSY_FROM: Duration = Duration::from_millis(200);
+
+/// After this time without progress, plus a round trip, a replica may be dead, however busy it was before. It
+/// is shorter than the default `retry_after_ms`, so that the first retry already goes to another replica.
+const STALLED_AFTER: Duration = Duration::from_millis(150);
 
 /// The longest round trip between two machines of one site.
 pub const SITE_ROUND_TRIP_MAX: Duration = Duration::from_millis(10);
@@ -199,8 +230,36 @@ impl Link {
     }
 
     /// Returns whether a large message other than gossip is on its way, in either direction.
-    pub fn is_busy(&self) -> bool {
+    pub fn is_transferring(&self) -> bool {
         self.sending_bytes > 0 || self.is_receiving
+    }
+
+    /// Returns the time that a timeout must allow for the answer of a replica on top of its own duration: two
+    /// round trips, and more while that replica is busy.
+    pub fn allowance(&self) -> Duration {
+        self.round_trip * 2 + self.delay * DELAY_FACTOR
+    }
+
+    /// Returns whether a message that was sent this long ago is probably still waiting for its turn. A
+    /// connection is reliable, so a retry would then only lengthen the queue.
+    pub fn may_be_queued(&self, waited: Duration) -> bool {
+        waited < (self.delay + self.stalled_for) * DELAY_FACTOR
+    }
+
+    /// Returns the reason that the other end itself gives for being late, if it gives one.
+    pub fn reason_for_delay(&self) -> Option<LinkError> {
+        if self.has_slow_disk {
+            Some(LinkError::SlowDisk)
+        } else if self.delay >= BUSY_FROM {
+            Some(LinkError::Busy)
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether the other end has made no progress for so long that it may be dead.
+    pub fn is_stalled(&self) -> bool {
+        self.stalled_for > STALLED_AFTER + self.round_trip
     }
 }
 

@@ -58,6 +58,8 @@ pub enum LinkError {
     SlowDisk,
     /// The disk of this replica is so slow that it handles the answers of the peer late.
     OwnSlowDisk,
+    /// The peer has said that it needs long for each message.
+    Busy,
 }
 
 impl LinkError {
@@ -80,8 +82,8 @@ impl fmt::Display for LinkError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Silent => {
-                "nothing arrives from it. Check that it runs, that `replicas` has its address, and that no \
-                 firewall or tunnel in between drops UDP packets of up to 1,280 bytes"
+                "nothing arrives from it. Check that it runs and is not overloaded, that `replicas` has its \
+                 address, and that no firewall or tunnel in between drops UDP packets of up to 1,280 bytes"
             }
             Self::NoAddress => "its name has no address here. Correct `replicas` or the name server",
             Self::Unreachable => {
@@ -106,8 +108,12 @@ impl fmt::Display for LinkError {
             }
             Self::OwnSlowDisk => "its messages arrive, but have to wait for the slow disk of this replica",
             Self::OneWay => {
-                "its messages arrive, but it does not answer. Check its log, its key ring and its \
+                "its messages arrive, but it does not answer. Check its load, its log, its key ring and its \
                  `replicas`, and that no firewall drops UDP towards it"
+            }
+            Self::Busy => {
+                "it is running, but too busy to answer in time. Check its load, and the limits on its \
+                 processor time and its disk"
             }
             Self::UnknownKey => {
                 "it uses a key that is not in the key ring here, from another cluster or another step of a \

@@ -33,9 +33,9 @@ pub enum Kind {
     DescriptionRequest,
     /// A [`Description`](super::Description).
     Description,
-    /// Says that the sender cannot answer yet, because it is waiting for its disk. This byte is the whole
-    /// message, and the transports exchange it by themselves.
-    SlowDisk,
+    /// Says how long the sender currently needs for a message, and whether it is waiting for its disk. The
+    /// transports exchange these notices by themselves.
+    Busy,
 }
 
 impl Kind {
@@ -48,7 +48,7 @@ impl Kind {
     pub fn direction(self) -> Direction {
         match self {
             Self::ToReplica | Self::Read | Self::DescriptionRequest => Direction::ToReplica,
-            Self::ToClient | Self::BackupChunk | Self::Description | Self::SlowDisk => {
+            Self::ToClient | Self::BackupChunk | Self::Description | Self::Busy => {
                 Direction::ToClient
             }
             Self::ToPeer | Self::ToPeerWithFlow | Self::Notice | Self::Gossip => {

@@ -168,6 +168,11 @@ impl Transport for ClientTransport {
     }
 
     fn link(&self, to: SocketAddr) -> Option<Link> {
+        if let Some(in_process) = self.options.in_process.as_ref()
+            && to == IN_PROCESS
+        {
+            return Some(in_process.replica.link());
+        }
         self.driver.with(|endpoint| endpoint.link(self.number, to))
     }
 

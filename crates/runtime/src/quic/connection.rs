@@ -6,16 +6,14 @@
 
 use super::{
     TransportDrop,
+    busy::BusyNotices,
     congestion::{Factory, is_distant},
     streams::{Arrival, STREAMS_MAX, Streams},
     tls,
 };
 use crate::tls::Identity;
 use bytes::Bytes;
-use chinwag_node::{
-    transport::{CongestionControl, Link, RESPONSE_TIMEOUT},
-    wire::payload::Kind,
-};
+use chinwag_node::transport::{CongestionControl, Link, RESPONSE_TIMEOUT};
 use quinn_proto::{ConnectionError, Event, TransportConfig, VarInt};
 use std::{
     net::SocketAddr,
@@ -55,13 +53,6 @@ const WIDER_BY_BYTES: usize = 1 << 20;
 /// The number of packets that must have been sent before the loss rate is meaningful.
 const LOSS_PACKETS_MIN: u64 = 200;
 
-/// The answer of the transport to messages that arrive while its replica is waiting for a slow disk.
-pub(super) const SLOW_DISK_NOTICE: [u8; 1] = [Kind::SlowDisk as u8];
-
-/// How often a connection sends [`SLOW_DISK_NOTICE`] at most, and how long the receiver believes it.
-const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(1);
-const SLOW_DISK_BELIEVED_FOR: Duration = Duration::from_secs(5);
-
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Remote {
@@ -94,9 +85,9 @@ pub(super) struct Connection {
     pub began_at: Instant,
     pub established_at: Option<Instant>,
     pub used_at: Instant,
-    /// When [`SLOW_DISK_NOTICE`] last arrived, and when this end may send its next one.
-    pub slow_disk_heard_at: Option<Instant>,
-    announce_slow_disk_from: Instant,
+    pub busy: BusyNotices,
+    /// When the first message was sent since the last datagram arrived.
+    pub unanswered_since: Option<Instant>,
     /// Whether this end has noticed the end of the connection.
     has_ended: bool,
     is_rejected: bool,
@@ -151,8 +142,8 @@ impl Connection {
             began_at: now,
             established_at: None,
             used_at: now,
-            slow_disk_heard_at: None,
-            announce_slow_disk_from: now,
+            busy: BusyNotices::default(),
+            unanswered_since: None,
             has_ended: false,
             is_rejected: false,
             wait: None,
@@ -165,16 +156,8 @@ impl Connection {
 
     pub fn send(&mut self, now: Instant, session: u32, bytes: &[u8]) -> Result<(), TransportDrop> {
         self.expect_answer(now);
+        self.unanswered_since.get_or_insert(now);
         self.streams.send(&mut self.quic, session, bytes)
-    }
-
-    /// Returns whether to send [`SLOW_DISK_NOTICE`] now, and if so, postpones the next one.
-    pub fn may_announce_slow_disk(&mut self, now: Instant) -> bool {
-        let is_due = now >= self.announce_slow_disk_from && !self.quic.is_closed();
-        if is_due {
-            self.announce_slow_disk_from = now + SLOW_DISK_INTERVAL;
-        }
-        is_due
     }
 
     /// Passes the queued messages to QUIC.
@@ -294,6 +277,7 @@ impl Connection {
 
     /// Returns the measurements of the path. The fields about long messages cover only `session`.
     pub fn link(&self, session: u32) -> Link {
+        let now = Instant::now();
         let path = self.quic.stats().path;
         let has_sample = path.sent_packets >= LOSS_PACKETS_MIN;
         let loss = if has_sample { path.lost_packets * 1_000 / path.sent_packets } else { 0 };
@@ -306,9 +290,9 @@ impl Connection {
             is_receiving_gossip: self.streams.is_receiving_gossip(),
             loss_permille: u16::try_from(loss).unwrap_or(1_000),
             is_distant: is_distant(&self.quic),
-            has_slow_disk: self
-                .slow_disk_heard_at
-                .is_some_and(|at| at.elapsed() < SLOW_DISK_BELIEVED_FOR),
+            has_slow_disk: self.busy.has_slow_disk(now),
+            delay: self.busy.delay(),
+            stalled_for: now - self.unanswered_since.unwrap_or(now),
         }
     }
 

@@ -11,7 +11,7 @@
 
 use super::{
     TransportDrop,
-    connection::{Change, Connection, Remote, SLOW_DISK_NOTICE, WINDOW_BYTES, settings},
+    connection::{Change, Connection, Remote, WINDOW_BYTES, settings},
     inbox::Inbox,
     streams::{Arrival, Limits, SharedMemory, Streams},
     tls::{Caller, Hello, Refused, Rejection, Tls},
@@ -22,7 +22,7 @@ use crate::{
     tls::KeyFile,
 };
 use chinwag_node::{
-    transport::{Address, CongestionControl, Link, canonical, machine_address},
+    transport::{Address, CongestionControl, Delays, Link, canonical, machine_address},
     wire::{
         Direction, LinkError, MESSAGE_BYTES_MAX,
         payload::{Kind, is_notice},
@@ -118,6 +118,8 @@ pub(super) struct Endpoint {
     pub problems: Problems,
     /// The disk of the replica. A client never waits for one.
     pub disk: DiskWatch,
+    /// How busy the replica is. A client never is.
+    pub delays: Delays,
 }
 
 struct Entry {
@@ -240,6 +242,7 @@ impl Endpoint {
             write_buffer: Vec::new(),
             problems: Problems::default(),
             disk: DiskWatch::default(),
+            delays: Delays::default(),
         }
     }
 
@@ -315,9 +318,24 @@ impl Endpoint {
     /// Queues a reply on the connection of its request.
     pub fn send_to_client(&mut self, now: Instant, to: Address, bytes: &[u8]) {
         let (number, session) = split_channel(to.channel);
-        match self.clients.get(&number) {
-            Some(handle) => self.send_on(now, *handle, session, bytes),
-            None => self.problems.count(TransportDrop::NoConnection),
+        let Some(&handle) = self.clients.get(&number) else {
+            return self.problems.count(TransportDrop::NoConnection);
+        };
+
+        // The client may have further requests in the queue, and send nothing until they are answered.
+        self.announce_if_busy(now, handle, /* waits_for_disk */ false);
+        self.send_on(now, handle, session, bytes);
+    }
+
+    /// Tells the other end of a connection how busy the replica is, if that has changed.
+    fn announce_if_busy(&mut self, now: Instant, handle: ConnectionHandle, waits_for_disk: bool) {
+        let Delays { of_clients, of_peers } = self.delays;
+        let connection = self.connection(handle);
+        let delay = if connection.remote == Remote::Peer { of_peers } else { of_clients };
+        if !connection.quic.is_closed()
+            && let Some(notice) = connection.busy.poll(now, delay, waits_for_disk)
+        {
+            self.send_on(now, handle, REPLICA_SESSION, &notice);
         }
     }
 
@@ -433,7 +451,9 @@ impl Endpoint {
         let mut response = Vec::new();
         match self.quic.handle(now, meta.addr, meta.dst_ip, ecn, bytes.into(), &mut response) {
             Some(DatagramEvent::ConnectionEvent(handle, event)) => {
-                self.connection(handle).quic.handle_event(event);
+                let connection = self.connection(handle);
+                connection.unanswered_since = None;
+                connection.quic.handle_event(event);
                 self.advance(now, handle);
             }
             Some(DatagramEvent::NewConnection(incoming)) => {
@@ -458,16 +478,13 @@ impl Endpoint {
             }
         }
 
-        if !arrivals.is_empty()
-            && self.disk.is_slow()
-            && self.connection(handle).may_announce_slow_disk(now)
-        {
-            self.send_on(now, handle, REPLICA_SESSION, &SLOW_DISK_NOTICE);
+        if !arrivals.is_empty() {
+            self.announce_if_busy(now, handle, self.disk.is_slow());
         }
         for arrival in arrivals {
-            if arrival.as_ref().is_ok_and(|(_, bytes)| *bytes == SLOW_DISK_NOTICE) {
-                self.connection(handle).slow_disk_heard_at = Some(now);
-            } else if let Err(reason) = self.deliver(handle, arrival) {
+            let notices = &mut self.connection(handle).busy;
+            let is_notice = arrival.as_ref().is_ok_and(|(_, bytes)| notices.on_message(now, bytes));
+            if !is_notice && let Err(reason) = self.deliver(handle, arrival) {
                 self.problems.count(reason);
             }
         }

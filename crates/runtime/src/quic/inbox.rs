@@ -4,20 +4,25 @@
 //! (see `join_channel` in `endpoint.rs`). Messages from replicas have channel zero.
 
 use super::{endpoint::split_channel, lock};
-use chinwag_node::{transport::Address, wire::payload::is_read};
+use crate::net::SystemClock;
+use chinwag_node::{
+    transport::{Address, Clock, DelayMeter, Delays, FairQueue, Lane, Link, Queued},
+    wire::payload::is_read,
+};
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex},
     task::{Wake, Waker},
+    time::Duration,
 };
 
 /// The address under which a session reaches the replica in its own process: see [`InProcess`].
 pub const IN_PROCESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// Maximum size of the messages in an inbox, in bytes. Those of clients and those of replicas count
-/// separately, so that clients cannot displace gossip.
+/// Maximum size of the messages in an inbox, in bytes. The requests of clients, gossip, and the other
+/// messages of replicas count separately, so that they cannot displace each other.
 const INBOX_BYTES_MAX: usize = 64 << 20;
 
 /// Once a connection has this many bytes in the inbox, its further messages are dropped.
@@ -29,80 +34,84 @@ const MESSAGE_BYTES_MIN: usize = 4 << 10;
 /// How many queued messages [`Inbox::pop_read`] searches for a read, which bounds the cost of the search.
 const SEARCHED_MESSAGES_MAX: usize = 256;
 
-/// The indexes of the two queues in `State::queues`.
-const REPLICAS: usize = 0;
-const CLIENTS: usize = 1;
-
 /// The messages for one receiver. Waking it through [`Wake`] interrupts the receiver's wait.
 ///
-/// Fair queuing gives replicas and clients an equal share of the bytes, so that a query does not wait behind
-/// a whole backlog of gossip. Each queue is first in, first out, except for [`Inbox::pop_read`].
+/// Fair queuing keeps queries, heartbeats and votes from waiting behind a backlog of gossip. Each lane is
+/// first in, first out, except for [`Inbox::pop_read`].
 #[derive(Default)]
 pub(super) struct Inbox(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The messages from replicas, and those from clients.
-    queues: [Queue; 2],
+    clock: SystemClock,
+    messages: FairQueue,
+    clients: Budget,
+    replicas: Budget,
+    gossip: Budget,
+    /// Only a replica commits, so only its inbox measures anything.
+    meter: DelayMeter,
     is_interrupted: bool,
     waker: Option<Waker>,
 }
 
+/// The bytes that one kind of messages holds in the inbox.
 #[derive(Default)]
-struct Queue {
-    messages: VecDeque<Queued>,
+struct Budget {
     bytes: usize,
     bytes_by_sender: BTreeMap<Sender, usize>,
-    /// The size of the messages that the receiver has taken since the other queue was last empty.
-    taken_bytes: u64,
-}
-
-struct Queued {
-    from: Address,
-    bytes: Vec<u8>,
 }
 
 /// The address and the number of a connection.
 type Sender = (SocketAddr, u32);
 
-impl Queued {
-    fn sender(&self) -> Sender {
-        let (connection, _) = split_channel(self.from.channel);
-        (self.from.socket, connection)
-    }
-
-    /// Returns the bytes that the message counts towards the limits.
-    fn size(&self) -> usize {
-        self.bytes.len().max(MESSAGE_BYTES_MIN)
-    }
+fn sender(from: Address) -> Sender {
+    let (connection, _) = split_channel(from.channel);
+    (from.socket, connection)
 }
 
-impl Queue {
-    fn push(&mut self, message: Queued) -> bool {
-        if self.bytes + message.size() > INBOX_BYTES_MAX {
+impl Budget {
+    /// Counts a message. Returns false if it exceeds a limit.
+    fn take(&mut self, from: Address, message: &[u8]) -> bool {
+        let size = message.len().max(MESSAGE_BYTES_MIN);
+        if self.bytes + size > INBOX_BYTES_MAX {
             return false;
         }
-        let held = self.bytes_by_sender.entry(message.sender()).or_default();
+        let held = self.bytes_by_sender.entry(sender(from)).or_default();
         if *held >= SENDER_BYTES_MAX {
             return false;
         }
 
-        *held += message.size();
-        self.bytes += message.size();
-        self.messages.push_back(message);
+        *held += size;
+        self.bytes += size;
         true
     }
 
-    fn remove(&mut self, index: usize) -> Option<(Address, Vec<u8>)> {
-        let message = self.messages.remove(index)?;
-
-        self.bytes -= message.size();
-        let held = self.bytes_by_sender.get_mut(&message.sender()).expect("`push` has counted it");
-        *held -= message.size();
+    fn release(&mut self, from: Address, message: &[u8]) {
+        let size = message.len().max(MESSAGE_BYTES_MIN);
+        self.bytes -= size;
+        let held = self.bytes_by_sender.get_mut(&sender(from)).expect("`take` has counted it");
+        *held -= size;
         if *held == 0 {
-            self.bytes_by_sender.remove(&message.sender());
+            self.bytes_by_sender.remove(&sender(from));
         }
-        Some((message.from, message.bytes))
+    }
+}
+
+impl State {
+    fn budget(&mut self, lane: Lane) -> &mut Budget {
+        match lane {
+            Lane::Clients => &mut self.clients,
+            Lane::Replicas => &mut self.replicas,
+            Lane::Gossip(_) => &mut self.gossip,
+        }
+    }
+
+    /// Accounts for a message that has left the queue.
+    fn on_taken(&mut self, Queued { from, bytes, since }: Queued) -> (Address, Vec<u8>) {
+        let lane = Lane::of(from, &bytes);
+        self.budget(lane).release(from, &bytes);
+        self.meter.on_taken(self.clock.now(), (lane == Lane::Clients).then_some(since));
+        (from, bytes)
     }
 }
 
@@ -124,11 +133,11 @@ impl Inbox {
     /// Adds a message. Returns false if it exceeds a limit.
     pub fn push(&self, from: Address, bytes: Vec<u8>) -> bool {
         let mut state = lock(&self.0);
-        // Only clients have a nonzero channel.
-        let queue = &mut state.queues[if from.channel == 0 { REPLICAS } else { CLIENTS }];
-        if !queue.push(Queued { from, bytes }) {
+        if !state.budget(Lane::of(from, &bytes)).take(from, &bytes) {
             return false;
         }
+        let since = state.clock.now();
+        state.messages.push(Queued { from, bytes, since });
 
         let waker = state.waker.clone();
         drop(state);
@@ -138,27 +147,37 @@ impl Inbox {
         true
     }
 
-    /// Takes the oldest message of the queue that has been served fewer bytes.
+    /// Takes the message whose turn is next.
     pub fn pop(&self) -> Option<(Address, Vec<u8>)> {
-        let queues = &mut lock(&self.0).queues;
-        if queues.iter().any(|queue| queue.messages.is_empty()) {
-            queues.iter_mut().for_each(|queue| queue.taken_bytes = 0);
-        }
-
-        let waiting = queues.iter_mut().filter(|queue| !queue.messages.is_empty());
-        let queue = waiting.min_by_key(|queue| queue.taken_bytes)?;
-        let (from, bytes) = queue.remove(0)?;
-        queue.taken_bytes += bytes.len() as u64;
-        Some((from, bytes))
+        let mut state = lock(&self.0);
+        let message = state.messages.pop()?;
+        Some(state.on_taken(message))
     }
 
     /// Takes the oldest read request out of turn. It is not charged to the clients' share. If it were, reads
     /// could use up that share, and the clients' updates would starve behind gossip.
     pub fn pop_read(&self) -> Option<(Address, Vec<u8>)> {
-        let queue = &mut lock(&self.0).queues[CLIENTS];
-        let mut searched = queue.messages.iter().take(SEARCHED_MESSAGES_MAX);
-        let index = searched.position(|message| is_read(&message.bytes))?;
-        queue.remove(index)
+        let mut state = lock(&self.0);
+        let requests = state.messages.lane(Lane::Clients);
+        let index =
+            requests.take(SEARCHED_MESSAGES_MAX).position(|message| is_read(&message.bytes))?;
+        let message = state.messages.remove(Lane::Clients, index)?;
+        Some(state.on_taken(message))
+    }
+
+    /// Notes a commit of the replica, and returns its delays.
+    pub fn on_commit(&self, deferred_for: Duration) -> Delays {
+        let State { clock, meter, .. } = &mut *lock(&self.0);
+        meter.on_commit(clock.now(), deferred_for);
+        meter.delays()
+    }
+
+    /// Returns the link from a session in this process to the replica of this inbox.
+    pub fn link(&self) -> Link {
+        let State { clock, messages, meter, .. } = &*lock(&self.0);
+        let oldest = messages.lane(Lane::Clients).next().map(|message| message.since);
+        let stalled_for = meter.stalled_for(clock.now(), oldest);
+        Link { delay: meter.delays().of_clients, stalled_for, ..Link::default() }
     }
 
     /// Registers `waker` for future messages and interruptions. Returns false if a message or an interruption
@@ -166,7 +185,7 @@ impl Inbox {
     pub fn set_waker(&self, waker: Option<Waker>) -> bool {
         let mut state = lock(&self.0);
         state.waker = waker;
-        state.queues.iter().all(|queue| queue.messages.is_empty()) && !state.is_interrupted
+        state.messages.is_empty() && !state.is_interrupted
     }
 
     /// Returns whether the wait was interrupted since the last call.

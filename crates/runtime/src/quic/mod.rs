@@ -12,10 +12,12 @@
 //! | `congestion.rs` | how fast a connection sends |
 //! | `tls.rs` | authentication |
 //! | `inbox.rs` | messages that have arrived |
+//! | `busy.rs` | how a replica tells the other ends that it is busy |
 
 // An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
+mod busy;
 mod client;
 mod congestion;
 mod connection;

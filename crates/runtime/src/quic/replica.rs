@@ -12,13 +12,13 @@ use super::{
 };
 use crate::{net::socket::UdpSocket, telemetry::DiskWatch, tls::KeyFile};
 use chinwag_node::{
-    transport::{Address, CongestionControl, Link, SenderKey, Transport},
+    transport::{Address, CongestionControl, Delays, Link, SenderKey, Transport},
     wire::LinkError,
 };
 use chinwag_proto::{causal::ReplicaId, membership::KeyId};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, io,
+    fmt, io, mem,
     net::SocketAddr,
     sync::{
         Arc,
@@ -48,6 +48,8 @@ pub struct ReplicaTransport {
     in_process: InProcess,
     keys: Option<KeyFile>,
     reload: Option<Arc<AtomicBool>>,
+    /// The delays that the endpoint announces. This copy saves most commits the endpoint's lock.
+    delays: Delays,
 }
 
 impl fmt::Debug for ReplicaTransport {
@@ -67,7 +69,8 @@ impl ReplicaTransport {
 
         let in_process = InProcess::default();
         endpoint.add_session(REPLICA_SESSION, &in_process.replica);
-        Ok(Self { driver: Driver::start(socket, endpoint)?, in_process, keys, reload: None })
+        let driver = Driver::start(socket, endpoint)?;
+        Ok(Self { driver, in_process, keys, reload: None, delays: Delays::default() })
     }
 
     /// Returns the address of the socket.
@@ -169,6 +172,13 @@ impl Transport for ReplicaTransport {
 
     fn take_read(&mut self) -> Option<(Address, Vec<u8>)> {
         self.in_process.replica.pop_read()
+    }
+
+    fn on_commit(&mut self, deferred_for: Duration) {
+        let delays = self.in_process.replica.on_commit(deferred_for);
+        if mem::replace(&mut self.delays, delays) != delays {
+            self.driver.with(|endpoint| endpoint.delays = delays);
+        }
     }
 
     fn link(&self, to: SocketAddr) -> Option<Link> {

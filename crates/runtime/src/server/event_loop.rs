@@ -41,7 +41,8 @@ use tracing::{debug, warn};
 /// last about one second.
 pub const RECEIVE_FAILURES_MAX: u32 = 100;
 
-/// The time limit for one batch. During a batch, the replica sends nothing and holds all replies in memory.
+/// The time limit for one batch, unless a sync takes longer. During a batch, the replica sends nothing and
+/// holds all replies in memory.
 const BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
 
 /// How often the host gets the measurements of the transport.
@@ -245,9 +246,10 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
         let mut now = self.clock.now();
         let mut count = 0;
 
-        // More messages arrive during a slow sync than an ordinary batch takes, so a backlog would grow.
-        let (end, count_max) = if self.host.sync_time() >= SLOW_SYNC {
-            (now + SLOW_SYNC, usize::MAX)
+        // More messages arrive during a long sync than an ordinary batch takes, so a backlog would grow.
+        let sync_time = self.host.sync_time();
+        let (end, count_max) = if sync_time >= BATCH_DURATION_MAX {
+            (now + sync_time.min(SLOW_SYNC), usize::MAX)
         } else {
             (now + BATCH_DURATION_MAX, BATCH_INPUTS_MAX)
         };
@@ -326,6 +328,7 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
     /// Makes the changes of the host durable, and sends its messages.
     fn commit(&mut self) -> Result<(), ServerError> {
         let output = self.host.commit(self.clock.now())?;
+        self.transport.on_commit(self.host.deferred_for());
 
         // A failed send only loses that message, and the protocol retransmits the ones that it needs.
         let mut sent: io::Result<()> = Ok(());

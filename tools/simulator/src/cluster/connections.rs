@@ -3,7 +3,10 @@
 
 use super::*;
 use crate::network::Parcel;
-use chinwag_node::transport::Link;
+use chinwag_node::{
+    replica::SLOW_SYNC,
+    transport::{Delays, Link},
+};
 
 impl<C: Checker> Cluster<C> {
     /// Returns the measurements of the connection from a replica or client to a replica, if there ever was
@@ -12,7 +15,18 @@ impl<C: Checker> Cluster<C> {
         if !self.network.has_connections() {
             return None;
         }
-        self.network.measure(self.now, (self.endpoint(from)?, self.endpoint(to)?), from)
+        let (own, other) = (self.endpoint(from)?, self.endpoint(to)?);
+        let link = self.network.measure(self.now, (own, other), from)?;
+        let Some(replica) = self.nodes.get(usize::from(other)) else { return Some(link) };
+        if !self.network.is_open(self.now, (own, other)) {
+            return Some(link);
+        }
+
+        // Unlike a real replica, a simulated one needs no message to say that it is busy.
+        let Delays { of_clients, of_peers } = replica.meter.delays();
+        let is_peer = usize::from(own) < self.nodes.len();
+        let delay = if is_peer { of_peers } else { of_clients };
+        Some(Link { delay, has_slow_disk: of_peers >= SLOW_SYNC, ..link })
     }
 
     /// Returns a function that looks up the measurements of the connection from `from` to any replica. Hosts

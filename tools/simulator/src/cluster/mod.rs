@@ -32,8 +32,8 @@ use chinwag_node::{
     protocol::{Change, Message},
     replica::{BATCH_INPUTS_MAX, Exit, HostError, Input, Output},
     storage::StorageError,
-    transport::{Address, KeyRole, SenderKey},
-    wire::{Codec, Packet, StateError, Status},
+    transport::{Address, KeyRole, Queued, SenderKey},
+    wire::{Codec, Direction, Packet, StateError, Status, payload},
 };
 use chinwag_proto::{
     Sender,
@@ -67,6 +67,8 @@ const FNV_PRIME: u64 = 0x0100_0000_01b3;
 enum Scheduled {
     /// A message arrives at an address.
     Message { to: SocketAddr, from: Address, bytes: Vec<u8> },
+    /// A slow sync ends.
+    Synced(ReplicaId),
     /// A message leaves a replica, after the slow sync for which it has waited.
     Send { from: ReplicaId, to: SocketAddr, bytes: Vec<u8> },
     /// A connection transmits and delivers messages in this direction.
@@ -275,6 +277,10 @@ impl<C: Checker> Cluster<C> {
             Scheduled::Message { to, from, bytes } => self.deliver(to, from, bytes),
             Scheduled::Transmit(link) => self.on_transmit(link),
             Scheduled::Send { from, to, bytes } => self.send(node_address(from), to, bytes),
+            Scheduled::Synced(id) => {
+                let now = Duration::from_micros(self.now);
+                self.nodes[id.index()].meter.on_commit(now, Duration::ZERO);
+            }
             Scheduled::Step(id) => self.step(id),
             Scheduled::Start(id) => self.restart(id),
             Scheduled::Fault(number) => self.begin_fault(self.plan.faults[number].fault),
@@ -440,7 +446,7 @@ impl<C: Checker> Cluster<C> {
             self.counts.overflowed += 1;
             return;
         }
-        node.inbox.push_back((from, bytes));
+        node.inbox.push_back(Queued { from, bytes, since: Duration::from_micros(self.now) });
         self.schedule_step(ReplicaId(endpoint), self.now);
     }
 
@@ -483,9 +489,13 @@ impl<C: Checker> Cluster<C> {
         }
 
         let mut inputs = Vec::new();
+        let began = Duration::from_micros(now);
         while inputs.len() < BATCH_INPUTS_MAX
             && let Some(input) = node.inbox.pop_front()
         {
+            let is_request = payload::Kind::peek(&input.bytes)
+                .is_some_and(|kind| kind.direction() == Direction::ToReplica);
+            node.meter.on_taken(began, is_request.then_some(input.since));
             inputs.push(input);
         }
         let has_more_inputs = !node.inbox.is_empty();
@@ -494,7 +504,7 @@ impl<C: Checker> Cluster<C> {
         let codec = self.codec;
         let handle = || {
             update_addresses(host, &mut node.known_members);
-            for (from, bytes) in &inputs {
+            for Queued { from, bytes, .. } in &inputs {
                 if !is_ignored(bug, &codec, bytes)? {
                     host.handle_input(time, Input::Message { from: *from, bytes })?;
                 }
@@ -510,6 +520,11 @@ impl<C: Checker> Cluster<C> {
         let waited = std::mem::take(&mut host.storage_mut::<SimStorage>().waited);
         let synced_at = now + waited.as_micros() as u64;
         node.idle_until = node.idle_until.max(synced_at);
+        if waited.is_zero() {
+            node.meter.on_commit(began, Duration::ZERO);
+        } else {
+            self.schedule(synced_at, Scheduled::Synced(id));
+        }
 
         self.counts.steps += 1;
         self.counts.batched += u64::from(inputs.len() > 1);

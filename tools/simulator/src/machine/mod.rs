@@ -22,7 +22,7 @@ use chinwag_node::{
     protocol::{DurableState, Event, Message, ServiceVTable},
     replica::{Applicant, DropReason, Host, HostConfig, HostError, Observer, conversion},
     storage::{FileStorage, Identity, create_on},
-    transport::Address,
+    transport::{DelayMeter, Queued},
     wire::{ClusterId, Codec, Divergence, LostPeer, Schema},
 };
 use chinwag_proto::{
@@ -304,7 +304,9 @@ pub struct Node {
     /// The journal entries that the host has written since the last check.
     pub written: Written,
     /// Messages that wait for the next step.
-    pub inbox: VecDeque<(Address, Vec<u8>)>,
+    pub inbox: VecDeque<Queued>,
+    /// How busy the replica is, on the clock of the run.
+    pub meter: DelayMeter,
     /// Set if the replica has lost state, and so must stop when it hears from its peers.
     pub suspect: Option<Suspect>,
     /// The time of the next step on the clock of the run. `None` if no step is scheduled.
@@ -365,6 +367,7 @@ impl Node {
             due: None,
             idle_until: 0,
             slow: (0, 0),
+            meter: DelayMeter::default(),
             may_stop: false,
             down_ms: 0,
             start_fails: None,
@@ -426,6 +429,7 @@ impl Node {
         self.messages = SharedCell::default();
         self.written = SharedCell::default();
         self.inbox.clear();
+        self.meter = DelayMeter::default();
         self.due = None;
         self.slow = (0, 0);
         self.may_stop = disk.disk.fails_at.is_some();

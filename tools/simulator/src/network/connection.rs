@@ -192,6 +192,9 @@ impl Connection {
             is_receiving: incoming[LONG].transfers().any(is_arriving),
             is_receiving_gossip: incoming[GOSSIP].transfers().next().is_some_and(is_arriving),
             loss_permille: path.loss as u16,
+            stalled_for: Duration::from_micros(
+                now - self.directions[side].blocked_since.unwrap_or(now),
+            ),
             ..Link::idle(round_trip)
         })
     }

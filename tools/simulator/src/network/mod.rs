@@ -236,6 +236,11 @@ impl Network {
         self.connections.get(&ends)?.link(now, side, own, self.path(link))
     }
 
+    /// Returns whether the connection of a link has finished its handshake, and has not broken since.
+    pub(crate) fn is_open(&self, now: u64, link: (Endpoint, Endpoint)) -> bool {
+        self.connections.get(&ends_of(link).0).is_some_and(|connection| connection.is_open(now))
+    }
+
     fn is_blocked(&self, now: u64, link: (Endpoint, Endpoint)) -> bool {
         let ends = [self.cut.get(&link), self.clogged.get(&link)];
         self.severed.contains(&link) || ends.into_iter().flatten().any(|until| now < *until)

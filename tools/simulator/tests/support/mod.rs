@@ -1,5 +1,6 @@
 //! Helpers for the simulator's tests. The functions in this file run plans with seeded bugs.
 
+pub mod session;
 pub mod world;
 
 use chinwag_models::seeded_bugs::Variant;

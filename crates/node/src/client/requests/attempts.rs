@@ -7,7 +7,8 @@
 //! can take effect, because it could otherwise be applied twice.
 //!
 //! The first retry timeout is the setting `retry_after_ms` (see `config/client.rs`), and
-//! [`Attempts::start_round`] doubles it in each round. `dispatcher.rs` sends the retries.
+//! [`Attempts::start_round`] doubles it in each round. `dispatcher.rs` sends the retries. No timer expires
+//! while the request is only waiting for a busy replica: see [`Attempts::wait_if_queued`].
 
 use crate::{
     client::{
@@ -269,13 +270,36 @@ impl Attempts {
             links().map(|link| link.round_trip * 2).max().unwrap_or_default() + consensus_time;
 
         let mut retry_at = self.retry_at.map(|at| at + allowance.saturating_sub(self.allowance));
-        if links().any(|link| link.is_busy()) {
+        if links().any(|link| link.is_transferring()) {
             self.is_large = true;
             retry_at = retry_at.map(|at| at.max(cx.now + cx.setup.retry_after * 2 + allowance));
         }
 
         self.retry_at = retry_at;
         self.allowance = self.allowance.max(allowance);
+    }
+
+    /// Postpones all timers if the request is waiting for its turn at a busy replica, and returns whether it
+    /// is. `queues` is the number of times that the request waits like a causal update.
+    ///
+    /// Retries and dependency checks would multiply the load just when the replica has too much, so that a
+    /// short backlog could last forever.
+    pub fn wait_if_queued(&mut self, cx: &SessionParts<'_>, queues: u32) -> bool {
+        let is_queued = self.round.iter().any(|replica| match self.sent.get(replica) {
+            Some(copies) => {
+                let waited = cx.now.saturating_sub(copies.last_sent_at);
+                cx.replicas.is_queued_at(*replica, waited / queues)
+            }
+            None => cx.replicas.is_status_queued(cx.now, *replica),
+        });
+
+        if is_queued {
+            // Look again soon, because the replica may die or catch up meanwhile.
+            let at = cx.now + cx.setup.retry_after;
+            self.retry_at = self.retry_at.map(|retry_at| retry_at.max(at));
+            self.dependency_check_at = self.dependency_check_at.max(at);
+        }
+        is_queued
     }
 
     // ---- replies ----

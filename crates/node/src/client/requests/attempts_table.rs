@@ -63,6 +63,15 @@ impl AttemptsTable {
         unindexed.chain(self.deadlines.first().map(|(at, _)| *at)).min()
     }
 
+    /// Returns the numbers of the requests whose deadline has come, in ascending order.
+    pub fn due(&self, now: Duration) -> Vec<u64> {
+        let indexed = self.deadlines.range(..=(now, u64::MAX)).map(|(_, number)| number);
+        let unindexed = self.unindexed.iter().filter(|number| self.all[number].deadline() <= now);
+        let mut due: Vec<_> = indexed.chain(unindexed).copied().collect();
+        due.sort_unstable();
+        due
+    }
+
     /// Indexes the changed requests. This affects only the speed of the other methods.
     pub fn reindex(&mut self) {
         for number in self.unindexed.extract_if(.., |number| !self.all[number].has_failure()) {

@@ -56,7 +56,7 @@ pub(super) struct CatchUp {
     target_at: Duration,
     /// The version of the replica directory at the last poll, to notice new members.
     version: u64,
-    /// The replica that is asked first. The others are asked only if it does not answer promptly.
+    /// The replica that is asked first. The others are asked only if it is silent, and not just busy.
     first: Option<Contact>,
     /// The replica that has answered first. Its links tell which members are at other sites.
     local: Option<Contact>,
@@ -171,7 +171,10 @@ impl CatchUp {
             {
                 return Err(ClientError::Refused(reason));
             }
-            replicas.request_lookup();
+            let is_busy = |replica| replicas.is_status_queued(cx.now, replica);
+            if !replicas.directory().in_use().any(is_busy) {
+                replicas.request_lookup();
+            }
         }
 
         if cx.now >= self.ask_at {
@@ -196,15 +199,15 @@ impl CatchUp {
         let backoff = ((cx.now - self.target_at) / 2).min(BACKOFF_MAX);
         self.ask_at = cx.now + interval.max(backoff);
 
+        let may_first_answer = self.first.is_some_and(|first| {
+            cx.now == self.target_at && !is_late || replicas.is_status_queued(cx.now, first)
+        });
         for replica in replicas.directory().in_use().collect::<Vec<_>>() {
             // If our request for the configuration was lost, ask again, because the next status reply
             // triggers its retry.
             let needs_status =
                 replicas.status(replica).is_none() || is_late && replicas.directory().is_outdated();
-            let waits_for_first = cx.now == self.target_at
-                && !is_late
-                && !has_target
-                && self.first.is_some_and(|first| first != replica);
+            let waits_for_first = !has_target && self.first != Some(replica) && may_first_answer;
             if self.should_ask(replicas, replica)
                 && (has_target || needs_status)
                 && !waits_for_first
@@ -470,7 +473,7 @@ impl StatusRound {
         }
 
         let is_late = self.retry_at.is_some_and(|at| at <= cx.now);
-        if is_late {
+        if is_late && !silent.iter().all(|replica| cx.replicas.is_status_queued(cx.now, *replica)) {
             cx.replicas.request_lookup();
         }
 

@@ -40,6 +40,10 @@ use tracing::{debug, trace};
 /// immediate.
 const CONSENSUS_ROUND_TRIPS: u32 = 5;
 
+/// How many times longer than a causal update an ordered one can take at busy replicas. It waits at its own
+/// replica and the leader, then for the consensus round in progress, and then for its own round.
+const CONSENSUS_QUEUES: u32 = 3;
+
 /// After this long without a reply, a session asks for the current period before it sends an update. With an
 /// expired period and a first receiver that is down, the update could be neither accepted nor renewed, and
 /// its outcome would stay unknown.
@@ -125,6 +129,14 @@ impl Dispatcher {
 
     pub(super) fn is_shared(&self) -> bool {
         self.front_end.is_shared
+    }
+
+    /// Returns whether a request may be submitted now. A shared session keeps its excess requests out of the
+    /// protocol's queue, which would send them even if their time were almost over.
+    pub(super) fn can_take(&self, request: &Request) -> bool {
+        let is_full =
+            self.is_shared() && self.state.in_flight.len() >= self.front_end.limits.in_flight;
+        !is_full && !self.must_hold_back(request)
     }
 
     /// Returns whether a request of a shared session must wait for an update whose caller has given up. In
@@ -343,13 +355,16 @@ impl Dispatcher {
     /// Retries the requests that have timed out, and checks whether slow ones are blocked on missing
     /// dependencies.
     pub fn on_timeout(&mut self, cx: &mut SessionParts<'_>) {
-        let due = self.attempts.iter().filter(|(_, attempts)| attempts.deadline() <= cx.now);
-        let due: Vec<_> = due.map(|(number, _)| *number).collect();
-
-        for number in due {
-            let round_trips = if self.is_ordered(number) { CONSENSUS_ROUND_TRIPS } else { 0 };
+        for number in self.attempts.due(cx.now) {
+            let is_ordered = self.is_ordered(number);
             let Some(attempts) = self.attempts.get_mut(number) else { continue };
+
+            let round_trips = if is_ordered { CONSENSUS_ROUND_TRIPS } else { 0 };
             attempts.allow_for_network(cx, cx.replicas.longest_round_trip() * round_trips);
+            if attempts.wait_if_queued(cx, if is_ordered { CONSENSUS_QUEUES } else { 1 }) {
+                continue;
+            }
+
             let must_check = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
 
             if let Some(silent) = attempts.poll_retry(cx.now) {
@@ -365,6 +380,7 @@ impl Dispatcher {
                 cx.replicas.request_dependency_check();
             }
         }
+        self.attempts.reindex();
     }
 
     // ---- replies ----

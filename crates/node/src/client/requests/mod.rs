@@ -56,9 +56,12 @@ pub(super) struct Requests {
     deadlines: BTreeSet<(Duration, OperationId)>,
     /// The operations that have not handed a request to the dispatcher. Only the first one runs.
     queue: VecDeque<(OperationId, Task)>,
-    /// The requests that have left the queue, and wait for an update with an unknown outcome.
+    /// The requests that have left the queue, and wait for an update with an unknown outcome, or because too
+    /// many are in flight.
     held: BTreeMap<OperationId, Request>,
-    /// `Some` while ordered updates are among `held`.
+    /// The ordered updates that wait for the same reasons. Other requests may overtake them.
+    held_ordered: BTreeMap<OperationId, Request>,
+    /// `Some` while ordered updates wait for one with an unknown outcome.
     quorum_search: Option<QuorumSearch>,
     /// The catch-up of the first operation in the queue.
     catch_up: Option<CatchUp>,
@@ -140,6 +143,7 @@ impl Requests {
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
             held: BTreeMap::new(),
+            held_ordered: BTreeMap::new(),
             quorum_search: None,
             catch_up: None,
             catch_up_serves: None,
@@ -460,9 +464,7 @@ impl Requests {
         }
 
         loop {
-            for (id, request) in std::mem::take(&mut self.held) {
-                self.submit_or_hold(cx, id, request);
-            }
+            self.release_held(cx);
             while self.run_first(cx) {}
             self.refuse_held_without_quorum(cx);
 
@@ -543,14 +545,13 @@ impl Requests {
     fn refuse_held_without_quorum(&mut self, cx: &mut SessionParts<'_>) {
         let ended = self.quorum_search.take_if(|search| search.ends_at <= cx.now);
         if ended.is_some_and(|search| search.is_found == Some(false)) {
-            let refused: Vec<_> =
-                self.held.extract_if(.., |_, request| is_ordered(request)).collect();
-            for (id, _) in refused {
+            for id in std::mem::take(&mut self.held_ordered).into_keys() {
                 self.complete(id, Err(ClientError::Refused(Refusal::NoQuorum)));
             }
         }
 
-        if !self.held.values().any(is_ordered) {
+        let first = self.held_ordered.values().next();
+        if !first.is_some_and(|request| self.dispatcher.must_hold_back(request)) {
             self.quorum_search = None;
         } else if self.quorum_search.is_none() {
             self.quorum_search = Some(QuorumSearch { ends_at: cx.search_quorum(), is_found: None });
@@ -640,13 +641,40 @@ impl Requests {
         Ok(None)
     }
 
-    /// Hands a request to the dispatcher, or holds it back while it must wait for an abandoned update.
+    /// Hands a request to the dispatcher, or holds it back until the dispatcher can take it.
     fn submit_or_hold(&mut self, cx: &mut SessionParts<'_>, id: OperationId, request: Request) {
-        if self.dispatcher.must_hold_back(&request) {
+        if self.dispatcher.can_take(&request) {
+            self.submit(cx, id, request);
+        } else if is_ordered(&request) {
+            self.held_ordered.insert(id, request);
+        } else {
             self.held.insert(id, request);
-            return;
         }
+    }
 
+    /// Hands the held requests to the dispatcher in their order, as far as it can take them.
+    ///
+    /// A request fails if its reply would come too late. Under lasting overload, the oldest request has
+    /// always almost run out of time, so the replica would otherwise work only for callers that have given
+    /// up.
+    fn release_held(&mut self, cx: &mut SessionParts<'_>) {
+        loop {
+            let firsts = [self.held.first_entry(), self.held_ordered.first_entry()];
+            let ready =
+                firsts.into_iter().flatten().filter(|held| self.dispatcher.can_take(held.get()));
+            let Some(next) = ready.min_by_key(|held| *held.key()) else { return };
+            let (id, request) = next.remove_entry();
+
+            let reply_at = cx.now + cx.replicas.response_time() * 3 / 2;
+            if self.open[&id].deadline.is_some_and(|deadline| deadline < reply_at) {
+                self.complete(id, Err(ClientError::Refused(Refusal::Overloaded)));
+            } else {
+                self.submit(cx, id, request);
+            }
+        }
+    }
+
+    fn submit(&mut self, cx: &mut SessionParts<'_>, id: OperationId, request: Request) {
         // Statuses from before this request must not be used to explain its failure. But keep them while
         // another request or a catch-up needs them.
         if !self.dispatcher.is_awaited() && self.catch_up.is_none() {
@@ -775,7 +803,7 @@ impl Requests {
         }
 
         let mut error = ClientError::EarlierUpdatePending;
-        if self.held.remove(&id).is_some() {
+        if self.held.remove(&id).or_else(|| self.held_ordered.remove(&id)).is_some() {
             error = cx.verifier.refutation().map_or(error, ClientError::Refused);
         }
         if let Ok(index) = self.queue.binary_search_by_key(&id, |(id, _)| *id) {

@@ -19,7 +19,7 @@ use crate::{
 };
 use chinwag_proto::{
     membership::{ClusterSecret, GAP_NUMBERS, Gap, Membership, Timeline, Timelines},
-    node::ReplicaNode,
+    node::{IN_FLIGHT_MAX, ReplicaNode},
 };
 use chinwag_service::demos::{BankAccount, BankOp, Counter};
 
@@ -214,6 +214,59 @@ fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
     assert_eq!(sent_after(BankOp::Withdraw(1), false), ([1, 1], 0));
     assert_eq!(sent_after(BankOp::Withdraw(1), true), ([0, 1], 1));
     assert_eq!(sent_after(BankOp::Deposit(1), true), ([0, 0], 2));
+}
+
+/// Returns a shared session with two more updates than it may have in flight, and the updates that it has
+/// sent.
+fn session_with_held_updates() -> (Session, Vec<Update>) {
+    let mut session = session(Some(1));
+    session.share();
+    for amount in 0..i64::try_from(IN_FLIGHT_MAX).unwrap() + 2 {
+        session.submit(START, Operation::Update(add(amount))).unwrap();
+    }
+    let sent = sent_updates(&mut session);
+    (session, sent)
+}
+
+#[test]
+fn held_updates_are_sent_in_their_order() {
+    let (mut session, sent) = session_with_held_updates();
+
+    acknowledge(&mut session, sent[0].id);
+
+    let next: Vec<_> = sent_updates(&mut session).into_iter().map(|update| update.op).collect();
+    assert_eq!(sent.len(), IN_FLIGHT_MAX);
+    assert_eq!(next, [add(sent.len().try_into().unwrap())]);
+}
+
+#[test]
+fn held_update_fails_if_its_reply_would_be_late() {
+    let (mut session, sent) = session_with_held_updates();
+    let reply =
+        Message::UpdateReply { id: sent[0].id, ts: Timestamp::from_iter([1]), decided: None };
+    let bytes = session.setup.codec.encode_message(Sender::Replica(ReplicaId(0)), &reply).unwrap();
+
+    session.handle_message(TIMEOUT * 3 / 4, &bytes);
+
+    assert_eq!(sent_updates(&mut session), []);
+    assert!(session.poll_completion().unwrap().result.is_ok());
+    assert!(matches!(error(&mut session), ClientError::Refused(Refusal::Overloaded)));
+}
+
+#[test]
+fn poll_at_a_busy_replica_is_not_repeated() {
+    let polls = [Duration::ZERO, TIMEOUT / 10].map(|delay| {
+        let mut session = session(Some(1));
+        session.measure_links(|_| Some(Link { delay, ..Link::default() }));
+        session.subscribe(&total(), Since::Now).unwrap();
+        session.submit(START, Operation::AwaitNotification).unwrap();
+        transmits(&mut session);
+
+        session.handle_timeout(session.next_deadline().unwrap());
+        transmits(&mut session).len()
+    });
+
+    assert_eq!(polls, [1, 0]);
 }
 
 #[test]

@@ -721,32 +721,33 @@ impl Peers {
             let lost: Vec<_> = self
                 .active()
                 .filter_map(|peer| peer.lost(now))
-                .map(|lost| self.blame_disks(lost))
+                .map(|lost| self.blame_load(lost))
                 .collect();
             self.report_lost_at = (!lost.is_empty()).then_some(now + LOST_REPORT_INTERVAL);
             observer.peers_lost(&lost);
         }
     }
 
-    // ---- slow disks ----
+    // ---- slow disks and busy peers ----
 
     pub fn set_own_sync_time(&mut self, time: Duration) {
         self.own_sync_time = time;
     }
 
     /// Returns the slowest sync for which this replica would have to wait if it were the leader itself.
-    /// Replacing a leader that is no slower would gain nothing.
+    /// Replacing a leader that is no slower would gain nothing. A peer that is short of processor time counts
+    /// like one with a slow disk.
     pub fn consensus_sync_time(&self, now: Duration) -> Duration {
         let voters = self.active().filter(|peer| peer.liveness.may_vote(now));
-        let mut times: Vec<_> = voters.map(|peer| peer.sync_time).collect();
+        let mut times: Vec<_> = voters.map(|peer| peer.sync_time.max(peer.link.delay)).collect();
         times.sort_unstable();
 
         let votes_needed = self.active().count().div_ceil(2);
         times.into_iter().take(votes_needed).fold(self.own_sync_time, Duration::max)
     }
 
-    /// Corrects the reason for a lost contact, if a slow disk explains what looks like a network fault.
-    fn blame_disks(&self, lost: LostPeer) -> LostPeer {
+    /// Corrects the reason for a lost contact, if load explains what looks like a network fault.
+    fn blame_load(&self, lost: LostPeer) -> LostPeer {
         let peer = &self.all[lost.peer.index()];
         let is_late = matches!(lost.link_error, LinkError::OneWay | LinkError::Stalled);
 
@@ -754,6 +755,8 @@ impl Peers {
             LostPeer { link_error: LinkError::SlowDisk, ..lost }
         } else if is_late && self.own_sync_time >= SLOW_SYNC {
             LostPeer { link_error: LinkError::OwnSlowDisk, ..lost }
+        } else if is_late || lost.link_error == LinkError::Silent {
+            LostPeer { link_error: peer.link.reason_for_delay().unwrap_or(lost.link_error), ..lost }
         } else {
             lost
         }

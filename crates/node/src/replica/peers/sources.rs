@@ -12,7 +12,7 @@ use chinwag_proto::causal::{ReplicaId, Timestamp};
 use std::{collections::BTreeMap, time::Duration};
 
 /// How long to wait for missing records before choosing another source. Two gossip intervals and two round
-/// trips are added.
+/// trips are added, and more for a busy source, because the next one would send the same records again.
 const SOURCE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The cap on the two gossip intervals that are added to [`SOURCE_TIMEOUT`]. A request may be waiting for the
@@ -155,8 +155,8 @@ impl Sources {
         }
 
         let link = self.source(origin).map(|source| peers[source.index()].link);
-        let round_trips = link.unwrap_or_default().round_trip * 2;
-        self.missing.insert(origin, (count, now + self.timeout + round_trips));
+        let allowance = link.unwrap_or_default().allowance();
+        self.missing.insert(origin, (count, now + self.timeout + allowance));
     }
 }
 

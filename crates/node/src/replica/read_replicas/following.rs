@@ -28,8 +28,8 @@ use chinwag_proto::{
 use std::{net::SocketAddr, time::Duration};
 use tracing::{debug, info};
 
-/// How long to wait for the source's answer. The time for which it may hold a poll and two round trips are
-/// added.
+/// How long to wait for the source's answer. The time for which it may hold a poll and [`Link::allowance`]
+/// are added.
 pub const SOURCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a read replica probes the members that it does not poll.
@@ -224,11 +224,7 @@ impl Following {
             peer: id,
             generation,
             seconds: u32::try_from(waited.as_secs()).unwrap_or(u32::MAX),
-            link_error: if link.has_slow_disk {
-                LinkError::SlowDisk
-            } else {
-                error.unwrap_or(silence)
-            },
+            link_error: link.reason_for_delay().or(error).unwrap_or(silence),
         });
 
         if std::mem::replace(&mut self.reported_lost, lost) != lost {
@@ -452,7 +448,7 @@ impl Following {
         let (poll, since) = self.asked.as_ref()?;
         let held_for =
             if poll.pace == Pace::Probe { Duration::ZERO } else { READ_REPLICA_POLL_HELD_FOR };
-        Some(*since + held_for + SOURCE_TIMEOUT + self.members[self.source].link.round_trip * 2)
+        Some(*since + held_for + SOURCE_TIMEOUT + self.members[self.source].link.allowance())
     }
 
     // ---- the source ----

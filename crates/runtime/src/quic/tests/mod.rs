@@ -417,7 +417,7 @@ fn long_message_in_transit_is_not_sent_twice() {
     client.flush().unwrap();
 
     assert!([receive(&mut replica).1, receive(&mut replica).1] == [request(0), request(100_000)]);
-    wait_until(|| client.link(replica.address()).is_some_and(|link| !link.is_busy()));
+    wait_until(|| client.link(replica.address()).is_some_and(|link| !link.is_transferring()));
     assert_eq!(replica.receive(Duration::ZERO).unwrap(), None);
 }
 
@@ -429,7 +429,7 @@ fn connections_work_while_nobody_waits() {
 
     send(&mut client, replica.address(), request(300_000));
 
-    wait_until(|| client.link(replica.address()).is_some_and(|link| !link.is_busy()));
+    wait_until(|| client.link(replica.address()).is_some_and(|link| !link.is_transferring()));
 }
 
 #[test]
@@ -529,18 +529,44 @@ fn full_inbox_keeps_room_for_other_senders() {
 }
 
 #[test]
-fn queries_overtake_a_backlog_of_gossip() {
-    let inbox = inbox::Inbox::default();
-    let socket: SocketAddr = ([10, 0, 0, 1], 9).into();
-    for (channel, bytes, count) in [(0, 250, 3), (1, 100, 4)] {
-        for _ in 0..count {
-            inbox.push(Address { channel, ..socket.into() }, vec![0; bytes]);
-        }
-    }
+fn busy_replica_announces_its_delay() {
+    let mut replica = replica(None);
+    let options = ClientOptions { in_process: Some(replica.in_process()), ..Default::default() };
+    let mut client = ClientTransport::open_unshared(options).unwrap();
+    send(&mut client, replica.address(), request(0));
+    let (from, _) = receive(&mut replica);
 
-    let sizes: Vec<_> = std::iter::from_fn(|| Some(inbox.pop()?.1.len())).collect();
+    replica.on_commit(TIMEOUT);
+    send(&mut replica, from, reply(0));
 
-    assert_eq!(sizes, [250, 100, 100, 100, 250, 100, 250]);
+    assert_eq!(receive(&mut client).1, reply(0));
+    let delays = [replica.address(), IN_PROCESS].map(|to| client.link(to).unwrap().delay);
+    assert_eq!(delays, [TIMEOUT; 2]);
+}
+
+#[test]
+fn link_is_stalled_until_the_replica_makes_progress() {
+    let mut replica = replica(None);
+    let options = ClientOptions { in_process: Some(replica.in_process()), ..Default::default() };
+    let mut client = ClientTransport::open_unshared(options).unwrap();
+    let address = replica.address();
+    send(&mut client, address, request(0));
+    receive(&mut replica);
+
+    // The replica's transport can acknowledge nothing while its lock is held.
+    replica.driver().with(|_| {
+        wait_until(|| {
+            [address, IN_PROCESS].into_iter().all(|to| {
+                send(&mut client, to, request(0));
+                client.link(to).unwrap().is_stalled()
+            })
+        });
+    });
+
+    wait_until(|| {
+        replica.on_commit(Duration::ZERO);
+        [address, IN_PROCESS].into_iter().all(|to| !client.link(to).unwrap().is_stalled())
+    });
 }
 
 #[test]

@@ -1,0 +1,67 @@
+//! Tells the other end of a connection how busy a replica is. That end then waits instead of retrying, and
+//! does not blame the network: see [`Link::delay`](chinwag_node::transport::Link::delay).
+//!
+//! A *notice* is sent only in response to traffic, and only if it has news, so an idle connection and a
+//! steady load cost nothing.
+
+use chinwag_node::wire::payload::Kind;
+use std::time::{Duration, Instant};
+
+/// How often a connection reports a wait for the disk at most, and how long the receiver believes it.
+const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(1);
+const SLOW_DISK_BELIEVED_FOR: Duration = Duration::from_secs(5);
+
+/// A notice is `kind u8 | waits for the disk u8 | delay in milliseconds u16`, little-endian.
+type Notice = [u8; 4];
+
+/// What the two ends of one connection have told each other.
+#[derive(Default)]
+pub(super) struct BusyNotices {
+    announced_delay: Duration,
+    slow_disk_announced_at: Option<Instant>,
+    heard_delay: Duration,
+    slow_disk_heard_at: Option<Instant>,
+}
+
+impl BusyNotices {
+    /// Returns the notice to send now, if the other end's knowledge is outdated.
+    pub fn poll(&mut self, now: Instant, delay: Duration, waits_for_disk: bool) -> Option<Notice> {
+        let has_changed = delay > self.announced_delay * 5 / 4 || delay < self.announced_delay / 2;
+        let is_disk_due = waits_for_disk
+            && self.slow_disk_announced_at.is_none_or(|at| now >= at + SLOW_DISK_INTERVAL);
+        if !has_changed && !is_disk_due {
+            return None;
+        }
+
+        self.announced_delay = delay;
+        if waits_for_disk {
+            self.slow_disk_announced_at = Some(now);
+        }
+        let [low, high] = u16::try_from(delay.as_millis()).unwrap_or(u16::MAX).to_le_bytes();
+        Some([Kind::Busy as u8, waits_for_disk.into(), low, high])
+    }
+
+    /// Records a message of the other end if it is a notice, and returns whether it is one.
+    pub fn on_message(&mut self, now: Instant, message: &[u8]) -> bool {
+        let &[kind, waits_for_disk, low, high] = message else { return false };
+        if kind != Kind::Busy as u8 {
+            return false;
+        }
+
+        self.heard_delay = Duration::from_millis(u16::from_le_bytes([low, high]).into());
+        if waits_for_disk != 0 {
+            self.slow_disk_heard_at = Some(now);
+        }
+        true
+    }
+
+    /// Returns the delay that the other end has announced last.
+    pub fn delay(&self) -> Duration {
+        self.heard_delay
+    }
+
+    /// Returns whether the other end has lately said that it is waiting for its disk.
+    pub fn has_slow_disk(&self, now: Instant) -> bool {
+        self.slow_disk_heard_at.is_some_and(|at| now < at + SLOW_DISK_BELIEVED_FOR)
+    }
+}

@@ -1,0 +1,48 @@
+//! Sessions that a test drives itself, for the operations that the blocking client does not offer.
+
+use chinwag_harness::blocking::{SharedCluster, Socket};
+use chinwag_node::{
+    client::{ClientError, Operation, Output, REQUEST_TIMEOUT, Session},
+    transport::{Clock, Transport},
+};
+use chinwag_proto::{
+    causal::{ReplicaId, Timestamp},
+    service::Service,
+};
+use chinwag_simulator::cluster::node_address;
+use std::time::Duration;
+
+/// Returns a session that is bound to rm1 in a cluster of three, like a session of that member's HTTP API.
+pub fn bound_session<S: Service>(cluster: &SharedCluster<S>) -> (Session, Socket<S>) {
+    let (mut setup, socket) = cluster.socket(0);
+    setup.replicas.fill(Some(node_address(ReplicaId(1))));
+    let mut session = Session::new(setup, Timestamp::zero(3));
+    session.bind_to_member(ReplicaId(1));
+    session.set_timeout(REQUEST_TIMEOUT);
+    (session, socket)
+}
+
+/// Submits an operation, and drives the session until the operation completes.
+pub fn run<S: Service>(
+    cluster: &SharedCluster<S>,
+    session: &mut Session,
+    socket: &mut Socket<S>,
+    operation: Operation,
+) -> Result<Output, ClientError> {
+    session.submit(cluster.now(), operation)?;
+
+    loop {
+        while let Some(transmit) = session.poll_transmit() {
+            socket.send(transmit.to.into(), transmit.bytes).unwrap();
+        }
+        if let Some(completion) = session.poll_completion() {
+            return completion.result;
+        }
+
+        session.measure_links(|to| socket.link(to));
+        match socket.receive(Duration::from_millis(10)).unwrap() {
+            Some((from, bytes)) => session.handle_message_from(cluster.now(), from.socket, &bytes),
+            None => session.handle_timeout(cluster.now()),
+        }
+    }
+}
