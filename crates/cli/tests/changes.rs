@@ -12,12 +12,13 @@ use chinwag_service::{demos::OrSet, store::Store};
 use std::{
     collections::BTreeSet,
     fs,
-    process::{Command, Output, Stdio},
+    process::{Child, Command, Output, Stdio},
     time::Duration,
 };
 
+mod busy;
 mod containers;
-mod failing_calls;
+pub mod failing_calls;
 mod restoring;
 mod tables;
 
@@ -35,6 +36,11 @@ fn command(cluster: &Cluster, words: &[&str]) -> Command {
 
 fn run(cluster: &Cluster, words: &[&str]) -> Output {
     command(cluster, words).output().unwrap()
+}
+
+/// Starts a command, so that the test can continue while it waits.
+fn begin(cluster: &Cluster, words: &[&str]) -> Child {
+    command(cluster, words).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
 fn add(cluster: &Cluster, session: &str, at: &str, element: &str) {

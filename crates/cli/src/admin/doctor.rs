@@ -16,7 +16,7 @@ use crate::{
     output::rename_program,
 };
 use chinwag_node::{
-    admin::{ClusterView, RestoreAdvice},
+    admin::{ClusterView, Obstacle, RestoreAdvice},
     client::KnownReplica,
     config::Config,
     replica::Verdict,
@@ -93,6 +93,10 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
             refusal: client.explain_refusal(name.id),
             waits_for_disk: client.has_slow_disk(name.id)
                 || view.as_ref().is_ok_and(|view| view.has_slow_disk(*name)),
+            is_busy: match &view {
+                Ok(view) => view.is_busy(*name) || view.answer_of(*name).is_some(),
+                Err(_) => client.has_connected(name.id),
+            },
             is_heard: view.as_ref().is_ok_and(|view| view.is_heard(*name)),
         }
     });
@@ -243,6 +247,8 @@ struct Probe<'a> {
     refusal: Option<String>,
     /// Whether the replica has told this command that it is waiting for its disk.
     waits_for_disk: bool,
+    /// Whether the replica has accepted a connection of this command, or has answered an earlier request.
+    is_busy: bool,
     /// Whether a member has had contact with the replica in the last seconds.
     is_heard: bool,
 }
@@ -378,6 +384,9 @@ impl Probe<'_> {
         if self.waits_for_disk {
             return format!("does not answer at {name} within {wait:?}: {}", LinkError::SlowDisk);
         }
+        if self.is_busy {
+            return format!("does not answer at {name} within {wait:?}: {}", Obstacle::Busy);
+        }
 
         let statuses = all.iter().filter_map(|probe| Some((probe.member, probe.status.as_ref()?)));
         let reports =
@@ -395,24 +404,27 @@ impl Probe<'_> {
         if self.is_heard {
             return format!(
                 "does not answer at {name} within {wait:?}, but has answered a peer in the last seconds. \
-                 Unless it has just stopped, run this command at its site, or raise --timeout-ms. If it has \
-                 moved, set `advertise` to its new address"
+                 Unless it has just stopped, it may be busy or far away: raise --timeout-ms, or run this \
+                 command at its site. If it has moved, set `advertise` to its new address"
             );
         }
 
         let since = reports.first().map_or(String::new(), |(by, lost)| {
             format!(", and has not answered {by:?} for {} s", lost.seconds)
         });
-        let remedy = if all.iter().any(|probe| probe.status.is_some() || probe.waits_for_disk) {
+        let is_running =
+            |probe: &Self| probe.status.is_some() || probe.waits_for_disk || probe.is_busy;
+        let remedy = if all.iter().any(is_running) {
             "If a member is gone for good and a quorum is left, run `chinwag remove`"
         } else {
             "If all members are gone for good, run `chinwag restore` with a data directory or a backup. A \
              new cluster starts only when the first machine in `replicas` does"
         };
         format!(
-            "does not answer at {name} within {wait:?}{since}. Check that `chinwag serve` runs there, that \
-             this command uses the right key ring, and that no firewall or tunnel in between drops UDP \
-             packets of up to 1,280 bytes. A replica behind a NAT answers only at its own site. {remedy}"
+            "does not answer at {name} within {wait:?}{since}. Check that `chinwag serve` runs there and is \
+             not overloaded, that this command uses the right key ring, and that no firewall or tunnel in \
+             between drops UDP packets of up to 1,280 bytes. A replica behind a NAT answers only at its own \
+             site. {remedy}"
         )
     }
 }

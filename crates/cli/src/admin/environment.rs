@@ -2,7 +2,7 @@
 
 use crate::{CliError, admin::status::StatusArgs, config_with, error::exit};
 use chinwag_node::{
-    admin::{ClusterView, ClusterViewBuilder, CommandError, Environment},
+    admin::{BUSY_TIMEOUT, ClusterView, ClusterViewBuilder, CommandError, Environment},
     config::Config,
     protocol::ServiceVTable,
     transport::Transport,
@@ -17,6 +17,7 @@ use chinwag_runtime::{
 };
 use chinwag_service::demos::Counter;
 use std::{
+    collections::BTreeSet,
     io::{self, IsTerminal},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     thread,
@@ -28,6 +29,12 @@ pub struct AdminEnvironment {
     config: Config,
     /// How long to wait for each reply.
     wait: Duration,
+    /// Whether a silence that decides the outcome must last [`BUSY_TIMEOUT`], even if `wait` is shorter.
+    waits_for_busy: bool,
+    /// The addresses that have been silent for that long, or whose ports are closed.
+    given_up: BTreeSet<String>,
+    /// Whether a replica has needed longer than `wait` for an answer.
+    has_late_answers: bool,
     /// Whether the operator has passed `--yes`, which accepts any loss of updates in advance.
     yes: bool,
     began: Instant,
@@ -38,7 +45,7 @@ pub struct AdminEnvironment {
 
 /// Asks the cluster for its current members. `wait` is the timeout for each address.
 pub fn fetch_cluster_view(config: &Config, wait: Duration) -> Result<ClusterView, CliError> {
-    Ok(ClusterView::fetch(&mut AdminEnvironment::new(config.clone(), wait, /* yes */ false))?)
+    Ok(ClusterView::fetch(&mut AdminEnvironment::for_listing(config.clone(), wait))?)
 }
 
 /// Checks that the key ring is the operator's, so that a command fails before it asks or does anything.
@@ -56,10 +63,25 @@ impl AdminEnvironment {
         Ok(Self::new(config, Duration::from_millis(args.timeout_ms), yes))
     }
 
-    /// Creates the environment. `wait` is the timeout for each reply, and `yes` skips all confirmations.
-    pub fn new(mut config: Config, wait: Duration, yes: bool) -> Self {
-        let members_file = MembersFile::open(&mut config);
-        Self { members_file, config, wait, yes, began: Instant::now(), link: None }
+    /// Creates the environment of a command that changes the cluster or gives advice, and therefore waits for
+    /// busy replicas. `wait` is the usual timeout for each reply, and `yes` skips all confirmations.
+    pub fn new(config: Config, wait: Duration, yes: bool) -> Self {
+        Self { waits_for_busy: true, yes, ..Self::for_listing(config, wait) }
+    }
+
+    /// Creates the environment of a command that only shows who answers within `wait`.
+    pub fn for_listing(mut config: Config, wait: Duration) -> Self {
+        Self {
+            members_file: MembersFile::open(&mut config),
+            config,
+            wait,
+            waits_for_busy: false,
+            given_up: BTreeSet::new(),
+            has_late_answers: false,
+            yes: false,
+            began: Instant::now(),
+            link: None,
+        }
     }
 }
 
@@ -77,7 +99,13 @@ impl Environment for AdminEnvironment {
     }
 
     fn describe(&mut self, view_builder: &mut ClusterViewBuilder) {
-        settings::build_cluster_view(view_builder, self.config.key_file.as_deref(), self.wait);
+        let keys = self.config.key_file.as_deref();
+        settings::build_cluster_view(view_builder, keys, self.wait);
+        if self.waits_for_busy {
+            self.has_late_answers |=
+                settings::wait_for_busy_replicas(view_builder, keys, self.wait, &mut self.given_up);
+        }
+
         if let (Some(file), Some(configuration)) =
             (&mut self.members_file, view_builder.configuration())
         {
@@ -96,7 +124,10 @@ impl Environment for AdminEnvironment {
             Some(link) if link.reaches(address) => link,
             _ => Link::open(&view.settings, address)?,
         };
-        Ok(self.link.insert(link).ask(address, request, self.wait))
+
+        // A busy member would only get the same request again, and its refusal would go unnoticed.
+        let wait = if self.has_late_answers { self.wait.max(BUSY_TIMEOUT) } else { self.wait };
+        Ok(self.link.insert(link).ask(address, request, wait))
     }
 
     fn tell(&mut self, text: &str) {

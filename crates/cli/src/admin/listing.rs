@@ -41,7 +41,7 @@ pub fn warn_of_non_members(config: &Config, addresses: &[&str], wait: Duration) 
         return;
     }
 
-    let mut env = AdminEnvironment::new(config.clone(), wait, /* yes */ false);
+    let mut env = AdminEnvironment::for_listing(config.clone(), wait);
     let Ok(view) = ClusterView::fetch_from_all(&mut env) else { return };
     for (address, problem) in non_members(config, &view) {
         eprintln!("{address} {}", rename_program(&problem));

@@ -7,7 +7,7 @@
 use crate::{
     CliError,
     admin::{
-        environment::{AdminEnvironment, check_keys},
+        environment::{AdminEnvironment, check_keys, fetch_cluster_view},
         listing,
         status::StatusArgs,
     },
@@ -23,8 +23,9 @@ use std::time::Duration;
 /// Explains what a removal does and what it can lose, for `remove --help`.
 pub const ABOUT: &str =
     "A member that answers stops taking updates, hands over its records, and exits. Nothing is lost.
-A member that does not answer is removed by the others. Updates that only this member had are lost,
-so the command names the read replicas that have some, and asks first. The member's own key is revoked.
+A member that is silent for 10 s, or whose port is closed, is removed by the others.
+Updates that only this member had are lost, so the command names the read replicas that have some,
+and asks first. The member's own key is revoked.
 The command needs the operator's key ring. It can be interrupted and run again.";
 
 /// Options of `chinwag remove`.
@@ -44,7 +45,9 @@ pub struct RemoveArgs {
 
 /// Prints the members of a cluster, and any unfinished removals.
 pub fn members(args: &StatusArgs) -> Result<(), CliError> {
-    let view = ClusterView::fetch(&mut AdminEnvironment::open(args, /* yes */ false)?)?;
+    let config = config_with(&args.config, args.keys.as_ref())?;
+    let wait = Duration::from_millis(args.timeout_ms);
+    let view = fetch_cluster_view(&config, wait)?;
     view.check_one_cluster()?;
 
     let configuration = &view.configuration;
@@ -78,10 +81,9 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
         if args.json { println!("{object}") } else { println!("{name} {address} {text}") }
     }
 
-    let config = config_with(&args.config, args.keys.as_ref())?;
     let addresses: Vec<_> = view.members().into_iter().map(|name| view.address_of(name)).collect();
     if !args.json {
-        listing::warn_of_non_members(&config, &addresses, Duration::from_millis(args.timeout_ms));
+        listing::warn_of_non_members(&config, &addresses, wait);
     }
     Ok(())
 }
@@ -89,7 +91,7 @@ pub fn members(args: &StatusArgs) -> Result<(), CliError> {
 /// Removes a member, and waits until a quorum of the others knows of the removal.
 pub fn remove(args: &RemoveArgs) -> Result<(), CliError> {
     let mut terminal = AdminEnvironment::open(&args.cluster, args.yes)?;
-    let view = ClusterView::fetch_from_all(&mut terminal)?;
+    let view = ClusterView::fetch_about(&mut terminal, &args.member)?;
     check_keys(&view.settings)?;
 
     let name = view.find(&args.member)?;

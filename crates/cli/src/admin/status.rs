@@ -25,6 +25,8 @@ pub struct StatusArgs {
     #[arg(long, env = "CHINWAG_KEYS")]
     pub keys: Option<PathBuf>,
     /// How long to wait for all replicas, in milliseconds.
+    ///
+    /// `remove`, `set` and `doctor` wait at least 10 s if the outcome depends on a silent member.
     #[arg(long, default_value_t = 1_000)]
     pub timeout_ms: u64,
     /// Print JSON objects, one per line.

@@ -25,6 +25,7 @@ use chinwag_proto::causal::{ReplicaId, Timestamp};
 use chinwag_runtime::{
     client::QuicConnection,
     disk::{self, BackupFile},
+    net,
     server::{creation, is_read_replica, joining::Invitation, own_address},
 };
 use clap::Args;
@@ -233,6 +234,16 @@ fn ask_replicas(
     wait: Duration,
 ) -> Vec<(KnownReplica, Option<Status>)> {
     let statuses = status::ask_all(client, wait / 10);
+    let replicas = status::with_replicas(client, &statuses);
+
+    // Without a quorum the backup fails, so give members that may only be busy the whole timeout.
+    let may_be_busy = |(replica, status): &(KnownReplica, Option<Status>)| {
+        status.is_none() && !replica.is_read_replica && !net::is_port_closed(&replica.address)
+    };
+    if BackupTarget::new(&replicas).is_from_quorum || !replicas.iter().any(may_be_busy) {
+        return replicas;
+    }
+    let statuses = client.statuses(wait);
     status::with_replicas(client, &statuses)
 }
 

@@ -1,9 +1,9 @@
 //! Tests that the storage engine loses no data when a system call fails. A preloaded library
 //! (`failing_calls.c`) fails each file operation in turn, and kills the process there or soon afterwards.
-//! The same library also makes the disk of a replica hang.
+//! The same library also makes the disk of a replica slow, or lets it hang.
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
-use super::said;
+use super::{begin, said};
 use crate::{
     common::processes::{Cluster, copy_directory, open_log, text, wait_until},
     wrong_value::page,
@@ -102,7 +102,7 @@ fn run(place: &Path, fail_at: usize, errno: Errno, kill_at: usize) -> String {
 }
 
 /// Compiles the preloaded library into the file `library` in this directory.
-fn compile_library(place: &Path) {
+pub fn compile_library(place: &Path) {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/changes/failing_calls.c");
     let compiled = Command::new("cc")
         .args(["-shared", "-fPIC", source, "-ldl", "-o", "library"])
@@ -152,8 +152,7 @@ fn hanging_disk_is_not_called_a_network_fault() {
     let pages = free_addresses(1).unwrap()[0];
     cluster.kill(1);
     cluster.run_with(1, |serve| {
-        serve.envs(files).envs([("FAIL_AT", "0"), ("KILL_AT", "0")]);
-        serve.args(["--http", &pages.to_string()]).stderr(log);
+        serve.envs(files).args(["--http", &pages.to_string()]).stderr(log);
     });
     cluster.wait_until_ready::<Counter>(1);
 
@@ -164,8 +163,9 @@ fn hanging_disk_is_not_called_a_network_fault() {
         let lost = cluster.status::<Counter>(0).and_then(|status| status.lost.first().copied());
         lost.is_some_and(|lost| lost.link_error == LinkError::SlowDisk)
     });
-    for command in [&["doctor"][..], &["status"], &["remove", "rm1", "--yes"]] {
-        let (code, found) = said(&cluster.call(command));
+    let commands = [&["doctor"][..], &["status"], &["remove", "rm1", "--yes"]];
+    for command in commands.map(|words| begin(&cluster, words)) {
+        let (code, found) = said(&command.wait_with_output().unwrap());
         let misleads = ["firewall", "chinwag re"].iter().any(|advice| found.contains(advice));
         assert!(code == Some(1) && found.contains("disk is slow") && !misleads, "{found}");
     }

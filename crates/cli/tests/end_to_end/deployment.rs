@@ -27,6 +27,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use std::{
     collections::BTreeMap,
+    ffi::OsString,
     fs::{self, File},
     io::Read,
     mem,
@@ -93,6 +94,8 @@ pub struct Deployment {
     present_urls: PresentUrls,
     logs: Vec<File>,
     paused: Vec<u16>,
+    /// Further environment variables of the servers.
+    environment: Vec<(&'static str, OsString)>,
 }
 
 struct Server {
@@ -112,6 +115,11 @@ enum Role {
 impl Deployment {
     /// Starts the founders and the gateway, and waits until they are ready.
     pub fn start(seed: u64) -> Self {
+        Self::start_with(seed, Vec::new())
+    }
+
+    /// Works like [`Deployment::start`], and gives all servers these environment variables.
+    pub fn start_with(seed: u64, environment: Vec<(&'static str, OsString)>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let listen = addresses(MACHINES + 1);
         let senders = Senders::default();
@@ -138,6 +146,7 @@ impl Deployment {
             present_urls: PresentUrls::default(),
             logs,
             paused: Vec::new(),
+            environment,
         };
 
         deployment.write_shared_files();
@@ -317,6 +326,15 @@ impl Deployment {
         copy_directory(&self.path(&name_of(keeper)), &old);
         self.clear(keeper);
 
+        // The proxy hides that the ports of the members are closed, and `restore` would wait for them to answer.
+        let mut direct = Config::read(&config).unwrap();
+        direct.replicas =
+            self.listen[..MACHINES.into()].iter().map(SocketAddr::to_string).collect();
+        let replica = direct.replica.as_mut().expect("it is the file of a member");
+        replica.advertise = Some(self.public[usize::from(keeper)].to_string());
+        let config = self.path("restore.toml");
+        fs::write(&config, toml_of(&direct)).unwrap();
+
         text(&chinwag().arg("restore").arg(old).arg("--config").arg(config).output().unwrap());
         self.spawn(keeper, Role::Joining, self.command(keeper));
         wait_until("the restored member serves", || self.has_joined(keeper));
@@ -356,6 +374,15 @@ impl Deployment {
             !said.contains("values: not compared")
         });
         said
+    }
+
+    /// Returns the metrics of the replica on a machine.
+    pub fn metrics(&self, machine: u16) -> BTreeMap<String, f64> {
+        let url = format!("http://{}/metrics", self.monitoring_address(machine));
+        let agent = ureq::Agent::config_builder().proxy(None).build().new_agent();
+        let page = agent.get(url).call().unwrap().body_mut().read_to_string().unwrap();
+        let samples = page.lines().filter_map(|line| line.rsplit_once(' '));
+        samples.filter_map(|(name, value)| Some((name.into(), value.parse().ok()?))).collect()
     }
 
     /// Returns the text that the servers have logged since the last call.
@@ -464,6 +491,7 @@ impl Deployment {
         let replica = ReplicaConfig {
             data_dir: name_of(machine).into(),
             api: listen.clone(),
+            http_listen: Some(self.monitoring_address(machine).to_string()),
             api_tokens: Some(self.path("tokens.toml")),
             listen,
             ..replica
@@ -484,6 +512,7 @@ impl Deployment {
                 .args(["serve", "--config"])
                 .arg(self.path(&format!("{}.toml", name_of(machine))));
         }
+        command.envs(self.environment.iter().cloned());
         command.stderr(open_log(self.directory.path(), &name_of(machine)));
         command
     }
@@ -516,6 +545,11 @@ impl Deployment {
 
     fn listens(&self, machine: u16) -> bool {
         TcpStream::connect(self.listen[usize::from(machine)]).is_ok()
+    }
+
+    fn monitoring_address(&self, machine: u16) -> SocketAddr {
+        let api = self.listen[usize::from(machine)];
+        (api.ip(), api.port() + MACHINES + 1).into()
     }
 
     fn url(&self, machine: u16) -> String {

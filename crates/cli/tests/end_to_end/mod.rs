@@ -13,7 +13,7 @@
 //! [`deployment`] has the processes, [`faults`] disturbs them, [`changes`] adds and removes them,
 //! [`workload`] chooses requests, [`clients`] sends them, [`checks`] and [`leases`] judge the results, and
 //! [`report`] counts them. The settings are in docs/contributing.md#end-to-end-test.
-//! [`scenarios`] has shorter tests with the same processes.
+//! [`scenarios`] and [`slow_disks`] have shorter tests with the same processes.
 #![cfg(target_os = "linux")]
 
 mod changes;
@@ -26,6 +26,7 @@ mod proxy;
 mod report;
 mod scenarios;
 mod seeds;
+mod slow_disks;
 mod sockets;
 mod workload;
 

@@ -4,6 +4,9 @@
 //! further addresses to ask. The answers together form a [`ClusterView`]. They can come from different
 //! *timelines*: each restore from a backup begins a new one, and replicas of the old one may still be
 //! running.
+//!
+//! A short silence does not tell a dead replica from a busy one. So if a command would act on a silence, the
+//! replica is asked again with a longer timeout: see [`ClusterViewBuilder::missing_answers`].
 
 use super::{CHECK_INTERVAL, CommandError, EXIT_FAILED, EXIT_USAGE, Environment};
 use crate::{
@@ -33,14 +36,19 @@ pub struct ClusterView {
     answers: Vec<(String, Description)>,
     /// The addresses at which a replica is running but has given no usable answer.
     obstacles: BTreeMap<String, Obstacle>,
+    /// The name or address of the member that the command is about, if any.
+    subject: Option<String>,
 }
 
 /// The reason why a running replica has given no usable answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     /// The replica is waiting for its disk.
-    #[error("{}. To wait longer, raise --timeout-ms", LinkError::SlowDisk)]
+    #[error("{}", LinkError::SlowDisk)]
     SlowDisk,
+    /// The replica has accepted a connection, but has not answered in time.
+    #[error("{}", LinkError::Busy)]
+    Busy,
     /// The replica rejects the key of this command, or belongs to another cluster.
     #[error("{0}")]
     Refusal(String),
@@ -54,6 +62,10 @@ pub struct ClusterViewBuilder {
     asked: BTreeSet<String>,
     /// Whether to wait for further addresses after all members have answered.
     awaits_all: bool,
+    /// The name or address of the member that the command is about, if any.
+    subject: Option<String>,
+    /// Whether the builder waits only for its [missing answers](Self::missing_answers).
+    is_asking_again: bool,
     /// The number of requests that were answered or have failed.
     finished_count: usize,
     view: Option<ClusterView>,
@@ -66,13 +78,20 @@ impl ClusterView {
     /// Asks the addresses in the config file, and the members that their answers name. Fails if no replica of
     /// this cluster answers.
     pub fn fetch(env: &mut dyn Environment) -> Result<Self, CommandError> {
-        ClusterViewBuilder::run(env, Vec::new(), /* awaits_all */ false)
+        ClusterViewBuilder::new(env.config().clone(), /* awaits_all */ false).run(env, Vec::new())
     }
 
     /// Works like [`ClusterView::fetch`], but also waits for addresses that do not belong to a current
     /// member.
     pub fn fetch_from_all(env: &mut dyn Environment) -> Result<Self, CommandError> {
-        ClusterViewBuilder::run(env, Vec::new(), /* awaits_all */ true)
+        ClusterViewBuilder::new(env.config().clone(), /* awaits_all */ true).run(env, Vec::new())
+    }
+
+    /// Works like [`ClusterView::fetch_from_all`], for a command that needs the answer of the member with this
+    /// name or address, even if the others form a quorum.
+    pub fn fetch_about(env: &mut dyn Environment, member: &str) -> Result<Self, CommandError> {
+        let builder = ClusterViewBuilder::new(env.config().clone(), /* awaits_all */ true);
+        ClusterViewBuilder { subject: Some(member.into()), ..builder }.run(env, Vec::new())
     }
 
     /// Returns a warning for each replica that acts as a member outside the newest configuration, for example
@@ -142,9 +161,12 @@ impl ClusterView {
     /// Fetches the cluster view again, and keeps the old one if that fails. It also asks the members found so
     /// far, so it works after those in the config file have left.
     pub(super) fn refresh(&mut self, env: &mut dyn Environment) {
+        let mut builder =
+            ClusterViewBuilder::new(env.config().clone(), /* awaits_all */ false);
+        builder.subject.clone_from(&self.subject);
+
         // The replicas that answer now can be behind those that answered before.
-        if let Ok(next) =
-            ClusterViewBuilder::run(env, self.addresses(), /* awaits_all */ false)
+        if let Ok(next) = builder.run(env, self.addresses())
             && !self.configuration.is_after(&next.configuration)
         {
             *self = next;
@@ -186,9 +208,9 @@ impl ClusterView {
         self.has_quorum() || self.hears_quorum()
     }
 
-    /// Returns whether a quorum would answer if no member were waiting for its disk.
+    /// Returns whether a quorum would answer if no member were busy.
     pub(super) fn has_slow_quorum(&self) -> bool {
-        let slow = self.members().into_iter().filter(|name| self.has_slow_disk(*name));
+        let slow = self.members().into_iter().filter(|name| self.is_busy(*name));
         2 * (slow.count() + self.member_answers().count()) > self.members().len()
     }
 
@@ -196,6 +218,15 @@ impl ClusterView {
     pub fn has_slow_disk(&self, name: MemberName) -> bool {
         self.members().contains(&name)
             && self.obstacle_at(self.address_of(name)) == Some(&Obstacle::SlowDisk)
+    }
+
+    /// Returns whether a member has not answered, but is known to be running. It may be waiting for its disk.
+    pub fn is_busy(&self, name: MemberName) -> bool {
+        self.members().contains(&name)
+            && matches!(
+                self.obstacle_at(self.address_of(name)),
+                Some(Obstacle::SlowDisk | Obstacle::Busy)
+            )
     }
 
     /// Returns why the replica that runs at this address has given no usable answer.
@@ -212,6 +243,8 @@ impl ClusterView {
     pub fn describe_silence(&self, name: MemberName) -> &'static str {
         if self.has_slow_disk(name) {
             "does not answer in time, because its disk is slow"
+        } else if self.is_busy(name) {
+            "does not answer in time, because it is busy"
         } else if self.is_heard(name) {
             "does not answer here, but has answered a peer in the last seconds"
         } else {
@@ -224,7 +257,8 @@ impl ClusterView {
     pub(super) fn no_quorum_error(&self, outcome: &str) -> CommandError {
         if self.has_slow_quorum() {
             let reason = format!(
-                "{outcome}: no quorum answers in time. The members are {}. Raise --timeout-ms",
+                "{outcome}: no quorum answers in time. The members are {}. Reduce their load, and retry the \
+                 command",
                 self.describe_members()
             );
             return CommandError::new(EXIT_FAILED, reason);
@@ -269,7 +303,8 @@ impl ClusterView {
             return Vec::new();
         }
 
-        let mut answers = ClusterViewBuilder::run(env, addresses.iter().cloned().collect(), true)
+        let mut answers = ClusterViewBuilder::new(env.config().clone(), /* awaits_all */ true)
+            .run(env, addresses.iter().cloned().collect())
             .map_or(Vec::new(), |all| all.answers);
         addresses.retain(|asked| {
             answers.iter().all(|(at, _)| at != asked) && self.configuration.find(asked).is_none()
@@ -365,6 +400,8 @@ impl ClusterViewBuilder {
             unasked: config.addresses(),
             config,
             awaits_all,
+            subject: None,
+            is_asking_again: false,
             asked: BTreeSet::new(),
             finished_count: 0,
             view: None,
@@ -402,6 +439,35 @@ impl ClusterViewBuilder {
         self.unasked.drain(..).filter(|address| self.asked.insert(address.clone())).collect()
     }
 
+    /// Returns the silent addresses that decide the outcome of a command: all of them until a member answers,
+    /// then those of the members until a quorum answers, and finally that of the command's subject.
+    ///
+    /// The result is empty for a healthy cluster, even if the config file lists former members.
+    pub fn missing_answers(&self) -> BTreeSet<String> {
+        let mut missing = self.asked.clone();
+        if let Some(view) = self.view.as_ref().filter(|view| !view.answering().is_empty()) {
+            let subject = self.subject.as_ref().and_then(|text| view.find(text).ok());
+            let mut needed = view.members();
+            needed.retain(|name| !view.has_quorum() || Some(*name) == subject);
+            missing = needed.into_iter().map(|name| view.address_of(name).into()).collect();
+        }
+
+        missing.retain(|address| {
+            let has_refused = matches!(self.obstacles.get(address), Some(Obstacle::Refusal(_)));
+            !has_refused && self.answers().iter().all(|(at, _)| at != address)
+        });
+        missing
+    }
+
+    /// Makes the builder ask these addresses once more, and give up all earlier requests. It is then done as
+    /// soon as no [answer is missing](Self::missing_answers).
+    pub fn ask_again(&mut self, addresses: BTreeSet<String>) {
+        self.asked.retain(|address| !addresses.contains(address));
+        self.finished_count = self.asked.len();
+        self.unasked.extend(addresses);
+        self.is_asking_again = true;
+    }
+
     /// Returns the newest configuration in the answers so far.
     pub fn configuration(&self) -> Option<&Configuration> {
         self.view.as_ref().map(|view| &view.configuration)
@@ -415,24 +481,27 @@ impl ClusterViewBuilder {
                 view.configuration.timeline() != Timeline::FIRST && view.members().len() == 1;
             !self.awaits_all && !is_just_restored && view.answering() == view.members()
         };
-        self.finished_count == self.asked.len() || self.view.as_ref().is_some_and(is_complete)
+        self.finished_count == self.asked.len()
+            || self.view.as_ref().is_some_and(is_complete)
+            || self.is_asking_again && self.missing_answers().is_empty()
     }
 
-    /// Handles the description that an address has returned, or the failure to get one.
+    /// Handles the description that an address has returned, or the failure to get one. The error of a
+    /// timeout contains an [`Obstacle`] if the replica is known to be running.
     pub fn on_answer(&mut self, address: String, answer: io::Result<Description>) {
         debug!(peer = %address, error = ?answer.as_ref().err(), "asked a replica for its description");
         self.finished_count += 1;
+        self.obstacles.remove(&address);
 
-        let is_slow_disk = |error: &io::Error| {
-            error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&LinkError::SlowDisk)
-        };
         let obstacle = match answer {
             Ok(answer) => match parse_settings(&answer, &self.config) {
                 Ok(settings) => return self.add(settings, address, answer),
                 Err(reason) => Obstacle::Refusal(reason),
             },
-            Err(error) if is_slow_disk(&error) => Obstacle::SlowDisk,
-            Err(error) if error.kind() == ErrorKind::TimedOut => return,
+            Err(error) if error.kind() == ErrorKind::TimedOut => match error.downcast() {
+                Ok(obstacle) => obstacle,
+                Err(_) => return,
+            },
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 Obstacle::Refusal(error.to_string())
             }
@@ -444,23 +513,21 @@ impl ClusterViewBuilder {
         self.obstacles.insert(address, obstacle);
     }
 
-    /// Builds a cluster view from the addresses in `unasked` and in the config file. With `awaits_all`, it
-    /// also waits for addresses that do not belong to a current member.
+    /// Builds a cluster view from the addresses in `unasked` and in the config file.
     fn run(
+        mut self,
         env: &mut dyn Environment,
         unasked: Vec<String>,
-        awaits_all: bool,
     ) -> Result<ClusterView, CommandError> {
-        let mut builder = Self::new(env.config().clone(), awaits_all);
-        builder.unasked.splice(..0, unasked);
-        env.describe(&mut builder);
+        self.unasked.splice(..0, unasked);
+        env.describe(&mut self);
 
-        let obstacle = builder.first_obstacle();
-        let Self { asked, view, problem, obstacles, .. } = builder;
-        view.map(|view| ClusterView { obstacles, ..view }).ok_or_else(|| {
+        let obstacle = self.first_obstacle();
+        let Self { asked, view, problem, obstacles, subject, .. } = self;
+        view.map(|view| ClusterView { obstacles, subject, ..view }).ok_or_else(|| {
             let silence = format!(
                 "no replica answers at {}. Check that `replicas` names a current member, and that this \
-                 command has the right key ring and version. For slow replicas or links, raise \
+                 command has the right key ring and version. For busy replicas or slow links, raise \
                  --timeout-ms. If all members are lost, use `chinwag restore`",
                 Vec::from_iter(asked).join(", ")
             );
@@ -482,6 +549,7 @@ impl ClusterViewBuilder {
                 configuration,
                 answers: Vec::new(),
                 obstacles: BTreeMap::new(),
+                subject: None,
             },
         };
 

@@ -28,6 +28,10 @@ use crate::{
 use chinwag_proto::membership::MemberName;
 use std::time::Duration;
 
+/// How long a replica may stay silent before a command acts on that, for example by removing it as lost or by
+/// advising a restore. An overloaded replica can take seconds to answer.
+pub const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Members notice within this time that a peer has stopped or has returned, also over long links.
 const MEMBERS_NOTICE_WITHIN: Duration = Duration::from_secs(12);
 

@@ -5,8 +5,8 @@
 //! it.
 
 use super::{
-    CHECK_INTERVAL, ClusterView, CommandError, EXIT_FAILED, EXIT_OUTCOME_UNKNOWN, Environment,
-    MEMBERS_NOTICE_WITHIN, to_strings,
+    BUSY_TIMEOUT, CHECK_INTERVAL, ClusterView, CommandError, EXIT_FAILED, EXIT_OUTCOME_UNKNOWN,
+    Environment, MEMBERS_NOTICE_WITHIN, to_strings,
 };
 use crate::wire::{ConfigurationReply, ConfigurationRequest};
 use chinwag_proto::{
@@ -85,10 +85,12 @@ impl Remove {
                  value, stop all members, and use `chinwag restore` with its data directory",
             )),
             Some(_) => Ok(()),
-            None if view.has_slow_disk(name) => Err(refused(
-                "it is running, but its disk is slow. Raise --timeout-ms, so that it can hand over its \
-                 updates. If its disk hangs for good, stop it or switch its machine off first",
-            )),
+            None if view.is_busy(name) => Err(refused(&format!(
+                "it is running, but {}. Reduce its load, or raise --timeout-ms above {}, so that it can hand \
+                 over its updates. If it hangs for good, stop it or switch its machine off first",
+                if view.has_slow_disk(name) { "its disk is slow" } else { "too busy to answer" },
+                BUSY_TIMEOUT.as_millis()
+            ))),
             None => {
                 env.tell(&format!(
                     "{name} does not answer at {address}. If it can start again, start it, and nothing is \
@@ -224,6 +226,16 @@ impl Removal {
 
         if configuration.changes != self.command.changes {
             return Err(self.refusal(ChangeRefusal::Changed, view));
+        }
+
+        // The peers of a busy member can lose contact with it, so they would not refuse the removal.
+        let is_running = view.answer_of(name).is_some() || view.is_busy(name);
+        if self.is_lost && is_running && !self.may_be_submitted {
+            let reason = format!(
+                "{name} is not removed, because it is running after all. To let it leave, run `chinwag \
+                 remove {name}`"
+            );
+            return Err(CommandError::new(EXIT_FAILED, reason));
         }
 
         let reply = self.submit(env, view)?;

@@ -212,6 +212,11 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         link.is_some_and(|link| link.has_slow_disk)
     }
 
+    /// Returns whether a replica has accepted a connection of this client, even if it has not answered.
+    pub fn has_connected(&self, replica: ReplicaId) -> bool {
+        self.session.address_of(replica).and_then(|address| self.transport.link(address)).is_some()
+    }
+
     fn current_refusal(&self, replica: ReplicaId) -> Option<String> {
         let address = self.session.address_of(replica)?;
         if let Some(theirs) = self.transport.other_wire_version(address) {

@@ -102,6 +102,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         let mut retry_at = self.clock.now();
         let deadline = retry_at + wait;
         let mut end = deadline;
+        let mut pause = retry_after;
         while self.clock.now() < end && !unanswered.is_empty() {
             let now = self.clock.now();
             // A distant replica may need a handshake before it can answer.
@@ -113,7 +114,9 @@ impl<T: Transport, C: Clock> Connection<T, C> {
                 for (address, request) in unanswered.values() {
                     let _ = self.transport.send((*address).into(), request.clone());
                 }
-                retry_at = now + retry_after;
+                // The pauses double, because the earlier requests may only be waiting at a busy replica.
+                retry_at = now + pause;
+                pause *= 2;
             }
 
             let wait = retry_at.min(end).saturating_sub(now);

@@ -50,7 +50,15 @@ pub fn is_local(name: &str) -> bool {
 /// yet.
 pub fn find_listening(names: &[String], timeout: Duration) -> Option<SocketAddr> {
     let all: Vec<_> = names.iter().flat_map(|name| lookup_all(name, /* is_ipv6 */ true)).collect();
-    first_to_answer(&all, timeout)
+    first_to_answer(&all, timeout).ok()
+}
+
+/// Returns whether it is evident that no replica can answer at `host:port`: its machine reports the port as
+/// closed, or the name has no reachable address. Silence proves nothing, so the result is then false, after
+/// two seconds.
+pub fn is_port_closed(name: &str) -> bool {
+    let all = lookup_all(name, /* is_ipv6 */ true);
+    first_to_answer(&all, ANSWER_TIMEOUT) == Err(io::ErrorKind::ConnectionRefused)
 }
 
 /// Returns `host:port` with its present addresses, for a message: `tokyo:4001 (2001:db8::1, 192.0.2.1)`.
@@ -78,10 +86,14 @@ pub(super) fn choose(addresses: &[SocketAddr]) -> Option<SocketAddr> {
     if addresses.len() < 2 {
         return addresses.first().copied();
     }
-    first_to_answer(addresses, ANSWER_TIMEOUT).or(Some(addresses[0]))
+    first_to_answer(addresses, ANSWER_TIMEOUT).ok().or(Some(addresses[0]))
 }
 
-fn first_to_answer(addresses: &[SocketAddr], timeout: Duration) -> Option<SocketAddr> {
+/// Fails with `ConnectionRefused` as soon as all ports are known to be closed, and otherwise with `TimedOut`.
+fn first_to_answer(
+    addresses: &[SocketAddr],
+    timeout: Duration,
+) -> Result<SocketAddr, io::ErrorKind> {
     let mut sockets: Vec<_> = addresses.iter().filter_map(|to| connect(*to).ok()).collect();
     let mut datagram = PROBE_HEADER.to_vec();
     datagram.resize(PROBE_BYTES, 0);
@@ -101,7 +113,7 @@ fn first_to_answer(addresses: &[SocketAddr], timeout: Duration) -> Option<Socket
 
         for (index, socket) in sockets.iter().enumerate() {
             match socket.recv(&mut [0; PROBE_BYTES]) {
-                Ok(_) => return socket.peer_addr().ok(),
+                Ok(_) => return socket.peer_addr().map_err(|error| error.kind()),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // The port is closed, so the next address need not wait.
                 Err(_) => {
@@ -114,7 +126,7 @@ fn first_to_answer(addresses: &[SocketAddr], timeout: Duration) -> Option<Socket
     }
 
     debug!("no replica answers at {addresses:?}");
-    None
+    Err(if sockets.is_empty() { io::ErrorKind::ConnectionRefused } else { io::ErrorKind::TimedOut })
 }
 
 fn connect(to: SocketAddr) -> io::Result<UdpSocket> {
@@ -148,6 +160,14 @@ mod tests {
         let addresses = [closed, silent.local_addr().unwrap(), replica.address()];
         let found = first_to_answer(&addresses, Duration::from_secs(60));
 
-        assert_eq!(found, Some(replica.address()));
+        assert_eq!(found, Ok(replica.address()));
+    }
+
+    #[test]
+    fn only_a_rejected_packet_shows_a_closed_port() {
+        let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+
+        assert!(is_port_closed("127.0.0.1:1"));
+        assert!(!is_port_closed(&silent.local_addr().unwrap().to_string()));
     }
 }

@@ -14,7 +14,7 @@ mod process;
 mod resolve;
 pub(crate) mod socket;
 
-pub use addresses::{describe_with_addresses, locate, lookup, lookup_all};
+pub use addresses::{describe_with_addresses, is_port_closed, locate, lookup, lookup_all};
 pub(crate) use addresses::{find_listening, is_local};
 pub use clock::{STOP_POLL, SystemClock};
 pub use ports::free_addresses;

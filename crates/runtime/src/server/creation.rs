@@ -17,7 +17,7 @@ use chinwag_node::{
     wire::Description,
 };
 use chinwag_proto::membership::{ClusterSecret, Configuration, Membership, Timeline};
-use std::io;
+use std::{collections::BTreeSet, io};
 
 /// Finds the address of each new member, and checks that its data directory can be created.
 pub fn prepare(configs: &mut [Config]) -> Result<(), ServerError> {
@@ -94,7 +94,17 @@ pub fn check_stopped(config: &Config) -> Result<Vec<(String, Description)>, Serv
     settings::client_options(&config)?;
 
     let mut view_builder = ClusterViewBuilder::new(config.clone(), /* awaits_all */ true);
-    settings::build_cluster_view(&mut view_builder, config.key_file.as_deref(), FETCH_TIMEOUT);
+    let keys = config.key_file.as_deref();
+    settings::build_cluster_view(&mut view_builder, keys, FETCH_TIMEOUT);
+    if view_builder.reason_not_to_create().is_none() {
+        settings::wait_for_busy_replicas(
+            &mut view_builder,
+            keys,
+            FETCH_TIMEOUT,
+            &mut BTreeSet::new(),
+        );
+    }
+
     match view_builder.reason_not_to_create() {
         Some(reason) => Err(invalid(format!("nothing is created, because {reason}"))),
         None => Ok(view_builder.answers().to_vec()),

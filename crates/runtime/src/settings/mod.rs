@@ -16,11 +16,11 @@ use crate::{
         directory::{check_format, read_if_exists},
         replace_file,
     },
-    net::{SystemClock, describe_with_addresses, locate},
+    net::{SystemClock, describe_with_addresses, is_port_closed, locate},
     quic::{ClientOptions, ClientTransport},
 };
 use chinwag_node::{
-    admin::ClusterViewBuilder,
+    admin::{BUSY_TIMEOUT, ClusterViewBuilder, Obstacle},
     config::{Config, ConfigError, address_problem, from_toml},
     storage::{copy_name, read_original_or_copy, with_checksum, without_checksum},
     transport::{Clock, Transport},
@@ -29,6 +29,7 @@ use chinwag_node::{
 use chinwag_proto::causal::ReplicaId;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
+    collections::BTreeSet,
     fs,
     io::{self, ErrorKind},
     net::SocketAddr,
@@ -43,8 +44,11 @@ use std::{
 use tracing::{debug, warn};
 use transport::options_with_keys;
 
-/// How long to wait for a reply before the request for the settings is sent again.
+/// How long to wait for a reply before the request for the settings is first sent again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The round trips that a request on a new connection can take, including the validation of its address.
+const HANDSHAKE_ROUND_TRIPS: u32 = 3;
 
 /// The file in which a replica keeps its cluster's settings, so that it can restart without reaching a peer.
 const SETTINGS_FILE: &str = "cluster.toml";
@@ -91,13 +95,19 @@ pub fn fetch_config_until(
     key_file: Option<&Path>,
     stop: &AtomicBool,
 ) -> io::Result<Option<(String, Config)>> {
+    let mut is_busy = false;
     for (attempt, address) in (1..).zip(addresses.iter().cycle()) {
         if stop.load(Ordering::Relaxed) {
             break;
         }
 
         let began = Instant::now();
-        let timeout = FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1);
+        // Each attempt ignores the replies to earlier ones, so short attempts would never get a late reply.
+        let timeout = if is_busy {
+            BUSY_TIMEOUT
+        } else {
+            FETCH_TIMEOUT * attempt.min(WARN_AFTER_FETCHES + 1)
+        };
         let error = match fetch_config(address, key_file, timeout) {
             Ok(config) => return Ok(Some((address.clone(), config))),
             Err(error) => error,
@@ -114,7 +124,11 @@ pub fn fetch_config_until(
         }
 
         debug!(attempt, "cannot fetch the cluster's settings from {address}: {error}");
-        if attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES {
+        is_busy |= error.get_ref().is_some_and(|cause| cause.is::<Obstacle>());
+        let should_warn = attempt % WARN_EVERY_FETCHES == WARN_AFTER_FETCHES;
+        if should_warn && is_busy {
+            warn!("waits for {address}: {error}");
+        } else if should_warn {
             warn!(
                 "waits for {address}: {error}. If all members are lost, `chinwag restore` takes a backup \
                  or a data directory. Only a new cluster needs `chinwag init`"
@@ -197,6 +211,54 @@ pub fn build_cluster_view(
     key_file: Option<&Path>,
     wait: Duration,
 ) {
+    describe_all(view_builder, key_file, wait, describe);
+}
+
+/// Continues [`build_cluster_view`] for a command that would otherwise act on a silence, until the silence has
+/// lasted [`BUSY_TIMEOUT`]. `waited` is the timeout so far. A closed port ends the wait for its address.
+///
+/// `given_up` collects the addresses that have used up their time, so that a command waits only once for a
+/// dead machine. Returns whether a late answer has arrived.
+pub fn wait_for_busy_replicas(
+    view_builder: &mut ClusterViewBuilder,
+    key_file: Option<&Path>,
+    waited: Duration,
+    given_up: &mut BTreeSet<String>,
+) -> bool {
+    for (address, _) in view_builder.answers() {
+        given_up.remove(address);
+    }
+    let silent = &view_builder.missing_answers() - given_up;
+    if silent.is_empty() || waited >= BUSY_TIMEOUT {
+        return false;
+    }
+
+    let answers_before = view_builder.answers().len();
+    view_builder.ask_again(silent);
+    describe_all(view_builder, key_file, BUSY_TIMEOUT - waited, describe_unless_closed);
+
+    given_up.extend(view_builder.missing_answers());
+    view_builder.answers().len() > answers_before
+}
+
+fn describe_unless_closed(
+    address: &str,
+    key_file: Option<&Path>,
+    wait: Duration,
+) -> io::Result<Description> {
+    let began = Instant::now();
+    if is_port_closed(address) {
+        return Err(ErrorKind::TimedOut.into());
+    }
+    describe(address, key_file, wait.saturating_sub(began.elapsed()))
+}
+
+fn describe_all(
+    view_builder: &mut ClusterViewBuilder,
+    key_file: Option<&Path>,
+    wait: Duration,
+    describe: fn(&str, Option<&Path>, Duration) -> io::Result<Description>,
+) {
     let (sender, receiver) = mpsc::channel();
     let mut deadline = Instant::now();
     loop {
@@ -241,8 +303,13 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
         ClientTransport::open(ClientOptions { is_ipv6: socket.is_ipv6(), ..options })?;
 
     let clock = SystemClock::default();
+    let mut send_at = Duration::ZERO;
     while clock.now() < wait {
-        transport.send(socket.into(), description::request())?;
+        // The pauses double, because the earlier requests may only be waiting at a busy replica.
+        if clock.now() >= send_at {
+            transport.send(socket.into(), description::request())?;
+            send_at = send_at * 2 + RETRY_INTERVAL;
+        }
         let Some((_, bytes)) = transport.receive(RETRY_INTERVAL)? else {
             check_not_refused(&transport, socket)?;
             continue;
@@ -252,11 +319,19 @@ pub fn describe(address: &str, key_file: Option<&Path>, wait: Duration) -> io::R
         }
     }
 
-    if transport.link(socket).is_some_and(|link| link.has_slow_disk) {
-        return Err(io::Error::new(ErrorKind::TimedOut, LinkError::SlowDisk));
+    // There is a link only after a handshake, which the replica's transport completes even if the replica is
+    // busy. On a long path, though, the reply may still be under way.
+    if let Some(link) = transport.link(socket) {
+        if link.has_slow_disk {
+            return Err(io::Error::new(ErrorKind::TimedOut, Obstacle::SlowDisk));
+        }
+        if link.round_trip * HANDSHAKE_ROUND_TRIPS < wait {
+            return Err(io::Error::new(ErrorKind::TimedOut, Obstacle::Busy));
+        }
     }
     let reason = format!(
-        "it does not answer. Check that the replica runs at {}, and that both keys are from one ring",
+        "it does not answer. Check that the replica runs at {}, that it is not overloaded, and that both \
+         keys are from one ring",
         describe_with_addresses(address)
     );
     Err(io::Error::new(ErrorKind::TimedOut, reason))
