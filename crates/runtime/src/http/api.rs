@@ -170,6 +170,7 @@ impl Api {
         let listener = Listener {
             service: self.service.clone(),
             http,
+            allows_half_close: false,
             anonymous_max,
             authenticated_max: connections_max - anonymous_max,
             send_timeout: SEND_TIMEOUT,

@@ -63,6 +63,9 @@ pub(super) struct Listener {
     pub service: HttpService,
     /// The settings of the protocol, including the limits for the head of a request.
     pub http: http1::Builder,
+    /// Whether a client that has closed its side of the connection still gets a response. Otherwise, it
+    /// counts as gone.
+    pub allows_half_close: bool,
     /// Maximum number of connections that have not sent a valid access token.
     pub anonymous_max: usize,
     /// Maximum number of connections that have sent a valid access token.
@@ -145,7 +148,7 @@ impl Listener {
             TcpListener::from_std(socket)?
         };
         // Without `writev`, hyper would copy each response into a buffer that no memory quota covers.
-        self.http.timer(TokioTimer::new()).writev(true);
+        self.http.timer(TokioTimer::new()).writev(true).half_close(self.allows_half_close);
 
         let (stop, stopped) = oneshot::channel();
         let (closing, receiver) = watch::channel(false);
@@ -174,6 +177,13 @@ impl Listener {
                 sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
+
+            // In a spike, many clients give up before we accept them. Hyper would notice that too late to
+            // save the TLS handshake and the request.
+            if !self.allows_half_close && has_client_closed(&stream) {
+                task::yield_now().await;
+                continue;
+            }
 
             let connection = connections.open(from.ip());
             let listener = Arc::clone(&self);
@@ -261,6 +271,20 @@ impl Listener {
     }
 }
 
+/// Returns whether the client has closed its side of the connection, even if its request is still unread.
+#[cfg(target_os = "linux")]
+fn has_client_closed(socket: &TcpStream) -> bool {
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+    poll(&mut [PollFd::new(socket, PollFlags::RDHUP)], Some(&no_wait)) == Ok(1)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn has_client_closed(_: &TcpStream) -> bool {
+    false
+}
+
 /// Cuts off a streaming body (see `watch.rs`) when the server closes, because such a body never ends by
 /// itself.
 fn end_stream_at_close(body: Body, closing: &Closing) -> Body {
@@ -280,9 +304,17 @@ mod tests {
 
     /// Starts a server, and sends one request to it.
     fn request(service: HttpService, send_timeout: Duration) -> (Listening, net::TcpStream) {
+        let server = start(net::TcpListener::bind("127.0.0.1:0").unwrap(), service, send_timeout);
+        let mut stream = net::TcpStream::connect(server.address()).unwrap();
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+        (server, stream)
+    }
+
+    fn start(socket: net::TcpListener, service: HttpService, send_timeout: Duration) -> Listening {
         let listener = Listener {
             service,
             http: http1::Builder::new(),
+            allows_half_close: false,
             anonymous_max: 1,
             authenticated_max: 0,
             send_timeout,
@@ -290,12 +322,7 @@ mod tests {
             credentials: None,
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let server =
-            listener.start(net::TcpListener::bind("127.0.0.1:0").unwrap(), runtime).unwrap();
-
-        let mut stream = net::TcpStream::connect(server.address()).unwrap();
-        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
-        (server, stream)
+        listener.start(socket, runtime).unwrap()
     }
 
     /// Without tokens, this address decides whether a client is served.
@@ -330,6 +357,23 @@ mod tests {
         drop(server);
 
         assert!(io::read_to_string(&mut stream).unwrap().starts_with("HTTP/1.0 200"));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn request_of_a_departed_client_never_begins() {
+        let socket = net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut stream = net::TcpStream::connect(socket.local_addr().unwrap()).unwrap();
+        stream.write_all(b"PUT / HTTP/1.0\r\nContent-Length: 4\r\n\r\nopen").unwrap();
+        stream.shutdown(net::Shutdown::Write).unwrap();
+        let (sender, begun) = std::sync::mpsc::channel();
+        let handler = move || async move { sender.send(()).unwrap() };
+
+        let _server = start(socket, HttpService::new(handler.with_state(())), HANDSHAKE_TIMEOUT);
+
+        // The connection ends with a reset, because the server has not read the request.
+        assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0);
+        assert!(begun.try_recv().is_err());
     }
 
     #[test]

@@ -173,7 +173,7 @@ fn start<F: Future<Output = Response> + Send + 'static>(
     };
 
     let mut http = http1::Builder::new();
-    http.keep_alive(false).half_close(true).title_case_headers(true).auto_date_header(false);
+    http.keep_alive(false).title_case_headers(true).auto_date_header(false);
     http.header_read_timeout(TRANSFER_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX);
@@ -181,6 +181,7 @@ fn start<F: Future<Output = Response> + Send + 'static>(
     let listener = Listener {
         service: HttpService::new(Router::new().fallback(handler)),
         http,
+        allows_half_close: true,
         anonymous_max: CONNECTIONS_MAX,
         authenticated_max: 0,
         send_timeout: TRANSFER_TIMEOUT,

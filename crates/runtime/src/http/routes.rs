@@ -269,7 +269,9 @@ pub async fn run_query(
         let (answer, bytes, seen) = send_query(api, rights, headers, query.clone()).await?;
         let mut needed = ANSWER_COPIES * bytes;
         if bytes > BODY_BYTES_FREE {
-            reserved = memory.try_extend(name, reserved, needed);
+            // A request that has waited keeps its place, even if its answer has grown a little meanwhile.
+            let enough = if reserved.is_some() { bytes } else { needed };
+            reserved = memory.try_extend(name, reserved, enough);
         }
 
         if bytes > BODY_BYTES_FREE && reserved.is_none() {

@@ -120,8 +120,8 @@ fn unread_responses_fill_only_their_own_quota() {
     };
     // These fill the 96 MiB of their token.
     let unread = [(); 16].map(|()| accepted("greedy"));
-    let mut waiting = get("greedy", "kv/a");
     put("b", &large);
+    let mut waiting = get("greedy", "kv/a");
 
     accepted("modest");
     assert!(read_until(&mut get("greedy", "kv/small"), "HTTP").contains("404"));

@@ -5,6 +5,7 @@ mod browsers;
 pub(super) mod common;
 mod conditions;
 mod credentials;
+mod disconnects;
 mod embedded;
 mod limits;
 mod monitoring;
