@@ -61,9 +61,15 @@ fn costs(open: fn(&Bank) -> (Session, Socket<BankAccount>), sync_ms: u32) -> [[u
         let cluster = Bank::connected(100_000, 1);
         let (mut session, mut socket) = open(&cluster);
         session.set_kind(SessionKind::Lent);
-        for first in [update(BankOp::Withdraw(0)), Operation::CatchUp(None, Scope::Cluster)] {
+        session.set_timeout(60_000 * MS);
+        run(&cluster, &mut session, &mut socket, update(BankOp::Withdraw(0))).unwrap();
+        // The regular probes of the other replicas go out during the first slow request.
+        set_sync_times(&cluster, [20; 3]);
+        for first in [deposit(), Operation::CatchUp(None, Scope::Cluster)] {
             run(&cluster, &mut session, &mut socket, first).unwrap();
         }
+        cluster.pass(300 * MS);
+
         set_sync_times(&cluster, [sync_ms; 3]);
         occupy(&cluster);
         cluster.pass(sync_ms * MS);

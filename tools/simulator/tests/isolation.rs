@@ -2,7 +2,7 @@
 //! through consensus and need a quorum, while causal updates, such as deposits, do not.
 
 use crate::support::session::{bound_session, run};
-use chinwag_harness::blocking::{SharedCluster, first_update};
+use chinwag_harness::blocking::{SharedCluster, Socket, first_update};
 use chinwag_node::{
     client::{ClientError, Operation, Output, Route, Scope, Session, SessionKind},
     protocol::{ErasedOp, ErasedQuery, Message},

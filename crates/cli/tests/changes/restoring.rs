@@ -1,10 +1,14 @@
 //! Tests backup and restore with real processes: a running cluster is backed up, and a new one starts from
 //! the backup.
 
-use crate::{common::{
-    history::{History, Outcome},
-    metrics_text,
-    processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until},}, wrong_value::page};
+use crate::{
+    common::{
+        history::{History, Outcome},
+        metrics_text,
+        processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until},
+    },
+    wrong_value::page,
+};
 use chinwag_node::{
     client::{ClientError, Route},
     config::Config,

@@ -326,7 +326,8 @@ impl Deployment {
         copy_directory(&self.path(&name_of(keeper)), &old);
         self.clear(keeper);
 
-        // The proxy hides that the ports of the members are closed, and `restore` would wait for them to answer.
+        // The proxy hides that the ports of the members are closed, and `restore` would wait for them to
+        // answer.
         let mut direct = Config::read(&config).unwrap();
         direct.replicas =
             self.listen[..MACHINES.into()].iter().map(SocketAddr::to_string).collect();

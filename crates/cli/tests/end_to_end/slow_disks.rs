@@ -18,7 +18,8 @@ const CLIENTS: usize = 256;
 /// The number of writes of each client. Together they wait longer than a peer may stay silent.
 const PUTS: usize = 3;
 
-/// A write needs a status request and an update. The rest is for retries on a machine that is itself overloaded.
+/// A write needs a status request and an update. The rest is for retries on a machine that is itself
+/// overloaded.
 const REQUESTS_PER_PUT_MAX: f64 = 5.0;
 
 #[test]

@@ -87,8 +87,8 @@ impl ClusterView {
         ClusterViewBuilder::new(env.config().clone(), /* awaits_all */ true).run(env, Vec::new())
     }
 
-    /// Works like [`ClusterView::fetch_from_all`], for a command that needs the answer of the member with this
-    /// name or address, even if the others form a quorum.
+    /// Works like [`ClusterView::fetch_from_all`], for a command that needs the answer of the member with
+    /// this name or address, even if the others form a quorum.
     pub fn fetch_about(env: &mut dyn Environment, member: &str) -> Result<Self, CommandError> {
         let builder = ClusterViewBuilder::new(env.config().clone(), /* awaits_all */ true);
         ClusterViewBuilder { subject: Some(member.into()), ..builder }.run(env, Vec::new())

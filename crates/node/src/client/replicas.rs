@@ -170,7 +170,7 @@ impl Replicas {
         sender_info: SenderInfo,
         retry_after: Duration,
     ) -> bool {
-        let timeout = retry_after + self.link(from).round_trip;
+        let timeout = retry_after + self.link(from).round_trip + self.link(from).delay;
         let must_ask = self.directory.on_reply(now, from, sender_info, timeout);
         self.sync_with_directory();
         must_ask
@@ -658,13 +658,15 @@ impl Replicas {
     }
 
     /// Asks all known addresses for their status after a replica has gone silent, to discover a
-    /// reconfiguration. This is skipped if the replies so far have confirmed the seed addresses.
+    /// reconfiguration. This is skipped if the replies so far have confirmed the seed addresses, and in a
+    /// session that is bound to a member, because its requests would all go through that member.
     fn discover_configuration(&mut self, now: Duration) {
         let may_have_left =
             self.directory.known_configuration().is_some() || !self.directory.is_confirmed();
         if std::mem::take(&mut self.needs_discovery)
             && may_have_left
             && self.directory.len() > 1
+            && self.directory.relay().is_none()
             && now >= self.next_discovery_at
         {
             self.next_discovery_at = now + DISCOVERY_INTERVAL;

@@ -18,7 +18,7 @@ use chinwag_node::{
         Observer, SLOW_SYNC,
     },
     storage::{Background, Storage, StorageError},
-    transport::{Address, Clock, Transport},
+    transport::{Address, Clock, Lane, Transport},
     wire::payload::is_read,
 };
 use chinwag_proto::{
@@ -44,6 +44,9 @@ pub const RECEIVE_FAILURES_MAX: u32 = 100;
 /// The time limit for one batch, unless a sync takes longer. During a batch, the replica sends nothing and
 /// holds all replies in memory.
 const BATCH_DURATION_MAX: Duration = Duration::from_millis(10);
+
+/// A gossip message of this size counts as part of a backlog. Handling it can take longer than a whole batch.
+const BACKLOG_BYTES_MIN: usize = 32 << 10;
 
 /// How often the host gets the measurements of the transport.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(10);
@@ -254,7 +257,17 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
             (now + BATCH_DURATION_MAX, BATCH_INPUTS_MAX)
         };
 
+        let mut has_peer_message = false;
         while let Some((from, bytes)) = next {
+            // A consensus round has several steps, and each would otherwise wait for a part of the backlog.
+            let lane = Lane::of(from, &bytes);
+            let is_backlog = matches!(lane, Lane::Gossip(_)) && bytes.len() >= BACKLOG_BYTES_MIN;
+            if is_backlog && has_peer_message && sync_time < BATCH_DURATION_MAX {
+                self.commit()?;
+                has_peer_message = false;
+            }
+            has_peer_message |= lane == Lane::Replicas;
+
             self.host.handle_input(now, Input::Message { from, bytes: &bytes })?;
             if let Some(probe) = self.host.take_name_probe() {
                 self.probes.begin(probe);

@@ -214,8 +214,8 @@ pub fn build_cluster_view(
     describe_all(view_builder, key_file, wait, describe);
 }
 
-/// Continues [`build_cluster_view`] for a command that would otherwise act on a silence, until the silence has
-/// lasted [`BUSY_TIMEOUT`]. `waited` is the timeout so far. A closed port ends the wait for its address.
+/// Continues [`build_cluster_view`] for a command that would otherwise act on a silence, until the silence
+/// has lasted [`BUSY_TIMEOUT`]. `waited` is the timeout so far. A closed port ends the wait for its address.
 ///
 /// `given_up` collects the addresses that have used up their time, so that a command waits only once for a
 /// dead machine. Returns whether a late answer has arrived.

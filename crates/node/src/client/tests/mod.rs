@@ -19,7 +19,7 @@ use crate::{
 };
 use chinwag_proto::{
     membership::{ClusterSecret, GAP_NUMBERS, Gap, Membership, Timeline, Timelines},
-    node::{IN_FLIGHT_MAX, ReplicaNode},
+    node::{Limits, ReplicaNode},
 };
 use chinwag_service::demos::{BankAccount, BankOp, Counter};
 
@@ -221,7 +221,7 @@ fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
 fn session_with_held_updates() -> (Session, Vec<Update>) {
     let mut session = session(Some(1));
     session.share();
-    for amount in 0..i64::try_from(IN_FLIGHT_MAX).unwrap() + 2 {
+    for amount in 0..i64::try_from(Limits::STANDARD.in_flight).unwrap() + 2 {
         session.submit(START, Operation::Update(add(amount))).unwrap();
     }
     let sent = sent_updates(&mut session);
@@ -235,7 +235,7 @@ fn held_updates_are_sent_in_their_order() {
     acknowledge(&mut session, sent[0].id);
 
     let next: Vec<_> = sent_updates(&mut session).into_iter().map(|update| update.op).collect();
-    assert_eq!(sent.len(), IN_FLIGHT_MAX);
+    assert_eq!(sent.len(), Limits::STANDARD.in_flight);
     assert_eq!(next, [add(sent.len().try_into().unwrap())]);
 }
 
