@@ -384,7 +384,8 @@ impl Probe<'_> {
         if self.waits_for_disk {
             return format!("does not answer at {name} within {wait:?}: {}", LinkError::SlowDisk);
         }
-        if self.is_busy {
+        // A replica that refuses our key completes the handshake too.
+        if self.is_busy && self.refusal.is_none() {
             return format!("does not answer at {name} within {wait:?}: {}", Obstacle::Busy);
         }
 

@@ -102,6 +102,9 @@ pub fn status(args: &StatusArgs) -> Result<(), CliError> {
             }
             None => match client.explain_refusal(name.id) {
                 Some(reason) => println!("{name} {address}{role} does not answer: {reason}"),
+                None if client.has_connected(name.id) => {
+                    println!("{name} {address}{role} does not answer: {}", LinkError::Busy)
+                }
                 None => {
                     println!(
                         "{name} {}{role} does not answer",

@@ -447,8 +447,13 @@ impl ClusterViewBuilder {
         let mut missing = self.asked.clone();
         if let Some(view) = self.view.as_ref().filter(|view| !view.answering().is_empty()) {
             let subject = self.subject.as_ref().and_then(|text| view.find(text).ok());
+            // A member submits its own leave, so it is enough that it hears a quorum itself.
+            let can_leave =
+                view.answering().iter().any(|name| Some(*name) == subject) && view.hears_quorum();
+            let needs_quorum = !view.has_quorum() && !can_leave;
+
             let mut needed = view.members();
-            needed.retain(|name| !view.has_quorum() || Some(*name) == subject);
+            needed.retain(|name| needs_quorum || Some(*name) == subject);
             missing = needed.into_iter().map(|name| view.address_of(name).into()).collect();
         }
 

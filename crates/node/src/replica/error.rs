@@ -67,7 +67,8 @@ pub enum HostError {
     #[error(
         "state was lost: a peer knows that this replica had the updates of {origin:?} up to number {known}, \
          but it has them only up to {remembered}. The data directory is an old copy. Put back the newest \
-         copy; if there is none, run `chinwag remove` for this member, and let it --join with an empty directory"
+         copy; if there is none, run `chinwag remove` for this member, and let it --join with an empty \
+         directory"
     )]
     StateLost {
         /// The replica that accepted the updates.
