@@ -356,6 +356,18 @@ impl Session {
         self.replicas.measure_links(link);
     }
 
+    /// Returns the addresses of the busy replicas from which the session expects a reply. Pass them to
+    /// [`Transport::ping_if_busy`](crate::transport::Transport::ping_if_busy) after each timeout.
+    pub fn awaited_busy_replicas(&self) -> Vec<SocketAddr> {
+        let is_awaited = |replica: &Contact| {
+            !self.replicas.link(*replica).delay.is_zero()
+                && (self.replicas.awaits_status(*replica)
+                    || self.requests.dispatcher().awaits_reply_from(*replica))
+        };
+        let awaited = self.replicas.directory().in_use().filter(is_awaited);
+        awaited.filter_map(|replica| self.replicas.address(replica)).collect()
+    }
+
     /// Fails the operations that have timed out, retries unanswered requests, and probes response times.
     pub fn handle_timeout(&mut self, now: Duration) {
         let (requests, _, mut cx) = self.split(now);

@@ -603,6 +603,11 @@ impl Replicas {
         self.status_requests.push((replica, self.status_round));
     }
 
+    /// Returns whether the last status request to a replica has had no answer.
+    pub fn awaits_status(&self, replica: Contact) -> bool {
+        self.replicas[replica.index()].asked.is_some()
+    }
+
     /// Returns whether a status request of this round is waiting for its turn at a busy replica.
     pub fn is_status_queued(&self, now: Duration, replica: Contact) -> bool {
         self.replicas[replica.index()].asked.is_some_and(|(round, at)| {

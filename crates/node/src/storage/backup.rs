@@ -137,9 +137,9 @@ pub enum BackupError {
     State(#[from] StateError),
     /// The replica did not answer.
     #[error(
-        "{0:?} cannot provide a backup: it does not answer, is still starting, cannot encode its data, or \
-         another backup of it is being taken. `chinwag doctor` shows the cause; --replica asks another one. \
-         A read replica's key permits no backup"
+        "{0:?} cannot provide a backup: it does not answer, is too busy, is still starting, cannot encode \
+         its data, or another backup of it is being taken. `chinwag doctor` shows most of these causes. \
+         --timeout-ms waits longer, and --replica asks another one. A read replica's key permits no backup"
     )]
     TimedOut(ReplicaId),
     /// The replica abandoned the transfer, for example because it restarted, or it sent invalid data.

@@ -67,6 +67,12 @@ pub trait Transport {
         None
     }
 
+    /// Makes sure that the [`Link`] to a busy replica soon shows whether that replica has died or hangs. A
+    /// session calls this while it waits for that replica, because it then sends nothing itself.
+    fn ping_if_busy(&mut self, to: SocketAddr) {
+        let _ = to;
+    }
+
     /// Returns the next replica with which the transport cannot connect, and the reason.
     fn link_error(&mut self) -> Option<(SocketAddr, LinkError)> {
         None

@@ -329,6 +329,9 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             self.end_if_refused(now);
             self.session.measure_links(|address| self.transport.link(address));
             self.session.handle_timeout(now);
+            for address in self.session.awaited_busy_replicas() {
+                self.transport.ping_if_busy(address);
+            }
             self.process_output();
         }
         is_due

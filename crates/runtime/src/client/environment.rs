@@ -156,6 +156,10 @@ impl Transport for AnyTransport {
         forward!(self.link(to))
     }
 
+    fn ping_if_busy(&mut self, to: SocketAddr) {
+        forward!(self.ping_if_busy(to))
+    }
+
     fn cancel_unsent(&mut self, from: &[SocketAddr]) -> bool {
         forward!(self.cancel_unsent(from))
     }

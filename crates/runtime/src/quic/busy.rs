@@ -14,6 +14,13 @@ const SLOW_DISK_BELIEVED_FOR: Duration = Duration::from_secs(5);
 /// A notice is `kind u8 | waits for the disk u8 | delay in milliseconds u16`, little-endian.
 type Notice = [u8; 4];
 
+/// The notice that a waiting client sends if it has no other traffic. A dead replica does not acknowledge it,
+/// and one whose disk hangs responds with a delay of zero.
+pub(super) const PING: Notice = [Kind::Busy as u8, 0, 0, 0];
+
+/// The shortest time without traffic before a ping.
+const PING_AFTER_MIN: Duration = Duration::from_millis(150);
+
 /// What the two ends of one connection have told each other.
 #[derive(Default)]
 pub(super) struct BusyNotices {
@@ -53,6 +60,12 @@ impl BusyNotices {
             self.slow_disk_heard_at = Some(now);
         }
         true
+    }
+
+    /// Returns whether a waiting client should send a [`PING`], if it has sent nothing for this time. The
+    /// interval grows with the delay, so that a longer wait costs no more pings.
+    pub fn needs_ping(&self, quiet_for: Duration) -> bool {
+        !self.heard_delay.is_zero() && quiet_for >= PING_AFTER_MIN.max(self.heard_delay / 2)
     }
 
     /// Returns the delay that the other end has announced last.

@@ -176,6 +176,13 @@ impl Transport for ClientTransport {
         self.driver.with(|endpoint| endpoint.link(self.number, to))
     }
 
+    fn ping_if_busy(&mut self, to: SocketAddr) {
+        if self.process.is_current() {
+            self.has_queued |=
+                self.driver.with(|endpoint| endpoint.ping_if_busy(Instant::now(), to));
+        }
+    }
+
     fn is_refused(&self, by: SocketAddr) -> bool {
         self.driver.with(|endpoint| endpoint.refused(by)).is_some()
     }

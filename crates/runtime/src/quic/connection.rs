@@ -85,6 +85,7 @@ pub(super) struct Connection {
     pub began_at: Instant,
     pub established_at: Option<Instant>,
     pub used_at: Instant,
+    pub sent_at: Instant,
     pub busy: BusyNotices,
     /// When the first message was sent since the last datagram arrived.
     pub unanswered_since: Option<Instant>,
@@ -142,6 +143,7 @@ impl Connection {
             began_at: now,
             established_at: None,
             used_at: now,
+            sent_at: now,
             busy: BusyNotices::default(),
             unanswered_since: None,
             has_ended: false,
@@ -156,6 +158,7 @@ impl Connection {
 
     pub fn send(&mut self, now: Instant, session: u32, bytes: &[u8]) -> Result<(), TransportDrop> {
         self.expect_answer(now);
+        self.sent_at = now;
         self.unanswered_since.get_or_insert(now);
         self.streams.send(&mut self.quic, session, bytes)
     }

@@ -11,6 +11,7 @@
 
 use super::{
     TransportDrop,
+    busy::PING,
     connection::{Change, Connection, Remote, WINDOW_BYTES, settings},
     inbox::Inbox,
     streams::{Arrival, Limits, SharedMemory, Streams},
@@ -327,9 +328,26 @@ impl Endpoint {
         self.send_on(now, handle, session, bytes);
     }
 
+    /// See [`Transport::ping_if_busy`](chinwag_node::transport::Transport::ping_if_busy). Returns whether it
+    /// has queued a ping.
+    pub fn ping_if_busy(&mut self, now: Instant, to: SocketAddr) -> bool {
+        let route = self.routes.get(&canonical(to));
+        let Some(handle) = route.and_then(|route| route.current) else { return false };
+
+        let connection = self.connection(handle);
+        let is_due = connection.busy.needs_ping(now - connection.sent_at);
+        if is_due {
+            self.send_on(now, handle, REPLICA_SESSION, &PING);
+        }
+        is_due
+    }
+
     /// Tells the other end of a connection how busy the replica is, if that has changed.
     fn announce_if_busy(&mut self, now: Instant, handle: ConnectionHandle, waits_for_disk: bool) {
-        let Delays { of_clients, of_peers } = self.delays;
+        // A replica whose disk hangs is no longer just busy, so nobody should wait for it.
+        let hangs = waits_for_disk && self.disk.waited() > self.delays.of_peers * 2;
+        let Delays { of_clients, of_peers } = if hangs { Delays::default() } else { self.delays };
+
         let connection = self.connection(handle);
         let delay = if connection.remote == Remote::Peer { of_peers } else { of_clients };
         if !connection.quic.is_closed()

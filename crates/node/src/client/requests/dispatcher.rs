@@ -122,6 +122,11 @@ impl Dispatcher {
         self.number(id).is_some_and(|number| self.owners.contains_key(&number))
     }
 
+    /// Returns whether a request in flight was sent to this replica.
+    pub fn awaits_reply_from(&self, replica: Contact) -> bool {
+        self.attempts.values().any(|attempts| attempts.receivers().any(|to| to == replica))
+    }
+
     /// Marks the session as shared by several callers, whose requests do not wait for each other.
     pub fn share(&mut self) {
         self.front_end.is_shared = true;

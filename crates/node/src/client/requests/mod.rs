@@ -803,7 +803,10 @@ impl Requests {
         }
 
         let mut error = ClientError::EarlierUpdatePending;
-        if self.held.remove(&id).or_else(|| self.held_ordered.remove(&id)).is_some() {
+        if let Some(request) = self.held.remove(&id).or_else(|| self.held_ordered.remove(&id)) {
+            if !self.dispatcher.must_hold_back(&request) {
+                error = ClientError::Refused(Refusal::Overloaded);
+            }
             error = cx.verifier.refutation().map_or(error, ClientError::Refused);
         }
         if let Ok(index) = self.queue.binary_search_by_key(&id, |(id, _)| *id) {

@@ -254,6 +254,30 @@ fn held_update_fails_if_its_reply_would_be_late() {
 }
 
 #[test]
+fn ordered_update_waits_longer_at_a_busy_replica() {
+    let retried_at = [BankOp::Deposit(1), BankOp::Withdraw(1)].map(|op| {
+        let service = ServiceVTable::for_service::<BankAccount>();
+        let codec = Codec::new(ClusterId(7), Membership::new(1), service);
+        let mut session =
+            Session::new(ClientSetup { codec, ..setup(Some(1)) }, codec.membership.zero());
+        session.measure_links(|_| Some(Link { delay: Duration::from_secs(1), ..Link::default() }));
+        session.submit(START, Operation::Update(ErasedOp::new::<BankAccount>(op))).unwrap();
+        transmits(&mut session);
+        assert_eq!(session.awaited_busy_replicas(), [address(1)]);
+
+        loop {
+            let now = session.next_deadline().unwrap();
+            session.handle_timeout(now);
+            if !transmits(&mut session).is_empty() {
+                return now.as_secs();
+            }
+        }
+    });
+
+    assert_eq!(retried_at, [3, 9]);
+}
+
+#[test]
 fn poll_at_a_busy_replica_is_not_repeated() {
     let polls = [Duration::ZERO, TIMEOUT / 10].map(|delay| {
         let mut session = session(Some(1));

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     net::STOP_POLL,
+    telemetry::DiskWatch,
     tls::{KeyFile, KeyRing, Role},
 };
 use chinwag_node::{
@@ -542,6 +543,27 @@ fn busy_replica_announces_its_delay() {
     assert_eq!(receive(&mut client).1, reply(0));
     let delays = [replica.address(), IN_PROCESS].map(|to| client.link(to).unwrap().delay);
     assert_eq!(delays, [TIMEOUT; 2]);
+}
+
+#[test]
+fn ping_reveals_that_a_busy_replica_hangs() {
+    let mut replica = replica(None);
+    let disk = DiskWatch::default();
+    replica.announce_waits(disk.clone());
+    let mut client = client(None);
+    let address = replica.address();
+    replica.on_commit(STOP_POLL);
+    send(&mut client, address, request(0));
+    wait_until(|| client.link(address).is_some_and(|link| !link.delay.is_zero()));
+
+    disk.during(Duration::ZERO, || {
+        wait_until(|| {
+            client.ping_if_busy(address);
+            client.flush().unwrap();
+            let link = client.link(address).unwrap();
+            link.has_slow_disk && link.delay.is_zero() && link.stalled_for.is_zero()
+        });
+    });
 }
 
 #[test]
