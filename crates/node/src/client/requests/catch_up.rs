@@ -195,23 +195,23 @@ impl CatchUp {
 
         let awaits_gossip = has_target && !lacks_dependencies;
         let interval = if awaits_gossip { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
-        // Frequent requests would further delay replicas that are slow because they are busy.
-        let backoff = ((cx.now - self.target_at) / 2).min(BACKOFF_MAX);
-        self.ask_at = cx.now + interval.max(backoff);
-
         let may_first_answer = self.first.is_some_and(|first| {
             cx.now == self.target_at && !is_late || replicas.is_status_queued(cx.now, first)
         });
+        let waits_for_first = may_first_answer && !has_target;
+
+        // Frequent requests would further delay replicas that are slow because they are busy. Waiting for the
+        // first one sends nothing, though, and a backoff would only hide its death for longer.
+        let backoff = ((cx.now - self.target_at) / 2).min(BACKOFF_MAX);
+        self.ask_at = cx.now + if waits_for_first { interval } else { interval.max(backoff) };
+
         for replica in replicas.directory().in_use().collect::<Vec<_>>() {
             // If our request for the configuration was lost, ask again, because the next status reply
             // triggers its retry.
             let needs_status =
                 replicas.status(replica).is_none() || is_late && replicas.directory().is_outdated();
-            let waits_for_first = !has_target && self.first != Some(replica) && may_first_answer;
-            if self.should_ask(replicas, replica)
-                && (has_target || needs_status)
-                && !waits_for_first
-            {
+            let must_wait = waits_for_first && self.first != Some(replica);
+            if self.should_ask(replicas, replica) && (has_target || needs_status) && !must_wait {
                 replicas.request_status(replica);
             }
         }
