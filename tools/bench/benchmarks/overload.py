@@ -64,7 +64,9 @@ def overload(bench, options):
 def measure(callers, options):
     """Returns the `cells` for the table, and the points of each plot."""
     seconds = options.overload_s
-    capacity = rate_of(callers.run([(0, seconds)], closed_loop=CALLERS), seconds / 4, seconds)
+    # The first run can be slower, because the servers are still filling their pools and caches.
+    runs = [callers.run([(0, seconds)], closed_loop=CALLERS) for _ in range(2)]
+    capacity = max(rate_of(successes, seconds / 4, seconds) for successes in runs)
     if not capacity:
         raise Failure(f"{callers.client} has completed no put in time; raise the size quota_percent")
     cells = {"capacity, puts a second": f"{capacity:,.0f}"}
