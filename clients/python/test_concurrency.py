@@ -107,7 +107,8 @@ class Tests(unittest.TestCase):
     def test_burst_waits_for_the_pool_and_starves_no_lease(self):
         relay = self.relay
         client = connect([relay.url, "http://127.0.0.1:1"], timeout=600)
-        lock = start(client.lock, self.key, ttl=5).result()
+        # Greenlets share one thread, so the lease must outlast the seconds that it takes to start the burst.
+        lock = start(client.lock, self.key, ttl=15).result()
 
         # Half of the reads have a client of their own, like the connections of a web server.
         readers = [client] * 300 + [connect(relay.url, timeout=600) for _ in range(300)]
@@ -183,7 +184,7 @@ class Tests(unittest.TestCase):
         until(lambda: start(client.with_session("").get, self.key, fresh=True).result() or queued.done())
 
         self.assertRaisesRegex(Unavailable, "connections", queued.result)
-        self.assertEqual(second.count(b"/v1/query"), 0)
+        self.assertEqual((second.count(b'"slow"'), second.count(self.key.encode())), (0, 0))
         self.relay.resume.set()
         self.assertEqual({read.result() for read in reads}, {None})
 
