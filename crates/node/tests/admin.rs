@@ -28,6 +28,7 @@ struct Members {
     missing: Vec<String>,
     /// The reply to each request. Without one, the first request ends the command.
     reply: Option<ConfigurationReply>,
+    requests: usize,
 }
 
 impl Members {
@@ -59,6 +60,7 @@ impl Members {
             now: Duration::ZERO,
             missing: Vec::new(),
             reply: None,
+            requests: 0,
         }
     }
 
@@ -97,6 +99,7 @@ impl Environment for Members {
         _: MemberName,
         _: ConfigurationRequest,
     ) -> Result<Option<ConfigurationReply>, CommandError> {
+        self.requests += 1;
         self.reply.clone().map(Some).ok_or(CommandError::new(1, "submitted"))
     }
 
@@ -161,6 +164,19 @@ fn removal_as_lost_ends_if_the_member_answers_again() {
 
     let message = outcome.err().unwrap().message;
     assert!(message.contains("it is running after all"), "{message}");
+}
+
+#[test]
+fn long_wait_costs_about_one_request_a_second() {
+    let reply = Some(ConfigurationReply::Submitted);
+    let mut cluster = Members { reply, ..Members::answering(4) };
+    let view = ClusterView::fetch(&mut cluster).unwrap();
+    let remove = Remove { name: view.members()[4], timeout: Duration::from_secs(60) };
+
+    let outcome = remove.run(&mut cluster, view);
+
+    assert!(outcome.is_err());
+    assert!((60..80).contains(&cluster.requests), "{}", cluster.requests);
 }
 
 #[test]

@@ -8,7 +8,7 @@
 //! A short silence does not tell a dead replica from a busy one. So if a command would act on a silence, the
 //! replica is asked again with a longer timeout: see [`ClusterViewBuilder::missing_answers`].
 
-use super::{CHECK_INTERVAL, CommandError, EXIT_FAILED, EXIT_USAGE, Environment};
+use super::{CommandError, EXIT_FAILED, EXIT_USAGE, Environment, back_off};
 use crate::{
     config::Config,
     replica::{HEARTBEAT_INTERVAL, LOST_AFTER},
@@ -200,9 +200,10 @@ impl ClusterView {
     /// Returns whether a quorum is running. A member may reach one although this command does not. Its report
     /// can be stale, though, so this waits until the member would have noticed dead peers.
     pub(super) fn confirm_quorum(&mut self, env: &mut dyn Environment) -> bool {
-        let deadline = env.now() + LOST_AFTER + HEARTBEAT_INTERVAL;
+        let began = env.now();
+        let deadline = began + LOST_AFTER + HEARTBEAT_INTERVAL;
         while !self.has_quorum() && self.hears_quorum() && env.now() < deadline {
-            env.sleep(CHECK_INTERVAL);
+            back_off(env, began);
             self.refresh(env);
         }
         self.has_quorum() || self.hears_quorum()

@@ -2,8 +2,8 @@
 //! cluster configuration and so need a consensus round.
 
 use super::{
-    CHECK_INTERVAL, ClusterView, CommandError, EXIT_FAILED, EXIT_OUTCOME_UNKNOWN, Environment,
-    MEMBERS_NOTICE_WITHIN, to_strings,
+    ClusterView, CommandError, EXIT_FAILED, EXIT_OUTCOME_UNKNOWN, Environment,
+    MEMBERS_NOTICE_WITHIN, back_off, to_strings,
 };
 use crate::wire::{ConfigurationReply, ConfigurationRequest};
 use chinwag_proto::membership::{
@@ -71,7 +71,7 @@ impl Configure {
                 _ => may_be_submitted = true,
             }
 
-            env.sleep(CHECK_INTERVAL);
+            back_off(env, began);
             view.refresh(env);
         }
 
@@ -86,6 +86,7 @@ impl Configure {
         mut view: ClusterView,
         deadline: Duration,
     ) -> Result<ClusterView, CommandError> {
+        let began = env.now();
         loop {
             if !self.is_applied_in(&view.configuration.settings) {
                 return Err(CommandError::new(
@@ -112,7 +113,7 @@ impl Configure {
                 return Err(CommandError::new(EXIT_OUTCOME_UNKNOWN, reason));
             }
 
-            env.sleep(CHECK_INTERVAL);
+            back_off(env, began);
             view.refresh(env);
         }
     }

@@ -35,8 +35,9 @@ pub const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Members notice within this time that a peer has stopped or has returned, also over long links.
 const MEMBERS_NOTICE_WITHIN: Duration = Duration::from_secs(12);
 
-/// The pause between two checks whether a change has taken effect.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The shortest and the longest pause between two checks whether a change has taken effect.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 // The values of `CommandError::code`.
 const EXIT_FAILED: u8 = 1;
@@ -95,4 +96,11 @@ impl CommandError {
 /// Formats each member's name, for use in a message.
 pub fn to_strings(names: &[MemberName]) -> Vec<String> {
     names.iter().map(MemberName::to_string).collect()
+}
+
+/// Pauses before the next check of a wait that started at `began`. The pause grows with the wait, because
+/// each check costs every member a handshake, and the members may be late only because they are busy.
+fn back_off(env: &mut dyn Environment, began: Duration) {
+    let waited = env.now() - began;
+    env.sleep((waited / 4).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX));
 }

@@ -5,8 +5,8 @@
 //! it.
 
 use super::{
-    BUSY_TIMEOUT, CHECK_INTERVAL, ClusterView, CommandError, EXIT_FAILED, EXIT_OUTCOME_UNKNOWN,
-    Environment, MEMBERS_NOTICE_WITHIN, to_strings,
+    BUSY_TIMEOUT, ClusterView, CommandError, EXIT_FAILED, EXIT_OUTCOME_UNKNOWN, Environment,
+    MEMBERS_NOTICE_WITHIN, back_off, to_strings,
 };
 use crate::wire::{ConfigurationReply, ConfigurationRequest};
 use chinwag_proto::{
@@ -191,7 +191,7 @@ impl Removal {
                 self.shown = step;
             }
 
-            env.sleep(CHECK_INTERVAL);
+            back_off(env, self.began);
             view.refresh(env);
         }
         Ok(view)
