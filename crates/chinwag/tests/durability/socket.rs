@@ -32,6 +32,8 @@ const ERRORS: [i32; 6] = [111, 1, 105, 90, 101, 4];
 /// A socket that delivers a fixed sequence of datagrams and errors, and then stops the server.
 struct ScriptedSocket<'a> {
     incoming: VecDeque<Result<Vec<u8>, i32>>,
+    /// The messages that are handed out only as those of peers.
+    from_peers: VecDeque<Vec<u8>>,
     /// The error codes with which the next sends fail.
     send_errors: VecDeque<i32>,
     sent: Vec<Vec<u8>>,
@@ -42,7 +44,14 @@ struct ScriptedSocket<'a> {
 
 impl<'a> ScriptedSocket<'a> {
     fn new(incoming: VecDeque<Result<Vec<u8>, i32>>, stop: &'a AtomicBool) -> Self {
-        Self { incoming, send_errors: VecDeque::new(), sent: Vec::new(), flushes: vec![0], stop }
+        Self {
+            incoming,
+            from_peers: VecDeque::new(),
+            send_errors: VecDeque::new(),
+            sent: Vec::new(),
+            flushes: vec![0],
+            stop,
+        }
     }
 }
 
@@ -65,6 +74,11 @@ impl Transport for ScriptedSocket<'_> {
     fn take_read(&mut self) -> Option<(Address, Vec<u8>)> {
         let index = self.incoming.iter().position(|next| next.as_deref().is_ok_and(is_read))?;
         Some((address(9).into(), self.incoming.remove(index)?.ok()?))
+    }
+
+    fn take_from_peer(&mut self, bytes_max: usize) -> Option<(Address, Vec<u8>)> {
+        let bytes = self.from_peers.pop_front_if(|bytes| bytes.len() <= bytes_max)?;
+        Some((address(9).into(), bytes))
     }
 
     fn receive(&mut self, _: Duration) -> io::Result<Option<(Address, Vec<u8>)>> {
@@ -124,10 +138,19 @@ const SLOW: Duration = Duration::from_millis(60);
 /// Serves messages that have arrived together. Returns the replies in each batch: `u` for an update, and `q`
 /// for a query.
 fn batches(step: Duration, messages: impl IntoIterator<Item = Vec<u8>>) -> Vec<String> {
+    batches_with_peers(step, messages, [])
+}
+
+fn batches_with_peers(
+    step: Duration,
+    messages: impl IntoIterator<Item = Vec<u8>>,
+    from_peers: impl IntoIterator<Item = Vec<u8>>,
+) -> Vec<String> {
     let stop = AtomicBool::new(false);
     let (_addresses, no_addresses) = channel();
     let mut host = open(config(0), MemoryStorage::default(), Duration::ZERO);
     let mut socket = ScriptedSocket::new(messages.into_iter().map(Ok).collect(), &stop);
+    socket.from_peers.extend(from_peers);
     // This error ends the first round of the loop, which therefore sends only the startup messages.
     socket.incoming.push_front(Err(ERRORS[0]));
     let clock = SteppingClock { now: Cell::default(), step };
@@ -149,6 +172,15 @@ fn batch_is_limited_in_size_and_time() {
 
     assert_eq!(batches(FAST, many), [&"u".repeat(BATCH_INPUTS_MAX), "u"]);
     assert_eq!(batches(SLOW, (1..=3).map(update)), ["u", "u", "u"]);
+}
+
+/// Queries stand in for the heartbeats of peers, because their replies show which batch has handled them.
+#[test]
+fn slow_batch_still_takes_short_messages_of_peers() {
+    let half_a_backlog = vec![0; 16 << 10];
+    let from_peers = [query(3), half_a_backlog.clone(), query(4), half_a_backlog, query(5)];
+
+    assert_eq!(batches_with_peers(SLOW, (3..=4).map(update), from_peers), ["uqq", "uq"]);
 }
 
 #[test]

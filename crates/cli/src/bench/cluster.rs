@@ -244,6 +244,10 @@ impl Transport for CountingTransport {
         self.socket.take_read()
     }
 
+    fn take_from_peer(&mut self, bytes_max: usize) -> Option<(Address, Vec<u8>)> {
+        self.socket.take_from_peer(bytes_max)
+    }
+
     fn on_commit(&mut self, deferred_for: Duration) {
         self.socket.on_commit(deferred_for);
     }

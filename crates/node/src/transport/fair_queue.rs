@@ -85,6 +85,17 @@ impl FairQueue {
         Some(message)
     }
 
+    /// Takes a replica's message of at most this many bytes out of turn, and does not count it towards its
+    /// lane's share. Each lane keeps its order, and gossip comes last.
+    pub fn pop_from_peer(&mut self, bytes_max: usize) -> Option<Queued> {
+        let fits = |message: &Queued| message.bytes.len() <= bytes_max;
+        let candidates = self.lanes.iter_mut().filter(|queue| {
+            queue.lane != Lane::Clients && queue.messages.front().is_some_and(fits)
+        });
+        let rank = |queue: &LaneQueue| (queue.lane != Lane::Replicas, queue.messages[0].since);
+        candidates.min_by_key(|queue| rank(queue))?.messages.pop_front()
+    }
+
     /// Returns the messages of a lane, oldest first.
     pub fn lane(&self, lane: Lane) -> impl Iterator<Item = &Queued> {
         self.lanes.iter().filter(move |queue| queue.lane == lane).flat_map(|queue| &queue.messages)
@@ -129,6 +140,20 @@ mod tests {
 
         let [backlog, other] = [1, 2].map(|port| Lane::Gossip(address(port)));
         assert_eq!(lanes_in_order(&mut queue, 4), [Lane::Replicas, other, Lane::Clients, backlog]);
+    }
+
+    #[test]
+    fn only_short_messages_of_peers_are_taken_out_of_turn() {
+        let mut queue = FairQueue::default();
+        queue.push(message(3, 1, Kind::ToReplica, 10));
+        queue.push(message(1, 0, Kind::Gossip, 101));
+        queue.push(message(1, 0, Kind::Gossip, 20));
+        queue.push(message(2, 0, Kind::Gossip, 100));
+        queue.push(message(1, 0, Kind::ToPeer, 30));
+
+        let taken = std::iter::from_fn(|| queue.pop_from_peer(100));
+
+        assert_eq!(taken.map(|message| message.bytes.len()).collect::<Vec<_>>(), [30, 100]);
     }
 
     #[test]

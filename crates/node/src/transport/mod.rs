@@ -48,6 +48,12 @@ pub trait Transport {
         None
     }
 
+    /// Takes a received message of another replica out of the queue, ahead of the requests of clients, if it
+    /// has at most this many bytes. Never blocks.
+    fn take_from_peer(&mut self, _bytes_max: usize) -> Option<(Address, Vec<u8>)> {
+        None
+    }
+
     /// Notes that a replica has handled the messages that it has taken, and made their effects durable. The
     /// transport derives the replica's [`Link::delay`] from these calls.
     ///

@@ -108,8 +108,8 @@ impl fmt::Display for LinkError {
             }
             Self::OwnSlowDisk => "its messages arrive, but have to wait for the slow disk of this replica",
             Self::OneWay => {
-                "its messages arrive, but it does not answer. Check its load, its log, its key ring and its \
-                 `replicas`, and that no firewall drops UDP towards it"
+                "its messages arrive, but it does not answer. Check the load of both replicas, its log, its \
+                 key ring and its `replicas`, and that no firewall drops UDP towards it"
             }
             Self::Busy => {
                 "it is running, but too busy to answer in time. Check its load, and the limits on its \

@@ -165,6 +165,13 @@ impl Inbox {
         Some(state.on_taken(message))
     }
 
+    /// See [`FairQueue::pop_from_peer`].
+    pub fn pop_from_peer(&self, bytes_max: usize) -> Option<(Address, Vec<u8>)> {
+        let mut state = lock(&self.0);
+        let message = state.messages.pop_from_peer(bytes_max)?;
+        Some(state.on_taken(message))
+    }
+
     /// Notes a commit of the replica, and returns its delays.
     pub fn on_commit(&self, deferred_for: Duration) -> Delays {
         let State { clock, meter, .. } = &mut *lock(&self.0);

@@ -174,6 +174,10 @@ impl Transport for ReplicaTransport {
         self.in_process.replica.pop_read()
     }
 
+    fn take_from_peer(&mut self, bytes_max: usize) -> Option<(Address, Vec<u8>)> {
+        self.in_process.replica.pop_from_peer(bytes_max)
+    }
+
     fn on_commit(&mut self, deferred_for: Duration) {
         let delays = self.in_process.replica.on_commit(deferred_for);
         if mem::replace(&mut self.delays, delays) != delays {

@@ -201,6 +201,7 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
             && let Some(next) = self.handle_reads(first)?
         {
             self.handle_batch(next)?;
+            self.handle_short_peer_messages()?;
         }
 
         self.update_links();
@@ -268,10 +269,7 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
             }
             has_peer_message |= lane == Lane::Replicas;
 
-            self.host.handle_input(now, Input::Message { from, bytes: &bytes })?;
-            if let Some(probe) = self.host.take_name_probe() {
-                self.probes.begin(probe);
-            }
+            self.handle(now, from, &bytes)?;
 
             count += 1;
             now = self.clock.now();
@@ -279,6 +277,30 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
                 break;
             }
             next = self.receive(Duration::ZERO)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the waiting heartbeats, votes and short gossip to a batch that has reached its limit.
+    ///
+    /// A replica that is short of processor time reaches the time limit after very few messages. Its peers do
+    /// not wait for replies as clients do, so their messages would pile up until each of them arrived too
+    /// late. They cost little beside the commit that they share.
+    fn handle_short_peer_messages(&mut self) -> Result<(), ServerError> {
+        let mut room = BACKLOG_BYTES_MIN;
+        while !self.host.has_full_batch()
+            && let Some((from, bytes)) = self.transport.take_from_peer(room)
+        {
+            room -= bytes.len();
+            self.handle(self.clock.now(), from, &bytes)?;
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, now: Duration, from: Address, bytes: &[u8]) -> Result<(), ServerError> {
+        self.host.handle_input(now, Input::Message { from, bytes })?;
+        if let Some(probe) = self.host.take_name_probe() {
+            self.probes.begin(probe);
         }
         Ok(())
     }
