@@ -217,6 +217,8 @@ pub struct Link {
     /// It includes the wait for its disk, and for a client also the wait in its queue. Zero unless it is
     /// busy.
     pub delay: Duration,
+    /// The [`Link::delay`] that this end has announced to the other one.
+    pub own_delay: Duration,
     /// For how long a message has been outstanding without any sign of progress at the other end.
     pub stalled_for: Duration,
 }
@@ -267,6 +269,11 @@ impl Link {
         } else {
             None
         }
+    }
+
+    /// Returns whether this end is busy while the connection works, so that answers probably wait here.
+    pub fn is_late_here(&self) -> bool {
+        self.own_delay >= BUSY_FROM && self.stalled_for < self.own_delay * DELAY_FACTOR
     }
 
     /// Returns whether the other end has made no progress for so long that it may be dead.

@@ -56,8 +56,8 @@ pub enum LinkError {
     },
     /// The peer is waiting for its disk.
     SlowDisk,
-    /// The disk of this replica is so slow that it handles the answers of the peer late.
-    OwnSlowDisk,
+    /// This replica is so busy, or its disk so slow, that it handles the answers of the peer late.
+    OwnLoad,
     /// The peer has said that it needs long for each message.
     Busy,
 }
@@ -106,10 +106,13 @@ impl fmt::Display for LinkError {
             Self::SlowDisk => {
                 return write!(f, "it is running, but its disk is slow or hangs. {SLOW_DISK_REMEDY}");
             }
-            Self::OwnSlowDisk => "its messages arrive, but have to wait for the slow disk of this replica",
+            Self::OwnLoad => {
+                "its messages arrive, but this replica is too busy to handle them in time. Check the load \
+                 here, and the limits on this replica's processor time and disk"
+            }
             Self::OneWay => {
-                "its messages arrive, but it does not answer. Check the load of both replicas, its log, its \
-                 key ring and its `replicas`, and that no firewall drops UDP towards it"
+                "its messages arrive, but it does not answer. Check its load, its log, its key ring and its \
+                 `replicas`, and that no firewall drops UDP towards it"
             }
             Self::Busy => {
                 "it is running, but too busy to answer in time. Check its load, and the limits on its \

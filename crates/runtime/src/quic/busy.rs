@@ -73,6 +73,11 @@ impl BusyNotices {
         self.heard_delay
     }
 
+    /// Returns the delay that this end has announced last.
+    pub fn own_delay(&self) -> Duration {
+        self.announced_delay
+    }
+
     /// Returns whether the other end has lately said that it is waiting for its disk.
     pub fn has_slow_disk(&self, now: Instant) -> bool {
         self.slow_disk_heard_at.is_some_and(|at| now < at + SLOW_DISK_BELIEVED_FOR)

@@ -295,6 +295,7 @@ impl Connection {
             is_distant: is_distant(&self.quic),
             has_slow_disk: self.busy.has_slow_disk(now),
             delay: self.busy.delay(),
+            own_delay: self.busy.own_delay(),
             stalled_for: now - self.unanswered_since.unwrap_or(now),
         }
     }

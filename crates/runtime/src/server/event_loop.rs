@@ -288,9 +288,10 @@ impl<T: Transport, C: Clock> EventLoop<'_, T, C> {
     /// late. They cost little beside the commit that they share.
     fn handle_short_peer_messages(&mut self) -> Result<(), ServerError> {
         let mut room = BACKLOG_BYTES_MIN;
-        while !self.host.has_full_batch()
-            && let Some((from, bytes)) = self.transport.take_from_peer(room)
-        {
+        while let Some((from, bytes)) = self.transport.take_from_peer(room) {
+            if self.host.has_full_batch() {
+                self.commit()?;
+            }
             room -= bytes.len();
             self.handle(self.clock.now(), from, &bytes)?;
         }

@@ -754,9 +754,11 @@ impl Peers {
         if peer.link.has_slow_disk || is_late && peer.sync_time >= SLOW_SYNC {
             LostPeer { link_error: LinkError::SlowDisk, ..lost }
         } else if is_late && self.own_sync_time >= SLOW_SYNC {
-            LostPeer { link_error: LinkError::OwnSlowDisk, ..lost }
+            LostPeer { link_error: LinkError::OwnLoad, ..lost }
         } else if is_late || lost.link_error == LinkError::Silent {
-            LostPeer { link_error: peer.link.reason_for_delay().unwrap_or(lost.link_error), ..lost }
+            let otherwise =
+                if peer.link.is_late_here() { LinkError::OwnLoad } else { lost.link_error };
+            LostPeer { link_error: peer.link.reason_for_delay().unwrap_or(otherwise), ..lost }
         } else {
             lost
         }
@@ -1284,6 +1286,22 @@ mod tests {
         }
 
         assert_eq!(parts.sent().iter().filter(|(to, _)| *to == address(1).into()).count(), 10);
+    }
+
+    #[test]
+    fn busy_replica_blames_itself_only_if_the_connection_works() {
+        let mut peers = Peers::new(&config(), 0, Duration::ZERO);
+        peers.set_address(PEER, address(1));
+        let lost =
+            LostPeer { peer: PEER, generation: 0, seconds: 5, link_error: LinkError::Silent };
+
+        let reasons = [Duration::ZERO, LOST_AFTER].map(|stalled_for| {
+            let link = Link { own_delay: SECOND, stalled_for, ..Link::default() };
+            peers.measure(LOST_AFTER, |_| Some(link));
+            peers.blame_load(lost).link_error
+        });
+
+        assert_eq!(reasons, [LinkError::OwnLoad, LinkError::Silent]);
     }
 
     #[test]

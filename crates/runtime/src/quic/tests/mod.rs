@@ -606,6 +606,18 @@ fn read_overtakes_other_requests_which_keep_their_order() {
     assert_eq!(others, [[101], [102], [103]]);
 }
 
+#[test]
+fn message_of_a_peer_can_overtake_requests() {
+    let mut replica = replica(None);
+    let peer = Address::from(IN_PROCESS);
+    replica.in_process().replica.push(Address { channel: 1, ..peer }, request(0));
+    replica.in_process().replica.push(peer, vec![101]);
+
+    let taken = [(); 2].map(|()| replica.take_from_peer(usize::MAX));
+
+    assert_eq!(taken, [Some((peer, vec![101])), None]);
+}
+
 /// Forwards datagrams between one client and the address in `target`, or drops them if there is none.
 fn relay(target: &Arc<Mutex<Option<SocketAddr>>>) -> SocketAddr {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
