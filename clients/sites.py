@@ -131,11 +131,15 @@ class User:
     def __init__(self, http, shops):
         self.pages, self.tally = 0, Tally()
         self.has_own_replica = True
+        #: Whether some of the user's purchases may be out of reach.
+        self.is_victim = False
         #: These wake their waiters after each login, and after each purchase.
         self.logins, self.purchases = asyncio.Event(), asyncio.Event()
         self._http, self._shops = http, itertools.cycle(shops)
-        self._cookies = self._old_cookies = {}
-        self._apples, self._waits_since = 0, None
+        self.cookies = self._old_cookies = {}
+        self._name, self._waits_since = os.urandom(8).hex(), None
+        #: The purchases that have succeeded, and those with an unknown outcome.
+        self._apples = self._unsure_apples = 0
 
     async def run(self):
         while True:
@@ -155,27 +159,30 @@ class User:
                 self.tally.early_cookies.append(self._old_cookies)
             return
 
-        self._old_cookies = self._cookies
-        text = await self.request(page, self._cookies)
+        self._old_cookies = self.cookies
+        text = await self.request(page, self.cookies)
+        if "Log in with any name" in text:
+            assert "This site lacks your" in text, "the login form gives no reason"
+            self.tally.anonymous += 1
+            raise Interrupted
+
         if page == "login":
-            self._apples = 0
             self.logins.set(), self.logins.clear()
         elif page == "buy":
             self._apples += 1
             self.purchases.set(), self.purchases.clear()
         elif page == "prices":
             self.tally.prices.add(text)
-        elif page == "" and "Hello" in text:
-            assert re.search(r"basket: (\d+)", text)[1] == str(self._apples), "the basket is out of date"
         elif page == "":
-            self.tally.anonymous += 1
-            raise Interrupted
+            apples = int(re.search(r"basket: (\d+)", text)[1])
+            assert apples >= self._apples or self.is_victim, "the basket is out of date"
+            assert apples <= self._apples + self._unsure_apples, "a purchase has counted twice"
 
     async def request(self, page, cookies={}):
         csrf = 32 * "a"
         pairs = (cookies | {"csrftoken": csrf}).items()
         headers = {"Cookie": "; ".join(map("=".join, pairs)), "X-CSRFToken": csrf}
-        method, form = ("POST", {"name": "Ann"}) if page in ("login", "buy", "logout") else ("GET", None)
+        method, form = ("POST", {"name": self._name}) if page in ("login", "buy", "logout") else ("GET", None)
         url, began = next(self._shops) + page, monotonic()
         self._waits_since = self._waits_since or began
         reply = await self._http.request(method, url, data=form, headers=headers, allow_redirects=False)
@@ -187,8 +194,9 @@ class User:
         if self.has_own_replica:
             self.tally.local_seconds[page].append(seconds)
 
-        self._cookies = self._cookies | {name: cookie.coded_value for name, cookie in reply.cookies.items()}
-        if reply.status not in (200, 302, 429):
+        self.cookies = self.cookies | {name: cookie.coded_value for name, cookie in reply.cookies.items()}
+        if reply.status not in (200, 302, 429) and "No apple was added" not in text:
+            self._unsure_apples += page == "buy"
             self.tally.failures.append(f"{url}: status {reply.status}")
             raise Interrupted
         self.tally.outage = max(self.tally.outage, monotonic() - self._waits_since)
@@ -226,13 +234,24 @@ class Trial:
         async def prices_have_expired():
             return len(self.users[0].tally.prices) > 2
 
+        traveller = User(self.http, self.sites.shops[:2])
+        await traveller.tour(["login", ""])
+
+        async def purchases_add_up():
+            return "basket: 2" in await traveller.request("", traveller.cookies)
+
         async with self.measured("a site is cut off"):
             self.sites.cut()
             await asyncio.sleep(FAULT_SECONDS)
             await until(prices_have_expired)
             while "twice" not in await visitor.request("coupon"):
                 pass
+
+            await traveller.tour(["buy", "buy"])
+            assert "lacks your last purchase" in await traveller.request("", traveller.cookies)
+
             await self.sites.heal()
+            await until(purchases_add_up)
             await self.pages()
 
     async def restart(self):
@@ -314,7 +333,7 @@ class Trial:
     async def measured(self, fault, victims=()):
         """Prints a row of the table. Only the victims may notice the fault, and each only once."""
         for user in self.users:
-            user.tally = Tally()
+            user.tally, user.is_victim = Tally(), user in victims
         yield
 
         tallies = [user.tally for user in self.users]

@@ -1,4 +1,4 @@
-"""A Django application with logins, a cached page and a rate limit. `start.py` runs it at three sites.
+"""A Django application with logins, baskets, a cached page and a rate limit. `start.py` runs three sites.
 
 `SITE` names this site, and `CHINWAG_URLS` the servers, beginning with its own. All sites share `SECRET_KEY`.
 """
@@ -7,6 +7,7 @@ import logging
 import os
 import time
 
+import chinwag
 from django.conf import settings
 from django.core.cache import cache
 from django.core.wsgi import get_wsgi_application
@@ -33,15 +34,34 @@ settings.configure(
 logging.getLogger("django.request").setLevel(logging.ERROR)
 
 
+def read_basket(request, name):
+    """Returns a client, the apples that it has read, and whether this site lacks the last purchase."""
+    token = request.get_signed_cookie("last-purchase", "", salt=name)
+    client = cache.client.with_session(token, fail_fast=True)
+    try:
+        return client, client.get_counter(f"baskets/{name}"), False
+    except chinwag.Error as error:
+        if error.code not in ("dependency_unreachable", "session_lost"):
+            raise
+
+    client = cache.client.with_session("")
+    return client, client.get_counter(f"baskets/{name}"), True
+
+
 def home(request):
-    return render(request, "shop.html", {"site": SITE, **request.session})
+    has_cookie = request.session.session_key is not None
+    if not (name := request.session.get("name")):
+        return render(request, "shop.html", {"site": SITE, "lacks_login": has_cookie})
+
+    _, apples, is_behind = read_basket(request, name)
+    return render(request, "shop.html", {"site": SITE, "name": name, "apples": apples, "behind": is_behind})
 
 
 @require_POST
 def login(request):
     # A real application checks a password, and calls `django.contrib.auth.login`.
     request.session.flush()
-    request.session.update({"name": request.POST.get("name", "")[:40], "apples": 0})
+    request.session["name"] = request.POST.get("name", "")[:40]
     return redirect("/")
 
 
@@ -53,9 +73,16 @@ def logout(request):
 
 @require_POST
 def buy(request):
-    if "name" in request.session:
-        request.session["apples"] += 1
-    return redirect("/")
+    if not (name := request.session.get("name")):
+        return render(request, "shop.html", {"site": SITE, "refused": True}, status=403)
+
+    # The basket is a counter, so purchases on both sides of a cut add up. In the session, one side would win.
+    client, _, _ = read_basket(request, name)
+    client.add(f"baskets/{name}", 1)
+
+    response = redirect("/")
+    response.set_signed_cookie("last-purchase", client.session, salt=name, httponly=True)
+    return response
 
 
 @cache_page(3)
