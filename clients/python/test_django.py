@@ -7,6 +7,7 @@ URLs to its replicas 0 and 1.
 """
 
 import asyncio
+import itertools
 import json
 import subprocess
 import sys
@@ -49,7 +50,7 @@ django.setup()
 
 from cache.tests import BaseCacheTests, caches_setting_for_tests
 from chinwag._requests import Attempt
-from chinwag.django import Cache, SessionStore
+from chinwag.django import Cache, SessionMiddleware, SessionStore
 from sessions_tests.tests import SessionTestsMixin
 
 
@@ -70,22 +71,22 @@ def name(request):
 
 
 def contents(request):
-    """Calls the method of the session that the parameter `call` names, and shows all data.
-
-    An update of `new_basket` sets `basket` only if it is missing.
-    """
+    """Reads the session, calls the method that the parameter `call` names, and shows all data."""
+    request.session.get("name")
     if call := request.GET.get("call"):
         getattr(request.session, call)()
     for name, value in json.loads(request.GET.get("update", "{}")).items():
-        if name.startswith("new_"):
-            request.session.setdefault(name.removeprefix("new_"), value)
-        else:
-            request.session[name] = value
-    request.session.pop(request.GET.get("pop"), None)
+        request.session[name] = value
     return JsonResponse(dict(request.session))
 
 
-urlpatterns = [path("", name), path("contents", contents)]
+def forget(request):
+    response = name(request)
+    response.delete_cookie("sessionid")
+    return response
+
+
+urlpatterns = [path("", name), path("contents", contents), path("forget", forget)]
 
 
 def there():
@@ -105,6 +106,15 @@ def partition():
         exchange()
 
 
+@contextmanager
+def failing_reads(*codes):
+    """Lets the next reads fail with these codes, and later ones succeed."""
+    errors = [chinwag.Unavailable(code, "") for code in codes]
+    outcomes = itertools.chain(errors, itertools.repeat(mock.DEFAULT))
+    with mock.patch("chinwag.Client.read", wraps=cache.client.with_session("").read, side_effect=outcomes):
+        yield
+
+
 def exchange():
     for source, target in [(HERE, THERE), (THERE, HERE)]:
         writer = chinwag.Client(source)
@@ -120,10 +130,11 @@ class SessionTests(SimpleTestCase):
         self.assertEqual(response.status_code, 200)
         return response.text, self.client.cookies["sessionid"].value
 
-    def change(self, cookie, call="", pop="", **update):
+    def change(self, cookie, call="", method="GET", **update):
         """Calls a method of a session and changes its data. Returns the data, and the new cookie."""
         self.client.cookies["sessionid"] = cookie
-        response = self.client.get("/contents", {"call": call, "pop": pop, "update": json.dumps(update)})
+        query = {"call": call, "update": json.dumps(update)}
+        response = self.client.generic(method, "/contents", query_params=query)
         return response.json(), self.client.cookies["sessionid"].value
 
     def test_missing_or_forged_token_is_no_login(self):
@@ -149,59 +160,92 @@ class SessionTests(SimpleTestCase):
             _, ann = self.change(ann, name="Anne", basket=["apple"])
             with there(), self.assertLogs("chinwag.django"):
                 self.assertEqual([self.visit(ann), self.visit(bob)], [("nobody", ann), ("Bob", bob)])
-                self.assertEqual(self.change(ann, new_basket=[], new_totals={"cents": 0})[1], ann)
-                self.assertTrue(SessionStore(ann).exists(ann.split(":")[0]))
+                self.client.cookies["sessionid"] = ann
+                for response in (self.client.head("/"), self.client.options("/")):
+                    self.assertEqual((response.cookies, response["Vary"]), ({}, "Cookie"))
                 with override_settings(SESSION_SAVE_EVERY_REQUEST=True):
-                    self.client.cookies["sessionid"] = ann
-                    self.assertEqual(self.client.get("/").cookies, {})
+                    self.assertEqual(self.client.get("/no-such-page").cookies, {})
+                self.assertEqual(self.client.get("/forget").cookies["sessionid"].value, "")
 
         with there():
             self.assertEqual(self.change(ann)[0], {"name": "Anne", "basket": ["apple"]})
 
-    def test_assignments_to_a_suspended_session_are_merged(self):
-        cookies = [self.change("", name="Ann", basket=["outdated"])[1] for _ in range(3)]
+    def test_suspended_session_returns_as_a_whole(self):
+        ann = {"name": "Ann", "_session_expiry": 3_000_000}
 
         with partition():
-            cookies = [self.change(cookie, basket=["apple"])[1] for cookie in cookies]
+            _, cookie = self.change("", **ann)
             with there(), self.assertLogs("chinwag.django"):
-                _, filled = self.change(cookies[0], new_visits=1, new_basket=["plum"])
-                _, filled = self.change(filled, basket=["plum", "pear"])
-                _, renamed = self.change(cookies[1], name="Bob", basket=[])
-                _, forgotten = self.change(self.change(cookies[2], name="Bob")[1], pop="name")
-                self.assertEqual(self.change(renamed)[0], {"name": "Bob", "basket": []})
+                _, both = self.change(cookie, "save")
+                self.assertNotEqual(both, cookie)
+                _, both = self.change(both, name="Bob", page=1)
+                self.assertEqual(self.client.cookies["sessionid"]["max-age"], "")
+                self.assertEqual(self.change(both), ({"name": "Bob", "page": 1}, both))
+            self.assertEqual(self.change(both), (ann, cookie))
 
-            # This site has the last save, but not Bob's login, so it must not show Ann.
-            with self.assertLogs("chinwag.django"):
-                self.assertEqual(self.visit(renamed), ("nobody", renamed))
+        with there():
+            self.assertEqual(self.change(both), (ann, cookie))
+        self.assertEqual(self.client.cookies["sessionid"]["max-age"], 3_000_000)
 
-        merged = [self.change(cookie) for cookie in (filled, renamed, forgotten)]
-        ann, bob = {"name": "Ann", "basket": ["apple"], "visits": 1}, {"name": "Bob", "basket": []}
-        self.assertEqual([data for data, _ in merged], [ann, bob, {"basket": ["apple"]}])
-        self.assertEqual([cookie.count(":") for _, cookie in merged], [2] * 3)
-
-        self.visit(merged[1][1], name="Robert")
-        self.assertEqual(self.visit(renamed)[0], "Robert")
-
-    def test_suspended_session_keeps_the_lifetime_of_its_cookie(self):
+    def test_only_page_views_keep_a_suspended_session(self):
         with partition():
-            cookies = [self.change("", name="Ann", _session_expiry=age)[1] for age in (0, 3_000_000)]
+            posted, deleted = (self.visit(name="Ann")[1] for _ in range(2))
             with there(), self.assertLogs("chinwag.django"):
-                ages = []
-                for cookie in cookies:
-                    self.change(self.change(cookie, page=1)[1], page=2)
-                    ages.append(self.client.cookies["sessionid"]["max-age"])
+                self.assertEqual(self.change(posted, method="POST"), ({}, ""))
+                _, both = self.change(deleted, page=1)
+                _, stand_in = self.change(both, method="DELETE")
 
-        self.assertEqual(ages, ["", 3_000_000])
+        found = [self.change(cookie)[0] for cookie in (posted, deleted, both, stand_in)]
+        self.assertEqual(found, [{}, {}, {}, {"page": 1}])
 
-    def test_logout_or_new_login_ends_a_suspended_session(self):
-        calls = ["flush", "cycle_key", "clear"]
+    def test_logout_or_new_key_ends_a_suspended_session(self):
+        calls = ["create", "flush", "cycle_key", "clear", "delete"]
 
         with partition():
             old = [self.change("", name="Ann", basket=["apple"])[1] for _ in calls]
             with there(), self.assertLogs("chinwag.django"):
+                # `create` changes the key only if there is one.
+                old[0] = self.change(old[0], "create")[1]
                 new = [self.change(cookie, call, name="Bob")[1] for cookie, call in zip(old, calls)]
 
-        self.assertEqual([self.change(cookie)[0] for cookie in old + new], [{}] * 3 + [{"name": "Bob"}] * 3)
+        self.assertEqual([self.change(cookie)[0] for cookie in old + new], [{}] * 5 + [{"name": "Bob"}] * 5)
+
+    def cookie_with_stand_in(self):
+        _, cookie = self.visit(name="Ann")
+        with failing_reads("session_lost"), self.assertLogs("chinwag.django"):
+            return self.visit(cookie, name="Bob")[1]
+
+    def test_suspended_stand_in_is_replaced_by_a_page_view(self):
+        both = self.cookie_with_stand_in()
+
+        with failing_reads("session_lost", "invalid_request"), self.assertLogs("chinwag.django"):
+            data, cookie = self.change(both, page=1)
+
+        self.assertEqual((data, self.visit(cookie)[0]), ({"page": 1}, "Ann"))
+
+    def test_logout_ends_the_stand_in_too(self):
+        posted, deleted = (self.cookie_with_stand_in() for _ in range(2))
+
+        with failing_reads("session_lost", "session_lost"), self.assertLogs("chinwag.django"):
+            self.change(posted, method="POST")
+        SessionStore(deleted).delete()
+
+        for cookie in (posted, deleted):
+            self.assertEqual([SessionStore().exists(key) for key in cookie.split(":")[0:4:2]], [False] * 2)
+
+    def test_request_that_fails_ends_no_suspended_session(self):
+        both = self.cookie_with_stand_in()
+        hanging_writes = mock.patch("chinwag.Client.batch", side_effect=chinwag.Unavailable("timeout", ""))
+        self.client.raise_request_exception = False
+
+        with self.assertLogs("chinwag.django"):
+            with failing_reads("session_lost", "timeout"):
+                unread = self.client.post("/")
+            with failing_reads("session_lost"), hanging_writes:
+                unwritten = self.client.post("/")
+
+        self.assertEqual([(one.status_code, one.cookies) for one in (unread, unwritten)], [(500, {})] * 2)
+        self.assertEqual(self.visit(both)[0], "Ann")
 
     def test_slow_server_fails_the_request(self):
         _, cookie = self.visit(name="Ann")
@@ -388,6 +432,17 @@ class CacheTests(SimpleTestCase):
             ("redis://localhost:6379/1", {}, 'write it like "http://localhost:8080"'),
         ]:
             self.assertRaisesMessage(ImproperlyConfigured, remedy, Cache, location, {"OPTIONS": options})
+
+    def test_settings_for_redis_are_refused_at_the_start(self):
+        pages = {**settings.CACHES["default"], "REVERSE_KEY_FUNCTION": "reverse"}
+
+        for wrong, remedy in [
+            ({"DJANGO_REDIS_IGNORE_EXCEPTIONS": True}, "catch `chinwag.Error`"),
+            ({"SESSION_ENGINE": "django.contrib.sessions.backends.cache"}, 'use "chinwag.django"'),
+            ({"CACHES": {**settings.CACHES, "pages": pages}}, "remove its REVERSE_KEY_FUNCTION"),
+        ]:
+            with override_settings(**wrong):
+                self.assertRaisesMessage(ImproperlyConfigured, remedy, SessionMiddleware, name)
 
 
 call_command("migrate", run_syncdb=True, verbosity=0)

@@ -8,7 +8,7 @@ import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
 import { test } from "node:test";
-import { Client } from "chinwag";
+import { ChinwagError, Client } from "chinwag";
 import { sessions } from "chinwag/express";
 import compression from "compression";
 import express from "express";
@@ -23,7 +23,7 @@ declare module "express-session" {
 }
 
 type Cookies = Record<string, string>;
-type Options = Partial<session.SessionOptions> & { prefix?: string };
+type Options = Partial<Parameters<typeof sessions<typeof session>>[2]>;
 
 const [program, directory, ...urls] = process.argv.slice(2);
 const SID = "connect.sid";
@@ -44,18 +44,17 @@ async function site(url: string, options: Options = {}) {
     const { query } = request;
     if ("slow" in query) await new Promise((resume) => events.emit("waits", resume));
     if ("regenerate" in query) await new Promise((done) => request.session.regenerate(done));
+    if ("generate" in query) request.sessionStore.generate(request);
     if ("touch" in query) request.session.cookie.maxAge = Number(query.touch);
     if ("name" in query) request.session.name = String(query.name);
-    if ("forget" in query) delete request.session.name;
     if ("buy" in query) request.session.basket ??= [];
     if (query.buy) request.session.basket?.push(String(query.buy));
-    if ("empty" in query) request.session.basket = [];
     if ("count" in query) request.session.visits = 1;
     if ("huge" in query) request.session.name = "x".repeat(1_100_000);
     if ("save" in query) request.session.save();
     next();
   });
-  app.get("/", (request, response) => response.send(request.session.name ?? "nobody"));
+  app.all("/", (request, response) => response.send(request.session.name ?? "nobody"));
   app.get("/all", (request, response) => response.json({ ...request.session, cookie: undefined }));
   app.get("/id", (request, response) => response.send(request.sessionID));
   app.get("/stream", (_, response) => Readable.from(["a", "b"]).pipe(response.writeHead(200)));
@@ -85,10 +84,10 @@ async function site(url: string, options: Options = {}) {
   });
   const base = await listen(createServer(app));
 
-  return async (cookies: Cookies, path = "") => {
+  return async (cookies: Cookies, path = "", method = "GET") => {
     const pairs = Object.entries(cookies).map((pair) => pair.join("="));
     const headers = { cookie: pairs.join("; "), connection: "close" };
-    const response = await fetch(`${base}/${path}`, { headers });
+    const response = await fetch(`${base}/${path}`, { method, headers });
     for (const line of response.headers.getSetCookie()) {
       events.emit("cookie", line);
       const [name, value] = line.split(/[=;]/);
@@ -205,8 +204,33 @@ test("the application's own cookies are kept", async () => {
 // ---- options ----
 
 test("wrong options fail at the start", () => {
-  for (const wrong of [{ secret: [] }, { unset: "forget" }, { genid: 1 }, { prefix: 1 }, { store: {} }]) {
+  const ofRedis = [{ prefix: 1 }, { ttl: 0 }, { ttl: "3" }, { disableTTL: true }, { serializer: JSON }];
+  for (const wrong of [{ secret: [] }, { unset: "forget" }, { genid: 1 }, { store: {} }, ...ofRedis]) {
     assert.throws(() => sessions(session, new Client(urls), { ...OPTIONS, ...(wrong as object) }), TypeError);
+  }
+});
+
+test("the options of connect-redis decide when a session expires", async ({ mock }) => {
+  const cases: [Options, string][] = [
+    [{ ttl: 1000, cookie: {} }, "Ann Ann nobody"],
+    [{ ttl: 1000, cookie: {}, disableTouch: true }, "Ann nobody nobody"],
+    [{ ttl: 1000, cookie: { maxAge: 2_000_000 } }, "Ann Ann Ann"],
+    [{ ttl: ({ cookie }) => cookie.maxAge / 2000, cookie: { maxAge: 2_000_000 } }, "Ann Ann nobody"],
+  ];
+  const { now } = Date;
+  let skippedMs = 0;
+  mock.method(Date, "now", () => now() + skippedMs);
+
+  for (const [options, expected] of cases) {
+    const [page, ann] = [await site(urls[0], options), {}];
+    await page(ann, "?name=Ann");
+
+    const names = [];
+    for (const idleSeconds of [700, 700, 1001]) {
+      skippedMs += idleSeconds * 1000;
+      names.push(await page(ann));
+    }
+    assert.equal(names.join(" "), expected);
   }
 });
 
@@ -305,6 +329,13 @@ test("a slow request does not undo a logout", async () => {
   }
 });
 
+test("a request from before a login leaves the new cookie alone", async () => {
+  const old = await login();
+  await here({ ...old }, "?regenerate&name=Bob");
+
+  assert.deepEqual([await here(old, "", "POST"), Object.keys(old)], ["nobody", [SID]]);
+});
+
 test("a partition undoes no logout and no save", async () => {
   const [left, regenerated, renamed] = [await login(), await login(), await login()];
 
@@ -334,7 +365,7 @@ test("a slow server fails the request, and destroys nothing", async () => {
   const ann = await login();
   const browser = { ...ann };
 
-  assert.deepEqual([await page(browser), browser, requests], [500, ann, ["/v1/query"]]);
+  assert.deepEqual([await page(browser, "", "POST"), browser, requests], [500, ann, ["/v1/query"]]);
 });
 
 test("an unreachable save suspends only its login, until the heal", async () => {
@@ -349,61 +380,82 @@ test("an unreachable save suspends only its login, until the heal", async () => 
   await partition(async () => {
     await here(ann, "?name=Anne&buy=apple");
     const before = { ...ann };
-    const names = await Promise.all([there(ann), eager(ann), there(ann, "?buy"), there(bob)]);
+    await there(ann, "", "HEAD");
+    const names = await Promise.all([there(ann), eager(ann), there(ann, "", "OPTIONS"), there(bob)]);
     assert.deepEqual([names, ann], [["nobody", "nobody", "nobody", "Bob"], before]);
   });
 
   assert.equal(await there(ann, "all"), '{"name":"Anne","basket":["apple"]}');
 });
 
-test("assignments to a suspended session are merged after the heal", async () => {
-  const [filled, renamed, forgotten] = [
-    await login("Outdated"),
-    await login("Outdated"),
-    await login("Outdated"),
-  ];
+test("a suspended session returns as a whole", async () => {
+  const ann: Cookies = {};
+  const both: Cookies = {};
 
   await partition(async () => {
-    const visit = async (cookies: Cookies, ...paths: string[]) => {
-      await here(cookies, "?name=Ann&buy=apple");
-      for (const path of paths) await there(cookies, path);
-      return there(cookies);
-    };
-    const visits = [
-      visit(filled, "?count&buy=plum", "?buy=pear"),
-      visit(renamed, "?name=Bob&empty"),
-      visit(forgotten, "?name=Bob", "?forget"),
-    ];
-    assert.deepEqual(await Promise.all(visits), ["nobody", "Bob", "nobody"]);
+    await here(ann, "?name=Ann");
+    const sent = once(events, "cookie");
+    await there(Object.assign(both, ann), "?name=Bob&count");
 
-    // This site has the last save, but not Bob's login, so it must not show Ann.
-    assert.equal(await here(renamed), "nobody");
+    assert.doesNotMatch((await sent)[0], /Expires/);
+    assert.equal(await there(both, "all"), '{"name":"Bob","visits":1}');
+    assert.equal(await here({ ...both }, "all"), '{"name":"Ann"}');
   });
 
-  const stale = { ...renamed };
-  const all = await Promise.all([filled, renamed, forgotten].map((cookies) => here(cookies, "all")));
-  const basket = ["apple"];
-  assert.deepEqual(
-    all.map((text) => JSON.parse(String(text))),
-    [{ name: "Ann", basket, visits: 1 }, { name: "Bob", basket: [] }, { basket }],
-  );
-
-  await here(renamed, "?name=Robert");
-  assert.equal(await here(stale), "Robert");
+  const sent = once(events, "cookie");
+  assert.deepEqual([await there(both, "all"), both], ['{"name":"Ann"}', ann]);
+  assert.match((await sent)[0], /Expires/);
 });
 
-test("a suspended session keeps the lifetime of its cookie", async () => {
-  const year = 365 * 86_400_000;
-  const ann = {};
+test("only page views keep a suspended session", async () => {
+  const [posted, deleted]: Cookies[] = [{}, {}];
+  const copies: Cookies[] = [];
 
   await partition(async () => {
-    await here(ann, `?name=Ann&touch=${year}`);
-    const sent = once(events, "cookie");
-    await there(ann, "?count");
-
-    const [, expires] = /Expires=([^;]+)/.exec((await sent)[0]) ?? [];
-    assert.ok(Date.parse(expires) > Date.now() + year / 2, expires);
+    await Promise.all([here(posted, "?name=Ann"), here(deleted, "?name=Ann")]);
+    await there(deleted, "?count");
+    copies.push({ ...posted }, { ...deleted });
+    await Promise.all([there(posted, "", "POST"), there(deleted, "", "DELETE")]);
   });
+
+  const found = await Promise.all([...copies, deleted].map((cookies) => here(cookies, "all")));
+  assert.deepEqual([posted, found], [{}, ["{}", "{}", '{"visits":1}']]);
+});
+
+test("a stand-in can be suspended too", async ({ mock }) => {
+  const { read } = Client.prototype;
+  let codes: string[] = [];
+  mock.method(Client.prototype, "read", function (this: Client, keys: string[]) {
+    const code = codes.shift();
+    return code ? Promise.reject(new ChinwagError(code, "")) : read.call(this, keys);
+  });
+  const afterErrors = (errors: string[], ...request: Parameters<typeof here>) => {
+    codes = errors;
+    return here(...request);
+  };
+  const both = await login();
+  await afterErrors(["session_lost"], both, "?name=Bob");
+
+  const viewed = { ...both };
+  assert.equal(await afterErrors(["session_lost", "invalid_request"], viewed, "?count"), "nobody");
+  assert.equal(await afterErrors(["session_lost", "timeout"], { ...both }, "", "POST"), 500);
+  assert.equal(await here(viewed), "Ann");
+
+  await afterErrors(["session_lost", "session_lost"], { ...both }, "", "POST");
+  assert.deepEqual([await here(both), await afterErrors(["session_lost"], both)], ["nobody", "nobody"]);
+});
+
+test("a skipped logout holds where a renewal is missing", async ({ mock }) => {
+  const ann = await login();
+
+  await partition(async () => {
+    await here(ann, "?touch=9000000");
+    const { now } = Date;
+    mock.method(Date, "now", () => now() + OPTIONS.cookie.maxAge);
+    assert.deepEqual([await there({ ...ann }, "", "POST"), await here(ann)], ["nobody", "Ann"]);
+  });
+
+  assert.equal(await here(ann), "nobody");
 });
 
 test("a rolling cookie covers its last renewal", async () => {
@@ -417,16 +469,18 @@ test("a rolling cookie covers its last renewal", async () => {
 });
 
 test("a logout or a new login ends a suspended session", async () => {
-  const [left, replaced]: Cookies[] = [{}, {}];
+  const [left, replaced, generated]: Cookies[] = [{}, {}, {}];
   const copies: Cookies[] = [];
 
   await partition(async () => {
     await Promise.all([here(left, "?name=Ann"), here(replaced, "?name=Ann&buy=apple")]);
-    copies.push({ ...left }, { ...replaced });
+    await here(generated, "?name=Ann");
+    copies.push({ ...left }, { ...replaced }, { ...generated });
+    await there(generated, "?generate&name=Bob");
     await Promise.all([there(left, "logout"), there(replaced, "?regenerate&name=Bob")]);
     assert.deepEqual([left, await there(replaced)], [{}, "Bob"]);
   });
 
   const names = await Promise.all(copies.map((cookies) => here(cookies)));
-  assert.deepEqual([names, await here(replaced, "all")], [["nobody", "nobody"], '{"name":"Bob"}']);
+  assert.deepEqual([names, await here(replaced, "all")], [Array(3).fill("nobody"), '{"name":"Bob"}']);
 });

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
+from django.conf import settings
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
@@ -27,6 +28,8 @@ from .._transport import finish
 from .._types import Change, TooLarge, decode_values, ttl_ms
 
 T = TypeVar("T")
+
+BACKEND = "chinwag.django.Cache"
 
 #: The options that go to `Client`.
 _CLIENT_OPTIONS = ("token", "ca", "timeout")
@@ -39,9 +42,26 @@ _REMEDIES = {
     "db": "give each cache its own KEY_PREFIX",
     "ignore_exceptions": "remove it, and catch `chinwag.Error` where a page can do without the cache",
     "password": "use 'token' in its place",
+    "sentinels": "name all servers in LOCATION",
+    "serializer": "remove it. Values are pickled, so let only this application write below `django/`",
+    "socket_connect_timeout": "use 'timeout' in its place",
     "socket_timeout": "use 'timeout' in its place",
     "ssl_ca_certs": "use 'ca' in its place",
+    "username": "use 'token' in its place",
 }
+
+#: The global settings of django-redis, without their prefix `DJANGO_REDIS_`.
+_REDIS_SETTINGS = (
+    "IGNORE_EXCEPTIONS",
+    "LOG_IGNORED_EXCEPTIONS",
+    "LOGGER",
+    "CLOSE_CONNECTION",
+    "CONNECTION_FACTORY",
+    "SCAN_ITERSIZE",
+)
+
+#: Django's session engines that keep sessions as ordinary entries of a cache.
+_CACHE_ENGINES = ("django.contrib.sessions.backends.cache", "django.contrib.sessions.backends.cached_db")
 
 #: The most entries in one request. Each takes two of the 1,000 keys of a read, or changes of a batch.
 _ENTRIES_MAX = 500
@@ -101,6 +121,7 @@ class Cache(BaseCache):
 
     def __init__(self, location: str | list[str], params: dict[str, Any]) -> None:
         super().__init__(params)
+        _check_settings(params)
         #: The client of this process, which the application can use for its own keys too.
         self.client = _client_for(location, params.get("OPTIONS", {}))
 
@@ -281,6 +302,27 @@ class Cache(BaseCache):
             return self._write(writes[:middle]) + self._write(writes[middle:])
         self._write([_Write(writes[0].key, None)], claims, **options)
         return [writes[0].key]
+
+
+def _check_settings(params: dict[str, Any]) -> None:
+    """Refuses the settings for Redis outside `OPTIONS`, which would not have their usual effect."""
+    if "REVERSE_KEY_FUNCTION" in params:
+        raise ImproperlyConfigured("chinwag's cache lists no keys: remove its REVERSE_KEY_FUNCTION")
+    if not settings.configured:
+        return
+
+    backends = {alias: str(cache["BACKEND"]) for alias, cache in settings.CACHES.items()}
+    if settings.SESSION_ENGINE in _CACHE_ENGINES and backends.get(settings.SESSION_CACHE_ALIAS) == BACKEND:
+        raise ImproperlyConfigured(
+            f'with the SESSION_ENGINE "{settings.SESSION_ENGINE}", a save at another site can undo a logout: '
+            'use "chinwag.django", with "chinwag.django.SessionMiddleware"'
+        )
+
+    if not any("redis" in backend.lower() for backend in backends.values()):
+        for name in _REDIS_SETTINGS:
+            if getattr(settings, f"DJANGO_REDIS_{name}", None):
+                remedy = _REMEDIES.get(name.lower(), "remove it")
+                raise ImproperlyConfigured(f"chinwag's cache does not obey DJANGO_REDIS_{name}: {remedy}")
 
 
 def _client_for(location: str | list[str], options: dict[str, Any]) -> Client:

@@ -7,19 +7,34 @@ import { holdWhileSaving } from "./hold.js";
 import { Visit } from "./visit.js";
 /** With these options, express-session sends the cookie in every response for which it has a value. */
 const ALWAYS_SEND = { resave: true, rolling: true, saveUninitialized: true };
+const DAY_SECONDS = 86_400;
+/** The remedy for each option of express-session and connect-redis that this store cannot obey. */
+const REMEDIES = {
+    store: "it brings its own. Pass that store's `prefix`, `ttl` and `disableTouch` as options",
+    client: "pass chinwag's client as the second argument",
+    disableTTL: "set `ttl` instead, to at most 365 days",
+    scanCount: "remove it, because this store lists no sessions",
+    serializer: "sessions are stored as JSON, so encode or encrypt their values in the application",
+};
 export function sessions(session, client, options = {}) {
     if (typeof session?.Store !== "function" || typeof client?.withSession !== "function") {
         throw new TypeError("`sessions` takes the module express-session, a Client, and the options");
     }
     if (typeof options !== "object" || !options)
         throw invalid("the options", options, "an object");
-    if (options.store)
-        throw new TypeError("`sessions` brings its own store: remove the option `store`");
+    for (const [option, remedy] of Object.entries(REMEDIES)) {
+        if (Reflect.get(options, option))
+            throw new TypeError(`\`sessions\` has no option \`${option}\`: ${remedy}`);
+    }
     const name = options.name || options.key || "connect.sid";
     const { prefix = `express/${name}/`, rolling = false, saveUninitialized = true, unset } = options;
+    const { ttl = DAY_SECONDS, disableTouch = false } = options;
     if (typeof prefix !== "string")
         throw invalid("prefix", prefix, "a text");
-    const settings = { client, name, prefix, rolling, saveUninitialized, unset };
+    if (typeof ttl !== "function" && !(typeof ttl === "number" && ttl > 0)) {
+        throw invalid("ttl", ttl, "a positive number of seconds, or a function");
+    }
+    const settings = { client, name, prefix, ttl, disableTouch, rolling, saveUninitialized, unset };
     // express-session checks the other options.
     session({ ...options, store: new session.Store() });
     return (request, response, next) => {
@@ -62,9 +77,14 @@ function replaceIdInCookie(request, response) {
         beforeHead = () => visit.removeCookieAfterLogout(response);
         const outer = response.writeHead;
         response.writeHead = (...args) => {
-            const { sessionID } = request;
-            restoreId = () => Object.assign(request, { sessionID });
+            const { sessionID, session } = request;
+            restoreId = () => Object.assign(request, { sessionID }, session && { session });
             request.sessionID = visit.cookieValue();
+            if (session && visit.isSuspended) {
+                // The lifetime of the suspended session is unknown, so the cookie ends with the browser.
+                const cookie = Object.assign(Object.create(session.cookie), { expires: null });
+                request.session = Object.assign(Object.create(session), { cookie });
+            }
             try {
                 return Reflect.apply(outer, response, args);
             }

@@ -1,12 +1,11 @@
 import type { ServerResponse } from "node:http";
 import type { Client } from "../client.js";
 import type { Saves } from "./hold.js";
-import type { Callback, Options, SessionRequest, Store } from "./types.js";
-export interface Settings {
+import type { Callback, Options, SessionRequest, Store, StoreOptions } from "./types.js";
+export interface Settings extends Required<StoreOptions> {
     client: Client;
     /** The name of the cookie. */
     name: string;
-    prefix: string;
     rolling: boolean;
     saveUninitialized: boolean;
     unset: Options["unset"];
@@ -20,6 +19,7 @@ export declare class Visit implements Saves {
      * @param fail Gets the errors that no callback handles.
      */
     constructor(settings: Settings, request: SessionRequest, store: Store, fail: Callback);
+    get isSuspended(): boolean;
     /** Notes the session with which the application begins. */
     begin(): void;
     commit(): void;

@@ -1,23 +1,31 @@
 // Decides when one request saves its session, and what its cookie gets. stored-session.ts reads and writes.
 //
-// The cookie holds `ID.TOKENS-SECONDS` under the signature of express-session. `-SECONDS` is its own lifetime,
-// if it has one, because a browser does not tell that, and a suspended session must keep it.
-import { StoredSession } from "./stored-session.js";
+// The cookie holds `ID.TOKEN` under the signature of express-session. While no server can get that save, the
+// session is suspended, and the request has an ordinary new session as a stand-in. The cookie then holds
+// `ID.TOKEN~ID.TOKEN`, so the suspended one returns as a whole. Only page views keep it: any other request can
+// be a logout that the application has skipped, because its user seemed anonymous.
+import { hasCode } from "../problems.js";
+import { lifetimeOf, StoredSession } from "./stored-session.js";
+/** The errors for a token that no server can serve. After a timeout, a server may only be slow. */
+const TOKEN_ERRORS = ["dependency_unreachable", "invalid_request", "session_lost"];
+/** The methods of page views, which keep a suspended session. */
+const SAFE_METHODS = ["GET", "HEAD", "OPTIONS"];
 /** The sessions as one request sees them. */
 export class Visit {
     pending = new Set();
     #settings;
     #request;
-    #store;
     #fail;
     #sessions = new Map();
     /** For each session, its content when this request last read it, or began to save it. */
     #contents = new Map();
     #destroyed = new Set();
+    /** The value of the request's cookie. */
+    #cookie = "";
     /** The session that the request's cookie names, if it exists. */
     #received;
-    /** The lifetime of the request's cookie in milliseconds, or null if it ends with the browser. */
-    #maxAge = null;
+    /** The sessions in the cookie that no server can get. This can happen to the stand-in too. */
+    #suspended = [];
     /** The session with which the application has begun. */
     #first;
     /**
@@ -27,25 +35,28 @@ export class Visit {
     constructor(settings, request, store, fail) {
         this.#settings = settings;
         this.#request = request;
-        this.#store = store;
         this.#fail = fail;
         const reply = (result, done) => {
             result.then((value) => done?.(null, value), done).catch(fail);
         };
-        const createSession = store.createSession.bind(store);
         Object.assign(store, {
-            createSession: (owner, data) => this.#watch(createSession(owner, data)),
-            get: (id, done) => reply(this.#first ? this.#get(id) : this.#receive(id), done),
+            get: (id, done) => reply(this.#first ? this.#get(id) : this.#receiveCookie(id), done),
             set: (id, data, done) => reply(this.#set(id, data), done),
             touch: (id, data, done) => reply(this.#touch(id, data), done),
             destroy: (id, done) => reply(this.#destroy(id), done),
         });
     }
+    get isSuspended() {
+        return this.#suspended[0]?.hasEnded === false;
+    }
+    get #isPageView() {
+        return SAFE_METHODS.includes(this.#request.method ?? "");
+    }
     /** Notes the session with which the application begins. */
     begin() {
         const session = this.#request.session;
         this.#first = session;
-        const needsNoSave = !this.#received && !this.#settings.saveUninitialized;
+        const needsNoSave = !this.#received && (this.isSuspended || !this.#settings.saveUninitialized);
         if (needsNoSave)
             this.#contents.set(session.id, contentOf(session));
     }
@@ -58,16 +69,22 @@ export class Visit {
                 void this.#destroy(sessionID);
             return;
         }
+        if (this.isSuspended && sessionID !== this.#first?.id)
+            void this.#inTurn(() => this.#endSuspended());
         // Even with `resave`, an unchanged session is only renewed, because each save needs a new cookie.
         session.touch();
         const stored = this.#stored(session.id);
         if (contentOf(session) !== this.#contents.get(session.id)) {
             void this.#set(session.id, session);
+            return;
         }
-        else if (!this.pending.size && stored.needsRenewal(session)) {
+        if (this.pending.size || !stored.exists || this.#settings.disableTouch)
+            return;
+        const ttlMs = lifetimeOf(session, this.#settings.ttl);
+        if (stored.needsRenewal(ttlMs)) {
             // The response is correct without the renewal, so it is sent before the error is reported.
             const report = (cause) => void setImmediate(this.#fail, storeError(cause));
-            void this.#inTurn(() => stored.renew(session, this.#settings.rolling).catch(report));
+            void this.#inTurn(() => stored.renew(session, ttlMs, this.#settings.rolling).catch(report));
         }
     }
     /** Returns the value for the cookie of the response, or nothing if the browser should keep its cookie. */
@@ -76,16 +93,13 @@ export class Visit {
         const stored = this.#sessions.get(sessionID);
         if (!session || !stored?.exists)
             return undefined;
-        const isUnchanged = stored === this.#received?.stored && stored.tokens === this.#received.tokens;
-        if (isUnchanged && !this.#settings.rolling)
-            return undefined;
-        const maxAge = session.cookie.originalMaxAge ?? 0;
-        return `${sessionID}.${stored.tokens}${maxAge > 0 ? `-${Math.ceil(maxAge / 1000)}` : ""}`;
+        const value = this.isSuspended ? `${this.#suspended[0].reference}~${stored.reference}` : stored.reference;
+        return value !== this.#cookie || this.#settings.rolling ? value : undefined;
     }
     /** Removes the cookie of a destroyed session, which a site would accept until it hears of the logout. */
     removeCookieAfterLogout(response) {
         const own = this.#first?.cookie;
-        if (!own || !this.#received?.stored.hasEnded)
+        if (!own || !(this.#received ?? this.#suspended[0])?.hasEnded)
             return;
         const { name } = this.#settings;
         const others = [response.getHeader("Set-Cookie") ?? []].flat().map(String);
@@ -95,72 +109,78 @@ export class Visit {
         response.setHeader("Set-Cookie", [...others, expired.serialize(name, "")]);
     }
     /** Loads the session that a cookie names. express-session has checked the signature of its value. */
+    async #receiveCookie(value) {
+        this.#cookie = value;
+        const data = await this.#receive(value);
+        if (!this.#isPageView)
+            await this.#inTurn(() => this.#endSuspended());
+        return data;
+    }
+    /** Loads the first session in a cookie's value, or its stand-in if it is suspended. */
     async #receive(value) {
-        const [, id, tokens, seconds] = /^(.*)\.(cw[^.-]+)(?:-(\d+))?$/s.exec(value) ?? [];
-        if (!tokens)
+        const [, id, token, standIn = ""] = /^(.*?)\.(cw[^.~]+)(?:~(.*))?$/s.exec(value) ?? [];
+        if (!token)
             return null;
-        this.#maxAge = seconds ? 1000 * Number(seconds) : null;
-        const stored = new StoredSession(this.#settings.client, this.#settings.prefix, id, tokens);
+        const stored = new StoredSession(this.#settings.client, this.#settings.prefix, id, token);
         this.#sessions.set(id, stored);
         this.#request.sessionID = id;
-        const data = await this.#get(id);
-        if (data)
-            this.#received = { stored, tokens };
-        return data;
+        try {
+            const data = await this.#get(id);
+            if (data)
+                this.#received = stored;
+            // The cookie does not cover each renewal, so a session that has expired here can return with the heal too.
+            else if (!stored.hasTombstone && !this.#isPageView)
+                this.#suspended.push(stored);
+            return data;
+        }
+        catch (error) {
+            if (!hasCode(error.cause, ...TOKEN_ERRORS))
+                throw error;
+        }
+        this.#suspended.push(stored);
+        return this.#receive(standIn);
     }
     #get(id) {
         return this.#inTurn(async () => {
-            const stored = this.#stored(id);
-            const data = await stored.load(() => this.#blankSession());
-            if (!data)
-                return null;
-            if (stored.mustBeSaved)
-                this.#contents.delete(id);
-            else
+            const data = await this.#stored(id).load();
+            if (data)
                 this.#contents.set(id, contentOf(data));
-            return data;
+            return data ?? null;
         });
     }
     #set(id, data) {
         this.#contents.set(id, contentOf(data));
         // The application can change the session while this save waits for its turn.
         const copy = JSON.parse(JSON.stringify(data));
-        return this.#inTurn(() => this.#stored(id).save(copy));
+        const ttlMs = lifetimeOf(data, this.#settings.ttl);
+        return this.#inTurn(() => this.#stored(id).save(copy, ttlMs));
     }
     #touch(id, data) {
-        return this.#inTurn(() => this.#stored(id).renew(data, this.#settings.rolling));
+        const { ttl, disableTouch, rolling } = this.#settings;
+        if (disableTouch)
+            return Promise.resolve();
+        return this.#inTurn(() => this.#stored(id).renew(data, lifetimeOf(data, ttl), rolling));
     }
     #destroy(id) {
         this.#destroyed.add(id);
         return this.#inTurn(async () => {
+            if (id === this.#first?.id)
+                await this.#endSuspended();
             const isNew = id === this.#first?.id && !this.#received && !this.#stored(id).exists;
             if (!isNew)
                 await this.#stored(id).destroy();
         });
     }
-    /** Makes a suspended session note each missing property that the application looks for. */
-    #watch(session) {
-        const { isSuspended, missed } = this.#stored(session.id);
-        if (!isSuspended)
-            return session;
-        // Only the search for a property that the session lacks reaches its prototype.
-        const prototype = new Proxy(Object.create(Object.getPrototypeOf(session)), {
-            get: (target, name) => missed.add(name) && target[name],
-            has: (target, name) => missed.add(name) && name in target,
-        });
-        return Object.setPrototypeOf(session, prototype);
+    async #endSuspended() {
+        for (const stored of this.#suspended) {
+            if (!stored.hasEnded)
+                await stored.destroy();
+        }
     }
     #stored(id) {
         const stored = this.#sessions.get(id) ?? new StoredSession(this.#settings.client, this.#settings.prefix, id);
         this.#sessions.set(id, stored);
         return stored;
-    }
-    /** Returns the data of a new session, with the application's options and the cookie's own lifetime. */
-    #blankSession() {
-        const standIn = Object.create(this.#request);
-        this.#store.generate(standIn);
-        standIn.session.cookie.maxAge = this.#maxAge;
-        return JSON.parse(JSON.stringify(standIn.session));
     }
     /** Runs `work` after the earlier calls, because an application need not wait for `save` or `destroy`. */
     #inTurn(work) {

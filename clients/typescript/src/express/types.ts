@@ -18,9 +18,22 @@ export interface Store {
   createSession(request: SessionRequest, data: SessionData): WebSession;
 }
 
-export interface Options {
-  store?: object;
+/** The options of the store. They mean the same as in connect-redis. */
+export interface StoreOptions {
+  /** The prefix of this application's keys. The default is `express/NAME/`, with the name of the cookie. */
   prefix?: string;
+  /**
+   * The seconds for which a session lives after its last request, if its cookie has no `maxAge`. The default is a
+   * day. A function decides for every session, whatever its cookie says.
+   */
+  // biome-ignore lint/suspicious/noExplicitAny: Only the application knows the type of its sessions.
+  ttl?: number | ((session: any) => number);
+  /** Whether only a save prolongs a session, instead of every request. */
+  disableTouch?: boolean;
+}
+
+export interface Options extends StoreOptions {
+  store?: object;
   name?: string;
   key?: string;
   rolling?: boolean;
