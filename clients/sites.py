@@ -162,7 +162,7 @@ class User:
         self._old_cookies = self.cookies
         text = await self.request(page, self.cookies)
         if "Log in with any name" in text:
-            assert "This site lacks your" in text, "the login form gives no reason"
+            assert "site lacks your" in text, "the login form gives no reason"
             self.tally.anonymous += 1
             raise Interrupted
 

@@ -181,7 +181,7 @@ class SessionTests(SimpleTestCase):
                 _, both = self.change(both, name="Bob", page=1)
                 self.assertEqual(self.client.cookies["sessionid"]["max-age"], "")
                 self.assertEqual(self.change(both), ({"name": "Bob", "page": 1}, both))
-            self.assertEqual(self.change(both), (ann, cookie))
+            self.assertEqual(self.change(both, method="POST"), (ann, cookie))
 
         with there():
             self.assertEqual(self.change(both), (ann, cookie))
@@ -222,6 +222,17 @@ class SessionTests(SimpleTestCase):
             data, cookie = self.change(both, page=1)
 
         self.assertEqual((data, self.visit(cookie)[0]), ({"page": 1}, "Ann"))
+
+    def test_calls_for_other_sessions_keep_a_suspended_one(self):
+        both, other = self.cookie_with_stand_in(), self.visit(name="Eve")[1].split(":")[0]
+        session = SessionStore(both)
+
+        with failing_reads("session_lost"), self.assertLogs("chinwag.django"):
+            self.assertTrue(session.exists(other))
+            session.delete(other)
+
+        with override_settings(SESSION_EXPIRE_AT_BROWSER_CLOSE=True):
+            self.assertEqual((self.visit(both)[0], self.client.cookies["sessionid"]["max-age"]), ("Ann", ""))
 
     def test_logout_ends_the_stand_in_too(self):
         posted, deleted = (self.cookie_with_stand_in() for _ in range(2))

@@ -214,6 +214,7 @@ test("the options of connect-redis decide when a session expires", async ({ mock
   const cases: [Options, string][] = [
     [{ ttl: 1000, cookie: {} }, "Ann Ann nobody"],
     [{ ttl: 1000, cookie: {}, disableTouch: true }, "Ann nobody nobody"],
+    [{ ttl: 1000, cookie: {}, disableTouch: true, resave: true }, "Ann Ann nobody"],
     [{ ttl: 1000, cookie: { maxAge: 2_000_000 } }, "Ann Ann Ann"],
     [{ ttl: ({ cookie }) => cookie.maxAge / 2000, cookie: { maxAge: 2_000_000 } }, "Ann Ann nobody"],
   ];
@@ -232,6 +233,12 @@ test("the options of connect-redis decide when a session expires", async ({ mock
     }
     assert.equal(names.join(" "), expected);
   }
+});
+
+test("a faulty function for ttl fails the request", async () => {
+  const [page, ann] = [await site(urls[0], { ttl: (session) => session.missing }), await login()];
+
+  assert.deepEqual([await page(ann), await page(ann, "?count"), await here(ann)], [500, 500, "Ann"]);
 });
 
 test("applications with another name or prefix share no session", async () => {
@@ -439,23 +446,30 @@ test("a stand-in can be suspended too", async ({ mock }) => {
   const viewed = { ...both };
   assert.equal(await afterErrors(["session_lost", "invalid_request"], viewed, "?count"), "nobody");
   assert.equal(await afterErrors(["session_lost", "timeout"], { ...both }, "", "POST"), 500);
-  assert.equal(await here(viewed), "Ann");
+  const failingWrite = mock.method(Client.prototype, "batch", () => Promise.reject(new Error("it hangs")));
+  assert.equal(await afterErrors(["session_lost"], { ...both }, "", "POST"), 500);
+  failingWrite.mock.restore();
+  assert.equal(await here(viewed, "", "POST"), "Ann");
 
   await afterErrors(["session_lost", "session_lost"], { ...both }, "", "POST");
   assert.deepEqual([await here(both), await afterErrors(["session_lost"], both)], ["nobody", "nobody"]);
 });
 
-test("a skipped logout holds where a renewal is missing", async ({ mock }) => {
-  const ann = await login();
+test("a session is suspended where its renewal is missing", async ({ mock }) => {
+  const users = [await login(), await login(), await login()];
+  const [viewed, posted, left] = users;
 
   await partition(async () => {
-    await here(ann, "?touch=9000000");
+    for (const cookies of users) await here(cookies, "?touch=9000000");
     const { now } = Date;
     mock.method(Date, "now", () => now() + OPTIONS.cookie.maxAge);
-    assert.deepEqual([await there({ ...ann }, "", "POST"), await here(ann)], ["nobody", "Ann"]);
+
+    assert.equal(await there(viewed, "?count"), "nobody");
+    await there({ ...posted }, "", "POST");
+    await there({ ...left }, "logout");
   });
 
-  assert.equal(await here(ann), "nobody");
+  assert.deepEqual(await Promise.all(users.map((cookies) => here(cookies))), ["Ann", "nobody", "nobody"]);
 });
 
 test("a rolling cookie covers its last renewal", async () => {
@@ -477,10 +491,13 @@ test("a logout or a new login ends a suspended session", async () => {
     await here(generated, "?name=Ann");
     copies.push({ ...left }, { ...replaced }, { ...generated });
     await there(generated, "?generate&name=Bob");
+    const unset = await login();
+    copies.push({ ...unset });
+    await (await site(urls[1], { unset: "destroy" }))(unset, "unset");
     await Promise.all([there(left, "logout"), there(replaced, "?regenerate&name=Bob")]);
     assert.deepEqual([left, await there(replaced)], [{}, "Bob"]);
   });
 
   const names = await Promise.all(copies.map((cookies) => here(cookies)));
-  assert.deepEqual([names, await here(replaced, "all")], [Array(3).fill("nobody"), '{"name":"Bob"}']);
+  assert.deepEqual([names, await here(replaced, "all")], [Array(4).fill("nobody"), '{"name":"Bob"}']);
 });

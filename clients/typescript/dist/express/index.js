@@ -28,7 +28,9 @@ export function sessions(session, client, options = {}) {
     }
     const name = options.name || options.key || "connect.sid";
     const { prefix = `express/${name}/`, rolling = false, saveUninitialized = true, unset } = options;
-    const { ttl = DAY_SECONDS, disableTouch = false } = options;
+    const { ttl = DAY_SECONDS, resave = true } = options;
+    // A renewal takes the place of the save that `resave` asks for.
+    const disableTouch = Boolean(options.disableTouch) && !resave;
     if (typeof prefix !== "string")
         throw invalid("prefix", prefix, "a text");
     if (typeof ttl !== "function" && !(typeof ttl === "number" && ttl > 0)) {

@@ -129,6 +129,7 @@ function latest(values = []) {
 }
 /** Returns how long a session lives from now on, in milliseconds. */
 export function lifetimeOf(session, ttl) {
+    const expiresAt = new Date(session.cookie?.expires || Number.NaN).getTime();
     let left;
     if (typeof ttl === "function") {
         const seconds = ttl(session);
@@ -136,8 +137,8 @@ export function lifetimeOf(session, ttl) {
         if (Number.isNaN(left))
             throw invalid("the result of ttl", seconds, "a number of seconds");
     }
-    else if (session.cookie?.expires) {
-        left = new Date(session.cookie.expires).getTime() - Date.now();
+    else if (!Number.isNaN(expiresAt)) {
+        left = expiresAt - Date.now();
     }
     else {
         left = ttl * 1000;

@@ -36,6 +36,7 @@ export interface Options extends StoreOptions {
   store?: object;
   name?: string;
   key?: string;
+  resave?: boolean;
   rolling?: boolean;
   saveUninitialized?: boolean;
   unset?: "destroy" | "keep";
