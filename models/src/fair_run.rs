@@ -5,7 +5,7 @@
 //! stop in this state, then this one fair continuation ends with all requests answered and all replicas up to
 //! date.
 
-use crate::model::{Action, ClusterModel, State};
+use crate::model::{Action, ClusterModel, History, State};
 use stateright::Model;
 
 /// A run without faults, up to the point at which nothing changes any more.
@@ -43,11 +43,7 @@ impl FairRun {
         model.system.actions(&self.end, &mut actions);
 
         for action in actions {
-            // Ignore the limit on the number of retries from here on, so that no request stays lost.
-            if let Action::Timeout(id, _) = action
-                && (model.is_replica(id) || self.end.history.clients_retry)
-                && !self.must_stop()
-            {
+            if fires(model, &self.end.history, &action) && !self.must_stop() {
                 self.take(model, action);
                 self.deliver_all(model);
             }
@@ -76,6 +72,12 @@ impl FairRun {
     fn must_stop(&self) -> bool {
         self.actions.len() >= self.steps_max || self.end.history.panic.is_some()
     }
+}
+
+/// Returns whether an action is a timeout that a continuation takes. It ignores the limit on the number of
+/// retries, so that no request stays lost.
+pub fn fires(model: &ClusterModel, history: &History, action: &Action) -> bool {
+    matches!(action, Action::Timeout(id, _) if model.is_replica(*id) || history.clients_retry)
 }
 
 /// Returns whether all replicas are up, and no message is in flight.

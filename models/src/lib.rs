@@ -11,12 +11,14 @@
 //!
 //! [`script`] parses the requests of the clients, [`Transcript`] is the service that the models replicate,
 //! `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it fails. [`memory`] tells a search when to
-//! give up, and [`test_cluster`] serves tests that deliver messages by hand.
+//! give up, and [`test_cluster`] serves tests that deliver messages by hand. [`compact`] is a faster form of
+//! the same model, for a cluster from the command line.
 //!
 //! The models of consensus, reconfiguration and the store are in `models/large/catalogue`, and their
 //! properties are listed in its `src/properties/mod.rs`.
 
 pub mod clusters;
+pub mod compact;
 mod diagnosis;
 mod fair_run;
 pub mod memory;

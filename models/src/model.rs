@@ -28,9 +28,10 @@ use stateright::{
     },
 };
 use std::{
+    iter,
     panic::{self, AssertUnwindSafe},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -54,8 +55,8 @@ pub struct ClusterModel {
     pub system: ActorModel<GossipActor<Transcript>, (), History>,
     /// A search gives up after trying this number of steps, because a bug can make a model infinite.
     pub steps_max: usize,
-    /// The number of threads that search this model.
-    pub threads: usize,
+    /// Whether a search tries the [compact form](crate::compact) of this model first, which ignores the witness.
+    pub is_compact: bool,
     /// The progress of the search, which all clones of this model share.
     pub progress: Arc<Progress>,
 }
@@ -67,6 +68,10 @@ pub struct Progress {
     pub states: AtomicUsize,
     /// The number of calls of [`Model::next_state`]. It stands still if a handler never returns.
     pub calls: AtomicUsize,
+    /// The total length of the random runs that have ended without a violation.
+    pub random_steps: AtomicUsize,
+    /// The reason why the search has turned from the compact form to the plain one, if it has.
+    pub broken_assumption: OnceLock<&'static str>,
 }
 
 /// Bookkeeping that is part of each state, but that no actor can see.
@@ -100,7 +105,7 @@ impl ClusterModel {
             .lossy_network(LossyNetwork::Yes)
             .max_crashes(cluster.has_crashes().into());
         // ANCHOR_END: actor_model
-        Self { cluster, system, steps_max: STEPS_MAX, threads: 1, progress: Arc::default() }
+        Self { cluster, system, steps_max: STEPS_MAX, is_compact: false, progress: Arc::default() }
     }
 
     /// Returns the name of an actor, such as `rm0` or `fe1`.
@@ -125,29 +130,34 @@ impl ClusterModel {
     }
 
     /// Returns whether the cluster's bounds on timers and faults allow an action.
-    fn is_within_bounds(&self, state: &State, action: &Action) -> bool {
+    pub(crate) fn is_within_bounds(
+        &self,
+        history: &History,
+        gossip_in_flight: usize,
+        action: &Action,
+    ) -> bool {
         match action {
-            Action::Timeout(_, Timer::Retry { .. }) => state.history.retries_left > 0,
+            Action::Timeout(_, Timer::Retry { .. }) => history.retries_left > 0,
             Action::Timeout(from, Timer::Gossip { to })
                 if self.cluster.has(Feature::OneWayLinks) && to.index() < usize::from(*from) =>
             {
                 false
             }
-            Action::Timeout(..) => gossip_in_flight(state) < self.cluster.gossip_in_flight,
+            Action::Timeout(..) => gossip_in_flight < self.cluster.gossip_in_flight,
             // For a client that never retries, a lost message is the same as one that has not arrived yet.
             Action::Drop(lost) => match (self.is_replica(lost.src), self.is_replica(lost.dst)) {
                 (true, true) => true,
                 (true, false) | (false, true) => self.cluster.retries > 0,
                 (false, false) => false,
             },
-            Action::Crash(id) => self.is_replica(*id) && state.history.may_crash,
+            Action::Crash(id) => self.is_replica(*id) && history.may_crash,
             Action::Deliver { .. } | Action::Recover(_) | Action::SelectRandom { .. } => true,
         }
     }
 
     /// Returns whether an action is all that its actor can do next. Postponing such an action only delays
     /// messages, which the network does anyway, so the search takes it immediately (partial-order reduction).
-    fn is_urgent(&self, action: &Action) -> bool {
+    pub(crate) fn is_urgent(&self, action: &Action) -> bool {
         match action {
             Action::Recover(_) | Action::SelectRandom { .. } => true,
             Action::Deliver { dst, .. } => self.awaits_single_responses(*dst),
@@ -186,7 +196,8 @@ impl Model for ClusterModel {
         if actions.iter().any(|action| self.is_urgent(action)) {
             actions.retain(|action| self.is_urgent(action));
         } else {
-            actions.retain(|action| self.is_within_bounds(state, action));
+            let gossip = in_flight(state).filter(|sent| is_gossip(sent)).count();
+            actions.retain(|action| self.is_within_bounds(&state.history, gossip, action));
         }
     }
 
@@ -264,10 +275,14 @@ pub(crate) fn replica_state(state: &State, index: usize) -> &ReplicaState<Transc
     }
 }
 
-fn gossip_in_flight(state: &State) -> usize {
+/// Returns each copy of each message in the network.
+pub(crate) fn in_flight(state: &State) -> impl Iterator<Item = &Envelope<Sortable<Transcript>>> {
     let Network::UnorderedNonDuplicating(messages) = &state.network else {
         unreachable!("all models have this network")
     };
-    let gossip = messages.iter().filter(|(sent, _)| matches!(sent.msg.0, Message::Gossip(_)));
-    gossip.map(|(_, copies)| copies).sum()
+    messages.iter().flat_map(|(envelope, &copies)| iter::repeat_n(envelope, copies))
+}
+
+pub(crate) fn is_gossip(envelope: &Envelope<Sortable<Transcript>>) -> bool {
+    matches!(envelope.msg.0, Message::Gossip(_))
 }

@@ -23,7 +23,10 @@ use chinwag_proto::{
     node::DurableState,
     service::Request,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::Hash,
+};
 
 /// The first guarantee: each client gets a consistent service.
 pub const CONSISTENCY: &str =
@@ -52,36 +55,71 @@ pub struct Violation {
 pub struct Property {
     /// The statement that must hold.
     pub name: &'static str,
-    /// Whether this is a liveness property, which is checked on a continuation of the run without faults.
-    pub is_eventual: bool,
-    /// Checks the property in one state.
-    pub check: fn(&ClusterModel, &State) -> Result<(), Violation>,
+    condition: Condition,
+}
+
+/// The function that judges a property.
+///
+/// A safety property gets one answer or one value, and nothing else of the state. The compact search relies on
+/// this when it remembers verdicts, and forgets old answers.
+#[derive(Debug)]
+enum Condition {
+    NoPanic,
+    EachRead(fn(&Read<'_>) -> Result<(), Violation>),
+    EachValue(fn(ReplicaId, &Transcript, &Causes) -> Result<(), Violation>),
+    /// A liveness property, which judges the end of the continuation from each quiet state.
+    Eventually(fn(&ClusterModel, &State) -> Result<(), Violation>),
 }
 
 /// The properties of every model.
 pub static PROPERTIES: [Property; 5] = [
-    Property { name: "no handler panics", is_eventual: false, check: no_handler_panics },
+    Property { name: "no handler panics", condition: Condition::NoPanic },
     Property {
         name: "an answer reflects all that its client has seen",
-        is_eventual: false,
-        check: answers_are_consistent,
+        condition: Condition::EachRead(answer_is_consistent),
     },
     Property {
         name: "replicas apply each update once, in causal order",
-        is_eventual: false,
-        check: values_are_in_causal_order,
+        condition: Condition::EachValue(value_is_in_causal_order),
     },
     Property {
         name: "every request is eventually answered",
-        is_eventual: true,
-        check: requests_are_answered,
+        condition: Condition::Eventually(requests_are_answered),
     },
     Property {
         name: "all replicas eventually apply all updates, and gossip ends",
-        is_eventual: true,
-        check: replicas_converge,
+        condition: Condition::Eventually(replicas_converge),
     },
 ];
+
+impl Property {
+    /// Returns whether this is a liveness property, which is checked on a continuation without faults.
+    pub fn is_eventual(&self) -> bool {
+        matches!(self.condition, Condition::Eventually(_))
+    }
+
+    /// Checks the property in one state.
+    pub fn check(&self, model: &ClusterModel, state: &State) -> Result<(), Violation> {
+        match self.condition {
+            Condition::NoPanic => no_handler_panics(state),
+            Condition::EachRead(check) => {
+                Causality::new(model, state).reads.iter().try_for_each(check)
+            }
+            Condition::EachValue(check) => {
+                let causes = Causality::new(model, state).causes;
+                replicas(state).try_for_each(|(id, replica)| check(id, replica.value(), &causes))
+            }
+            Condition::Eventually(check) if is_quiet(state) => check(model, state),
+            Condition::Eventually(_) => Ok(()),
+        }
+    }
+}
+
+/// Checks all safety properties in one state.
+pub(crate) fn check_safety(model: &ClusterModel, state: &State) -> Result<(), Violation> {
+    let mut safety = PROPERTIES.iter().filter(|property| !property.is_eventual());
+    safety.try_for_each(|property| property.check(model, state))
+}
 
 /// Returns [`PROPERTIES`] as stateright's `always` properties.
 ///
@@ -90,7 +128,7 @@ pub(crate) fn for_stateright() -> Vec<stateright::Property<ClusterModel>> {
     fn always<const INDEX: usize>() -> stateright::Property<ClusterModel> {
         // ANCHOR: always
         stateright::Property::always(PROPERTIES[INDEX].name, |model, state| {
-            (PROPERTIES[INDEX].check)(model, state).is_ok()
+            PROPERTIES[INDEX].check(model, state).is_ok()
         })
         // ANCHOR_END: always
     }
@@ -100,7 +138,7 @@ pub(crate) fn for_stateright() -> Vec<stateright::Property<ClusterModel>> {
     all.into()
 }
 
-fn no_handler_panics(_: &ClusterModel, state: &State) -> Result<(), Violation> {
+fn no_handler_panics(state: &State) -> Result<(), Violation> {
     match &state.history.panic {
         Some(message) => {
             Err(Violation { breaks: None, reason: format!("the last step panics: {message}") })
@@ -110,50 +148,47 @@ fn no_handler_panics(_: &ClusterModel, state: &State) -> Result<(), Violation> {
 }
 
 // ANCHOR: consistency
-/// Checks that each answer contains every update that its client had seen before it asked.
-fn answers_are_consistent(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    for Read { client, seen, answer } in Causality::new(model, state).reads {
-        let Some(answer) = answer else { continue };
-        if let Some(missing) = seen.iter().find(|update| !answer.contains(update)) {
-            return Err(Violation {
-                breaks: Some(CONSISTENCY),
-                reason: format!("{client:?} knows of update {missing}, but then reads {answer:?}"),
-            });
-        }
+/// Checks that an answer contains every update that its client had seen before it asked.
+fn answer_is_consistent(Read { client, seen, answer }: &Read<'_>) -> Result<(), Violation> {
+    let Some(answer) = answer else { return Ok(()) };
+    match seen.iter().find(|update| !answer.contains(update)) {
+        Some(missing) => Err(Violation {
+            breaks: Some(CONSISTENCY),
+            reason: format!("{client:?} knows of update {missing}, but then reads {answer:?}"),
+        }),
+        None => Ok(()),
     }
-    Ok(())
 }
 // ANCHOR_END: consistency
 
-/// Checks that no replica has applied an update twice, or before one of its causes.
-fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    let causality = Causality::new(model, state);
+/// Checks that a replica has applied no update twice, or before one of its causes.
+fn value_is_in_causal_order(
+    id: ReplicaId,
+    Transcript(applied): &Transcript,
+    causes: &Causes,
+) -> Result<(), Violation> {
+    for (index, update) in applied.iter().enumerate() {
+        let earlier = &applied[..index];
+        if earlier.contains(update) {
+            return Err(Violation {
+                breaks: Some(CONVERGENCE),
+                reason: format!("{id:?} has applied update {update} twice"),
+            });
+        }
 
-    for (id, replica) in replicas(state) {
-        let Transcript(applied) = replica.value();
-        for (index, update) in applied.iter().enumerate() {
-            let earlier = &applied[..index];
-            if earlier.contains(update) {
-                return Err(Violation {
-                    breaks: Some(CONVERGENCE),
-                    reason: format!("{id:?} has applied update {update} twice"),
-                });
-            }
-
-            let Some(causes) = causality.causes.get(update) else {
-                return Err(Violation {
-                    breaks: Some(CONVERGENCE),
-                    reason: format!("{id:?} has applied update {update}, which nobody has written"),
-                });
-            };
-            if let Some(cause) = causes.iter().find(|cause| !earlier.contains(cause)) {
-                return Err(Violation {
-                    breaks: Some(CONVERGENCE),
-                    reason: format!(
-                        "{id:?} has applied update {update} before its cause, update {cause}"
-                    ),
-                });
-            }
+        let Some(causes) = causes.get(update) else {
+            return Err(Violation {
+                breaks: Some(CONVERGENCE),
+                reason: format!("{id:?} has applied update {update}, which nobody has written"),
+            });
+        };
+        if let Some(cause) = causes.iter().find(|cause| !earlier.contains(cause)) {
+            return Err(Violation {
+                breaks: Some(CONVERGENCE),
+                reason: format!(
+                    "{id:?} has applied update {update} before its cause, update {cause}"
+                ),
+            });
         }
     }
     Ok(())
@@ -161,12 +196,12 @@ fn values_are_in_causal_order(model: &ClusterModel, state: &State) -> Result<(),
 
 /// Checks that every client finishes its script once the faults stop.
 fn requests_are_answered(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    if !is_quiet(state) || clients(model, state).all(|client| client.is_done()) {
+    if clients(model, state).all(|client| client.is_done()) {
         return Ok(());
     }
 
     let FairRun { end, .. } = FairRun::new(model, state);
-    no_handler_panics(model, &end)?;
+    no_handler_panics(&end)?;
     match clients(model, &end).find(|client| !client.is_done()) {
         Some(client) => Err(Violation {
             breaks: Some(AVAILABILITY),
@@ -178,18 +213,13 @@ fn requests_are_answered(model: &ClusterModel, state: &State) -> Result<(), Viol
 
 /// Checks that once the faults stop, every replica applies every update, gossip ends, and the logs empty.
 fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    if !is_quiet(state) {
-        return Ok(());
-    }
-
     let FairRun { actions, end, is_endless, .. } = FairRun::new(model, state);
-    no_handler_panics(model, &end)?;
+    no_handler_panics(&end)?;
 
     // The search already checks safety in every state within its bounds. Check it here only if the
     // continuation can exceed those bounds, by using more retries or links.
     if state.history.clients_retry || model.cluster.has(Feature::OneWayLinks) {
-        values_are_in_causal_order(model, &end)?;
-        answers_are_consistent(model, &end)?;
+        check_safety(model, &end)?;
     }
 
     // A client that waits forever violates another property, and may not have sent all of its updates.
@@ -266,6 +296,27 @@ impl Client<'_> {
             && front_end.in_flight.is_empty()
     }
 
+    /// Returns all that [`Causality`] will still need of the client's answers: the updates that it had read
+    /// before each line, apart from the reads that are already judged.
+    pub fn relevant_answers(&self) -> impl Hash {
+        let mut answers = self.state.answers.iter();
+        let mut read = BTreeSet::<u8>::new();
+        let mut read_before = Vec::new();
+        for line in self.script {
+            if script::is_read(line)
+                && let Some(answer) = answers.next()
+            {
+                read.extend(answer);
+            } else {
+                read_before.push(read.clone());
+            }
+        }
+
+        // If a faulty client tells this one too early, its later answers can make ours wrong.
+        let listens = self.script.iter().any(|line| matches!(line, Line::Listen));
+        (read_before, listens.then_some(&self.state.answers))
+    }
+
     /// Returns the updates that the client has made, and for which its front end no longer waits.
     fn finished_updates(&self) -> Vec<u8> {
         let ClientState { front_end, next_line, .. } = self.state;
@@ -288,28 +339,30 @@ impl Client<'_> {
 /// had a message from a client that had seen it.
 #[derive(Default)]
 pub(crate) struct Causality<'a> {
-    /// For each update of the scripts, the updates that its client had seen before.
-    causes: BTreeMap<u8, Vec<u8>>,
+    causes: Causes,
     /// The queries of the scripts.
     pub reads: Vec<Read<'a>>,
 }
 
+/// For each update of the scripts, the updates that its client had seen before.
+type Causes = BTreeMap<u8, BTreeSet<u8>>;
+
 /// A query, with the updates that its client had seen before, and its answer if that has arrived.
 pub(crate) struct Read<'a> {
     pub client: ClientId,
-    pub seen: Vec<u8>,
+    pub seen: BTreeSet<u8>,
     pub answer: Option<&'a Vec<u8>>,
 }
 
 impl<'a> Causality<'a> {
     pub fn new(model: &'a ClusterModel, state: &'a State) -> Self {
         let mut causality = Self::default();
-        let mut told = BTreeMap::<ClientId, Vec<u8>>::new();
+        let mut told = BTreeMap::<ClientId, BTreeSet<u8>>::new();
 
         for Client { id: client, script, state } in clients(model, state) {
             let mut answers = state.answers.iter();
-            let mut seen = Vec::new();
-            let mut heard = Vec::new();
+            let mut seen = BTreeSet::new();
+            let mut heard = BTreeSet::new();
 
             for line in script {
                 let Line::Send { request, .. } = line else {
@@ -320,13 +373,13 @@ impl<'a> Causality<'a> {
                 match request {
                     Request::Update(update) => {
                         causality.causes.insert(*update, seen.clone());
-                        seen.push(*update);
+                        seen.insert(*update);
                     }
                     Request::Independent(update) => {
                         // An independent update does not wait for its client's earlier requests, so it
                         // depends only on what other clients have told this one.
                         causality.causes.insert(*update, heard.clone());
-                        seen.push(*update);
+                        seen.insert(*update);
                     }
                     Request::Query(()) => {
                         let answer = answers.next();

@@ -7,13 +7,23 @@
 //! rest of a run after all faults have stopped (`fair_run.rs`).
 
 use crate::{
+    compact::CompactModel,
     diagnosis,
     fair_run::FairRun,
     model::{Action, ClusterModel, State},
     properties::{AVAILABILITY, PROPERTIES, Property, Violation},
 };
-use stateright::{Checker, HasDiscoveries, Model, Path, actor::Id};
+use stateright::{Checker, HasDiscoveries, Model, UniformChooser, actor::Id};
 use std::{fmt, net::SocketAddr, sync::atomic::Ordering::Relaxed, thread, time::Duration};
+
+/// A compact search that needs more steps than this is preceded by random runs.
+const QUICK_STEPS_MAX: usize = 100_000;
+
+/// The total length of these random runs.
+const RANDOM_STEPS: usize = 3_000;
+
+/// How many steps the plain form may try, to shorten a counterexample of the compact one.
+const SHORTENING_STEPS_MAX: usize = 50_000;
 
 /// The result of a search.
 pub struct Report {
@@ -50,12 +60,14 @@ pub enum Obstacle {
     Panic,
 }
 
-/// A shortest run to a violation. `Display` prints its steps, and the reasons why it is wrong.
+/// A run to a violation. `Display` prints its steps, and the reasons why it is wrong.
 pub struct Counterexample {
     /// The violated property.
     pub property: &'static Property,
     /// The mistakes at the end of the run. There are several if it violates further properties.
     pub violations: Vec<Violation>,
+    /// Whether a search has shown that no run with fewer steps violates a property.
+    pub is_shortest: bool,
     model: ClusterModel,
     /// The steps that stateright has found. For a liveness property, the continuation follows them.
     steps: Vec<Step>,
@@ -71,23 +83,81 @@ pub(crate) struct Step {
 
 /// Searches all states of a model breadth first, stopping at the first violation.
 pub fn search(model: &ClusterModel) -> Report {
-    let length_max = model.cluster.run_length_max();
-    let checker = run_checker(model, length_max, model.threads);
+    if model.is_compact {
+        match search_compact(model) {
+            Ok(report) => return report,
+            Err(reason) => model.progress.broken_assumption.get_or_init(|| reason),
+        };
+    }
+
+    let checker = run_checker(model, model.cluster.run_length_max());
     let states = checker.unique_state_count();
 
     let outcome = if let Some(found) = Counterexample::from_checker(&checker) {
         drop(checker);
         Outcome::Violated(Box::new(shorten(model, found)))
-    } else if checker.max_depth() > length_max {
-        Outcome::Unfinished(Obstacle::EndlessRun)
-    } else if checker.state_count() >= model.steps_max {
-        Outcome::Unfinished(Obstacle::StepLimit)
+    } else if let Some(obstacle) = obstacle(model, &checker) {
+        Outcome::Unfinished(obstacle)
     } else if checker.discovery(model.cluster.witness.name).is_none() {
         Outcome::Vacuous
     } else {
         Outcome::Holds
     };
     Report { states, outcome }
+}
+
+/// Searches the [compact form](crate::compact) of a model. Fails with the reason if only the plain form can
+/// judge these actors.
+fn search_compact(model: &ClusterModel) -> Result<Report, &'static str> {
+    let compact = CompactModel::new(model);
+    let limited_to = |steps_max| {
+        let checker = compact.clone().checker().finish_when(HasDiscoveries::AnyFailures);
+        checker.target_max_depth(model.cluster.run_length_max() + 1).target_state_count(steps_max)
+    };
+
+    let quick_steps = model.steps_max.min(QUICK_STEPS_MAX);
+    let mut checker = wait(model, limited_to(quick_steps).spawn_bfs());
+    let mut found = checker.discoveries();
+
+    // Random runs come before a long search, because it can fill the memory before it gets as deep as they do.
+    if found.is_empty() && checker.state_count() >= quick_steps {
+        let random = limited_to(RANDOM_STEPS).spawn_simulation(/* seed */ 1, UniformChooser).join();
+        found = random.discoveries();
+        if found.is_empty() {
+            model.progress.random_steps.store(random.state_count(), Relaxed);
+        }
+        if found.is_empty() && checker.state_count() < model.steps_max {
+            checker = wait(model, limited_to(model.steps_max).spawn_bfs());
+            found = checker.discoveries();
+        }
+    }
+
+    let states = checker.unique_state_count();
+    let outcome = if let Some(path) = found.into_values().next() {
+        drop(checker);
+        let found = Counterexample::confirm(model, &compact.plain_run(&path.into_actions()))
+            .ok_or("the plain form does not confirm its counterexample")?;
+        let limited = ClusterModel { steps_max: SHORTENING_STEPS_MAX, ..model.clone() };
+        Outcome::Violated(Box::new(shorten(&limited, found)))
+    } else if let Some(obstacle) = obstacle(model, &checker) {
+        Outcome::Unfinished(obstacle)
+    } else if let Some(reason) = compact.broken_assumption() {
+        return Err(reason);
+    } else {
+        Outcome::Holds
+    };
+    Ok(Report { states, outcome })
+}
+
+/// Returns the limit that a search has met, if any.
+fn obstacle<M: Model>(model: &ClusterModel, checker: &impl Checker<M>) -> Option<Obstacle> {
+    if checker.max_depth() > model.cluster.run_length_max() {
+        Some(Obstacle::EndlessRun)
+    } else if checker.state_count() >= model.steps_max {
+        Some(Obstacle::StepLimit)
+    } else {
+        None
+    }
 }
 
 /// Serves stateright's explorer until the process ends. Panics if it cannot listen at this address.
@@ -99,36 +169,32 @@ pub fn explore(model: ClusterModel, address: SocketAddr) {
 /// Stateright keeps the last path that it has found, which need not be the shortest. So search again, with a
 /// lower depth limit each time, until no shorter path exists.
 fn shorten(model: &ClusterModel, mut found: Counterexample) -> Counterexample {
-    let mut length = found.searched;
-    if model.threads > 1 {
-        // This path depends on the timing of the threads, so replace it even if it is a shortest one.
-        length += 1;
-    }
-
-    while let Some(shorter) = Counterexample::from_checker(&run_checker(model, length, 1)) {
-        length = shorter.searched;
+    loop {
+        let checker = run_checker(model, found.searched);
+        let Some(shorter) = Counterexample::from_checker(&checker) else {
+            found.is_shortest = checker.state_count() < model.steps_max;
+            return found;
+        };
         found = shorter;
     }
-    found
 }
 
 /// Searches the runs that have fewer steps than `length`.
-fn run_checker(
-    model: &ClusterModel,
-    length: usize,
-    threads: usize,
-) -> impl Checker<ClusterModel> + use<> {
+fn run_checker(model: &ClusterModel, length: usize) -> impl Checker<ClusterModel> + use<> {
     // ANCHOR: checker
     let checker = model
         .clone()
         .checker()
-        .threads(threads)
         .target_max_depth(length + 1)
         .target_state_count(model.steps_max)
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs();
     // ANCHOR_END: checker
+    wait(model, checker)
+}
 
+/// Waits for the end of a search, and publishes its progress meanwhile.
+fn wait<M: Model, C: Checker<M>>(model: &ClusterModel, checker: C) -> C {
     while !checker.is_done() {
         model.progress.states.store(checker.unique_state_count(), Relaxed);
         thread::sleep(Duration::from_millis(5));
@@ -139,17 +205,35 @@ fn run_checker(
 impl Counterexample {
     fn from_checker(checker: &impl Checker<ClusterModel>) -> Option<Self> {
         let found = PROPERTIES.iter().filter_map(|property| {
-            Some(Self::new(checker.model(), property, checker.discovery(property.name)?))
+            Some(Self::new(
+                checker.model(),
+                property,
+                checker.discovery(property.name)?.into_actions(),
+            ))
         });
         found.min_by_key(|counterexample| counterexample.searched)
     }
 
-    fn new(model: &ClusterModel, property: &'static Property, path: Path<State, Action>) -> Self {
-        let last = path.last_state().clone();
-        let actions = path.into_actions();
+    /// Returns a run up to its first violation, if it has one.
+    fn confirm(model: &ClusterModel, actions: &[Action]) -> Option<Self> {
+        let mut state = model.init_states().remove(0);
+        let mut length = 0;
+        loop {
+            let is_violated = |property: &&Property| property.check(model, &state).is_err();
+            if let Some(property) = PROPERTIES.iter().find(is_violated) {
+                return Some(Self::new(model, property, actions[..length].to_vec()));
+            }
+
+            state = model.next_state(&state, actions.get(length)?.clone())?;
+            length += 1;
+        }
+    }
+
+    fn new(model: &ClusterModel, property: &'static Property, actions: Vec<Action>) -> Self {
         let mut run = Self {
             property,
             violations: Vec::new(),
+            is_shortest: false,
             model: model.clone(),
             steps: Vec::new(),
             searched: actions.len(),
@@ -157,14 +241,15 @@ impl Counterexample {
         for action in actions {
             run.take(action);
         }
+        let last = run.state_before(run.steps.len());
 
-        if property.is_eventual {
+        if property.is_eventual() {
             // End the continuation at the first step that violates a safety property, and report that
             // property instead. The steps after it would only distract the reader.
             for action in FairRun::new(model, &last).actions {
                 let state = run.take(action);
-                let mut safety = PROPERTIES.iter().filter(|property| !property.is_eventual);
-                if let Some(violated) = safety.find(|safe| (safe.check)(model, &state).is_err()) {
+                let mut safety = PROPERTIES.iter().filter(|property| !property.is_eventual());
+                if let Some(violated) = safety.find(|safe| safe.check(model, &state).is_err()) {
                     run.property = violated;
                     run.find_violations(&state);
                     return run;
@@ -197,8 +282,8 @@ impl Counterexample {
         let end = self.state_before(self.steps.len());
 
         for property in &PROPERTIES {
-            if property.is_eventual == self.property.is_eventual
-                && let Err(mut violation) = (property.check)(&self.model, state)
+            if property.is_eventual() == self.property.is_eventual()
+                && let Err(mut violation) = property.check(&self.model, state)
             {
                 if violation.breaks == Some(AVAILABILITY)
                     && let Some(reason) = diagnosis::stuck_request(&self.model, &self.steps, &end)
@@ -246,7 +331,7 @@ impl fmt::Display for Counterexample {
                 }
             }
         }
-        if self.property.is_eventual && self.steps.len() == self.searched {
+        if self.property.is_eventual() && self.steps.len() == self.searched {
             writeln!(
                 f,
                 "     From here on, nothing happens: no message is in flight, and no timer sends one."

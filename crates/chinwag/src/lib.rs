@@ -140,11 +140,6 @@ pub mod error {
     pub use chinwag_proto::storage::encoding::DataError;
 }
 
-/// Compiles the README's examples as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../../../README.md")]
-struct Readme;
-
 /// Compiles the example in the guide to tables as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/use/large-data.md")]

@@ -19,7 +19,7 @@ use chinwag_models::{
         causal::{self, Effect},
     },
 };
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, error::ContextKind};
 use std::{
     env,
     error::Error,
@@ -34,6 +34,7 @@ const EXAMPLES: &str = "\
 Examples:
   check --seeded-bug \"answers too early\"              see a counterexample
   check explore --seeded-bug \"answers too early\"      open it in a browser
+  check --replicas 3                                  verify the textbook's bulletin board
   check --client \"write:1@rm0 read\" --with crashes    verify a cluster of your own
 
 Exit codes: 0 passed, 1 failed, 2 wrong command or file, 3 unknown outcome";
@@ -48,7 +49,10 @@ Requests, for --client. The first client is fe0, and the replicas are rm0, rm1 a
   tell:1           sends a message to the later client fe1, which passes on all that this one has seen
   listen           waits for such a message";
 
-/// Maximum number of steps in a search with `--client` or `--in-flight`, which can take minutes and
+/// Maximum number of steps in a compact search, which then takes about a gigabyte.
+const COMPACT_STEPS_MAX: usize = 10_000_000;
+
+/// Maximum number of steps in a search with `--plain` or `--in-flight`, which can take minutes and
 /// gigabytes.
 const WIDER_STEPS_MAX: usize = 50_000_000;
 
@@ -91,7 +95,8 @@ struct ModelOptions {
     /// for a cluster of your own
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     in_flight: Option<u8>,
-    /// Give up after trying N steps in one model [default: 50000000 with --client or --in-flight]
+    /// Give up after trying N steps in one model [default: 10000000 for a cluster of your own, 50000000
+    /// with --plain or for a model with --in-flight]
     #[arg(long, value_name = "N")]
     steps_max: Option<NonZeroUsize>,
     #[command(flatten)]
@@ -131,6 +136,12 @@ fn parse_arguments() -> Cli {
     Cli::try_parse().unwrap_or_else(|error| {
         if !error.use_stderr() || env::args_os().nth(1).is_some_and(|command| command == "spawn") {
             error.exit();
+        }
+
+        let unknown = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+        if let Err(referral) = own_cluster::refer_to_check_all(&unknown.unwrap_or_default()) {
+            eprintln!("error: {referral}");
+            process::exit(Exit::Error as i32)
         }
 
         eprintln!("{error}Put quotes around a script or a name that has several words.");
@@ -191,14 +202,14 @@ impl ModelOptions {
 
         let models = clusters.into_iter().map(|cluster| {
             let mut model = ClusterModel::new(cluster, variant);
-            if own_cluster.is_some() {
-                model.threads = watch::threads();
-            }
+            model.is_compact = own_cluster.is_some() && !self.own_cluster.plain;
             if let Some(bound) = self.in_flight {
                 model.cluster.gossip_in_flight = bound.into();
             }
             if let Some(steps_max) = self.steps_max {
                 model.steps_max = steps_max.get();
+            } else if model.is_compact {
+                model.steps_max = COMPACT_STEPS_MAX;
             } else if own_cluster.is_some() || self.in_flight.is_some() {
                 model.steps_max = WIDER_STEPS_MAX;
             }

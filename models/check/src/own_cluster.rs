@@ -21,11 +21,26 @@ const COPIES: &str = r#"--replicas 2 --client "write:1@rm0 read" --with copies"#
 const ONE_WAY: &str = r#"--client "write:1@rm0 read@rm1" --with one-way-links"#;
 const FORGED: &str = r#"--client "write:1@rm1" --client "write:2@rm0" --with forged-timestamp"#;
 
+/// The clients without `--client`. One posts a message, one reads and replies, and one only reads.
+const BULLETIN_BOARD: &[&str] = &["write:1@rm0", "read write:2", "read read"];
+
+/// The features and requests that only `check-all` has: the beginnings of their names, and its arguments.
+const IN_CHECK_ALL: [(&[&str], &str); 7] = [
+    (&["join", "member", "reconfig"], "--replicas 1 --requests uq --with join"),
+    (&["leave"], "--requests uq --with leave"),
+    (&["remov"], "--requests uq --with remove"),
+    (&["restore"], "--requests uq --with restore"),
+    (&["read-replica", "read_replica"], "--requests uq --with read-replica"),
+    (&["force", "ordered", "consensus"], "--requests fq"),
+    (&["immediate"], "--requests mq"),
+];
+
 #[derive(Args, Default, PartialEq)]
 #[group(id = "own_cluster", conflicts_with = "model")]
 #[command(next_help_heading = "A cluster of your own")]
 pub struct Options {
     /// A client's requests, such as "write:1@rm0 read"; repeat it for each client. --list explains them
+    /// [default: a bulletin board with an author, a client that replies, and a reader]
     #[arg(long, value_name = "SCRIPT")]
     client: Vec<String>,
     /// The number of replicas [default: 2]
@@ -37,6 +52,9 @@ pub struct Options {
     /// Faults and settings, such as crashes,pulls. --list names them
     #[arg(long, value_name = "FEATURES", value_delimiter = ',')]
     with: Vec<String>,
+    /// Search without the reductions of the compact form, which takes far longer
+    #[arg(long)]
+    pub plain: bool,
 }
 
 type Script = Vec<Line<Transcript>>;
@@ -55,7 +73,11 @@ impl Options {
             name: NAME,
             witness: witnesses::APPLIED_UPDATE,
             replicas: self.replicas.unwrap_or(2),
-            clients: clients.collect::<Vec<_>>().leak(),
+            clients: if self.client.is_empty() {
+                BULLETIN_BOARD
+            } else {
+                Vec::from_iter(clients).leak()
+            },
             gossip_in_flight: 1,
             retries: self.retries.unwrap_or(0),
             features: features.collect::<Result<Vec<_>, _>>()?.leak(),
@@ -84,12 +106,46 @@ impl Options {
         for name in &self.with {
             arguments += &format!(" --with {}", name.trim());
         }
+        if self.plain {
+            arguments += " --plain";
+        }
         arguments
     }
 }
 
+/// Says which parts of a server's gossip a cluster leaves out, and how to add them.
+pub fn omissions(cluster: &Cluster) -> Option<String> {
+    use Feature::{Batches, Fragments, OneWayLinks, Pulls, Relays};
+
+    let omitted =
+        [Pulls, Relays, Batches, Fragments].into_iter().filter(|part| !cluster.has(*part));
+    let names: Vec<_> = omitted.map(Feature::name).collect();
+    if names.is_empty() {
+        return None;
+    }
+
+    let instead = if cluster.has(OneWayLinks) { " instead of one-way-links" } else { "" };
+    Some(format!(
+        "This leaves out parts of a server's gossip. To add them: --with {}{instead}",
+        names.join(",")
+    ))
+}
+
 fn refuse<T>(problem: &str, example: &str) -> Result<T, String> {
     Err(format!("{problem}.\nFor example: check {example}"))
+}
+
+/// Fails with the right command if a word asks for a part of the protocol that these models lack.
+pub fn refer_to_check_all(word: &str) -> Result<(), String> {
+    for (names, arguments) in IN_CHECK_ALL {
+        if names.iter().any(|name| word.trim_start_matches('-').starts_with(name)) {
+            return Err(format!(
+                "`{word}` needs the program check-all, because check has only causal updates among fixed \
+                 replicas.\nFor example: cargo run -p chinwag-check-all -- {arguments}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn find_feature(name: &str) -> Result<Feature, String> {
@@ -97,6 +153,7 @@ fn find_feature(name: &str) -> Result<Feature, String> {
         return Ok(*feature);
     }
 
+    refer_to_check_all(name)?;
     let names = Feature::ALL.map(|(_, name, _)| name).join(", ");
     refuse(&format!("--with: there is no feature `{name}`. Choose from {names}"), EXAMPLE)
 }
@@ -111,6 +168,7 @@ fn parse_script(words: &str, replicas: u16) -> Result<Script, String> {
 
 fn parse_word(word: &str, replicas: u16) -> Result<Line<Transcript>, String> {
     let Some(line) = script::parse(word, u16::MAX) else {
+        refer_to_check_all(word)?;
         let problem = format!(
             "--client: `{word}` is not a request. Separate `write:N`, `independent:N`, `read`, `tell:CLIENT` \
              and `listen` by spaces, with N from 0 to 255. A suffix such as `@rm0` chooses the replica"

@@ -163,11 +163,12 @@ impl Options {
     }
 
     fn script(&self) -> Result<Vec<Line<Transcript>>> {
-        if self.requests.is_empty() {
+        let words: Vec<_> = self.requests.iter().flat_map(|text| text.split_whitespace()).collect();
+        if words.is_empty() {
             return Err("a front end needs requests, such as `write:7 read@rm2`".into());
         }
 
-        let lines = self.requests.iter().map(|word| {
+        let lines = words.iter().map(|word| {
             script::parse(word, self.replicas).filter(script::is_write_or_read).ok_or_else(|| {
                 let last = self.replicas - 1;
                 format!(

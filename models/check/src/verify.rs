@@ -12,6 +12,7 @@ use std::{
     io::{self, Write},
     net::{Ipv4Addr, SocketAddr, TcpListener},
     ops::ControlFlow,
+    sync::atomic::Ordering::Relaxed,
     thread,
 };
 
@@ -98,7 +99,8 @@ fn print_counterexample(cluster: &Cluster, run: &Counterexample, arguments: &str
 
     writeln!(out, "\nViolated: {}.", run.property.name)?;
     writeln!(out, "\nNotation, by example:\n{}", notation::explain(&steps))?;
-    writeln!(out, "The shortest run, with the new state of an actor below each step:\n{steps}")?;
+    let which = if run.is_shortest { "The shortest run" } else { "A run" };
+    writeln!(out, "{which}, with the new state of an actor below each step:\n{steps}")?;
     writeln!(out, "To see it in a browser: cargo run --bin check -- explore{model}{arguments}")?;
     Ok(())
 }
@@ -187,10 +189,28 @@ fn print_finding(
 /// Prints a cluster from the command line, and the number of its states.
 fn search_own(model: &ClusterModel) -> Result<Outcome> {
     let mut out = io::stdout();
-    writeln!(out, "{}\n", describe(&model.cluster))?;
+    writeln!(out, "{}", describe(&model.cluster))?;
+    if let Some(omissions) = own_cluster::omissions(&model.cluster) {
+        writeln!(out, "{omissions}")?;
+    }
+    writeln!(out)?;
 
     let Report { states, outcome } = watch::search(model);
+    if let Some(reason) = model.progress.broken_assumption.get() {
+        writeln!(
+            out,
+            "The compact search does not apply, because {reason}. This is the plain one."
+        )?;
+    }
     writeln!(out, "Stateright has reached {states} states.")?;
+
+    let random_steps = model.progress.random_steps.load(Relaxed);
+    if random_steps > 0 && matches!(outcome, Outcome::Unfinished(_)) {
+        writeln!(
+            out,
+            "It has also made random runs of {random_steps} steps in all, without a violation."
+        )?;
+    }
     Ok(outcome)
 }
 

@@ -32,7 +32,7 @@ const STEP_SECONDS_MAX: usize = 10;
 const FREED_STATES_PER_SECOND: usize = 50_000;
 
 /// Returns the number of threads that search.
-pub fn threads() -> usize {
+fn threads() -> usize {
     thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX)
 }
 

@@ -2,6 +2,7 @@
 
 mod process;
 
+mod compact;
 mod explorer;
 mod own_cluster;
 mod udp;

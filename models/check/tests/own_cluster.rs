@@ -12,7 +12,10 @@ const HUGE: [&str; 2] = ["--replicas=9", "--client=write:1 write:2 write:3 write
 
 #[test]
 fn copy_of_a_model_has_its_states() {
-    let text = check(&["--client=write:1@rm0 read@rm1", "--with=pulls,relays", "--in-flight=3"], 0);
+    let text = check(
+        &["--client=write:1@rm0 read@rm1", "--with=pulls,relays", "--in-flight=3", "--plain"],
+        0,
+    );
 
     assert!(text.contains(" 209 states") && text.contains("\nPASSED in your cluster"), "{text}");
 }
@@ -126,7 +129,6 @@ fn bad_input_gets_its_word_and_a_working_example() {
         (&["--client=write:1@rm2"], "`write:1@rm2`"),
         (&["--client= "], "empty script"),
         (&["--client=read"], "`write`"),
-        (&["--replicas=3"], "--client"),
         (&["--client=write:1", "read"], "'read'"),
         (&["--client=write:1", "--replicas=0"], "'0'"),
         (&["--client=write:1", "--model=session"], "--model"),
@@ -169,6 +171,40 @@ fn search_that_meets_its_limit_gets_no_verdict() {
     let text = check(&["--replicas=3", "--client=write:1 write:2 read", "--steps-max=100"], 3);
 
     assert_is_unknown(&text, "--steps-max 1000.");
+    assert!(text.contains("It has also made random runs"), "{text}");
+}
+
+#[test]
+fn random_runs_find_a_bug_in_a_large_cluster() {
+    let cluster =
+        ["--replicas=4", "--client=write:1 write:2 write:3 read", "--client=read write:4 read"];
+
+    let text =
+        check(&[&cluster[..], &["--steps-max=1", "--seeded-bug=applies in key order"]].concat(), 1);
+
+    assert!(text.contains("\nA run, with"), "{text}");
+}
+
+#[test]
+fn omitted_parts_of_gossip_are_named() {
+    let [some, none] = ["--with=relays", "--with=pulls,relays,batches,fragments"]
+        .map(|with| check(&["--client=write:1", with], 0));
+
+    assert!(some.contains("To add them: --with pulls,batches,fragments\n"), "{some}");
+    assert!(!none.contains("leaves out"), "{none}");
+}
+
+#[test]
+fn other_parts_of_the_protocol_lead_to_check_all() {
+    for (wish, arguments) in [
+        ("--with=join", "--replicas 1 --requests uq --with join"),
+        ("--read-replicas=1", "--requests uq --with read-replica"),
+        ("--client=forced:1 read", "--requests fq"),
+    ] {
+        let text = check(&[wish], 2);
+
+        assert!(text.ends_with(&format!("chinwag-check-all -- {arguments}\n")), "{text}");
+    }
 }
 
 #[test]

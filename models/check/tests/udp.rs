@@ -9,7 +9,7 @@ fn write_at_one_process_is_read_at_another() {
     let cluster = Cluster::new();
     let [_rm0, rm1, rm2] = ["rm0", "rm1", "rm2"].map(|name| cluster.start(name));
 
-    let text = cluster.run("fe0 write:7@rm0 read@rm2", 0);
+    let text = check(&[cluster.args("fe0"), vec!["write:7@rm0 read@rm2"]].concat(), 0);
 
     assert!(text.contains(" [7] at "), "{text}");
     rm2.line_with("rm2 <- fe0: query");

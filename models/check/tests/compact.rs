@@ -1,0 +1,218 @@
+//! Compares the compact search with the plain one, and breaks each of its assumptions.
+
+use crate::process::PROGRAM;
+use chinwag_models::{
+    Transcript,
+    clusters::{CLUSTERS, Cluster, Feature},
+    compact::quiet_states,
+    model::ClusterModel,
+    search::{Outcome, search},
+    seeded_bugs::{
+        Variant,
+        causal::{BUGS, Effect},
+    },
+    witnesses::APPLIED_UPDATE,
+};
+use chinwag_proto::{
+    Destination, Effects, Message, Sender,
+    causal::{ClientId, FrontEnd, FrontEndState, ReplicaId},
+    node::{Handlers, Input, ReplicaNode, ReplicaState, Steps},
+};
+use proptest::{
+    collection::vec,
+    prelude::*,
+    sample::{select, subsequence},
+};
+use std::{process::Command, sync::Arc};
+
+/// A client can finish while the response to a copy of its update is still in flight.
+const LATE_RESPONSE: Cluster = Cluster {
+    name: "late-response",
+    witness: APPLIED_UPDATE,
+    replicas: 2,
+    clients: &["write:1@rm0"],
+    gossip_in_flight: 1,
+    retries: 0,
+    features: &[Feature::Copies],
+};
+
+fn compact(cluster: Cluster, variant: Variant) -> ClusterModel {
+    ClusterModel { is_compact: true, ..ClusterModel::new(cluster, variant) }
+}
+
+#[test]
+fn both_forms_reach_the_same_quiet_states() {
+    for cluster in CLUSTERS {
+        let [plain, compact] = quiet_states(&ClusterModel::new(*cluster, Variant::CORRECT));
+
+        assert!(plain == compact, "{}", cluster.name);
+    }
+}
+
+#[test]
+fn correct_protocol_keeps_the_assumptions() {
+    for cluster in CLUSTERS {
+        let model = compact(*cluster, Variant::CORRECT);
+
+        assert!(matches!(search(&model).outcome, Outcome::Holds), "{}", cluster.name);
+        assert_eq!(model.progress.broken_assumption.get(), None, "{}", cluster.name);
+    }
+}
+
+#[test]
+fn compact_form_finds_each_bug_by_itself() {
+    for (bug, effect) in BUGS {
+        let Effect::FailsIn(name) = effect else { continue };
+        let model = compact(Cluster::find(name).unwrap(), Variant::with_bug(bug));
+
+        assert!(matches!(search(&model).outcome, Outcome::Violated(_)), "{bug}");
+        assert_eq!(model.progress.broken_assumption.get(), None, "{bug}");
+    }
+}
+
+#[test]
+fn actor_that_breaks_an_assumption_gets_the_plain_search() {
+    let single = Cluster { features: &[], ..LATE_RESPONSE };
+    let pair = Cluster { clients: &["write:1@rm0", "read@rm0"], ..single };
+
+    for (cluster, quirk, reason) in [
+        (single, Quirk::RespondsTwice, "two responses at once"),
+        (single, Quirk::GossipsToAnyReplica, "the choice of a replica"),
+        (pair, Quirk::ForwardsResponses, "to one that does not listen"),
+        (LATE_RESPONSE, Quirk::EchoesLateResponses, "a client acts after the end"),
+        (LATE_RESPONSE, Quirk::EchoesIfServedByRm1, "or after the end"),
+    ] {
+        let mut model = compact(cluster, Variant::CORRECT);
+        for actor in &mut model.system.actors {
+            actor.steps = Arc::new(quirk);
+        }
+
+        let states = search(&model).states;
+
+        let found = model.progress.broken_assumption.get();
+        assert!(found.is_some_and(|found| found.contains(reason)), "{quirk:?}: {found:?}");
+        assert_eq!(states, search(&ClusterModel { is_compact: false, ..model }).states);
+    }
+}
+
+/// A harmless change of the handlers that the compact form does not allow for.
+#[derive(Clone, Copy, Debug)]
+enum Quirk {
+    RespondsTwice,
+    GossipsToAnyReplica,
+    ForwardsResponses,
+    EchoesLateResponses,
+    EchoesIfServedByRm1,
+}
+
+impl Steps<Transcript> for Quirk {
+    fn replica(
+        &self,
+        node: &ReplicaNode,
+        state: &mut ReplicaState<Transcript>,
+        input: Input<Transcript>,
+    ) -> Effects<Transcript> {
+        if let Input::Message(sender, _) = input
+            && sender == Sender::Replica(node.id)
+        {
+            return Effects::default();
+        }
+
+        let mut fx = Handlers.replica(node, state, input);
+        for (to, message) in fx.sends.clone() {
+            match (self, &message) {
+                (Self::RespondsTwice, Message::UpdateReply { .. }) => fx.sends.push((to, message)),
+                (Self::GossipsToAnyReplica, Message::Gossip(_)) => {
+                    fx.sends.push((Destination::AnyReplica, message));
+                }
+                _ => {}
+            }
+        }
+        fx
+    }
+
+    fn client(
+        &self,
+        front_end: &FrontEnd,
+        state: &mut FrontEndState<Transcript>,
+        input: Input<Transcript>,
+    ) -> Effects<Transcript> {
+        let is_late = state.in_flight.is_empty();
+        let rm1 = ReplicaId(1);
+        let echo_to = match self {
+            Self::ForwardsResponses if front_end.id.0 == 0 => {
+                Some(Destination::FrontEnd(ClientId(1)))
+            }
+            Self::EchoesLateResponses if is_late => Some(Destination::Replica(rm1)),
+            Self::EchoesIfServedByRm1 if is_late && state.ts.get(rm1) > 0 => {
+                Some(Destination::Replica(rm1))
+            }
+            _ => None,
+        };
+        let response =
+            if let Input::Message(_, message) = &input { Some(message.clone()) } else { None };
+
+        let mut fx = Handlers.client(front_end, state, input);
+        fx.sends.extend(echo_to.zip(response));
+        fx
+    }
+}
+
+/// Returns small clusters with any features. `check` refuses some of them.
+fn any_cluster() -> impl Strategy<Value = Cluster> {
+    let request = select(&["write:N", "write:N", "independent:N", "read", "read"][..]);
+    let word =
+        (request, select(&["", "@rm0", "@rm1"][..])).prop_map(|(word, at)| [word, at].concat());
+    let scripts = (vec(vec(word, 1..=2), 1..=2), prop::bool::weighted(0.3));
+    let features = subsequence(Feature::ALL.map(|(feature, ..)| feature).to_vec(), 0..=3);
+    let bounds = (select(&[2, 2, 3][..]), 1..=2usize, select(&[0, 0, 1][..]));
+
+    (scripts, features, bounds).prop_map(|((mut scripts, tells), mut features, bounds)| {
+        if features.contains(&Feature::Ring) {
+            features.push(Feature::Relays);
+        }
+        if features.contains(&Feature::ForgedTimestamp) {
+            scripts[0].insert(0, "write:N@rm0".into());
+            scripts.insert(0, vec!["write:N@rm1".into()]);
+        } else if tells && let [teller, listener] = &mut scripts[..] {
+            teller.push("tell:1".into());
+            listener.insert(listener.len() - 1, "listen".into());
+        }
+        for (number, word) in scripts.iter_mut().flatten().enumerate() {
+            *word = word.replace('N', &number.to_string());
+        }
+
+        let (replicas, gossip_in_flight, retries) = bounds;
+        let clients = Vec::from_iter(scripts.iter().map(|words| &*words.join(" ").leak())).leak();
+        let features = features.leak();
+        Cluster { replicas, clients, gossip_in_flight, retries, features, ..LATE_RESPONSE }
+    })
+}
+
+fn exit_code(cluster: &Cluster, options: &[&str]) -> Option<i32> {
+    let mut command = Command::new(PROGRAM);
+    command.arg(format!("--replicas={}", cluster.replicas));
+    command.arg(format!("--in-flight={}", cluster.gossip_in_flight));
+    command.arg(format!("--retries={}", cluster.retries));
+    command.args(cluster.clients.iter().map(|script| format!("--client={script}")));
+    command.args(cluster.features.iter().map(|feature| format!("--with={}", feature.name())));
+    command.args(options).output().unwrap().status.code()
+}
+
+proptest! {
+    #[test]
+    #[ignore = "slow: searches hundreds of clusters"]
+    fn both_forms_agree_on_random_clusters(cluster in any_cluster(), bug in 0..BUGS.len()) {
+        let limit = "--steps-max=30000";
+        let verdict = exit_code(&cluster, &["--plain", limit]);
+        prop_assume!(!matches!(verdict, Some(2 | 3)));
+
+        let [plain, compact] = quiet_states(&ClusterModel::new(cluster, Variant::CORRECT));
+        prop_assert!(plain == compact);
+        prop_assert_eq!([verdict, exit_code(&cluster, &[])], [Some(0); 2]);
+
+        let bug = format!("--seeded-bug={}", BUGS[bug].0);
+        let verdict = exit_code(&cluster, &["--plain", limit, &bug]);
+        prop_assert!(verdict == Some(3) || verdict == exit_code(&cluster, &[&bug]), "{}", bug);
+    }
+}

@@ -1,0 +1,276 @@
+//! The *compact form* of a cluster's model, with which stateright searches three replicas in seconds.
+//!
+//! It has no rules of its own. The *plain form*, [`ClusterModel`], performs each step of an actor once, and
+//! `tables.rs` remembers the result, so a state is only a few numbers. Five reductions then leave far fewer
+//! states:
+//!
+//! 1. An urgent delivery (`model.rs`) and a recovery belong to the step that causes them.
+//! 2. A request for any replica is one packet, which chooses its replica when it arrives.
+//! 3. A state that differs from a stored one only by gossip that was just sent is expanded, but not stored.
+//! 4. A message other than gossip is lost only at the end of a run. Until then it is merely late.
+//! 5. A client's states count as equal if they differ only in answers that the properties have finished
+//!    with, or if the client is done.
+//!
+//! `docs/learn/stateright.md#why-the-compact-search-loses-nothing` gives the reasons. Some of them assume
+//! things about the actors, which a bug can break. So trust a search without a violation only if
+//! [`CompactModel::broken_assumption`] finds nothing afterwards.
+
+mod assumptions;
+mod tables;
+
+use crate::{
+    fair_run,
+    model::{Action, ClusterModel},
+};
+use ahash::AHashMap;
+use stateright::{Model, Property};
+use std::{
+    collections::BTreeSet,
+    hash::Hash,
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
+};
+use tables::{CompactState, MoveId, Tables, fingerprint};
+
+/// The compact form of a model. Its clones share their tables, which serve one thread at a time.
+#[derive(Clone)]
+pub(crate) struct CompactModel(Arc<Mutex<Reducer>>);
+
+/// An action of the compact form.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Transition {
+    /// A timer that sends gossip first.
+    gossip: Option<MoveId>,
+    last: MoveId,
+    next: CompactState,
+}
+
+/// Finds the transitions of a state, and judges its liveness.
+struct Reducer {
+    tables: Tables,
+    /// The verdict of the liveness properties, for each state between two rounds of a continuation.
+    live: AHashMap<u64, bool>,
+}
+
+impl CompactModel {
+    pub fn new(model: &ClusterModel) -> Self {
+        let reducer = Reducer { tables: Tables::new(model), live: AHashMap::new() };
+        Self(Arc::new(Mutex::new(reducer)))
+    }
+
+    /// Checks all steps so far, and describes what an actor does that the reductions do not allow for.
+    pub fn broken_assumption(&self) -> Option<&'static str> {
+        assumptions::check(&mut self.lock().tables).err()
+    }
+
+    /// Translates a path into a run of the plain form, which goes on until no message is in flight.
+    pub fn plain_run(&self, path: &[Transition]) -> Vec<Action> {
+        let tables = &self.lock().tables;
+        let model = &tables.model;
+        let moves = path.iter().flat_map(|step| step.gossip.into_iter().chain([step.last]));
+        let mut wanted: Vec<_> =
+            moves.flat_map(|id| tables[id].choice.iter().chain([&tables[id].action])).collect();
+
+        // The plain form offers the choice of a replica earlier than the path makes it, and the path does not
+        // list urgent actions.
+        let mut state = model.init_states().remove(0);
+        let mut run = Vec::new();
+        for _ in 0..2 * wanted.len() + model.cluster.run_length_max() {
+            let mut offered = Vec::new();
+            model.actions(&state, &mut offered);
+            let action = match wanted.iter().position(|action| offered.contains(action)) {
+                Some(index) => wanted.remove(index).clone(),
+                None if fair_run::is_quiet(&state) || offered.is_empty() => break,
+                None => offered.remove(0),
+            };
+
+            if let Some(next) = model.next_state(&state, action.clone()) {
+                state = next;
+                run.push(action);
+            }
+        }
+        run
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Reducer> {
+        self.0.lock().expect("the plain form catches a handler's panic")
+    }
+}
+
+impl Model for CompactModel {
+    type State = CompactState;
+    type Action = Transition;
+
+    fn init_states(&self) -> Vec<CompactState> {
+        let tables = &mut self.lock().tables;
+        tables.model.init_states().iter().map(|state| tables.pack(state)).collect()
+    }
+
+    fn actions(&self, state: &CompactState, actions: &mut Vec<Transition>) {
+        let mut reducer = self.lock();
+        reducer.tables.model.progress.calls.fetch_add(1, Relaxed);
+        reducer.expand(state, actions);
+
+        // Stateright ends a random run at its first repeated state.
+        actions.retain(|transition| transition.next != *state);
+    }
+
+    fn next_state(&self, _: &CompactState, transition: Transition) -> Option<CompactState> {
+        Some(transition.next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![Property::always("all properties hold", |model: &Self, state: &CompactState| {
+            let mut reducer = model.lock();
+            state.is_safe && reducer.lose_all(state).is_none_or(|quiet| reducer.is_live(&quiet))
+        })]
+    }
+}
+
+impl Reducer {
+    /// Lists the transitions of a state: each move, except that the sending of gossip is joined with each
+    /// move after it.
+    fn expand(&mut self, state: &CompactState, transitions: &mut Vec<Transition>) {
+        let mut direct = Vec::new();
+        let mut sends = Vec::new();
+        for last in self.tables.allowed_moves(state) {
+            let Some(next) = self.take(state, last) else { continue };
+            if self.tables.only_sends_gossip(state, last) {
+                sends.push((last, next));
+            } else {
+                direct.push(Transition { gossip: None, last, next });
+            }
+        }
+
+        for (timer, sent) in sends {
+            for last in self.tables.allowed_moves(&sent) {
+                let without_gossip = direct.iter().find(|transition| transition.last == last);
+                if without_gossip.is_some_and(|other| self.commutes(timer, &sent, other)) {
+                    continue;
+                }
+                if let Some(next) = self.take(&sent, last) {
+                    transitions.push(Transition { gossip: Some(timer), last, next });
+                }
+            }
+        }
+        transitions.append(&mut direct);
+    }
+
+    /// Returns whether a timer, which has led to the state `sent`, can just as well send its gossip after the
+    /// `other` move. The search then expands their common result when it comes to that move's own result.
+    fn commutes(&mut self, timer: MoveId, sent: &CompactState, other: &Transition) -> bool {
+        if !self.tables.allows(&other.next, timer) {
+            return false;
+        }
+        if self.tables[timer].actor != self.tables[other.last].actor {
+            return true;
+        }
+
+        self.tables.is_set(&other.next, timer)
+            && self.tables.only_sends_gossip(&other.next, timer)
+            && self.take(&other.next, timer) == self.take(sent, other.last)
+    }
+
+    /// Makes a move, and the urgent deliveries after it. Returns `None` if it has no effect.
+    fn take(&mut self, state: &CompactState, id: MoveId) -> Option<CompactState> {
+        let mut next = state.clone();
+        if !self.tables.perform(&mut next, id) {
+            return None;
+        }
+
+        while let Some(delivery) = self.tables.urgent_delivery(&next) {
+            self.tables.perform(&mut next, delivery);
+        }
+        Some(next)
+    }
+
+    /// Returns the quiet state in which the late messages are lost. Returns `None` if a message must arrive,
+    /// or is gossip, whose loss is an ordinary move.
+    fn lose_all(&mut self, state: &CompactState) -> Option<CompactState> {
+        if state.gossip_in_flight > 0 {
+            return None;
+        }
+
+        let mut quiet = state.clone();
+        for &packet in &state.packets {
+            let loss = self.tables[packet].loss;
+            if !self.tables.allows(state, loss) {
+                return None;
+            }
+            self.tables.perform(&mut quiet, loss);
+        }
+        Some(quiet)
+    }
+
+    /// Judges the liveness of a quiet state. Most continuations end in the same few states, so this skips
+    /// ahead until a state repeats, and lets the plain form's properties continue from there.
+    fn is_live(&mut self, start: &CompactState) -> bool {
+        let mut state = start.clone();
+        let mut steps_left = self.tables.model.cluster.run_length_max();
+        let mut visited = Vec::new();
+
+        let verdict = loop {
+            self.fire_all_timers(&mut state, &mut steps_left);
+            if steps_left == 0 || !state.is_safe {
+                return self.tables.is_live(start);
+            }
+
+            if let Some(&verdict) = self.live.get(&state.fingerprint) {
+                break verdict;
+            }
+            if visited.contains(&state.fingerprint) {
+                break self.tables.is_live(&state);
+            }
+            visited.push(state.fingerprint);
+        };
+
+        self.live.extend(visited.into_iter().map(|state| (state, verdict)));
+        verdict
+    }
+
+    /// Plays one round of a [`FairRun`](fair_run::FairRun), unless it is too long or violates a property.
+    fn fire_all_timers(&mut self, state: &mut CompactState, steps_left: &mut usize) {
+        for timer in self.tables.moves_of_actors(state) {
+            let tables = &mut self.tables;
+            let history = tables.history(state);
+            let mut next =
+                fair_run::fires(&tables.model, history, &tables[timer].action).then_some(timer);
+
+            while let Some(id) = next
+                && *steps_left > 0
+                && state.is_safe
+            {
+                *steps_left -= usize::from(tables.perform(state, id));
+                next = tables.first_delivery(state);
+            }
+        }
+    }
+}
+
+/// Returns the fingerprints of the quiet states that the plain and the compact form of a finite model reach.
+/// Tests compare the two sets.
+pub fn quiet_states(model: &ClusterModel) -> [BTreeSet<u64>; 2] {
+    let compact = CompactModel::new(model);
+    let of_plain = collect_from(model, |state| {
+        fair_run::is_quiet(state).then(|| compact.lock().tables.pack(state))
+    });
+    let of_compact = collect_from(&compact, |state| compact.lock().lose_all(state));
+    [of_plain, of_compact]
+}
+
+/// Visits all states of a model, and returns the fingerprints of what `select` makes of them.
+fn collect_from<M: Model<State: Hash>>(
+    model: &M,
+    select: impl Fn(&M::State) -> Option<CompactState>,
+) -> BTreeSet<u64> {
+    let mut selected = BTreeSet::new();
+    let mut visited = BTreeSet::new();
+    let mut open = model.init_states();
+
+    while let Some(state) = open.pop() {
+        if visited.insert(fingerprint(&state)) {
+            selected.extend(select(&state).map(|state| state.fingerprint));
+            open.extend(model.next_states(&state));
+        }
+    }
+    selected
+}

@@ -1,0 +1,526 @@
+//! Numbers the actors' states and messages, and remembers each step that the plain form has performed with
+//! them. `mod.rs` decides which steps a search takes.
+
+use crate::{
+    Transcript,
+    model::{Action, ClusterModel, History, State, in_flight, is_gossip},
+    properties::{self, PROPERTIES},
+};
+use ahash::{AHashMap, RandomState};
+use chinwag_proto::{
+    Timer,
+    actor::{ActorState, Sortable, Stored},
+};
+use smallvec::SmallVec;
+use stateright::{
+    Model,
+    actor::{Envelope, Id, Network, Timers},
+};
+use std::{
+    hash::{Hash, Hasher},
+    ops::Index,
+    sync::Arc,
+};
+
+/// Declares the type of the indexes into one list of [`Tables`].
+macro_rules! index {
+    ($name:ident, $list:ident: $item:ty) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub(crate) struct $name(pub u32);
+
+        impl Index<$name> for Tables {
+            type Output = $item;
+
+            fn index(&self, id: $name) -> &$item {
+                &self.$list[id.0 as usize]
+            }
+        }
+    };
+}
+
+index!(LocalId, locals: Local);
+index!(PacketId, packets: Packet);
+index!(MoveId, moves: Move);
+index!(HistoryId, histories: History);
+
+/// A state of the compact form.
+#[derive(Clone, Debug)]
+pub(crate) struct CompactState {
+    /// The state of each actor.
+    locals: SmallVec<[LocalId; 8]>,
+    pub packets: SmallVec<[PacketId; 6]>,
+    history: HistoryId,
+    pub gossip_in_flight: u32,
+    /// The sum of the fingerprints of the packets, the history, and the actors' [classes](Local::class).
+    pub fingerprint: u64,
+    /// Whether the safety properties have held after each step so far.
+    pub is_safe: bool,
+}
+
+/// The *local state* of one actor: all that stateright keeps for it.
+pub(crate) struct Local {
+    pub state: Arc<ActorState<Transcript>>,
+    timers: Timers<Timer>,
+    storage: Option<Stored<Transcript>>,
+    /// The actor's timeouts, and its crash.
+    moves: Vec<MoveId>,
+    /// Whether this is a client that has finished its script, and has no timer.
+    pub is_done: bool,
+    /// The fingerprint of all that can still matter. Local states of one class count as equal.
+    pub class: u64,
+    /// The fingerprint of the value or the answers, which are all that the safety properties get to see.
+    observed: u64,
+}
+
+/// A message in flight.
+pub(crate) struct Packet {
+    /// The message on its way to the first of its possible receivers.
+    pub envelope: Envelope<Sortable<Transcript>>,
+    /// Its delivery to each of them.
+    deliveries: Vec<MoveId>,
+    pub loss: MoveId,
+    is_gossip: bool,
+    /// Whether the plain form delivers it at once.
+    pub is_urgent: bool,
+    fingerprint: u64,
+}
+
+/// An action of the plain form, with the choice of a replica that must precede it.
+pub(crate) struct Move {
+    pub choice: Option<Action>,
+    pub action: Action,
+    pub actor: usize,
+    /// The packet that leaves the network.
+    packet: Option<PacketId>,
+}
+
+/// All that a step depends on.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Input {
+    pub local: LocalId,
+    pub history: HistoryId,
+    pub made: MoveId,
+}
+
+/// The result of an [`Input`].
+#[derive(Clone)]
+pub(crate) struct Step {
+    pub local: LocalId,
+    pub history: HistoryId,
+    pub sent: SmallVec<[PacketId; 4]>,
+}
+
+/// One way in which a message can leave its sender.
+#[derive(Hash)]
+struct Route {
+    choice: Option<Action>,
+    envelope: Envelope<Sortable<Transcript>>,
+}
+
+/// The parts of all states so far, and the steps between them.
+pub(crate) struct Tables {
+    pub model: ClusterModel,
+    /// A state without timers and messages, into which one actor is put for a step.
+    blank: State,
+    pub locals: Vec<Local>,
+    packets: Vec<Packet>,
+    moves: Vec<Move>,
+    histories: Vec<History>,
+    /// The index of each item in the lists above, by its fingerprint.
+    indexes: AHashMap<u64, u32>,
+    /// The steps so far. A timer without effect has none.
+    pub steps: AHashMap<Input, Option<Step>>,
+    /// The verdict of the safety properties, by the sum of [`Local::observed`].
+    safe: AHashMap<u64, bool>,
+    /// Whether the choice of a replica has ever done something other than sending it one request.
+    pub has_irregular_choice: bool,
+}
+
+impl Tables {
+    pub fn new(model: &ClusterModel) -> Self {
+        let mut blank = without_messages(&model.init_states()[0]);
+        blank.timers_set.fill(Timers::new());
+
+        Self {
+            model: model.clone(),
+            blank,
+            locals: Vec::new(),
+            packets: Vec::new(),
+            moves: Vec::new(),
+            histories: Vec::new(),
+            indexes: AHashMap::new(),
+            steps: AHashMap::new(),
+            safe: AHashMap::new(),
+            has_irregular_choice: false,
+        }
+    }
+
+    pub fn history(&self, state: &CompactState) -> &History {
+        &self[state.history]
+    }
+
+    // ---- moves ----
+
+    /// Returns the moves that the cluster's bounds allow, apart from the loss of messages other than gossip.
+    pub fn allowed_moves(&self, state: &CompactState) -> Vec<MoveId> {
+        let mut moves = self.moves_of_actors(state);
+        for &packet in &state.packets {
+            let Packet { deliveries, loss, is_gossip, .. } = &self[packet];
+            moves.extend_from_slice(deliveries);
+            if *is_gossip {
+                moves.push(*loss);
+            }
+        }
+
+        moves.retain(|&id| self.allows(state, id));
+        moves
+    }
+
+    /// Returns all timeouts and crashes, whatever the bounds say.
+    pub fn moves_of_actors(&self, state: &CompactState) -> Vec<MoveId> {
+        let mut moves = Vec::with_capacity(32);
+        for &local in &state.locals {
+            moves.extend_from_slice(&self[local].moves);
+        }
+        moves
+    }
+
+    /// Returns whether the cluster's bounds allow a move. A run ends with its first violation.
+    pub fn allows(&self, state: &CompactState, id: MoveId) -> bool {
+        let gossip = state.gossip_in_flight as usize;
+        state.is_safe && self.model.is_within_bounds(self.history(state), gossip, &self[id].action)
+    }
+
+    /// Returns whether the timer of a timeout is running.
+    pub fn is_set(&self, state: &CompactState, timer: MoveId) -> bool {
+        self[state.locals[self[timer].actor]].moves.contains(&timer)
+    }
+
+    /// Returns whether a move is a replica's timeout that sends gossip to replicas, and does nothing that a
+    /// client, a bound on faults or a safety property could notice.
+    pub fn only_sends_gossip(&mut self, state: &CompactState, id: MoveId) -> bool {
+        if !matches!(self[id].action, Action::Timeout(at, _) if self.model.is_replica(at)) {
+            return false;
+        }
+
+        let input = self.input(state, id);
+        let Some(Step { local, history, sent }) = self.step(input) else { return false };
+        let is_for_peer =
+            |sent: &Packet| sent.is_gossip && self.model.is_replica(sent.envelope.dst);
+        history == input.history
+            && self[local].observed == self[input.local].observed
+            && !sent.is_empty()
+            && sent.iter().all(|&packet| is_for_peer(&self[packet]))
+    }
+
+    /// Finds the delivery of a response to a client that awaits nothing else, or that is done.
+    pub fn urgent_delivery(&self, state: &CompactState) -> Option<MoveId> {
+        for &packet in &state.packets {
+            let Packet { envelope, is_urgent, deliveries, .. } = &self[packet];
+            if state.is_safe
+                && self.model.is_replica(envelope.src)
+                && (*is_urgent || self[state.locals[usize::from(envelope.dst)]].is_done)
+            {
+                return Some(deliveries[0]);
+            }
+        }
+        None
+    }
+
+    /// Returns the delivery that the plain form would offer first.
+    pub fn first_delivery(&self, state: &CompactState) -> Option<MoveId> {
+        let packets = state.packets.iter().map(|&packet| &self[packet]);
+        let first = packets.min_by_key(|packet| (!packet.is_urgent, &packet.envelope))?;
+        Some(first.deliveries[0])
+    }
+
+    // ---- steps ----
+
+    /// Makes one move, and returns whether it has had an effect.
+    pub fn perform(&mut self, state: &mut CompactState, id: MoveId) -> bool {
+        let Move { actor, packet, ref action, .. } = self[id];
+        if let Some(packet) = packet {
+            self.remove(state, packet);
+        }
+        if let Action::Drop(_) = action {
+            return true;
+        }
+
+        let input = self.input(state, id);
+        let Some(Step { local, history, sent }) = self.step(input) else { return false };
+        state.locals[actor] = local;
+        state.replace_part(self[input.local].class, self[local].class);
+        for packet in sent {
+            self.send(state, packet);
+        }
+
+        if history != input.history {
+            state.history = history;
+            state.replace_part(fingerprint(&self[input.history]), fingerprint(&self[history]));
+            state.is_safe &= self[history].panic.is_none();
+        }
+        if self[local].observed != self[input.local].observed {
+            state.is_safe = state.is_safe && self.is_safe(state);
+        }
+        true
+    }
+
+    fn input(&self, state: &CompactState, made: MoveId) -> Input {
+        Input { local: state.locals[self[made].actor], history: state.history, made }
+    }
+
+    /// Returns the result of an input, or `None` if it has no effect.
+    pub fn step(&mut self, input: Input) -> Option<Step> {
+        if let Some(known) = self.steps.get(&input) {
+            return known.clone();
+        }
+
+        let step = self.run_handler(input);
+        self.steps.insert(input, step.clone());
+        step
+    }
+
+    /// Lets the plain form make a move, in a state that has only this actor and this message.
+    fn run_handler(&mut self, input: Input) -> Option<Step> {
+        let Move { actor, ref action, .. } = self[input.made];
+        let mut state = State { history: self[input.history].clone(), ..self.blank.clone() };
+        self[input.local].put(&mut state, actor);
+        if let Action::Deliver { src, dst, msg } = action.clone() {
+            state.network = Network::new_unordered_nonduplicating([Envelope { src, dst, msg }]);
+        }
+
+        let mut next = self.model.next_state(&state, action.clone())?;
+        if let Action::Crash(id) = action {
+            next = self.model.next_state(&next, Action::Recover(*id))?;
+        }
+        Some(Step {
+            local: self.add_local(&next, actor),
+            history: self.add_history(&next.history),
+            sent: self.add_packets(&next).into(),
+        })
+    }
+
+    fn send(&self, state: &mut CompactState, packet: PacketId) {
+        state.packets.push(packet);
+        state.replace_part(0, self[packet].fingerprint);
+        state.gossip_in_flight += u32::from(self[packet].is_gossip);
+    }
+
+    fn remove(&self, state: &mut CompactState, packet: PacketId) {
+        let position = state.packets.iter().position(|other| *other == packet);
+        state.packets.remove(position.expect("the packet is in flight"));
+        state.replace_part(self[packet].fingerprint, 0);
+        state.gossip_in_flight -= u32::from(self[packet].is_gossip);
+    }
+
+    // ---- properties ----
+
+    fn is_safe(&mut self, state: &CompactState) -> bool {
+        let parts = state.locals.iter().map(|&local| self[local].observed);
+        let observed = parts.fold(0, u64::wrapping_add);
+        if let Some(&verdict) = self.safe.get(&observed) {
+            return verdict;
+        }
+
+        let verdict = properties::check_safety(&self.model, &self.unpack(state)).is_ok();
+        self.safe.insert(observed, verdict);
+        verdict
+    }
+
+    /// Checks the liveness properties in a quiet state.
+    pub fn is_live(&self, state: &CompactState) -> bool {
+        let plain = self.unpack(state);
+        let mut liveness = PROPERTIES.iter().filter(|property| property.is_eventual());
+        liveness.all(|property| property.check(&self.model, &plain).is_ok())
+    }
+
+    // ---- translation ----
+
+    /// Translates a state of the plain form in which all replicas are up.
+    pub fn pack(&mut self, plain: &State) -> CompactState {
+        let actors = 0..plain.actor_states.len();
+        let locals: SmallVec<_> = actors.map(|actor| self.add_local(plain, actor)).collect();
+        let classes = locals.iter().map(|&local: &LocalId| self[local].class);
+
+        let mut state = CompactState {
+            fingerprint: classes.fold(fingerprint(&plain.history), u64::wrapping_add),
+            locals,
+            packets: SmallVec::new(),
+            history: self.add_history(&plain.history),
+            gossip_in_flight: 0,
+            is_safe: properties::check_safety(&self.model, plain).is_ok(),
+        };
+        for packet in self.add_packets(plain) {
+            self.send(&mut state, packet);
+        }
+        state
+    }
+
+    /// Returns the state of the plain form, without the messages in flight.
+    fn unpack(&self, state: &CompactState) -> State {
+        let mut plain = State { history: self.history(state).clone(), ..self.blank.clone() };
+        for (actor, &local) in state.locals.iter().enumerate() {
+            self[local].put(&mut plain, actor);
+        }
+        plain
+    }
+
+    fn add_local(&mut self, plain: &State, actor: usize) -> LocalId {
+        let state = &plain.actor_states[actor];
+        let timers = &plain.timers_set[actor];
+        let storage = &plain.actor_storages[actor];
+        let whole = fingerprint(&("local", actor, state, timers, storage));
+        if let Some(&index) = self.indexes.get(&whole) {
+            return LocalId(index);
+        }
+
+        let id = Id::from(actor);
+        let mut sorted: Vec<_> = timers.iter().collect();
+        sorted.sort();
+        let timeouts = sorted.iter().map(|timer| Action::Timeout(id, **timer));
+        let actions = timeouts.chain(self.model.cluster.has_crashes().then_some(Action::Crash(id)));
+        let moves = actions
+            .map(|action| self.add_move(Move { choice: None, action, actor, packet: None }))
+            .collect();
+
+        let number = actor.checked_sub(self.model.cluster.replicas.into());
+        let client = number.and_then(|number| properties::clients(&self.model, plain).nth(number));
+        let is_done = sorted.is_empty() && client.as_ref().is_some_and(|client| client.is_done());
+        let class = client.map_or(whole, |client| {
+            let progress = (&client.state.front_end, client.state.next_line, timers);
+            fingerprint(&(actor, (!is_done).then_some(progress), client.relevant_answers()))
+        });
+
+        let value = state.replica().map(|replica| replica.value());
+        self.locals.push(Local {
+            state: Arc::clone(state),
+            timers: timers.clone(),
+            storage: storage.clone(),
+            moves,
+            is_done,
+            class,
+            observed: fingerprint(&(actor, value, state.answers())),
+        });
+        LocalId(*self.indexes.entry(whole).or_insert(self.locals.len() as u32 - 1))
+    }
+
+    /// Adds the messages in flight, and those that wait for the choice of a replica.
+    fn add_packets(&mut self, plain: &State) -> Vec<PacketId> {
+        let mut packets = Vec::new();
+        for envelope in in_flight(plain) {
+            packets.push(self.add_packet(&[Route { choice: None, envelope: envelope.clone() }]));
+        }
+
+        for (actor, choices) in plain.random_choices.iter().enumerate() {
+            for (key, options) in &choices.map {
+                let routes = options.iter().cloned().map(|random| {
+                    let actor = Id::from(actor);
+                    self.route_of(plain, Action::SelectRandom { actor, key: key.clone(), random })
+                });
+                match routes.collect::<Option<Vec<_>>>() {
+                    Some(routes) => packets.push(self.add_packet(&routes)),
+                    None => self.has_irregular_choice = true,
+                }
+            }
+        }
+
+        packets.sort_by_key(|&packet| self[packet].fingerprint);
+        packets
+    }
+
+    /// Makes the choice of a replica. Returns `None` unless its only effect is one request to a replica.
+    fn route_of(&self, plain: &State, choice: Action) -> Option<Route> {
+        let mut expected = without_messages(plain);
+        let next = self.model.next_state(&expected, choice.clone())?;
+        let envelope = in_flight(&next).next()?.clone();
+        expected.network = Network::new_unordered_nonduplicating([envelope.clone()]);
+
+        let is_request = self.model.is_replica(envelope.dst) && !is_gossip(&envelope);
+        (is_request && next == expected).then_some(Route { choice: Some(choice), envelope })
+    }
+
+    fn add_packet(&mut self, routes: &[Route]) -> PacketId {
+        let fingerprint = fingerprint(&("packet", routes));
+        if let Some(&index) = self.indexes.get(&fingerprint) {
+            return PacketId(index);
+        }
+
+        let id = PacketId(self.packets.len() as u32);
+        let mut add_move = |Route { choice, envelope }: &Route, action| {
+            let actor = envelope.dst.into();
+            self.add_move(Move { choice: choice.clone(), action, actor, packet: Some(id) })
+        };
+        let mut deliveries = Vec::new();
+        for route in routes {
+            let Envelope { src, dst, msg } = route.envelope.clone();
+            deliveries.push(add_move(route, Action::Deliver { src, dst, msg }));
+        }
+        let envelope = routes[0].envelope.clone();
+        let loss = add_move(&routes[0], Action::Drop(envelope.clone()));
+
+        let is_gossip = is_gossip(&envelope);
+        let is_urgent = self.model.is_urgent(&self[deliveries[0]].action);
+        self.packets.push(Packet { envelope, deliveries, loss, is_gossip, is_urgent, fingerprint });
+        self.indexes.insert(fingerprint, id.0);
+        id
+    }
+
+    fn add_move(&mut self, new: Move) -> MoveId {
+        let entry = self.indexes.entry(fingerprint(&("move", &new.action, new.packet)));
+        MoveId(*entry.or_insert_with(|| {
+            self.moves.push(new);
+            self.moves.len() as u32 - 1
+        }))
+    }
+
+    fn add_history(&mut self, history: &History) -> HistoryId {
+        let entry = self.indexes.entry(fingerprint(&("history", history)));
+        HistoryId(*entry.or_insert_with(|| {
+            self.histories.push(history.clone());
+            self.histories.len() as u32 - 1
+        }))
+    }
+}
+
+impl Local {
+    fn put(&self, plain: &mut State, actor: usize) {
+        plain.actor_states[actor] = Arc::clone(&self.state);
+        plain.timers_set[actor].clone_from(&self.timers);
+        plain.actor_storages[actor].clone_from(&self.storage);
+    }
+}
+
+impl CompactState {
+    fn replace_part(&mut self, old: u64, new: u64) {
+        self.fingerprint = self.fingerprint.wrapping_sub(old).wrapping_add(new);
+    }
+
+    /// Returns all that tells this state from others. A wrong answer is forgotten like any other, but it has
+    /// cleared `is_safe`.
+    fn identity(&self) -> (u64, bool) {
+        (self.fingerprint, self.is_safe)
+    }
+}
+
+impl PartialEq for CompactState {
+    fn eq(&self, other: &Self) -> bool {
+        self.identity() == other.identity()
+    }
+}
+
+impl Hash for CompactState {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.identity().hash(hasher);
+    }
+}
+
+/// Returns a hash of 64 bits. Like stateright, we take values with equal fingerprints to be equal.
+pub(crate) fn fingerprint(value: &impl Hash) -> u64 {
+    RandomState::with_seeds(1, 2, 3, 4).hash_one(value)
+}
+
+fn without_messages(plain: &State) -> State {
+    let mut state = State { network: Network::new_unordered_nonduplicating([]), ..plain.clone() };
+    state.random_choices.fill(Default::default());
+    state
+}
