@@ -138,7 +138,9 @@ fn parse_arguments() -> Cli {
             error.exit();
         }
 
-        let unknown = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+        let unknown =
+            error.get(ContextKind::InvalidArg).or(error.get(ContextKind::InvalidSubcommand));
+        let unknown = unknown.map(ToString::to_string);
         if let Err(referral) = own_cluster::refer_to_check_all(&unknown.unwrap_or_default()) {
             eprintln!("error: {referral}");
             process::exit(Exit::Error as i32)

@@ -45,7 +45,7 @@ fn both_forms_reach_the_same_quiet_states() {
     for cluster in CLUSTERS {
         let [plain, compact] = quiet_states(&ClusterModel::new(*cluster, Variant::CORRECT));
 
-        assert!(plain == compact, "{}", cluster.name);
+        assert!(plain == compact && !plain.is_empty(), "{}", cluster.name);
     }
 }
 
@@ -81,11 +81,9 @@ fn actor_that_breaks_an_assumption_gets_the_plain_search() {
         (pair, Quirk::ForwardsResponses, "to one that does not listen"),
         (LATE_RESPONSE, Quirk::EchoesLateResponses, "a client acts after the end"),
         (LATE_RESPONSE, Quirk::EchoesIfServedByRm1, "or after the end"),
+        (LATE_RESPONSE, Quirk::CountsLateResponses, "too many states"),
     ] {
-        let mut model = compact(cluster, Variant::CORRECT);
-        for actor in &mut model.system.actors {
-            actor.steps = Arc::new(quirk);
-        }
+        let model = with_quirk(cluster, quirk);
 
         let states = search(&model).states;
 
@@ -95,7 +93,28 @@ fn actor_that_breaks_an_assumption_gets_the_plain_search() {
     }
 }
 
-/// A harmless change of the handlers that the compact form does not allow for.
+/// The state after a gossip timer is not stored, and no continuation passes through this one.
+#[test]
+fn violation_in_a_gossip_timer_is_found() {
+    let cluster =
+        Cluster { clients: &["write:1@rm0", "write:2@rm0"], features: &[], ..LATE_RESPONSE };
+
+    for quirk in [Quirk::PanicsInEarlyGossip, Quirk::WritesInEarlyGossip] {
+        let outcome = search(&with_quirk(cluster, quirk)).outcome;
+
+        assert!(matches!(outcome, Outcome::Violated(_)), "{quirk:?}");
+    }
+}
+
+fn with_quirk(cluster: Cluster, quirk: Quirk) -> ClusterModel {
+    let mut model = compact(cluster, Variant::CORRECT);
+    for actor in &mut model.system.actors {
+        actor.steps = Arc::new(quirk);
+    }
+    model
+}
+
+/// A change of the handlers that aims at one of the reductions.
 #[derive(Clone, Copy, Debug)]
 enum Quirk {
     RespondsTwice,
@@ -103,6 +122,9 @@ enum Quirk {
     ForwardsResponses,
     EchoesLateResponses,
     EchoesIfServedByRm1,
+    CountsLateResponses,
+    PanicsInEarlyGossip,
+    WritesInEarlyGossip,
 }
 
 impl Steps<Transcript> for Quirk {
@@ -116,6 +138,19 @@ impl Steps<Transcript> for Quirk {
             && sender == Sender::Replica(node.id)
         {
             return Effects::default();
+        }
+
+        let has_one_update = node.id.0 == 0 && state.durable.value().0.len() == 1;
+        let first = state.durable.log().next().map(|record| record.update.clone());
+        if let (Input::Timer(_), Some(mut update)) = (&input, first)
+            && has_one_update
+        {
+            assert!(!matches!(self, Self::PanicsInEarlyGossip), "on purpose");
+            if let Self::WritesInEarlyGossip = self {
+                update.id.serial.number += 1;
+                let sender = Sender::FrontEnd(update.id.client);
+                Handlers.replica(node, state, Input::Message(sender, Message::Update(update)));
+            }
         }
 
         let mut fx = Handlers.replica(node, state, input);
@@ -151,6 +186,10 @@ impl Steps<Transcript> for Quirk {
         };
         let response =
             if let Input::Message(_, message) = &input { Some(message.clone()) } else { None };
+
+        if matches!(self, Self::CountsLateResponses) && is_late && response.is_some() {
+            state.next += 1;
+        }
 
         let mut fx = Handlers.client(front_end, state, input);
         fx.sends.extend(echo_to.zip(response));

@@ -7,6 +7,9 @@ use super::tables::{HistoryId, Input, LocalId, PacketId, Step, Tables};
 use ahash::AHashMap;
 use stateright::Model;
 
+/// How many local states the trials may add. A faulty client can reach ever new ones.
+const TRIAL_STATES_MAX: usize = 20_000;
+
 type Verdict = Result<(), &'static str>;
 
 /// The parts of a step that must be the same for all local states of one class.
@@ -20,6 +23,9 @@ struct Behaviour {
 
 pub(super) fn check(tables: &mut Tables) -> Verdict {
     equal_states_behave_alike(tables)?;
+    if tables.has_collision {
+        return Err("a `Hash` ignores a part of a state or of a message");
+    }
     if tables.has_irregular_choice {
         return Err("the choice of a replica does not just send it one request");
     }
@@ -44,8 +50,12 @@ fn equal_states_behave_alike(tables: &mut Tables) -> Verdict {
         inputs_by_class.entry(tables[input.local].class).or_default().push(*input);
     }
 
+    let states_max = tables.locals.len() + TRIAL_STATES_MAX;
     let mut local = LocalId(0);
     while (local.0 as usize) < tables.locals.len() {
+        if tables.locals.len() > states_max {
+            return Err("a client has too many states that would count as equal");
+        }
         for &input in inputs_by_class.get(&tables[local].class).into_iter().flatten() {
             if behaviour(tables, input)? != behaviour(tables, Input { local, ..input })? {
                 return Err("a client acts on an old answer, or after the end of its script");

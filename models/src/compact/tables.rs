@@ -134,6 +134,8 @@ pub(crate) struct Tables {
     safe: AHashMap<u64, bool>,
     /// Whether the choice of a replica has ever done something other than sending it one request.
     pub has_irregular_choice: bool,
+    /// Whether two different local states or messages have ever had the same fingerprint.
+    pub has_collision: bool,
 }
 
 impl Tables {
@@ -152,6 +154,7 @@ impl Tables {
             steps: AHashMap::new(),
             safe: AHashMap::new(),
             has_irregular_choice: false,
+            has_collision: false,
         }
     }
 
@@ -371,6 +374,9 @@ impl Tables {
         let storage = &plain.actor_storages[actor];
         let whole = fingerprint(&("local", actor, state, timers, storage));
         if let Some(&index) = self.indexes.get(&whole) {
+            let known = &self[LocalId(index)];
+            self.has_collision |=
+                (&known.state, &known.timers, &known.storage) != (state, timers, storage);
             return LocalId(index);
         }
 
@@ -442,6 +448,7 @@ impl Tables {
     fn add_packet(&mut self, routes: &[Route]) -> PacketId {
         let fingerprint = fingerprint(&("packet", routes));
         if let Some(&index) = self.indexes.get(&fingerprint) {
+            self.has_collision |= self[PacketId(index)].envelope != routes[0].envelope;
             return PacketId(index);
         }
 
@@ -514,7 +521,7 @@ impl Hash for CompactState {
     }
 }
 
-/// Returns a hash of 64 bits. Like stateright, we take values with equal fingerprints to be equal.
+/// Returns a hash of 64 bits. Like stateright, we take whole states with equal fingerprints to be equal.
 pub(crate) fn fingerprint(value: &impl Hash) -> u64 {
     RandomState::with_seeds(1, 2, 3, 4).hash_one(value)
 }
