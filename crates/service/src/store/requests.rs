@@ -25,7 +25,8 @@ pub enum StoreOp {
         /// The new text.
         value: String,
     },
-    /// Deletes a key.
+    /// Deletes a key. The old sum of a busy counter can survive a deletion that reaches the other members more
+    /// than 70 s late.
     Delete(String),
     /// Adds to a counter.
     Add {
