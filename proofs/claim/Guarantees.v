@@ -56,7 +56,8 @@ Qed.
 
 (** Relaxed consistency between replicas. Let updates stop at time [t0], and let gossip be fair. If no client has made
     up a timestamp, each member eventually applies every surviving update, in causal order. If concurrent updates
-    commute, all members then have the same value. *)
+    commute, all members then have the same value. The proved front end never makes up a timestamp: see
+    [SessionClaim.session_honest] and [SessionClaim.session_convergence]. *)
 Theorem relaxed_consistency (run : nat -> world) t0 : is_run run -> fair run -> quiet run t0 ->
   exists t1, forall t i j, t1 <= t -> let w := run t in member w i -> member w j -> honest w ->
     exists h, is_result_of w h (value (nodes w i)) /\ (forall r, recorded w r -> In r h) /\

@@ -1,4 +1,5 @@
-(** The four session guarantees (Terry et al., 1994), for the calls and results that applications see.
+(** The four session guarantees (Terry et al., 1994), for the calls and results that applications see, and
+    convergence without a premise about the timestamps of clients.
 
     Any number of front ends use a cluster that runs as [Claim] describes. Only they send updates and queries. Each
     request, response and message between clients can arrive at any time, any number of times, or never. Applications
@@ -106,6 +107,11 @@ Inductive possible : system -> Prop :=
 | at_first founders setups : (forall c, client_id (setups c) = c) -> possible (new_system founders setups)
 | afterwards y y' : possible y -> system_step y y' -> possible y'.
 
+(** An infinite run, which may pause. In one step, a front end may send no request or several. *)
+Definition is_system_run (run : nat -> system) : Prop :=
+  possible (run 0) /\ forall t, system_step (run t) (run (S t)) \/ run (S t) = run t.
+Definition clusters (run : nat -> system) (t : nat) : world := cluster (run t).
+
 (** ** The guarantees *)
 
 Definition is_tell (r : request) : bool := match r with RequestTell _ _ => true | _ => false end.
@@ -175,5 +181,15 @@ Record session_claim : Prop := {
     incarnation (caller k) <= serial id < serial_of (caller k) (call_number k) -> In e (past k);
   (** All that [Claim] promises holds for the cluster, because all copies and retries of an update are equal. *)
   session_cluster : forall y, possible y -> reachable (cluster y);
-  session_copies : forall y u, possible y -> (In (UpdateMessage u) (wire y) <-> In u (issued (cluster y))) }.
+  session_copies : forall y u, possible y -> (In (UpdateMessage u) (wire y) <-> In u (issued (cluster y)));
+  (** Front ends never make up a dependency, even if members are lost. *)
+  session_honest : forall y, possible y -> honest (cluster y);
+  (** So if gossip is fair and updates stop, each member applies every update that is recorded and not lost. *)
+  session_convergence : forall run t0, is_system_run run -> fair (clusters run) -> quiet (clusters run) t0 ->
+    exists t1, forall t, t1 <= t -> let w := cluster (run t) in
+      converged w /\ forall i r, member w i -> recorded w r -> In r (history (nodes w i));
+  (** Once the entries of lost members are closed, some run meets these assumptions, and keeps all members. *)
+  session_fair_runs : forall y, possible y -> (forall k, ~ awaits_closing (cluster y) k) ->
+    exists run t0, run 0 = y /\ is_system_run run /\ fair (clusters run) /\ quiet (clusters run) t0 /\
+      forall i, member (cluster y) i -> member (cluster (run t0)) i }.
 End SessionClaim.

@@ -1,12 +1,18 @@
-(** Proves [SessionClaim] from [Claim].
+(** Proves [SessionClaim] from [Claim], and from the lemmas behind its convergence.
 
     Each step of the front end has two phases. It first merges a timestamp and completes requests ([shrinks]), and then
     begins and transmits requests ([grows]). The [invariant] of the system says that the timestamp of a session covers
     the results that it has seen, and that all messages of a call cover its past. With it, each guarantee follows from
-    one or two clauses of [safe]. Below, [f] is a front end, [s] its state, [y] a system, and [k] a call. *)
+    one or two clauses of [safe].
+
+    A second invariant, [all_honest], says that each timestamp outside the cluster is a merge of responses. A run of the
+    system is a coarse run of its cluster, so the members converge, and apply the causal updates too.
+
+    Below, [f] is a front end, [s] its state, [y] a system, and [k] a call. *)
 From Coq Require Import List Arith Lia Bool.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Node Claim ClaimHolds FrontEnd SessionClaim.
+From Chinwag Require Import Timestamp Replica Node Claim Refinement Runs Convergence FairRuns Honesty ClaimHolds
+  FrontEnd SessionClaim.
 
 Section SessionHolds.
 Context {Op Val : Type} {P : Params Op Val} {F : Forcing Op Val}.
@@ -508,6 +514,115 @@ Proof.
   - intros i. apply Order; [apply (safe_value w Safe i)|]. exists i. now left.
 Qed.
 
+(** ** Honesty *)
+
+Definition input_ts (x : client_input) : vec :=
+  match x with UpdateReply _ t | QueryReply _ _ t | Tell t _ => t | _ => [] end.
+
+Lemma send_queued_ts f queue : forall s : client_state, client_ts (fst (send_queued f queue s)) = client_ts s.
+Proof.
+  induction queue as [|r rest IH]; intros s; cbn [send_queued]; auto. destruct (must_wait f r s); auto.
+  cbn [fst]. rewrite IH. now destruct r.
+Qed.
+
+Lemma only_merges f s (x : client_input) : let t := client_ts (new_state (handle_client f s x)) in
+  t = client_ts s \/ t = vmax width (client_ts s) (input_ts x).
+Proof.
+  destruct x; cbn [handle_client]; unfold on_update_reply, on_query_reply, on_refused, renew, retry;
+    repeat match goal with |- context [match ?test with _ => _ end] => destruct test end;
+    cbn [send_next new_state]; rewrite ?send_queued_ts; auto.
+Qed.
+
+Lemma post_precedes (w : world) l : (forall m, In m l -> client (id_of m) <> leader_client) ->
+  precedes w (fold_right post w l) /\ nodes (fold_right post w l) = nodes w.
+Proof.
+  induction l as [|m l IH]; intros Clients; [split; constructor|]. destruct IH as [Later Same]; [auto using in_cons|].
+  destruct m as [u|c prev]; cbn [fold_right post]; [destruct (has_id _ _) eqn:Known|]; split; auto;
+    apply (next_world _ _ _ Later); [apply issues|apply asks].
+  - rewrite <- has_id_in. congruence.
+  - exact (Clients _ (in_eq _ _)).
+Qed.
+
+Lemma cluster_step y y' : invariant y -> system_step handle_client y y' -> coarse_step (cluster y) (cluster y').
+Proof.
+  intros Holds [C i x Arrives|c x heard Client Reaches|f source _]; [left; now apply handles|right|apply coarse_refl].
+  apply post_precedes. now intros m (n & z & p & _ & _ & -> & _)%(new_message y c x heard).
+Qed.
+
+(** The timestamps that the front ends of [y] keep or have sent are honest in the world [w]. *)
+Record all_honest (w : world) (y : system) : Prop := {
+  sessions_honest : forall c, is_honest_ts w (client_ts (variables (sessions y c)));
+  flights_honest : forall c n z, fixed (variables (sessions y c)) n = Some z -> is_honest_ts w (f_prev z);
+  wire_honest : forall m, In m (wire y) -> is_honest_ts w (prev_of m);
+  letters_honest : forall l, In l (letters y) -> is_honest_ts w (letter_ts l) }.
+
+Lemma issued_honest y : invariant y -> all_honest (cluster y) y ->
+  forall u, In u (issued (cluster y)) -> is_honest_ts (cluster y) (u_prev u).
+Proof. intros Holds Honest u Issued. now apply (wire_honest _ _ Honest (UpdateMessage u)), (wire_posted y Holds). Qed.
+
+Lemma input_honest y c x heard : invariant y -> all_honest (cluster y) y -> reaches y c x heard ->
+  is_honest_ts (cluster y) (input_ts x).
+Proof.
+  intros Holds Honest Reaches. destruct (reachable_holds _ (cluster_reachable y Holds)) as (G & H).
+  pose proof (response_honest _ G H (issued_honest y Holds Honest)) as Response.
+  destruct x as [| | | |id t|id v t| |t body| | |]; try apply empty_honest.
+  - apply (Response id). left. apply Reaches.
+  - apply (Response id). right. exists v. apply Reaches.
+  - exact (letters_honest _ _ Honest _ Reaches).
+Qed.
+
+(** The timestamps after a step were honest before it, so a new update cannot justify its own dependencies. *)
+Lemma honest_step y y' : invariant y -> all_honest (cluster y) y -> system_step handle_client y y' ->
+  all_honest (cluster y) y'.
+Proof.
+  intros Holds Honest Step. pose proof Honest as [Sessions Flights Wire Letters].
+  destruct Step as [C i x _|c x heard Client Reaches|f source _]; [now split| |].
+  - destruct (step_facts y c x heard) as (_ & _ & _ & Opened & Fits & _); auto.
+    pose proof (only_merges (setup (sessions y c)) (variables (sessions y c)) x) as Merges.
+    set (s' := new_state _) in *.
+    assert (Session' : is_honest_ts (cluster y) (client_ts s')).
+    { destruct Merges as [-> | ->]; eauto using merge_honest, input_honest. }
+    assert (Flights' : forall n z, fixed s' n = Some z -> is_honest_ts (cluster y) (f_prev z)).
+    { intros n z [|[_ ->]]%Opened; eauto. }
+    split; cbn [after_client sessions wire letters]; unfold replace.
+    + intros d. destruct (d =? c); auto.
+    + intros d. destruct (d =? c); eauto.
+    + intros m [(n & z & p & Open & _ & _ & _ & ->)%(new_message y c x heard)|Old]%in_app_or; eauto.
+    + intros l [(o & Sent%Fits & Letter)%in_flat_map|Old]%in_app_or; auto.
+      destruct o; try easy. destruct Letter as [<-|[]]. cbn [fits] in Sent. now rewrite Sent.
+  - split; auto; intros c; cbn [sessions]; unfold replace; destruct (c =? client_id f); eauto.
+    + destruct source; [apply Sessions|apply empty_honest].
+    + destruct source; discriminate.
+Qed.
+
+Theorem front_ends_honest (y : system) : possible handle_client y -> honest (cluster y).
+Proof.
+  intros Possible. apply updates_honest, issued_honest; [now apply invariant_holds|].
+  induction Possible as [founders setups _|y y' Holds%invariant_holds Honest Step].
+  - split; try easy. intros c. apply empty_honest.
+  - pose proof (step_precedes _ _ (cluster_step y y' Holds Step)) as Later.
+    destruct (honest_step y y' Holds Honest Step).
+    split; intros; apply (stays_honest _ _ _ (cluster_reachable y Holds) Later); eauto.
+Qed.
+
+(** ** Infinite runs *)
+
+Lemma run_possible (run : nat -> system) : is_system_run handle_client run -> forall t, possible handle_client (run t).
+Proof. intros [First Steps]. induction t as [|t IH]; auto. destruct (Steps t) as [| ->]; eauto using afterwards. Qed.
+
+Lemma clusters_run (run : nat -> system) : is_system_run handle_client run -> is_coarse_run (clusters run).
+Proof.
+  intros Run. pose proof (fun t => invariant_holds _ (run_possible run Run t)) as Holds. split; [apply Holds|].
+  intros t. unfold clusters. destruct (proj2 Run t) as [| ->]; auto using cluster_step, coarse_refl.
+Qed.
+
+Lemma clients_may_rest (y : system) run : possible handle_client y -> run 0 = cluster y -> is_replica_run run ->
+  with_cluster y (run 0) = y /\ is_system_run handle_client (fun t => with_cluster y (run t)).
+Proof.
+  intros Possible First Steps. unfold is_system_run. rewrite First. do 2 (split; [now destruct y|]). intros t.
+  destruct (Steps t) as [|C i x Arrives]; [now right|left]. now apply (replica_handles _ (with_cluster y (run t))).
+Qed.
+
 Theorem sessions_hold : session_claim (Op := Op) (Val := Val) handle_client.
 Proof.
   split.
@@ -521,5 +636,12 @@ Proof.
   - intros y k id e Holds%invariant_holds. apply Holds.
   - intros y Holds%invariant_holds. apply Holds.
   - intros y u Holds%invariant_holds. apply (wire_posted y Holds).
+  - exact front_ends_honest.
+  - intros run t0 Run Fair Quiet. destruct (coarse_converges _ t0 (clusters_run run Run) Fair Quiet) as (t1 & Ends).
+    exists t1. intros t Converged%Ends. split; [exact Converged|]. intros i r Member Recorded.
+    apply (Converged i Member); [exact Recorded|right]. now apply front_ends_honest, run_possible.
+  - intros y Possible Closed. pose proof (cluster_reachable y (invariant_holds y Possible)) as Reachable.
+    destruct (replica_run_exists _ Reachable Closed) as (run & t0 & First & Steps & Rest).
+    destruct (clients_may_rest y run Possible First Steps). exists (fun t => with_cluster y (run t)), t0. auto.
 Qed.
 End SessionHolds.

@@ -1,8 +1,9 @@
-(** Shows that [SessionClaim] is not vacuous: two example runs, of which one loses a member, and four broken front
+(** Shows that [SessionClaim] is not vacuous: two example runs, of which one loses a member, and five broken front
     ends for which it is false. *)
 From Coq Require Import List Arith Bool Lia.
 Import ListNotations.
-From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim Scripts FrontEnd SessionClaim.
+From Chinwag Require Import Timestamp Replica Configuration Node Handlers Claim ConfigurationFacts SessionHolds Scripts
+  FrontEnd SessionClaim.
 
 Notation system := (@system operation tally).
 Notation client_input := (@client_input operation tally).
@@ -203,6 +204,16 @@ Proof.
   intros [[[|[|[|k]]] [|[|n]]] Seen]; revert Seen; now vm_compute.
 Qed.
 
+(** After this loss, a run of the system meets the assumptions of [session_convergence]. *)
+Example fair_run_after_loss : exists run t0, run 0 = loss /\ is_system_run handle_client run /\ fair (clusters run) /\
+  quiet (clusters run) t0 /\ forall i, member (cluster loss) i -> member (cluster (run t0)) i.
+Proof.
+  apply (session_fair_runs _ sessions_hold); [apply perform_possible|].
+  assert (Closed : forall i, unclosed (config (nodes (cluster loss) i)) = []).
+  { intros [[|[|[|k]]] [|[|n]]]; now vm_compute. }
+  revert Closed. generalize (cluster loss). intros w Closed k (i & Open%in_unclosed & _). now rewrite Closed in Open.
+Qed.
+
 (** ** Broken front ends *)
 
 (** The front end with a changed input. Each of the three drops one kind of timestamp. *)
@@ -236,4 +247,14 @@ Theorem operations_must_be_kept : ~ session_claim miscounting.
 Proof.
   intros Claim. pose proof (perform_possible miscounting [Calls 1 (RequestUpdate (Acquire 1))]) as Possible.
   now destruct (session_updates _ Claim _ _ Possible (or_introl eq_refl)) as (k & [<-|[]] & _ & [|]).
+Qed.
+
+(** A front end that depends on an update of rm1, which rm1 may never make. Its own updates would then wait forever. *)
+Definition inventing : client_handler := fun f s => handle_client f (merge_ts [0; 1; 0; 0] s).
+
+Theorem dependencies_must_be_received : ~ session_claim inventing.
+Proof.
+  intros Claim. pose proof (perform_possible inventing [Calls 1 (RequestUpdate Count)]) as Possible.
+  destruct (session_honest _ Claim _ Possible _ (or_introl eq_refl)) as [Merged _].
+  destruct (Merged 1) as [Zero|(c & t & [(i & [])|(v & i & [])] & _)]; [vm_compute; lia|discriminate Zero].
 Qed.

@@ -58,6 +58,13 @@ Proof.
     + apply (positions_applied H (node_settled H i) Complete), (node_settled H j).
 Qed.
 
+Lemma response_generated c t : was_sent w (Reply c t) \/ (exists v, was_sent w (Answer c v t)) ->
+  generated (all G) (all_gaps G) t.
+Proof.
+  intros [(p & [? _]%(H_outputs _ _ _ _ H))|(v & p & (_ & a & _ & Source & _ & <-)%(H_outputs _ _ _ _ H))]; auto.
+  apply (generated_incl (history a) _ (gaps a)); [intros d; apply history_all|apply settled_gaps|]; apply Source.
+Qed.
+
 (** An honest client depends only on records with smaller timestamps. By induction, the value timestamp covers these,
     even if they are lost. *)
 Lemma honest_stable i : has_all G (nodes w i) -> honest w -> forall r, In r (all G) ->
@@ -70,11 +77,7 @@ Proof.
       apply (X_covered _ _ (proj1 Rests)), (forced_applied H Rests); auto. now apply (forced_source G r H). }
   assert (Dependencies : vle (u_prev u) (value_ts (nodes w i))).
   { intros k Entry. destruct (proj1 (Honest u Issued) k Entry) as [->|(c & t & Sent & Merged & <-)]; [lia|].
-    assert (Generated : generated (all G) (all_gaps G) t).
-    { destruct Sent as [(p & [? _]%(H_outputs _ _ _ _ H))|(v & p & (_ & a & _ & Source & _ & <-)%(H_outputs _ _ _ _
-        H))];
-        auto.
-      apply (generated_incl (history a) _ (gaps a)); [intros d; apply history_all|apply settled_gaps|]; apply Source. }
+    pose proof (response_generated c t Sent) as Generated.
     apply (covers_generated Rests Complete _ _ _ _ Generated (incl_refl _) Entry). intros d D Within.
     apply (covered_if_stable Rests Complete d D), IH; auto.
     destruct (G_wf _ (S_shared _ (holds_sound G w H)) r R) as (Origin & Below & Next).
@@ -417,28 +420,42 @@ Qed.
 End Step.
 
 (** ** Fair runs *)
+(** In one step of a coarse run, clients may send any number of requests, as a front end does with its outbox. *)
+Definition coarse_step (w w' : world) : Prop := transition w w' \/ precedes w w' /\ nodes w' = nodes w.
+Definition is_coarse_run (run : nat -> world) : Prop := reachable (run 0) /\ forall t, coarse_step (run t) (run (S t)).
+
+Lemma coarse_refl w : coarse_step w w.
+Proof. right. split; constructor. Qed.
+Lemma step_precedes w w' : coarse_step w w' -> precedes w w'.
+Proof. intros [|[]]; eauto using next_world, same_world. Qed.
+Lemma coarse_precedes run t t' : is_coarse_run run -> t <= t' -> precedes (run t) (run t').
+Proof. intros [_ Steps]. induction 1; eauto using same_world, precedes_trans, step_precedes. Qed.
+Lemma coarse_reachable run : is_coarse_run run -> forall t, reachable (run t).
+Proof. intros Run t. apply (precedes_reachable (run 0)); [apply coarse_precedes; auto; lia|apply Run]. Qed.
+
+Lemma run_coarse {run : nat -> world} : is_run run -> is_coarse_run run.
+Proof. intros [First Steps]. split; auto. intros t. destruct (Steps t) as [| ->]; [now left|apply coarse_refl]. Qed.
 Lemma run_precedes (run : nat -> world) t t' : is_run run -> t <= t' -> precedes (run t) (run t').
-Proof.
-  intros [_ Steps]. induction 1 as [|t' _ IH]; [constructor|]. destruct (Steps t') as [| ->]; eauto using next_world.
-Qed.
+Proof. intros Run. apply coarse_precedes, run_coarse, Run. Qed.
 Lemma run_reachable (run : nat -> world) : is_run run -> forall t, reachable (run t).
-Proof. intros Run t. apply (precedes_reachable (run 0)); [apply run_precedes; auto; lia|apply Run]. Qed.
+Proof. intros Run. apply coarse_reachable, run_coarse, Run. Qed.
 
 Section Run.
 Variables (run : nat -> world) (t0 : nat).
-Hypotheses (Run : is_run run) (Fair : fair run) (Quiet : quiet run t0).
-Let Reachable := run_reachable run Run.
+Hypotheses (Run : is_coarse_run run) (Fair : fair run) (Quiet : quiet run t0).
+Let Reachable := coarse_reachable run Run.
 Notation size t j := (vsum width (held (run t) j)).
 
 Lemma still_member i t : member (run t0) i -> t0 <= t -> member (run t) i.
 Proof. intros Member Late. now apply (Quiet t Late). Qed.
 Lemma run_grows i t t' : member (run t0) i -> t0 <= t <= t' -> has_caught_up (run t) i (run t') i.
-Proof. intros Member [Late Later]. apply member_grows; auto using run_precedes. now apply still_member. Qed.
+Proof. intros Member [Late Later]. apply member_grows; auto using coarse_precedes. now apply still_member. Qed.
 
 Lemma still_listed t t' a b j : member (run t0) j -> t0 <= t <= t' -> epoch_of (run t) a <= epoch_of (run t') b ->
   is_listed (config (nodes (run t) a)) j = true -> is_listed (config (nodes (run t') b)) j = true.
 Proof.
-  intros Member Times. destruct (two_ghosts (run t) (run t')) as (G & G' & H & H' & D); [auto|now apply run_precedes|].
+  intros Member Times. destruct (two_ghosts (run t) (run t')) as (G & G' & H & H' & D);
+    [auto|now apply coarse_precedes|].
   apply (stays_listed H'); [apply still_member; auto; lia|apply D, (node_installed H)|apply (node_installed H')].
 Qed.
 
@@ -446,7 +463,8 @@ Lemma gaps_stay t p a : t0 <= t -> In a (gaps (nodes (run t) p)) -> exists q, In
 Proof.
   intros Late. revert p. induction Late as [|t Late IH]; intros p; [eauto|].
   destruct (Quiet t Late) as (_ & Members & Closed), (Quiet (S t)) as (_ & Members' & Closed'); [lia|].
-  destruct (proj2 Run t) as [Step| ->]; [|apply IH]. destruct Step as [| |C i x Arrives]; try apply IH. intros Passed.
+  destruct (proj2 Run t) as [Step|[_ ->]]; [|apply IH].
+  destruct Step as [| |C i x Arrives]; try apply IH. intros Passed.
   destruct (reachable_holds _ (Reachable t)) as (G & H), (holds_after C G _ i x H Arrives) as (G' & E & H').
   enough (exists q, In a (gaps (nodes (run t) q))) as (q & ?%IH) by assumption.
   apply (gap_iff G _ a H), (no_new_gap i G G' H H' E); [..|apply (gap_iff G' _ a H'); eauto].
@@ -459,9 +477,9 @@ Lemma still_knows t t' i j : t0 <= t <= t' -> epoch_of (run t) i <= epoch_of (ru
   knows_gaps (run t') j.
 Proof.
   intros Times Later Knows p a (q & Old)%gaps_stay; [|lia].
-  destruct (two_ghosts (run t0) (run t)) as (A & B & HA & HB & D0); [auto|now apply run_precedes|].
+  destruct (two_ghosts (run t0) (run t)) as (A & B & HA & HB & D0); [auto|now apply coarse_precedes|].
   apply (settled_gaps _ _ (node_settled HA q)), (D_gaps _ _ D0), (gap_iff B _ a HB) in Old as (q' & Old).
-  destruct (two_ghosts (run t) (run t')) as (G & G' & H & H' & D); [auto|now apply run_precedes|].
+  destruct (two_ghosts (run t) (run t')) as (G & G' & H & H' & D); [auto|now apply coarse_precedes|].
   apply (before_later H' (config (nodes (run t) i))); eauto using node_installed, D_installed.
   now apply D, (settled_gaps _ _ (node_settled H q')).
 Qed.
@@ -490,8 +508,8 @@ Proof.
       by (exists i; rewrite Fires; now apply in_or_app; left; apply in_map).
     rewrite Sent in Part. destruct Part as [[= <-]|[]]. now apply (gossip_offers_all G _ i j H). }
   exists (S t2). split; [lia|]. destruct (Always t2) as (Mi' & Mj' & _); [lia|]. rewrite Handles.
-  destruct (delivery_helps _ (run t2) i j whole D (Reachable _) (run_precedes _ _ _ Run Before) Offer) with (x := x);
-    auto.
+  destruct (delivery_helps _ (run t2) i j whole D (Reachable _) (coarse_precedes _ _ _ Run Before) Offer)
+    with (x := x); auto.
   - apply (still_knows t _ i); [lia|apply Grown|exact Knows].
   - left. eauto using caught_up_trans.
   - right. rewrite nodes_after. eapply Nat.le_lt_trans; [|eassumption]. apply vsum_mono, run_grows; auto. lia.
@@ -578,10 +596,14 @@ Proof.
     revert Held. apply (counts_le _ _ _ Wf), (All (i, j)). now apply in_prod.
 Qed.
 
-Theorem members_converge : exists t1, forall t, t1 <= t -> converged (run t).
+Theorem coarse_converges : exists t1, forall t, t1 <= t -> converged (run t).
 Proof.
   destruct members_complete as (t1 & Complete). exists t1. intros t Late.
   destruct (reachable_holds _ (Reachable t)) as (G & H). apply (complete_converged _ G H). auto.
 Qed.
 End Run.
+
+Theorem members_converge (run : nat -> world) t0 : is_run run -> fair run -> quiet run t0 ->
+  exists t1, forall t, t1 <= t -> converged (run t).
+Proof. intros Run. apply coarse_converges, run_coarse, Run. Qed.
 End Convergence.

@@ -75,6 +75,13 @@ Proof.
 Qed.
 
 (** ** The rounds of gossip *)
+
+(** A step in which no client takes part. A run of such steps is possible with any front ends. *)
+Inductive replica_step (w : world) : world -> Prop :=
+| idles : replica_step w w
+| reacts C i x : arrives w i x -> replica_step w (after C w i x).
+Definition is_replica_run (run : nat -> world) : Prop := forall t, replica_step (run t) (run (S t)).
+
 Section Rounds.
 Variables (first : world) (l : list name).
 Hypotheses (Reachable : reachable first) (Level : is_level first) (Members : forall i, In i l <-> member first i).
@@ -169,11 +176,11 @@ Lemma halves t : exists n, t = 2 * n \/ t = S (2 * n).
 Proof. destruct (Nat.Even_or_Odd t) as [[n ?]|[n ?]]; exists n; lia. Qed.
 
 Lemma turn_ends n : is_unchanged (before_turn n) -> is_unchanged (before_turn (S n)) /\
-  (transition (within_turn n) (before_turn (S n)) \/ before_turn (S n) = within_turn n).
+  replica_step (within_turn n) (before_turn (S n)).
 Proof.
-  intros Same. unfold within_turn. cbn [before_turn]. destruct (turn n) as [[i j]|] eqn:Turn; auto.
+  intros Same. unfold within_turn. cbn [before_turn]. destruct (turn n) as [[i j]|] eqn:Turn; auto using idles.
   apply nth_error_In, in_prod_iff in Turn as [Mi%Members Mj%Members]. unfold gossips. cbn [fst snd].
-  destruct (turn_spec _ i j Same Mi Mj) as [->|(g & -> & ? & _ & ?)]; auto using fires_unchanged, handles.
+  destruct (turn_spec _ i j Same Mi Mj) as [->|(g & -> & ? & _ & ?)]; auto using fires_unchanged, idles, reacts.
 Qed.
 Lemma turns_unchanged n : is_unchanged (before_turn n).
 Proof. induction n; [now split|now apply turn_ends]. Qed.
@@ -183,10 +190,10 @@ Proof.
     unfold within_turn; destruct (turn n); auto using fires_unchanged, turns_unchanged.
 Qed.
 
-Lemma rounds_run : is_run rounds.
+Lemma rounds_run : is_replica_run rounds.
 Proof.
-  split; [exact Reachable|]. intros t. destruct (halves t) as (n & [-> | ->]), (rounds_at n) as (Before & -> & After).
-  - rewrite Before. unfold within_turn. destruct (turn n); auto. left. now apply handles.
+  intros t. destruct (halves t) as (n & [-> | ->]), (rounds_at n) as (Before & -> & After).
+  - rewrite Before. unfold within_turn. destruct (turn n); now constructor.
   - rewrite After. apply turn_ends, turns_unchanged.
 Qed.
 
@@ -215,15 +222,15 @@ End Rounds.
 (** Finitely many steps before a run change neither its fairness nor its end. *)
 Lemma fair_run_after (w w' : world) : reachable w -> leads_to w w' -> is_level w' ->
   (forall k, ~ awaits_closing w' k) ->
-  exists run t0, run 0 = w /\ is_run run /\ fair run /\ quiet run t0 /\ run t0 = w'.
+  exists run t0, run 0 = w /\ is_replica_run run /\ fair run /\ quiet run t0 /\ run t0 = w'.
 Proof.
   intros Reachable Leads Level Closed. induction Leads as [w|w C i x w' Arrives _ IH].
   { destruct (reachable_holds w Reachable) as (G & H). destruct (members_are_finite H) as (l & Members).
     exists (rounds w l), 0. splits; auto using rounds_run, rounds_fair, rounds_quiet. }
   pose proof (handles w C i x Arrives) as Step.
-  destruct (IH (later _ _ Reachable Step) Level Closed) as (run & t0 & Begins & [_ Steps] & Fair & Quiet & Ends).
+  destruct (IH (later _ _ Reachable Step) Level Closed) as (run & t0 & Begins & Steps & Fair & Quiet & Ends).
   exists (fun t => match t with 0 => w | S t => run t end), (S t0). splits; auto.
-  - split; auto. intros [|t]; auto. rewrite Begins. auto.
+  - intros [|t]; [rewrite Begins; now constructor|apply Steps].
   - intros a b t Other Always. destruct (Fair a b t Other) as (t1 & D & Late & Partner & Fires & Outcome).
     { intros t' Later. apply (Always (S t')). lia. }
     exists (S t1), D. splits; auto. destruct Outcome as [|(whole & t2 & D' & y & ? & ? & ?)]; [now left|right].
@@ -231,12 +238,19 @@ Proof.
   - intros [|t] Late; [lia|]. apply Quiet. lia.
 Qed.
 
-Theorem fair_run_exists (w : world) : reachable w -> (forall k, ~ awaits_closing w k) ->
-  exists run t0, run 0 = w /\ is_run run /\ fair run /\ quiet run t0 /\ forall i, member w i -> member (run t0) i.
+Lemma replica_run_exists (w : world) : reachable w -> (forall k, ~ awaits_closing w k) -> exists run t0,
+  run 0 = w /\ is_replica_run run /\ fair run /\ quiet run t0 /\ forall i, member w i -> member (run t0) i.
 Proof.
   intros Reachable Closed. destruct (can_level w Reachable Closed) as (w' & Copies & Level).
   destruct (fair_run_after w w' Reachable Copies Level) as (run & t0 & ? & ? & ? & ? & <-);
     [now intros k ?%Copies%Closed|].
   exists run, t0. splits; auto. intros i. apply (K_members _ _ Copies).
+Qed.
+
+Theorem fair_run_exists (w : world) : reachable w -> (forall k, ~ awaits_closing w k) ->
+  exists run t0, run 0 = w /\ is_run run /\ fair run /\ quiet run t0 /\ forall i, member w i -> member (run t0) i.
+Proof.
+  intros Reachable Closed. destruct (replica_run_exists w Reachable Closed) as (run & t0 & <- & Steps & Rest).
+  exists run, t0. do 2 (split; auto). split; [exact Reachable|]. intros t. destruct (Steps t); auto using handles.
 Qed.
 End FairRuns.

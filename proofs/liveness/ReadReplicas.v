@@ -169,7 +169,7 @@ Proof.
   destruct (two_ghosts (run t0) (run t)) as (G & G' & H & H' & D); [auto|apply run_precedes; auto; lia|].
   assert (Passed : forall a, In a (all_gaps G') -> gap_end a <= get (held (run t) m) (gap_origin a)).
   { now intros a Gap%(gap_iff G' _ a H')%(gap_iff A _ a HA)%Gaps%(gap_passed _ _ _ (holds_own A _ m HA)). }
-  apply (stays_within run t0 Run Quiet _ _ _ Late').
+  apply (stays_within run t0 (run_coarse Run) Quiet _ _ _ Late').
   - intros r [R%(D_all _ _ D) _]%(recorded_iff G _ r H). destruct (is_skipped (all_gaps G') r) eqn:Lost.
     + apply is_skipped_spec in Lost as (a & ?%Passed & Origin & ?). unfold counts. rewrite <- Origin. lia.
     + now apply Records, (recorded_iff A _ r HA), (recorded_iff G' _ r H').
@@ -240,7 +240,7 @@ Qed.
 
 Lemma becomes_full t : T' <= t -> exists t', t <= t' /\ is_full (held (run t') j).
 Proof.
-  destruct (size_is_bounded run t0 Run Quiet) as (bound & Bounded).
+  destruct (size_is_bounded run t0 (run_coarse Run) Quiet) as (bound & Bounded).
   induction t as [t IH] using (induction_ltof1 _ (fun t => bound - size t)). unfold ltof in IH. intros Late.
   destruct (Polls t) as (_ & [Reply|(t1 & snapshot & Later & Step & New)] & _); [lia| |].
   - destruct (reply_helps t Late Reply) as (t1 & Later & [Full|More]); [eauto|].
@@ -267,7 +267,7 @@ End Run.
 Theorem read_replica_converges (run : nat -> world) t0 j t1 : is_run run -> fair run -> quiet run t0 ->
   keeps_polling run j t1 -> exists t2, forall t, t2 <= t -> agrees_with_members j (run t).
 Proof.
-  intros Run Fair Quiet Polls. destruct (members_complete run t0 Run Fair Quiet) as (t2 & Converged).
+  intros Run Fair Quiet Polls. destruct (members_complete run t0 (run_coarse Run) Fair Quiet) as (t2 & Converged).
   destruct (Polls (t0 + t1 + t2)) as (_ & _ & t3 & Recent); [lia|].
   apply (comes_to_agree run j t0 (t0 + t1 + t2) (t0 + t1 + t2 + t3)); auto; [|lia| |]; intros t Late;
     [apply Polls|apply Converged|apply Recent]; lia.
