@@ -17,6 +17,7 @@ pub(crate) struct Padded<T>(Vec<T>);
 pub(crate) struct Unordered<T>(Vec<T>);
 
 pub(crate) type Ts = Padded<u64>;
+pub(crate) type Bytes = Vec<u64>;
 pub(crate) type Name = (u64, u64);
 pub(crate) type View = (u64, u64);
 pub(crate) type Ballot = (View, u64);
@@ -112,7 +113,10 @@ records! {
         ts: Ts, next: u64, outbox: Vec<Request>, open: Vec<(u64, Flight)>, contact: u64, label: u64,
     }
     Reaction = Mkreaction { state: ClientState, events: Vec<ClientEvent>, effects: Vec<Effect> }
-    Sibling = Mksibling { key: Vec<u64>, id: Id, value: Vec<u64>, stamps: Vec<Ts> }
+    Address = Mkaddress { key: Bytes, kind: Kind, name: Bytes }
+    Fold = Mkfold { key: Bytes, first: Bytes, last: Bytes, old: Ts, witnesses: Vec<Id>, sum: Bytes }
+    Item = Mkitem { address: Address, content: Bytes, time: u64, weight: u64, lasts: Lifetime }
+    StoreEntry = Store_entry { author: Id, item: Item, stamps: Vec<Ts>, status: Status }
 }
 
 inductives! {
@@ -167,7 +171,21 @@ inductives! {
         Send(to: Destination, message: ClientMessage), SendTell(to: u64, ts: Ts, body: u64),
         StartTimer(number: u64), CancelTimer(number: u64), Begins(number: u64, request: Request),
     }
-    RegisterOp { Put(key: Vec<u64>, text: Vec<u64>), Delete(key: Vec<u64>) }
+    Kind { Text, Addition, Element, Field, Place, Queued }
+    Lifetime { Forever, Until(deadline: u64), Lease(position: u64) }
+    Status { Plain, Witness(total: Bytes), Gone }
+    Edit {
+        Write(address: Address, content: Bytes, ttl: Option<u64>), Remove(address: Address),
+        Delete(key: Bytes), DeletePrefix(prefix: Bytes),
+    }
+    StoreOp {
+        Batch(now: u64, context: Option<Ts>, edits: Vec<Edit>), Expire(now: u64, overdue: Vec<Address>),
+        Fold(fold: Fold), Lock(key: Bytes, holder: Bytes, token: Option<u64>),
+        Unlock(key: Bytes, holder: Bytes), Evict(leases: Vec<(Bytes, u64)>),
+    }
+    StoreValue {
+        Single(text: Bytes), SumOf(amounts: Vec<Bytes>), Collection(kind: Kind, items: Vec<(Bytes, Bytes)>),
+    }
 }
 
 /// An entry that has never had a member.

@@ -11,7 +11,7 @@
 //! `proofs/conformance/README.md` lists what is not compared.
 //!
 //! - `oracle.rs` compares the steps of replicas, and `front_end.rs` those of clients.
-//! - `registers.rs` runs the proved multi-value registers.
+//! - `store.rs` compares the key-value store with the proved one.
 //! - `translate.rs` converts Rust values to the types in `coq.rs`, with the numbers from `numbering.rs`.
 //! - `service.rs` lets the proved functions call the real service.
 //! - `program.rs` parses the extracted functions, and `eval.rs` evaluates them on the values of `value.rs`.
@@ -23,8 +23,8 @@ mod front_end;
 mod numbering;
 mod oracle;
 mod program;
-mod registers;
 mod service;
+mod store;
 mod translate;
 mod value;
 
@@ -33,4 +33,4 @@ pub use eval::{DEPTH_MAX, STEPS_MAX};
 pub use front_end::ClientInput;
 pub use oracle::Oracle;
 pub use program::{FILE_BYTES_MAX, Program, TERMS_MAX};
-pub use registers::{Registers, Sibling};
+pub use store::ProvedStore;

@@ -48,7 +48,6 @@ pub(crate) struct Tag(pub u16);
 pub(crate) const CONSTRUCTORS: &[(&str, usize)] = &[
     // Coq's library.
     ("True", 0), ("False", 0), ("Some", 1), ("None", 0), ("Pair", 2), ("Nil", 0), ("Cons", 2),
-    ("Eq", 0), ("Lt", 0), ("Gt", 0),
     // Replica.v and Configuration.v.
     ("Mkid", 3), ("Build_Params", 5), ("Mkgap", 3), ("Mkupdate", 4), ("Mkrecord", 6), ("Mkreplica", 12),
     ("Active", 0), ("Lost", 0), ("Free", 0), ("Mkentry", 4), ("Mkconfiguration", 6), ("Mkcommand", 2),
@@ -74,8 +73,12 @@ pub(crate) const CONSTRUCTORS: &[(&str, usize)] = &[
     ("QueryReply", 3), ("Refused", 2), ("Tell", 2), ("LearnPeriod", 1), ("Relabel", 1), ("Resume", 0),
     ("Acknowledged", 2), ("Answered", 3), ("Told", 1),
     ("Send", 2), ("SendTell", 3), ("StartTimer", 1), ("CancelTimer", 1), ("Begins", 2),
-    // Services.v.
-    ("Mksibling", 4), ("Put", 2), ("Delete", 1),
+    // StoreClaim.v.
+    ("Text", 0), ("Addition", 0), ("Element", 0), ("Field", 0), ("Place", 0), ("Queued", 0), ("Mkaddress", 3),
+    ("Forever", 0), ("Until", 1), ("Lease", 1), ("Mkitem", 5), ("Mkfold", 6), ("Store_entry", 4),
+    ("Write", 3), ("Remove", 1), ("Delete", 1), ("DeletePrefix", 1),
+    ("Batch", 3), ("Expire", 2), ("Fold", 1), ("Lock", 3), ("Unlock", 2), ("Evict", 1),
+    ("Plain", 0), ("Witness", 1), ("Gone", 0), ("Single", 1), ("SumOf", 1), ("Collection", 2),
 ];
 
 impl Tag {

@@ -10,4 +10,4 @@ mod membership;
 mod negative_controls;
 mod ordered;
 mod random;
-mod registers;
+mod store;
