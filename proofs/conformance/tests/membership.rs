@@ -3,14 +3,17 @@
 
 use crate::support::{
     cases::{self, Case, Rm},
-    changing_cluster::{Counts, play},
+    changing_cluster::{Counts, FIRST_MIXED_SEED, play},
 };
 use chinwag_conformance::{Mismatch, Oracle};
 use chinwag_models::seeded_bugs::Variant;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, env};
 
 /// The number of runs of the correct protocol.
 const RUNS: u64 = 48;
+
+/// The number of further runs, each with its own mix of actions.
+const MIXED_RUNS: u64 = 9;
 
 /// Maximum number of runs that look for one seeded bug.
 const BUG_SEARCH_RUNS_MAX: u64 = 100;
@@ -58,6 +61,19 @@ fn steps_with_changing_members_equal_the_proved_ones() {
     println!("{} steps: {counts:#?}", counts.steps.values().sum::<usize>());
     for event in REQUIRED_EVENTS {
         assert!(counts.events.get(event).is_some_and(|count| *count >= 10), "too rare: {event}");
+    }
+}
+
+/// The gate derives `FIRST_SEED` from the code, so each change meets new runs.
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn steps_of_other_mixes_equal_the_proved_ones() {
+    let oracle = oracle();
+    let first = env::var("FIRST_SEED").map_or(0, |seed| seed.parse().expect("it is a number"));
+
+    for seed in first..first + MIXED_RUNS {
+        play(&oracle, None, FIRST_MIXED_SEED + seed, &mut Counts::default())
+            .unwrap_or_else(|mismatch| panic!("FIRST_SEED={seed}: {mismatch}"));
     }
 }
 

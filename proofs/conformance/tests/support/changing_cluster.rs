@@ -28,6 +28,12 @@ const CLIENTS: usize = 3;
 const MEMBERS_MAX: usize = 4;
 const READ_REPLICAS_MAX: usize = 2;
 
+/// Runs from this seed on draw their own mix of actions (swarm testing). Earlier ones have the same mix.
+pub const FIRST_MIXED_SEED: u64 = 1 << 32;
+
+/// The numbers at which the kinds of action in [`Cluster::act`] begin. The last kind is the delivery.
+const FIRST_NUMBERS: [usize; 15] = [0, 10, 13, 15, 28, 31, 34, 42, 44, 53, 55, 56, 57, 58, 65];
+
 /// The numbers of compared steps by kind, and of notable events.
 #[derive(Debug, Default)]
 pub struct Counts {
@@ -58,6 +64,7 @@ pub fn play(
         bug,
         counts,
         random: Xoshiro256PlusPlus::seed_from_u64(seed),
+        mix: mix_of(seed),
         machines: Vec::new(),
         scenario: [Scenario::Leaves, Scenario::LongAbsence, Scenario::Losses][seed as usize % 3],
         lost: Vec::new(),
@@ -72,6 +79,20 @@ pub fn play(
     cluster.add_machine(ReplicaId(0))?;
     let actions = if cluster.scenario == Scenario::Losses { 2 * ACTIONS } else { ACTIONS };
     (0..actions).try_for_each(|_| cluster.act())
+}
+
+/// Returns the numbers of the actions in a run. Each occurs once, or 0, 1 or 4 times in a mixed run.
+fn mix_of(seed: u64) -> Vec<usize> {
+    let mut random = Xoshiro256PlusPlus::seed_from_u64(!seed);
+    let mut mix = Vec::new();
+    for kind in FIRST_NUMBERS.windows(2) {
+        let weight = if seed < FIRST_MIXED_SEED { 1 } else { [0, 1, 4][random.random_range(0..3)] };
+        mix.extend((0..weight).flat_map(|_| kind[0]..kind[1]));
+    }
+
+    // Without deliveries, a run would show nothing.
+    mix.extend(FIRST_NUMBERS[FIRST_NUMBERS.len() - 1]..100);
+    mix
 }
 
 /// A service that records each call, so that its value shows a wrong order or decision.
@@ -172,6 +193,7 @@ struct Cluster<'a> {
     bug: Option<Variant>,
     counts: &'a mut Counts,
     random: Xoshiro256PlusPlus,
+    mix: Vec<usize>,
     machines: Vec<Machine>,
     scenario: Scenario,
     /// The members that were removed as lost, whether they know it or not.
@@ -197,7 +219,8 @@ impl Cluster<'_> {
         let members = self.machines.iter().filter(|machine| machine.is_member()).count();
         let is_settled = self.scenario == Scenario::LongAbsence && members >= 3;
 
-        match self.below(100) {
+        let index = self.below(self.mix.len());
+        match self.mix[index] {
             0..10 => self.update(any),
             10..13 => self.retry(any),
             13..15 => self.query(any),
