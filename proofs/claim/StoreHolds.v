@@ -4,6 +4,7 @@
     meaning, which [shown] sorts. Below, [h] is a history, [r] its last record, and [x] an item of the update [c]. *)
 From Coq Require Import List Arith Lia Bool Permutation.
 Import ListNotations.
+From Chinwag Require Import FrontEnd SessionClaim SessionHolds.
 From Chinwag Require Import Timestamp Replica Node Claim ClaimHolds ReplicaInvariant ReplicaFacts Execution Convergence
   Model ModelInvariant ModelHolds Batches Invariant Stability Order Refinement Safety Services StoreClaim.
 
@@ -367,5 +368,16 @@ Proof.
   intros run t0 Run Fair Quiet. destruct (convergence claim_holds run t0 Run Fair Quiet) as (t1 & Converged).
   exists t1. intros t i j Late Mi Mj.
   apply replicas_agree; [now apply run_reachable|now apply (Converged t Late)..].
+Qed.
+
+(** If all clients use the proved front end, then the members not only agree, but have applied every update. *)
+Corollary store_converges_with_front_ends (run : nat -> @system op (list entry)) t0 :
+  is_system_run handle_client run -> fair (clusters run) -> quiet (clusters run) t0 ->
+  exists t1, forall t i j, t1 <= t -> let w := clusters run t in member w i -> member w j ->
+    look_alike M w i j /\ forall r, recorded w r -> In r (history (nodes w i)).
+Proof.
+  intros Run Fair Quiet. destruct (session_convergence _ sessions_hold run t0 Run Fair Quiet) as (t1 & Later).
+  exists t1. intros t i j [Converged Applied]%Later w Mi Mj. split; [|intros r; now apply Applied].
+  apply replicas_agree; [now apply (session_cluster _ sessions_hold), run_possible|now apply Converged..].
 Qed.
 End StoreHolds.
