@@ -55,7 +55,7 @@ pub struct ClusterModel {
     pub system: ActorModel<GossipActor<Transcript>, (), History>,
     /// A search gives up after trying this number of steps, because a bug can make a model infinite.
     pub steps_max: usize,
-    /// Whether a search tries the [compact form](crate::compact) of this model first, which ignores the witness.
+    /// Whether a search first tries the [compact form](crate::compact), which ignores the witness.
     pub is_compact: bool,
     /// The progress of the search, which all clones of this model share.
     pub progress: Arc<Progress>,

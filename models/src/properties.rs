@@ -60,8 +60,8 @@ pub struct Property {
 
 /// The function that judges a property.
 ///
-/// A safety property gets one answer or one value, and nothing else of the state. The compact search relies on
-/// this when it remembers verdicts, and forgets old answers.
+/// A safety property gets one answer or one value, and nothing else of the state. The compact search relies
+/// on this when it remembers verdicts, and forgets old answers.
 #[derive(Debug)]
 enum Condition {
     NoPanic,

@@ -119,7 +119,7 @@ fn search_compact(model: &ClusterModel) -> Result<Report, &'static str> {
     let mut checker = wait(model, limited_to(quick_steps).spawn_bfs());
     let mut found = checker.discoveries();
 
-    // Random runs come before a long search, because it can fill the memory before it gets as deep as they do.
+    // Random runs come before a long search, because that can fill the memory before it gets deep.
     if found.is_empty() && checker.state_count() >= quick_steps {
         let random = limited_to(RANDOM_STEPS).spawn_simulation(/* seed */ 1, UniformChooser).join();
         found = random.discoveries();

@@ -261,13 +261,18 @@ Record store_claim {F : Forcing op (list entry)} : Prop := {
   (** A replica shows exactly what its history means. Tombstones and garbage collection change nothing visible. *)
   store_means : forall (w : world) i s, reachable w -> can_store (history (nodes w i)) s ->
     visible s = value (nodes w i) /\ visible s = meaning (history (nodes w i));
-  (** A forced update has seen all earlier ones. So [seen prev] in [removes] always holds between updates of locks. *)
+  (** A forced update has seen all earlier ones. Rust forces all updates of locks, so between them, [seen prev] in
+      [removes] always holds. *)
   store_sees_forced : forall (w : world) i d r, reachable w -> let h := forced (history (nodes w i)) in
     In d h -> In r h -> r_seq d < r_seq r -> within (r_ts d) (r_prev r);
   (** Replicas with equal timestamps agree. This includes read replicas and former members. *)
   store_agrees : forall (w : world) i j, reachable w ->
     within (value_ts (nodes w i)) (value_ts (nodes w j)) -> within (value_ts (nodes w j)) (value_ts (nodes w i)) ->
     look_alike w i j;
+  (** Their items also have the same timestamps, so a later update treats them alike. *)
+  store_stamps : forall (w : world) i j e e', reachable w ->
+    within (value_ts (nodes w i)) (value_ts (nodes w j)) -> within (value_ts (nodes w j)) (value_ts (nodes w i)) ->
+    In e (value (nodes w i)) -> In e' (value (nodes w j)) -> author e = author e' -> incl (stamps e) (stamps e');
   (** If gossip is fair and updates stop, then eventually all members agree. *)
   store_converges : forall (run : nat -> world) t0, is_run run -> fair run -> quiet run t0 ->
     exists t1, forall t i j, t1 <= t -> member (run t) i -> member (run t) j -> look_alike (run t) i j }.

@@ -359,12 +359,27 @@ Proof.
   destruct (safe_order w Safe i j) as ([|r l] & [E|E]); rewrite E in *; rewrite ?app_nil_r; auto;
     rewrite app_length in Length; cbn in Length; lia.
 Qed.
+
+Lemma stamps_of_entry i e : In e (value (nodes w i)) -> stamps e = stamps_in (history (nodes w i)) (author e).
+Proof.
+  destruct (can_be_stored (history (nodes w i))) as (s & [<- ->]%replica_means).
+  intros ([c x] & _ & He)%in_flat_map. destruct (fate _ _ _ _ _); cbn in He; intuition now subst.
+Qed.
+
+Lemma stamps_agree i j e e' : within (value_ts (nodes w i)) (value_ts (nodes w j)) ->
+  within (value_ts (nodes w j)) (value_ts (nodes w i)) ->
+  In e (value (nodes w i)) -> In e' (value (nodes w j)) -> author e = author e' -> incl (stamps e) (stamps e').
+Proof.
+  intros Below Above ->%stamps_of_entry ->%stamps_of_entry ->. destruct (reachable_holds w Reachable) as (G & Invariant).
+  apply incl_map. intros r [Hr Same]%filter_In. apply filter_In. split; auto. now apply (same_history w G Invariant i j).
+Qed.
 End World.
 
 Theorem store_holds : store_claim M limit.
 Proof.
   split; [exact can_be_stored|intros; now apply replica_means|
-    intros w i; intros; now apply (forced_sees_earlier w) with i|intros; now apply replicas_agree|].
+    intros w i; intros; now apply (forced_sees_earlier w) with i|intros; now apply replicas_agree|
+    intros w i j; intros; now apply (stamps_agree w) with i j|].
   intros run t0 Run Fair Quiet. destruct (convergence claim_holds run t0 Run Fair Quiet) as (t1 & Converged).
   exists t1. intros t i j Late Mi Mj.
   apply replicas_agree; [now apply run_reachable|now apply (Converged t Late)..].

@@ -225,6 +225,13 @@ fn pushed_place(update: AppliedUpdate<'_, StoreOp>, index: usize) -> Result<Byte
     let before = places_after(&changes[..index])?;
     let new = places_after(&changes[..=index])?.into_iter().find(|item| !before.contains(item));
     let (place, _) = new.ok_or(Mismatch::Unproved("push that adds no element"))?;
+    if let StoreOp::PushBetween { after, before, .. } = &changes[index] {
+        let is_between = after.iter().all(|after| place_name(after) < place)
+            && before.iter().all(|before| place < place_name(before));
+        if !is_between {
+            return Err(Mismatch::Unproved("push that is not between its neighbours"));
+        }
+    }
     Ok(place)
 }
 

@@ -352,7 +352,20 @@ impl<'a> Run<'a> {
             (Map, _) => StoreOp::SetField { key, field: self.name(), value, ttl_ms },
             (List, choice) => match (choice, self.place(at, &key)) {
                 (2..=6, Some(place)) => StoreOp::Pull { key, place },
-                (7 | 8, after) => StoreOp::PushBetween { key, value, after, before: None, ttl_ms },
+                (7 | 8, after) => {
+                    let before = self
+                        .places(at, &key)
+                        .into_iter()
+                        .map(Box::new)
+                        .find(|place| Some(place) > after.as_ref());
+                    StoreOp::PushBetween {
+                        key,
+                        value,
+                        after,
+                        before: before.filter(|_| choice == 8),
+                        ttl_ms,
+                    }
+                }
                 (9, before) => StoreOp::PushBetween { key, value, after: None, before, ttl_ms },
                 _ => StoreOp::Push { key, value, ttl_ms },
             },
@@ -363,9 +376,15 @@ impl<'a> Run<'a> {
     }
 
     fn place(&mut self, at: usize, key: &str) -> Option<Box<Place>> {
-        let StoreValue::List(list) = self.replicas[at].lookup(key).pop()? else { return None };
-        let (place, _) = &list[self.below(list.len())];
-        Some(Box::new(place.clone()))
+        let mut places = self.places(at, key);
+        (!places.is_empty()).then(|| Box::new(places.remove(self.below(places.len()))))
+    }
+
+    fn places(&mut self, at: usize, key: &str) -> Vec<Place> {
+        match self.replicas[at].lookup(key).pop() {
+            Some(StoreValue::List(list)) => list.into_iter().map(|(place, _)| place).collect(),
+            _ => Vec::new(),
+        }
     }
 
     fn recent_ts(&mut self, at: usize) -> Timestamp {

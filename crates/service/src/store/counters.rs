@@ -24,8 +24,8 @@ use std::{cmp::Ordering, collections::BTreeSet, num::Wrapping, ops::Bound};
 /// An addition is folded only after all members have had it for this time, in milliseconds. Until then, a
 /// client that has read the counter can delete exactly the sum that it has read.
 ///
-/// It exceeds the default retry window of a minute, because a retried deletion has seen no more than its first
-/// attempt had.
+/// It exceeds the default retry window of a minute, because a retried deletion has seen no more than its
+/// first attempt had.
 pub const FOLD_AFTER_MS: u64 = 70_000;
 
 /// Maximum number of witnesses of a counter. Only retried additions, which have several timestamps, can need

@@ -25,8 +25,8 @@ pub enum StoreOp {
         /// The new text.
         value: String,
     },
-    /// Deletes a key. The old sum of a busy counter can survive a deletion that reaches the other members more
-    /// than 70 s late.
+    /// Deletes a key. The old sum of a busy counter can survive this or any other deletion, if it reaches the
+    /// other members more than 70 s late.
     Delete(String),
     /// Adds to a counter.
     Add {
