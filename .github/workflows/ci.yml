@@ -1,4 +1,5 @@
-# Runs the gate, which `.ci/run` defines.
+# Runs the regular and the conditional parts of `.ci/parts`. It names them, because a plain `.ci/run` trusts
+# `.ci/passed`, which a pull request can edit.
 name: CI
 
 on:
@@ -11,6 +12,11 @@ permissions:
 
 jobs:
   gate:
+    name: ${{ matrix.part }}
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [reference, product, models, lints, conformance, simulation, proofs, deep-models, clients, book]
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
@@ -21,4 +27,4 @@ jobs:
       - uses: actions/checkout@v4
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}
