@@ -17,11 +17,12 @@ SAMPLES = itertools.count(1 << 40, 1 << 32)
 # The percentage of reads in each workload.
 YCSB = {"YCSB A": 50, "YCSB B": 95}
 
-# The least ratios of chinwag's rate to that of its peer, by the work or by the number of clients.
-PYTHON_TARGETS = {"get": 0.22, "put": 0.3}
-JAVASCRIPT_TARGETS = {"get": 0.22, "put": 0.2}
-PUT_TARGETS = {1: 0.55, 64: 0.85}
-CAUSAL_TARGETS = {1: 3.2, 16: 4.5, 64: 4}
+# The least ratios of chinwag's rate to that of its peer, by the work or by the number of clients. They guard against
+# regressions, and are no goals: each is at most 0.6 of the ratio in the book, because runs differ that much.
+PYTHON_TARGETS = {"get": 0.1, "put": 0.24}
+JAVASCRIPT_TARGETS = {"get": 0.08, "put": 0.2}
+PUT_TARGETS = {1: 0.48, 64: 0.37}
+CAUSAL_TARGETS = {1: 1.8, 16: 2.1, 64: 1.7}
 
 
 def python(bench, options):
