@@ -685,11 +685,11 @@ async def watch_leaves_a_server_that_lacks_the_session(site, key):
 @http_scenario
 async def subscription_continues_at_another_server(site, key):
     ann, bob = await site.client(0), await site.client(1)
-    position = (await (await ann.subscribe({"get": key})).notification())["position"]
+    cursor = (await (await ann.subscribe({"get": key})).notification())["cursor"]
 
     await ann.put(key, "missed")
 
-    news = await (await bob.subscribe({"get": key}, since=position)).notification()
+    news = await (await bob.subscribe({"get": key}, since=cursor)).notification()
     assert [update["op"] for update in news["updates"]] == [{"put": {"key": key, "value": "missed"}}]
 
 

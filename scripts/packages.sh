@@ -44,6 +44,8 @@ echo "The crates"
 jq -r 'select([.description, .license, .readme, .rust_version, .keywords[0], .categories[0]] | all | not)
   | error("\(.name) has incomplete metadata")' <<<"$published"
 crates=$(jq -r .name <<<"$published")
+# Cargo publishes every package that does not opt out.
+diff <(printf '%s\n' chinwag chinwag-{cli,node,proto,runtime,service}) <(sort <<<"$crates")
 # Cargo would verify each crate in a build of its own. One build of all crates follows instead.
 cargo package --locked --no-verify --allow-dirty --quiet $(printf -- '--package %s ' $crates)
 
@@ -68,7 +70,6 @@ cp "$root/Cargo.lock" .
 cargo build --quiet --workspace --target-dir "$target/unpacked"
 
 programs=$target/unpacked/debug
-"$programs/check" --help >/dev/null
 mkfifo started
 "$programs/chinwag" cluster --json >started &
 cluster=$!

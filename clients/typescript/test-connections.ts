@@ -283,9 +283,9 @@ test("an interrupted reload reports only the differences", LIMIT, async (context
       if (story.length === 8) return;
     }
   };
-  const page = (position: string | null, cleared: string[], ...keys: string[]) => {
+  const page = (cursor: string | null, cleared: string[], ...keys: string[]) => {
     const items = keys.map((key) => ({ key, version: "1", values: [], ttl_ms: null }));
-    return `data: ${JSON.stringify({ cleared, absent: [], items, position })}\n\n`;
+    return `data: ${JSON.stringify({ cleared, absent: [], items, cursor })}\n\n`;
   };
 
   const reading = read();

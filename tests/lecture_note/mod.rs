@@ -6,7 +6,7 @@
 
 use crate::common::{self, ClusterExt};
 
-mod agreement; // statements 22 to 44, and 48 to 50; the simulator's `src/membership/read_replicas.rs` has 47
+mod agreement; // statements 22 to 44, and 48 to 50; `tools/simulator/tests/read_replicas.rs` has 47
 mod cost; // statements 45 and 46
 mod requests; // statements 1 to 21
 mod vectors; // worked examples

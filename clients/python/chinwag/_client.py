@@ -115,9 +115,9 @@ class AsyncClient(AsyncWrites):
     def subscribe(
         self, query: Any, *, since: str | None = None, on_isolated: Callable[[bool], object] | None = None
     ) -> Subscription:
-        """Follows the answer to a query of any service. `since` is the `position` of a notification."""
+        """Follows the answer to a query of any service. `since` is the `cursor` of a notification."""
         if since is not None and not checked("since", since, str):
-            raise ValueError("`since` is empty: pass the position of a notification, or None")
+            raise ValueError("`since` is empty: pass the cursor of a notification, or None")
         return Subscription(self._session, {"query": to_json(query).decode()}, since, on_isolated)
 
     async def replicas(self) -> list[Replica]:

@@ -1,6 +1,6 @@
 """Keeps a watch connected, and fails over between servers without missing a change.
 
-A notification carries a position, from which another server can resume the watch. A server is isolated if it
+A notification carries a cursor, from which another server can resume the watch. A server is isolated if it
 has no contact with a quorum, so its data may be stale. `_watch` turns the notifications into events.
 """
 
@@ -38,7 +38,7 @@ class Follower:
     def __init__(self, requests: Requests, selection: dict[str, str], since: str | None = None) -> None:
         self._events: _Events | None = None
         self.requests = requests
-        #: The position at which the next connection begins.
+        #: The cursor at which the next connection begins.
         self.since = since
         self._selection = selection
         self._session = requests.session
@@ -93,7 +93,7 @@ class Follower:
         news = None
         if name == "message":
             news = from_json(server.url, data)
-            await self._on_notification(server, news["position"])
+            await self._on_notification(server, news["cursor"])
         elif name == "failed":
             error = failure(server.url, 500, data)
             if error.code == "session_lost" and not is_not_issued(data):
@@ -118,7 +118,7 @@ class Follower:
         share = min(self._session.timeout / len(self._servers.all), _IDLE_TIMEOUT)
         attempt = Attempt(self.requests, server, share, self._failures.stall_timeout(server))
 
-        # When a watch resumes, its position already says what it has seen, so it sends no tokens.
+        # When a watch resumes, its cursor already says what it has seen, so it sends no tokens.
         sent = Tokens() if self.since else await attempt.tokens()
         response = await attempt.send(request, sent)
         attempt.accept(response, sent)
@@ -126,14 +126,14 @@ class Follower:
         assert response.stream, "a successful watch has a stream"
         return _Events(self.requests, server, response.stream, math.inf if self.since else share)
 
-    async def _on_notification(self, server: Server, position: str | None) -> None:
-        if position:
-            await self.requests.check_timeline(server, position)
+    async def _on_notification(self, server: Server, cursor: str | None) -> None:
+        if cursor:
+            await self.requests.check_timeline(server, cursor)
             earlier = (self.since or "").partition("-")[0]
-            self._session.adopt(position.partition("-")[0], Tokens([earlier]))
+            self._session.adopt(cursor.partition("-")[0], Tokens([earlier]))
 
         self._moves, self._failures = 0, Failures(self._servers)
-        self.since = position
+        self.since = cursor
 
     async def _on_failure(self, server: Server, error: Error) -> Any:
         self._failures.add(server, error)

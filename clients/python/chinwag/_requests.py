@@ -181,7 +181,7 @@ class Requests:
     async def end_if_refused(self, witness: Server, timeout: float) -> None:
         """Ends the session if `witness` also refuses a request that carries only the session's own tokens.
 
-        A refused watch or update does not prove that the session is lost, because the watch's position or the
+        A refused watch or update does not prove that the session is lost, because the watch's cursor or the
         update's token can depend on updates that the session has never seen.
         """
 

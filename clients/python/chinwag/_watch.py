@@ -32,7 +32,7 @@ class _Stream(Generic[E]):
     ) -> None:
         self._session = session
         self._selection = selection
-        #: The position after the events that were delivered, or are in `_ready`.
+        #: The cursor after the events that were delivered, or are in `_ready`.
         self._since = since
 
         if on_isolated is not None:
@@ -134,7 +134,7 @@ class _Stream(Generic[E]):
                 self._requests.transport = transport
 
             news = await self._follower.next()
-            self._ready.extend(self._events(news) if "position" in news else [news])
+            self._ready.extend(self._events(news) if "cursor" in news else [news])
             self._since, is_intact = self._follower.since, True
         except Cancelled:
             pass
@@ -143,7 +143,7 @@ class _Stream(Generic[E]):
         finally:
             with process().mutex:
                 self._reader = None
-                # After Ctrl-C, a notification may be half read, so reconnect from the last position.
+                # After Ctrl-C, a notification may be half read, so reconnect from the last cursor.
                 if self._is_closed or not is_intact:
                     self._follower.disconnect()
                     self._follower.since = self._since
@@ -183,8 +183,8 @@ class Watch(_Stream[Event]):
         self._staged |= dict.fromkeys(page["absent"])
         self._staged |= {item["key"]: decode_item(item) for item in page["items"]}
 
-        # Only the last page has a position.
-        if page["position"] is None:
+        # Only the last page has a cursor.
+        if page["cursor"] is None:
             return
 
         staged, self._staged = self._staged, {}

@@ -99,7 +99,7 @@ export declare class Client {
     watch(what: WatchSelection, options?: {
         signal?: AbortSignal;
     }): Watch;
-    /** Yields the answer to a query now, and after each change. `since` continues after a `position`. */
+    /** Yields the answer to a query now, and after each change. `since` continues after a `cursor`. */
     subscribe(query: object | string, options?: {
         since?: string;
         signal?: AbortSignal;

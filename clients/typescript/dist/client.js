@@ -278,7 +278,7 @@ export class Client {
         const { signal } = checkOptions(options, "signal");
         return startWatch(this.#session, what, signal);
     }
-    /** Yields the answer to a query now, and after each change. `since` continues after a `position`. */
+    /** Yields the answer to a query now, and after each change. `since` continues after a `cursor`. */
     subscribe(query, options = {}) {
         const { signal, ...start } = checkOptions(options, "since", "signal");
         const selection = { query: toJson(query), ...start };

@@ -28,7 +28,7 @@ export function withFailover(session, options, request) {
 /**
  * Ends the session if `witness` also refuses a request that carries only the session's own tokens.
  *
- * A refused watch or update does not prove that the session is lost, because the watch's position or the
+ * A refused watch or update does not prove that the session is lost, because the watch's cursor or the
  * update's token can depend on updates that the session has never seen.
  */
 export async function endSessionIfRefused(session, witness, limits) {

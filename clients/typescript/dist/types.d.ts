@@ -246,7 +246,7 @@ export type Notification = {
         op: unknown;
     }[];
     answer: unknown;
-    position: string;
+    cursor: string;
 };
 /** A stream of events. It runs while it is read, until `close` or the end of a loop over it. */
 export type Events<T> = AsyncGenerator<T, void> & {

@@ -34,7 +34,7 @@ class Copy {
     }
     async *track(messages) {
         for await (const message of messages) {
-            if (!("position" in message)) {
+            if (!("cursor" in message)) {
                 yield message;
                 continue;
             }
@@ -42,7 +42,7 @@ class Copy {
             if (!page.items)
                 continue;
             this.#stage(page);
-            if (message.position)
+            if (message.cursor)
                 yield* this.#commit();
         }
     }

@@ -385,7 +385,7 @@ export class Client {
     return startWatch(this.#session, what, signal);
   }
 
-  /** Yields the answer to a query now, and after each change. `since` continues after a `position`. */
+  /** Yields the answer to a query now, and after each change. `since` continues after a `cursor`. */
   subscribe(
     query: object | string,
     options: { since?: string; signal?: AbortSignal } = {},

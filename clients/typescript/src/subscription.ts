@@ -1,6 +1,6 @@
 // Keeps a subscription to `/v1/watch` connected, and fails over between servers without missing a change.
 //
-// A message carries a position, from which another server can resume. A server is isolated if it has no
+// A message carries a cursor, from which another server can resume. A server is isolated if it has no
 // contact with a quorum, so its data may be stale. watch.ts interprets the messages.
 
 import { Attempt } from "./attempt.js";
@@ -27,9 +27,9 @@ const ISOLATED_STAY_MS = 10_000;
 /** The parameters of `/v1/watch`. */
 export type Selection = Record<string, string>;
 
-/** A message from the server. If a load takes several pages, only the last one has a position. */
+/** A message from the server. If a load takes several pages, only the last one has a cursor. */
 export interface Message {
-  position: string | null;
+  cursor: string | null;
 }
 
 /** Yields the messages of a selection, and `connected` and `disconnected`, until the signal aborts. */
@@ -73,8 +73,8 @@ class Subscription<M extends Message> {
   readonly #timeoutMs: number;
   /** The servers that the subscription has left because they were isolated. */
   readonly #isolated = new Set<Server>();
-  #position: string | null;
-  /** The token in the last position, which the next one replaces in the session. */
+  #cursor: string | null;
+  /** The token in the last cursor, which the next one replaces in the session. */
   #token = "";
   /** The connection state that was last reported to the consumer. */
   #isConnected = true;
@@ -89,7 +89,7 @@ class Subscription<M extends Message> {
     this.#purpose = purpose;
     this.#signal = signal;
     this.#timeoutMs = Math.min(session.timeoutPerServerMs, IDLE_TIMEOUT_MS);
-    this.#position = since ?? null;
+    this.#cursor = since ?? null;
     this.#failures = new Failures(session.cluster.servers);
   }
 
@@ -143,7 +143,7 @@ class Subscription<M extends Message> {
   async *#connect(attempt: Attempt): AsyncGenerator<ServerEvent> {
     const { server, scope } = attempt;
     const { cluster } = this.#session;
-    const since = this.#position;
+    const since = this.#cursor;
 
     // The consumer of a closed watch may never resume this generator, so the scope does all cleaning up.
     cluster.activeCalls++;
@@ -153,7 +153,7 @@ class Subscription<M extends Message> {
       await attempt.reserveConnection(this.#purpose);
       const stopMonitoring = cluster.closeOnSilence(server, this.#failures.stallTimeoutMs(server), scope);
 
-      // When a watch resumes, its position already says what it has seen, so it sends no tokens.
+      // When a watch resumes, its cursor already says what it has seen, so it sends no tokens.
       const tokens = since ? [] : await this.#session.tokensFor(attempt);
       const parameters = new URLSearchParams(since ? { ...this.#selection, since } : this.#selection);
       const { response } = await attempt.get(`/v1/watch?${parameters}`, tokens, { isStreamed: true });
@@ -178,8 +178,8 @@ class Subscription<M extends Message> {
   }
 
   async #onMessage(attempt: Attempt, message: M): Promise<M> {
-    const { position } = message;
-    if (position) await attempt.checkTimeline(position);
+    const { cursor } = message;
+    if (cursor) await attempt.checkTimeline(cursor);
 
     // Move the session to this server too, because it will depend on the updates in this message, which the
     // previous server may never get.
@@ -187,9 +187,9 @@ class Subscription<M extends Message> {
     this.#moves = 0;
     this.#failures = new Failures(this.#session.cluster.servers);
 
-    this.#position = position;
-    if (position) {
-      const [token] = position.split("-");
+    this.#cursor = cursor;
+    if (cursor) {
+      const [token] = cursor.split("-");
       this.#session.adopt(token, [this.#token]);
       this.#token = token;
     }

@@ -157,7 +157,7 @@ export type Notification = {
   kind: "started" | "changed" | "too_old" | "progress";
   updates: { id: string; op: unknown }[];
   answer: unknown;
-  position: string;
+  cursor: string;
 };
 
 /** A stream of events. It runs while it is read, until `close` or the end of a loop over it. */

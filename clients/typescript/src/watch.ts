@@ -51,7 +51,7 @@ class Copy {
 
   async *track(messages: AsyncIterable<WatchMessage | Contact>): AsyncGenerator<WatchEvent> {
     for await (const message of messages) {
-      if (!("position" in message)) {
+      if (!("cursor" in message)) {
         yield message;
         continue;
       }
@@ -61,7 +61,7 @@ class Copy {
       if (!page.items) continue;
 
       this.#stage(page);
-      if (message.position) yield* this.#commit();
+      if (message.cursor) yield* this.#commit();
     }
   }
 

@@ -16,7 +16,26 @@
 //!
 //! chinwag is tested on Linux. Other Unix systems may work, and Windows is not supported.
 //!
+//! # A client
+//!
+//! Install the crate `chinwag-cli`, and start three replicas of the key-value store with `chinwag cluster`.
+//! Then run this program in the same directory. It reads its own write, whichever replica answers:
+//!
+//! ```no_run
+//! use chinwag::services::{Store, StoreOp, StoreQuery};
+//! use chinwag::{Config, blocking::Client};
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let client = Client::<Store>::connect(&Config::read("chinwag-cluster/cluster.toml")?)?;
+//!     client.update(StoreOp::Put { key: "door".into(), value: "open".into() })?;
+//!     println!("{:?}", client.query(StoreQuery::Get("door".into()))?.texts());
+//!     Ok(())
+//! }
+//! ```
+//!
 //! # A service
+//!
+//! To replicate data of your own, implement [`Service`]:
 //!
 //! ```
 //! use chinwag::{AppliedUpdate, Service};
@@ -45,7 +64,7 @@
 //!
 //! Clients get causal consistency with all four session guarantees. Every replica applies an update once, and
 //! eventually has all updates. An acknowledged update is on disk. The models check these properties within
-//! their bounds, and `docs/guarantees.md` states them exactly.
+//! their bounds, and the book in the repository states them exactly (`docs/guarantees.md`).
 //!
 //! A service can ask for a total order for some operations, and refuse them because of the current value: see
 //! [`Service::order`] and [`services::BankAccount`]. Such ordered updates need a quorum.
@@ -119,7 +138,7 @@ pub mod services {
 ///
 ///     let mut totals = subscriptions.subscribe((), Since::Now)?;
 ///     while let Some(notification) = totals.wait(Duration::MAX) {
-///         println!("{:?} at {}", notification.answer, notification.position);
+///         println!("{:?} at {}", notification.answer, notification.cursor);
 ///     }
 ///     Ok(())
 /// }

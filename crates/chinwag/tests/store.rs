@@ -451,17 +451,17 @@ fn subscriber_gets_only_its_part_of_each_update() {
 struct Watcher {
     client: Client<Store>,
     copy: BTreeMap<String, Item>,
-    position: Option<WatchCursor>,
+    cursor: Option<WatchCursor>,
 }
 
 impl Watcher {
     fn new(cluster: &Cluster<Store>) -> Self {
-        Self { client: cluster.client(), copy: BTreeMap::new(), position: None }
+        Self { client: cluster.client(), copy: BTreeMap::new(), cursor: None }
     }
 
     fn move_to(&mut self, replica: u16) {
         self.client.set_route(Route::Only(ReplicaId(replica)));
-        let since = self.position.clone().map_or(Since::Now, Since::Position);
+        let since = self.cursor.clone().map_or(Since::Now, Since::Cursor);
         self.client.subscribe(&StoreQuery::Changes("p/".into()), since).unwrap();
     }
 
@@ -472,7 +472,7 @@ impl Watcher {
             if let Some(StoreAnswer::Changes(changes)) = notification.answer {
                 changes.apply_to(&mut self.copy);
             }
-            self.position = Some(notification.position);
+            self.cursor = Some(notification.cursor);
         };
         all.take(count_max).map(apply).count()
     }
@@ -540,7 +540,7 @@ fn copy_of_a_prefix_equals_the_replica() {
             cluster.advance(SECOND);
 
             if random.random_ratio(1, 5) {
-                watcher.position = None;
+                watcher.cursor = None;
             }
             let replica = random.random_range(0..3);
             watcher.move_to(replica);
@@ -549,7 +549,7 @@ fn copy_of_a_prefix_equals_the_replica() {
             let count_max = if random.random_ratio(1, 3) { 1 } else { usize::MAX };
             let is_quiet = watcher.read(count_max) < count_max;
 
-            let is_complete = watcher.position.as_ref().is_some_and(WatchCursor::is_complete);
+            let is_complete = watcher.cursor.as_ref().is_some_and(WatchCursor::is_complete);
             incomplete += u32::from(!is_complete);
             if is_quiet && before == scan(&cluster.value(replica)) {
                 assert_eq!(watcher.versions(), versions(&before), "seed {seed}, round {round}");

@@ -1,19 +1,55 @@
 //! The commands of a chinwag program: replicas, clients, and everything that operators need.
 //!
-//! The `main` of a service's program calls [`run`]. The commands are compiled with this crate, so an edit of
-//! the service compiles only the service again.
+//! If you install this crate, you get the program `chinwag`, which replicates a key-value store.
+//! `chinwag cluster` starts three replicas on your machine, and `chinwag --help` lists all commands.
 //!
-//! `commands.rs` lists all commands, and is the place to start. Their code is in:
+//! To get these commands for data of your own, add the crates `chinwag`, `chinwag-cli` and `serde` to a
+//! project, implement [`Service`], and call [`run`]:
 //!
-//! - `server/`: `serve` and `gateway`.
-//! - `cluster/`: a local cluster for experiments, whose links use `relay.rs`.
-//! - `client/`: reading and writing data.
-//! - `admin/`: `status`, `doctor`, members, settings and keys.
-//! - `data/`: data directories and backups.
-//! - `bench/`, `check.rs` and `generate.rs`: benchmarks, testing a service, and completions and manual pages.
+//! ```no_run
+//! # use chinwag_proto::service as chinwag;
+//! use chinwag::{AppliedUpdate, Service};
+//! use serde::{Deserialize, Serialize};
 //!
-//! All commands share `services.rs` (the program's services), `error.rs` (exit codes), `output.rs` and
-//! `logs.rs`.
+//! /// How often a page was read.
+//! #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+//! struct Visits(u64);
+//!
+//! impl Service for Visits {
+//!     type Op = u32;
+//!     type Query = ();
+//!     type Answer = u64;
+//!
+//!     fn apply(&mut self, update: AppliedUpdate<'_, u32>) {
+//!         self.0 = self.0.wrapping_add(u64::from(*update.op));
+//!     }
+//!
+//!     fn answer(&self, (): &()) -> u64 {
+//!         self.0
+//!     }
+//! }
+//!
+//! fn main() -> std::process::ExitCode {
+//!     chinwag_cli::run::<Visits>()
+//! }
+//! ```
+//!
+//! Start its replicas with `cargo run -- cluster`. In another terminal, `cargo run -- update 3` then adds
+//! three visits. Operations, queries and answers are JSON, unless you use [`run_with_syntax`].
+//!
+//! The commands are compiled with this crate, so an edit of the service compiles only the service again.
+
+// `commands.rs` lists all commands, and is the place to start. Their code is in:
+//
+// - `server/`: `serve` and `gateway`.
+// - `cluster/`: a local cluster for experiments, whose links use `relay.rs`.
+// - `client/`: reading and writing data.
+// - `admin/`: `status`, `doctor`, members, settings and keys.
+// - `data/`: data directories and backups.
+// - `bench/`, `check.rs` and `generate.rs`: benchmarks, testing a service, and completions and manual pages.
+//
+// All commands share `services.rs` (the program's services), `error.rs` (exit codes), `output.rs` and
+// `logs.rs`.
 
 /// Prints a line like the standard macro, but does not panic if the output is closed, as in
 /// `chinwag status | head -1`. The command then still runs to its end.
@@ -62,12 +98,7 @@ use std::{
 /// Runs the program of a service: a replica, a local cluster, clients, and all commands for operators.
 ///
 /// Operations, queries and answers are JSON on the command line. Returns the exit code for `main`.
-///
-/// ```text
-/// fn main() -> std::process::ExitCode {
-///     chinwag_cli::run::<Todo>()
-/// }
-/// ```
+/// The [crate's front page](crate) has an example.
 pub fn run<S: Service>() -> ExitCode {
     run_program(vec![ErasedSyntax::json(ServiceVTable::for_service::<S>())])
 }

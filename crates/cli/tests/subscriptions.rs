@@ -133,10 +133,10 @@ fn cursor_is_valid_at_every_replica() {
     let (site, handles) = Site::new::<Counter>(3);
     let client = site.client::<Counter>();
     let mut totals = handles[0].subscribe((), Since::Now).unwrap();
-    let mut position = next(&mut totals).position.clone();
+    let mut cursor = next(&mut totals).cursor.clone();
     // A replica cannot verify a watch cursor until it has learned the cluster's secret.
     for handle in &handles {
-        let subscribe = || handle.subscribe((), Since::Position(position.clone()));
+        let subscribe = || handle.subscribe((), Since::Cursor(cursor.clone()));
         wait_until("the replica has the secret", || subscribe().is_ok());
     }
 
@@ -147,10 +147,10 @@ fn cursor_is_valid_at_every_replica() {
             // This subscriber gets the updates that arrive until then, and the next one gets the rest.
             while let Some(notification) = totals.wait(Duration::from_millis(5)) {
                 seen.extend(notification.updates.iter().map(|update| *update.op));
-                position = notification.position.clone();
+                cursor = notification.cursor.clone();
             }
             let subscriptions = &handles[amount as usize / 3 % 3];
-            totals = subscriptions.subscribe((), Since::Position(position.clone())).unwrap();
+            totals = subscriptions.subscribe((), Since::Cursor(cursor.clone())).unwrap();
         }
     }
     seen.extend(operations(&mut totals, 60 - seen.len()));
@@ -164,8 +164,7 @@ fn old_cursor_gets_the_current_state() {
     let client = site.client::<Store>();
     let query = StoreQuery::Lookup("key".into());
     let put = |value: usize| StoreOp::Put { key: "key".into(), value: format!("{value:050000}") };
-    let position =
-        next(&mut handles[0].subscribe(query.clone(), Since::Now).unwrap()).position.clone();
+    let cursor = next(&mut handles[0].subscribe(query.clone(), Since::Now).unwrap()).cursor.clone();
     // A checkpoint contains the value, and not the updates that led to it.
     let last = CHECKPOINT_BYTES_MIN / 50_000 + 1;
     for value in 0..=last {
@@ -174,7 +173,7 @@ fn old_cursor_gets_the_current_state() {
 
     site.stop();
     let subscriptions = site.run(crate::common::processes::reopen::<Store>(&site.path(0)));
-    let mut values = subscriptions.subscribe(query, Since::Position(position)).unwrap();
+    let mut values = subscriptions.subscribe(query, Since::Cursor(cursor)).unwrap();
     let state = next(&mut values);
     client.update(put(0)).unwrap();
 

@@ -1,6 +1,8 @@
 //! A replica and a client without sockets: they get bytes and the time, and return bytes and a deadline.
 //! `chinwag-runtime` connects them to the network and to files, and the simulator to virtual ones.
 //!
+//! This crate has no stable interface. In an application, use the crate `chinwag` instead.
+//!
 //! Start at [`replica::Host`] for a replica, and at [`client::Session`] for a client.
 //!
 //! - [`replica`] and [`client`] add timers, retries and limits to the protocol of `chinwag-proto`.

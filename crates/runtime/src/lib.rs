@@ -1,5 +1,7 @@
 //! Runs replicas and clients with QUIC, files and threads. `chinwag-node` makes their decisions.
 //!
+//! This crate has no stable interface. In an application, use the crate `chinwag` instead.
+//!
 //! Start at [`server::Server`] for a replica, and at [`client::Client`] for a client.
 //!
 //! - `server` starts a replica and runs its event loop.

@@ -1,6 +1,8 @@
 //! The services that chinwag replicates, and the tools that work with any service. The trait `Service` itself
 //! is in `chinwag-proto`.
 //!
+//! This crate has no stable interface. In an application, use the crate `chinwag` instead.
+//!
 //! | Module | Content |
 //! |---|---|
 //! | [`crdt`] | conflict-free replicated data types, from which you build a service |

@@ -335,7 +335,7 @@ pub const BUGS: &[Bug] = bugs! {
         { membership.shares_timeline: |_, _| true } => killed("restore", "removed members and lost updates have no effect");
     "counts the copy of a leaving member", "it is still a member",
         { membership.notes_leave: |_, _| false } => killed("leave-held", "removed members and lost updates have no effect");
-    "lets a subscriber keep a lost update", "the value timestamp covers its position",
+    "lets a subscriber keep a lost update", "the value timestamp covers its cursor",
         { membership.must_start_over: |_| false } => killed("remove-subscribers", "a subscriber gets every update once and in order");
     "skips only a million numbers", "a lost member stops soon",
         { membership.end_of_gap: |last| last + 1_000_000 } => killed("remove", "a reconfiguration makes one change");
@@ -527,12 +527,12 @@ pub const BUGS: &[Bug] = bugs! {
     // ---- subscriptions and settled updates ----
     "continues a subscription at any replica", "every replica has a feed",
         { node.may_continue: |_, _| true } => killed("subscribers", "a subscriber gets every update once and in order");
-    "resumes a subscription from any position", "the feed is long enough",
+    "resumes a subscription from any cursor", "the feed is long enough",
         { node.may_resume: |_, _| true } => killed("subscribers", "a subscriber gets every update once and in order");
     "ignores other records of an update", "an update has one timestamp",
-        { node.has_seen: |position, _, ts, _| position.covers(ts) } => killed("subscribers-twice", "a subscriber gets every update once and in order");
+        { node.has_seen: |cursor, _, ts, _| cursor.covers(ts) } => killed("subscribers-twice", "a subscriber gets every update once and in order");
     "compares only the origin's entry", "records are applied in the order of their numbers",
-        { node.has_seen: |position, key, _, others| position.get(key.origin) >= key.seq || others.iter().any(|ts| position.covers(ts)) } => killed("subscribers", "a subscriber gets every update once and in order");
+        { node.has_seen: |cursor, key, _, others| cursor.get(key.origin) >= key.seq || others.iter().any(|ts| cursor.covers(ts)) } => killed("subscribers", "a subscriber gets every update once and in order");
     "never raises the feed's floor", "subscribers have seen the old updates",
         { node.feed_floor: |floor, _, _| floor.clone() } => killed("subscribers", "a subscriber gets every update once and in order");
     "starts the feed at zero", "a new feed has forgotten nothing",

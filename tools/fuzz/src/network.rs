@@ -138,10 +138,10 @@ pub fn token(bytes: &[u8]) -> bool {
         is_merged
     });
 
-    let subscribed = parse::<WatchCursor>(text).is_some_and(|position| {
+    let subscribed = parse::<WatchCursor>(text).is_some_and(|cursor| {
         let query = StoreQuery::Get("door".into());
         bounded(bytes, || {
-            session.subscribe(&ErasedQuery::new::<Store>(query), Since::Position(position))
+            session.subscribe(&ErasedQuery::new::<Store>(query), Since::Cursor(cursor))
         })
         .is_ok()
     });

@@ -41,7 +41,7 @@ features! {
     BrokenConnection: "messages lost with a broken connection",
     Notification: "notifications of changes",
     ResumedSubscription: "subscriptions resumed in another process",
-    PositionTooOld: "positions that were too old",
+    CursorTooOld: "cursors that were too old",
     PooledSession: "HTTP requests on a reused session",
     MemberApi: "HTTP requests that the API of a member has served",
     SharedCatchUp: "HTTP requests that shared a round trip",

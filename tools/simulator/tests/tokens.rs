@@ -23,9 +23,9 @@ fn writer(cluster: &SharedCluster<Counter>, replica: u16) -> TestClient<Counter>
     client
 }
 
-fn position(client: &mut TestClient<Counter>) -> WatchCursor {
+fn cursor(client: &mut TestClient<Counter>) -> WatchCursor {
     client.subscribe(&(), Since::Now).unwrap();
-    client.next_notification(TIMEOUT).unwrap().unwrap().position
+    client.next_notification(TIMEOUT).unwrap().unwrap().cursor
 }
 
 /// Changes each character of the value's text in turn, and returns the results that still parse.
@@ -61,13 +61,13 @@ fn edited_token_never_reaches_a_log() {
 }
 
 #[test]
-fn edited_position_is_refused() {
+fn edited_cursor_is_refused() {
     let cluster = SharedCluster::new(3);
     let mut new = client(&cluster);
 
-    for position in edits(&position(&mut writer(&cluster, 0))) {
-        let begun = new.subscribe(&(), Since::Position(position.clone()));
-        assert!(begun.is_err() || is_unknown(new.next_notification(TIMEOUT)), "{position}");
+    for cursor in edits(&cursor(&mut writer(&cluster, 0))) {
+        let begun = new.subscribe(&(), Since::Cursor(cursor.clone()));
+        assert!(begun.is_err() || is_unknown(new.next_notification(TIMEOUT)), "{cursor}");
     }
 
     assert!(new.query(()).is_ok());
@@ -77,7 +77,7 @@ fn edited_position_is_refused() {
 fn new_cluster_with_the_same_name_refuses_old_sessions() {
     let cluster = SharedCluster::new(3);
     let mut old = writer(&cluster, 0);
-    let position = position(&mut old);
+    let cursor = cursor(&mut old);
     cluster.isolate(&[0, 1, 2]);
     cluster.pass(TIMEOUT);
 
@@ -93,7 +93,7 @@ fn new_cluster_with_the_same_name_refuses_old_sessions() {
     assert!(new.merge_token(&old.token()).is_err());
 
     let mut other = client(&cluster);
-    other.subscribe(&(), Since::Position(position)).unwrap();
+    other.subscribe(&(), Since::Cursor(cursor)).unwrap();
     assert!(is_unknown(other.next_notification(TIMEOUT)));
     other.merge_token(&old.token()).unwrap();
     assert!(is_unknown(other.query(())));

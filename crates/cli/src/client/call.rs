@@ -167,8 +167,8 @@ impl ServiceArgs for StoreQueryArgs {}
 pub struct WatchArgs {
     #[command(flatten)]
     query: QueryArgs,
-    /// Continue after the notification with this position, which --json prints.
-    #[arg(long, value_name = "POSITION")]
+    /// Continue after the notification with this cursor, which --json prints.
+    #[arg(long, value_name = "CURSOR")]
     since: Option<WatchCursor>,
 }
 
@@ -231,7 +231,7 @@ pub fn query(args: &QueryArgs) -> Result<(), CliError> {
 
 /// Prints the answer to a query, and then each change of that answer.
 pub fn watch(args: &WatchArgs) -> Result<(), CliError> {
-    read(&args.query, Some(args.since.clone().map_or(Since::Now, Since::Position)))
+    read(&args.query, Some(args.since.clone().map_or(Since::Now, Since::Cursor)))
 }
 
 /// Maximum number of samples in the help.

@@ -134,7 +134,7 @@ fn long_backlog_becomes_the_current_answer() {
 }
 
 #[test]
-fn watch_command_resumes_after_a_position() {
+fn watch_command_resumes_after_a_cursor() {
     let cluster = Cluster::start::<Counter>(1, 0);
     let first_line = |options: &[&str]| {
         Process::spawn_json(cluster.command(&["watch", "--json"]).args(options)).1
@@ -142,7 +142,7 @@ fn watch_command_resumes_after_a_position() {
     let started = first_line(&[]);
 
     let id = cluster.client::<Counter>(TIMEOUT).update(5).unwrap().id;
-    let changed = first_line(&["--since", started["position"].as_str().unwrap()]);
+    let changed = first_line(&["--since", started["cursor"].as_str().unwrap()]);
 
     assert_eq!(changed["updates"], json!([{ "id": id, "op": 5 }]));
 }

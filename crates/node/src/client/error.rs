@@ -341,7 +341,7 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         Refusal::Damaged => "its rows for this query are damaged; see `chinwag doctor`",
         Refusal::DiskFull => "its disk is full",
         Refusal::UnknownSession => {
-            "this cluster has not issued the session token or position: it was edited, or its cluster was \
+            "this cluster has not issued the session token or cursor: it was edited, or its cluster was \
              deleted. Start a new session: on the command line, with another file for `--session`"
         }
         Refusal::Restored => {

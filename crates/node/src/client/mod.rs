@@ -691,7 +691,7 @@ impl Session {
         };
 
         let mut resumed = None;
-        if let Since::Position(cursor) = since {
+        if let Since::Cursor(cursor) = since {
             let opened = cursor.open(self.setup.codec);
             let (resume_point, proof) = opened.map_err(SubscribeError::Token)?;
 

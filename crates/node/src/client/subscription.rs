@@ -273,10 +273,10 @@ impl Subscription {
             }
         };
 
-        let Ok((resume_point, proof)) = notification.position.open(cx.setup.codec) else {
+        let Ok((resume_point, proof)) = notification.cursor.open(cx.setup.codec) else {
             return Ok(());
         };
-        merge_token(cx, notification.position.session())
+        merge_token(cx, notification.cursor.session())
             .map_err(|_| ClientError::Refused(Refusal::UnknownSession))?;
         cx.replicas.on_answer(replica, None);
 
@@ -302,7 +302,7 @@ impl Subscription {
         }
         let was_isolated = std::mem::replace(&mut state.is_isolated, is_isolated);
         let contact_change = (was_isolated != is_isolated)
-            .then(|| Notification::contact_changed(is_isolated, notification.position.clone()));
+            .then(|| Notification::contact_changed(is_isolated, notification.cursor.clone()));
 
         if notification.kind != NotificationKind::Progress || !has_hardly_moved {
             state.reported = Some(updates);

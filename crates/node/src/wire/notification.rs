@@ -1,7 +1,7 @@
 //! The types that a subscriber to a query sees: where its subscription starts, its notifications, and its
 //! errors. `replica/subscriptions/mod.rs` decides what a subscriber gets.
 //!
-//! A *cursor* ([`WatchCursor`]) records how far a subscriber has read. The API calls it a `position`.
+//! A *cursor* ([`WatchCursor`]) records how far a subscriber has read.
 
 use crate::{
     protocol::ErasedService,
@@ -23,13 +23,13 @@ pub enum Since {
     /// Start with an answer that reflects everything that this session has seen, and then every later change.
     Session(SessionToken),
     /// Resume after the notification with this cursor, which may have come from another replica.
-    Position(WatchCursor),
+    Cursor(WatchCursor),
 }
 
 /// A message to a subscriber.
 ///
 /// In JSON:
-/// `{"kind":"changed","updates":[{"id":"7a59e1c4.0.3","op":{"Put":…}}],"answer":…,"position":"cw…"}`.
+/// `{"kind":"changed","updates":[{"id":"7a59e1c4.0.3","op":{"Put":…}}],"answer":…,"cursor":"cw…"}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound = "")]
 pub struct Notification<S: Service = ErasedService> {
@@ -41,8 +41,8 @@ pub struct Notification<S: Service = ErasedService> {
     /// The answer now. It reflects all updates that were reported so far. `None` only for
     /// [`NotificationKind::Progress`], [`NotificationKind::Isolated`] and [`NotificationKind::Connected`].
     pub answer: Option<S::Answer>,
-    /// The cursor from which to resume after this notification, at any replica: see [`Since::Position`].
-    pub position: WatchCursor,
+    /// The cursor from which to resume after this notification, at any replica: see [`Since::Cursor`].
+    pub cursor: WatchCursor,
 }
 
 /// The reason for a notification.
@@ -78,15 +78,15 @@ impl Notification {
             kind: self.kind,
             updates: self.updates.iter().map(typed).collect(),
             answer: self.answer.as_ref().map(|answer| answer.get::<S>().clone()),
-            position: self.position.clone(),
+            cursor: self.cursor.clone(),
         }
     }
 
     /// Returns the notification that the replica has lost or regained contact with a quorum.
-    pub(crate) fn contact_changed(is_isolated: bool, position: WatchCursor) -> Self {
+    pub(crate) fn contact_changed(is_isolated: bool, cursor: WatchCursor) -> Self {
         let kind =
             if is_isolated { NotificationKind::Isolated } else { NotificationKind::Connected };
-        Self { kind, updates: Vec::new(), answer: None, position }
+        Self { kind, updates: Vec::new(), answer: None, cursor }
     }
 }
 

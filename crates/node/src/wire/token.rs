@@ -299,8 +299,8 @@ pub enum SessionError {
     #[error("not a session token")]
     NotAToken,
     /// The text is not the cursor of a subscription.
-    #[error("not the position of a subscription")]
-    NotAPosition,
+    #[error("not the cursor of a subscription")]
+    NotACursor,
     /// The token is damaged.
     #[error("the session token is damaged: {0}")]
     Malformed(DecodeError),
@@ -318,19 +318,19 @@ pub enum SessionError {
     Foreign,
     /// The token or cursor was edited, or belongs to another cluster with the same name.
     #[error(
-        "this cluster has not issued the token or position: it was edited, or its cluster was deleted. Start \
+        "this cluster has not issued the token or cursor: it was edited, or its cluster was deleted. Start \
          again without it"
     )]
     NotIssued,
     /// The token or cursor contains updates that the cluster lost in a restore, or with a removed member.
     #[error(
-        "the token or position has updates that are lost, because the cluster was restored from an older \
+        "the token or cursor has updates that are lost, because the cluster was restored from an older \
          backup, or their replicas were removed. Start again without it"
     )]
     Lost,
     /// The token or cursor cannot be verified yet, because no replica that knows the secret has answered.
     #[error(
-        "the token or position cannot be verified, because replicas are starting or do not answer. Try again"
+        "the token or cursor cannot be verified, because replicas are starting or do not answer. Try again"
     )]
     Unverified,
     /// The session has got too many tokens before its first contact with a replica.

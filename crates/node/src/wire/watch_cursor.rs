@@ -57,7 +57,7 @@ impl WatchCursor {
         let mut claims = self.seen.claims(codec)?;
         let claim = claims.pop().unwrap_or_else(|| Claim::new(&codec.membership.zero()));
         if !claims.is_empty() || claim.period() != 0 || claim.time() != TokenTime::default() {
-            return Err(SessionError::NotAPosition);
+            return Err(SessionError::NotACursor);
         }
 
         let last_key = self.last_key.clone();
@@ -146,16 +146,16 @@ impl FromStr for WatchCursor {
     type Err = SessionError;
 
     fn from_str(text: &str) -> Result<Self, SessionError> {
-        let (seen, rest) = text.split_once('-').ok_or(SessionError::NotAPosition)?;
+        let (seen, rest) = text.split_once('-').ok_or(SessionError::NotACursor)?;
         let (rest, last_key) = match rest.split_once('-') {
-            Some((rest, key)) => (rest, Some(parse_key(key).ok_or(SessionError::NotAPosition)?)),
+            Some((rest, key)) => (rest, Some(parse_key(key).ok_or(SessionError::NotACursor)?)),
             None => (rest, None),
         };
 
-        let (answer, signature) = rest.split_at_checked(16).ok_or(SessionError::NotAPosition)?;
+        let (answer, signature) = rest.split_at_checked(16).ok_or(SessionError::NotACursor)?;
         let signature =
-            u128::from_str_radix(signature, 16).map_err(|_| SessionError::NotAPosition)?;
-        let answer = u64::from_str_radix(answer, 16).map_err(|_| SessionError::NotAPosition)?;
+            u128::from_str_radix(signature, 16).map_err(|_| SessionError::NotACursor)?;
+        let answer = u64::from_str_radix(answer, 16).map_err(|_| SessionError::NotACursor)?;
         Ok(Self { seen: seen.parse()?, answer, signature, last_key })
     }
 }

@@ -240,7 +240,7 @@ impl<S: Service> Client<S> {
     /// Dropping the future loses no notification. If several clones wait, each notification goes to one.
     ///
     /// Errors: no replica has served the subscription within the client's timeout, or the answer is too
-    /// large. The subscription keeps its position, so the next call misses nothing. The exception is
+    /// large. The subscription keeps its cursor, so the next call misses nothing. The exception is
     /// [`ClientError::SessionLost`], after which it starts over with the current answer.
     pub async fn next_notification(&self) -> Result<Option<Notification<S>>, ClientError> {
         let notification = self.mark_reported(self.connection.next_notification().await)?;

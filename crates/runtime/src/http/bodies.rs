@@ -1,8 +1,7 @@
 //! The JSON of responses and events. `description.rs` derives their schemas from `Deserialize`, and
 //! `problem.rs` has the errors.
 //!
-//! A *watch* is a subscription over HTTP (`watch.rs`). In its events, `position` is the cursor from which the
-//! client can resume.
+//! A *watch* is a subscription over HTTP (`watch.rs`).
 
 use chinwag_node::wire::{self, NotificationKind};
 use chinwag_proto::causal::RequestId;
@@ -55,17 +54,17 @@ pub struct Notification<Op, Answer> {
     pub kind: NotificationKind,
     pub updates: Vec<Update<Op>>,
     pub answer: Option<Answer>,
-    pub position: String,
+    pub cursor: String,
 }
 
-/// The data of an event in the watch of a prefix: the fields of [`Changes`], and the position.
+/// The data of an event in the watch of a prefix: the fields of [`Changes`], and the cursor.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PrefixEvent {
     cleared: Vec<String>,
     absent: Vec<String>,
     items: Vec<Item>,
     /// `None` while the answer is incomplete, and continues in further events.
-    position: Option<String>,
+    cursor: Option<String>,
 }
 
 impl PrefixEvent {
@@ -76,13 +75,8 @@ impl PrefixEvent {
             Some(StoreAnswer::Changes(changes)) => changes.clone(),
             _ => Changes::default(),
         };
-        let position = &notification.position;
-        Self {
-            cleared,
-            absent,
-            items,
-            position: position.is_complete().then(|| position.to_string()),
-        }
+        let cursor = &notification.cursor;
+        Self { cleared, absent, items, cursor: cursor.is_complete().then(|| cursor.to_string()) }
     }
 }
 

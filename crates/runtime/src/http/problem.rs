@@ -180,7 +180,7 @@ impl From<SessionError> for Problem {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
             }
             SessionError::NotAToken
-            | SessionError::NotAPosition
+            | SessionError::NotACursor
             | SessionError::Malformed(_)
             | SessionError::TooMany => Self::invalid(reason),
         }

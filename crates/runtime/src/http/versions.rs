@@ -126,12 +126,12 @@ impl ClientVersion {
             return Ok(notification);
         }
 
-        let Notification { kind, updates, answer, position } = &*notification;
+        let Notification { kind, updates, answer, cursor } = &*notification;
         Ok(Arc::new(Notification {
             kind: if updates.is_empty() { *kind } else { NotificationKind::TooOld },
             updates: Vec::new(),
             answer: answer.clone().map(|answer| self.answer(answer)).transpose()?,
-            position: position.clone(),
+            cursor: cursor.clone(),
         }))
     }
 

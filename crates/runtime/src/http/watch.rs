@@ -1,6 +1,6 @@
 //! `GET /v1/watch`: the changes of a query's answer, as server-sent events.
 //!
-//! Each event has a *position*, the cursor from which a client can resume. The events come from the replica
+//! Each event has a *cursor*, from which a client can resume. The events come from the replica
 //! in this process, or over the network if this is a *gateway*, which has no replica. A replica is *isolated*
 //! while it has no contact with a quorum, so that its answers may be stale.
 
@@ -56,7 +56,7 @@ const HEADERS: [(&str, &str); 3] = [
     ("x-accel-buffering", "no"),
 ];
 
-/// The header in which a browser repeats the position of the last event, when it connects again.
+/// The header in which a browser repeats the cursor of the last event, when it connects again.
 const LAST_EVENT_ID: &str = "last-event-id";
 
 /// The parameters in their order. `strict.rs` has refused unknown ones, and duplicates of all but `key`.
@@ -106,9 +106,9 @@ pub async fn watch(
 
     let mut is_new_session = false;
     let since = match last.or(since.as_deref()) {
-        Some(position) => {
-            let position = position.parse();
-            Since::Position(position.map_err(|error| Problem::invalid(format!("since: {error}")))?)
+        Some(cursor) => {
+            let cursor = cursor.parse();
+            Since::Cursor(cursor.map_err(|error| Problem::invalid(format!("since: {error}")))?)
         }
         None => {
             let mut session = api.begin(&rights).await?;
@@ -225,7 +225,7 @@ fn encode_event(
         | NotificationKind::Progress => {}
     }
 
-    let head = format!("id: {}\ndata: ", notification.position);
+    let head = format!("id: {}\ndata: ", notification.cursor);
     let event = |data: Vec<u8>| [head.as_bytes(), &data, b"\n\n"].concat().into();
     if let Some(StoreQuery::Changes(_)) = downcast_store(query) {
         return json::write_data(service, &PrefixEvent::from_notification(notification))
@@ -238,7 +238,7 @@ fn encode_event(
         kind: notification.kind,
         updates: notification.updates.iter().map(update).collect(),
         answer: notification.answer.clone(),
-        position: notification.position.to_string(),
+        cursor: notification.cursor.to_string(),
     };
     json::write_data(service, &data).ok().map(event)
 }
@@ -261,7 +261,7 @@ async fn check_start(
     match since {
         Since::Now => {}
         Since::Session(token) => client.merge_token(token)?,
-        Since::Position(position) => client.merge_token(position.session())?,
+        Since::Cursor(cursor) => client.merge_token(cursor.session())?,
     }
 
     client.send_query(Operation::Query(query.clone())).await?;
@@ -285,7 +285,7 @@ fn subscribe_problem(error: SubscribeError) -> Problem {
 
 /// The reason to end a response.
 enum End {
-    /// The client can continue at its position, here or at another server.
+    /// The client can continue at its cursor, here or at another server.
     Interrupted(String),
     /// The service has panicked on the query or has another version, so the client must not try again.
     Failed(Problem),
@@ -328,7 +328,7 @@ struct Watcher {
     source: Source,
     version: ClientVersion,
     query: ErasedQuery,
-    /// The position of the last event that was sent.
+    /// The cursor of the last event that was sent.
     since: Since,
     rights: Rights,
     api: Arc<Sessions>,
@@ -372,7 +372,7 @@ impl Watcher {
         }
     }
 
-    /// Returns the next event with its position. Dropping the future loses no event.
+    /// Returns the next event with its cursor. Dropping the future loses no event.
     async fn receive(&mut self) -> Result<(Bytes, Since), End> {
         let next = match &mut self.source {
             Source::Replica(subscription, _) => {
@@ -390,7 +390,7 @@ impl Watcher {
             self.is_isolated = next.kind == NotificationKind::Isolated;
         }
 
-        let after = Since::Position(next.position.clone());
+        let after = Since::Cursor(next.cursor.clone());
         let event = match &self.source {
             Source::Replica(_, local) => {
                 local.encode_event(self.version.table(), next, &self.query)
@@ -425,7 +425,7 @@ impl Watcher {
         permit.ok_or_else(|| format!("the server has no memory for an event of {bytes} bytes"))
     }
 
-    /// Subscribes again, from the position of the last event that was sent.
+    /// Subscribes again, from the cursor of the last event that was sent.
     fn resume(&mut self) -> Result<(), SubscribeError> {
         match &mut self.source {
             Source::Replica(subscription, local) => {

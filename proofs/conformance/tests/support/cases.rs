@@ -244,7 +244,7 @@ pub fn asked_before() -> Case {
     (rm1, gossip_input(0, rm0.gossip_for(1)))
 }
 
-/// `taken_by_reader`: an update arrives at a read replica.
+/// `taken_by_read_replica`: an update arrives at a read replica.
 pub fn at_a_read_replica() -> Case {
     (Rm::in_cluster(Membership::new(2), ReplicaId::READ_REPLICA.0), update(CLIENT, 1, 0, [0; 2]))
 }

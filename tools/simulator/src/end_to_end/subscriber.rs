@@ -40,7 +40,7 @@ impl Subscriber {
 
     /// Ends the process. Another one continues from the last cursor after a pause.
     pub fn restart(&mut self, cluster: &mut Replicas, pause_ms: u64) {
-        let since = self.cursor.clone().map_or(Since::Now, Since::Position);
+        let since = self.cursor.clone().map_or(Since::Now, Since::Cursor);
         if self.cursor.is_some() {
             cluster.counts.add(Feature::ResumedSubscription);
         }
@@ -98,7 +98,7 @@ impl Subscriber {
 
         match notification.kind {
             NotificationKind::Changed => cluster.counts.add(Feature::Notification),
-            NotificationKind::TooOld => cluster.counts.add(Feature::PositionTooOld),
+            NotificationKind::TooOld => cluster.counts.add(Feature::CursorTooOld),
             NotificationKind::Started
             | NotificationKind::Progress
             | NotificationKind::Isolated
@@ -108,7 +108,7 @@ impl Subscriber {
         if let Some(answer) = notification.answer {
             self.seen = Some(answer.applied);
         }
-        self.cursor = Some(notification.position);
+        self.cursor = Some(notification.cursor);
     }
 
     /// Restarts the process with an updated config file, if it knows no present member.
@@ -146,6 +146,6 @@ fn subscribe(cluster: &mut Replicas, number: u16, since: Since) -> Connection {
     };
 
     let mut connection = Connection::open_with(cluster, GATEWAYS_MAX + number, service);
-    connection.session.subscribe(&query, since).expect("the cluster has issued the position");
+    connection.session.subscribe(&query, since).expect("the cluster has issued the cursor");
     connection
 }

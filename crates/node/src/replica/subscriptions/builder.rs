@@ -216,9 +216,9 @@ impl<'a> NotificationBuilder<'a> {
     /// Returns a notification that only advances the subscriber's cursor.
     pub fn progress(&self, point: &ResumePoint) -> SizedNotification {
         let kind = NotificationKind::Progress;
-        let position = WatchCursor::new(self.codec, point);
+        let cursor = WatchCursor::new(self.codec, point);
         let notification =
-            Arc::new(Notification { kind, updates: Vec::new(), answer: None, position });
+            Arc::new(Notification { kind, updates: Vec::new(), answer: None, cursor });
         SizedNotification { notification, bytes: NOTIFICATION_BYTES }
     }
 
@@ -291,8 +291,8 @@ impl<'a> NotificationBuilder<'a> {
         point: ResumePoint,
         bytes: usize,
     ) -> Due {
-        let position = WatchCursor::new(self.codec, &point);
-        let notification = Arc::new(Notification { kind, updates, answer, position });
+        let cursor = WatchCursor::new(self.codec, &point);
+        let notification = Arc::new(Notification { kind, updates, answer, cursor });
         Due::Notify(SizedNotification { notification, bytes: NOTIFICATION_BYTES + bytes }, point)
     }
 

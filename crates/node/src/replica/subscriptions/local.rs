@@ -53,7 +53,7 @@ pub struct Subscription {
     mailbox: Arc<Mailbox>,
     source: Subscriptions,
     /// The cursor of the last notification, or the one from which the subscriber has resumed.
-    position: Option<WatchCursor>,
+    cursor: Option<WatchCursor>,
     /// Whether the subscriber was last told that the replica is isolated.
     is_isolated: bool,
 }
@@ -207,11 +207,11 @@ impl Subscriptions {
         }
 
         let mailbox = self.register(query.clone(), from);
-        let position = match since {
+        let cursor = match since {
             Since::Now | Since::Session(_) => None,
-            Since::Position(position) => Some(position),
+            Since::Cursor(cursor) => Some(cursor),
         };
-        Ok(Subscription { query, mailbox, source: self.clone(), position, is_isolated: false })
+        Ok(Subscription { query, mailbox, source: self.clone(), cursor, is_isolated: false })
     }
 
     fn register(&self, query: ErasedQuery, from: Cursor) -> Arc<Mailbox> {
@@ -248,12 +248,11 @@ impl Subscription {
             let mut inner = self.mailbox.lock();
 
             // Check for isolation under the lock, so that no wake-up is lost before the waker is stored.
-            if let Some(position) = &self.position
+            if let Some(cursor) = &self.cursor
                 && self.is_isolated != self.source.shared.is_isolated()
             {
                 self.is_isolated = !self.is_isolated;
-                let notification =
-                    Notification::contact_changed(self.is_isolated, position.clone());
+                let notification = Notification::contact_changed(self.is_isolated, cursor.clone());
                 return Poll::Ready(Some(Arc::new(notification)));
             }
 
@@ -267,7 +266,7 @@ impl Subscription {
             drop(inner);
 
             if let Some(notification) = notification.upgrade() {
-                self.position = Some(notification.position.clone());
+                self.cursor = Some(notification.cursor.clone());
                 return Poll::Ready(Some(notification));
             }
 
@@ -404,8 +403,8 @@ impl Issuer {
                 }
                 Ok(Cursor::Session(Claim::merged(&claims, codec.membership.replicas.into())))
             }
-            Since::Position(position) => {
-                let (point, proof) = position.open(codec)?;
+            Since::Cursor(cursor) => {
+                let (point, proof) = cursor.open(codec)?;
                 if !point.is_issued_with(self.secret, proof) {
                     return Err(match self.secret {
                         Some(_) => SessionError::NotIssued,
@@ -413,7 +412,7 @@ impl Issuer {
                     });
                 }
 
-                for claim in position.session().claims(codec)? {
+                for claim in cursor.session().claims(codec)? {
                     self.check_claim(&claim)?;
                 }
                 Ok(Cursor::ResumePoint(point))

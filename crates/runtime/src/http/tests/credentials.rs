@@ -201,11 +201,11 @@ fn watch_omits_updates_of_unreadable_keys() {
     let watch = |since: &str| {
         begin(&cluster.urls[0], &format!("GET watch?query=%22mine%22{since}"), &bearer("a"), "")
     };
-    let position = read_until(&mut watch(""), "id: ").replace("id: ", "&since=");
+    let cursor = read_until(&mut watch(""), "id: ").replace("id: ", "&since=");
 
     add(&cluster, "other");
     add(&cluster, "mine");
 
-    let event = read_until(&mut watch(position.trim()), "changed");
+    let event = read_until(&mut watch(cursor.trim()), "changed");
     assert!(event.contains("mine") && !event.contains("other"), "{event}");
 }

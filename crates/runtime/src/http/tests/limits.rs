@@ -177,7 +177,7 @@ fn large_values_end_neither_listings_nor_watches() {
         |since: &str| begin(&cluster.urls[0], &format!("GET watch?prefix=s{since}"), "", "");
     let mut first = watch("");
     assert!(read_until(&mut first, "x-accel-buffering").contains("no"));
-    let position = read_until(&mut first, "id: ").replace("id: ", "&since=");
+    let cursor = read_until(&mut first, "id: ").replace("id: ", "&since=");
     drop(first);
 
     for number in 0..5 {
@@ -188,7 +188,7 @@ fn large_values_end_neither_listings_nor_watches() {
     }
 
     let page = json!({ "entries": [["set", [{ "too_large": "5000000" }]]] });
-    let event = read_until(&mut watch(position.trim()), "data: ");
+    let event = read_until(&mut watch(cursor.trim()), "data: ");
     assert!(event.contains(&page["entries"][0][1].to_string()), "{} bytes", event.len());
     assert_eq!(cluster.ask(0, "GET kv", &[], "").body, page);
     assert_eq!(cluster.ask(0, "GET kv/set", &[], "").body["values"], page["entries"][0][1]);

@@ -104,7 +104,7 @@ fn watcher_gets_only_its_part_of_batches_and_expiries() {
     for url in &cluster.urls {
         for watched in ["prefix=own/", "key=own/1&key=own/2"] {
             let mut response = begin(url, &format!("GET watch?{watched}"), SHOP, "");
-            assert_ne!(read_until(&mut response, "position"), "");
+            assert_ne!(read_until(&mut response, "cursor"), "");
             watchers.push((watched, response));
         }
     }

@@ -158,14 +158,14 @@ fn update_with_the_same_key_is_applied_once() {
 fn keyed_write_with_a_ttl_needs_a_new_token() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let mut watch = begin(&cluster.urls[0], "GET watch?key=hits", "", "");
-    let event = read_until(&mut watch, "position");
-    let (_, position) = event.split_once(r#""position":""#).unwrap();
+    let event = read_until(&mut watch, "cursor");
+    let (_, cursor) = event.split_once(r#""cursor":""#).unwrap();
     let op = json!({ "add": { "key": "hits", "amount": 1, "ttl_ms": 600_000 } }).to_string();
     let send = |token: &str| {
         cluster.ask(0, "POST update", &[("Idempotency-Key", "a"), ("Chinwag-Session", token)], &op)
     };
 
-    let of_watch = send(position.split(['-', '"']).next().unwrap());
+    let of_watch = send(cursor.split(['-', '"']).next().unwrap());
     let of_read = send(&cluster.ask(0, "GET kv/hits", &[], "").session);
     let renewed = send(&of_read.session);
     let of_write = send(&renewed.session);

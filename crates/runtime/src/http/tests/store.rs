@@ -125,7 +125,7 @@ fn schemas_of_all_bodies_come_from_the_types() {
     let expected = json!([
         ["status", "code", "message", "may_take_effect"],
         ["id"],
-        ["kind", "updates", "position"],
+        ["kind", "updates", "cursor"],
     ]);
     assert_eq!(json!(required), expected);
 }

@@ -208,7 +208,7 @@ fn watch_continues_in_its_version_after_an_upgrade() {
     let new = upgrade(&mut cluster);
     post(&cluster, new, "update", "2", 500);
 
-    let path = format!("{path}&since={}", started["position"].as_str().unwrap());
+    let path = format!("{path}&since={}", started["cursor"].as_str().unwrap());
     let mut watch = begin(&cluster.urls[new], &path, "", "");
     let resumed = next_event(&mut watch);
 

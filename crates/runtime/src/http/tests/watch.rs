@@ -36,7 +36,7 @@ fn watcher_gets_each_change_and_resumes_at_another_replica() {
 }
 
 #[test]
-fn edited_and_foreign_tokens_and_positions_are_gone() {
+fn edited_and_foreign_tokens_and_cursors_are_gone() {
     let issue = |cluster: &Cluster| {
         let token = cluster.ask(0, "PUT kv/door", &[], "open").session;
         [token, events(cluster, 0, "key=door").next().unwrap().0]
@@ -55,7 +55,7 @@ fn edited_and_foreign_tokens_and_positions_are_gone() {
         reply.status == 410 && reply.body["not_issued"] == true
     };
 
-    for [token, position] in [own.clone().map(edit), foreign] {
+    for [token, cursor] in [own.clone().map(edit), foreign] {
         for at in [0, 1] {
             let cookie = format!("chinwag-api-1={token}");
             for what in ["DELETE kv/door", "GET kv/door", "GET replicas", "GET watch?key=door"] {
@@ -63,7 +63,7 @@ fn edited_and_foreign_tokens_and_positions_are_gone() {
                     assert!(is_refused(at, what, header), "{at} {what} {header:?}");
                 }
             }
-            let header = ("Last-Event-ID", position.as_str());
+            let header = ("Last-Event-ID", cursor.as_str());
             assert!(is_refused(at, "GET watch?key=door", header), "{at}");
             assert_eq!(
                 cluster.ask(at, "GET kv/door", &[("Chinwag-Session", &own[0])], "").status,
@@ -91,7 +91,7 @@ fn prefix_arrives_in_pages_and_then_as_changes() {
     let outline = |(_, event): &(String, Value)| {
         let keys: Value =
             event["items"].as_array().unwrap().iter().map(|item| item["key"].clone()).collect();
-        json!([event["cleared"], event["absent"], keys, event["position"].is_string()])
+        json!([event["cleared"], event["absent"], keys, event["cursor"].is_string()])
     };
     put("p/a");
     put("p/b");
@@ -130,7 +130,7 @@ fn copy_that_begins_again_gets_all_pages() {
     let (_, resumed) = events(&cluster, 0, &format!("prefix=p/&since={id}")).next().unwrap();
 
     let keys = [&first, &second, &resumed].map(|event| event["items"][0]["key"].clone());
-    assert_eq!((keys, &first["position"]), (["p/a", "p/b", "p/b"].map(Value::from), &Value::Null));
+    assert_eq!((keys, &first["cursor"]), (["p/a", "p/b", "p/b"].map(Value::from), &Value::Null));
 }
 
 #[test]
@@ -194,13 +194,13 @@ fn watch_and_resume(cluster: &Cluster) {
     let mut first = events(cluster, 0, "key=door");
     assert_eq!(first.next().unwrap().1["answer"], json!({ "values": [] }));
     put("open");
-    let (position, event) = first.next().unwrap();
+    let (cursor, event) = first.next().unwrap();
     assert_eq!((&event["kind"], &event["answer"]), (&json!("changed"), &answer("open")));
     assert_eq!(event["updates"][0]["op"], json!({ "put": { "key": "door", "value": "open" } }));
     drop(first);
 
     put("shut");
-    let mut second = events(cluster, 1, &format!("key=door&since={position}"));
+    let mut second = events(cluster, 1, &format!("key=door&since={cursor}"));
     let event = second.next().unwrap().1;
     assert_eq!((&event["kind"], &event["answer"]), (&json!("changed"), &answer("shut")));
     assert_eq!(event["updates"].as_array().unwrap().len(), 1);

@@ -1,9 +1,9 @@
 //! Models a replica's *feed*, the list of recently applied updates that subscribers poll. It also remembers
-//! each *position* of the feed (unrelated to the position of an ordered update): a timestamp that a
-//! subscriber may have reached here, and from which it can resume.
+//! each *cursor* of the feed: a timestamp that a subscriber may have reached here, and from which it can
+//! resume.
 //!
 //! Subscribers are not modelled as nodes, because a poll changes nothing at a replica. Instead, a property
-//! polls every feed from every position: see `properties/subscriptions.rs`.
+//! polls every feed from every cursor: see `properties/subscriptions.rs`.
 //!
 //! *Ghost state* is information that only the properties read.
 
@@ -20,8 +20,8 @@ use std::hash::{Hash, Hasher};
 pub struct FeedState {
     /// The protocol's feed.
     pub feed: Feed<Application>,
-    /// Ghost: each position that the feed has reached, with the updates that were applied by then.
-    pub positions: Vec<(Timestamp, Tags)>,
+    /// Ghost: each cursor that the feed has reached, with the updates that were applied by then.
+    pub cursors: Vec<(Timestamp, Tags)>,
     /// Ghost: the value timestamp at the last start. The feed has no earlier updates.
     pub started_at: Timestamp,
     /// The rules of the replica, which are equal in all states of a search.
@@ -32,7 +32,7 @@ impl FeedState {
     /// Starts the feed of a new replica.
     pub(super) fn new(rules: &'static Rules, zero: Timestamp) -> Self {
         let feed = Feed::starting_at(rules, &zero);
-        Self { feed, positions: vec![(zero.clone(), Tags::default())], started_at: zero, rules }
+        Self { feed, cursors: vec![(zero.clone(), Tags::default())], started_at: zero, rules }
     }
 
     /// Restarts with an empty feed, as a replica does when it recovers from a checkpoint.
@@ -53,15 +53,15 @@ impl FeedState {
             self.feed.pass_gaps(replica.value_ts(), replica.gaps().to_vec());
         }
 
-        let position = (self.feed.reached().clone(), Tags::from_slice(&replica.value().order));
-        if !self.positions.contains(&position) {
-            self.positions.push(position);
+        let cursor = (self.feed.reached().clone(), Tags::from_slice(&replica.value().order));
+        if !self.cursors.contains(&cursor) {
+            self.cursors.push(cursor);
         }
     }
 
     /// Returns the fields that identify a state. The rules are left out, because they never change.
     fn variables(&self) -> impl Eq + Hash {
-        (&self.feed, &self.positions, &self.started_at)
+        (&self.feed, &self.cursors, &self.started_at)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Properties of what a replica reports to subscribers and to its service.
 //!
-//! A subscriber polls a replica's *feed*, its list of recently applied updates. It sends its *position*, the
+//! A subscriber polls a replica's *feed*, its list of recently applied updates. It sends its *cursor*, the
 //! timestamp that it has reached, possibly at another replica. An update is *settled* once all members have
 //! applied it, so that the service can drop its tombstones.
 //!
@@ -13,14 +13,14 @@ use crate::{
 };
 use chinwag_proto::{causal::Timestamp, node::Unseen};
 
-/// A subscriber that resumes from any position of any replica gets exactly the updates that it has not seen,
-/// in this replica's order. It is told that its position is too old only if the feed may lack some of them.
+/// A subscriber that resumes from any cursor of any replica gets exactly the updates that it has not seen,
+/// in this replica's order. It is told that its cursor is too old only if the feed may lack some of them.
 /// See `docs/reference/properties.md#a-subscriber-gets-every-update-once-and-in-order`.
 pub fn subscribers_get_every_update_once(view: &View<'_>) -> bool {
     view.replica_pairs().all(|((_, a), (_, b))| wrong_poll(a, b).is_none())
 }
 
-/// Polls `here` from each position of `here` and of `other`, and describes the first wrong result.
+/// Polls `here` from each cursor of `here` and of `other`, and describes the first wrong result.
 fn wrong_poll(here: &ModelReplicaState, other: &ModelReplicaState) -> Option<String> {
     here.feed.as_ref()?;
     panics::catch(/* step_properties */ true, || first_wrong_poll(here, other))
@@ -43,14 +43,14 @@ fn first_wrong_poll(here: &ModelReplicaState, other: &ModelReplicaState) -> Opti
         let mut short = feed.clone();
         short.evict_while(rules, |feed| feed.len() > kept);
 
-        for (position, seen) in own.positions.iter().chain(&foreign.positions) {
+        for (cursor, seen) in own.cursors.iter().chain(&foreign.cursors) {
             let is_complete = kept == feed.len()
-                && position.covers(started_at)
-                && !here.state.durable.has_lost(position);
-            let result = short.unseen(rules, position);
+                && cursor.covers(started_at)
+                && !here.state.durable.has_lost(cursor);
+            let result = short.unseen(rules, cursor);
             let is_right = match &result {
-                Unseen::NotYet => !value_ts.covers(position),
-                Unseen::TooOld => value_ts.covers(position) && position != value_ts && !is_complete,
+                Unseen::NotYet => !value_ts.covers(cursor),
+                Unseen::TooOld => value_ts.covers(cursor) && cursor != value_ts && !is_complete,
                 Unseen::Updates(updates) => {
                     let told = updates.iter().map(|(_, op)| op.tag).filter(|tag| *tag != FENCE);
                     updates.len() <= kept
@@ -62,7 +62,7 @@ fn first_wrong_poll(here: &ModelReplicaState, other: &ModelReplicaState) -> Opti
             if !is_right || short.len() != kept || short.is_empty() != (kept == 0) {
                 return Some(format!(
                     "has applied {:?} and keeps {kept} of them in its feed. A subscriber at \
-                     {position:?} has seen {seen:?}, and gets {result:?}",
+                     {cursor:?} has seen {seen:?}, and gets {result:?}",
                     here.applied()
                 ));
             }
