@@ -1,8 +1,8 @@
 //! Tests the container's start script by running it as a Kubernetes StatefulSet would.
 #![cfg(target_os = "linux")]
 
-use super::{free_address, run, spawn, wait_for_members};
-use crate::common::processes::{Cluster, Process, chinwag, program, text, toml_of};
+use super::{free_address, joining, run, said, spawn, wait_for_members};
+use crate::common::processes::{Cluster, Process, chinwag, program, text, toml_of, wait_until};
 use chinwag_node::config::Config;
 use chinwag_service::store::Store;
 use std::{env, fs, path::Path, process::Command};
@@ -118,4 +118,76 @@ fn stateful_set_grows_shrinks_and_survives_lost_volumes() {
     pods.push(pod(&cluster, 2, &listed[2]));
     wait_for_members(&cluster, &listed[2], &["rm0.3", "rm1.2", "rm2"]);
     assert_eq!(get("0"), "open");
+}
+
+#[test]
+fn directory_in_place_of_a_file_is_called_missing() {
+    let directory = tempfile::tempdir().unwrap();
+    let run_with = |config: &str, command: &str| {
+        let mut program = chinwag();
+        program.current_dir(&directory).args([command, "--config", config]).output().unwrap()
+    };
+    let configure = |shared: &str, own: &str, address: &str| {
+        let config = format!(
+            "cluster = 'shop'\nservice = 'kv'\nreplicas = ['{address}']\n{shared}\n\
+             [replica]\ndata_dir = 'data'\napi = '{address}'\n{own}"
+        );
+        fs::write(directory.path().join("file"), config).unwrap();
+    };
+    let address = free_address();
+    configure("", "", &address);
+    text(&run_with("file", "init"));
+    fs::create_dir(directory.path().join("mount")).unwrap();
+
+    for (config, shared, own) in [
+        ("mount", "", ""),
+        ("file", "key_file = 'mount'", ""),
+        ("file", "", "api_tokens = 'mount'"),
+        ("file", "", "api_certificate = 'mount'\napi_private_key = 'file'"),
+        ("file", "", "api_certificate = 'file'\napi_private_key = 'mount'"),
+    ] {
+        configure(shared, own, &address);
+        let (_, error) = said(&run_with(config, "serve"));
+
+        assert!(error.contains("mount: ") && error.contains("the file is missing"), "{error}");
+    }
+}
+
+#[test]
+fn new_replica_waits_for_its_own_name() {
+    let cluster = Cluster::start_with_keys::<Store>(1);
+    let log = cluster.file("log");
+    let mut command = joining(&cluster, 0, &free_address());
+    // This label is too long for DNS, so the lookup fails without contacting a name server.
+    let name = format!("{}.invalid:4001", "x".repeat(64));
+    command.args(["--advertise", &name]).stderr(fs::File::create(&log).unwrap());
+
+    let replica = Process::spawn(&mut command);
+
+    wait_until("it warns", || fs::read_to_string(&log).unwrap().contains("its own name"));
+    assert!(replica.terminate().success());
+}
+
+#[test]
+fn empty_member_is_not_called_a_read_replica() {
+    let cluster = Cluster::start_with_keys::<Store>(2);
+    let address = free_address();
+    issue_key(&cluster, 2, "pod2");
+    let serve = |directory| {
+        let mut command = chinwag();
+        command.current_dir(cluster.directory.path());
+        command.args(["serve", "--join", &cluster.config.replicas[0], "--listen", &address]);
+        command.args(["--keys", "key2", "--data-dir", directory]);
+        command
+    };
+    let member = spawn(&mut serve("lost"));
+    wait_for_members(&cluster, &address, &["rm0", "rm1", "rm2"]);
+    drop(member);
+
+    let (_, log) = said(&serve("empty").output().unwrap());
+    let (code, removal) = said(&run(&cluster, &["remove", "rm2", "--yes"]));
+
+    assert!(log.contains("new replica: serving"), "{log}");
+    assert!(!log.contains("read replica") && !log.contains("from itself"), "{log}");
+    assert!(code == Some(0) && !removal.contains("read replica"), "{removal}");
 }

@@ -20,7 +20,7 @@ use crate::{protocol::ServiceVTable, wire::limits::request_bytes_max};
 pub use client::{COPIES_MAX, ClientConfig};
 pub use interval::INTERVAL_MS_MAX;
 pub use origin::Origin;
-pub use toml_reader::{from_secret_toml, from_toml, secret_file_name};
+pub use toml_reader::{from_secret_toml, from_toml, reject_directory, secret_file_name};
 
 use crate::{
     config::interval::interval_problem,
@@ -225,7 +225,8 @@ impl Config {
     pub fn read(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         let path = path.as_ref();
         let error = |problem| ConfigError { path: path.into(), key: String::new(), problem };
-        let text = fs::read_to_string(path)
+        let text = reject_directory(path)
+            .and_then(|()| fs::read_to_string(path))
             .map_err(|e| error(format!("cannot be read: {e}. Name another with --config")))?;
         let mut config = Self::parse(path, &text)?;
 

@@ -4,7 +4,7 @@
 //! should have no secrets may contain one, because an operator can pass the wrong file.
 
 use serde::de::DeserializeOwned;
-use std::path::Path;
+use std::{io, path::Path};
 
 /// An error quotes a name only if each of its words is shorter than this. Every access token is at least this
 /// long, so none can leak.
@@ -63,4 +63,15 @@ pub fn secret_file_name(path: &Path) -> String {
         return "(a path that looks like a secret; name a file instead)".into();
     }
     text
+}
+
+/// Reports a file as missing if a directory is at its path. Kubernetes and Docker mount an empty directory in
+/// place of a file that does not exist, and keep it there even after the file has been created.
+pub fn reject_directory(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        let reason = "the file is missing, and a directory is in its place. If it is mounted into a \
+                      container, provide the file, and then recreate the pod or container";
+        return Err(io::Error::new(io::ErrorKind::NotFound, reason));
+    }
+    Ok(())
 }

@@ -223,7 +223,11 @@ impl Host {
                 return Ok(Some(reason));
             }
             if peer == self.cx.machine.node().id {
-                return Ok(Some(DropReason::OwnMessage));
+                // Read replicas share one ID, and poll the addresses of all members. So a new replica at the
+                // address of a lost member gets their polls and its own, which is no fault.
+                let is_poll =
+                    peer == ReplicaId::READ_REPLICA && matches!(packet, Packet::ReadReplicaPoll(_));
+                return Ok(if is_poll { None } else { Some(DropReason::OwnMessage) });
             }
         }
 

@@ -11,7 +11,7 @@ use axum::{
     },
 };
 use chinwag_node::{
-    config::{Origin, from_secret_toml, secret_file_name},
+    config::{Origin, from_secret_toml, reject_directory, secret_file_name},
     protocol::{ErasedOp, ErasedService},
 };
 use chinwag_proto::service::{Keys, Service};
@@ -94,6 +94,7 @@ impl Tokens {
                 format!("{}: {reason}", secret_file_name(path)),
             )
         };
+        reject_directory(path).map_err(|error| problem(error.to_string()))?;
         let text = fs::read_to_string(path).map_err(|error| problem(error.to_string()))?;
         Self::parse(&text).map_err(problem)
     }

@@ -6,7 +6,7 @@ use crate::{
     telemetry::pages::Pages,
     tls::KeyFile,
 };
-use chinwag_node::config::{Origin, secret_file_name};
+use chinwag_node::config::{Origin, reject_directory, secret_file_name};
 use chinwag_node::transport::KeyRole;
 use std::{
     io,
@@ -158,6 +158,10 @@ fn tls_acceptor(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
         };
         invalid(format!("{}: {reason}", secret_file_name(path)))
     };
+
+    for path in [certificate, key] {
+        reject_directory(path).map_err(|error| unreadable(path, pem::Error::Io(error)))?;
+    }
 
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
     let chain: Vec<_> = chain.map_err(|error| unreadable(certificate, error))?;

@@ -14,11 +14,18 @@ use serde::{Deserialize, Serialize};
 use std::{
     io::{self, ErrorKind},
     path::Path,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
 };
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 /// The file in a data directory with its [`Invitation`].
 const JOIN_FILE: &str = "join";
+
+/// How often a new replica looks up its own name, and after how many failures it repeats its warning.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+const WARN_EVERY_LOOKUPS: u32 = 30;
 
 /// Lets the replica of a data directory join at its next start, even without the setting `join`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -115,6 +122,12 @@ fn serve_as_read_replica(
     let Some((member, settings)) = fetched else { return Ok(None) };
     config.adopt_shared_settings(settings).map_err(invalid)?;
 
+    if let Some(name) = replica.advertised()
+        && !wait_for_own_name(name, &start.stop)
+    {
+        return Ok(None);
+    }
+
     debug!("following {member} as a read replica until the cluster admits this replica");
     let read_replica =
         ReplicaConfig { id: ReplicaId::READ_REPLICA.0, follow: Some(member), ..replica.clone() };
@@ -134,17 +147,33 @@ fn serve_as_read_replica(
 
 /// Returns the join request of this replica, or `None` if it is not joining. `directory` is the number that
 /// identifies its data directory.
-pub(super) fn applicant(replica: &ReplicaConfig, directory: u32) -> io::Result<Option<Applicant>> {
-    let is_joining = replica.join.is_some() && replica.follow.is_some();
-    if !is_joining {
-        return Ok(None);
+pub(super) fn applicant(replica: &ReplicaConfig, directory: u32) -> Option<Applicant> {
+    if !is_joining(replica) {
+        return None;
     }
-    let Some(address) = replica.advertised() else { return Ok(None) };
+    Some(Applicant { address: replica.advertised()?.into(), directory })
+}
 
-    // Fail early on a mistyped name. The members would refuse it too, but only after all data was copied.
-    if lookup(address).is_none() {
-        let reason = format!("replica.advertise: {address:?} has no address at present");
-        return Err(io::Error::new(ErrorKind::NotFound, reason));
+/// Returns whether these settings belong to a replica that follows the members until they admit it.
+pub(super) fn is_joining(replica: &ReplicaConfig) -> bool {
+    replica.join.is_some() && replica.follow.is_some()
+}
+
+/// Waits until the replica's own name resolves, because DNS often learns of a container only after its start.
+/// Returns false if the process was asked to stop first.
+///
+/// The warning also reveals a mistyped name, which the members would refuse only after all data was copied.
+fn wait_for_own_name(name: &str, stop: &AtomicBool) -> bool {
+    let mut attempts = 0;
+    while lookup(name).is_none() {
+        if stop.load(Ordering::Relaxed) {
+            return false;
+        }
+        if attempts % WARN_EVERY_LOOKUPS == 0 {
+            warn!("new replica: waits, because its own name {name} has no address at present");
+        }
+        attempts += 1;
+        thread::sleep(LOOKUP_INTERVAL);
     }
-    Ok(Some(Applicant { address: address.into(), directory }))
+    true
 }

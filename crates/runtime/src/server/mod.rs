@@ -37,7 +37,9 @@ use crate::{
     net::{AddressBook, SystemClock},
     quic::ReplicaTransport,
     settings,
-    telemetry::{Health, Metrics, Telemetry, TimedStorage, live::DescribeValue, pages::Pages},
+    telemetry::{
+        Health, Metrics, Telemetry, TimedStorage, live::DescribeValue, log_name, pages::Pages,
+    },
 };
 use chinwag_node::{
     config::{Config, ReplicaConfig},
@@ -160,7 +162,7 @@ impl ErasedServer {
         let storage = storage.map_err(HostError::Storage)?;
         settings::store_config(&replica.data_dir, &config)?;
         joining::Invitation::repair(&replica.data_dir);
-        let applicant = joining::applicant(replica, storage.number())?;
+        let applicant = joining::applicant(replica, storage.number());
 
         let metrics = Metrics::default();
         let health = Arc::<Health>::default();
@@ -170,6 +172,7 @@ impl ErasedServer {
         transport.announce_waits(metrics.disk.watch.clone());
         let storage = TimedStorage::new(storage, clock, &metrics);
         let mut telemetry = Telemetry::new(id, clock, metrics.clone(), Arc::clone(&health));
+        telemetry.set_joining(joining::is_joining(replica));
         telemetry.set_on_status(start.on_status);
         telemetry.set_describe_value(start.describe_value);
         telemetry.set_stop_flag(Arc::clone(&start.stop));
@@ -263,17 +266,18 @@ impl ErasedServer {
         transport.reload_when(reload);
 
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
-        let id = Names::from_configuration(host.configuration()).get(id);
+        let is_joining = config.replica.as_ref().is_some_and(joining::is_joining);
+        let name = log_name(Names::from_configuration(host.configuration()).get(id), is_joining);
         let at = transport.address();
         let replica_ts = host.state().durable.replica_ts();
-        info!("{id:?}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
+        info!("{name}: serving {:?} at {at}, with timestamp {replica_ts:?}", host.service());
 
         let must_stop = || stop.load(Ordering::Relaxed);
         // The replica keeps accepting updates until the HTTP requests in progress have been answered.
         #[cfg(feature = "http")]
         let must_stop = || must_stop() && http.drain();
         // The span names the replica in each debug line, because several replicas can share one log.
-        let served = debug_span!("replica", name = ?id).in_scope(|| {
+        let served = debug_span!("replica", %name).in_scope(|| {
             event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, must_stop)
         });
 
@@ -281,7 +285,7 @@ impl ErasedServer {
             && let Some(temporary) = self.temporary
         {
             let kept = temporary.keep();
-            warn!("{id:?}: keeps its temporary data directory {}", kept.display());
+            warn!("{name}: keeps its temporary data directory {}", kept.display());
         }
         // A replica that has just joined restarts as a member with the same stop flag, so leave the flag
         // clear.
@@ -292,16 +296,16 @@ impl ErasedServer {
         let exit = served?;
         if exit == Some(Exit::Left) {
             info!(
-                "{id:?}: this replica has left its cluster. Its data directory is no longer needed"
+                "{name}: this replica has left its cluster. Its data directory is no longer needed"
             );
         }
 
         for (cause, count) in transport.drops() {
-            info!(count, "{id:?}: dropped: {}", cause.reason());
+            info!(count, "{name}: dropped: {}", cause.reason());
         }
         let replica_ts = host.state().durable.replica_ts();
         let dropped = host.status().dropped;
-        info!(dropped, "{id:?}: stopped, with timestamp {replica_ts:?}");
+        info!(dropped, "{name}: stopped, with timestamp {replica_ts:?}");
         Ok(exit)
     }
 }

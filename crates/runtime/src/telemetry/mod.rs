@@ -5,6 +5,7 @@
 
 mod timed_storage;
 
+pub(crate) use observer::log_name;
 pub use observer::{HEALTHY_WITHIN, Health, SAMPLE_INTERVAL, Telemetry};
 pub use timed_storage::TimedStorage;
 

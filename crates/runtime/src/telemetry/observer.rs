@@ -77,10 +77,17 @@ impl Health {
     }
 }
 
+/// Returns what a replica calls itself in its log. While it joins, it has the ID of a read replica, but that
+/// name would mislead the operator.
+pub(crate) fn log_name(name: MemberName, is_joining: bool) -> String {
+    if is_joining { "new replica".into() } else { name.to_string() }
+}
+
 /// An observer that writes the log, and updates the metrics and the [`Health`] of a replica.
 #[derive(Debug)]
 pub struct Telemetry<C> {
     me: ReplicaId,
+    is_joining: bool,
     membership: Membership,
     names: Names,
     clock: C,
@@ -120,12 +127,18 @@ impl<C: Clock> Telemetry<C> {
         self.stop = stop;
     }
 
+    /// Sets whether the replica only follows the members until they admit it.
+    pub(crate) fn set_joining(&mut self, is_joining: bool) {
+        self.is_joining = is_joining;
+    }
+
     /// Creates the observer for the replica `me`.
     pub fn new(me: ReplicaId, clock: C, metrics: Metrics, health: Arc<Health>) -> Self {
         Self {
             on_status: None,
             describe_value: None,
             me,
+            is_joining: false,
             membership: Membership::new(0),
             names: Names::default(),
             lost: BTreeMap::new(),
@@ -142,27 +155,27 @@ impl<C: Clock> Telemetry<C> {
         }
     }
 
-    fn name(&self) -> MemberName {
-        self.names.get(self.me)
+    fn name(&self) -> String {
+        log_name(self.names.get(self.me), self.is_joining)
     }
 
     fn report_readiness(&mut self, readiness: Readiness) {
         let me = self.name();
         match readiness {
             Readiness::ReadOnly if self.stop.load(Relaxed) => {
-                info!("{me:?}: hands its updates over before it stops")
+                info!("{me}: hands its updates over before it stops")
             }
             Readiness::Diverged | Readiness::Full | Readiness::Behind | Readiness::ReadOnly => {
-                warn!("{me:?}: {readiness}")
+                warn!("{me}: {readiness}")
             }
             Readiness::Recovering | Readiness::CatchingUp | Readiness::Ready => {
-                info!("{me:?}: {readiness}")
+                info!("{me}: {readiness}")
             }
         }
 
         self.readiness = Some(readiness);
         if let Some(on_status) = self.on_status {
-            on_status(&format!("{me:?}: {readiness}"));
+            on_status(&format!("{me}: {readiness}"));
         }
     }
 
@@ -247,11 +260,11 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
     fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
         let me = self.name();
         match divergence {
-            Some(divergence) => error!("{me:?}: {}", divergence.explain(&self.names)),
+            Some(divergence) => error!("{me}: {}", divergence.explain(&self.names)),
             None if self.audits.values().any(|(differs, _)| *differs) => {
-                info!("{me:?}: the values are equal again");
+                info!("{me}: the values are equal again");
             }
-            None => debug!("{me:?}: has the same value as {}", self.names.list(peers)),
+            None => debug!("{me}: has the same value as {}", self.names.list(peers)),
         }
 
         for peer in peers {
@@ -278,7 +291,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
                     || now >= *at + REMIND_INTERVAL
             };
             if reported.is_none_or(is_warning_due) {
-                warn!("{me:?}: {lost}");
+                warn!("{me}: {lost}");
                 self.lost.insert(lost.peer, (lost.link_error, now));
             }
         }
@@ -286,9 +299,9 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         self.lost.retain(|peer, _| {
             let is_lost = peers.iter().any(|lost| lost.peer == *peer);
             if !is_lost && self.me == ReplicaId::READ_REPLICA {
-                info!("{me:?}: a member answers again");
+                info!("{me}: a member answers again");
             } else if !is_lost {
-                info!("{me:?}: {} answers again", self.names.get(*peer));
+                info!("{me}: {} answers again", self.names.get(*peer));
             }
             is_lost
         });
@@ -331,13 +344,13 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
             return;
         }
         if let Some(count) = self.warnings.count(reason, self.clock.now()) {
-            warn!(count, reason, "{me:?}: dropped {count}: {reason}");
+            warn!(count, reason, "{me}: dropped {count}: {reason}");
         }
     }
 
     fn conflict(&mut self, peer: ReplicaId, at: SocketAddr, conflict: Conflict) {
         if let Some(count) = self.warnings.count(conflict.reason(), self.clock.now()) {
-            warn!(count, %at, "{:?}: {}", self.name(), conflict.explain(self.names.get(peer)));
+            warn!(count, %at, "{}: {}", self.name(), conflict.explain(self.names.get(peer)));
         }
     }
 
@@ -413,10 +426,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         let me = self.name();
         match event {
             Event::StateLost { known, remembered } => {
-                error!(
-                    known,
-                    remembered, "{me:?}: peers report that this replica has lost updates"
-                );
+                error!(known, remembered, "{me}: peers report that this replica has lost updates");
             }
             Event::Panicked(panic) => {
                 self.metrics.panics.inc();
@@ -425,7 +435,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
                     let method = &panic.method;
                     error!(
                         count,
-                        "{me:?}: the service panicked in `{method}`. `chinwag doctor` shows the input"
+                        "{me}: the service panicked in `{method}`. `chinwag doctor` shows the input"
                     );
                 }
             }

@@ -13,7 +13,7 @@
 use super::Key;
 use crate::disk::directory::replace_file_with_mode_max;
 use chinwag_node::{
-    config::{from_secret_toml, secret_file_name},
+    config::{from_secret_toml, reject_directory, secret_file_name},
     transport::{KeyRole, SenderKey},
 };
 use chinwag_proto::membership::{KeyId, REVOKED_KEYS_MAX};
@@ -201,6 +201,7 @@ impl KeyRing {
             kind: e.kind(),
         };
 
+        reject_directory(path).map_err(unreadable)?;
         let file = File::open(path).map_err(unreadable)?;
         if let Some(mode) = mode_if_public(&file, path).map_err(unreadable)? {
             return Err(invalid(format!(

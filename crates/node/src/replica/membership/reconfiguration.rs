@@ -111,7 +111,11 @@ impl Host {
                     // `changes` counts the reconfiguration commands. A new epoch that only serves garbage
                     // collection leaves it as it is.
                     let is_reconfigured = configuration.changes != self.configuration.changes;
-                    info!("{:?}: has entered {configuration}", self.cx.machine.name());
+                    if self.role.is_joining() {
+                        info!("new replica: has entered {configuration}");
+                    } else {
+                        info!("{:?}: has entered {configuration}", self.cx.machine.name());
+                    }
                     self.adopt_configuration(/* is_from_snapshot */ false);
                     if is_reconfigured {
                         self.subscribers.on_epoch(now);

@@ -532,7 +532,7 @@ impl Following {
         reason: &str,
     ) {
         let source = self.members[self.source].name();
-        info!("read replica: fetches a snapshot from {source:?}, because {reason}");
+        info!("this replica fetches a snapshot from {source:?}, because {reason}");
         installer.begin(now, source.id, SnapshotReason::ReadReplica);
         self.spool = Some(Spool::new(progress));
     }

@@ -102,7 +102,7 @@ impl ReadReplicas {
         None
     }
 
-    /// Stops listing this address as a read replica, because the replica there has become a member.
+    /// Stops listing this address as a read replica, because the replica there is a member.
     pub fn on_member(&mut self, address: SocketAddr) {
         self.seen.remove(&address);
     }

@@ -304,7 +304,7 @@ impl SnapshotInstaller {
                 // source's service panicked.
                 let failures = [cx.machine.durable().failures(), &self.failures].concat();
                 if let Err(interruption) = catch_interruption(|| replica.resume(failures))? {
-                    error!("read replica: discards the snapshot: {}", interruption.panic);
+                    error!("this replica discards the snapshot: {}", interruption.panic);
                     self.failures.push(interruption);
                     incoming.download.fail(cx.now);
                     return Ok(SnapshotProgress::Pending);
@@ -325,7 +325,6 @@ impl SnapshotInstaller {
     /// At a member, the journal must have no queued changes.
     pub fn install(&mut self, cx: &mut HostParts) -> Result<SnapshotProgress, HostError> {
         let Some(incoming) = &mut self.incoming else { return Ok(SnapshotProgress::Pending) };
-        let me = cx.machine.name();
         let Incoming { reason, .. } = **incoming;
 
         let mut end = None;
@@ -340,7 +339,7 @@ impl SnapshotInstaller {
             (Stage::Installing(replica), Some(CheckpointOutcome::Durable)) => {
                 let timers = cx.machine.restart(replica);
                 let replica_ts = cx.machine.durable().replica_ts();
-                info!("{me:?}: has installed the snapshot, with timestamp {replica_ts:?}");
+                info!("this replica has installed the snapshot, with timestamp {replica_ts:?}");
                 self.end();
                 return Ok(SnapshotProgress::Installed { timers });
             }
@@ -364,6 +363,7 @@ impl SnapshotInstaller {
                     }
                     Ok(Err(error)) => return Ok(self.drop_useless(cx, &error)),
                     Err(interruption) => {
+                        let me = cx.machine.name();
                         error!("{me:?}: discards the snapshot: {}", interruption.panic);
                         self.failures.push(interruption);
                         self.give_up(cx.now);
