@@ -13,6 +13,7 @@ mod front_end;
 mod gaps;
 mod garbage_collection;
 mod gossip;
+mod host_helpers;
 mod identifiers;
 mod limits;
 mod messages;

@@ -47,6 +47,15 @@ fn value_timestamp_that_covers_a_failed_record_is_rejected() {
     assert!(!replica.is_sound());
 }
 
+#[test]
+fn migration_forgets_the_panics_of_the_earlier_version() {
+    let replica = with_failed_record();
+
+    let migrated = replica.migrated(|value| value, |op| op);
+
+    assert!(migrated.failures().is_empty());
+}
+
 /// The step that panicked never reached the journal, so another update can get the same sequence number.
 #[test]
 fn failure_spares_another_update_with_the_same_key() {

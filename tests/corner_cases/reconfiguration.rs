@@ -265,6 +265,7 @@ fn unwise_commands_are_refused() {
     for (members, answering, ack_replicas, action, expected) in [
         (3, 3, 2, &leave, None),
         (3, 3, 3, &leave, Some(ChangeRefusal::TooFew(3))),
+        (5, 4, 4, &leave, Some(ChangeRefusal::TooFew(4))),
         (3, 2, 1, &leave, Some(ChangeRefusal::NoQuorum)),
         (3, 2, 3, &lost, None),
         (3, 3, 1, &lost, Some(ChangeRefusal::NotLost)),

@@ -7,7 +7,9 @@ use crate::common::*;
 use chinwag_proto::{
     Message, Sender,
     causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
-    membership::{ConfigurationAction, ConfigurationCommand, Membership, Timeline},
+    membership::{
+        ConfigurationAction, ConfigurationCommand, Membership, REVOKED_KEYS_MAX, Timeline,
+    },
     node::{Change, DurableState, Input, ReplicaNode, ReplicaState},
     ordered::ConsensusMessage,
     rules::STANDARD,
@@ -196,4 +198,16 @@ fn write_between_two_shrinking_restores_can_be_replaced() {
     send_after_reading(&mut second, 3, put("shut"));
 
     assert_eq!(read_door(&second), ["shut"]);
+}
+
+/// Other replicas would reject a configuration with more revoked keys.
+#[test]
+fn restore_revokes_keys_only_up_to_the_limit() {
+    let mut node = node(0, Membership::new(1));
+    node.settings.revoked = (0..).take(REVOKED_KEYS_MAX + 1).collect();
+    let backup = restored(&DurableState::<Transcript>::empty(1), 1).durable;
+
+    let new = node.restore(backup, Timeline { start: 2 * START, random: 8 }, "restored:1", 1);
+
+    assert_eq!(node.configuration(&new).settings.revoked.len(), REVOKED_KEYS_MAX);
 }
