@@ -4,6 +4,18 @@ WORKDIR /src
 COPY . .
 RUN cargo install --locked --path crates/cli --root /installed
 
+# The image for check-job.yaml, built with `--target check`. BuildKit skips these two stages otherwise.
+FROM rust:1.95-slim-trixie AS build-check
+WORKDIR /src
+COPY . .
+RUN cargo install --locked --path models/large/check-all --root /installed \
+  && cargo install --locked --path tools/simulator --root /installed
+
+FROM debian:trixie-slim AS check
+COPY --from=build-check /installed/bin/ /usr/bin/
+USER 10001:10001
+WORKDIR /tmp
+
 FROM debian:trixie-slim
 COPY --from=build /installed/bin/chinwag /usr/bin/chinwag
 COPY packaging/start.sh packaging/healthy.sh packaging/keys.sh /usr/libexec/chinwag/

@@ -51,6 +51,21 @@ config_map = next(yaml.safe_load_all(open("kubernetes.yaml")))
 texts = open("cluster.toml").read(), config_map["data"]["cluster.toml"]
 compose, kubernetes = (tomllib.loads(text) | {"cluster": "", "replicas": []} for text in texts)
 assert compose == kubernetes, (compose, kubernetes)
+
+# The schemas also accept files that lose data, or whose pods a cluster refuses.
+files = "kubernetes.yaml", "admin-pod.yaml", "check-job.yaml"
+specs = {item["kind"]: item.get("spec") for file in files for item in yaml.safe_load_all(open(file))}
+assert "persistentVolumeClaimRetentionPolicy" not in specs["StatefulSet"], "scaling must keep the volumes"
+member, reader, job = (specs[kind]["template"]["spec"] for kind in ("StatefulSet", "Deployment", "Job"))
+assert member["topologySpreadConstraints"][0]["whenUnsatisfiable"] == "DoNotSchedule"
+assert member["containers"][0]["readinessProbe"]["initialDelaySeconds"] >= 30
+assert f"+ 1))/{specs['Job']['completions']}\n" in job["containers"][0]["args"][0], "each share needs one pod"
+for pod in member, reader, job, specs["Pod"]:
+    for container in pod["containers"]:
+        security = pod["securityContext"] | container["securityContext"]
+        assert security["runAsNonRoot"] and not security["allowPrivilegeEscalation"], security
+        assert security["seccompProfile"] == {"type": "RuntimeDefault"}, security
+        assert security["capabilities"] == {"drop": ["ALL"]}, security
 EOF
 
 # The alerts, and the scrape config as the book prints it.

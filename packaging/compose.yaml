@@ -3,6 +3,7 @@
 #   docker compose run --rm keys             (only the first time)
 #   docker compose run --rm paris init       (only the first time)
 #   docker compose up --wait
+# Stop it with `docker compose stop`. `down --volumes` deletes all data.
 name: chinwag
 
 x-config: &config ./cluster.toml:/etc/chinwag/cluster.toml:ro

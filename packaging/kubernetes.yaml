@@ -1,4 +1,4 @@
-# Three members and a read replica. Build the Dockerfile, push the image, and set each `image` below.
+# Three members and two read replicas. Build the Dockerfile, push the image, and set each `image` below.
 # docs/operate/containers.md has the commands that create the secrets `chinwag-keys` and `chinwag-tokens`, and then
 # the cluster. The operator's ring is in no secret.
 apiVersion: v1
@@ -39,11 +39,10 @@ metadata:
   name: chinwag
 spec:
   serviceName: chinwag
+  # Change the number here, because the next `kubectl apply` would undo a `kubectl scale`.
   replicas: 3
   # Start all pods at once, because one with an empty volume needs the others.
   podManagementPolicy: Parallel
-  # The directory of a replica that has left must not return with the next pod of its name.
-  persistentVolumeClaimRetentionPolicy: { whenScaled: Delete, whenDeleted: Retain }
   updateStrategy: { type: RollingUpdate }
   selector:
     matchLabels: { app: chinwag }
@@ -65,14 +64,15 @@ spec:
         # Otherwise each start opens the private data directory to the group.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: { app: chinwag }
+      # An evicted member waits for a free node, because nothing would move it away from a shared one later.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          # Also while a node is being replaced. Remove this line for a trial on a single node.
+          minDomains: 3
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: { app: chinwag }
       containers:
         - name: chinwag
           image: chinwag:0.1.0
@@ -95,6 +95,8 @@ spec:
             timeoutSeconds: 3
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
+            # A new pod has a new address. DNS caches must forget the old one before the next member stops.
+            initialDelaySeconds: 30
             periodSeconds: 2
             timeoutSeconds: 3
           resources:
@@ -140,7 +142,7 @@ kind: Deployment
 metadata:
   name: chinwag-read
 spec:
-  replicas: 1
+  replicas: 2
   selector:
     matchLabels: { app: chinwag-read }
   template:
@@ -156,6 +158,12 @@ spec:
         runAsNonRoot: true
         fsGroup: 10001
         seccompProfile: { type: RuntimeDefault }
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app: chinwag-read }
       containers:
         - name: chinwag
           image: chinwag:0.1.0
@@ -184,6 +192,15 @@ spec:
           secret: { secretName: chinwag-tokens, defaultMode: 0440 }
         - name: data
           emptyDir: {}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: chinwag-read
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: chinwag-read }
 ---
 apiVersion: v1
 kind: Service
