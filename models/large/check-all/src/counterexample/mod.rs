@@ -298,7 +298,7 @@ pub fn describe_bounds(model: &Model, seeded_bug: Option<&SeededBug>) -> String 
 
     add_if(model.ack_replicas > 1, format!("replies wait for {} replicas", model.ack_replicas));
     add_if(model.checks_updates, "updates ask for a check".to_owned());
-    add_if(model.subscribers, "subscribers at every position".to_owned());
+    add_if(model.subscribers, "subscribers at every cursor".to_owned());
     add_if(model.batch > 0, format!("gossip after {} updates", model.batch));
     add_if(!model.pulls, "unlike servers, no pulls".to_owned());
     add_if(!model.has_relays(), "unlike servers, no relayed tables".to_owned());
