@@ -25,6 +25,10 @@ jobs:
       options: --init --privileged
     steps:
       - uses: actions/checkout@v4
+      # Debian's Node.js is too old for the JavaScript client.
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.part }}

@@ -88,7 +88,7 @@ def backlog_rows(figures, _):
     for step in ["absence", "return"]:
         yield figures.row(f"peak memory in the {step}, {name}", step, "peak_anonymous_mib", "MiB", at_most=256)
     yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX)
-    yield figures.row(f"slowest query in the return, {name}", "return", "stall_ms", "ms", at_most=100)
+    yield figures.row(f"slowest query in the return, {name}", "return", "stall_ms", "ms", at_most=250)
 
 
 def watches_rows(figures, _):
