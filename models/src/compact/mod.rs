@@ -13,7 +13,7 @@
 //!
 //! `docs/learn/stateright.md#why-the-compact-search-loses-nothing` gives the reasons. Some of them assume
 //! things about the actors, which a bug can break. So trust a search without a violation only if
-//! [`CompactModel::broken_assumption`] finds nothing afterwards.
+//! `assumptions.rs` finds nothing afterwards.
 
 mod assumptions;
 mod tables;
