@@ -84,7 +84,9 @@ impl Environment for Members {
     }
 
     fn describe(&mut self, builder: &mut ClusterViewBuilder) {
-        for (index, address) in builder.take_addresses().into_iter().enumerate() {
+        let mut addresses = builder.take_addresses();
+        addresses.sort();
+        for (index, address) in addresses.into_iter().enumerate() {
             let kind = io::ErrorKind::TimedOut;
             let error =
                 self.silence.clone().map_or(kind.into(), |cause| io::Error::new(kind, cause));
@@ -141,6 +143,16 @@ fn command_waits_only_for_answers_that_decide_its_outcome() {
     assert_eq!(missing(3, "rm0"), "");
     assert_eq!(missing(3, "rm4"), "e:1");
     assert_eq!(missing(3, "d:1"), "d:1");
+}
+
+#[test]
+fn advice_for_a_restore_waits_for_a_silent_read_replica() {
+    let mut cluster = Members::new();
+    cluster.config.read_replicas = vec!["f:1".into()];
+
+    cluster.address_to_restore();
+
+    assert_eq!(cluster.missing, ["c:1", "d:1", "e:1", "f:1"]);
 }
 
 #[test]

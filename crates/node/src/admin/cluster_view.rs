@@ -64,6 +64,8 @@ pub struct ClusterViewBuilder {
     awaits_all: bool,
     /// The name or address of the member that the command is about, if any.
     subject: Option<String>,
+    /// The addresses of the read replicas whose updates the command compares with those of the members.
+    read_replicas: BTreeSet<String>,
     /// Whether the builder waits only for its [missing answers](Self::missing_answers).
     is_asking_again: bool,
     /// The number of requests that were answered or have failed.
@@ -304,7 +306,8 @@ impl ClusterView {
             return Vec::new();
         }
 
-        let mut answers = ClusterViewBuilder::new(env.config().clone(), /* awaits_all */ true)
+        let builder = ClusterViewBuilder::new(env.config().clone(), /* awaits_all */ true);
+        let mut answers = ClusterViewBuilder { read_replicas: addresses.clone(), ..builder }
             .run(env, addresses.iter().cloned().collect())
             .map_or(Vec::new(), |all| all.answers);
         addresses.retain(|asked| {
@@ -402,6 +405,7 @@ impl ClusterViewBuilder {
             config,
             awaits_all,
             subject: None,
+            read_replicas: BTreeSet::new(),
             is_asking_again: false,
             asked: BTreeSet::new(),
             finished_count: 0,
@@ -441,7 +445,8 @@ impl ClusterViewBuilder {
     }
 
     /// Returns the silent addresses that decide the outcome of a command: all of them until a member answers,
-    /// then those of the members until a quorum answers, and finally that of the command's subject.
+    /// then those of the members until a quorum answers, and finally that of the command's subject. Read
+    /// replicas count only if the command looks for updates that no member has.
     ///
     /// The result is empty for a healthy cluster, even if the config file lists former members.
     pub fn missing_answers(&self) -> BTreeSet<String> {
@@ -456,6 +461,7 @@ impl ClusterViewBuilder {
             let mut needed = view.members();
             needed.retain(|name| needs_quorum || Some(*name) == subject);
             missing = needed.into_iter().map(|name| view.address_of(name).into()).collect();
+            missing.extend(self.read_replicas.iter().cloned());
         }
 
         missing.retain(|address| {
