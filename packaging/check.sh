@@ -53,6 +53,9 @@ compose, kubernetes = (tomllib.loads(text) | {"cluster": "", "replicas": []} for
 assert compose == kubernetes, (compose, kubernetes)
 
 # The schemas also accept files that lose data, or whose pods a cluster refuses.
+for name, volume in yaml.safe_load(open("compose.yaml"))["volumes"].items():
+    assert volume and volume["external"], f"`down --volumes` must keep {name}"
+assert "StateDirectory=" not in open("chinwag.service").read(), "`systemctl clean` must keep the data"
 files = "kubernetes.yaml", "admin-pod.yaml", "check-job.yaml"
 specs = {item["kind"]: item.get("spec") for file in files for item in yaml.safe_load_all(open(file))}
 assert "persistentVolumeClaimRetentionPolicy" not in specs["StatefulSet"], "scaling must keep the volumes"

@@ -1,9 +1,5 @@
-# Three members and a read replica on one machine. docs/operate/containers.md explains it. In this directory:
-#   docker compose build
-#   docker compose run --rm keys             (only the first time)
-#   docker compose run --rm paris init       (only the first time)
-#   docker compose up --wait
-# Stop it with `docker compose stop`. `down --volumes` deletes all data.
+# Three members and a read replica on one machine. docs/operate/containers.md has the commands that create the volumes,
+# the keys and the cluster. After that, start it with `docker compose up --wait`.
 name: chinwag
 
 x-config: &config ./cluster.toml:/etc/chinwag/cluster.toml:ro
@@ -77,14 +73,15 @@ services:
     logging: { driver: none }
     volumes: [*config, "operator:/var/lib/chinwag", "tokens:/etc/chinwag-tokens"]
 
+# The volumes are external, so that `docker compose down --volumes` cannot delete them.
 volumes:
-  operator:
-  tokens:
-  paris:
-  paris-key:
-  ohio:
-  ohio-key:
-  tokyo:
-  tokyo-key:
-  edge:
-  edge-key:
+  operator: { external: true, name: "${COMPOSE_PROJECT_NAME}_operator" }
+  tokens: { external: true, name: "${COMPOSE_PROJECT_NAME}_tokens" }
+  paris: { external: true, name: "${COMPOSE_PROJECT_NAME}_paris" }
+  paris-key: { external: true, name: "${COMPOSE_PROJECT_NAME}_paris-key" }
+  ohio: { external: true, name: "${COMPOSE_PROJECT_NAME}_ohio" }
+  ohio-key: { external: true, name: "${COMPOSE_PROJECT_NAME}_ohio-key" }
+  tokyo: { external: true, name: "${COMPOSE_PROJECT_NAME}_tokyo" }
+  tokyo-key: { external: true, name: "${COMPOSE_PROJECT_NAME}_tokyo-key" }
+  edge: { external: true, name: "${COMPOSE_PROJECT_NAME}_edge" }
+  edge-key: { external: true, name: "${COMPOSE_PROJECT_NAME}_edge-key" }

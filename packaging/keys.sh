@@ -7,7 +7,7 @@ umask 077
 if [ ! -e ring ]; then
   if ls /keys/*/*/keys.pem >/dev/null 2>&1; then
     echo "keys.sh: the replicas have keys, but the volume 'operator' has no ring. Put it back," \
-      "or stop all replicas and delete the volumes with their keys" >&2
+      "or stop all replicas and replace the volumes of their keys with empty ones" >&2
     exit 2
   fi
   chinwag keygen ring

@@ -27,7 +27,7 @@ def start():
     NOTIFY.chmod(0o777)
 
     script = """
-        install -d -o {User} -m {StateDirectoryMode} /var/lib/{StateDirectory}
+        test -d {ReadWritePaths}
         mount -n -o remount,bind,ro /etc
         umask {UMask}; cd /; exec sudo -u {User} {ExecStart}""".format_map(UNIT)
     with JOURNAL.open("w") as journal:
