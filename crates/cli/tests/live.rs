@@ -245,6 +245,29 @@ fn doctor_reports_running_members_without_a_quorum() {
 }
 
 #[test]
+fn doctor_only_notes_an_update_that_waits_for_gossip() {
+    let cluster = Watched::start();
+    let add_at = |replica| {
+        text(
+            &cluster.command(&["update", "--replica", replica, "add", "n", "1"]).output().unwrap(),
+        );
+    };
+    add_at("1");
+    text(&cluster.change(&["cut", "rm1"]));
+    add_at("0");
+    add_at("1");
+
+    let mut doctor = chinwag();
+    doctor.args(["doctor", "--compare-ms", "0", "--config"]).arg(cluster.file("cluster.toml"));
+
+    wait_until("doctor notes the update", || {
+        let said = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
+        assert!(!said.contains("rm1: 1 updates"), "{said}");
+        said.contains("rm1: note: 1 updates and 0 queries wait")
+    });
+}
+
+#[test]
 fn live_page_follows_the_members() {
     let cluster = Watched::start();
     cluster.until("all answer", |all| (0..3).all(|i| state(all, i).is_object()));

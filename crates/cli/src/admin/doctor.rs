@@ -110,12 +110,14 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
                 "another replica has its address. If its data are lost, run `chinwag remove {name}`"
             )]
         } else {
-            probe.problems(&probes, wait)
+            probe.problems(&mut client, &probes, wait)
         };
         if !json && found.is_empty() {
             println!("{:?} is healthy, and answers in {:.1?}", probe.member, probe.took);
         }
-        for note in probe.request_panic().into_iter().chain(probe.lossy_link(&config, &probes)) {
+        let notes =
+            [probe.request_panic(), probe.blocked_requests(), probe.lossy_link(&config, &probes)];
+        for note in notes.into_iter().flatten() {
             print_note(&name.to_string(), &note, json);
         }
         problems.extend(found.into_iter().map(|problem| (name.to_string(), problem)));
@@ -264,6 +266,18 @@ impl Probe<'_> {
         matches!(report, PanicReport::Request(_)).then(|| report.to_string())
     }
 
+    /// Counts the requests that wait for their dependencies. A healthy cluster has some whenever a client is
+    /// faster than gossip.
+    fn blocked_requests(&self) -> Option<String> {
+        let Status { pending, waiting, .. } = self.status.as_ref()?;
+        (*pending > 0 || *waiting > 0).then(|| {
+            format!(
+                "{pending} updates and {waiting} queries wait for earlier updates. This is normal while \
+                 clients move between replicas. If their number keeps growing, check its links to its peers"
+            )
+        })
+    }
+
     /// Suggests another congestion control if a distant link loses many packets.
     fn lossy_link(&self, config: &Config, all: &[Self]) -> Option<String> {
         // A replica acknowledges packets late when it begins to wait for its disk, which looks like loss.
@@ -287,7 +301,7 @@ impl Probe<'_> {
     }
 
     /// Returns the problems of this replica with their remedies. `all` holds the probes of all replicas.
-    fn problems(&self, all: &[Self], wait: Duration) -> Vec<String> {
+    fn problems(&self, client: &mut QuicConnection, all: &[Self], wait: Duration) -> Vec<String> {
         let Some(status) = &self.status else { return vec![self.explain_no_answer(all, wait)] };
 
         let mut found = Vec::new();
@@ -349,23 +363,20 @@ impl Probe<'_> {
             return found;
         }
 
-        // If all replicas answer and none has further records, gossip cannot supply what is missing.
+        // If all replicas answer and none has further records, gossip cannot supply what is missing. Ask them
+        // again, because one may have accepted the missing update after its probe.
+        let all_answer = all.iter().all(|probe| probe.status.is_some());
         let has_no_more = |probe: &Self| {
-            probe.status.as_ref().is_some_and(|theirs| status.replica_ts.covers(&theirs.replica_ts))
+            let theirs = client.status(probe.replica, wait);
+            theirs.is_some_and(|theirs| status.replica_ts.covers(&theirs.replica_ts))
         };
-        if status.pending > 0 && all.iter().all(has_no_more) {
+        if status.pending > 0 && all_answer && all.iter().all(has_no_more) {
             found.push(format!(
                 "{} updates are blocked, and no replica has the updates that they depend on, for example \
                  because these were lost with a removed member. Only the sessions of the blocked updates \
                  are affected. The members apply them when they close the entry of that member: see \
                  `chinwag members`",
                 status.pending
-            ));
-        } else if status.pending > 0 || status.waiting > 0 {
-            let Status { pending, waiting, .. } = status;
-            found.push(format!(
-                "{pending} updates and {waiting} queries wait for updates that have not arrived; if this \
-                 persists, check its connections to its peers"
             ));
         }
         found
