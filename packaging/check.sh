@@ -49,7 +49,7 @@ print("compose.yaml: valid by the Compose specification")
 # The test below uses the config file of Compose, so that of Kubernetes may differ only in its names.
 config_map = next(yaml.safe_load_all(open("kubernetes.yaml")))
 texts = open("cluster.toml").read(), config_map["data"]["cluster.toml"]
-compose, kubernetes = (tomllib.loads(text) | {"cluster": "", "replicas": []} for text in texts)
+compose, kubernetes = (tomllib.loads(text) | {"cluster": "", "replicas": [], "read_replicas": []} for text in texts)
 assert compose == kubernetes, (compose, kubernetes)
 
 # The schemas also accept files that lose data, or whose pods a cluster refuses.
@@ -94,7 +94,7 @@ PATH=$(cd .. && realpath "${CARGO_TARGET_DIR:-target}")/debug:$PATH
 read -r port api_port peer_port gateway_port gateway_api_port < <("$python" -c 'import socket
 servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(5)]
 print(*(server.getsockname()[1] for server in servers))')
-sed -E "s|^replicas = .*|replicas = [\"127.0.0.1:4001\"]|; s|/etc/chinwag-[a-z]+/||
+sed -E "s|^replicas = .*|replicas = [\"127.0.0.1:4001\"]|; /^read_replicas/d; s|/etc/chinwag-[a-z]+/||
   s/:(4001|9464)\"/:$port\"/; s/:8080/:$api_port/" cluster.toml >"$work/cluster.toml"
 mkdir "$work/data"
 chinwag keygen "$work/ring"

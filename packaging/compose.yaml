@@ -48,7 +48,17 @@ services:
     ports: ["127.0.0.1:8083:8080", "127.0.0.1:9467:9464"]
     volumes: [*config, *tokens, "edge-key:/etc/chinwag-keys:ro", "edge:/var/lib/chinwag"]
 
-  # Only these two services get the operator's ring, and they run only with `docker compose run`.
+  # Keeps the volume of the operator's ring in use, because `docker volume prune` could otherwise delete it.
+  ring:
+    <<: *image
+    entrypoint: sleep infinity
+    restart: unless-stopped
+    stop_signal: SIGKILL
+    network_mode: none
+    cap_drop: [ALL]
+    volumes: ["operator:/var/lib/chinwag:ro"]
+
+  # Only these two services use the operator's ring, and they run only with `docker compose run`.
   keys:
     <<: *image
     profiles: [operator]

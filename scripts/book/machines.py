@@ -225,7 +225,7 @@ def removal_keeps_data_and_keys(machines):
         tokyo.run(f"dpkg {action}")
         assert tokyo.run(checksum) == before, f"dpkg {action} has changed the data or the keys"
 
-    tokyo.run("cp -a /etc/passwd /etc/group /run; userdel --force --remove chinwag; cp -a /run/passwd /run/group /etc")
+    tokyo.run("userdel --force --remove chinwag; dpkg -i chinwag.deb; test -d ~chinwag")
     assert tokyo.run(checksum) == before, "userdel has changed the data or the keys"
 
     tokyo.run(START)
