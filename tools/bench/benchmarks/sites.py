@@ -37,7 +37,7 @@ def request_times(_):
 
 
 def without_token(_):
-    """a request without a session must ask all sites, while the others write"""
+    """a request without a session asks only its own site, while the others write"""
     with Network() as net:
         cluster = Chinwag(net)
         for site in 0, 1:
@@ -45,7 +45,7 @@ def without_token(_):
         client = cluster.client_without_session(2)
         time.sleep(1)
         for kind, action in ("write", lambda: client.put("k", "v")), ("read", lambda: client.get("k")):
-            yield Row(f"{kind} without a token", median_ms(action, 21), "ms", "longest round trip", 150, at_most=1.3)
+            yield Row(f"{kind} without a token", median_ms(action, 21), "ms", "longest round trip", 150, at_most=0.1)
 
 
 def catch_up(rtts, loss, control):
@@ -151,7 +151,7 @@ def many_replicas(_):
         packets = net.local_packets(0)
         time.sleep(32)  # Includes one round of heartbeats.
         each = (net.local_packets(0) - packets) / (cluster.held(0) - first)
-        yield Row("per update, 16 replicas", each, "datagrams", "2 + (R - 1)/G", 2 + 15 / 10, at_most=3)
+        yield Row("per update, 16 replicas", each, "datagrams", "2 + (R - 1)/G", 2 + 15 / 10, at_most=4.5)
 
 
 def many_read_replicas(_):

@@ -75,16 +75,18 @@ def limit(bench, _, options):
 def churn(bench, _, options):
     """bytes written for values of 100 bytes: busy, nearly idle, and with one lease; then one deletion of all"""
     size = options.churn_keys
-    bench.limit_mib = 256
+    # This limit includes the addresses that the allocator has only reserved. The rows judge resident memory.
+    bench.limit_mib = options.limit_mib
     server = Chinwag.started(bench)
 
     def written(work, seconds=0, **load):
         before_mib = server.written_mib()
-        server.load(work, **load)
-        time.sleep(seconds)
-        server.wait_until_idle()
+        with peak_memory(server.process) as peaks:
+            server.load(work, **load)
+            time.sleep(seconds)
+            server.wait_until_idle()
         written_bytes = (server.written_mib() - before_mib) * MIB
-        return {"bytes": written_bytes, "per_byte": written_bytes / (100 * load["count"])}
+        return peaks | {"bytes": written_bytes, "per_byte": written_bytes / (100 * load["count"])}
 
     yield size, "fill", written("fill", count=size, **Chinwag.FILL)
     yield size, "busy", written("put", keys=size, count=size // 2, **Chinwag.FILL)

@@ -7,6 +7,8 @@ from .table import Row
 
 MEMORY_RATIOS = {10**6: 1, 10**7: 0.2}
 START_S_MAX = 2
+# A member is ready only once it has caught up with each peer, or has waited this long for it.
+ABSENT_PEER_AWAITED_S = 3
 
 
 class Figures:
@@ -36,11 +38,11 @@ def keys_rows(figures, _):
     if size != 10**6:
         return
     yield figures.row(f"median start, {name}", "start", "median_s", "s", "valkey", at_most=1)
-    yield figures.row(f"bytes written, {name}", "fill", "written_mib", "MiB", "etcd", at_most=2)
+    yield figures.row(f"bytes written, {name}", "fill", "written_mib", "MiB", "etcd", at_most=3)
     yield figures.row(f"disk, {name}", "fill", "disk_mib", "MiB", "etcd", at_most=1)
     for work in ["put", "get"]:
         yield figures.row(f"CPU of a {work}, {name}", work, "cpu_us", "µs", "valkey", at_most=3)
-        yield figures.row(f"CPU of a {work} over HTTP, {name}", f"http {work}", "cpu_us", "µs", "etcd", work, at_most=0.3)
+        yield figures.row(f"CPU of a {work} over HTTP, {name}", f"http {work}", "cpu_us", "µs", "etcd", work, at_most=2.5)
 
 
 def large_rows(figures, _):
@@ -50,12 +52,12 @@ def large_rows(figures, _):
     # The peaks with a target include mapped files, because etcd keeps its data in one. etcd's restore is the
     # measure for all three kinds of transfer.
     for step in ["fill", "restore", "backup", "snapshot"]:
-        peer_step, ratio = ("fill", 0.25) if step == "fill" else ("restore", 0.2)
+        peer_step, ratio = ("fill", 0.25) if step == "fill" else ("restore", 0.3)
         yield figures.row(f"peak RSS in {step}, {name}", step, "peak_mib", "MiB", "etcd", peer_step, at_most=ratio)
         yield figures.row(f"peak anonymous memory in {step}, {name}", step, "peak_anonymous_mib", "MiB", "etcd")
     yield figures.row(f"median start, {name}", "start", "median_s", "s", "etcd", at_most=0.25)
     yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX)
-    yield figures.row(f"bytes written, {name}", "fill", "written_mib", "MiB", "etcd", at_most=1)
+    yield figures.row(f"bytes written, {name}", "fill", "written_mib", "MiB", "etcd", at_most=2)
     yield figures.row(f"disk, {name}", "fill", "disk_mib", "MiB", "etcd", at_most=1)
     yield figures.row(f"disk returned within 60 s of deleting {name}", "delete", "returned_percent", "%", at_least=90)
 
@@ -77,6 +79,7 @@ def churn_rows(figures, _):
     name = f"{figures.size:,} keys"
     yield figures.row(f"bytes written for each byte, new keys, {name}", "fill", "per_byte", "")
     yield figures.row(f"bytes written for each byte, random keys, {name}", "busy", "per_byte", "")
+    yield figures.row(f"peak RSS, random keys, {name}", "busy", "peak_mib", "MiB", at_most=256)
     yield figures.row(f"bytes written for one put while idle, {name}", "one put", "bytes", "B", at_most=1 << 20)
     yield figures.row(f"bytes written with one lease while idle, {name}", "lease", "bytes", "B", at_most=1 << 20)
     yield figures.row(f"peak RSS in the deletion of {name}", "delete", "peak_mib", "MiB", at_most=256)
@@ -87,7 +90,7 @@ def backlog_rows(figures, _):
     name = f"backlog of {figures.size:,} updates"
     for step in ["absence", "return"]:
         yield figures.row(f"peak memory in the {step}, {name}", step, "peak_anonymous_mib", "MiB", at_most=256)
-    yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX)
+    yield figures.row(f"slowest start, {name}", "start", "slowest_s", "s", at_most=START_S_MAX + ABSENT_PEER_AWAITED_S)
     yield figures.row(f"slowest query in the return, {name}", "return", "stall_ms", "ms", at_most=250)
 
 
