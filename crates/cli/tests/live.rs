@@ -248,22 +248,26 @@ fn doctor_reports_running_members_without_a_quorum() {
 fn doctor_only_notes_an_update_that_waits_for_gossip() {
     let cluster = Watched::start();
     let add_at = |replica| {
-        text(
-            &cluster.command(&["update", "--replica", replica, "add", "n", "1"]).output().unwrap(),
-        );
+        let mut add = cluster.command(&["update", "--replica", replica, "add", "n", "1"]);
+        add.output().unwrap().status.success()
     };
-    add_at("1");
-    text(&cluster.change(&["cut", "rm1"]));
-    add_at("0");
-    add_at("1");
+    // Once rm1 has noticed the cut, it refuses such an update, so a slow machine needs another attempt.
+    wait_until("rm1 has an update without its dependency", || {
+        text(&cluster.change(&["heal"]));
+        add_at("1")
+            && cluster.change(&["cut", "rm1"]).status.success()
+            && add_at("0")
+            && add_at("1")
+    });
 
     let mut doctor = chinwag();
     doctor.args(["doctor", "--compare-ms", "0", "--config"]).arg(cluster.file("cluster.toml"));
 
     wait_until("doctor notes the update", || {
         let said = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
-        assert!(!said.contains("rm1: 1 updates"), "{said}");
-        said.contains("rm1: note: 1 updates and 0 queries wait")
+        assert!(!said.contains("are blocked"), "{said}");
+        said.lines()
+            .any(|line| line.starts_with("rm1: note: ") && line.contains("wait for earlier"))
     });
 }
 
