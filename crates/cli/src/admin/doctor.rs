@@ -207,7 +207,7 @@ fn print_note(who: &str, note: &str, json: bool) {
     if json {
         println!("{}", json!({ "of": who, "note": note }));
     } else {
-        println!("{who}: note: {note}");
+        println!("{who}: note: {}", rename_program(note));
     }
 }
 
@@ -272,8 +272,9 @@ impl Probe<'_> {
         let Status { pending, waiting, .. } = self.status.as_ref()?;
         (*pending > 0 || *waiting > 0).then(|| {
             format!(
-                "{pending} updates and {waiting} queries wait for earlier updates. This is normal while \
-                 clients move between replicas. If their number keeps growing, check its links to its peers"
+                "{pending} updates and {waiting} queries wait for earlier updates. A short wait is \
+                 normal. If it lasts, check the links to its peers, and look for a lost member with \
+                 `chinwag members`"
             )
         })
     }

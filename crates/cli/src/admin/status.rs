@@ -26,7 +26,7 @@ pub struct StatusArgs {
     pub keys: Option<PathBuf>,
     /// How long to wait for all replicas, in milliseconds.
     ///
-    /// `remove`, `set` and `doctor` wait at least 10 s if the outcome depends on a silent member.
+    /// `remove`, `set` and `doctor` wait at least 10 s if the outcome depends on a silent replica.
     #[arg(long, default_value_t = 1_000)]
     pub timeout_ms: u64,
     /// Print JSON objects, one per line.
