@@ -3,7 +3,7 @@
 use chinwag_harness::hosts::{self, config, open};
 use chinwag_node::{
     protocol::{ErasedOp, ErasedQuery, Message, Update},
-    replica::{Counters, DropReason, Host, Input, WAITING_UPDATES_MAX},
+    replica::{Counters, DropReason, Host, HostError, Input, WAITING_UPDATES_MAX},
     storage::MemoryStorage,
     transport::{Address, KeyRole, SenderKey},
     wire::{Codec, ConfigurationRequest, IncomingSnapshot, Packet},
@@ -181,4 +181,17 @@ fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
             );
         }
     }
+}
+
+/// As after a restore with an old copy of the key ring, which issues a revoked key again.
+#[test]
+fn sole_member_stops_if_its_key_is_revoked() {
+    let mut config = config(0, Membership::new(1));
+    config.node.settings.revoked.insert(2);
+    config.key = Some(2);
+    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+
+    let output = host.handle(Duration::ZERO, Input::Tick);
+
+    assert!(matches!(output, Err(HostError::KeyRevoked)), "{:?}", output.err());
 }

@@ -150,7 +150,8 @@ pub(crate) fn check_key(
     match configuration.holder_of(key) {
         _ if machine.node().is_removed(machine.durable()) => Ok(()),
         Some(holder) if holder != machine.name() => Err(HostError::KeyInUse(holder)),
-        None if configuration.settings.revoked.contains(&key) => Err(HostError::KeyRevoked),
+        // A sole member is its own quorum, so it can already be the holder of a revoked key that it starts with.
+        _ if configuration.settings.revoked.contains(&key) => Err(HostError::KeyRevoked),
         Some(_) | None => Ok(()),
     }
 }
