@@ -6,8 +6,8 @@ umask 077
 
 if [ ! -e ring ]; then
   if ls /keys/*/*/keys.pem >/dev/null 2>&1; then
-    echo "keys.sh: the replicas have keys, but the volume 'operator' has no ring. Put it back," \
-      "or stop all replicas and replace the volumes of their keys with empty ones" >&2
+    echo "keys.sh: the replicas have keys, but the volume 'operator' has no ring. Put your copy back" \
+      "as docs/operate/containers.md shows, or stop all replicas and replace the volumes of their keys with empty ones" >&2
     exit 2
   fi
   chinwag keygen ring

@@ -15,6 +15,7 @@ volume=${CHINWAG_DATA:-/var/lib/chinwag}
 
 if [ $# -eq 0 ]; then
   # A restore creates this file, because Kubernetes cannot stop a pod and keep it.
+  [ ! -e "$volume/paused" ] || echo "start.sh: paused for a restore, until $volume/paused is removed" >&2
   while [ -e "$volume/paused" ]; do
     sleep 1
   done
