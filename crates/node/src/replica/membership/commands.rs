@@ -150,7 +150,7 @@ pub(crate) fn check_key(
     match configuration.holder_of(key) {
         _ if machine.node().is_removed(machine.durable()) => Ok(()),
         Some(holder) if holder != machine.name() => Err(HostError::KeyInUse(holder)),
-        // A sole member is its own quorum, so it can already be the holder of a revoked key that it starts with.
+        // A sole member is its own quorum, so it can already hold a revoked key that it has started with.
         _ if configuration.settings.revoked.contains(&key) => Err(HostError::KeyRevoked),
         Some(_) | None => Ok(()),
     }
