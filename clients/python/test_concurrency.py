@@ -64,6 +64,16 @@ def until(is_true):
         time.sleep(0.02)
 
 
+def server_and_slots(client, pool):
+    core = getattr(client, "_inner", client)
+
+    async def find():
+        server = core._session.current
+        return server, server.slots(core._transport(), pool)
+
+    return start(find).result() if KIND == "asyncio" else finish(find())
+
+
 class Relay(socketserver.ThreadingTCPServer):
     """Passes requests on to the store. Those for the key `slow` wait until `resume` is set."""
 
@@ -127,13 +137,10 @@ class Tests(unittest.TestCase):
     def order_of_reads(self, timeouts):
         """Queues a read for each timeout, behind one that seems to have had the only connection for 100 s."""
         client = connect(self.relay.url)
-        core, pool = getattr(client, "_inner", client), CALLS._replace(purpose=self.key, size=1)
+        pool = CALLS._replace(purpose=self.key, size=1)
         self.enterContext(mock.patch("chinwag._client.CALLS", pool))
 
-        async def find_slots():
-            return core._session.current.slots(core._transport(), pool)
-
-        slots = start(find_slots).result() if KIND == "asyncio" else finish(find_slots())
+        _, slots = server_and_slots(client, pool)
         slots.try_acquire(self)
         slots._owners[self] -= 100
 
@@ -179,9 +186,14 @@ class Tests(unittest.TestCase):
         reads = [start(client.with_session("").get, "slow") for _ in range(CALLS.size)]
         until(lambda: self.relay.count(b'"slow"') == CALLS.size)
 
-        queued = start(client.with_session("", timeout=6).get, self.key)
         # Fresh reads have a pool of their own.
-        until(lambda: start(client.with_session("").get, self.key, fresh=True).result() or queued.done())
+        start(client.with_session("").get, "other", fresh=True).result()
+        server, slots = server_and_slots(client, CALLS)
+
+        queued = start(client.with_session("", timeout=6).get, self.key)
+        until(lambda: slots._queue or queued.done())
+        # This stands for further completions, because a real store can pause for longer than the call waits.
+        server.completed_at += 600
 
         self.assertRaisesRegex(Unavailable, "connections", queued.result)
         self.assertEqual((second.count(b'"slow"'), second.count(self.key.encode())), (0, 0))
