@@ -299,7 +299,7 @@ def set_up(is_root):
     shell(f"""
         mkdir -p bin upper work .cargo/bin
         mount -n -t overlay -o lowerdir=/usr/bin,upperdir=upper,workdir=work overlay /usr/bin
-        ln -s '{PROGRAMS}/chinwag' .cargo/bin; cp -r '{ROOT}/packaging' '{ROOT}/scripts/book/systemctl.py' .
+        cp '{PROGRAMS}/chinwag' .cargo/bin; cp -r '{ROOT}/packaging' '{ROOT}/scripts/book/systemctl.py' .
         ip link add lan type bridge; ip link set lan up""")
     Path("cluster.toml").write_text(CONFIG)
 
