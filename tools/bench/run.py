@@ -41,6 +41,8 @@ SIZES = {
     "mixed_s": (3600, 6), "mixed_rate": (10, 1),
     "web_rounds": (7, 1), "web_warm_up_tours": (50, 1), "web_rtt_ms": (100, 4),
     "quota_percent": (5, 10), "overload_s": (8, 1), "overload_multiples": ([1, 2, 5, 10], [10]), "recovery_s": (20, 2),
+    # These find the capacity. In the short form, 64 would all wait for longer than the sample lasts.
+    "overload_callers": (64, 2),
 }
 
 WITH_SERVERS = [loopback.python, loopback.javascript, loopback.one_replica, loopback.ycsb,

@@ -20,8 +20,8 @@ from .table import print_head, print_row
 TIMEOUT_S = 2
 # A cluster has recovered when all puts of a calm period succeed promptly.
 CALM_S, PROMPT_S = 2, 1
-# The closed loop that finds the capacity has as many callers as chinwag's client has connections.
-CALLERS = 64
+# The number of connections of chinwag's client.
+CONNECTIONS = 64
 # Multiples of the capacity.
 NORMAL_LOAD, SPIKE_LOAD = 0.5, 10
 
@@ -65,7 +65,7 @@ def measure(callers, options):
     """Returns the `cells` for the table, and the points of each plot."""
     seconds = options.overload_s
     # The first run can be slower, because the servers are still filling their pools and caches.
-    runs = [callers.run([(0, seconds)], closed_loop=CALLERS) for _ in range(2)]
+    runs = [callers.run([(0, seconds)], closed_loop=options.overload_callers) for _ in range(2)]
     capacity = max(rate_of(successes, seconds / 4, seconds) for successes in runs)
     if not capacity:
         raise Failure(f"{callers.client} has completed no put in time; raise the size quota_percent")
@@ -152,8 +152,8 @@ class Callers:
         return sample["successes"]
 
     def _takes_puts(self):
-        self._send([(0, 0.1)], CALLERS)
-        return len(self._receive()["successes"]) >= CALLERS
+        self._send([(0, 0.1)], CONNECTIONS)
+        return len(self._receive()["successes"]) >= CONNECTIONS
 
     def _set_quotas(self, percent):
         for quota in self.quotas:
