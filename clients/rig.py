@@ -82,6 +82,8 @@ class Door:
         self.before_query = None
         #: Whether the server can tell the door from the client. Otherwise the door stands for the network.
         self.is_proxy = False
+        #: Whether the door answers pings itself, so that a replica on a busy machine does not seem silent.
+        self.answers_pings = True
         #: The number of updates with the header `Chinwag-Checked`.
         self.checked_updates = 0
         #: For each path, the statuses, bodies and headers with which the door answers the next requests.
@@ -124,6 +126,9 @@ class Door:
                             head = f"HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {len(body)}"
                             writer.write("\r\n".join([head, *headers, "", body]).encode())
                             await source.read()
+                        elif data.startswith(b"HEAD ") and self.answers_pings:
+                            if await self._passes(is_reply=True):
+                                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
                         elif await self._passes(is_reply=target is writer, is_ping=data.startswith(b"HEAD ")):
                             if data.startswith(b"POST /v1/update"):
                                 data = await self._on_update(data, source, writer, back)

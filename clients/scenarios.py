@@ -412,7 +412,7 @@ async def call_stays_at_a_server_that_is_only_busy(site, key):
         elsewhere.append(query)
 
     # A session without a token makes no check for lag.
-    first.before_query = lambda _: asyncio.sleep(3)
+    first.before_query = lambda _: asyncio.sleep(5)
     await (await client.with_session("", timeout=LONG)).get(key)
 
     first.before_query = lambda _: asyncio.sleep(4.1)

@@ -59,6 +59,7 @@ class Sites(Site):
             self._roads[site] = [Door(stack, replica) for replica in others]
             for door in self._roads[site]:
                 door.before_reply = lambda: asyncio.sleep(ROUND_TRIP)
+                door.answers_pings = False
             ports = [self._replicas[site]["api_port"], *(door.tcp_port for door in self._roads[site])]
             urls = [f"http://{HOST}:{port}" for port in ports]
             self.shops.append(start_shop(stack, sys.executable, site, urls))
