@@ -411,8 +411,8 @@ async def call_stays_at_a_server_that_is_only_busy(site, key):
     async def record(query):
         elsewhere.append(query)
 
-    # A session without a token makes no check for lag.
-    first.before_query = lambda _: asyncio.sleep(5)
+    # A session without a token makes no check for lag. Only twice this delay is enough for the last read.
+    first.before_query = lambda _: asyncio.sleep(3.5)
     await (await client.with_session("", timeout=LONG)).get(key)
 
     first.before_query = lambda _: asyncio.sleep(4.1)
