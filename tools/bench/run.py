@@ -137,10 +137,7 @@ def measure(part, options):
         print(f"SKIPPED: {part.__name__}, because it needs network namespaces with TUN devices", file=sys.stderr)
     elif part in sites.ALL:
         yield from part(options)
-    elif part in WITH_OWN_TABLES:
-        with new_bench() as bench:
-            part(bench, options)
-    elif part in WITH_SERVERS:
+    elif part in WITH_SERVERS or part in WITH_OWN_TABLES:
         with new_bench() as bench:
             yield from part(bench, options)
     else:

@@ -21,8 +21,10 @@ YCSB = {"YCSB A": 50, "YCSB B": 95}
 # regressions, and are no goals: each is at most 0.6 of the ratio in the book, because runs differ that much.
 PYTHON_TARGETS = {"get": 0.1, "put": 0.24}
 JAVASCRIPT_TARGETS = {"get": 0.08, "put": 0.2}
+GET_TARGETS = {1: 0.19}
 PUT_TARGETS = {1: 0.48, 64: 0.37}
 CAUSAL_TARGETS = {1: 1.8, 16: 2.1, 64: 1.7}
+FORCED_TARGETS = {1: 0.6, 16: 0.7, 64: 0.7}
 
 
 def python(bench, options):
@@ -45,7 +47,7 @@ def one_replica(bench, options):
 
     for work in "get", "put":
         load = {"work": work, "keys": options.few_keys}
-        targets = PUT_TARGETS if work == "put" else {}
+        targets = PUT_TARGETS if work == "put" else GET_TARGETS
 
         for processes, name in (1, "1 client"), (options.processes, f"{options.processes} processes"):
             peers = {
@@ -77,7 +79,7 @@ def three_replicas(bench, options):
     chinwag, etcd = Chinwag.started(bench, 3), Etcd.started(bench, 3)
     kinds = [
         ("causal", CAUSAL_TARGETS, {"work": "put", "keys": options.few_keys}),
-        ("forced", {}, {"work": "forced"}),
+        ("forced", FORCED_TARGETS, {"work": "forced"}),
     ]
 
     for kind, targets, load in kinds:

@@ -15,7 +15,7 @@ import time
 
 from . import tools
 from .servers import Chinwag, Etcd, Failure
-from .table import print_head, print_row
+from .table import HEAD, Row, print_head, print_row
 
 TIMEOUT_S = 2
 # A cluster has recovered when all puts of a calm period succeed promptly.
@@ -60,9 +60,15 @@ def overload(bench, options):
     for name in results["chinwag"]["cells"]:
         print_row(name, *(result["cells"][name] for result in results.values()))
 
+    # A collapse completes almost nothing, while rates under so small a quota can vary by a half.
+    print(f"\n{HEAD}")
+    capacity = results["chinwag"]["capacity"]
+    for multiple, rate in results["chinwag"]["goodput"]:
+        yield Row(f"completed at {multiple} ×", rate, "puts per s", "capacity", capacity, at_least=0.4)
+
 
 def measure(callers, options):
-    """Returns the `cells` for the table, and the points of each plot."""
+    """Returns the `cells` for the table, the `capacity`, and the points of each plot."""
     seconds = options.overload_s
     # The first run can be slower, because the servers are still filling their pools and caches.
     runs = [callers.run([(0, seconds)], closed_loop=options.overload_callers) for _ in range(2)]
@@ -77,7 +83,7 @@ def measure(callers, options):
         rate = rate_of(callers.run([(multiple * capacity, seconds)]), seconds / 2, seconds)
         goodput.append((multiple, rate))
         cells[f"completed at {multiple} × the capacity"] = f"{rate:,.0f}"
-    results = {"cells": cells, "goodput": goodput}
+    results = {"cells": cells, "capacity": capacity, "goodput": goodput}
 
     normal = NORMAL_LOAD * capacity
     before_s, after_s = seconds / 2, options.recovery_s

@@ -10,27 +10,36 @@ from concurrent.futures import ThreadPoolExecutor
 from . import site_clusters
 from .network import Network, address, now
 from .servers import Chinwag, Failure
-from .table import number, print_head, print_row
+from .table import HEAD, Row, number, print_head, print_row
 from .web_servers import DefaultValkey, Postgres, Shop, cpu_s_by_process, requests_to
 
 # Each user logs in, and then repeats this tour.
 TOUR = ["home", "browse", "browse", "home", "search", "home", "browse", "buy", "home", "home"]
 USERS, DJANGO_WORKERS, CATALOGUE_PAGES = 8, 4, 5
 
+# The least ratios of the rate of pages to that with Valkey. Each is at most 0.6 of the ratio in the book.
+TARGETS = {"Django": 0.3, "Express": 0.22}
+
 
 def web(bench, options):
     """the pages of a shop in Django and in Express, beside Valkey and PostgreSQL; prints its own tables"""
     print_head("One site", "Requests a page", "CPU of shop + store, µs", "Rate, to Valkey", "Range")
-    at_one_site(bench, options, "Django", {"PostgreSQL": Postgres, "chinwag": Chinwag})
-    at_one_site(bench, options, "Express", {"chinwag": Chinwag})
+    django = at_one_site(bench, options, "Django", {"PostgreSQL": Postgres, "chinwag": Chinwag})
+    express = at_one_site(bench, options, "Express", {"chinwag": Chinwag})
 
     print_head(f"Sites {options.web_rtt_ms} ms apart, ms", "Only reads", "Saves the session",
                "Rate limit and a miss", "Mean")
     at_distant_sites(bench, options)
 
+    print(f"\n{HEAD}")
+    yield from [django, express]
+
 
 def at_one_site(bench, options, framework, systems):
-    """Prints a row for Valkey and for each other store. They take turns, because a machine's speed varies."""
+    """Prints a row for Valkey and for each other store, and returns the `Row` that judges chinwag.
+
+    The stores take turns, because a machine's speed varies.
+    """
     shops = {}
     for name, system in ({"Valkey": DefaultValkey} | systems).items():
         store = Chinwag.started(bench, name=framework) if system is Chinwag else system.started(bench)
@@ -59,6 +68,9 @@ def at_one_site(bench, options, framework, systems):
                   spread)
 
     bench.close()
+
+    ours, theirs = (statistics.median(rate for rate, _, _ in samples[name]) for name in ("chinwag", "Valkey"))
+    return Row(f"{framework}, one site", ours, "pages per s", "valkey", theirs, at_least=TARGETS[framework])
 
 
 def at_distant_sites(bench, options):
