@@ -1,4 +1,4 @@
-//! Tests `/readyz` and the metrics, at replicas and gateways.
+//! Tests `/readyz`, pings and the metrics, at replicas and gateways.
 
 use super::common::{Cluster, begin, open_to_all, read_until, send, wait_until};
 use crate::{
@@ -26,6 +26,18 @@ fn gateway_is_ready_while_a_replica_answers() {
     cluster.stop(0);
 
     wait_until("the gateway is not ready", || readiness(&cluster, gateway) == 503);
+}
+
+/// Clients send this request to tell a silent server from a slow call.
+#[test]
+fn ping_needs_no_replica() {
+    let mut cluster = Cluster::start::<Store>(1, &open_to_all());
+    let gateway = cluster.add_gateway::<Store>(&open_to_all());
+    cluster.stop(0);
+
+    let ping = send(&format!("HEAD {}/openapi.json", cluster.urls[gateway]), &[], b"");
+
+    assert_eq!(ping.status, 200);
 }
 
 #[test]
