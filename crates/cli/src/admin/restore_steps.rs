@@ -70,6 +70,8 @@ fn on_machines(address: &str, suffix: &str) -> String {
 }
 
 /// Returns the steps for `packaging/kubernetes.yaml`, in which an address begins with the name of its pod.
+///
+/// The loops continue after an error, because a pod with an empty volume keeps exiting and runs no command.
 fn in_kubernetes(address: &str, suffix: &str) -> String {
     let pod =
         address.split('.').next().filter(|host| host.starts_with("chinwag-")).unwrap_or("POD");
@@ -77,10 +79,34 @@ fn in_kubernetes(address: &str, suffix: &str) -> String {
         "In Kubernetes:
     pods=$(kubectl get pods -l app=chinwag -o name); volume=/var/lib/chinwag
     for pod in $pods; do kubectl exec $pod -- touch $volume/paused; done
-    kubectl delete $pods  # and wait until they run again
-    for pod in $pods; do kubectl exec $pod -- mv $volume/data $volume/data.{suffix}; done
+    kubectl delete $pods
+    kubectl wait --for=create --for=jsonpath='{{.status.phase}}'=Running --timeout=5m $pods
+    for pod in $pods; do kubectl exec $pod -- mv -T $volume/data $volume/data.{suffix}; done
     kubectl exec -i {pod} -- env CHINWAG_RING=- /usr/libexec/chinwag/start.sh \
-        restore $volume/data.{suffix} < OPERATOR_RING
-    for pod in $pods; do kubectl exec $pod -- rm $volume/paused; done"
+        restore $volume/data.{suffix} < OPERATOR_RING &&
+      for pod in $pods; do kubectl exec $pod -- rm $volume/paused; done
+  If `restore` fails, the pods stay paused. Remove the cause, and repeat the last two lines."
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[test]
+    fn pods_resume_only_after_a_successful_restore() {
+        let steps = in_kubernetes("chinwag-1.chinwag:4001", "old2");
+        let steps = steps.replace("OPERATOR_RING", "/dev/null");
+        let commands: Vec<_> = steps.lines().filter(|line| line.starts_with("    ")).collect();
+        let kubectl = "case $* in get*) echo a;; *restore*) return $STATUS;; *) echo $*;; esac";
+        let script = format!("kubectl() {{ {kubectl}; }}\n{}", commands.join("\n"));
+
+        for status in ["0", "1"] {
+            let shell = Command::new("sh").args(["-c", &script]).env("STATUS", status).output();
+
+            let calls = String::from_utf8(shell.unwrap().stdout).unwrap();
+            assert_eq!(calls.contains("exec a -- rm"), status == "0", "{calls}");
+        }
+    }
 }
