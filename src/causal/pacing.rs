@@ -8,7 +8,7 @@
 
 use crate::{
     causal::{LogRecord, Replica, ReplicaId, Timestamp},
-    node::{BACKLOG_RECORDS_MIN, Limits},
+    node::{BACKLOG_OP_BYTES_MIN, BACKLOG_RECORDS_MIN, Limits},
     service::Service,
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -97,9 +97,9 @@ impl Pacing<'_> {
         records_max: usize,
     ) -> Vec<Arc<LogRecord<S>>> {
         let replica_ts = &replica.replica_ts;
-        let short_log_max =
-            self.window.map_or(records_max, |_| records_max.min(BACKLOG_RECORDS_MIN));
-        let is_long = self.is_long(replica, short_log_max);
+        let is_backlog =
+            replica.log.len() > BACKLOG_RECORDS_MIN || replica.log.bytes() > BACKLOG_OP_BYTES_MIN;
+        let is_long = self.is_long(replica, records_max) || is_backlog && self.window.is_some();
         let window = if is_long { self.window } else { None };
         let is_wanted = |origin| window.is_none_or(|window| window.origins.contains(&origin));
         if let Some(window) = window {

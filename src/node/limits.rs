@@ -40,6 +40,10 @@ const BATCH_LAG_MAX: u64 = 1_024;
 /// of [`STEP_RECORDS_MAX`] records.
 pub const BACKLOG_RECORDS_MIN: usize = 4_096;
 
+/// A server also sends a log as a backlog if its operations have more than this many bytes. Each gossip
+/// message would otherwise read all of them from disk, even those that are already on their way.
+pub const BACKLOG_OP_BYTES_MIN: usize = 1 << 20;
+
 /// Maximum number of records of a backlog that one step handles. Each can cost a read from disk, and a query
 /// waits for the step in progress.
 pub const STEP_RECORDS_MAX: usize = 128;

@@ -33,8 +33,8 @@ pub use expiry::{CLOCK_TOLERANCE_MS, TrustedTime};
 pub use feed::{Feed, Unseen};
 pub use held_replies::HeldReplies;
 pub use limits::{
-    BACKLOG_RECORDS_MIN, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Limits, PENDING_UPDATES_MAX,
-    STEP_RECORDS_MAX, WAITING_QUERIES_MAX,
+    BACKLOG_OP_BYTES_MIN, BACKLOG_RECORDS_MIN, GOSSIP_ANSWER_MAX, GOSSIP_LOG_MAX, Limits,
+    PENDING_UPDATES_MAX, STEP_RECORDS_MAX, WAITING_QUERIES_MAX,
 };
 pub use rules::NodeRules;
 

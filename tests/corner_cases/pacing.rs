@@ -4,7 +4,7 @@ use crate::common::*;
 use chinwag_proto::{
     causal::{GossipWindow, Pacing, Timestamp},
     membership::Membership,
-    node::{BACKLOG_RECORDS_MIN, DurableState, Limits},
+    node::{BACKLOG_OP_BYTES_MIN, BACKLOG_RECORDS_MIN, DurableState, Limits},
 };
 use std::collections::BTreeMap;
 
@@ -63,6 +63,19 @@ fn window_limits_a_backlog_that_fits_into_a_message() {
     replica.add_all(ts([0]), rm(0), 1..=BACKLOG_RECORDS_MIN as u64 + 1);
 
     assert_eq!(gossip(&replica, Limits::STANDARD, window(1, ANY)), [(0, 1)]);
+}
+
+#[test]
+fn window_limits_a_backlog_of_few_large_records() {
+    let mut replica = DurableState::empty(1);
+    for seq in 1..=2 {
+        let mut record = record_after(ts([0]), rm(0), seq);
+        record.update.op = "x".repeat(BACKLOG_OP_BYTES_MIN / 2);
+        replica.add(record);
+    }
+
+    assert_eq!(gossip(&replica, Limits::STANDARD, window(1, ANY)), [(0, 1)]);
+    assert_eq!(gossip(&replica, Limits::STANDARD, None).len(), 2);
 }
 
 #[test]

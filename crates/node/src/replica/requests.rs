@@ -13,7 +13,10 @@ use crate::{
     protocol::{Effects, Gossip, Input as NodeInput, Message, Update},
     wire::{Header, Packet},
 };
-use chinwag_proto::{Destination, Refusal, Sender, Timer, causal::RequestId};
+use chinwag_proto::{
+    Destination, Refusal, Sender, Timer,
+    causal::{ReplicaId, RequestId},
+};
 use tracing::debug;
 
 impl Host {
@@ -74,6 +77,18 @@ impl Host {
         Ok(None)
     }
 
+    /// Returns whether this batch already sends records to `peer`, and none has been added to the log since.
+    ///
+    /// Records count as sent only at the commit, so a further pull would read the same ones from disk again.
+    /// Pulls pile up at a busy replica, and that work could then keep it from answering anybody.
+    fn has_queued_answer(&self, peer: ReplicaId) -> bool {
+        let replica_ts = self.cx.machine.durable().replica_ts();
+        self.cx.outbox.messages().iter().any(|(to, message)| {
+            let Message::Gossip(gossip) = message else { return false };
+            *to == Destination::Replica(peer) && !gossip.log.is_empty() && gossip.ts == *replica_ts
+        })
+    }
+
     /// Passes an admitted message to the protocol, and notes which records it shows to be missing.
     fn accept(&mut self, envelope: Envelope<'_>, message: Message) -> Result<(), HostError> {
         let now = envelope.now;
@@ -94,6 +109,9 @@ impl Host {
             }
             (_, Message::Query { prev, .. } | Message::Update(Update { prev, .. })) => {
                 self.peers.on_dependencies(prev, replica_ts);
+            }
+            (Sender::Replica(peer), Message::Pull { .. }) if self.has_queued_answer(peer) => {
+                return Ok(());
             }
             _ => {}
         }

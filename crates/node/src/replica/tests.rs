@@ -75,6 +75,27 @@ fn updates_wait_for_a_slow_checkpoint_but_queries_do_not() {
 }
 
 #[test]
+fn pulls_of_one_batch_share_an_answer_unless_the_log_grows() {
+    let mut host = open(config(), TestStorage::default());
+    host.commit(MS).unwrap();
+    let mut answers_after = |sender, message| {
+        let bytes = config().codec.encode(sender, &Packet::Message(message)).unwrap();
+        host.handle_input(MS, Input::Message { from: address(1).into(), bytes: &bytes }).unwrap();
+        let queued = host.cx.outbox.messages().iter();
+        queued.filter(|(_, message)| matches!(message, Message::Gossip(_))).count()
+    };
+    let pull = || Message::Pull { replica_ts: MEMBERS.zero() };
+
+    for client in 1..=2 {
+        answers_after(Sender::FrontEnd(ClientId(client)), Message::Update(update(client, 0)));
+
+        let answers = [pull(), pull()].map(|pull| answers_after(Sender::Replica(PEER), pull));
+
+        assert_eq!(answers, [client as usize; 2]);
+    }
+}
+
+#[test]
 fn only_a_batch_with_changes_collects_many_replies() {
     let mut host = open(config(), TestStorage::default());
     host.commit(MS).unwrap();
