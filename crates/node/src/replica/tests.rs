@@ -86,12 +86,13 @@ fn pulls_of_one_batch_share_an_answer_unless_the_log_grows() {
     };
     let pull = || Message::Pull { replica_ts: MEMBERS.zero() };
 
-    for client in 1..=2 {
+    for updates in 1..=2_u8 {
+        let client = updates.into();
         answers_after(Sender::FrontEnd(ClientId(client)), Message::Update(update(client, 0)));
 
         let answers = [pull(), pull()].map(|pull| answers_after(Sender::Replica(PEER), pull));
 
-        assert_eq!(answers, [client as usize; 2]);
+        assert_eq!(answers, [usize::from(updates); 2]);
     }
 }
 
