@@ -38,6 +38,8 @@ import pages as book
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 TARGET = os.path.abspath(os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target")))
 PROGRAMS = os.path.join(TARGET, "debug")
+# The pages run inside the repository even if TARGET is elsewhere, so that Cargo finds its workspace.
+WORK = os.path.join(ROOT, "target", "book")
 
 # Seconds for all commands of a page.
 TIMEOUT = 300
@@ -50,7 +52,7 @@ MASKS = [
     (r"\b\d+(\.\d+)? (ns|us|ms|s|min|h)\b", "TIME"),
     (r"\b[\d,.]+ (MiB|GiB)\b", "SIZE"),
     (r"\b\d{4}-\d\d-\d\dT[\d:.]+Z", "DATE"),
-    (re.escape(TARGET) + r"/book/[^/]+/", ""),                    # The working directory.
+    (re.escape(WORK) + r"/[^/]+/", ""),                          # The working directory.
 ]
 
 
@@ -82,7 +84,7 @@ def script(commands):
 
 def scratch(name, root):
     """Creates a working directory with symbolic links to the content of the repository."""
-    directory = os.path.join(TARGET, "book", name)
+    directory = os.path.join(WORK, name)
     shutil.rmtree(directory, ignore_errors=True)
     os.makedirs(os.path.join(directory, ".book"))
     for entry in os.listdir(root):
