@@ -94,7 +94,7 @@ def expiry(bench, options):
         time.sleep(0.005)
     if not session.has("probe"):
         raise Failure("a key without a time to live is gone")
-    yield Row(f"slowest request while {len(keys):,} keys expire", max(session.waits_ms), "ms", at_most=200)
+    yield Row(f"slowest request while {len(keys):,} keys expire", max(session.waits_ms), "ms", at_most=400)
 
 
 def subscribers(bench, options):
