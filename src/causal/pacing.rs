@@ -68,9 +68,14 @@ impl Pacing<'_> {
         self.select(replica, known.clone(), self.limits.answer_records)
     }
 
-    /// Returns whether a peer lacks so many records that it should get gossip only from the timer.
+    /// Returns whether a peer lacks so many records or bytes that it should get gossip only from the timer.
     pub fn is_far_behind<S: Service>(&self, replica: &Replica<S>, known: &Timestamp) -> bool {
-        replica.log.count_between(known, &replica.replica_ts) > self.limits.batch_lag
+        // An estimate, because the exact sizes would have to be read from disk.
+        let record_bytes = replica.log.bytes() / replica.log.len().max(1);
+        let backlog_records = BACKLOG_OP_BYTES_MIN / record_bytes.max(1);
+
+        let lag_max = self.limits.batch_lag.min(backlog_records as u64);
+        replica.log.count_between(known, &replica.replica_ts) > lag_max
     }
 
     /// Returns the timestamp up to which one step may discard records. It is at most `upto`.
