@@ -15,7 +15,7 @@ use chinwag_node::{
 use chinwag_proto::{
     Sender,
     causal::ReplicaId,
-    membership::{Membership, ReadReplicaProgress},
+    membership::{Membership, ReadReplicaProgress, Setting},
     node::{BACKLOG_RECORDS_MIN, STEP_RECORDS_MAX},
 };
 use std::time::Duration;
@@ -97,6 +97,31 @@ fn records_in_flight_are_not_retransmitted() {
     sent += count_records(&tick(&mut rm0, GOSSIP_INTERVAL));
 
     assert_eq!((sent, held(&rm1)), (50, 50));
+}
+
+/// With `ack_replicas` above 1, a client waits for this report.
+#[test]
+fn records_are_reported_at_once_only_for_ack_replicas() {
+    let confirmed = [1, 2].map(|ack_replicas: u64| {
+        let [mut rm0, mut rm1] = [0, 1].map(|id| {
+            let mut config = config(id, MEMBERSHIP);
+            config.node.batch = 1;
+            let count = ack_replicas.try_into().unwrap();
+            config.node.settings.values.insert(Setting::AckReplicas, count);
+            open(config, MemoryStorage::default(), Duration::ZERO)
+        });
+        deliver(&mut rm1, MS, 0, &update(&mut rm0, MS, 1));
+        deliver(&mut rm0, GOSSIP_INTERVAL, 1, &tick(&mut rm1, GOSSIP_INTERVAL));
+
+        let now = GOSSIP_INTERVAL + MS;
+        let gossip = update(&mut rm0, now, 2);
+        let report = [deliver(&mut rm1, now, 0, &gossip), tick(&mut rm1, now)].concat();
+        deliver(&mut rm0, now, 1, &report);
+
+        rm0.state().causal.timestamp_table[1].get(ReplicaId(0))
+    });
+
+    assert_eq!(confirmed, [1, 2]);
 }
 
 #[test]

@@ -135,7 +135,10 @@ impl Host {
             let replica_ts = self.cx.machine.durable().replica_ts();
             self.peers.on_gossip(peer, envelope, claim, &before, replica_ts);
             if let Some(at) = self.peers.report_at(peer, replica_ts) {
-                self.timers.bring_forward(Timer::Gossip { to: peer }, at.max(now));
+                // With `ack_replicas` above 1, a client of the peer waits for this report.
+                let is_awaited = self.cx.machine.settings().ack_replicas() > 1;
+                let at = if is_awaited { now } else { at.max(now) };
+                self.timers.bring_forward(Timer::Gossip { to: peer }, at);
             }
         }
         Ok(())
