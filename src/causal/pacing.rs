@@ -72,7 +72,7 @@ impl Pacing<'_> {
     pub fn is_far_behind<S: Service>(&self, replica: &Replica<S>, known: &Timestamp) -> bool {
         // An estimate, because the exact sizes would have to be read from disk.
         let record_bytes = replica.log.bytes() / replica.log.len().max(1);
-        let backlog_records = BACKLOG_OP_BYTES_MIN / record_bytes.max(1);
+        let backlog_records = (BACKLOG_OP_BYTES_MIN / record_bytes.max(1)).max(1);
 
         let lag_max = self.limits.batch_lag.min(backlog_records as u64);
         replica.log.count_between(known, &replica.replica_ts) > lag_max

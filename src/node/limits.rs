@@ -33,7 +33,8 @@ const READ_REPLICA_RECORDS_MAX: usize = 8_192;
 const READ_REPLICA_BYTES_MAX: usize = 4 << 20;
 
 /// A peer that lacks more than this many records gets gossip only from the timer or when it pulls. Otherwise,
-/// each full batch of updates would read the backlog of an absent peer from disk.
+/// each full batch of updates would read the backlog of an absent peer from disk. The same holds for a peer
+/// that lacks several records with more than about [`BACKLOG_OP_BYTES_MIN`] in total.
 const BATCH_LAG_MAX: u64 = 1_024;
 
 /// A log with more than this many records counts as a backlog. A server sends and discards a backlog in steps

@@ -154,15 +154,17 @@ fn peer_that_is_far_behind_gets_no_batches() {
 
 #[test]
 fn peer_that_lacks_a_few_large_records_gets_no_batches() {
-    let mut cluster = Cluster::build(Membership::new(2), |node| node.batch = 1);
-    let ann = cluster.client(rm(0));
+    let gossip_counts = |record_bytes| {
+        let mut cluster = Cluster::build(Membership::new(2), |node| node.batch = 1);
+        let ann = cluster.client(rm(0));
+        ["a", "b", "c"].map(|text| {
+            cluster.post(ann, &text.repeat(record_bytes));
+            cluster.count("gossip")
+        })
+    };
 
-    let counts = ["a", "b", "c"].map(|text| {
-        cluster.post(ann, &text.repeat(BACKLOG_OP_BYTES_MIN * 2 / 5));
-        cluster.count("gossip")
-    });
-
-    assert_eq!(counts, [1, 2, 2]);
+    assert_eq!(gossip_counts(BACKLOG_OP_BYTES_MIN * 2 / 5), [1, 2, 2]);
+    assert_eq!(gossip_counts(BACKLOG_OP_BYTES_MIN + 1), [1, 1, 1], "one record is no backlog");
 }
 
 /// Discards up to `upto` in steps of this size. Returns the timestamp that each step reaches.
