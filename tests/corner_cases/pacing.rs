@@ -158,7 +158,7 @@ fn peer_that_lacks_a_few_large_records_gets_no_batches() {
         let mut cluster = Cluster::build(Membership::new(2), |node| node.batch = 1);
         let ann = cluster.client(rm(0));
         ["a", "b", "c"].map(|text| {
-            cluster.post(ann, &text.repeat(record_bytes));
+            cluster.post(ann, text.repeat(record_bytes));
             cluster.count("gossip")
         })
     };
