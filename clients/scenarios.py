@@ -472,6 +472,12 @@ async def calls_fail_at_once_while_all_servers_are_down(site, key):
     async def outage(state):
         client = await site.client(0, timeout=LONG)
         door = client.doors[0]
+
+        # Make the server seem distant. A near one has under a second to show that it is back.
+        door.before_reply = lambda: asyncio.sleep(1)
+        await client.get(key)
+        door.before_reply = None
+
         await door.become(state)
         with fails("Unavailable"):
             await (await client.with_session("", timeout=6)).get(key)
