@@ -177,8 +177,9 @@ with tempfile.TemporaryDirectory() as directory:
     context.load_cert_chain(f"{directory}/ca", f"{directory}/key")
     server = HTTPServer(("127.0.0.1", 0), Empty)
     server.socket = context.wrap_socket(server.socket, server_side=True)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    # Later handshakes get no answer, and their timeout must not hide the cause.
+    threading.Thread(target=lambda: [server.handle_request() for _ in range(2)], daemon=True).start()
     url = f"https://127.0.0.1:{server.server_port}"
     assert Client(url, ca=f"{directory}/ca").get("k") is None
-    TestCase().assertRaisesRegex(Unavailable, "check `ca`", Client(url, timeout=2).get, "k")
+    TestCase().assertRaisesRegex(Unavailable, "check `ca`", Client(url, timeout=5).get, "k")
 print("the Python client: passed")

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { EventEmitter, once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
-import type { AddressInfo } from "node:net";
+import { type AddressInfo, createServer as createTcpServer } from "node:net";
 import { text } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
@@ -179,6 +179,15 @@ test("only a write that was sent is in doubt", LIMIT, async (context) => {
   // The token for the update is the last response of the server.
   server.stopsAfterResponse = true;
   await assert.rejects(start("key"), { name: "UnavailableError", mayTakeEffect: false });
+});
+
+test("the timeout of a later handshake hides no failed one", LIMIT, async (context) => {
+  const server = createTcpServer((socket) => socket.resume()).once("connection", (first) => first.destroy());
+  context.after(() => server.close());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const url = `https://127.0.0.1:${(server.address() as AddressInfo).port}`;
+
+  await assert.rejects(new Client(url, { timeoutMs: 5_000 }).get("key"), { code: "no_answer" });
 });
 
 test("a query of another service leaves a lagging server", LIMIT, async (context) => {

@@ -472,7 +472,10 @@ class Failures:
 
         self.last[server] = error
         self._retry_at[server] = monotonic() + pause
-        if not self.reported or _rank(error) >= _rank(self.reported):
+
+        # The deadline can end a last attempt while it connects. That must not hide why earlier ones failed.
+        is_cut_short = error.code == "timeout" and not error.status and not error.may_take_effect
+        if not self.reported or (_rank(error) >= _rank(self.reported) and not is_cut_short):
             self.reported = error
 
         if error.code == "no_answer" or server.is_silent:

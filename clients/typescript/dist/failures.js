@@ -14,7 +14,7 @@ export class Failures {
     get mostInformative() {
         return this.#mostInformative;
     }
-    add({ server, retryAt = 0 }, error) {
+    add({ server, retryAt = 0, hasConnected }, error) {
         if (isBusyProxy(error) && isBusyProxy(this.lastError(server))) {
             retryAt = Math.max(retryAt, now() + REFUSAL_PAUSE_MS);
         }
@@ -22,7 +22,9 @@ export class Failures {
         const factor = server.isSilent || server.isLagging ? 2 : 1;
         const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * factor, IDLE_TIMEOUT_MS);
         this.#last.set(server, { server, error, retryAt, stallTimeoutMs });
-        if (!this.#mostInformative || rankOf(error) >= rankOf(this.#mostInformative)) {
+        // The deadline can end a last attempt while it connects. That must not hide why earlier ones failed.
+        const isCutShort = error.code === "timeout" && !hasConnected;
+        if (!this.#mostInformative || (rankOf(error) >= rankOf(this.#mostInformative) && !isCutShort)) {
             this.#mostInformative = error;
         }
         if (error.code === "no_answer" || server.isSilent)

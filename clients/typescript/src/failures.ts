@@ -30,7 +30,7 @@ export class Failures {
     return this.#mostInformative;
   }
 
-  add({ server, retryAt = 0 }: Attempt, error: ChinwagError): void {
+  add({ server, retryAt = 0, hasConnected }: Attempt, error: ChinwagError): void {
     if (isBusyProxy(error) && isBusyProxy(this.lastError(server))) {
       retryAt = Math.max(retryAt, now() + REFUSAL_PAUSE_MS);
     }
@@ -40,7 +40,9 @@ export class Failures {
     const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * factor, IDLE_TIMEOUT_MS);
     this.#last.set(server, { server, error, retryAt, stallTimeoutMs });
 
-    if (!this.#mostInformative || rankOf(error) >= rankOf(this.#mostInformative)) {
+    // The deadline can end a last attempt while it connects. That must not hide why earlier ones failed.
+    const isCutShort = error.code === "timeout" && !hasConnected;
+    if (!this.#mostInformative || (rankOf(error) >= rankOf(this.#mostInformative) && !isCutShort)) {
       this.#mostInformative = error;
     }
     if (error.code === "no_answer" || server.isSilent) server.onFailure();
