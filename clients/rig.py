@@ -129,7 +129,7 @@ class Door:
                         elif data.startswith(b"HEAD ") and self.answers_pings:
                             if await self._passes(is_reply=True):
                                 writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
-                        elif await self._passes(is_reply=target is writer, is_ping=data.startswith(b"HEAD ")):
+                        elif await self._passes(is_reply=target is writer, is_check=is_health_check(data)):
                             if data.startswith(b"POST /v1/update"):
                                 data = await self._on_update(data, source, writer, back)
                             elif data.startswith(b"POST /v1/query") and self.before_query:
@@ -174,8 +174,8 @@ class Door:
         else:
             send()
 
-    async def _passes(self, is_reply, is_ping=False):
-        self.requests += not is_reply and not is_ping
+    async def _passes(self, is_reply, is_check=False):
+        self.requests += not is_reply and not is_check
         if is_reply and self.before_reply and self.state == "open":
             await self.before_reply()
         return self.state == "open"
@@ -183,6 +183,11 @@ class Door:
 
 def addresses_of(writer, *ends):
     return " ".join(f"{host}:{port}" for host, port in map(writer.get_extra_info, ends)).encode()
+
+
+def is_health_check(request):
+    """Tells whether this is a ping or a check for lag. Any slow call causes those."""
+    return request.startswith(b"HEAD ") or request.endswith(b'{"read":[]}')
 
 
 def is_checked(request):
