@@ -61,7 +61,8 @@ SLOWDOWN_MAX = 5
 EXTRA_SECONDS = 10
 # Without a switch, a test may take this long.
 TEST_SECONDS_MAX = 900
-MEMORY_BYTES_MAX = 4 << 30
+# One test of the journal reserves 4 GiB without using them.
+MEMORY_BYTES_MAX = 5 << 30
 
 SWITCH = """//! The switches.
 #![allow(missing_docs)]
