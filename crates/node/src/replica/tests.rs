@@ -10,12 +10,15 @@ use super::{
 use crate::{
     protocol::{Change, Message, Update},
     storage::Storage,
-    wire::{Chunk, ChunkRequest, InstanceId, Pace, Packet, ReadReplicaPoll, Rejection},
+    wire::{
+        Chunk, ChunkRequest, ClusterId, Codec, InstanceId, Pace, Packet, ReadReplicaPoll, Rejection,
+    },
 };
 use chinwag_proto::{
     Refusal, Sender,
     causal::{ClientId, ReplicaId, RequestId},
-    membership::Configuration,
+    membership::{Configuration, Membership},
+    node::ReplicaNode,
     rules::STANDARD,
 };
 use std::time::Duration;
@@ -75,24 +78,27 @@ fn updates_wait_for_a_slow_checkpoint_but_queries_do_not() {
 }
 
 #[test]
-fn pulls_of_one_batch_share_an_answer_unless_the_log_grows() {
-    let mut host = open(config(), TestStorage::default());
+fn pulls_of_one_peer_and_batch_share_an_answer_unless_the_log_grows() {
+    let members = Membership::new(3);
+    let codec = Codec::new(ClusterId(7), members, COUNTER);
+    let config = HostConfig::new(ReplicaNode::new(ReplicaId(0), members), codec);
+    let mut host = open(HostConfig { grace: Duration::ZERO, ..config }, TestStorage::default());
     host.commit(MS).unwrap();
     let mut answers_after = |sender, message| {
-        let bytes = config().codec.encode(sender, &Packet::Message(message)).unwrap();
+        let bytes = codec.encode(sender, &Packet::Message(message)).unwrap();
         host.handle_input(MS, Input::Message { from: address(1).into(), bytes: &bytes }).unwrap();
         let queued = host.cx.outbox.messages().iter();
         queued.filter(|(_, message)| matches!(message, Message::Gossip(_))).count()
     };
-    let pull = || Message::Pull { replica_ts: MEMBERS.zero() };
+    let pull = || Message::Pull { replica_ts: members.zero() };
 
-    for updates in 1..=2_u8 {
-        let client = updates.into();
-        answers_after(Sender::FrontEnd(ClientId(client)), Message::Update(update(client, 0)));
+    for (client, expected) in [(1, [1, 1, 2]), (2, [3, 3, 4])] {
+        let update = Update { prev: members.zero(), ..update(client, 0) };
+        answers_after(Sender::FrontEnd(ClientId(client)), Message::Update(update));
 
-        let answers = [pull(), pull()].map(|pull| answers_after(Sender::Replica(PEER), pull));
+        let answers = [1, 1, 2].map(|peer| answers_after(Sender::Replica(ReplicaId(peer)), pull()));
 
-        assert_eq!(answers, [usize::from(updates); 2]);
+        assert_eq!(answers, expected);
     }
 }
 
