@@ -388,10 +388,13 @@ async def proxy_that_keeps_refusing_gets_few_retries(site, key):
 async def broken_new_connection_is_not_retried_at_once(site, key):
     """Only a connection that was idle can be stale. A server that ends a new one may be shedding load."""
     client = await site.client(0, 1)
-    first, queries = client.doors[0], []
+    first, second, _ = client.doors
+    queries = []
 
     async def end_the_connection(query):
-        queries.append(query)
+        # The client may come back later, if the second server is slow.
+        if second.requests == 0:
+            queries.append(query)
         raise ConnectionResetError
 
     first.before_query = end_the_connection
