@@ -187,7 +187,10 @@ test("the timeout of a later handshake hides no failed one", LIMIT, async (conte
   await once(server.listen(0, "127.0.0.1"), "listening");
   const url = `https://127.0.0.1:${(server.address() as AddressInfo).port}`;
 
-  await assert.rejects(new Client(url, { timeoutMs: 5_000 }).get("key"), { code: "no_answer" });
+  const read = new Client(url, { timeoutMs: 5_000 }).get("key");
+
+  // The code matters too: a waiter for a lock continues only after a timeout.
+  await assert.rejects(read, { code: "timeout", message: /check the URL/ });
 });
 
 test("a query of another service leaves a lagging server", LIMIT, async (context) => {

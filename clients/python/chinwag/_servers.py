@@ -470,12 +470,13 @@ class Failures:
         if _is_busy_proxy(error) and _is_busy_proxy(self.last.get(server)):
             pause = max(pause, _REFUSAL_PAUSE)
 
+        # The deadline can end an attempt while it connects, which must not hide why the previous one failed.
+        if error.code == "timeout" and not error.status and isinstance(self.last.get(server), NotSent):
+            error.args = (f"{error}. The previous attempt: {self.last[server]}",)
+
         self.last[server] = error
         self._retry_at[server] = monotonic() + pause
-
-        # The deadline can end a last attempt while it connects. That must not hide why earlier ones failed.
-        is_cut_short = error.code == "timeout" and not error.status and not error.may_take_effect
-        if not self.reported or (_rank(error) >= _rank(self.reported) and not is_cut_short):
+        if not self.reported or _rank(error) >= _rank(self.reported):
             self.reported = error
 
         if error.code == "no_answer" or server.is_silent:

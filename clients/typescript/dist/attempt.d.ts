@@ -30,8 +30,6 @@ export declare class Attempt {
     mayTakeEffect: boolean;
     /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */
     mayBeStale: boolean;
-    /** Whether the server can have received a request of this attempt. */
-    hasConnected: boolean;
     /** The earliest time for a retry, from the server's header `Retry-After`. */
     retryAt: number | undefined;
     constructor(session: Session, server: Server, limits: Limits);

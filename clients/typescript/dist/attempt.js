@@ -16,8 +16,6 @@ export class Attempt {
     mayTakeEffect = false;
     /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */
     mayBeStale = false;
-    /** Whether the server can have received a request of this attempt. */
-    hasConnected = false;
     /** The earliest time for a retry, from the server's header `Retry-After`. */
     retryAt;
     #timeoutMs;
@@ -78,14 +76,11 @@ export class Attempt {
         let response;
         try {
             response = await this.server.send(request, this.scope);
-            this.hasConnected = true;
         }
         catch (error) {
             this.mayBeStale = error instanceof StaleConnectionError;
             if (error instanceof NotSentError)
                 this.mayTakeEffect = wasInDoubt;
-            else
-                this.hasConnected = true;
             throw this.connectionError(error);
         }
         const { status, headers } = response;

@@ -12,7 +12,7 @@ export declare class Failures {
     #private;
     constructor(servers: readonly Server[]);
     get mostInformative(): ChinwagError | undefined;
-    add({ server, retryAt, hasConnected }: Attempt, error: ChinwagError): void;
+    add({ server, retryAt }: Attempt, error: ChinwagError): void;
     forget(server: Server): void;
     lastError(server: Server): ChinwagError | undefined;
     stallTimeoutMs(server: Server): number;

@@ -1,5 +1,5 @@
 // Collects the failures of one request or watch at all servers, and decides when to give up.
-import { BUSY_CODES, LOCAL_CODES } from "./problems.js";
+import { BUSY_CODES, isConnectionFailure, LOCAL_CODES } from "./problems.js";
 import { IDLE_TIMEOUT_MS, STALL_TIMEOUT_MS } from "./server.js";
 import { now } from "./time.js";
 /** The pause between retries at a proxy that keeps refusing a call. A busy server asks for the same pause. */
@@ -14,17 +14,20 @@ export class Failures {
     get mostInformative() {
         return this.#mostInformative;
     }
-    add({ server, retryAt = 0, hasConnected }, error) {
+    add({ server, retryAt = 0 }, error) {
         if (isBusyProxy(error) && isBusyProxy(this.lastError(server))) {
             retryAt = Math.max(retryAt, now() + REFUSAL_PAUSE_MS);
+        }
+        // The deadline can end an attempt while it connects, which must not hide why the previous one failed.
+        const previous = this.lastError(server);
+        if (error.code === "timeout" && !error.status && isConnectionFailure(previous)) {
+            error.message += `. The previous attempt: ${previous?.message}`;
         }
         // If a silent server turns out to be only slow, a later attempt must get enough time.
         const factor = server.isSilent || server.isLagging ? 2 : 1;
         const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * factor, IDLE_TIMEOUT_MS);
         this.#last.set(server, { server, error, retryAt, stallTimeoutMs });
-        // The deadline can end a last attempt while it connects. That must not hide why earlier ones failed.
-        const isCutShort = error.code === "timeout" && !hasConnected;
-        if (!this.#mostInformative || (rankOf(error) >= rankOf(this.#mostInformative) && !isCutShort)) {
+        if (!this.#mostInformative || rankOf(error) >= rankOf(this.#mostInformative)) {
             this.#mostInformative = error;
         }
         if (error.code === "no_answer" || server.isSilent)

@@ -45,8 +45,6 @@ export class Attempt {
   mayTakeEffect = false;
   /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */
   mayBeStale = false;
-  /** Whether the server can have received a request of this attempt. */
-  hasConnected = false;
   /** The earliest time for a retry, from the server's header `Retry-After`. */
   retryAt: number | undefined;
 
@@ -116,11 +114,9 @@ export class Attempt {
     let response: HttpResponse;
     try {
       response = await this.server.send(request, this.scope);
-      this.hasConnected = true;
     } catch (error) {
       this.mayBeStale = error instanceof StaleConnectionError;
       if (error instanceof NotSentError) this.mayTakeEffect = wasInDoubt;
-      else this.hasConnected = true;
       throw this.connectionError(error);
     }
 

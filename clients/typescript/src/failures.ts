@@ -2,7 +2,7 @@
 
 import type { Attempt } from "./attempt.js";
 import type { ChinwagError } from "./errors.js";
-import { BUSY_CODES, LOCAL_CODES } from "./problems.js";
+import { BUSY_CODES, isConnectionFailure, LOCAL_CODES } from "./problems.js";
 import { IDLE_TIMEOUT_MS, type Server, STALL_TIMEOUT_MS } from "./server.js";
 import { now } from "./time.js";
 
@@ -30,9 +30,15 @@ export class Failures {
     return this.#mostInformative;
   }
 
-  add({ server, retryAt = 0, hasConnected }: Attempt, error: ChinwagError): void {
+  add({ server, retryAt = 0 }: Attempt, error: ChinwagError): void {
     if (isBusyProxy(error) && isBusyProxy(this.lastError(server))) {
       retryAt = Math.max(retryAt, now() + REFUSAL_PAUSE_MS);
+    }
+
+    // The deadline can end an attempt while it connects, which must not hide why the previous one failed.
+    const previous = this.lastError(server);
+    if (error.code === "timeout" && !error.status && isConnectionFailure(previous)) {
+      error.message += `. The previous attempt: ${previous?.message}`;
     }
 
     // If a silent server turns out to be only slow, a later attempt must get enough time.
@@ -40,9 +46,7 @@ export class Failures {
     const stallTimeoutMs = Math.min(this.stallTimeoutMs(server) * factor, IDLE_TIMEOUT_MS);
     this.#last.set(server, { server, error, retryAt, stallTimeoutMs });
 
-    // The deadline can end a last attempt while it connects. That must not hide why earlier ones failed.
-    const isCutShort = error.code === "timeout" && !hasConnected;
-    if (!this.#mostInformative || (rankOf(error) >= rankOf(this.#mostInformative) && !isCutShort)) {
+    if (!this.#mostInformative || rankOf(error) >= rankOf(this.#mostInformative)) {
       this.#mostInformative = error;
     }
     if (error.code === "no_answer" || server.isSilent) server.onFailure();
