@@ -168,6 +168,11 @@ class Empty(BaseHTTPRequestHandler):
         self.wfile.write(b'HTTP/1.0 200 OK\r\nContent-Length: 25\r\n\r\n{"answer":{"value":null}}')
 
 
+def serve_twice(server: HTTPServer) -> None:
+    for _ in range(2):
+        server.handle_request()
+
+
 # The client trusts a private certificate authority only with `ca`.
 with tempfile.TemporaryDirectory() as directory:
     command = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out ca -subj /CN=test"
@@ -178,7 +183,7 @@ with tempfile.TemporaryDirectory() as directory:
     server = HTTPServer(("127.0.0.1", 0), Empty)
     server.socket = context.wrap_socket(server.socket, server_side=True)
     # Later handshakes get no answer, and their timeout must not hide the cause.
-    threading.Thread(target=lambda: [server.handle_request() for _ in range(2)], daemon=True).start()
+    threading.Thread(target=serve_twice, args=[server], daemon=True).start()
     url = f"https://127.0.0.1:{server.server_port}"
     assert Client(url, ca=f"{directory}/ca").get("k") is None
     TestCase().assertRaisesRegex(Unavailable, "check `ca`", Client(url, timeout=5).get, "k")
