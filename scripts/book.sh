@@ -2,7 +2,7 @@
 # Runs every command of the book (docs/) and of README.md, and compares its output with the page.
 # scripts/book/run.py has the rules of such pages. Needs python3. `scripts/mdbook.sh` builds the book.
 #
-#   scripts/book.sh [--write] [PAGE...]      --write replaces differing output by the actual output
+#   scripts/book.sh [--write] [PAGE...]      --write replaces differing output and excerpts by the actual ones
 #   scripts/book.sh --list [PAGE...]         lists the commands, and which of them CI runs; runs none
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -10,6 +10,7 @@ export PYTHONDONTWRITEBYTECODE=1
 if [[ ${1:-} == --list ]]; then
   exec python3 scripts/book/run.py "$@"
 fi
+python3 scripts/book/excerpts.py "$@"
 # The pages have these commands too, but a page has little time.
 cargo build --locked --quiet --workspace
 pages=()

@@ -12,10 +12,9 @@ const TEXTS: &[&str] = &[
 ];
 
 /// Paths that scripts create, or name in order to test that they are missed.
-const TEMPORARY: [&str; 6] = [
+const TEMPORARY: [&str; 5] = [
     "docs/page.md",
     "models/large/catalogue/examples/judge.rs",
-    "src/absent.rs",
     "src/mistake.rs",
     "tools/fuzz/targets/artifacts",
     "tools/fuzz/targets/Cargo.lock",

@@ -1,4 +1,4 @@
-"""Checks the book that mdBook built: chapters, link targets and included code exist, and no resource is external.
+"""Checks the book that mdBook built: chapters and link targets exist, and no resource is external.
 
     scripts/book/built.py DIRECTORY
 
@@ -14,12 +14,11 @@ import tempfile
 import urllib.parse
 
 import pages as book
-from run import ROOT, pages_of
+from run import ROOT
 
 # Pages that mdBook makes for itself: for a server, and for readers without scripts.
 OWN = {"404.html", "toc.html"}
 LOADED = {"img": "src", "script": "src", "link": "href"}
-INCLUDE = re.compile(r"\{\{#include ([^:}\s]+)(?::([\w-]+))?\s*\}\}")
 
 
 class Page(html.parser.HTMLParser):
@@ -50,18 +49,6 @@ def chapters():
     """Returns the HTML file names of the pages in SUMMARY.md."""
     summary = open(os.path.join(ROOT, "docs/SUMMARY.md")).read()
     return [re.sub(r"\.md$", ".html", path) for path in book.LINK.findall(summary)]
-
-
-def broken_includes(page, text):
-    """Yields the includes of a page whose file or anchor is missing. mdBook builds the book in spite of them."""
-    for path, anchor in INCLUDE.findall(text):
-        source = os.path.join(ROOT, os.path.dirname(page), path)
-        if not os.path.isfile(source):
-            yield f"{page}: {path}: there is no such file"
-        elif anchor:
-            markers = re.findall(rf"(ANCHOR|ANCHOR_END): {anchor}$", open(source).read(), re.MULTILINE)
-            if markers != ["ANCHOR", "ANCHOR_END"]:
-                yield f"{page}: {path} needs one `ANCHOR: {anchor}`, and then one `ANCHOR_END: {anchor}`"
 
 
 def check(directory):
@@ -116,16 +103,10 @@ def overlooked(directory):
             if not any(sign in line for line in check(copy)):
                 yield f"it overlooks a damage: {sign}"
 
-    for include in ("{{#include ../src/absent.rs:step}}", "{{#include ../src/lib.rs:absent}}"):
-        if not any(broken_includes("docs/page.md", include)):
-            yield f"it overlooks a damage: {include}"
-
 
 def main():
     directory = sys.argv[1]
     wrong = check(directory)
-    for page, text in pages_of(ROOT).items():
-        wrong += broken_includes(page, text)
     wrong += [] if wrong else list(overlooked(directory))
     for line in wrong:
         print(f"WRONG {line}")
