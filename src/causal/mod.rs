@@ -17,9 +17,9 @@
 //! 2. **Replicas converge.** In the end, each one applies every update, in causal order. Until then, a client
 //!    can read stale data.
 //!
-//! Both rest on vector [timestamps](Timestamp), which count the updates that each replica
-//! manager has accepted. `a <= b` compares them entry by entry, and `a.merge(&b)` takes the maximum of each
-//! entry.
+//! Both rest on vector [timestamps](Timestamp), with one entry for each replica manager. `a <= b` compares
+//! them entry by entry, and `a.merge(&b)` takes the maximum of each entry. A timestamp `b` stands for the
+//! updates whose timestamps are `<= b`. Only the replica timestamp counts log records without gaps.
 //!
 //! # What is where
 //!
