@@ -4,29 +4,43 @@
 //! stateright's checker or explorer, or run one over UDP with `stateright::actor::spawn`. The program `check`
 //! in `models/` does all three.
 //!
+//! The following program checks a small model. To start one of your own, copy it into a new file in
+//! `models/check/examples/`. If you call the file my_model.rs, `cargo run --example my_model` runs it.
+//!
 //! ```
-//! # mod chinwag { pub mod testing { pub use chinwag_proto::{actor, service::Request}; } }
-//! # use chinwag_models::Transcript as Numbers;
-//! use chinwag::testing::{Request, actor::{GossipActor, Line}};
+//! //! Checks that a client reads its own write.
+//!
+//! use chinwag_models::Transcript;
+//! use chinwag_proto::actor::{GossipActor, Line};
+//! use chinwag_proto::service::Request;
 //! use stateright::actor::{ActorModel, LossyNetwork, Network};
 //! use stateright::{Checker, Expectation, Model};
 //!
-//! // The service `Numbers` is a list. A client appends 7 and then reads, each time at any of two replicas.
-//! let script = [Request::Update(7), Request::Query(())].map(|request| Line::Send { request, to: None });
-//! let model = ActorModel::new((), ())
-//!     .actors(GossipActor::<Numbers>::cluster(2, vec![script.to_vec()]))
-//!     .init_network(Network::new_unordered_nonduplicating([]))
-//!     .lossy_network(LossyNetwork::Yes)
-//!     // Timers resend messages forever, so the search needs a bound. Runs beyond it are not checked.
-//!     .within_boundary(|_, state| state.network.len() <= 1)
-//!     .property(Expectation::Always, "a client reads its own write", |_, state| {
-//!         state.actor_states[2].answers().iter().all(|answer| answer == &[7])
-//!     })
-//!     .property(Expectation::Sometimes, "the client is answered", |_, state| {
-//!         !state.actor_states[2].answers().is_empty()
-//!     });
-//! model.checker().spawn_bfs().join().assert_properties();
+//! fn main() {
+//!     // The service `Transcript` is a list. A client appends 7 and then reads, at any of two replicas.
+//!     let requests = [Request::Update(7), Request::Query(())];
+//!     let script = requests.map(|request| Line::Send { request, to: None });
+//!     let model = ActorModel::new((), ())
+//!         .actors(GossipActor::<Transcript>::cluster(2, vec![script.to_vec()]))
+//!         .init_network(Network::new_unordered_nonduplicating([]))
+//!         .lossy_network(LossyNetwork::Yes)
+//!         // Timers resend messages forever, so the search needs a bound. Runs beyond it are not checked.
+//!         .within_boundary(|_, state| state.network.len() <= 1)
+//!         .property(Expectation::Always, "a client reads its own write", |_, state| {
+//!             state.actor_states[2].answers().iter().all(|answer| answer == &[7])
+//!         })
+//!         .property(Expectation::Sometimes, "the client is answered", |_, state| {
+//!             !state.actor_states[2].answers().is_empty()
+//!         });
+//!
+//!     let checker = model.checker().spawn_bfs().join();
+//!     checker.assert_properties();
+//!     println!("Checked {} states.", checker.unique_state_count());
+//! }
 //! ```
+//!
+//! If your program depends on the crate `chinwag`, import `actor` and `Request` from `chinwag::testing`
+//! instead, and replace `Transcript` by your own service.
 //!
 //! A spawned actor is for experiments. It sends each message as one unencrypted datagram, and stateright
 //! writes its file without a sync. Use `chinwag serve` or `Server` for real data.
