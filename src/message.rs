@@ -284,7 +284,18 @@ impl<S: Hashable> Message<S> {
             (Tell { ts: a, body: p }, Tell { ts: b, body: q }) => {
                 a.total_cmp(b).then_with(|| p.cmp(q))
             }
-            _ => self.kind().cmp(other.kind()),
+            // The kinds differ. A new variant needs a case above, or all its messages would compare as equal.
+            (
+                Update(_)
+                | UpdateReply { .. }
+                | Query { .. }
+                | QueryReply { .. }
+                | Refused { .. }
+                | Gossip(_)
+                | Pull { .. }
+                | Tell { .. },
+                _,
+            ) => self.kind().cmp(other.kind()),
         }
     }
 }

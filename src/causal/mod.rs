@@ -23,8 +23,9 @@
 //!
 //! # What is where
 //!
-//! **The textbook's algorithm** is in five files. Read them in this order: `front_end.rs`,
-//! `replica_manager.rs`, `replica.rs`, `gossip.rs` and `garbage_collection.rs`.
+//! **The textbook's algorithm** is in five files. Read them in this order: `replica_manager.rs`,
+//! `replica.rs`, `gossip.rs`, `garbage_collection.rs` and `front_end.rs`. Outside this folder, the two
+//! `handle` functions in `node/mod.rs` pass each message to its handler, so go there when you add a message.
 //!
 //! **The other files are supporting types**, which you can look up when you meet them. They also serve
 //! features that are outside this algorithm, such as storage on disk and reconfiguration.

@@ -140,7 +140,20 @@ impl ReplicaNode {
             Input::Trim(wanted) => self.on_trim(state, &wanted, fx),
             Input::Clock(elapsed_ms) => self.on_clock(state, elapsed_ms, fx),
             Input::Expiry(op) => self.on_expiry(state, op, fx),
-            Input::Message(..)
+            // These inputs are for clients, or come from the wrong kind of sender. Each message is named, so
+            // that a new one does not compile until you decide how to handle it.
+            Input::Message(
+                _,
+                Message::UpdateReply { .. }
+                | Message::QueryReply { .. }
+                | Message::Refused { .. }
+                | Message::Tell { .. },
+            )
+            | Input::Message(Sender::Replica(_), Message::Update(_) | Message::Query { .. })
+            | Input::Message(
+                Sender::FrontEnd(_),
+                Message::Gossip(_) | Message::Pull { .. } | Message::Consensus(_),
+            )
             | Input::Timer(Timer::Retry { .. })
             | Input::Request(_)
             | Input::Cancel(_) => {}
@@ -179,7 +192,20 @@ impl FrontEnd {
             Input::Message(Sender::FrontEnd(_), Message::Tell { ts, body }) => {
                 self.on_tell(state, ts, body, fx);
             }
-            Input::Message(..)
+            // These inputs are for replicas, or come from the wrong kind of sender.
+            Input::Message(
+                _,
+                Message::Update(_)
+                | Message::Query { .. }
+                | Message::Gossip(_)
+                | Message::Pull { .. }
+                | Message::Consensus(_),
+            )
+            | Input::Message(
+                Sender::FrontEnd(_),
+                Message::UpdateReply { .. } | Message::QueryReply { .. } | Message::Refused { .. },
+            )
+            | Input::Message(Sender::Replica(_), Message::Tell { .. })
             | Input::Timer(Timer::Gossip { .. } | Timer::Order)
             | Input::Trim(_)
             | Input::Clock(_)
