@@ -98,6 +98,9 @@ impl<T: Fingerprinted> Interner<T> {
 
     /// Returns the id of the value that has this fingerprint and satisfies `is_same`. Adds the value if
     /// it is new.
+    ///
+    /// Panics if a different value has the same fingerprint. The search identifies states by their
+    /// fingerprints, so it would skip one of the two and still call itself exhaustive.
     pub fn intern(
         &self,
         fingerprint: u64,
@@ -107,7 +110,13 @@ impl<T: Fingerprinted> Interner<T> {
         let mut shard = self.shards[(fingerprint >> 32) as usize % SHARDS]
             .lock()
             .expect("a thread panicked while it interned a value");
-        if let Some(id) = shard.find(fingerprint, |id| is_same(self.arena.get(*id))) {
+        let has_fingerprint = |id: &u32| self.arena.get(*id).fingerprint() == fingerprint;
+        if let Some(id) = shard.find(fingerprint, has_fingerprint) {
+            assert!(
+                is_same(self.arena.get(*id)),
+                "two different states or messages have the same fingerprint, so the search would skip \
+                 one. Probably a `Hash` ignores a field: derive it"
+            );
             return *id;
         }
 
@@ -133,5 +142,42 @@ impl<T: Fingerprinted> Interner<T> {
         // The hash tables take 5 bytes per bucket (an id and a control byte), and about two buckets per
         // entry.
         self.arena.bytes() + self.len() * 10
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A value with its fingerprint.
+    struct Entry(char, u64);
+
+    impl Fingerprinted for Entry {
+        fn fingerprint(&self) -> u64 {
+            self.1
+        }
+    }
+
+    fn intern(interner: &Interner<Entry>, value: char, fingerprint: u64) -> u32 {
+        interner.intern(fingerprint, |entry| entry.0 == value, || Entry(value, fingerprint))
+    }
+
+    #[test]
+    #[should_panic(expected = "`Hash` ignores")]
+    fn incomplete_hash_stops_the_search() {
+        let interner = Interner::new();
+        intern(&interner, 'a', 1);
+
+        intern(&interner, 'b', 1);
+    }
+
+    #[test]
+    fn values_with_different_fingerprints_are_never_merged() {
+        let interner = Interner::new();
+
+        // These fingerprints differ only in bits that a small hash table does not look at.
+        let ids = [0, 1 << 20].map(|fingerprint| intern(&interner, 'a', fingerprint));
+
+        assert_eq!(ids, [0, 1]);
     }
 }

@@ -99,7 +99,8 @@ pub struct Report {
     pub own_bytes: u64,
     /// The peak resident memory over the lifetime of the process, in bytes; 0 where it cannot be read.
     pub peak_rss: u64,
-    /// An upper bound of the probability that two states had the same fingerprint: n^2 / 2^65.
+    /// An upper bound of the probability that two states had the same fingerprint: n^2 / 2^65 for the
+    /// distinct states, plus the same for those of the fair continuations.
     pub collision_probability: f64,
     /// How often each kind of action was taken, eager deliveries included.
     pub kinds: Vec<(&'static str, u64)>,

@@ -197,6 +197,7 @@ impl<'a, S: System> Run<'a, S> {
             workers.iter().map(|worker| counter(&worker.counts)).sum()
         };
         let unique = self.shared.visited.len();
+        let fair_states = self.shared.fair_visited.as_ref().map_or(0, Visited::len);
         let own_bytes = self.own_bytes.max(self.own_bytes_now());
         let peak_bytes = self.resident_bytes.max(resident_bytes()).max(own_bytes);
 
@@ -219,12 +220,13 @@ impl<'a, S: System> Run<'a, S> {
             idle: sum(|counts| counts.idle),
             terminal: sum(|counts| counts.terminal),
             eager_conflicts: workers.iter().map(Worker::eager_conflicts).sum(),
-            fair_states: self.shared.fair_visited.as_ref().map_or(0, Visited::len),
+            fair_states,
             seconds: self.budget.elapsed().as_secs_f64(),
             bytes_per_state: peak_bytes as f64 / unique as f64,
             own_bytes,
             peak_rss: peak_resident_bytes(),
-            collision_probability: collision_probability(unique),
+            collision_probability: collision_probability(unique)
+                + collision_probability(fair_states),
             kinds,
             findings: self.findings,
         }

@@ -7,13 +7,14 @@
 use crate::{
     arena::{Arena, Fingerprinted, Interner},
     options::{ModelOptions, Network},
+    report::Finding,
     system::{
         Envelope, Evaluation, Expectation, NODES_MAX, Receivers, System, TERMINATION, Transition,
     },
 };
 use ahash::RandomState;
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     hash::{BuildHasherDefault, Hash, Hasher},
     sync::{Arc, Mutex, OnceLock, RwLock},
 };
@@ -123,11 +124,16 @@ impl Delivery {
 impl<S: System> Tables<S> {
     /// Creates empty tables for a system.
     ///
-    /// Panics if the system has no node, more than [`NODES_MAX`], or a property whose bit is too high.
+    /// Panics if the system has no node, more than [`NODES_MAX`], a property whose bit is too high, or two
+    /// properties with the same name.
     pub fn new(system: Arc<S>, rules: ModelOptions) -> Self {
         let nodes = system.nodes();
         assert!((1..=NODES_MAX).contains(&nodes), "a system has 1 to {NODES_MAX} nodes");
+        let mut names = HashSet::from([Finding::TERMINATION.name]);
         for property in system.properties() {
+            // Results are looked up by name, so one property would hide the violation of the other.
+            assert!(names.insert(property.name), "two properties are called \"{}\"", property.name);
+
             let end = match property.expectation {
                 Expectation::Sometimes => u64::BITS,
                 Expectation::Always | Expectation::Finally => TERMINATION,

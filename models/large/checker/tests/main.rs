@@ -350,6 +350,24 @@ fn skipped_liveness_is_reported_as_unchecked() {
 }
 
 #[test]
+#[should_panic(expected = "two properties are called")]
+fn properties_with_one_name_are_refused() {
+    let toy = Toy { bug: Bug::RepeatsName, ..Toy::new(2, &[1]) };
+
+    run(&toy, ModelOptions::plain(Network::Once), &options(1));
+}
+
+#[test]
+fn collision_probability_includes_fair_continuations() {
+    let rules = ModelOptions::plain(Network::Once);
+    let probability = |liveness| {
+        run(&Toy::new(2, &[1]), rules, &Options { liveness, ..options(1) }).collision_probability
+    };
+
+    assert!(probability(true) > probability(false));
+}
+
+#[test]
 fn dead_messages_stay_dead_in_a_sound_system() {
     let toy = Toy { crashes: 1, answers: true, ..Toy::new(2, &[2]) };
     let tables = Tables::new(Arc::new(toy), ModelOptions::plain(Network::Set));

@@ -44,6 +44,8 @@ pub enum Bug {
     BuriesAnswers,
     /// `is_dead` returns true for every gossip message.
     BuriesGossip,
+    /// Two properties have the same name.
+    RepeatsName,
 }
 
 #[derive(Clone, Debug)]
@@ -273,7 +275,11 @@ impl System for Toy {
     }
 
     fn properties(&self) -> &[PropertyInfo] {
-        &PROPERTIES
+        const REPEATED: [PropertyInfo; 2] = [
+            property("servers agree", Expectation::Always, INVENTED),
+            property("servers agree", Expectation::Always, AGREE),
+        ];
+        if self.bug == Bug::RepeatsName { &REPEATED } else { &PROPERTIES }
     }
 
     fn message_kind(&self, message: &Message) -> &'static str {
