@@ -47,6 +47,9 @@ pub struct View<'a> {
     pub lost: Vec<(ReplicaId, &'a ModelReplicaState)>,
     /// The clients.
     pub clients: Vec<&'a ModelClientState>,
+    /// Whether the view was made for the properties of a single node. Asking it for pairs then panics,
+    /// because a statement about all pairs would be true without having looked at any.
+    pub is_single_node: bool,
 }
 
 /// A log record of a model.
@@ -58,8 +61,13 @@ impl<'a> View<'a> {
         constants: &'a Constants,
         nodes: impl IntoIterator<Item = (usize, &'a NodeState)>,
     ) -> Self {
-        let mut view =
-            Self { constants, replicas: Vec::new(), lost: Vec::new(), clients: Vec::new() };
+        let mut view = Self {
+            constants,
+            replicas: Vec::new(),
+            lost: Vec::new(),
+            clients: Vec::new(),
+            is_single_node: false,
+        };
 
         for (node, local) in nodes {
             // With reconfiguration, a replica's timestamp entry can differ from its node number.
@@ -74,6 +82,8 @@ impl<'a> View<'a> {
                 NodeState::Client(client) => view.clients.push(client),
             }
         }
+
+        view.is_single_node = view.every_replica().count() + view.clients.len() == 1;
         view
     }
 
@@ -88,6 +98,7 @@ impl<'a> View<'a> {
     ) -> impl Iterator<
         Item = ((ReplicaId, &'a ModelReplicaState), (ReplicaId, &'a ModelReplicaState)),
     > + '_ {
+        self.assert_has_pairs();
         let all = || self.replicas.iter().copied();
         all().flat_map(move |a| all().filter(move |b| are_different(a, *b)).map(move |b| (a, b)))
     }
@@ -96,6 +107,7 @@ impl<'a> View<'a> {
     pub fn all_pairs(
         &self,
     ) -> impl Iterator<Item = (&'a ModelReplicaState, &'a ModelReplicaState)> + '_ {
+        self.assert_has_pairs();
         let all = || self.replicas.iter().chain(&self.lost).copied();
         all()
             .flat_map(move |a| all().filter(move |b| are_different(a, *b)).map(move |b| (a.1, b.1)))
@@ -147,10 +159,16 @@ impl<'a> View<'a> {
     pub fn client_replica_pairs(
         &self,
     ) -> impl Iterator<Item = (&'a ModelClientState, ReplicaId, &'a ModelReplicaState)> + '_ {
+        self.assert_has_pairs();
         let clients = self.clients.iter().copied();
         clients.flat_map(|client| {
             self.replicas.iter().map(move |(id, replica)| (client, *id, *replica))
         })
+    }
+
+    #[track_caller]
+    fn assert_has_pairs(&self) {
+        assert!(!self.is_single_node, "a property that compares two nodes needs the scope `Pair`");
     }
 }
 

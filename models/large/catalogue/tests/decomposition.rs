@@ -4,6 +4,7 @@ use crate::{small, unreduced::UnreducedModel};
 use chinwag_model_catalogue::{
     model_checker::{Evaluation, System as _},
     system::System,
+    view::View,
 };
 use small::{SMALL, bug, explore};
 
@@ -45,4 +46,14 @@ fn checking_nodes_and_pairs_equals_checking_the_whole() {
             });
         }
     }
+}
+
+#[test]
+#[should_panic(expected = "needs the scope `Pair`")]
+fn property_of_one_node_cannot_ask_for_pairs() {
+    let model = &SMALL[0];
+    let constants = model.constants();
+    let start = System::new(model, bug("no bug").1).start(0).local;
+
+    View::new(&constants, [(0, &start)]).replica_pairs().count();
 }

@@ -362,6 +362,7 @@ impl FullChecker {
             replicas: replicas_by_id.filter(|(id, _)| is_included(*id)).collect(),
             lost: Vec::new(),
             clients: clients.to_vec(),
+            is_single_node: false,
         }
     }
 
