@@ -121,7 +121,10 @@ pub(crate) fn is_dead_at_replica(
         }
         Message::Pull { .. } | Message::Query { .. } => false,
         Message::Consensus(consensus) => is_dead_consensus_message(local, consensus),
-        _ => true,
+        Message::UpdateReply { .. }
+        | Message::QueryReply { .. }
+        | Message::Refused { .. }
+        | Message::Tell { .. } => true,
     }
 }
 
@@ -199,6 +202,10 @@ pub(crate) fn is_dead_at_client(
         Message::UpdateReply { id, ts, .. } => has_reply(id) && state.ts.covers(ts),
         Message::QueryReply { id, .. } | Message::Refused { id, .. } => has_reply(id),
         Message::Tell { ts, .. } => state.ts.covers(ts) && client.heard >> from & 1 == 1,
-        _ => true,
+        Message::Update(_)
+        | Message::Query { .. }
+        | Message::Gossip(_)
+        | Message::Pull { .. }
+        | Message::Consensus(_) => true,
     }
 }
