@@ -206,7 +206,9 @@ fn lane(name: String, local: &NodeState) -> Lane {
 fn notation(replicas: u16) -> String {
     let counts: Vec<_> = (0..replicas).map(|rm| u16::from(rm == 0).to_string()).collect();
     format!(
-        "rm0 is a replica and fe0 a client. [{}] is a timestamp: it counts the updates from each replica. \
+        "rm0 is a replica and fe0 a client. [{}] is a timestamp, with one entry for each replica. A \
+         replica timestamp counts the records received from each replica, without gaps. Any other timestamp \
+         stands for the updates whose timestamps it covers. \
          rm0:1 is the first log record of rm0, fe0#0 the first request of fe0, and <a b> the updates that a \
          replica has applied, in this order. Gossip shows the timestamp of its sender, and the number and \
          names of its records, such as +1 [rm0:1]; (asks) requests gossip in return.",
